@@ -3,7 +3,6 @@
 //! A context is a TOML file that only its owner can read. It contains paths, never keys. Files are replaced atomically,
 //! so a reader never sees a partial one.
 
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -12,6 +11,7 @@ use clap::Subcommand;
 use glocal_client::Address;
 use glocal_core::limits::CONFIG_BYTES_MAX;
 use glocal_core::name::Label;
+use glocal_files::SECRET;
 use glocal_settings::ConfigErrors;
 use serde::{Deserialize, Serialize};
 
@@ -355,7 +355,7 @@ impl Store {
     fn remove(&self, name: &str) -> anyhow::Result<()> {
         self.refuse_newer(name)?;
         let path = self.path(name);
-        match std::fs::remove_file(&path) {
+        match glocal_files::remove(&path) {
             Ok(()) => {}
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 return Err(anyhow::anyhow!("there is no context '{name}'")).hint("see 'glocal context list'");
@@ -364,7 +364,7 @@ impl Store {
         }
         if self.current()?.as_deref() == Some(name) {
             let path = self.current_path();
-            std::fs::remove_file(&path).with_context(|| format!("cannot delete '{}'", path.display()))?;
+            glocal_files::remove(&path).with_context(|| format!("cannot delete '{}'", path.display()))?;
         }
         Ok(())
     }
@@ -394,19 +394,9 @@ fn read(path: &Path) -> anyhow::Result<Option<String>> {
 }
 
 fn write_private(path: &Path, text: &str) -> anyhow::Result<()> {
-    let shown = path.display();
     let dir = path.parent().context("a context needs a directory")?;
-    let mut builder = std::fs::DirBuilder::new();
-    builder.recursive(true);
-    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-    builder.create(dir).with_context(|| format!("cannot make '{}'", dir.display()))?;
-    // The temporary file has mode 0600, and the rename replaces the old file atomically.
-    let mut file =
-        tempfile::NamedTempFile::new_in(dir).with_context(|| format!("cannot write in '{}'", dir.display()))?;
-    file.write_all(text.as_bytes()).with_context(|| format!("cannot write '{shown}'"))?;
-    file.as_file().sync_all().with_context(|| format!("cannot write '{shown}'"))?;
-    file.persist(path).map_err(|error| error.error).with_context(|| format!("cannot write '{shown}'"))?;
-    Ok(())
+    glocal_files::make_secret_directories(dir).with_context(|| format!("cannot make '{}'", dir.display()))?;
+    glocal_files::replace(path, text.as_bytes(), SECRET).with_context(|| format!("cannot write '{}'", path.display()))
 }
 
 #[cfg(test)]

@@ -314,12 +314,7 @@ fn print_plan(out: &mut Out, plan: &Plan, applied: &Applied) -> anyhow::Result<(
     let splits = plan.splits();
     out.line(&format!("fabric '{}', operator '{}'", plan.fabric, plan.operator))?;
     for node in &plan.nodes {
-        let mut ports = format!("tcp {}, quic {}, bridge {}", node.broker_port, node.quic_port, node.bridge_port);
-        for (name, port) in [("nats", node.nats_port), ("nats ws", node.nats_ws_port), ("http", node.http_port)] {
-            if let Some(port) = port {
-                ports = format!("{ports}, {name} {port}");
-            }
-        }
+        let ports = join(node.ports.of_broker().map(|(listener, port)| format!("{} {port}", listener.label())));
         out.line(&format!("  node   {}  {} on {} ({ports})", node.id, node.role.as_str(), node.listen))?;
         let resigner = if applied.resigner.as_ref() == Some(&node.id) { "; re-signer of the bundle" } else { "" };
         out.line(&format!("         metrics {}{resigner}", node.ops_listen))?;

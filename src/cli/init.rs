@@ -7,7 +7,9 @@ use anyhow::Context as _;
 use glocal_controller::directory::{Change, FABRIC};
 use glocal_controller::edit::{Draft, NewBroker, NewTenant, first_plan};
 use glocal_controller::settings_of;
+use glocal_core::listener::Listener;
 use glocal_core::name::{HostPort, Label, NodeId, TenantId, check_host};
+use glocal_core::text::hex;
 use glocal_enroll::Token;
 use glocal_enroll::api::Purpose;
 use glocal_fabric::Plan;
@@ -21,7 +23,7 @@ use super::control::{ChangeArgs, Control, advised};
 use super::failure::with_hint;
 use super::join::keys::{Keys, Stored};
 use super::output::{self, complain};
-use super::site::{Paths, Port, Site, SiteArgs, ports, quoted};
+use super::site::{Paths, Site, SiteArgs, quoted, taken_port};
 use super::usage;
 
 const EXAMPLES: &str = "\
@@ -188,17 +190,16 @@ fn create(args: &Args, control: &Control) -> anyhow::Result<Plan> {
 
 /// Refuses ports that are in use, before they are in a plan and in certificates.
 fn check_ports(node: &NodePlan) -> anyhow::Result<()> {
-    let mut all = ports(&settings_of(node, ""));
-    all.extend(node.enroll_port.map(|number| Port { key: "enroll_port", number, is_udp: false }));
-    let Some(taken) = all.iter().find(|port| port.is_taken(node.listen)) else { return Ok(()) };
-    let flag = match taken.key {
-        "nats_port" => "--nats-port",
-        "enroll_port" => "--enroll-port",
-        _ => "--port",
+    let Some((listener, port)) = taken_port(node.listen, node.ports) else { return Ok(()) };
+    let flag = match listener {
+        Listener::Native | Listener::Quic | Listener::Bridge => Some("--port"),
+        Listener::Nats => Some("--nats-port"),
+        Listener::Enroll => Some("--enroll-port"),
+        Listener::NatsWs | Listener::Http => None,
     };
-    let error =
-        anyhow::anyhow!("another program uses port {}, which would be this broker's {}", taken.number, taken.key);
-    Err(with_hint(error, format!("nothing was written; stop that program, or pass another {flag}")))
+    let other = flag.map(|flag| format!(", or pass another {flag}")).unwrap_or_default();
+    let error = anyhow::anyhow!("another program uses port {port}, which would be this broker's {}", listener.key());
+    Err(with_hint(error, format!("nothing was written; stop that program{other}")))
 }
 
 /// Completes an interrupted first call, and warns of flags that come too late.
@@ -215,8 +216,8 @@ fn resume(args: &Args, control: &Control) -> anyhow::Result<Plan> {
         ("--host", args.hosts.iter().any(|host| !node.hosts.contains(host))),
         ("--tenant", args.tenants.iter().any(|tenant| plan.tenant(tenant.as_str()).is_none())),
         ("--enroll-address", args.enroll_address.is_some() && args.enroll_address != plan.controller_address()),
-        ("--port", args.ports.port.is_some_and(|port| port != node.broker_port)),
-        ("--nats-port", args.ports.nats_port.is_some_and(|port| Some(port) != node.nats_port)),
+        ("--port", args.ports.port.is_some_and(|port| port != node.ports.number(Listener::Native))),
+        ("--nats-port", args.ports.nats_port.is_some_and(|port| Some(port) != node.ports.get(Listener::Nats))),
     ];
     for (flag, _) in differences.iter().filter(|(_, differs)| *differs) {
         let dir = control.site.dir.display();
@@ -239,7 +240,7 @@ fn write_config(site: &Site, node: &NodePlan) -> anyhow::Result<()> {
     let more = format!(
         "\n# This broker is the controller.\n\
          enroll_port = {}\nfabric_dir = {}\nbundle_signing_certificate = {}\nbundle_signing_key_file = {}\n",
-        node.enroll_port.unwrap_or(ENROLL_PORT_DEFAULT),
+        node.ports.get(Listener::Enroll).unwrap_or(ENROLL_PORT_DEFAULT),
         site.setting(FABRIC),
         site.setting(file("bundle-signing.pem")),
         site.setting(file("bundle-signing.key")),
@@ -250,10 +251,7 @@ fn write_config(site: &Site, node: &NodePlan) -> anyhow::Result<()> {
 /// Enrols the first administrator, unless this user has its context. Returns `None` if the plan no longer has that agent.
 fn first_context(control: &Control, keys: &Keys, plan: &Plan, node: &NodePlan) -> anyhow::Result<Option<Stored>> {
     let root = control.site.as_owner(|| Ok(std::fs::read_to_string(control.directory.path("root/root.pem"))?))?;
-    let origin = format!(
-        "init-{}",
-        glocal_fabric::inspect::hex(glocal_pki::sha256(root.as_bytes()).get(..6).unwrap_or_default())
-    );
+    let origin = format!("init-{}", hex(glocal_pki::sha256(root.as_bytes()).get(..6).unwrap_or_default()));
     let _turn = keys.turn()?;
     if let Some(stored) = keys.find(&origin, None)? {
         return Ok(Some(stored));
@@ -281,8 +279,8 @@ fn first_context(control: &Control, keys: &Keys, plan: &Plan, node: &NodePlan) -
         .context("the broker has no host")?;
     let address = |port| HostPort::new(host, port).map(|address| address.to_string());
     let brokers = glocal_enroll::api::Brokers {
-        servers: vec![address(node.broker_port)?],
-        nats: node.nats_port.map(address).transpose()?.into_iter().collect(),
+        servers: vec![address(node.ports.number(Listener::Native))?],
+        nats: node.ports.get(Listener::Nats).map(address).transpose()?.into_iter().collect(),
     };
     keys.store(&origin, None, &root, &chain, &brokers).map(Some)
 }
@@ -297,9 +295,9 @@ fn next_steps(control: &Control, plan: &Plan, node: &NodePlan, context: Option<&
         control.site.dir.display(),
         node.id,
         join(node.hosts.iter()),
-        node.broker_port,
-        node.nats_port.map_or_else(|| "none".to_owned(), |port| port.to_string()),
-        node.enroll_port.unwrap_or_default(),
+        node.ports.number(Listener::Native),
+        node.ports.get(Listener::Nats).map_or_else(|| "none".to_owned(), |port| port.to_string()),
+        node.ports.number(Listener::Enroll),
     );
     if let Some(stored) = context {
         text += &format!(

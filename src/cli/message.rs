@@ -4,9 +4,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use glocal_client::{Headers, Message, Opened, Publish, Sealer};
 use glocal_core::name::Class;
-use glocal_fabric::pki::base64;
 use serde_json::{Value, json};
 
 use super::output::{Out, escape};
@@ -153,7 +153,7 @@ pub(crate) fn object(
     let content = [
         ("subject", subject.into()),
         ("payload", text.ok().into()),
-        ("payload_base64", text.is_err().then(|| base64(payload)).into()),
+        ("payload_base64", text.is_err().then(|| BASE64_STANDARD.encode(payload)).into()),
         ("headers", (!headers.is_empty()).then(|| json!(pairs())).into()),
     ];
     facts.into_iter().chain(content).filter(|(_, value)| !value.is_null()).collect()

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use glocal_client::{BucketConfig, BucketKind, ObjectInfo, ObjectStore};
+use glocal_core::text::hex;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::{Value, json};
 
@@ -136,7 +137,7 @@ async fn info(home: &Home, Info { bucket, name }: Info) -> anyhow::Result<ExitCo
         ("size", link.is_none().then(|| show_size(object.size))),
         ("link", link),
         ("time", Some(show_time(object.time))),
-        ("sha256", object.sha256.as_ref().map(hex)),
+        ("sha256", object.sha256.map(|digest| hex(&digest))),
     ];
     let headers =
         object.meta.headers.iter().map(|(name, values)| ("header", Some(format!("{name}={}", values.join(", ")))));
@@ -222,18 +223,13 @@ fn members(object: &ObjectInfo) -> Value {
         "name": meta.name,
         "size": object.size,
         "chunks": object.chunks,
-        "sha256": object.sha256.as_ref().map(hex),
+        "sha256": object.sha256.map(|digest| hex(&digest)),
         "time": show_time(object.time),
         "description": Some(&meta.description).filter(|text| !text.is_empty()),
         "headers": Some(&meta.headers).filter(|map| !map.is_empty()),
         "metadata": Some(&meta.metadata).filter(|map| !map.is_empty()),
         "link": object.link.as_ref().map(|link| json!({ "bucket": link.bucket, "name": link.name })),
     }))
-}
-
-/// Formats a digest as `sha256sum` does.
-fn hex(digest: &[u8; 32]) -> String {
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Returns a display of transferred bytes. It is drawn only if standard error is a terminal, and erased when it is dropped.

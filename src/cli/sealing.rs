@@ -7,9 +7,9 @@ use std::path::PathBuf;
 use anyhow::anyhow;
 use glocal_client::{Client, ConnectOptions, OpenError, Opened, PemSource, Recipient, Sealed, Sealer};
 use glocal_core::name::NodeId;
+use glocal_core::text::hex;
 use glocal_core::time::UnixTime;
 use glocal_enroll::{AddressBook, EnrollError};
-use glocal_fabric::inspect::hex;
 use serde_json::Value;
 
 use super::WithHint as _;

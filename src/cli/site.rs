@@ -4,8 +4,9 @@
 //! in one directory, which can be moved.
 
 use std::fmt::Write as _;
+use std::io::Write as _;
 use std::net::{IpAddr, TcpListener, UdpSocket};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -13,9 +14,10 @@ use std::process::{Command, ExitCode};
 use anyhow::Context as _;
 use glocal_controller::Directory;
 use glocal_controller::directory::FABRIC;
+use glocal_core::listener::{Listener, Ports, Transport};
 use glocal_core::name::NodeId;
 use glocal_enroll::api::NodeSettings;
-use glocal_fabric::files::{self, PUBLIC, SECRET_DIRECTORY};
+use glocal_files::{Draft, PUBLIC, PUBLIC_DIRECTORY, SECRET_DIRECTORY, make_directory};
 use glocal_node::config::{Config, SOCKET};
 use rustix::process::geteuid;
 
@@ -125,7 +127,7 @@ impl Site {
                 "pass a shorter --dir",
             ));
         }
-        files::make_directory(dir, SECRET_DIRECTORY)
+        make_directory(dir, SECRET_DIRECTORY)
             .with_context(|| format!("cannot make '{}'", dir.display()))
             .hint("pass another --dir")?;
         if self.is_service && dir.metadata()?.uid() == 0 {
@@ -168,10 +170,12 @@ impl Site {
         }
         let text = self.config_text(node, settings, paths)? + more;
         let write = || {
-            files::make_directory(file.parent().unwrap_or(&self.dir), 0o755)?;
-            files::write(&file, text.as_bytes(), PUBLIC, false)?;
+            make_directory(file.parent().unwrap_or(&self.dir), PUBLIC_DIRECTORY)?;
+            let mut draft = Draft::begin(&file, PUBLIC)?;
             // The service must be able to read it, whatever the mask of this process is.
-            std::fs::set_permissions(&file, std::fs::Permissions::from_mode(PUBLIC))
+            draft.set_mode(PUBLIC)?;
+            draft.write_all(text.as_bytes())?;
+            draft.create()
         };
         let write = || write().with_context(|| format!("cannot write '{}'", file.display()));
         if self.is_service { write() } else { self.as_owner(write) }
@@ -190,8 +194,8 @@ impl Site {
         }
         writeln!(text, "tenant_id = {}\n", quote(&settings.operator))?;
         writeln!(text, "listen_address = \"{}\"", settings.listen)?;
-        for Port { key, number, .. } in ports(settings) {
-            writeln!(text, "{key} = {number}")?;
+        for (listener, port) in settings.ports.of_broker() {
+            writeln!(text, "{} = {port}", listener.key())?;
         }
         writeln!(text, "ops_listen = {}\n", quote(&settings.ops_listen))?;
         writeln!(text, "state_dir = {}", self.setting("."))?;
@@ -246,33 +250,15 @@ impl Site {
     }
 }
 
-/// A port of a broker.
-pub(crate) struct Port {
-    pub(crate) key: &'static str,
-    pub(crate) number: u16,
-    pub(crate) is_udp: bool,
-}
-
-/// Returns the ports at a broker's `listen_address`.
-pub(crate) fn ports(settings: &NodeSettings) -> Vec<Port> {
-    let all = [
-        ("broker_port", Some(settings.broker_port), false),
-        ("quic_port", Some(settings.quic_port), true),
-        ("bridge_port", Some(settings.bridge_port), true),
-        ("nats_port", settings.nats_port, false),
-        ("nats_ws_port", settings.nats_ws_port, false),
-        ("http_port", settings.http_port, false),
-    ];
-    all.into_iter().filter_map(|(key, number, is_udp)| Some(Port { key, number: number?, is_udp })).collect()
-}
-
-impl Port {
-    /// Returns true if another program has the port. The broker's start reports all other errors.
-    pub(crate) fn is_taken(&self, address: IpAddr) -> bool {
-        let address = (address, self.number);
-        let error = if self.is_udp { UdpSocket::bind(address).err() } else { TcpListener::bind(address).err() };
+/// Returns the first listener whose port another program has, with that port. The broker's start reports all other errors.
+pub(crate) fn taken_port(address: IpAddr, ports: Ports) -> Option<(Listener, u16)> {
+    ports.fixed().find(|&(listener, port)| {
+        let error = match listener.transport() {
+            Transport::Tcp => TcpListener::bind((address, port)).err(),
+            Transport::Udp => UdpSocket::bind((address, port)).err(),
+        };
         error.is_some_and(|error| error.kind() == std::io::ErrorKind::AddrInUse)
-    }
+    })
 }
 
 /// Returns a path as one word of a shell.

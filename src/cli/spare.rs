@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use glocal_client::{ConnectOptions, PemSource};
 use glocal_controller::directory::write;
+use glocal_core::text::hex;
 use glocal_enroll::{Chain, check_writable};
 use glocal_fabric::apply::now;
-use glocal_fabric::inspect::hex;
 
 use super::context::Store;
 use super::owner::as_owner;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use glocal_core::limits::CLIENT_REQUESTS_MAX;
+use glocal_core::text::hex;
 use tokio::time::Instant;
 
 use crate::Client;
@@ -188,5 +189,5 @@ pub(crate) fn token() -> String {
         // The seed of hash maps is random, too, but not made for secrets.
         bytes = crate::establish::random().to_le_bytes();
     }
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex(&bytes)
 }

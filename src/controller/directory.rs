@@ -19,10 +19,11 @@ use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_enroll::api::NodeSettings;
 use glocal_fabric::apply::{APPLIED_PLAN, now};
 use glocal_fabric::bundle::{self, Revocations};
-use glocal_fabric::files::{self, SECRET, SECRET_DIRECTORY};
+use glocal_fabric::files;
 use glocal_fabric::pki::Ca;
 use glocal_fabric::plan::NodePlan;
 use glocal_fabric::{Above, Applied, ApplyError, Event, FileError, Options, Plan, Renew, Running, issue};
+use glocal_files::{SECRET, SECRET_DIRECTORY, make_directory};
 use glocal_node::config::{ADDRESSES, Config, ConfigErrors};
 
 use self::removed::Removed;
@@ -310,7 +311,7 @@ impl Turn<'_> {
             reports::forget(directory, &gone.id);
         }
         let marker = directory.path(UNFINISHED);
-        std::fs::remove_file(&marker).map_err(FileError::at(&marker))?;
+        glocal_files::remove(&marker).map_err(FileError::at(&marker))?;
         Ok(Changed { plan, applied, events, revokes })
     }
 
@@ -353,12 +354,7 @@ pub fn settings_of(node: &NodePlan, operator: &str) -> NodeSettings {
         role: node.role.as_str().to_owned(),
         operator: operator.to_owned(),
         listen: node.listen,
-        broker_port: node.broker_port,
-        quic_port: node.quic_port,
-        bridge_port: node.bridge_port,
-        nats_port: node.nats_port,
-        nats_ws_port: node.nats_ws_port,
-        http_port: node.http_port,
+        ports: node.ports,
         ops_listen: node.ops_listen.clone(),
     }
 }
@@ -392,14 +388,14 @@ pub fn write_addresses(state: &Path, addresses: &Addresses) -> Result<bool, File
 /// [`FileError`].
 pub fn write(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
     if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-        files::make_directory(parent, SECRET_DIRECTORY).map_err(FileError::at(parent))?;
+        make_directory(parent, SECRET_DIRECTORY).map_err(FileError::at(parent))?;
     }
-    files::write(path, bytes, SECRET, true).map_err(FileError::at(path))
+    glocal_files::replace(path, bytes, SECRET).map_err(FileError::at(path))
 }
 
 /// Waits for a lock in a directory. The system releases it when the file is closed or the process ends.
 fn lock(directory: &Path, name: &str) -> Result<File, FileError> {
-    files::make_directory(directory, SECRET_DIRECTORY).map_err(FileError::at(directory))?;
+    make_directory(directory, SECRET_DIRECTORY).map_err(FileError::at(directory))?;
     let path = directory.join(name);
     let file = OpenOptions::new().write(true).create(true).truncate(false).mode(SECRET).open(&path);
     let file = file.map_err(FileError::at(&path))?;

@@ -3,10 +3,11 @@
 //! Each change names `home` and `resigner`. With their defaults, a second broker would end all streams.
 
 use glocal_core::access::bundle::{Bundle, Home};
+use glocal_core::listener::{Listener, PORT_DEFAULT};
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_fabric::Plan;
 use glocal_fabric::diff::some;
-use glocal_fabric::plan::{BROKER_PORT_DEFAULT, NodeRole, TenantPlan, loopback};
+use glocal_fabric::plan::{NodeRole, TenantPlan, loopback};
 use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, value};
 
 pub use self::config::controller_config;
@@ -48,6 +49,18 @@ pub struct NewBroker {
     pub nats_port: Option<u16>,
 }
 
+impl NewBroker {
+    /// Returns the port that the command has given to a listener. The plan refuses a number that is too large.
+    fn port_of(&self, listener: Listener) -> Option<i64> {
+        match listener {
+            Listener::Native | Listener::Bridge => self.port.map(i64::from),
+            Listener::Quic => self.port.map(|port| i64::from(port) + 1),
+            Listener::Nats => self.nats_port.map(i64::from),
+            Listener::NatsWs | Listener::Http | Listener::Enroll => None,
+        }
+    }
+}
+
 /// A tenant for a plan.
 #[derive(Clone, Debug)]
 pub struct NewTenant {
@@ -77,7 +90,7 @@ pub fn first_plan(fabric: &Label, broker: &NewBroker, enroll_port: u16, tenants:
     append(&mut document, "region").insert("name", value(broker.id.region().as_str()));
     let node = append(&mut document, "node");
     describe_broker(node, broker, NodeRole::Global);
-    node.insert("enroll_port", value(i64::from(enroll_port)));
+    node.insert(Listener::Enroll.key(), value(i64::from(enroll_port)));
     for tenant in tenants {
         let home = tenant.home.as_ref().unwrap_or(&broker.id).clone().into();
         describe_tenant(append(&mut document, "tenant"), tenant, Some(&home));
@@ -118,7 +131,7 @@ impl Draft {
 
     /// Gives the controller a public address for tokens and renewals.
     pub fn set_enroll_address(&mut self, address: &glocal_core::name::HostPort) {
-        for table in tables(&mut self.document, "node").filter(|table| table.contains_key("enroll_port")) {
+        for table in tables(&mut self.document, "node").filter(|table| table.contains_key(Listener::Enroll.key())) {
             extend(table, "hosts", [address.host()]);
             table.insert("enroll_address", value(address.to_string()));
         }
@@ -134,7 +147,7 @@ impl Draft {
         }
         self.document.insert("resigner", value(node.to_string()));
         if let Some(table) = self.find("node", "name", &node.to_string()) {
-            table.insert("enroll_port", value(i64::from(enroll_port)));
+            table.insert(Listener::Enroll.key(), value(i64::from(enroll_port)));
         }
     }
 
@@ -399,7 +412,7 @@ impl Draft {
 fn describe_broker(table: &mut Table, broker: &NewBroker, role: NodeRole) {
     table.insert("name", value(broker.id.to_string()));
     table.insert("role", value(role.as_str()));
-    let port = broker.port.or(Some(BROKER_PORT_DEFAULT));
+    let port = broker.port.or(Some(PORT_DEFAULT));
     let nats_port = broker.nats_port.or(Some(NATS_PORT_DEFAULT));
     set_given(table, &NewBroker { port, nats_port, ..broker.clone() });
 }
@@ -415,13 +428,10 @@ fn set_given(table: &mut Table, broker: &NewBroker) {
             extend(table, "hosts", ["localhost"]);
         }
     }
-    if let Some(port) = broker.port.map(i64::from) {
-        table.insert("broker_port", value(port));
-        table.insert("quic_port", value(port + 1));
-        table.insert("bridge_port", value(port));
-    }
-    if let Some(port) = broker.nats_port {
-        table.insert("nats_port", value(i64::from(port)));
+    for listener in Listener::ALL {
+        if let Some(port) = broker.port_of(listener) {
+            table.insert(listener.key(), value(port));
+        }
     }
 }
 

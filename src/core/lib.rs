@@ -11,7 +11,7 @@
 //!
 //! | modules | contents |
 //! | --- | --- |
-//! | [`limits`], [`time`], [`guard`], [`hash`], [`text`], [`mod@format`] | constants, and values without dependencies |
+//! | [`limits`], [`time`], [`guard`], [`hash`], [`text`], [`mod@format`], [`listener`] | constants, and values without dependencies |
 //! | [`name`], [`headers`], [`home`], [`inquiry`], [`jetstream`], [`keys`], [`deny`], [`count`] | vocabulary: names, keys, reasons and counters |
 //! | [`quota`] | shares of rate, memory and processor time |
 //! | [`access`] | principals, the signed bundle, and rules about names |
@@ -39,6 +39,7 @@ pub mod inquiry;
 pub mod jetstream;
 pub mod keys;
 pub mod limits;
+pub mod listener;
 pub mod mesh;
 pub mod name;
 pub mod policy;

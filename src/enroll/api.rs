@@ -2,8 +2,11 @@
 //!
 //! Readers ignore unknown fields, so a later release can add some.
 
+mod ports;
+
 use std::collections::BTreeMap;
 
+use glocal_core::listener::Ports;
 use serde::{Deserialize, Serialize};
 
 /// Route that describes the token whose secret is the request's password.
@@ -66,19 +69,9 @@ pub struct NodeSettings {
     pub operator: String,
     /// Address of the listeners.
     pub listen: std::net::IpAddr,
-    /// Port of native clients over TLS/TCP.
-    pub broker_port: u16,
-    /// Port of native clients over QUIC.
-    pub quic_port: u16,
-    /// Port of bridges.
-    pub bridge_port: u16,
-    /// Port of NATS clients.
-    pub nats_port: Option<u16>,
-    /// Port of NATS clients over WebSocket.
-    pub nats_ws_port: Option<u16>,
-    /// Port of HTTP clients.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub http_port: Option<u16>,
+    /// Ports, each in a field with the key of its listener. Those that only a controller opens are left out.
+    #[serde(flatten, with = "ports")]
+    pub ports: Ports,
     /// Address of metrics and health, or `off`.
     pub ops_listen: String,
 }

@@ -1,9 +1,11 @@
 //! The file of a certificate that is renewed. It may be read-only, or mounted into a container by itself.
 
-use std::fs::{File, OpenOptions};
+use std::fs::OpenOptions;
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+
+use glocal_files::{Draft, SECRET};
 
 /// Replaces an existing file atomically. Its mode and owner stay, and so does a link to it.
 ///
@@ -11,16 +13,13 @@ use std::path::Path;
 /// The error of the file system. The file is then unchanged.
 pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let path = path.canonicalize()?;
-    let directory = path.parent().unwrap_or(Path::new("/"));
     let old = path.metadata()?;
-    let mut file = tempfile::NamedTempFile::new_in(directory)?;
-    file.write_all(bytes)?;
+    let mut draft = Draft::begin(&path, SECRET)?;
     // Only root can give a file away. For other users, the mode decides who can read it.
-    let _ = std::os::unix::fs::fchown(file.as_file(), Some(old.uid()), Some(old.gid()));
-    file.as_file().set_permissions(old.permissions())?;
-    file.as_file().sync_all()?;
-    file.persist(&path)?;
-    File::open(directory)?.sync_all()
+    let _ = std::os::unix::fs::fchown(draft.file(), Some(old.uid()), Some(old.gid()));
+    draft.set_mode(old.mode())?;
+    draft.write_all(bytes)?;
+    draft.replace()
 }
 
 /// Checks that a renewal can write to a certificate's file. Its contents stay.

@@ -10,6 +10,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use glocal_core::access::identity::KeyId;
 use glocal_core::name::{HostPort, Label};
+use glocal_core::text::{hex, parse_hex};
 
 use self::pasted::Pasted;
 
@@ -43,23 +44,19 @@ impl Secret {
     /// Parses 32 hex digits.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        // The parser of numbers would also accept a sign.
-        if text.len() != SECRET_DIGITS || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return None;
-        }
-        Some(Self(u128::from_str_radix(text, 16).ok()?.to_be_bytes()))
+        parse_hex(text)?.try_into().ok().map(Self)
     }
 
     /// Returns the secret in hex digits.
     #[must_use]
     pub fn reveal(&self) -> String {
-        format!("{:032x}", u128::from_be_bytes(self.0))
+        hex(&self.0)
     }
 
     /// Returns the SHA-256 of the secret in hex digits. The controller stores only this.
     #[must_use]
     pub fn digest(&self) -> String {
-        glocal_pki::sha256(&self.0).iter().map(|byte| format!("{byte:02x}")).collect()
+        hex(&glocal_pki::sha256(&self.0))
     }
 
     /// Returns the public id of the token, which is the start of its digest.

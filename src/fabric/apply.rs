@@ -14,9 +14,10 @@ use glocal_core::access::bundle::Home;
 use glocal_core::limits::VALIDITY_DAYS_MAX;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
+use glocal_files::{PUBLIC_DIRECTORY, SECRET, SECRET_DIRECTORY, make_directory};
 
 use crate::bundle::{BundleFileError, Revocations};
-use crate::files::{self, FileError};
+use crate::files::FileError;
 use crate::pki::PkiError;
 use crate::plan::Plan;
 
@@ -289,7 +290,7 @@ pub fn apply_at(
         // Finds conflicts before anything is written to the directory.
         prepare::prepare(plan, Some(out), options, now)?;
     }
-    files::make_directory(out, 0o755).map_err(FileError::at(out))?;
+    make_directory(out, PUBLIC_DIRECTORY).map_err(FileError::at(out))?;
     let _lock = lock(out)?;
     // Another apply may have changed the files before the lock was taken.
     let prepared = prepare::prepare(plan, Some(out), options, now)?;
@@ -301,9 +302,10 @@ pub fn apply_at(
             if let Some(directory) = path.parent()
                 && ready.insert(directory.to_path_buf())
             {
-                files::make_directory(directory, files::SECRET_DIRECTORY).map_err(FileError::at(directory))?;
+                make_directory(directory, SECRET_DIRECTORY).map_err(FileError::at(directory))?;
             }
-            files::write(&path, &write.bytes, write.mode, write.replace).map_err(FileError::at(&path))?;
+            let store = if write.replace { glocal_files::replace } else { glocal_files::create };
+            store(&path, &write.bytes, write.mode).map_err(FileError::at(&path))?;
         }
         progress(item.event());
     }
@@ -313,7 +315,7 @@ pub fn apply_at(
 /// Excludes other applies from a directory until the returned file is dropped.
 pub(crate) fn lock(out: &Path) -> Result<File, ApplyError> {
     let path = out.join(".lock");
-    let file = OpenOptions::new().write(true).create(true).truncate(false).mode(files::SECRET).open(path);
+    let file = OpenOptions::new().write(true).create(true).truncate(false).mode(SECRET).open(path);
     let file = file.map_err(FileError::at(out))?;
     match file.try_lock() {
         Ok(()) => Ok(file),

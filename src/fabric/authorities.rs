@@ -5,9 +5,10 @@
 use std::path::{Path, PathBuf};
 
 use glocal_core::time::UnixTime;
+use glocal_files::PUBLIC;
 
 use crate::bundle::EPOCH;
-use crate::files::{self, FileError, PUBLIC};
+use crate::files::FileError;
 use crate::inspect::inspect;
 use crate::issue::read_certificates;
 use crate::node_config::SIGNING_CERTIFICATE;
@@ -54,7 +55,7 @@ pub fn renew(plan: &Plan, directory: &Path, root: &Ca, now: UnixTime) -> Result<
             None => pki::bundle_key_params(&plan.fabric, EPOCH, now),
         };
         let renewed = params.and_then(|params| pki::certify_again(params, &old, root)).map_err(FileError::at(&file))?;
-        files::write(&file, pki::to_pem(&renewed).as_bytes(), PUBLIC, true).map_err(FileError::at(&file))?;
+        glocal_files::replace(&file, pki::to_pem(&renewed).as_bytes(), PUBLIC).map_err(FileError::at(&file))?;
     }
     Ok(())
 }

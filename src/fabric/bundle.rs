@@ -14,6 +14,7 @@ use glocal_core::access::bundle::{
 };
 use glocal_core::access::identity::KeyId;
 use glocal_core::limits::BUNDLE_BYTES_MAX;
+use glocal_core::listener::Listener;
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_core::time::UnixTime;
 use glocal_pki::{HeadError, Roots};
@@ -85,8 +86,8 @@ impl Contents {
                 tenant: plan.operator.clone(),
                 issuers: keys.regions.get(node.id.region()).copied().into_iter().collect(),
                 clients: ClientAddresses {
-                    nats: node.client_address(node.nats_port),
-                    nats_ws: node.client_address(node.nats_ws_port),
+                    nats: node.client_address(Listener::Nats),
+                    nats_ws: node.client_address(Listener::NatsWs),
                 },
             })
             .collect();

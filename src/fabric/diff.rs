@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use glocal_core::access::bundle::{Bundle, Head, KNOWN_EXTENSIONS, Member, Revocation, Section};
 use glocal_core::access::identity::KeyId;
+use glocal_core::text::hex;
 
-use crate::inspect::{Certificate, date, hex};
+use crate::inspect::{Certificate, date};
 use crate::own_ca;
 
 /// Returns the differences between `before` and `after`, one per line: `+` for added, `-` for removed, `~` for changed

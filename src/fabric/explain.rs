@@ -6,13 +6,14 @@
 use glocal_core::access::bundle::{Bundle, Connection};
 use glocal_core::access::identity::{LeafName, Principal, Role, leaf_name};
 use glocal_core::deny::Deny;
+use glocal_core::text::hex;
 use glocal_core::time::UnixTime;
 use glocal_pki::{Roots, Usage, VerifiedChain};
 use glocal_wire::bundle::Envelope;
 use rustls_pki_types::CertificateDer;
 use x509_parser::x509::X509Version;
 
-use crate::inspect::{date, hex, inspect};
+use crate::inspect::{date, inspect};
 use crate::{bundle, pki};
 
 const VERSION_1: &str = "it has X.509 version 1, and version 3 is needed; give 'openssl x509 -req' an -extfile with \

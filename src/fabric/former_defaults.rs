@@ -3,6 +3,7 @@
 //! The first release listened on `127.0.0.1`, and served metrics on any free port. A configuration that still has such a value for a
 //! key that the plan leaves out gets another one without a change of the plan.
 
+use glocal_core::listener::Listener;
 use glocal_core::name::HostPort;
 
 use crate::plan::{EdgePlan, NodePlan, Plan};
@@ -49,7 +50,7 @@ fn former_address(plan: &Plan, edge: &EdgePlan) -> Option<String> {
     } else {
         accept.listen.to_string()
     };
-    Some(HostPort::new(&host, accept.bridge_port).ok()?.to_string())
+    Some(HostPort::new(&host, accept.ports.number(Listener::Bridge)).ok()?.to_string())
 }
 
 /// Returns the address that a configuration dials for an edge.

@@ -4,6 +4,7 @@
 //! ends.
 
 use glocal_core::access::identity::{Fingerprint, KeyId};
+use glocal_core::text::hex;
 use glocal_core::time::UnixTime;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -84,12 +85,6 @@ pub fn date(time: UnixTime) -> String {
         .ok()
         .and_then(|date| date.format(&Rfc3339).ok())
         .unwrap_or_else(|| time.to_string())
-}
-
-/// Formats bytes as hex digits.
-#[must_use]
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 
 /// Removes the leading zeros that DER adds to a serial number.

@@ -10,6 +10,7 @@ use glocal_core::deny::Deny;
 use glocal_core::limits::PEM_BYTES_MAX;
 use glocal_core::name::Label;
 use glocal_core::time::UnixTime;
+use glocal_files::{PUBLIC, SECRET, SECRET_DIRECTORY, make_directory};
 use glocal_pki::Roots;
 use rcgen::KeyPair;
 use rustls_pki_types::CertificateDer;
@@ -17,7 +18,7 @@ use rustls_pki_types::CertificateDer;
 use crate::apply::now;
 use crate::bundle;
 use crate::explain::explain_renewed;
-use crate::files::{self, FileError, PUBLIC, SECRET};
+use crate::files::{self, FileError};
 use crate::inspect::date;
 use crate::pki::{self, BACKDATE_SECONDS, Ca, LeafKind, LeafRequest, PkiError};
 
@@ -159,10 +160,10 @@ pub fn issue(
             "exists and is not overwritten; move certificate and key away, or choose another --out",
         ));
     }
-    files::make_directory(out, files::SECRET_DIRECTORY).map_err(FileError::at(out))?;
-    files::write(&key_path, leaf_key.serialize_pem().as_bytes(), SECRET, false).map_err(FileError::at(&key_path))?;
+    make_directory(out, SECRET_DIRECTORY).map_err(FileError::at(out))?;
+    glocal_files::create(&key_path, leaf_key.serialize_pem().as_bytes(), SECRET).map_err(FileError::at(&key_path))?;
     let chain = pki::to_pem(&der) + &pki::to_pem(ca.der());
-    files::write(&pem_path, chain.as_bytes(), PUBLIC, false).map_err(FileError::at(&pem_path))?;
+    glocal_files::create(&pem_path, chain.as_bytes(), PUBLIC).map_err(FileError::at(&pem_path))?;
     Ok(Issued { certificate: pem_path, key: key_path, der })
 }
 

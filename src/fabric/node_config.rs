@@ -3,6 +3,8 @@
 use std::fmt::Write;
 
 use glocal_core::format::{self, NewerFormat};
+use glocal_core::listener::Listener;
+use glocal_core::text::hex;
 
 use crate::plan::{EdgePlan, NodePlan, NodeRole, Plan};
 
@@ -35,9 +37,8 @@ pub(crate) fn check_format(text: &str) -> Result<(), NewerFormat> {
 
 /// Returns a note if the plan has changed since an edited file was written, and the file differs from the `planned` one.
 pub(crate) fn kept_out(edited: &str, planned: &str) -> Option<String> {
-    /// Keys that a change of the plan can remove.
-    const OPTIONAL: [&str; 6] =
-        ["nats_port", "nats_ws_port", "http_port", "bundle_signing_certificate", "bundle_signing_key_file", "edges"];
+    /// Keys that a change of the plan can remove, beside those of listeners.
+    const OPTIONAL: [&str; 3] = ["bundle_signing_certificate", "bundle_signing_key_file", "edges"];
     let mark = planned.lines().next()?.strip_prefix(MARK)?;
     if edited.contains(mark) {
         return None;
@@ -46,7 +47,8 @@ pub(crate) fn kept_out(edited: &str, planned: &str) -> Option<String> {
     let changed = planned.iter().filter(|(key, value)| edited.get(*key) != Some(value));
     let changed =
         changed.map(|(key, value)| if value.is_array() { format!("[[{key}]]") } else { format!("{key} = {value}") });
-    let removed = OPTIONAL.into_iter().filter(|key| edited.contains_key(*key) && !planned.contains_key(*key));
+    let optional = Listener::of_broker().map(Listener::key).chain(OPTIONAL);
+    let removed = optional.filter(|key| edited.contains_key(*key) && !planned.contains_key(*key));
     let list = crate::diff::join(changed.chain(removed.map(|key| format!("no {key}"))));
     (!list.is_empty()).then(|| {
         format!(
@@ -57,7 +59,7 @@ pub(crate) fn kept_out(edited: &str, planned: &str) -> Option<String> {
 }
 
 fn hash(body: &str) -> String {
-    glocal_pki::sha256(body.as_bytes()).iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+    hex(&glocal_pki::sha256(body.as_bytes())[..8])
 }
 
 fn body(plan: &Plan, node: &NodePlan) -> String {
@@ -68,7 +70,7 @@ fn body(plan: &Plan, node: &NodePlan) -> String {
     );
     let role = |role| node.role == role;
     let signing = |file: &str| if plan.resigner.as_ref() == Some(&node.id) { quoted(file) } else { String::new() };
-    let lines = [
+    let identity = [
         ("regionname", quoted(node.id.region().as_str())),
         ("agentname", quoted(node.id.agent().as_str())),
         ("is_global", role(NodeRole::Global).to_string()),
@@ -77,12 +79,9 @@ fn body(plan: &Plan, node: &NodePlan) -> String {
         ("tenant_id", quoted(plan.operator.as_str())),
         ("", String::new()),
         ("listen_address", quoted(&node.listen.to_string())),
-        ("broker_port", node.broker_port.to_string()),
-        ("quic_port", node.quic_port.to_string()),
-        ("bridge_port", node.bridge_port.to_string()),
-        ("nats_port", optional(node.nats_port)),
-        ("nats_ws_port", optional(node.nats_ws_port)),
-        ("http_port", optional(node.http_port)),
+    ];
+    let ports = node.ports.of_broker().map(|(listener, port)| (listener.key(), port.to_string()));
+    let rest = [
         ("ops_listen", quoted(&node.ops_listen)),
         ("", String::new()),
         ("fabric_root", quoted("root.pem")),
@@ -94,7 +93,7 @@ fn body(plan: &Plan, node: &NodePlan) -> String {
         ("state_dir", quoted("state")),
     ];
     let store = node.store.iter().map(|(key, value)| (*key, quoted(value)));
-    for (key, value) in lines.into_iter().chain(store) {
+    for (key, value) in identity.into_iter().chain(ports).chain(rest).chain(store) {
         if key.is_empty() {
             text.push('\n');
         } else if !value.is_empty() {
@@ -121,11 +120,6 @@ fn push_edge(text: &mut String, node: &NodePlan, edge: &EdgePlan) {
         quoted(&peer.to_string()),
         tenants.join(", ")
     );
-}
-
-/// Formats a port. Returns an empty string if there is no listener.
-fn optional(port: Option<u16>) -> String {
-    port.map_or_else(String::new, |port| port.to_string())
 }
 
 /// Formats a TOML string. Most values have a checked grammar; hosts may need escapes.

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use glocal_core::access::identity::{KeyId, put_leaf_first};
 use glocal_core::access::pem::{self, PemError};
 use glocal_core::name::{HostPort, Label, NodeId, TenantId};
@@ -120,26 +121,10 @@ pub fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, PkiErro
     Ok(list)
 }
 
-/// Encodes bytes as base64 with padding (RFC 4648).
-#[must_use]
-pub fn base64(bytes: &[u8]) -> String {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for group in bytes.chunks(3) {
-        let bits = group.iter().fold(0u32, |bits, b| (bits << 8) | u32::from(*b)) << (8 * (3 - group.len()));
-        for place in 0..4 {
-            let index = (bits >> (18 - 6 * place)) & 63;
-            let letter = ALPHABET.get(index as usize).filter(|_| place <= group.len());
-            text.push(char::from(*letter.unwrap_or(&b'=')));
-        }
-    }
-    text
-}
-
 /// Encodes a certificate as PEM.
 #[must_use]
 pub fn to_pem(der: &[u8]) -> String {
-    let lines: String = der.chunks(48).map(|line| base64(line) + "\n").collect();
+    let lines: String = der.chunks(48).map(|line| BASE64_STANDARD.encode(line) + "\n").collect();
     format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
 }
 
@@ -426,19 +411,5 @@ fn serial() -> Result<SerialNumber, PkiError> {
         if bytes.first().is_some_and(|first| *first != 0) {
             return Ok(SerialNumber::from_slice(&bytes));
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn base64_follows_the_rfc() {
-        let vectors = [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v"), ("foobar", "Zm9vYmFy")];
-        for (plain, coded) in vectors {
-            assert_eq!(base64(plain.as_bytes()), coded);
-        }
-        assert_eq!(base64(&[0xfb, 0xff]), "+/8=");
     }
 }

@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use glocal_core::access::bundle::{AgentRule, EdgeTerms, Grant, StreamTerms};
+use glocal_core::listener::{Listener, Ports};
 use glocal_core::name::{HostPort, Label, NodeId, TenantId};
 use glocal_core::quota::rate::RateLimits;
 use glocal_core::time::UnixTime;
@@ -24,7 +25,6 @@ mod parse;
 mod part;
 mod public;
 mod reach;
-mod read;
 mod sealed;
 mod served;
 mod splits;
@@ -42,13 +42,7 @@ pub use topology::loopback;
 pub const LEAF_DAYS_DEFAULT: u32 = 90;
 /// Default validity of the bundle, in days.
 pub const BUNDLE_DAYS_DEFAULT: u32 = 30;
-/// Default port of native clients over TLS/TCP.
-pub const BROKER_PORT_DEFAULT: u16 = 32010;
-/// Default port of native clients over QUIC.
-pub const QUIC_PORT_DEFAULT: u16 = 32011;
-/// Default port of bridges, UDP.
-pub const BRIDGE_PORT_DEFAULT: u16 = 32010;
-/// Default port of metrics and health, for a broker with [`BROKER_PORT_DEFAULT`].
+/// Default port of metrics and health, for a broker with the default `broker_port`.
 pub const OPS_PORT_DEFAULT: u16 = 32080;
 /// Port of the controller's enrolment, unless its operator chooses another.
 pub const ENROLL_PORT_DEFAULT: u16 = 32020;
@@ -127,22 +121,10 @@ pub struct NodePlan {
     pub hosts: Vec<String>,
     /// Address of its listeners.
     pub listen: IpAddr,
-    /// Port of native clients over TLS/TCP; 0 means any free port.
-    pub broker_port: u16,
-    /// Port of native clients over QUIC; 0 means any free port.
-    pub quic_port: u16,
-    /// Port of bridges; 0 means any free port.
-    pub bridge_port: u16,
-    /// Port of NATS clients over mutual TLS; `None` means no listener, 0 any free port.
-    pub nats_port: Option<u16>,
-    /// Port of NATS clients over WebSocket; `None` means no listener, 0 any free port.
-    pub nats_ws_port: Option<u16>,
-    /// Port of HTTP clients; `None` means no listener, 0 any free port.
-    pub http_port: Option<u16>,
+    /// Ports of its listeners.
+    pub ports: Ports,
     /// Address of metrics and health.
     pub ops_listen: String,
-    /// Port on which the controller enrols brokers and agents; `None` for all other brokers.
-    pub enroll_port: Option<u16>,
     /// Addresses that others dial instead of these ports.
     pub public: PublicAddresses,
     /// True if the broker makes its own key, and gets its files from the controller.
@@ -159,20 +141,25 @@ impl NodePlan {
         format!("{}-{}", self.id.region(), self.id.agent())
     }
 
+    /// Returns true if it enrols brokers and agents.
+    pub fn is_controller(&self) -> bool {
+        self.ports.get(Listener::Enroll).is_some()
+    }
+
     /// Returns the first of `hosts` that other machines can dial, otherwise the first one.
     fn host(&self) -> Option<&String> {
         self.hosts.iter().min_by_key(|host| topology::loopback(host).is_some())
     }
 
-    /// Returns the address at which clients reach one of its TCP ports. Without a public address, the host is the listen address if
+    /// Returns the address at which clients reach one of its listeners. Without a public address, the host is the listen address if
     /// the certificate contains it, otherwise the first one that other machines can dial. Returns `None` if the port is not fixed.
-    pub fn client_address(&self, port: Option<u16>) -> Option<HostPort> {
-        if let Some(public) = self.public.tcp.get(&port?) {
+    pub fn client_address(&self, listener: Listener) -> Option<HostPort> {
+        if let Some(public) = self.public.get(&listener) {
             return Some(public.clone());
         }
         let listen = self.listen.to_string();
         let host = self.hosts.iter().find(|host| **host == listen).or_else(|| self.host())?;
-        HostPort::new(host, port?).ok()
+        HostPort::new(host, self.ports.get(listener)?).ok()
     }
 }
 
@@ -281,13 +268,12 @@ impl Plan {
 
     /// Returns the broker that enrols others and renews their certificates.
     pub fn controller(&self) -> Option<&NodePlan> {
-        self.nodes.iter().find(|node| node.enroll_port.is_some())
+        self.nodes.iter().find(|node| node.is_controller())
     }
 
     /// Returns the address at which brokers and agents reach the controller's `enroll_port`.
     pub fn controller_address(&self) -> Option<HostPort> {
-        let controller = self.controller()?;
-        controller.client_address(controller.enroll_port)
+        self.controller()?.client_address(Listener::Enroll)
     }
 
     /// Returns the edges of a broker, in the order of the plan.

@@ -8,12 +8,13 @@ use std::path::{Path, PathBuf};
 use glocal_core::limits::VALIDITY_DAYS_MAX;
 use glocal_core::name::TenantId;
 use glocal_core::time::UnixTime;
+use glocal_files::{PUBLIC, SECRET};
 use glocal_wire::bundle::{Envelope, decode_head, decode_section, encode_head};
 use rcgen::SigningKey;
 
 use crate::apply::{ApplyError, lock};
 use crate::bundle::{self, BundleFileError};
-use crate::files::{self, FileError};
+use crate::files::FileError;
 use crate::issue;
 use crate::pki::{self, DAY_SECONDS, PkiError};
 
@@ -68,10 +69,10 @@ pub fn resign(out: &Path, days: Option<u32>, above: u64, now: UnixTime) -> Resul
 
     let fresh = signed_afresh(out, &envelope, days, next, now)?;
     // Writes the main bundle first: after an error, the other files are only older.
-    write(&out.join(&main), &fresh, files::SECRET)?;
+    write(&out.join(&main), &fresh, SECRET)?;
     let mut files = vec![main];
     for Selection { path, tenants, node } in selections {
-        write(&out.join(&path), &bundle::narrow(&fresh, &tenants, node)?, files::PUBLIC)?;
+        write(&out.join(&path), &bundle::narrow(&fresh, &tenants, node)?, PUBLIC)?;
         files.push(path);
     }
 
@@ -91,7 +92,7 @@ struct Selection {
 
 fn write(file: &Path, envelope: &Envelope, mode: u32) -> Result<(), ApplyError> {
     let bytes = envelope.encode().map_err(BundleFileError::Codec)?;
-    Ok(files::write(file, &bytes, mode, true).map_err(FileError::at(file))?)
+    Ok(glocal_files::replace(file, &bytes, mode).map_err(FileError::at(file))?)
 }
 
 fn signed_afresh(

@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use glocal_client::{Acknowledgement, BucketConfig, BucketInfo, ObjectInfo, Publish};
+use glocal_core::text::hex;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use time::OffsetDateTime;
@@ -292,7 +293,7 @@ impl From<BucketInfo> for Bucket {
 
 impl From<&ObjectInfo> for StoredObject {
     fn from(info: &ObjectInfo) -> Self {
-        let sha256 = info.sha256.iter().flatten().map(|byte| format!("{byte:02x}")).collect();
+        let sha256 = info.sha256.map(|digest| hex(&digest)).unwrap_or_default();
         Self { name: info.meta.name.clone(), size: info.size, sha256 }
     }
 }

@@ -21,12 +21,13 @@ mod value;
 mod walk;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use glocal_core::access::naming::NamingMode;
 use glocal_core::access::sink::Sink;
 use glocal_core::limits::CONFIG_BYTES_MAX;
+use glocal_core::listener::{Listener, Ports};
 use glocal_core::name::{HostPort, Label, NodeId, OwnedName, TenantId};
 use glocal_core::quota::rate::RateBounds;
 
@@ -76,22 +77,14 @@ pub struct Config {
     pub controller: Option<ControllerConfig>,
     /// `global_controller_host` and `global_controller_port`: see [`Config::addresses_of`].
     pub uplink: Option<HostPort>,
-    /// `listen_address` with `broker_port`: native sessions over TLS/TCP. Port 0 lets the system choose.
-    pub native_tcp: SocketAddr,
-    /// `listen_address` with `quic_port`: native sessions over QUIC.
-    pub native_quic: SocketAddr,
-    /// `listen_address` with `bridge_port`: bridges over QUIC.
-    pub bridge: SocketAddr,
-    /// `nats_port` with `listen_address`.
-    pub nats_tcp: Option<SocketAddr>,
+    /// `listen_address`: local address of all `ports`.
+    pub listen_address: IpAddr,
+    /// The keys of all listeners.
+    pub ports: Ports,
     /// `nats_tls_first_ms`: time that a client on `nats_port` has to begin with TLS before the broker sends INFO in clear text.
     pub nats_tls_first_ms: u64,
-    /// `nats_ws_port` with `listen_address`.
-    pub nats_ws: Option<SocketAddr>,
     /// `nats_ws_allowed_origins`: origins of web pages that may open the WebSocket.
     pub nats_ws_allowed_origins: Vec<String>,
-    /// `http_port` with `listen_address`.
-    pub http: Option<SocketAddr>,
     /// `http_allowed_origins`: origins of web pages that may use `http_port`.
     pub http_allowed_origins: Vec<String>,
     /// `ops_listen`: metrics and health over HTTP; `None` if `off`.
@@ -305,6 +298,11 @@ impl Config {
         }
     }
 
+    /// Returns the local address of a listener. Its port is 0 if the system chooses it, or if the listener is closed.
+    pub fn address(&self, listener: Listener) -> SocketAddr {
+        SocketAddr::new(self.listen_address, self.ports.number(listener))
+    }
+
     /// Reads and compiles one file, and adds the files from the controller.
     ///
     /// # Errors
@@ -371,8 +369,9 @@ pub fn compile(
     } else {
         glocal_settings::parse(text, file).map_err(|errors| named_toml(file, errors))?
     };
-    let (table, walker) = walk::walk(file, parsed, overrides, env);
-    build::build(&table, walker)
+    let findings = glocal_settings::Findings::new(file, parsed.problems);
+    let (table, notes) = walk::walk(&findings, &parsed.entries, overrides, env);
+    build::build(&table, &findings, notes)
 }
 
 /// Adds to the syntax errors of a file how its name decides about its form, unless the name ends in `.toml`.

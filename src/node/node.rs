@@ -1,21 +1,23 @@
 //! A running node: its ports, its tasks and its shutdown.
 
+mod ports;
+
 use std::future::Future;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::ports::OpenPorts;
 use glocal_engine::driver::Driver;
 use glocal_engine::session::advisory::Advisor;
-use tokio::net::TcpListener;
+use glocal_files::SECRET;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::bridge;
 use crate::bridge::runtime::BridgeRuntime;
-use crate::config::{ClientAuth, Config, SOCKET};
+use crate::config::{ClientAuth, SOCKET};
 use crate::context::control_queue::{ControlQueue, control_queue};
 use crate::context::edge_status::EdgeStatuses;
 use crate::context::page_keys::PageKeys;
@@ -23,20 +25,15 @@ use crate::context::streams::{self, Streams};
 use crate::context::turns::Turns;
 use crate::context::{Changes, Context, NodeCounters};
 use crate::home;
-use crate::net::handshakes::Handshakes;
-use crate::net::quic_driver::Runtime;
-use crate::net::sockets;
-use crate::ops::{admin, http, inquiry};
+use crate::ops::{admin, inquiry};
 use crate::os::descriptors::OwnDescriptors;
 use crate::os::live::Live;
-use crate::os::state::{StateLock, write_atomically};
+use crate::os::state::StateLock;
 use crate::reload;
-use crate::session::listener;
-use crate::session::listener::carrier::Carrier;
 use crate::start::{Listening, Prepared, StartError};
 use crate::tasks::stream_subjects::{SubjectsFile, Unwritten};
 use crate::tasks::{control_task, incarnation, log_summary, reliable_task};
-use crate::trust::{ServerCertificates, Trust, tls};
+use crate::trust::ServerCertificates;
 
 /// Maximum time that tasks have to end after the stop signal.
 const STOP: Duration = Duration::from_secs(2);
@@ -76,15 +73,10 @@ impl Node {
     /// The port or file that is not available.
     pub async fn start(prepared: Prepared) -> Result<Self, StartError> {
         let Prepared { config, trust, shared, driver, clock, reloader, lock } = prepared;
-        let tcp = sockets::listen(config.native_tcp).map_err(listen("broker_port", config.native_tcp))?;
-        let ops_listener = optional("ops_listen", config.ops_listen)?;
-        let nats_listener = optional("nats_port", config.nats_tcp)?;
-        let nats_ws_listener = optional("nats_ws_port", config.nats_ws)?;
-        let http_listener = optional("http_port", config.http)?;
         let bridge_certificates = ServerCertificates::new(&trust);
         let bridge_runtime = BridgeRuntime::start(config.bridge_threads).map_err(StartError::Threads)?;
         let bridge_threads = bridge_runtime.handle().clone();
-        let (quic, bridges) = quic_endpoints(&config, &trust, &bridge_certificates, &bridge_threads)?;
+        let ports = OpenPorts::open(&config, &trust, &bridge_certificates, &bridge_threads)?;
         let socket_path = config.state_dir.join(SOCKET);
         let socket = admin::bind(&socket_path).map_err(|source| StartError::Listen {
             key: "state_dir",
@@ -102,7 +94,7 @@ impl Node {
             reloader: Arc::new(reloader),
             dial_requests: Arc::default(),
             changes: Changes::default(),
-            bridges: bridges.clone(),
+            bridges: ports.bridges().clone(),
             bridge_threads,
             bridge_certificates,
             advisor: Arc::new(Advisor::new(Arc::clone(&shared))),
@@ -111,7 +103,7 @@ impl Node {
             later_incarnation: Arc::default(),
             duplicates: Arc::default(),
             enrolment: Arc::default(),
-            page_keys: Arc::new(PageKeys::new(ops_listener.as_ref().and_then(|l| l.local_addr().ok()))),
+            page_keys: Arc::new(PageKeys::new(ports.ops_address())),
             clock,
             control,
             counters: Arc::new(NodeCounters::default()),
@@ -122,20 +114,7 @@ impl Node {
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
         };
-        let local = |result: std::io::Result<SocketAddr>, fallback| result.unwrap_or(fallback);
-        let listening = Listening {
-            node: context.shared.node.to_string(),
-            pid: std::process::id(),
-            native_tcp: local(tcp.local_addr(), context.config().native_tcp),
-            native_quic: local(quic.local_addr(), context.config().native_quic),
-            nats: nats_listener.as_ref().and_then(|l| l.local_addr().ok()),
-            nats_ws: nats_ws_listener.as_ref().and_then(|l| l.local_addr().ok()),
-            http: http_listener.as_ref().and_then(|l| l.local_addr().ok()),
-            bridge: local(bridges.local_addr(), context.config().bridge),
-            ops: context.page_keys.address,
-            socket: socket_path,
-        };
-        let tls = tls::native_tcp_server_config(&context.trust)?;
+        let listening = ports.listening(&context, socket_path);
         let broken = start_owners(&context, driver, queue, requests).await;
         // The home has told the store by now whether a tenant names this broker.
         context.streams.store().start().map_err(StartError::Store).inspect_err(|_| context.stop.cancel())?;
@@ -143,18 +122,10 @@ impl Node {
         announce(&context, &listening).inspect_err(|_| context.stop.cancel())?;
         traces.ready_file.clone_from(&context.config().ready_file);
 
-        let handshakes = Handshakes::new(clock);
-        context.tasks.spawn(listener::serve_tcp(context.clone(), tcp, tls, handshakes.clone()));
-        serve_nats(&context, nats_listener, nats_ws_listener, &handshakes)?;
-        listener::http::start(&context, http_listener, &handshakes)?;
-        context.tasks.spawn(listener::serve_quic(context.clone(), quic, handshakes));
-        context.tasks.spawn_on(bridge::serve(context.clone(), bridges), &context.bridge_threads);
+        ports.serve(&context)?;
         start_maintenance(&context);
         context.tasks.spawn(admin::serve(context.clone(), socket));
         context.tasks.spawn(inquiry::desk::serve(context.clone()));
-        if let Some(listener) = ops_listener {
-            context.tasks.spawn(http::serve(context.clone(), listener));
-        }
         Ok(Self { broken, context, listening, _traces: traces, _lock: lock, _bridge_runtime: bridge_runtime })
     }
 
@@ -228,42 +199,6 @@ fn start_maintenance(context: &Context) {
     context.tasks.spawn(incarnation::watch(context.clone()));
 }
 
-/// Opens a port, if it is configured.
-fn optional(key: &'static str, address: Option<SocketAddr>) -> Result<Option<TcpListener>, StartError> {
-    match address {
-        Some(address) => Ok(Some(sockets::listen(address).map_err(listen(key, address))?)),
-        None => Ok(None),
-    }
-}
-
-/// Starts the listeners for NATS clients that are configured.
-fn serve_nats(
-    context: &Context,
-    tcp: Option<TcpListener>,
-    websocket: Option<TcpListener>,
-    handshakes: &Handshakes,
-) -> Result<(), StartError> {
-    let tls = tls::nats_server_config(&context.trust)?;
-    let listening = |listener: &TcpListener| {
-        let address = listener.local_addr().unwrap_or(context.config().native_tcp);
-        glocal_engine::session::nats::Listening { host: address.ip().to_string(), port: address.port() }
-    };
-    for (listener, carrier) in [(tcp, Carrier::Tcp), (websocket, Carrier::WebSocket)] {
-        let Some(listener) = listener else { continue };
-        let listening = listening(&listener);
-        let tls = Arc::clone(&tls);
-        context.tasks.spawn(listener::nats::serve(
-            context.clone(),
-            listener,
-            carrier,
-            tls,
-            listening,
-            handshakes.clone(),
-        ));
-    }
-    Ok(())
-}
-
 /// Runs a task without which the node cannot work. If it panics, the node must end.
 async fn watch(name: &'static str, task: impl Future<Output = ()> + Send + 'static, broken: CancellationToken) {
     if let Err(error) = tokio::spawn(task).await {
@@ -272,38 +207,12 @@ async fn watch(name: &'static str, task: impl Future<Output = ()> + Send + 'stat
     }
 }
 
-fn listen(key: &'static str, address: SocketAddr) -> impl Fn(std::io::Error) -> StartError {
-    move |source| StartError::Listen { key, address: address.to_string(), source }
-}
-
-/// Opens the endpoints of native sessions and of bridges.
-fn quic_endpoints(
-    config: &Config,
-    trust: &Live<Trust>,
-    certificates: &Arc<ServerCertificates>,
-    bridge_threads: &tokio::runtime::Handle,
-) -> Result<(quinn::Endpoint, quinn::Endpoint), StartError> {
-    let open = |address, server: quinn::ServerConfig, endpoint, name, runtime| {
-        let endpoint = tls::with_lasting_resets(endpoint, trust.now().identity(), name);
-        sockets::endpoint(address, Some(server), endpoint, runtime)
-    };
-    let native = tls::native_quic_server_config(trust)?;
-    let native = open(config.native_quic, native, quinn::EndpointConfig::default(), "clients", Runtime::Clients)
-        .map_err(listen("quic_port", config.native_quic))?;
-    let bridges = tls::bridge_server_config(trust, Arc::clone(certificates))?;
-    // The endpoint belongs to the runtime in which it is created.
-    let _guard = bridge_threads.enter();
-    let bridges = open(config.bridge, bridges, tls::bridge_endpoint_config(), "bridges", Runtime::Bridges)
-        .map_err(listen("bridge_port", config.bridge))?;
-    Ok((native, bridges))
-}
-
 /// Announces the addresses of the node in the ready file and in the log.
 fn announce(context: &Context, listening: &Listening) -> Result<(), StartError> {
     if let Some(file) = &context.config().ready_file {
         let failed = |source| StartError::ReadyFile { file: file.clone(), source };
         let json = serde_json::to_vec_pretty(listening).map_err(|error| failed(std::io::Error::other(error)))?;
-        write_atomically(file, &json).map_err(failed)?;
+        glocal_files::replace(file, &json, SECRET).map_err(failed)?;
     }
     if context.config().clients == ClientAuth::Required {
         // Scripts for Cresco look for these words.

@@ -15,6 +15,7 @@ use glocal_core::access::bundle::{Bundle, Head, Section};
 use glocal_core::access::naming::Naming;
 use glocal_core::control::Control;
 use glocal_core::limits::{EDGE_BURST_MS, PACKET_BYTES_DEFAULT};
+use glocal_core::listener::Listener;
 use glocal_core::mesh::edge::{Edge, EdgeKey};
 use glocal_core::name::TenantId;
 use glocal_core::policy::Policy;
@@ -359,4 +360,19 @@ pub struct Listening {
     pub ops: Option<SocketAddr>,
     /// Socket for operators on this machine.
     pub socket: PathBuf,
+}
+
+impl Listening {
+    /// Returns the address of a listener, or `None` if the broker has not opened it.
+    pub const fn address(&self, listener: Listener) -> Option<SocketAddr> {
+        match listener {
+            Listener::Native => Some(self.native_tcp),
+            Listener::Quic => Some(self.native_quic),
+            Listener::Bridge => Some(self.bridge),
+            Listener::Nats => self.nats,
+            Listener::NatsWs => self.nats_ws,
+            Listener::Http => self.http,
+            Listener::Enroll => None,
+        }
+    }
 }

@@ -2,12 +2,16 @@
 //! `key=value` lines.
 //!
 //! The parsers turn the text of a file into an owned tree with line numbers. They collect all errors, so that they are
-//! reported at once. Errors about duplicate keys contain the key. This crate does not access files.
+//! reported at once. Errors about duplicate keys contain the key. A [`Reader`] takes checked values from the tree, key by key.
+//! This crate does not access files.
 
+mod at;
 mod encoding;
+mod findings;
 mod format;
 mod pairs;
 mod problem;
+mod reader;
 mod suggest;
 pub mod units;
 
@@ -16,9 +20,12 @@ use std::path::Path;
 
 use toml::de::{DeTable, DeValue};
 
+pub use at::{At, Wrong};
 pub use encoding::decode;
+pub use findings::Findings;
 pub use pairs::{has_pairs, parse_pairs};
 pub use problem::{ConfigErrors, Place, Problem};
+pub use reader::Reader;
 pub use suggest::suggest;
 use units::UnitError;
 

@@ -238,3 +238,10 @@ fn length_at(bytes: &[u8], at: usize) -> Option<usize> {
 fn bytes_at<const LENGTH: usize>(bytes: &[u8], at: usize) -> Option<[u8; LENGTH]> {
     bytes.get(at..)?.first_chunk().copied()
 }
+
+/// Returns the format of a database's last commit, and true if [`find_damage`] reads its tables.
+#[cfg(test)]
+pub(crate) fn coverage(file: &[u8]) -> (u8, bool) {
+    let header = Header(bytes_at(file, 0).unwrap());
+    (header.0[header.slot_at()], header.trusted_tables().is_some())
+}

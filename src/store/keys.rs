@@ -16,6 +16,7 @@ use glocal_core::access::pem::is_open_to_everybody;
 use glocal_core::format::{self, UPGRADE_HINT};
 use glocal_core::guard::{self, Guard};
 use glocal_core::limits::KEY_FILE_BYTES_MAX;
+use glocal_core::text::{Hex, parse_hex};
 use zeroize::Zeroizing;
 
 use crate::limits::Limits;
@@ -93,10 +94,9 @@ impl Keys {
             return None;
         }
         let mut secrets = Zeroizing::new(Vec::with_capacity(text.len() / 2));
-        let mut digits = text.split_whitespace().flat_map(str::chars).map(|digit| digit.to_digit(16));
-        while let Some(high) = digits.next() {
-            let low = digits.next()?;
-            secrets.push(u8::try_from(high? * 16 + low?).ok()?);
+        for line in text.split_whitespace() {
+            let secret = Zeroizing::new(parse_hex(line)?);
+            secrets.extend_from_slice(&secret);
         }
         Self::from_secrets(secrets)
     }
@@ -105,10 +105,7 @@ impl Keys {
     pub fn text(&self) -> Zeroizing<String> {
         let mut text = Zeroizing::new(String::with_capacity(3 * self.secrets.len()));
         for secret in self.secrets.chunks(KEY_BYTES) {
-            for byte in secret {
-                let _ = write!(text, "{byte:02x}");
-            }
-            text.push('\n');
+            let _ = writeln!(text, "{}", Hex(secret));
         }
         text
     }

@@ -5,6 +5,7 @@
 
 use bytes::{Bytes, BytesMut};
 use glocal_core::name::Class;
+use glocal_core::text::{hex, parse_hex};
 
 use crate::control::{
     Ack, AllowedApplied, AllowedSet, AllowedUpdate, AnnounceBroker, AnnounceSender, BridgeError, BridgeHello,
@@ -331,19 +332,8 @@ fn lines() -> Vec<(String, Vec<u8>)> {
     controls.chain(data).chain(slices).collect()
 }
 
-fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write as _;
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("a string grows");
-        text
-    })
-}
-
 fn unhex(text: &str) -> Vec<u8> {
-    text.as_bytes()
-        .chunks(2)
-        .map(|pair| u8::from_str_radix(std::str::from_utf8(pair).expect("hex"), 16).expect("hex"))
-        .collect()
+    parse_hex(text).expect("hex")
 }
 
 fn stored() -> Vec<(&'static str, Vec<u8>)> {

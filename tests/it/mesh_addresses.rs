@@ -1,8 +1,10 @@
 //! Brokers and clients with IPv4 and IPv6.
 
+use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
 
 use glocal_client::{Address, Client, Scheme};
+use glocal_core::listener::{Listener, Transport};
 
 use crate::support::fabric::Fabric;
 use crate::support::node::{GLOBAL, Local, Process, REGION_A};
@@ -62,4 +64,21 @@ async fn dead_addresses_of_an_edge_do_not_cost_their_time_limit() {
     std::fs::write(&file, text.replace("addresses = [", &format!("addresses = [{listed}"))).unwrap();
     let _broker = Process::start(&fabric, REGION_A);
     hub.up(EDGE).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broker_opens_every_listener_and_names_its_port() {
+    let fabric = Fabric::new();
+    let free: Vec<_> = Listener::of_broker().map(|listener| (listener.key(), "0")).collect();
+    let broker = Local::start_with(&fabric, REGION_A, &free).await;
+    let mut seen = BTreeSet::new();
+    for listener in Listener::of_broker() {
+        let address = broker.at().address(listener).unwrap_or_else(|| panic!("{listener:?} has no address"));
+        let second = match listener.transport() {
+            Transport::Tcp => std::net::TcpListener::bind(address).err(),
+            Transport::Udp => std::net::UdpSocket::bind(address).err(),
+        };
+        assert_eq!(second.map(|error| error.kind()), Some(std::io::ErrorKind::AddrInUse), "{listener:?}");
+        assert!(seen.insert((listener.transport(), address)), "{listener:?} has the address of another");
+    }
 }

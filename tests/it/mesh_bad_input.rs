@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use glocal_core::listener::{Listener, Transport};
 use glocal_fabric::pki::LeafKind;
 use glocal_fabric::testing::{Forge, Oddity};
 
@@ -224,8 +225,9 @@ fn ports_in_use_are_named_by_key_and_address() {
     let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
     let tcp = tcp.local_addr().map(|a| (a, tcp)).unwrap();
     let udp = udp.local_addr().map(|a| (a, udp)).unwrap();
-    for (key, address) in [("broker_port", tcp.0), ("quic_port", udp.0), ("bridge_port", udp.0), ("ops_listen", tcp.0)]
-    {
+    let taken =
+        |listener: Listener| (listener.key(), if listener.transport() == Transport::Tcp { tcp.0 } else { udp.0 });
+    for (key, address) in Listener::of_broker().map(taken).chain([("ops_listen", tcp.0)]) {
         let value = if key == "ops_listen" { address.to_string() } else { address.port().to_string() };
         let refused = refused(&fabric, REGION_A, &[&format!("{key}={value}")]);
         let text = format!("error: {key}: cannot listen on {address}: Address already in use (os error 98)");

@@ -7,6 +7,7 @@ use std::time::Duration;
 use glocal_client::{Client, Event, Publish, Scheme};
 use glocal_core::access::bundle::Revocation;
 use glocal_core::name::Class;
+use glocal_core::text::hex;
 use glocal_fabric::{bundle, crl};
 
 use crate::isolation_matrix::entry::{Entry, Protocol};
@@ -219,7 +220,7 @@ fn an_administrator_of_an_own_ca_uses_the_commands_until_it_is_revoked() {
     let [Revocation::Serial { serial, .. }] = &revocations_in(&fabric, &acme.path("ca.crl"))[..] else {
         panic!("one serial number")
     };
-    let serial = glocal_fabric::inspect::hex(serial);
+    let serial = hex(serial);
     fabric.edit_plan(|plan| {
         format!("{plan}\n[[revocation]]\ntenant = 'tenantA'\nregion = 'region-a'\nserial = '{serial}'")
     });

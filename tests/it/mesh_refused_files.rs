@@ -92,7 +92,7 @@ async fn a_revocation_acts_even_when_it_cannot_be_stored() {
     let stored = fabric.node_dir(REGION_A).join("state/bundle.glocal");
     std::fs::create_dir_all(stored.join("in the way")).unwrap();
     let serial = leaf_name(&fabric.agent("alice").chain[0]).unwrap().serial;
-    let serial: String = serial.iter().map(|byte| format!("{byte:02x}")).collect();
+    let serial = glocal_core::text::hex(&serial);
     fabric.edit_plan(|plan| {
         plan + &format!("\n[[revocation]]\ntenant = \"tenantA\"\nregion = \"region-a\"\nserial = \"{serial}\"\n")
     });

@@ -50,7 +50,7 @@ fn lies(fabric: &Fabric, incarnation: u64) -> Vec<Control> {
 /// Returns the serial number of a broker's certificate in the form used in plans.
 fn serial(fabric: &Fabric, node: &str) -> String {
     let leaf = leaf_name(&fabric.node_credential(node).chain[0]).unwrap();
-    leaf.serial.iter().map(|byte| format!("{byte:02x}")).collect()
+    glocal_core::text::hex(&leaf.serial)
 }
 
 /// Returns the incarnation of region a's broker that another broker knows.

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use base64::Engine as _;
+use glocal_core::text::{hex, parse_hex};
 use glocal_core::time::UnixTime;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -123,7 +124,7 @@ fn assert_keeps(recorded: &Value, today: &Value, place: &str) {
 fn key_text(kind: &str, path: &str) -> String {
     let secret = glocal_pki::sha256(format!("glocal sample {path}").as_bytes());
     let prefix = match kind {
-        "streams" => return secret.iter().map(|byte| format!("{byte:02x}")).collect(),
+        "streams" => return hex(&secret),
         "ed25519" => ED25519_PREFIX,
         _ => P256_PREFIX,
     };
@@ -132,5 +133,5 @@ fn key_text(kind: &str, path: &str) -> String {
 }
 
 fn unhex(text: &str) -> Vec<u8> {
-    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
+    parse_hex(text).unwrap()
 }

@@ -11,6 +11,7 @@ mod layers;
 mod links;
 mod repository;
 mod scan;
+mod writes;
 
 pub(crate) use cases::{every_test, sources_of};
 

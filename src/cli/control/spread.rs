@@ -69,10 +69,10 @@ impl Control {
     fn survey(&self, plan: &Plan, bundle: &Bundle, version: u64, is_controller_running: bool) -> Spread {
         let mut spread = Spread { version, is_controller_running, wait: self.wait, ..Spread::default() };
         for node in &plan.nodes {
-            let standing = match node.enroll_port {
-                Some(_) if is_controller_running => Standing::Reported(version),
-                Some(_) => Standing::Reported(0),
-                None => reports::standing(&self.directory, plan, bundle, node),
+            let standing = match node.is_controller() {
+                true if is_controller_running => Standing::Reported(version),
+                true => Standing::Reported(0),
+                false => reports::standing(&self.directory, plan, bundle, node),
             };
             let list = match standing {
                 Standing::Reported(reported) if reported >= version => &mut spread.confirmed,

@@ -368,7 +368,7 @@ fn tenant_document(plan: &Plan, tenant: &TenantPlan) -> Value {
 }
 
 fn brokers_of(plan: &Plan, tenant: &TenantPlan) -> Vec<String> {
-    let serving = plan.nodes.iter().filter(|node| node.enroll_port.is_some() || plan.serves(node, tenant));
+    let serving = plan.nodes.iter().filter(|node| node.is_controller() || plan.serves(node, tenant));
     serving.map(|node| node.id.to_string()).collect()
 }
 

@@ -5,9 +5,9 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use glocal_controller::directory::{Change, Changed};
 use glocal_core::name::{NodeId, TenantId};
+use glocal_core::text::hex;
 use glocal_fabric::bundle::tenants_of;
 use glocal_fabric::diff::{self, join};
-use glocal_fabric::inspect::hex;
 use glocal_fabric::plan::node_name;
 use serde_json::json;
 

@@ -7,9 +7,10 @@ use anyhow::Context;
 use glocal_core::access::bundle::{AgentRule, Bundle, BundleState, EdgeTerms, Grant, Home, KNOWN_EXTENSIONS, Section};
 use glocal_core::name::{Class, Label};
 use glocal_core::quota::rate::RateLimits;
+use glocal_core::text::hex;
 use glocal_fabric::apply::now;
 use glocal_fabric::diff::{join, sealing, short};
-use glocal_fabric::inspect::{Certificate, date, hex};
+use glocal_fabric::inspect::{Certificate, date};
 use glocal_fabric::{bundle, issue, own_ca};
 use serde_json::{Value, json};
 

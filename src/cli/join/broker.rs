@@ -19,7 +19,7 @@ use super::turn::Turn;
 use super::{Args, checks, patiently, warn};
 use crate::cli::connect::block_on;
 use crate::cli::failure::with_hint;
-use crate::cli::site::{Paths, Port, Site, ports};
+use crate::cli::site::{Paths, Site, taken_port};
 use crate::cli::{output, usage};
 
 /// File with the id of the token with which the broker has joined.
@@ -84,9 +84,10 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args) -> anyhow::Resu
     while now() < chain.name().not_before {
         std::thread::sleep(Duration::from_millis(200));
     }
-    let taken = ports(&files.settings).into_iter().find(|port| port.is_taken(files.settings.listen));
-    if let Some(Port { key, number, .. }) = taken.filter(|_| is_first && !args.no_start) {
+    let taken = taken_port(files.settings.listen, files.settings.ports);
+    if let Some((listener, number)) = taken.filter(|_| is_first && !args.no_start) {
         warn(&warnings);
+        let key = listener.key();
         let config = site.config();
         let hint = format!(
             "stop that program, or change {key} in {} and in the controller's plan; then run the same command again",

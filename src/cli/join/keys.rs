@@ -11,8 +11,8 @@ use glocal_core::limits::NAME_STEM_BYTES_MAX;
 use glocal_core::name::Label;
 use glocal_enroll::Chain;
 use glocal_enroll::api::Brokers;
-use glocal_fabric::files::{self, SECRET, SECRET_DIRECTORY};
 use glocal_fabric::issue::read_certificates;
+use glocal_files::{SECRET, SECRET_DIRECTORY, make_directory};
 use serde::{Deserialize, Serialize};
 
 use super::turn::Turn;
@@ -55,9 +55,9 @@ pub(crate) struct Stored {
 /// Returns the key in a file. Makes and syncs one if the file is missing.
 pub(super) fn key_in(file: &Path) -> anyhow::Result<String> {
     let make = || {
-        files::make_directory(file.parent().unwrap_or(file), SECRET_DIRECTORY)?;
+        make_directory(file.parent().unwrap_or(file), SECRET_DIRECTORY)?;
         // The key of an interrupted command stays.
-        match files::write(file, glocal_enroll::new_key()?.as_bytes(), SECRET, false) {
+        match glocal_files::create(file, glocal_enroll::new_key()?.as_bytes(), SECRET) {
             Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => Err(error.into()),
             _ => anyhow::Ok(std::fs::read_to_string(file)?),
         }
@@ -95,7 +95,7 @@ impl Keys {
     /// Waits until no other join uses this folder.
     pub(crate) fn turn(&self) -> anyhow::Result<Turn> {
         let take = || {
-            files::make_directory(&self.dir, SECRET_DIRECTORY)?;
+            make_directory(&self.dir, SECRET_DIRECTORY)?;
             Turn::take(std::fs::File::open(&self.dir)?)
         };
         self.as_owner(|| take().with_context(|| format!("cannot write '{}'", self.dir.display())))
@@ -177,8 +177,7 @@ impl Keys {
             let kept = self.set_aside(&name).with_context(|| format!("cannot replace '{}'", dir.display()))?;
             note(&format!("the earlier key is in '{}'; delete it if no sealed message needs it", kept.display()));
         }
-        std::fs::rename(&unfinished, &dir).with_context(|| format!("cannot make '{}'", dir.display()))?;
-        std::fs::File::open(&self.dir)?.sync_all()?;
+        glocal_files::rename(&unfinished, &dir).with_context(|| format!("cannot make '{}'", dir.display()))?;
         let stored = self.stored(name, brokers.clone())?;
         self.save_context(&stored)?;
         Ok(stored)
@@ -187,9 +186,9 @@ impl Keys {
     /// Moves the files of a context away, and returns their new folder. Only their key opens the messages that are sealed for it.
     fn set_aside(&self, name: &str) -> std::io::Result<PathBuf> {
         let replaced = self.dir.join(REPLACED);
-        files::make_directory(&replaced, SECRET_DIRECTORY)?;
+        make_directory(&replaced, SECRET_DIRECTORY)?;
         let kept = tempfile::Builder::new().prefix(&format!("{name}-")).tempdir_in(replaced)?.keep();
-        std::fs::rename(self.dir.join(name), &kept)?;
+        glocal_files::rename(&self.dir.join(name), &kept)?;
         Ok(kept)
     }
 

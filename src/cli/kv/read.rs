@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use anyhow::anyhow;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use glocal_client::{Change, Entry, WatchFrom, Watched};
-use glocal_fabric::pki::base64;
 use serde_json::{Value, json};
 
 use super::{KEY, buckets, open};
@@ -183,7 +183,7 @@ fn members(entry: &Entry) -> Value {
         "time": show_time(entry.time),
         "change": word(entry.change),
         "value": value.and_then(Result::ok),
-        "value_base64": matches!(value, Some(Err(_))).then(|| base64(&entry.value)),
+        "value_base64": matches!(value, Some(Err(_))).then(|| BASE64_STANDARD.encode(&entry.value)),
     }))
 }
 

@@ -63,12 +63,12 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
             let mut device = File::options().write(true).open(path).with_context(failed)?;
             transfer.copy(|chunk| device.write_all(chunk).with_context(failed)).await?;
         }
-        Target::File(place) => {
+        Target::File(regular) => {
             let save = async {
-                let partial = place.begin().with_context(failed)?;
-                let mut file = Paced::new(partial.as_file());
+                let partial = regular.begin().with_context(failed)?;
+                let mut file = Paced::new(partial.file());
                 transfer.copy(|chunk| file.write_all(chunk).with_context(failed)).await?;
-                place.finish(partial).with_context(failed)
+                regular.finish(partial).with_context(failed)
             };
             // The signal must be caught before the partial file exists, which is deleted when it is dropped.
             tokio::select! {

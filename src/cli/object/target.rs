@@ -1,7 +1,7 @@
 //! The file of `glocal object get`. Any client of the tenant chooses the names of objects, so a name never selects a
 //! directory, and never leads through a symbolic link.
 
-use std::fs::{self, Permissions};
+use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
@@ -9,22 +9,21 @@ use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
 use glocal_core::text::is_unprintable;
-use glocal_fabric::files;
-use tempfile::NamedTempFile;
+use glocal_files::Draft;
 
 use crate::cli::failure::{WithHint as _, with_hint};
 
 /// Receiver of an object.
 #[derive(Debug)]
 pub(super) enum Target {
-    File(Place),
+    File(RegularFile),
     /// A device or a FIFO that the user has named. It is written directly.
     Device(PathBuf),
 }
 
 /// Path of a new regular file.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct RegularFile {
     path: PathBuf,
     may_replace: bool,
 }
@@ -48,35 +47,33 @@ impl Target {
             }
             Ok(_) if !may_replace => Err(anyhow!("'{}' exists", path.display()))
                 .hint("add --force to replace it, or name a file with --output"),
-            _ => Ok(Self::File(Place { path, may_replace })),
+            _ => Ok(Self::File(RegularFile { path, may_replace })),
         }
     }
 
     pub(super) fn path(&self) -> &Path {
         match self {
-            Self::File(Place { path, .. }) | Self::Device(path) => path,
+            Self::File(RegularFile { path, .. }) | Self::Device(path) => path,
         }
     }
 }
 
-impl Place {
+impl RegularFile {
     /// Makes a temporary file in the same directory. It has the permissions of the file that it will replace.
-    pub(super) fn begin(&self) -> io::Result<NamedTempFile> {
+    pub(super) fn begin(&self) -> io::Result<Draft> {
         let old = fs::symlink_metadata(&self.path).ok().filter(fs::Metadata::is_file);
         let mode = old.map(|metadata| metadata.permissions().mode() & 0o777);
-        let mut builder = tempfile::Builder::new();
-        builder.prefix(".glocal-").suffix(".part").permissions(Permissions::from_mode(mode.unwrap_or(0o666)));
-        let file = builder.tempfile_in(files::directory_of(&self.path))?;
+        let draft = Draft::begin(&self.path, mode.unwrap_or(0o666))?;
         if let Some(mode) = mode {
             // The umask has removed bits. Some file systems have no permissions.
-            let _ = file.as_file().set_permissions(Permissions::from_mode(mode));
+            let _ = draft.set_mode(mode);
         }
-        Ok(file)
+        Ok(draft)
     }
 
     /// Gives the complete file its name.
-    pub(super) fn finish(&self, file: NamedTempFile) -> io::Result<()> {
-        files::place(file, &self.path, self.may_replace)
+    pub(super) fn finish(&self, draft: Draft) -> io::Result<()> {
+        if self.may_replace { draft.replace() } else { draft.create() }
     }
 }
 
@@ -98,10 +95,10 @@ mod tests {
     use super::*;
 
     fn save(output: &Path, name: &str, may_replace: bool) -> anyhow::Result<()> {
-        let Target::File(place) = Target::choose(output, name, may_replace)? else { panic!("not a file") };
-        let mut file = place.begin()?;
+        let Target::File(target) = Target::choose(output, name, may_replace)? else { panic!("not a file") };
+        let mut file = target.begin()?;
         file.write_all(b"new")?;
-        Ok(place.finish(file)?)
+        Ok(target.finish(file)?)
     }
 
     #[test]
@@ -122,7 +119,7 @@ mod tests {
         let inside = directory.path().join("inside");
         fs::create_dir(&inside).unwrap();
         fs::write(&outside, "old").unwrap();
-        fs::set_permissions(&outside, Permissions::from_mode(0o600)).unwrap();
+        fs::set_permissions(&outside, fs::Permissions::from_mode(0o600)).unwrap();
         for link in ["a", "b"] {
             std::os::unix::fs::symlink(&outside, inside.join(link)).unwrap();
         }

@@ -1,7 +1,5 @@
 //! `glocal stream init` and `handover`: commands of the operator of a cell.
 
-use std::fs::DirBuilder;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -51,7 +49,7 @@ pub(super) fn init(Init { config: file, define, json }: Init) -> anyhow::Result<
     let directory = key_file.ancestors().skip(1).find(|path| path.is_dir()).unwrap_or(Path::new("."));
     let setup = as_owner(directory, || {
         if key_file.starts_with(&config.state_dir) {
-            let made = DirBuilder::new().recursive(true).mode(0o700).create(&config.state_dir);
+            let made = glocal_files::make_secret_directories(&config.state_dir);
             made.with_context(|| format!("state_dir: {} cannot be made", config.state_dir.display()))?;
         }
         Ok(database.init(&key_file)?)

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow, bail};
 use glocal_core::name::TenantId;
+use glocal_files::{Draft, SECRET};
 use glocal_node::ops::protocol::streams::{Action, Command, Done, Exported, Interim, Keys, TenantCount};
 use glocal_node::ops::protocol::{Refusal, Request};
 use serde::Deserialize as _;
@@ -136,23 +137,18 @@ pub(super) fn export(Export { tenant, file, key_file, close, common }: Export) -
         return Err(anyhow!("{} exists", file.display())).hint("an export replaces no file; use another name");
     }
 
-    let directory = file.with_file_name(".");
-    let draft = tempfile::NamedTempFile::new_in(&directory).with_context(|| name(&file))?;
+    let draft = Draft::begin(&file, SECRET).with_context(|| name(&file))?;
     let (action, done) = if close { (Action::Close, "closed and exported") } else { (Action::Export, "exported") };
     let socket = send(common.broker, action, Some(&tenant), key)?;
-    let answer: Received<Exported> = receive(socket, &mut Paced::new(draft.as_file()), |_| ())?;
+    let answer: Received<Exported> = receive(socket, &mut Paced::new(draft.file()), |_| ())?;
 
     // The key is on stable storage before the export appears.
     if let Some((text, path)) = new_key {
-        let saved = save_key(&text, &path).with_context(|| format!("the key file {} cannot be created", name(&path)));
+        let saved = glocal_files::create(&path, text.as_bytes(), SECRET);
+        let saved = saved.with_context(|| format!("the key file {} cannot be created", name(&path)));
         saved.hint("no export was written; repeat the command")?;
     }
-    let keep = || {
-        draft.as_file().sync_all()?;
-        draft.persist_noclobber(&file)?;
-        File::open(directory)?.sync_all()
-    };
-    keep().with_context(|| name(&file))?;
+    draft.create().with_context(|| name(&file))?;
     super::check::warn(&answer.report);
     output::print(common.json, &answer.json, |out| {
         out.line(&format!("{done} the streams of {tenant} to {}", name(&file)))
@@ -165,16 +161,6 @@ fn draw_key(path: &Path) -> anyhow::Result<Keys> {
     let trial = tempfile::tempdir_in(path.with_file_name("."));
     let trial = trial.with_context(|| format!("the key file {} cannot be created", name(path)))?;
     Ok(Keys::create(&trial.path().join("key"))?)
-}
-
-/// Creates a key file with mode 0600, on stable storage. Never replaces a file.
-fn save_key(text: &str, path: &Path) -> io::Result<()> {
-    let directory = path.with_file_name(".");
-    let mut draft = tempfile::NamedTempFile::new_in(&directory)?;
-    draft.write_all(text.as_bytes())?;
-    draft.as_file().sync_all()?;
-    draft.persist_noclobber(path)?;
-    File::open(directory)?.sync_all()
 }
 
 /// Arguments of `glocal stream import`.

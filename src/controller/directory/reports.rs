@@ -155,7 +155,7 @@ pub(super) fn check_extensions(directory: &Directory, old: &Plan, new: &Plan) ->
         (SEALED, TenantPlan::is_sealed, "a sealed tenant"),
         (CELL, TenantPlan::has_cell, "a tenant with streams in a cell"),
     ];
-    for node in new.nodes.iter().filter(|node| node.enroll_port.is_none()) {
+    for node in new.nodes.iter().filter(|node| !node.is_controller()) {
         let report = read(directory, &node.id);
         for (kind, has_it, what) in kinds {
             // A broker that has not joined yet holds no section. With an old release, it cannot start.

@@ -13,11 +13,11 @@ use std::path::{Path, PathBuf};
 use glocal_core::access::identity::{KeyId, leaf_name};
 use glocal_core::format;
 use glocal_core::limits::PEM_BYTES_MAX;
+use glocal_core::text::hex;
 use glocal_core::time::UnixTime;
 use glocal_enroll::api::Purpose;
 use glocal_fabric::FileError;
 use glocal_fabric::files;
-use glocal_fabric::inspect::hex;
 use glocal_fabric::issue::read_certificates;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -129,11 +129,8 @@ pub fn list(directory: &Directory) -> Result<Vec<Record>, FileError> {
 
 /// Stores a new token.
 pub(crate) fn create(directory: &Directory, digest: String, terms: Terms) -> Result<Record, FileError> {
-    let tokens = directory.path(TOKENS);
-    let path = tokens.join(&digest);
+    let path = directory.path(TOKENS).join(&digest);
     store(&path.join(TERMS), &terms)?;
-    // The entry of the token's own directory must survive a power cut, too.
-    File::open(&tokens).and_then(|tokens| tokens.sync_all()).map_err(FileError::at(&tokens))?;
     Ok(Record { digest, terms, path })
 }
 
@@ -234,8 +231,7 @@ impl Record {
     pub(crate) fn delete(&self) -> Result<(), FileError> {
         // Without its terms the token is gone. With its terms and without its uses, it would be new.
         let terms = self.path.join(TERMS);
-        std::fs::remove_file(&terms).map_err(FileError::at(&terms))?;
-        File::open(&self.path).and_then(|directory| directory.sync_all()).map_err(FileError::at(&self.path))?;
+        glocal_files::remove(&terms).map_err(FileError::at(&terms))?;
         std::fs::remove_dir_all(&self.path).map_err(FileError::at(&self.path))
     }
 

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use glocal_core::listener::Listener;
 use glocal_fabric::plan::NodePlan;
 use toml_edit::{DocumentMut, value};
 
@@ -30,7 +31,7 @@ pub fn controller_config(
         document.insert("bundle_signing_key_file", path(&own.join("bundle-signing.key")));
     }
     document.insert("fabric_dir", path(fabric));
-    document.insert("enroll_port", value(i64::from(enroll_port)));
+    document.insert(Listener::Enroll.key(), value(i64::from(enroll_port)));
     // Without a list, the broker takes every new edge from the bundle.
     if !keeps_edges {
         document.remove("edges");

@@ -21,8 +21,7 @@ impl Draft {
     /// Keeps a tenant that gets a region away from the region's brokers, except the `chosen` ones and the controller. Each broker
     /// without a list gets one, with the tenants that it has.
     pub(super) fn keep_away(&mut self, region: &Label, chosen: &BTreeSet<NodeId>) {
-        let is_open =
-            |node: &&NodePlan| node.id.region() == region && node.tenants.is_none() && node.enroll_port.is_none();
+        let is_open = |node: &&NodePlan| node.id.region() == region && node.tenants.is_none() && !node.is_controller();
         let open = self.before.nodes.iter().filter(is_open).filter(|node| !chosen.contains(&node.id));
         let names: Vec<_> = open.map(|node| node.id.to_string()).collect();
         let present = self.before.tenants.iter().filter(|tenant| tenant.regions.contains(region));
@@ -54,7 +53,7 @@ impl Draft {
         let is_chosen = |node: &&NodePlan| {
             let is_default = tenant.brokers.is_empty() && !had(node.id.region());
             let is_named = tenant.brokers.contains(&node.id) || home.contains(&node.id);
-            has(node.id.region()) && (is_default || is_named || node.enroll_port.is_some())
+            has(node.id.region()) && (is_default || is_named || node.is_controller())
         };
         let mut chosen: BTreeSet<_> = self.before.nodes.iter().filter(is_chosen).map(|node| node.id.clone()).collect();
         for broker in &chosen {

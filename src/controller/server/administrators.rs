@@ -111,7 +111,7 @@ pub(super) async fn reach(call: Call) -> Result<Response, Refusal> {
         let tenant = tenant.ok_or_else(|| Refusal::NotReady(format!("the controller's plan lacks '{id}'")))?;
         let regions = tenant.regions.iter().map(ToString::to_string).collect();
         let mut reach = Reach { regions, pending: Vec::new(), revoked: Vec::new() };
-        let is_site = |node: &&NodePlan| node.enroll_port.is_none() && issuer.plan.serves(node, tenant);
+        let is_site = |node: &&NodePlan| !node.is_controller() && issuer.plan.serves(node, tenant);
         for node in issuer.plan.nodes.iter().filter(is_site) {
             match reports::standing(issuer.directory, issuer.plan, issuer.bundle, node) {
                 reports::Standing::Revoked => reach.revoked.push(node.id.to_string()),

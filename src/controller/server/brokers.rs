@@ -12,11 +12,12 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use glocal_core::access::bundle::Holding;
 use glocal_core::limits::{EXTENSIONS_MAX, FETCH_WAIT_SECONDS};
+use glocal_core::listener::Listener;
 use glocal_core::name::NodeId;
+use glocal_core::text::hex;
 use glocal_enroll::api::{Brokers, NodeFiles};
 use glocal_fabric::Plan;
 use glocal_fabric::bundle::tenants_of;
-use glocal_fabric::inspect::hex;
 use glocal_fabric::plan::NodePlan;
 use glocal_node::trust::unix_now;
 use glocal_wire::bundle::Envelope;
@@ -151,8 +152,8 @@ pub(super) fn addresses(call: &Call) -> Result<Response, Refusal> {
     if nodes.is_empty() {
         nodes = open.collect();
     }
-    let at = |port: fn(&NodePlan) -> Option<u16>| {
-        nodes.iter().filter_map(|node| node.client_address(port(node))).map(|address| address.to_string()).collect()
+    let at = |listener| {
+        nodes.iter().filter_map(|node| node.client_address(listener)).map(|address| address.to_string()).collect()
     };
-    Ok(json(&Brokers { servers: at(|node| Some(node.broker_port)), nats: at(|node| node.nats_port) }))
+    Ok(json(&Brokers { servers: at(Listener::Native), nats: at(Listener::Nats) }))
 }

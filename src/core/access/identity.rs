@@ -7,6 +7,7 @@
 use std::fmt;
 
 use crate::name::{Label, NodeId, TenantId};
+use crate::text::{Hex, hex};
 use crate::time::UnixTime;
 
 mod leaf;
@@ -26,7 +27,7 @@ pub struct Fingerprint(pub [u8; 32]);
 impl Fingerprint {
     /// Returns the first 16 hex digits, the `uid` of log lines.
     pub fn uid(&self) -> String {
-        self.0.iter().take(8).map(|b| format!("{b:02x}")).collect()
+        hex(&self.0[..8])
     }
 }
 
@@ -34,7 +35,7 @@ macro_rules! hex_impls {
     ($($name:ident),*) => {$(
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                self.0.iter().try_for_each(|b| write!(f, "{b:02x}"))
+                write!(f, "{}", Hex(&self.0))
             }
         }
         impl fmt::Debug for $name {
@@ -195,7 +196,7 @@ impl Principal {
 
     /// Returns the leaf's serial number in hex digits, as a plan's revocation names it.
     pub fn serial(&self) -> Option<String> {
-        Some(self.serial.as_ref()?.iter().map(|byte| format!("{byte:02x}")).collect())
+        Some(hex(self.serial.as_ref()?))
     }
 
     /// Returns the time at which the leaf expires.

@@ -8,6 +8,7 @@ use glocal_core::access::bundle::Bundle;
 use glocal_core::limits::{CONFIG_BYTES_MAX, PEM_BYTES_MAX};
 use glocal_core::name::Label;
 use glocal_core::time::UnixTime;
+use glocal_files::{PUBLIC, SECRET};
 use glocal_pki::Roots;
 use glocal_wire::bundle::Envelope;
 use rcgen::KeyPair;
@@ -17,7 +18,7 @@ use self::leaves::{Leaves, is_ageing};
 use self::signing::Known;
 use super::{Action, Applied, ApplyError, Item, Options, Write};
 use crate::bundle::{self, EPOCH, Issuers};
-use crate::files::{self, FileError, PUBLIC, SECRET};
+use crate::files::{self, FileError};
 use crate::inspect::{date, inspect};
 use crate::own_ca::OwnCas;
 use crate::pki::{self, Ca, LeafKind, LeafRequest, PkiError};
@@ -322,7 +323,7 @@ impl Work<'_> {
             self.bundle_key(root, files, &format!("key of {node} for the renewal of bundles", node = node.id))?;
         }
         // The controller's configuration is its own, as that of a broker that has joined.
-        if node.enroll_port.is_some() {
+        if node.is_controller() {
             return Ok(());
         }
         self.configuration(directory.join("node.toml"), format!("configuration of {what}"), node)

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use glocal_core::name::TenantId;
+use glocal_settings::Reader;
 
 use super::parse::distinct;
-use super::read::Reader;
 use super::{Plan, TenantPlan};
 
 /// Entry that stands for the region CAs.
@@ -40,8 +40,9 @@ pub(super) fn read_ca(table: &Reader<'_>) -> Vec<CaPlan> {
     for entry in entries.iter().filter(|entry| entry.value.is_empty()) {
         entry.report("is empty; write the path of a file");
     }
-    let entry =
-        |text: String| if text == REGIONS { CaPlan::Regions } else { CaPlan::File(table.directory().join(text)) };
+    let entry = |text: String| {
+        if text == REGIONS { CaPlan::Regions } else { CaPlan::File(table.at.findings().directory().join(text)) }
+    };
     distinct(&entries, "entry").into_iter().map(entry).collect()
 }
 

@@ -1,7 +1,8 @@
 //! The controller of a plan, and the brokers that join through it.
 
+use glocal_settings::Reader;
+
 use super::Plan;
-use super::read::Reader;
 
 /// Reports a controller that is not the re-signer, and brokers that cannot join.
 pub(super) fn check_controller(root: &Reader<'_>, plan: &Plan) {
@@ -11,7 +12,7 @@ pub(super) fn check_controller(root: &Reader<'_>, plan: &Plan) {
         return;
     }
     for (table, node) in tables.iter().zip(&plan.nodes) {
-        let is_controller = node.enroll_port.is_some();
+        let is_controller = node.is_controller();
         if is_controller && (plan.resigner_is_default || plan.resigner.as_ref() != Some(&node.id)) {
             let text = format!("only the re-signer can be the controller; set resigner = \"{}\"", node.id);
             table.at_key("enroll_port").report(text);

@@ -5,12 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use glocal_core::access::bundle::{Home, StreamTerms};
 use glocal_core::limits::CELL_BROKERS_MAX;
 use glocal_core::name::{NodeId, TenantId};
-use glocal_settings::RawValue;
+use glocal_settings::{At, RawValue, Reader};
 
-use super::names::node_name;
+use super::names::{ReadName as _, node_name};
 use super::omitted::{QUOTA_WITHOUT_HOME, Quotas};
 use super::parse::{OFF, distinct};
-use super::read::{At, Reader};
 use super::topology::known_node;
 use super::{NodePlan, Plan, TenantPlan};
 use crate::bundle::tenants_of;

@@ -1,12 +1,8 @@
 //! Names in a plan. An invalid name is reported once and in words, however often the plan uses it.
 
-use std::collections::BTreeSet;
-
 use glocal_core::limits::LABEL_BYTES_MAX;
 use glocal_core::name::{Label, NameError, NodeId, TenantId};
-use glocal_settings::Problem;
-
-use super::read::At;
+use glocal_settings::At;
 
 /// Reason why a text is not a name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -74,48 +70,26 @@ pub fn node_name(text: &str) -> Result<NodeId, BadName> {
     Ok(NodeId::new(label_name(region)?, label_name(agent)?))
 }
 
-/// Findings about a plan that are not errors by themselves.
-#[derive(Debug, Default)]
-pub(super) struct Remarks {
-    /// Invalid names that are reported already.
-    invalid: BTreeSet<String>,
-    /// True if a region, broker, tenant or edge is missing because of its invalid name.
-    lacks_declaration: bool,
-    /// Mistakes in references between tables.
-    references: Vec<Problem>,
-    pub(super) warnings: Vec<Problem>,
-}
-
-impl Remarks {
-    /// Returns the mistakes in references, unless they may only follow from an invalid name.
-    pub(super) fn take_references(&mut self) -> Vec<Problem> {
-        if self.lacks_declaration { Vec::new() } else { std::mem::take(&mut self.references) }
-    }
-}
-
-impl<'a> At<'a, String> {
+/// Parsing of a text of the plan as a name.
+pub(super) trait ReadName<'a> {
     /// Parses a name. Reports an invalid one, unless it was reported at another key.
-    pub(super) fn name<T>(self, parse: fn(&str) -> Result<T, BadName>) -> Option<At<'a, T>> {
+    fn name<T>(self, parse: fn(&str) -> Result<T, BadName>) -> Option<At<'a, T>>;
+
+    /// Parses a name on which other tables depend.
+    fn declaration<T>(self, parse: fn(&str) -> Result<T, BadName>) -> Option<At<'a, T>>;
+}
+
+impl<'a> ReadName<'a> for At<'a, String> {
+    fn name<T>(self, parse: fn(&str) -> Result<T, BadName>) -> Option<At<'a, T>> {
         let parsed = parse(&self.value);
-        let is_known = parsed.as_ref().is_err_and(|bad| !self.remarks().invalid.insert(bad.text.clone()));
+        let is_known = parsed.as_ref().is_err_and(|bad| !self.findings().note_invalid_name(&bad.text));
         if is_known { None } else { self.parse(|_| parsed) }
     }
 
-    /// Parses a name on which other tables depend.
-    pub(super) fn declaration<T>(self, parse: fn(&str) -> Result<T, BadName>) -> Option<At<'a, T>> {
-        self.remarks().lacks_declaration |= parse(&self.value).is_err();
+    fn declaration<T>(self, parse: fn(&str) -> Result<T, BadName>) -> Option<At<'a, T>> {
+        if parse(&self.value).is_err() {
+            self.findings().note_lost_declaration();
+        }
         self.name(parse)
-    }
-}
-
-impl<T> At<'_, T> {
-    /// Reports a value that does not fit the declarations of other tables.
-    pub(super) fn report_reference(&self, text: impl Into<String>) {
-        self.remarks().references.push(self.problem(text));
-    }
-
-    /// Adds a warning. The plan stays valid.
-    pub(super) fn warn(&self, text: impl Into<String>) {
-        self.remarks().warnings.push(self.problem(text));
     }
 }

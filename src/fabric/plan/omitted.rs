@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::access::bundle::{Home, StreamTerms};
 use glocal_core::name::{Label, NodeId, TenantId};
-use glocal_settings::Problem;
+use glocal_settings::{At, Problem, Reader};
 
 use super::Plan;
-use super::read::{At, Reader};
 
 /// Message for a quota of a tenant without streams.
 pub(super) const QUOTA_WITHOUT_HOME: &str =

@@ -1,7 +1,6 @@
 //! Parsing of a plan from TOML. Tables are read after those that they refer to: regions first, then brokers and
 //! tenants, then the rest.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::ops::RangeInclusive;
@@ -15,16 +14,16 @@ use glocal_core::limits::{
 };
 use glocal_core::name::{Class, Label, RawFilter, TenantId};
 use glocal_core::quota::rate::RateLimits;
+use glocal_core::text::parse_hex;
 use glocal_settings::units::{DAY, MILLISECOND};
-use glocal_settings::{ConfigErrors, Parsed, Place, Problem};
+use glocal_settings::{At, ConfigErrors, Findings, Parsed, Place, Problem, Reader};
 
 use super::ca::{check_own_cas, read_ca};
 use super::controller::{check_controller, check_tenant_names};
 use super::homes::{check_homes, read_home, read_streams};
-use super::names::{label_name, namespace_name, node_name, tenant_name};
+use super::names::{ReadName as _, label_name, namespace_name, node_name, tenant_name};
 use super::omitted::Omitted;
 use super::reach::warn_of_loopback;
-use super::read::{At, Problems, Reader};
 use super::sealed::{check_sealed, read_sealed_at};
 use super::served::read_served;
 use super::topology::{known_node, read_edges, read_nodes};
@@ -55,12 +54,11 @@ pub(super) fn parse_with<T>(
         return Err(ConfigErrors::one(Problem::new(Place::line(file, 1), "", message)));
     }
     let Parsed { entries, problems } = glocal_settings::parse(text, file)?;
-    let problems = Problems { file, list: RefCell::new(problems), remarks: RefCell::default() };
-    let root = Reader::root(&entries, &problems);
+    let findings = Findings::new(file, problems);
+    let root = Reader::root(&entries, &findings);
     let value = read(&root);
     root.finish();
-    let references = problems.remarks.take().take_references();
-    let problems = [problems.list.take(), references].concat();
+    let problems = findings.take_errors();
     value.filter(|_| problems.is_empty()).ok_or_else(|| ConfigErrors::sorted(problems))
 }
 
@@ -127,8 +125,7 @@ fn read_root(root: &Reader<'_>) -> Option<Plan> {
     check_sealed(root, &plan);
     plan.omitted = Omitted::of(root, &plan);
     warn_of_loopback(root, &plan);
-    plan.warnings = std::mem::take(&mut root.at.remarks().warnings);
-    plan.warnings.sort();
+    plan.warnings = root.at.findings().take_warnings();
     Some(plan)
 }
 
@@ -418,16 +415,7 @@ fn read_revocation(
 /// Parses a serial number in hex digits, with or without colons. Removes leading zeros.
 fn parse_serial(text: &str) -> Result<Vec<u8>, &'static str> {
     const WRONG: &str = "is not a serial number in hex digits, as 'glocal pki show' prints it";
-    let digits: Vec<u8> = text
-        .chars()
-        .filter(|c| *c != ':')
-        .map(|c| c.to_digit(16).and_then(|d| u8::try_from(d).ok()))
-        .collect::<Option<_>>()
-        .ok_or(WRONG)?;
-    if digits.len() % 2 == 1 {
-        return Err(WRONG);
-    }
-    let bytes = digits.chunks_exact(2).map(|pair| pair.iter().fold(0u8, |byte, digit| (byte << 4) | digit));
-    let serial: Vec<u8> = bytes.skip_while(|b| *b == 0).collect();
+    let bytes = parse_hex(&text.replace(':', "")).ok_or(WRONG)?;
+    let serial: Vec<u8> = bytes.into_iter().skip_while(|byte| *byte == 0).collect();
     if serial.is_empty() || serial.len() > SERIAL_BYTES_MAX { Err(WRONG) } else { Ok(serial) }
 }

@@ -9,10 +9,11 @@ use std::path::Path;
 use glocal_core::access::bundle::{Revocation, SectionDigest, TenantAnswer, TenantPart};
 use glocal_core::limits::TENANTS_MAX;
 use glocal_core::name::Label;
+use glocal_core::text::{hex, parse_hex};
 use glocal_settings::ConfigErrors;
 
 use super::parse::{each, label, parse_with, read_grant, read_rule_in, tenant};
-use crate::inspect::{date, hex};
+use crate::inspect::date;
 use crate::node_config::quoted;
 
 /// Parses a tenant's part. Also returns the digest of the section that it was made from, if the file has one.
@@ -44,9 +45,7 @@ pub fn parse_part(text: &str, file: &str) -> Result<(Option<SectionDigest>, Tena
 }
 
 fn digest(text: &str) -> Option<SectionDigest> {
-    let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
-    let bytes: Option<Vec<u8>> = (0..text.len()).step_by(2).map(byte).collect();
-    bytes?.try_into().ok()
+    parse_hex(text)?.try_into().ok()
 }
 
 /// Returns the file for the section in force. [`parse_part`] returns the same values, except for revocations by serial number.

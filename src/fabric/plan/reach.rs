@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::name::HostPort;
+use glocal_settings::Reader;
 
-use super::read::Reader;
 use super::topology::loopback;
 use super::{NodePlan, Plan};
 

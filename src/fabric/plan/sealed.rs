@@ -2,10 +2,10 @@
 
 use glocal_core::limits::SEAL_MEMBERS_MAX;
 use glocal_core::name::NodeId;
+use glocal_settings::Reader;
 
-use super::names::node_name;
+use super::names::{ReadName as _, node_name};
 use super::parse::distinct;
-use super::read::Reader;
 use super::topology::known_node;
 use super::{NodePlan, Plan, TenantPlan};
 use crate::bundle::tenants_of;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use glocal_core::name::NodeId;
+use glocal_settings::Reader;
 
-use super::read::Reader;
 use super::topology::matching;
 use super::{NodePlan, Plan, TenantPlan};
 
@@ -45,7 +45,7 @@ pub(super) fn read_served(root: &Reader<'_>, plan: &mut Plan) {
         let listed = matching(&patterns, &plan.tenants);
         let name = table.value("name").and_then(|name| NodeId::parse(name.value.text()?).ok());
         let Some(node) = plan.nodes.iter_mut().find(|node| Some(&node.id) == name.as_ref()) else { continue };
-        if node.enroll_port.is_some() {
+        if node.is_controller() {
             table.at_key(KEY).report("the controller has the sections of all tenants; remove the key");
         }
         node.tenants = Some(listed.into_iter().collect());

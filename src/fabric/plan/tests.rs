@@ -95,7 +95,8 @@ fn a_good_plan_is_read_whole() {
     assert_eq!((plan.max_payload_bytes, plan.leaf_days, plan.bundle_days), (2 << 20, 90, 30));
     let [global, region] = plan.nodes.as_slice() else { panic!("two nodes") };
     assert_eq!(global.hosts, ["localhost", "127.0.0.1"], "loopback brokers need no hosts");
-    assert_eq!((global.broker_port, global.quic_port, global.bridge_port), (32010, 32011, 32010));
+    let defaults = [(Listener::Native, 32010), (Listener::Quic, 32011), (Listener::Bridge, 32010)];
+    assert_eq!(Vec::from_iter(global.ports.iter()), defaults);
     assert_eq!((region.hosts.len(), region.directory().as_str()), (2, "region-a-broker-a"));
     let [edge] = plan.edges.as_slice() else { panic!("one edge") };
     assert_eq!(edge.address, "127.0.0.1:32010");
@@ -110,8 +111,9 @@ fn nats_listeners_are_only_where_the_plan_gives_a_port() {
     let text = GOOD.replacen("role = \"global\"\n", "role = \"global\"\nnats_port = 4222\nnats_ws_port = 0\n", 1);
     let plan = Plan::parse(&text, "fabric.toml").unwrap();
     let [global, region] = plan.nodes.as_slice() else { panic!("two nodes") };
-    assert_eq!((global.nats_port, global.nats_ws_port), (Some(4222), Some(0)));
-    assert_eq!((region.nats_port, region.nats_ws_port), (None, None));
+    let nats = |node: &NodePlan| [Listener::Nats, Listener::NatsWs].map(|listener| node.ports.get(listener));
+    assert_eq!(nats(global), [Some(4222), Some(0)]);
+    assert_eq!(nats(region), [None, None]);
     let rendered = crate::node_config::render(&plan, global);
     assert!(rendered.contains("\nnats_port = 4222\nnats_ws_port = 0\nops_listen"), "{rendered}");
     assert!(!crate::node_config::render(&plan, region).contains("nats"));

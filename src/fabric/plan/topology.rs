@@ -4,18 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use glocal_core::limits::{EDGES_MAX, NODES_MAX};
+use glocal_core::listener::{Listener, PORT_DEFAULT, Ports, Transport};
 use glocal_core::name::{HostPort, Label, NodeId, TenantId};
+use glocal_settings::{At, Reader};
 use rustls_pki_types::ServerName;
 
 use super::homes::read_store;
-use super::names::{label_name, node_name};
+use super::names::{ReadName as _, label_name, node_name};
 use super::parse::{distinct, each, is_new, listed, word};
-use super::public::{GivenAddresses, PublicAddresses};
-use super::read::{At, Reader};
-use super::{
-    BRIDGE_PORT_DEFAULT, BROKER_PORT_DEFAULT, EdgePlan, NodePlan, NodeRole, OPS_PORT_DEFAULT, QUIC_PORT_DEFAULT,
-    TenantPlan,
-};
+use super::public::{check_addresses, read_addresses};
+use super::{EdgePlan, NodePlan, NodeRole, OPS_PORT_DEFAULT, TenantPlan};
 
 pub(super) fn known_node<'a>(at: &At<'_, NodeId>, nodes: &'a [NodePlan]) -> Option<&'a NodePlan> {
     let found = nodes.iter().find(|n| n.id == at.value);
@@ -29,7 +27,7 @@ pub(super) fn known_node<'a>(at: &At<'_, NodeId>, nodes: &'a [NodePlan]) -> Opti
 pub(super) fn read_nodes(root: &Reader<'_>, regions: &[Label]) -> Vec<NodePlan> {
     let mut seen = BTreeSet::new();
     let mut directories: BTreeMap<String, NodeId> = BTreeMap::new();
-    let mut ports = Ports::default();
+    let mut ports = TakenPorts::default();
     let mut nodes = each(root, "node", NODES_MAX, |table| {
         let (id, node) = read_node(table, regions)?;
         if !is_new(&id, &mut seen, "node") {
@@ -52,17 +50,19 @@ fn choose_ops_ports(nodes: &mut [NodePlan]) {
     const UNPRIVILEGED: u16 = 1024;
     let tcp_ports = |node: &NodePlan| {
         let ops = node.ops_listen.parse().ok().map(|address: SocketAddr| address.port());
-        [Some(node.broker_port), node.nats_port, node.nats_ws_port, node.http_port, node.enroll_port, ops]
+        let tcp = node.ports.iter().filter(|(listener, _)| listener.transport() == Transport::Tcp);
+        tcp.map(|(_, port)| port).chain(ops)
     };
-    let mut taken: BTreeSet<u16> = nodes.iter().flat_map(tcp_ports).flatten().collect();
+    let mut taken: BTreeSet<u16> = nodes.iter().flat_map(tcp_ports).collect();
     // Brokers with the same address and port are on different machines, and get the same default.
     let mut chosen = BTreeMap::new();
     for node in nodes.iter_mut().filter(|node| node.ops_listen.is_empty()) {
-        let port = chosen.entry((node.listen, node.broker_port)).or_insert_with(|| {
-            if node.broker_port == 0 {
+        let broker_port = node.ports.number(Listener::Native);
+        let port = chosen.entry((node.listen, broker_port)).or_insert_with(|| {
+            if broker_port == 0 {
                 return 0;
             }
-            let first = node.broker_port.checked_add(OPS_PORT_DEFAULT - BROKER_PORT_DEFAULT);
+            let first = broker_port.checked_add(OPS_PORT_DEFAULT - PORT_DEFAULT);
             let first = first.filter(|port| *port >= UNPRIVILEGED).unwrap_or(OPS_PORT_DEFAULT);
             (first..=u16::MAX).find(|port| taken.insert(*port)).unwrap_or(0)
         });
@@ -107,22 +107,14 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
             _ => Ok(t.clone()),
         })
     });
-    let port = |key| table.number(key, 0..=u16::MAX);
     let join = table.flag("join").unwrap_or(false);
-    let addresses = GivenAddresses::read(table);
     let mut node = NodePlan {
         // An invalid role is already reported. The default avoids further errors about this node's edges.
         role: role.unwrap_or(NodeRole::Region),
         hosts: Vec::new(),
         listen,
-        broker_port: port("broker_port").unwrap_or(BROKER_PORT_DEFAULT),
-        quic_port: port("quic_port").unwrap_or(QUIC_PORT_DEFAULT),
-        bridge_port: port("bridge_port").unwrap_or(BRIDGE_PORT_DEFAULT),
-        nats_port: port("nats_port"),
-        nats_ws_port: port("nats_ws_port"),
-        http_port: port("http_port"),
-        enroll_port: table.number("enroll_port", 1..=u16::MAX),
-        public: PublicAddresses::default(),
+        ports: Ports::from_fn(|listener| table.number(listener.key(), listener.lowest_port()..=u16::MAX)),
+        public: read_addresses(table),
         join,
         // The entries are read when the tenants are known.
         tenants: table.value("tenants").map(|_| BTreeSet::new()),
@@ -146,29 +138,14 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
     if node.hosts.is_empty() {
         table.at.report_key("hosts", "missing; list the host names and addresses that clients dial");
     }
-    node.public = addresses.check(table, &node);
+    check_addresses(table, &node);
     Some((id?, node))
 }
 
 /// Ports in use, per broker and per machine. Brokers with the same loopback address or host are on one machine.
 #[derive(Default)]
-struct Ports {
+struct TakenPorts {
     taken: BTreeMap<MachinePort, PortOwner>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Transport {
-    Tcp,
-    Udp,
-}
-
-impl Transport {
-    const fn as_str(self) -> &'static str {
-        match self {
-            Self::Tcp => "TCP",
-            Self::Udp => "UDP",
-        }
-    }
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -185,25 +162,14 @@ struct PortOwner {
     has_listen: bool,
 }
 
-impl Ports {
+impl TakenPorts {
     fn check(&mut self, node: &NodePlan, table: &Reader<'_>) {
         let has_listen = table.value("listen").is_some();
-        let mut own = BTreeMap::new();
-        for (name, transport, port) in [
-            ("broker_port", Transport::Tcp, node.broker_port),
-            ("quic_port", Transport::Udp, node.quic_port),
-            ("bridge_port", Transport::Udp, node.bridge_port),
-            ("nats_port", Transport::Tcp, node.nats_port.unwrap_or(0)),
-            ("nats_ws_port", Transport::Tcp, node.nats_ws_port.unwrap_or(0)),
-            ("http_port", Transport::Tcp, node.http_port.unwrap_or(0)),
-            ("enroll_port", Transport::Tcp, node.enroll_port.unwrap_or(0)),
-        ] {
-            if port == 0 {
-                continue;
-            }
-            if let Some(other) = own.insert((transport, port), name) {
-                let transport = transport.as_str();
-                table.at.report_key(name, format!("{transport} port {port} is also this node's {other}"));
+        for (listener, port) in node.ports.fixed() {
+            let name = listener.key();
+            let transport = listener.transport();
+            if let Some(other) = node.ports.conflict(listener) {
+                table.at.report_key(name, format!("{transport} port {port} is also this node's {}", other.key()));
                 continue;
             }
             let machine = match node.host() {
@@ -254,7 +220,7 @@ pub(super) fn read_edges(root: &Reader<'_>, nodes: &[NodePlan], tenants: &[Tenan
         }
         let address = match address {
             Some(address) => address?.value.to_string(),
-            None if accept.bridge_port == 0 && accept.public.bridge.is_none() => {
+            None if accept.ports.number(Listener::Bridge) == 0 && !accept.public.contains_key(&Listener::Bridge) => {
                 let text = format!(
                     "node '{}' has bridge_port = 0, so its port is not known in advance; set a port, or address = \
                      \"<host>:<port>\" for the edge",
@@ -278,12 +244,12 @@ pub(super) fn read_edges(root: &Reader<'_>, nodes: &[NodePlan], tenants: &[Tenan
 
 /// Returns the default address for dialling a node: its public address, its listen address, or its first host.
 fn default_address(node: &NodePlan) -> Option<String> {
-    if let Some(public) = &node.public.bridge {
+    if let Some(public) = node.public.get(&Listener::Bridge) {
         return Some(public.to_string());
     }
     let host = if node.listen.is_unspecified() { node.host()?.clone() } else { node.listen.to_string() };
     let host = if host.parse::<Ipv6Addr>().is_ok() { format!("[{host}]") } else { host };
-    Some(format!("{host}:{}", node.bridge_port))
+    Some(format!("{host}:{}", node.ports.number(Listener::Bridge)))
 }
 
 /// Returns the tenants that match the patterns, in the order of the plan. Patterns have the grammar of node

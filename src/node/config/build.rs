@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 
 use glocal_core::access::sink::Sink;
 use glocal_core::limits::SOCKET_PATH_BYTES_MAX;
+use glocal_core::listener::{Listener, Ports, Transport};
 use glocal_core::name::{HostPort, Label, NodeId, OwnedName, TenantId};
 use glocal_core::quota::rate::RateBounds;
-use glocal_settings::join;
+use glocal_settings::{Findings, join};
 
 use super::glob::TenantSet;
 use super::table::Table;
-use super::walk::Walker;
 use super::{
     BundleSigning, ClientAuth, Config, ConfigErrors, ControllerConfig, EdgeConfig, EdgeMode, Loaded, LogFormat,
     NodeRole, Note, Place, Problem, SOCKET, StreamStore, TenantCertificate,
@@ -25,9 +25,9 @@ const CRESCO_DISCOVERY_PORT: u16 = 32_005;
 ///
 /// # Errors
 /// The problems of all keys and of the rules.
-pub(super) fn build(table: &Table, walker: Walker<'_>) -> Result<Loaded, ConfigErrors> {
-    let file = walker.file;
-    let mut rules = Rules { table, walker };
+pub(super) fn build(table: &Table, findings: &Findings<'_>, notes: Vec<Note>) -> Result<Loaded, ConfigErrors> {
+    let file = findings.file();
+    let mut rules = Rules { table, findings, notes };
     let role = rules.role();
     let clients = rules.clients();
     let edges = rules.edges();
@@ -39,7 +39,8 @@ pub(super) fn build(table: &Table, walker: Walker<'_>) -> Result<Loaded, ConfigE
     rules.stream_store();
     rules.controller();
     rules.state_dir();
-    let Walker { problems, mut notes, .. } = rules.walker;
+    let problems = findings.take_errors();
+    let mut notes = rules.notes;
     notes.sort_by(|a, b| a.what.cmp(&b.what));
     if !problems.is_empty() {
         return Err(ConfigErrors::sorted(problems));
@@ -53,13 +54,14 @@ pub(super) fn build(table: &Table, walker: Walker<'_>) -> Result<Loaded, ConfigE
 
 struct Rules<'a> {
     table: &'a Table,
-    walker: Walker<'a>,
+    findings: &'a Findings<'a>,
+    notes: Vec<Note>,
 }
 
 impl Rules<'_> {
     /// Returns the source of a key, or the line in which its table begins.
     fn place(&self, table: &Table, key: &str) -> Place {
-        table.given(key).cloned().unwrap_or_else(|| Place::line(self.walker.file, table.line))
+        table.given(key).cloned().unwrap_or_else(|| Place::line(self.findings.file(), table.line))
     }
 
     fn report(&mut self, key: &str, message: impl Into<String>) {
@@ -67,12 +69,12 @@ impl Rules<'_> {
     }
 
     fn report_in(&mut self, table: &Table, path: &str, key: &str, message: impl Into<String>) {
-        self.walker.report(self.place(table, key), &join(path, key), message);
+        self.findings.report(Problem::new(self.place(table, key), join(path, key), message));
     }
 
     fn warn(&mut self, key: &str, message: impl Into<String>) {
         let what = Problem::new(self.place(self.table, key), key, message);
-        self.walker.notes.push(Note { warning: true, what });
+        self.notes.push(Note { warning: true, what });
     }
 
     fn role(&mut self) -> Option<NodeRole> {
@@ -332,30 +334,20 @@ impl Rules<'_> {
 
     /// Checks that listeners of one transport use different ports. Warns if `ops_listen` is not on loopback.
     fn ports(&mut self) {
-        // For port 0 the system chooses a free one, so it conflicts with no other.
-        let port = |key| self.table.integer::<u16>(key).filter(|port| *port != 0);
-        let tcp: Vec<_> = ["broker_port", "nats_port", "nats_ws_port", "http_port", "enroll_port"]
-            .into_iter()
-            .filter_map(|key| Some((key, port(key)?)))
-            .collect();
-        for (index, (key, number)) in tcp.iter().enumerate() {
-            if let Some((other, _)) = tcp.iter().take(index).find(|(_, earlier)| earlier == number) {
-                self.report(key, format!("{number} is {other}, too; both are TCP"));
-            }
-        }
-        if let (Some(quic), Some(bridge)) = (port("quic_port"), port("bridge_port"))
-            && quic == bridge
-        {
-            let (key, other) = if self.table.given("quic_port").is_some() {
-                ("quic_port", "bridge_port")
-            } else {
-                ("bridge_port", "quic_port")
-            };
-            self.report(key, format!("{quic} is {other}, too; both are UDP"));
+        let table = self.table;
+        let is_given = |listener: Listener| table.given(listener.key()).is_some();
+        // A wrong value was reported already. As port 0, it conflicts with no other.
+        let ports = Ports::from_fn(|listener| table.integer(listener.key()).or(Some(0)));
+        for (listener, port) in ports.fixed() {
+            let Some(earlier) = ports.conflict(listener) else { continue };
+            let (blamed, other) = if is_given(listener) { (listener, earlier) } else { (earlier, listener) };
+            self.report(blamed.key(), format!("{port} is {}, too; both are {}", other.key(), listener.transport()));
         }
         let Some(Some(ops)) = self.table.get::<Option<SocketAddr>>("ops_listen") else { return };
-        let same_port = tcp.iter().find(|(_, number)| *number == ops.port());
+        let same_port =
+            ports.fixed().find(|(listener, port)| listener.transport() == Transport::Tcp && *port == ops.port());
         if let (Some((other, number)), Some(ip)) = (same_port, self.table.get::<IpAddr>("listen_address")) {
+            let other = other.key();
             let overlap = ip.is_unspecified() || ops.ip().is_unspecified() || ip == ops.ip();
             if overlap {
                 let key = if self.table.given("ops_listen").is_some() { "ops_listen" } else { other };
@@ -377,8 +369,8 @@ fn assemble(
     uplink: Option<HostPort>,
     edges: Option<Vec<EdgeConfig>>,
 ) -> Option<Config> {
-    let address: IpAddr = table.get("listen_address")?;
-    let listen = |key| table.integer(key).map(|port| SocketAddr::new(address, port));
+    let listen_address: IpAddr = table.get("listen_address")?;
+    let ports = Ports::from_fn(|listener| table.integer(listener.key()));
     Some(Config {
         file: file.to_owned(),
         node: own_id(table)?,
@@ -396,17 +388,13 @@ fn assemble(
         security_regional_ca: table.get("security_regional_ca")?,
         controller: table
             .get("fabric_dir")
-            .zip(listen("enroll_port"))
+            .zip(ports.get(Listener::Enroll).map(|port| SocketAddr::new(listen_address, port)))
             .map(|(fabric_dir, listen)| ControllerConfig { fabric_dir, listen }),
         uplink,
-        native_tcp: listen("broker_port")?,
-        native_quic: listen("quic_port")?,
-        bridge: listen("bridge_port")?,
-        nats_tcp: listen("nats_port"),
+        listen_address,
+        ports,
         nats_tls_first_ms: table.get("nats_tls_first_ms")?,
-        nats_ws: listen("nats_ws_port"),
         nats_ws_allowed_origins: table.get("nats_ws_allowed_origins")?,
-        http: listen("http_port"),
         http_allowed_origins: table.get("http_allowed_origins")?,
         ops_listen: table.get("ops_listen")?,
         state_dir: table.get("state_dir")?,

@@ -6,88 +6,33 @@ use glocal_core::access::pem::looks_like_key;
 use glocal_core::access::sink::Sink;
 use glocal_core::limits::{CONFIG_LIST_MAX, CONFIG_RATE_BITS_MAX, CONFIG_RATE_BITS_MIN, CONFIG_SINKS_MAX};
 use glocal_core::name::{HostPort, Label, NodeId, TenantId, check_host};
-use glocal_settings::units::{UnitError, parse_bit_rate, parse_duration_in, parse_size, parse_size_per_second};
-use glocal_settings::{Raw, RawValue, shown, suggest};
+use glocal_settings::units::{parse_bit_rate, parse_duration_in, parse_size, parse_size_per_second};
+use glocal_settings::{At, RawValue, Wrong, shown, suggest};
 use glocal_store::DatabaseUrl;
 
 use super::glob::TenantGlob;
 use super::schema::{Key, Kind};
 use super::table::Value;
 use super::value::{Secret, SecretSource, shared_name};
-use super::{Place, Problem};
-
-/// Context of a conversion, with the list for its errors.
-pub(super) struct Context<'a> {
-    pub(super) file: &'a Path,
-    /// Source of the value. A line of the file stands for any line.
-    pub(super) source: Place,
-    pub(super) problems: &'a mut Vec<Problem>,
-}
-
-impl Context<'_> {
-    pub(super) fn place(&self, line: usize) -> Place {
-        if let Place::File { .. } = self.source { Place::line(self.file, line) } else { self.source.clone() }
-    }
-
-    pub(super) fn report(&mut self, line: usize, path: &str, message: impl Into<String>) {
-        let place = self.place(line);
-        self.problems.push(Problem::new(place, path, message));
-    }
-
-    fn report_item(&mut self, item: &Item<'_>, message: &str) {
-        self.report(item.line, &item.path, format!("\"{}\" {message}", shown(item.text)));
-    }
-
-    /// Joins a path to the directory of the file. Refuses `~`, because only a shell replaces it. Otherwise it would
-    /// become a directory name.
-    fn join(&self, text: &str) -> Result<PathBuf, Wrong> {
-        if text.starts_with('~') {
-            let why = "begins with '~', which is not expanded here: write the full path";
-            return Err(Wrong::Value(why.to_owned()));
-        }
-        Ok(self.file.parent().unwrap_or_else(|| Path::new("")).join(text))
-    }
-}
 
 /// Converts a value that is not a table. Reports a value of the wrong kind and returns `None`.
-pub(super) fn convert(key: &Key, raw: &Raw, path: &str, context: &mut Context<'_>) -> Option<Value> {
+pub(super) fn convert<'a>(key: &Key, at: At<'a, &'a RawValue>) -> Option<Value> {
     if key.kind.is_list() {
-        return convert_list(key, raw, path, context);
+        return convert_list(key, at);
     }
-    let wrong = match scalar(&key.kind, &raw.value, context) {
-        Ok(value) => return Some(value),
-        Err(wrong) => wrong,
+    let directory = at.findings().directory();
+    let wanted = key.kind.expected();
+    let convert = |raw| scalar(&key.kind, raw, directory);
+    let converted = match key.kind {
+        // A refused URL may contain a password.
+        Kind::Database => at.convert_secret("the URL", &wanted, convert),
+        Kind::SecretPem { .. } => at.convert_secret("the value", &wanted, convert),
+        _ => at.convert(&wanted, convert),
     };
-    // A refused URL may contain a password.
-    let is_url = matches!(key.kind, Kind::Database);
-    let found = raw.value.describe(key.is_secret() || is_url);
-    let message = match wrong {
-        Wrong::Type => format!("expected {}, found {found}", key.kind.expected()),
-        Wrong::Value(message) if is_url => format!("the URL {message}"),
-        Wrong::Value(message) if key.is_secret() => format!("the value {message}"),
-        Wrong::Value(message) => format!("{found} {message}"),
-    };
-    context.report(raw.line, path, message);
-    None
+    converted.map(|at| at.value)
 }
 
-enum Wrong {
-    /// The value has another type, or is out of range.
-    Type,
-    /// The value has the right type, but is refused for this reason.
-    Value(String),
-}
-
-impl From<UnitError> for Wrong {
-    fn from(error: UnitError) -> Self {
-        match error {
-            UnitError::Malformed => Self::Type,
-            UnitError::Ambiguous(reason) => Self::Value(reason),
-        }
-    }
-}
-
-fn scalar(kind: &Kind, raw: &RawValue, context: &Context<'_>) -> Result<Value, Wrong> {
+fn scalar(kind: &Kind, raw: &RawValue, directory: &Path) -> Result<Value, Wrong> {
     match kind {
         Kind::Bool => raw.boolean().map(Value::Bool).ok_or(Wrong::Type),
         Kind::Integer { min, max } => raw.integer(&(*min..=*max)).map(Value::Integer).ok_or(Wrong::Type),
@@ -97,12 +42,12 @@ fn scalar(kind: &Kind, raw: &RawValue, context: &Context<'_>) -> Result<Value, W
             Ok(Value::Integer(raw.quantity(&(0..=*max), |text| parse_duration_in(text, *unit))?))
         }
         Kind::Rate => Ok(Value::Integer(raw.quantity(&(CONFIG_RATE_BITS_MIN..=CONFIG_RATE_BITS_MAX), parse_bit_rate)?)),
-        _ => textual(kind, text(raw)?, context),
+        _ => textual(kind, text(raw)?, directory),
     }
 }
 
 /// Converts a text, or one entry of a list.
-fn textual(kind: &Kind, text: &str, context: &Context<'_>) -> Result<Value, Wrong> {
+fn textual(kind: &Kind, text: &str, directory: &Path) -> Result<Value, Wrong> {
     let named = |error: glocal_core::name::NameError| Wrong::Value(format!("is not valid: {error}"));
     match kind {
         Kind::Choice(words) => match words.iter().find(|word| **word == text) {
@@ -130,15 +75,15 @@ fn textual(kind: &Kind, text: &str, context: &Context<'_>) -> Result<Value, Wron
         }
         Kind::Database => DatabaseUrl::parse(text).map(Value::Database).map_err(Wrong::Value),
         Kind::Path if text.is_empty() => Err(Wrong::Type),
-        Kind::Path => context.join(text).map(Value::Path),
-        Kind::SecretPem if text.is_empty() => Err(Wrong::Type),
-        Kind::SecretPem if text.contains(PEM_MARK) => {
+        Kind::Path => join(directory, text).map(Value::Path),
+        Kind::SecretPem { .. } if text.is_empty() => Err(Wrong::Type),
+        Kind::SecretPem { .. } if text.contains(PEM_MARK) => {
             Ok(Value::Secret(SecretSource::Inline(Secret::new(text.to_owned()))))
         }
-        Kind::SecretPem if looks_like_key(text) => {
+        Kind::SecretPem { .. } if looks_like_key(text) => {
             Err(Wrong::Value("looks like a key in base64; give the PEM text with its BEGIN line, or a path".to_owned()))
         }
-        Kind::SecretPem => context.join(text).map(|file| Value::Secret(SecretSource::File(file))),
+        Kind::SecretPem { .. } => join(directory, text).map(|file| Value::Secret(SecretSource::File(file))),
         _ => Err(Wrong::Type),
     }
 }
@@ -147,82 +92,62 @@ fn textual(kind: &Kind, text: &str, context: &Context<'_>) -> Result<Value, Wron
 const PEM_MARK: &str = "-----BEGIN ";
 
 /// Converts the value of `<key>_file`, which is always a path.
-pub(super) fn convert_secret_file(raw: &Raw, path: &str, context: &mut Context<'_>) -> Option<Value> {
-    let file = text(&raw.value).and_then(|text| match text {
+pub(super) fn convert_secret_file<'a>(at: At<'a, &'a RawValue>) -> Option<Value> {
+    let directory = at.findings().directory();
+    let file = at.convert_secret("the path", "a path", |raw| match text(raw)? {
         text if text.is_empty() || looks_like_key(text) => Err(Wrong::Type),
-        text => context.join(text),
+        text => join(directory, text),
     });
-    let message = match file {
-        Ok(file) => return Some(Value::Secret(SecretSource::File(file))),
-        Err(Wrong::Value(message)) => format!("the path {message}"),
-        Err(Wrong::Type) => format!("expected a path, found {}", raw.value.describe(true)),
-    };
-    context.report(raw.line, path, message);
-    None
+    Some(Value::Secret(SecretSource::File(file?.value)))
 }
 
-fn convert_list(key: &Key, raw: &Raw, path: &str, context: &mut Context<'_>) -> Option<Value> {
-    let before = context.problems.len();
-    let items = list_items(key, raw, path, context);
+/// Joins a path to the directory of the file. Refuses `~`, because only a shell replaces it. Otherwise it would
+/// become a directory name.
+fn join(directory: &Path, text: &str) -> Result<PathBuf, Wrong> {
+    if text.starts_with('~') {
+        let why = "begins with '~', which is not expanded here: write the full path";
+        return Err(Wrong::Value(why.to_owned()));
+    }
+    Ok(directory.join(text))
+}
+
+fn convert_list<'a>(key: &Key, at: At<'a, &'a RawValue>) -> Option<Value> {
+    let items = list_items(key, at.clone())?;
     let max = if matches!(key.kind, Kind::Sinks) { CONFIG_SINKS_MAX } else { CONFIG_LIST_MAX };
     if items.len() > max {
-        context.report(raw.line, path, format!("has more than {max} entries"));
-    }
-    if context.problems.len() > before {
+        at.report(format!("has more than {max} entries"));
         return None;
     }
     let mut values = Vec::new();
     for (index, item) in items.iter().enumerate() {
-        match textual(&key.kind, item.text, context) {
-            Ok(value) => values.push(value),
-            Err(Wrong::Value(message)) => context.report_item(item, &message),
-            Err(Wrong::Type) => context.report_item(item, "is not valid"),
+        let report = |reason: &str| item.report(format!("\"{}\" {reason}", shown(&item.value)));
+        let is_repeated = items.iter().take(index).any(|earlier| earlier.value == item.value);
+        if is_repeated {
+            report("is in the list twice");
         }
-        if items.iter().take(index).any(|earlier| earlier.text == item.text) {
-            context.report_item(item, "is in the list twice");
+        match textual(&key.kind, &item.value, at.findings().directory()) {
+            Ok(_) if is_repeated => {}
+            Ok(value) => values.push(value),
+            Err(Wrong::Value(reason)) => report(&reason),
+            Err(Wrong::Type) => report("is not valid"),
         }
     }
-    (context.problems.len() == before).then_some(Value::List(values))
-}
-
-/// Entry of a list as text.
-struct Item<'a> {
-    line: usize,
-    path: String,
-    text: &'a str,
+    (values.len() == items.len()).then_some(Value::List(values))
 }
 
 /// Returns the entries of an array, or of a text with separators, which is Cresco's format. Reports values of other types.
-fn list_items<'a>(key: &Key, raw: &'a Raw, path: &str, context: &mut Context<'_>) -> Vec<Item<'a>> {
-    let mut items = Vec::new();
-    match &raw.value {
-        RawValue::List(list) => {
-            for (index, item) in list.iter().enumerate() {
-                let path = format!("{path}[{index}]");
-                match &item.value {
-                    RawValue::Text(text) => items.push(Item { line: item.line, path, text }),
-                    other => {
-                        context.report(item.line, &path, format!("expected a string, found {}", other.describe(false)));
-                    }
-                }
-            }
-        }
-        RawValue::Text(text) | RawValue::Loose(text) if text.trim().is_empty() => {}
-        RawValue::Text(text) | RawValue::Loose(text) => {
-            let separators: &[char] = if matches!(key.kind, Kind::Sinks) { &[';', ','] } else { &[','] };
-            let text = text.trim().strip_suffix(separators).unwrap_or_else(|| text.trim());
-            items.extend(text.split(separators).map(|text| Item {
-                line: raw.line,
-                path: path.to_owned(),
-                text: text.trim(),
-            }));
-        }
-        other => {
-            let message = format!("expected {}, found {}", key.kind.expected(), other.describe(false));
-            context.report(raw.line, path, message);
-        }
+fn list_items<'a>(key: &Key, at: At<'a, &'a RawValue>) -> Option<Vec<At<'a, String>>> {
+    let Some(text) = at.value.text().map(str::trim) else {
+        // All wrong entries are reported, not only the first.
+        let items: Vec<_> = at.list(&key.kind.expected())?.into_iter().map(At::string).collect();
+        return items.into_iter().collect();
+    };
+    if text.is_empty() {
+        return Some(Vec::new());
     }
-    items
+    let separators: &[char] = if matches!(key.kind, Kind::Sinks) { &[';', ','] } else { &[','] };
+    let text = text.strip_suffix(separators).unwrap_or(text);
+    Some(text.split(separators).map(|item| at.with(item.trim().to_owned())).collect())
 }
 
 fn text(raw: &RawValue) -> Result<&str, Wrong> {

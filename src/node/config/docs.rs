@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use glocal_settings::join;
 
-use super::keys::{FILE_SUFFIX, KEYS, OTHER_VARIABLES};
+use super::keys::{KEYS, OTHER_VARIABLES};
 use super::schema::{Key, Kind, Presence};
 
 /// Returns the text of `docs/CONFIG.md`.
@@ -153,6 +153,7 @@ fn default(key: &Key) -> String {
         Presence::Required => "required".to_owned(),
         Presence::Default("") => "empty".to_owned(),
         Presence::Default(value) => format!("`{value}`"),
+        Presence::Port(port) => format!("`{port}`"),
         Presence::Absent(meaning) => format!("not set: {meaning}"),
     }
 }
@@ -162,8 +163,8 @@ fn write_key(text: &mut String, key: &Key, heading: &str, path: &str) {
     line(text, format_args!("{}\n", key.doc));
     line(text, format_args!("- Value: {}", expected(key)));
     line(text, format_args!("- Default: {}", default(key)));
-    if key.is_secret() {
-        line(text, format_args!("- A secret; `{}{FILE_SUFFIX}` is the path of its file", key.name));
+    if let Some(file_key) = key.file_key() {
+        line(text, format_args!("- A secret; `{file_key}` is the path of its file"));
     }
     if key.cresco {
         line(text, format_args!("- Cresco has the same key"));

@@ -7,12 +7,10 @@ use glocal_core::limits::{
     LAME_DUCK_MS_MAX, MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, NATS_TLS_FIRST_MS_MAX, RATE_BYTES_MAX, RATE_MESSAGES_MAX,
     RUNTIME_THREADS_MAX,
 };
+use glocal_core::listener::Listener;
 use glocal_settings::units::{MICROSECOND, MILLISECOND};
 
-use super::schema::{Key, Kind, Presence};
-
-/// Suffix of keys that contain the path of a secret's file.
-pub(super) const FILE_SUFFIX: &str = "_file";
+use super::schema::{Key, Kind, Presence, has_all_listeners};
 
 /// Variables that begin with `GLOCAL_` but are not configuration keys, with their descriptions.
 pub const OTHER_VARIABLES: &[(&str, &str)] = &[
@@ -28,13 +26,14 @@ pub const OTHER_VARIABLES: &[(&str, &str)] = &[
     ("GLOCAL_GUARDS_OFF", "test builds only: guards to switch off"),
 ];
 
-const PORT: Kind = Kind::Integer { min: 0, max: 65_535 };
 const SET_PORT: Kind = Kind::Integer { min: 1, max: 65_535 };
 const MESSAGES_PER_S: Kind = Kind::Integer { min: 1, max: RATE_MESSAGES_MAX };
 const BYTES_PER_S: Kind = Kind::SizePerSecond { max: RATE_BYTES_MAX };
 const MEMORY_BYTES: Kind = Kind::Size { min: MEMORY_BYTES_MIN as u64, max: MEMORY_BYTES_MAX as u64 };
 const FALSE: Presence = Presence::Default("false");
 const TRUE: Presence = Presence::Default("true");
+
+const _: () = assert!(has_all_listeners(KEYS), "a listener lacks its `Key::port` in `KEYS`");
 
 /// All top-level keys, in the order of `docs/CONFIG.md`.
 pub const KEYS: &[Key] = &[
@@ -178,31 +177,14 @@ pub const KEYS: &[Key] = &[
          IPv4 addresses. The node also dials its edges from this address, so it must allow the IP family of their \
          peers.",
     ),
-    Key::new(
-        "broker_port",
-        PORT,
-        Presence::Default("32010"),
-        "TCP port of native sessions over TLS. 0 lets the system choose.",
-    )
-    .cresco(),
-    Key::new(
-        "quic_port",
-        PORT,
-        Presence::Default("32011"),
-        "UDP port of native sessions over QUIC. 0 lets the system choose.",
-    ),
-    Key::new(
-        "bridge_port",
-        PORT,
-        Presence::Default("32010"),
-        "UDP port of bridges from other brokers. 0 lets the system choose.",
-    ),
-    Key::new(
-        "nats_port",
-        PORT,
-        Presence::Absent("no NATS listener"),
+    Key::port(Listener::Native, "TCP port of native sessions over TLS. 0 lets the system choose.").cresco(),
+    Key::port(Listener::Quic, "UDP port of native sessions over QUIC. 0 lets the system choose."),
+    Key::port(Listener::Bridge, "UDP port of bridges from other brokers. 0 lets the system choose."),
+    Key::port(
+        Listener::Nats,
         "TCP port of the NATS protocol over mutual TLS. NATS clients use 4222 by default. 0 lets the system choose.",
-    ),
+    )
+    .absent("no NATS listener"),
     Key::new(
         "nats_tls_first_ms",
         Kind::Duration { unit: MILLISECOND, max: NATS_TLS_FIRST_MS_MAX },
@@ -211,12 +193,11 @@ pub const KEYS: &[Key] = &[
          clear text. Clients in TLS-first mode fail if they begin later. All other clients wait this long for `INFO` \
          on each connection.",
     ),
-    Key::new(
-        "nats_ws_port",
-        PORT,
-        Presence::Absent("no NATS listener over WebSocket"),
+    Key::port(
+        Listener::NatsWs,
         "TCP port of the NATS protocol over WebSocket and mutual TLS. 0 lets the system choose.",
-    ),
+    )
+    .absent("no NATS listener over WebSocket"),
     Key::new(
         "nats_ws_allowed_origins",
         Kind::Origins,
@@ -224,12 +205,8 @@ pub const KEYS: &[Key] = &[
         "Origins of web pages that may open the WebSocket with the browser's certificate. A request without an \
          `Origin` header does not come from a web page and is accepted.",
     ),
-    Key::new(
-        "http_port",
-        PORT,
-        Presence::Absent("no listener for HTTP clients"),
-        "TCP port of [HTTP/JSON](HTTP.md) over mutual TLS. 0 lets the system choose.",
-    ),
+    Key::port(Listener::Http, "TCP port of [HTTP/JSON](HTTP.md) over mutual TLS. 0 lets the system choose.")
+        .absent("no listener for HTTP clients"),
     Key::new(
         "http_allowed_origins",
         Kind::Origins,
@@ -315,14 +292,14 @@ pub const KEYS: &[Key] = &[
     ),
     Key::new(
         "node_key",
-        Kind::SecretPem,
+        Kind::SecretPem { file_key: "node_key_file" },
         Presence::Default("node.key"),
         "Private key of `node_certificate`: the path of a PEM file, or the PEM text itself, for secret stores that \
          set environment variables.",
     ),
     Key::new(
         "bundle_signing_key",
-        Kind::SecretPem,
+        Kind::SecretPem { file_key: "bundle_signing_key_file" },
         Presence::Absent("this node does not sign bundles"),
         "Private key for automatic renewal of the bundle. If the bundle names this node as its re-signer, the node \
          signs the same contents again after half of the bundle's validity period. The key can sign any bundle, so \
@@ -334,12 +311,11 @@ pub const KEYS: &[Key] = &[
         Presence::Absent("this node does not sign bundles"),
         "PEM certificate of `bundle_signing_key`, issued by the root for the bundle's epoch.",
     ),
-    Key::new(
-        "enroll_port",
-        SET_PORT,
-        Presence::Absent("this node is not the controller"),
+    Key::port(
+        Listener::Enroll,
         "TCP port on which the [controller](JOIN.md) enrols brokers and agents, and renews their certificates.",
-    ),
+    )
+    .absent("this node is not the controller"),
     Key::new(
         "fabric_dir",
         Kind::Path,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use glocal_core::limits::{CONFIG_RATE_BITS_MAX, CONFIG_RATE_BITS_MIN};
+use glocal_core::listener::Listener;
 
 /// Meaning of an absent key.
 #[derive(Clone, Copy, Debug)]
@@ -11,6 +12,8 @@ pub enum Presence {
     Required,
     /// The key has this default, written as in an environment variable.
     Default(&'static str),
+    /// The key has this port as its default.
+    Port(u16),
     /// The key has no value. The text describes the effect.
     Absent(&'static str),
 }
@@ -28,11 +31,29 @@ pub struct Key {
     pub cresco: bool,
     /// Description in whole sentences.
     pub doc: &'static str,
+    /// Listener whose port the key sets.
+    pub listener: Option<Listener>,
 }
 
 impl Key {
     pub(super) const fn new(name: &'static str, kind: Kind, presence: Presence, doc: &'static str) -> Self {
-        Self { name, kind, presence, cresco: false, doc }
+        Self { name, kind, presence, cresco: false, doc, listener: None }
+    }
+
+    /// Creates the key of a listener's port. Name, range and default come from the table of listeners.
+    pub(super) const fn port(listener: Listener, doc: &'static str) -> Self {
+        let presence = match listener.default_port() {
+            Some(port) => Presence::Port(port),
+            None => Presence::Absent("no listener"),
+        };
+        let kind = Kind::Integer { min: listener.lowest_port() as u64, max: u16::MAX as u64 };
+        Self { listener: Some(listener), ..Self::new(listener.key(), kind, presence, doc) }
+    }
+
+    /// Describes the effect of an absent key.
+    pub(super) const fn absent(mut self, effect: &'static str) -> Self {
+        self.presence = Presence::Absent(effect);
+        self
     }
 
     pub(super) const fn cresco(mut self) -> Self {
@@ -40,10 +61,27 @@ impl Key {
         self
     }
 
-    /// Returns true if the value is secret, so that `<name>_file` exists.
-    pub(crate) const fn is_secret(&self) -> bool {
-        matches!(self.kind, Kind::SecretPem)
+    /// Returns the name of `<name>_file` if the value is secret.
+    pub(super) const fn file_key(&self) -> Option<&'static str> {
+        if let Kind::SecretPem { file_key } = self.kind { Some(file_key) } else { None }
     }
+
+    /// Returns the names under which the key may be given.
+    pub(super) fn names(&self) -> impl Iterator<Item = &'static str> {
+        [self.name].into_iter().chain(self.file_key())
+    }
+}
+
+/// Returns true if one of the keys sets the port of each listener.
+pub(super) const fn has_all_listeners(mut keys: &[Key]) -> bool {
+    let mut found = 0_u64;
+    while let [key, rest @ ..] = keys {
+        if let Some(listener) = key.listener {
+            found |= 1 << listener as u32;
+        }
+        keys = rest;
+    }
+    found.count_ones() as usize == Listener::ALL.len()
 }
 
 /// Kind of a key's value.
@@ -108,7 +146,10 @@ pub enum Kind {
     /// A path, relative to the directory of the file.
     Path,
     /// Secret PEM text, or the path of a file with it. `<key>_file` always contains a path.
-    SecretPem,
+    SecretPem {
+        /// Name of `<key>_file`.
+        file_key: &'static str,
+    },
     /// The URL of a PostgreSQL database.
     Database,
     /// A list of tables with these keys.
@@ -152,7 +193,7 @@ impl Kind {
                 "a rate such as \"100 Mbit/s\", from {CONFIG_RATE_BITS_MIN} to {CONFIG_RATE_BITS_MAX} bits per second"
             ),
             Self::Path => "a path".to_owned(),
-            Self::SecretPem => "a path or PEM text".to_owned(),
+            Self::SecretPem { .. } => "a path or PEM text".to_owned(),
             Self::Database => "a URL such as postgresql://glocal@db.example:5432/glocal".to_owned(),
             Self::Tables { header, .. } => format!("tables, [[{header}]]"),
         }

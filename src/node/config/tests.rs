@@ -3,6 +3,8 @@
 mod cresco;
 mod files;
 mod kinds;
+#[cfg(debug_assertions)]
+mod lookups;
 mod sources;
 
 use std::path::Path;
@@ -43,14 +45,14 @@ fn defaults_are_secure() {
     assert_eq!(config.tenant_id.as_str(), "default");
     assert_eq!(config.role, NodeRole::Region);
     assert_eq!(config.node.to_string(), "region-a/broker");
-    assert_eq!(config.native_tcp.to_string(), "[::]:32010");
-    assert_eq!(config.native_quic.to_string(), "[::]:32011");
-    assert_eq!(config.bridge.to_string(), "[::]:32010");
+    assert_eq!(config.address(Listener::Native).to_string(), "[::]:32010");
+    assert_eq!(config.address(Listener::Quic).to_string(), "[::]:32011");
+    assert_eq!(config.address(Listener::Bridge).to_string(), "[::]:32010");
     assert_eq!(config.ops_listen.map(|a| a.to_string()).as_deref(), Some("127.0.0.1:32080"));
     assert_eq!(config.state_dir, Path::new("/etc/glocal/state"));
     assert_eq!(config.node_key, SecretSource::File("/etc/glocal/node.key".into()));
     assert_eq!(config.broker_superuser_tenants, None);
-    assert_eq!((config.nats_tcp, config.uplink, config.ready_file), (None, None, None));
+    assert_eq!((config.ports.get(Listener::Nats), config.uplink, config.ready_file), (None, None, None));
     assert!(!config.transition && !config.strict && config.broker_cross_tenant_sinks.is_empty());
     assert!(notes.is_empty() && config.edges.is_empty());
 }

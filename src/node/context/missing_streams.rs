@@ -13,11 +13,12 @@ use std::path::{Path, PathBuf};
 use glocal_core::access::bundle::Bundle;
 use glocal_core::format;
 use glocal_core::name::TenantId;
+use glocal_files::SECRET;
 use glocal_store::NO_STORE_FILE;
 use parking_lot::Mutex;
 
 use crate::config::Config;
-use crate::os::state::{STORE_FILE, write_atomically};
+use crate::os::state::STORE_FILE;
 
 const FILE: &str = "missing-streams";
 /// Number of tenants that the warning names.
@@ -28,7 +29,7 @@ const NAMED: usize = 5;
 /// # Errors
 /// The error of the file system.
 pub fn note_new_fabric(state_dir: &Path) -> io::Result<()> {
-    write_atomically(&state_dir.join(FILE), b"")
+    glocal_files::replace(&state_dir.join(FILE), b"", SECRET)
 }
 
 /// Writes the list if the store is gone. It must run before the first incarnation is stored.
@@ -38,9 +39,9 @@ pub(crate) fn detect(config: &Config, bundle: &Bundle) -> io::Result<()> {
     let note = config.state_dir.join(NO_STORE_FILE);
     if has(NO_STORE_FILE) && has(STORE_FILE) {
         if has(FILE) {
-            std::fs::remove_file(file)?;
+            glocal_files::remove(&file)?;
         }
-        return std::fs::remove_file(note);
+        return glocal_files::remove(&note);
     }
     // A store that lacks only some of its files refuses all tenants, and says why.
     let has_segments = config.state_dir.join("streams.values").read_dir().is_ok_and(|mut files| {
@@ -51,14 +52,14 @@ pub(crate) fn detect(config: &Config, bundle: &Bundle) -> io::Result<()> {
     if has(FILE) {
         // An empty list stays only while it answers a sign that would come back.
         let is_done = !has_orphaned_key && read(&file)?.is_empty();
-        return if is_done { std::fs::remove_file(file) } else { Ok(()) };
+        return if is_done { glocal_files::remove(&file) } else { Ok(()) };
     }
     let is_restored = !has_store && config.controller.is_some() && !has("incarnation");
     if !is_restored && !has_orphaned_key {
         return Ok(());
     }
     write(&file, &at_home(config, bundle).collect())?;
-    write_atomically(&note, b"")
+    glocal_files::replace(&note, b"", SECRET)
 }
 
 fn at_home<'b>(config: &'b Config, bundle: &'b Bundle) -> impl Iterator<Item = TenantId> + 'b {
@@ -80,7 +81,7 @@ fn read(file: &Path) -> io::Result<BTreeSet<TenantId>> {
 
 fn write(file: &Path, tenants: &BTreeSet<TenantId>) -> io::Result<()> {
     let lines: Vec<_> = tenants.iter().flat_map(|tenant| [tenant.as_str(), "\n"]).collect();
-    write_atomically(file, lines.concat().as_bytes())
+    glocal_files::replace(file, lines.concat().as_bytes(), SECRET)
 }
 
 /// The list of a running broker.
@@ -130,7 +131,7 @@ impl MissingStreams {
             write(&self.file, &rest)?;
             if rest.is_empty() && self.file.with_file_name(STORE_FILE).exists() {
                 // An empty list would hide the next loss.
-                std::fs::remove_file(&self.file)?;
+                glocal_files::remove(&self.file)?;
             }
             *tenants = rest;
         }

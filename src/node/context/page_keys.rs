@@ -12,6 +12,7 @@ use glocal_core::limits::{
     PAGE_KEY_MS_MAX, PAGE_KEYS_MAX, PAGE_REQUESTS_BURST, PAGE_REQUESTS_PER_SECOND, PAGE_SECRET_MS_MAX,
 };
 use glocal_core::quota::rate::TokenBucket;
+use glocal_core::text::hex;
 use glocal_core::time::Time;
 use parking_lot::Mutex;
 
@@ -83,7 +84,7 @@ impl Token {
     pub(crate) fn random() -> Option<Self> {
         let mut bytes = [0; 32];
         aws_lc_rs::rand::fill(&mut bytes).ok()?;
-        Some(Self(bytes.iter().map(|byte| format!("{byte:02x}")).collect()))
+        Some(Self(hex(&bytes)))
     }
 
     pub(crate) fn as_str(&self) -> &str {

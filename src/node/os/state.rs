@@ -1,13 +1,13 @@
 //! Persistent state of a node. Its incarnation is stored before it is used. The version of a bundle is
 //! reserved before the bundle is signed.
 
-use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
-use std::io::{Error, ErrorKind, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::fs::{File, TryLockError};
+use std::io::{Error, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use glocal_core::format::{self, UPGRADE_HINT};
+use glocal_files::SECRET;
 
 /// Reason why the state directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -43,11 +43,13 @@ pub struct StateLock {
 /// A [`StateError`] with the directory, also if another broker uses it.
 pub fn prepare(dir: &Path) -> Result<StateLock, StateError> {
     let failed = |what: &str, source| StateError { path: dir.to_owned(), what: what.to_owned(), source };
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    made.map_err(|source| failed("cannot be made", Some(source)))?;
+    glocal_files::make_secret_directories(dir).map_err(|source| failed("cannot be made", Some(source)))?;
     let directory = File::open(dir).map_err(|source| failed("cannot be read", Some(source)))?;
     match lock_patiently(&directory) {
-        Ok(()) => Ok(StateLock { _directory: directory }),
+        Ok(()) => {
+            glocal_files::remove_stale_drafts(dir);
+            Ok(StateLock { _directory: directory })
+        }
         Err(TryLockError::WouldBlock) => Err(failed("another broker uses it", None)),
         Err(TryLockError::Error(source)) => Err(failed("cannot be locked", Some(source))),
     }
@@ -113,7 +115,7 @@ fn load<T>(path: PathBuf, wrong: &str, parse: impl Fn(&str) -> Option<T>) -> Res
 }
 
 fn store(path: PathBuf, text: &str) -> Result<(), StateError> {
-    write_atomically(&path, text.as_bytes()).map_err(|source| StateError {
+    glocal_files::replace(&path, text.as_bytes(), SECRET).map_err(|source| StateError {
         path,
         what: "cannot be written".to_owned(),
         source: Some(source),
@@ -146,22 +148,6 @@ pub(crate) fn read_bounded(path: &Path, max: usize) -> std::io::Result<Vec<u8>> 
     let mut bytes = Vec::new();
     File::open(path)?.take(max as u64 + 1).read_to_end(&mut bytes)?;
     Ok(bytes)
-}
-
-/// Replaces a file atomically: writes a new file, syncs it, and renames it.
-///
-/// # Errors
-/// The error of the file system.
-pub fn write_atomically(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let beside = path.with_extension("tmp");
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&beside)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    std::fs::rename(&beside, path)?;
-    if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
-        File::open(dir)?.sync_all()?;
-    }
-    Ok(())
 }
 
 /// Takes the lock. Waits a moment if it is taken, because a broker that was just killed may still hold it.

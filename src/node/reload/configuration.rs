@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use glocal_core::listener::Listener;
 use glocal_core::name::Label;
 use serde::{Deserialize, Serialize};
 
@@ -99,7 +100,7 @@ impl Reloader {
                 return;
             }
         };
-        report.restart = changed(FIXED, &held.raw, &new).map(str::to_owned).collect();
+        report.restart = needing_restart(&held.raw, &new).into_iter().map(str::to_owned).collect();
         let changes = changes(&held.raw, &new);
         if !report.restart.is_empty() || changes.is_empty() {
             return;
@@ -150,7 +151,7 @@ impl Reloader {
 /// Configuration keys that are compared together, and a function that returns true if they differ. Reports name the first key.
 struct Compared(&'static [&'static str], fn(&Config, &Config) -> bool);
 
-/// Keys that cannot change on a running node.
+/// Keys that cannot change on a running node, beside the ports of listeners.
 const FIXED: &[Compared] = &[
     Compared(&["regionname", "agentname", "is_global", "is_region", "is_agent"], |old, new| {
         old.node != new.node || old.role != new.role
@@ -158,19 +159,16 @@ const FIXED: &[Compared] = &[
     Compared(&["tenant_id", "tenant_id_form"], |old, new| old.tenant_id != new.tenant_id),
     Compared(&["broker_require_client_auth", "anonymous_tenant"], |old, new| old.clients != new.clients),
     Compared(&["security_regional_ca"], |old, new| old.security_regional_ca != new.security_regional_ca),
-    Compared(&["broker_port", "listen_address"], |old, new| old.native_tcp != new.native_tcp),
-    Compared(&["quic_port"], |old, new| old.native_quic != new.native_quic),
-    Compared(&["bridge_port"], |old, new| old.bridge != new.bridge),
-    Compared(&["nats_port"], |old, new| old.nats_tcp != new.nats_tcp),
-    Compared(&["nats_ws_port"], |old, new| old.nats_ws != new.nats_ws),
-    Compared(&["http_port"], |old, new| old.http != new.http),
+    Compared(&["listen_address"], |old, new| old.listen_address != new.listen_address),
     Compared(&["ops_listen"], |old, new| old.ops_listen != new.ops_listen),
     Compared(&["state_dir"], |old, new| old.state_dir != new.state_dir),
     Compared(&["fabric_root"], |old, new| old.fabric_root != new.fabric_root),
     Compared(&["bundle_signing_key", "bundle_signing_certificate"], |old, new| {
         old.bundle_signing != new.bundle_signing
     }),
-    Compared(&["enroll_port", "fabric_dir"], |old, new| old.controller != new.controller),
+    Compared(&["fabric_dir"], |old, new| {
+        old.controller.as_ref().map(|old| &old.fabric_dir) != new.controller.as_ref().map(|new| &new.fabric_dir)
+    }),
     Compared(&["log_format"], |old, new| old.log_format != new.log_format),
     Compared(&["log_level"], |old, new| old.log_level != new.log_level),
     Compared(&["stream_key_file"], |old, new| old.stream_key_file != new.stream_key_file),
@@ -227,6 +225,12 @@ pub fn reloadable_keys() -> impl Iterator<Item = &'static str> {
     ["edges"].into_iter().chain(RELOADABLE.iter().flat_map(|compared| compared.0).copied())
 }
 
+/// Returns the changed keys that a running node cannot apply.
+fn needing_restart(old: &Config, new: &Config) -> Vec<&'static str> {
+    let moved = Listener::ALL.into_iter().filter(|listener| old.ports.get(*listener) != new.ports.get(*listener));
+    moved.map(Listener::key).chain(changed(FIXED, old, new)).collect()
+}
+
 /// Returns the first key of each changed entry.
 fn changed(compared: &[Compared], old: &Config, new: &Config) -> impl Iterator<Item = &'static str> {
     compared
@@ -277,10 +281,23 @@ mod tests {
     #[test]
     fn every_key_is_reloadable_or_needs_a_restart() {
         let fixed = FIXED.iter().flat_map(|compared| compared.0).copied();
-        let mut compared: Vec<_> = reloadable_keys().chain(fixed).collect();
+        let mut compared: Vec<_> = reloadable_keys().chain(fixed).chain(Listener::ALL.map(Listener::key)).collect();
         let mut keys: Vec<_> = KEYS.iter().map(|key| key.name).collect();
         compared.sort_unstable();
         keys.sort_unstable();
         assert_eq!(compared, keys);
+    }
+
+    #[test]
+    fn a_reload_names_the_listener_or_the_address_that_has_changed() {
+        let compiled = |line: &str| {
+            let text = format!("regionname = 'r'\nagentname = 'n'\nis_region = true\n{line}");
+            config::compile(&text, "node.toml".as_ref(), &[], []).unwrap().config
+        };
+        let old = compiled("");
+        for key in Listener::of_broker().map(Listener::key) {
+            assert_eq!(needing_restart(&old, &compiled(&format!("{key} = 0"))), [key]);
+        }
+        assert_eq!(needing_restart(&old, &compiled("listen_address = '::1'")), ["listen_address"]);
     }
 }

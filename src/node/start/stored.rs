@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 
 use glocal_core::access::bundle::{BundleError, Earlier, Holding, Standing, TenantChanges};
 use glocal_core::time::{Time, UnixTime};
+use glocal_files::SECRET;
 use glocal_wire::bundle::{EarlierSections, Envelope};
 
 use super::older_file::{is_only_old, read_superseded, refusal_of_older, unreadable};
 use crate::config::Config;
 use crate::context::reloader::{BundleRefusal, Refused, Reloader};
-use crate::os::state::write_atomically;
 use crate::trust::{BundleFile, BundleFileError, BundleLoadError, Roots, read_bundle_file};
 
 /// Name of the newest bundle in `state_dir`.
@@ -163,7 +163,7 @@ pub(crate) fn store(config: &Config, holding: &Holding) -> std::io::Result<()> {
         Envelope::new(signed.certificate.to_vec(), signed.bytes.to_vec(), signed.signature.to_vec(), sections);
     envelope.earlier = holding.earlier().iter().map(earlier).collect();
     let bytes = envelope.encode().map_err(std::io::Error::other)?;
-    write_atomically(&path(config), &bytes)
+    glocal_files::replace(&path(config), &bytes, SECRET)
 }
 
 fn earlier(earlier: &Earlier) -> EarlierSections {

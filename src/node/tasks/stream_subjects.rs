@@ -13,11 +13,12 @@ use glocal_core::control::{Control, Subjects};
 use glocal_core::format::{self, NewerFormat, UPGRADE_HINT};
 use glocal_core::limits::{STREAM_SUBJECTS_FILE_BYTES_MAX, STREAM_SUBJECTS_WRITE_MS};
 use glocal_core::name::{RawFilter, TenantId};
+use glocal_files::SECRET;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use crate::os::state::{read_bounded, write_atomically};
+use crate::os::state::read_bounded;
 
 /// Name of the file in the state directory.
 const FILE: &str = "stream-subjects";
@@ -125,7 +126,8 @@ impl SubjectsFile {
         let tenants = self.tenants.clone();
         let write = move || {
             // The old file must not outlive its truth.
-            write_atomically(&path, text(&tenants).as_bytes()).inspect_err(|_| drop(std::fs::remove_file(&path)))?;
+            glocal_files::replace(&path, text(&tenants).as_bytes(), SECRET)
+                .inspect_err(|_| drop(glocal_files::remove(&path)))?;
             std::io::Result::Ok(tenants)
         };
         self.written = Some(tokio::task::spawn_blocking(write).await??);

@@ -1,8 +1,9 @@
 //! Creation of the tables, and the checks that a broker may use them.
 
-use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
+
+use glocal_core::text::hex;
 
 use super::address::Database;
 use super::failure::{column, number};
@@ -155,9 +156,6 @@ fn inspect_server(pool: &Pool, patience: &Patience<'_>) -> Result<Setup, StoreEr
 }
 
 fn first_owner(keys: &Keys) -> String {
-    let mut id = String::new();
-    for byte in keys.label() {
-        let _ = write!(id, "{byte:02x}");
-    }
+    let id = hex(&keys.label());
     format!("INSERT INTO glocal_owner VALUES (0, {VERSION}, decode('{id}', 'hex'), NULL, false, 0, 0, 0, 0)")
 }

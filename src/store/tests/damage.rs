@@ -178,6 +178,17 @@ fn no_flipped_bit_in_the_count_of_a_page_hides_rows() {
     }
 }
 
+/// With another format, the check of redb's own tables would find nothing, and say nothing.
+#[test]
+fn redb_writes_the_format_whose_tables_are_checked() {
+    let site = Site::new();
+    site.fill("acme", 3);
+    let site = site.restart();
+    let (format, is_checked) = crate::bookkeeping::coverage(&std::fs::read(site.path("streams.redb")).unwrap());
+    assert_eq!(format, 3, "redb has a new format: compare the offsets in bookkeeping.rs with it");
+    assert!(is_checked, "bookkeeping.rs does not understand the header that redb writes");
+}
+
 #[test]
 fn damage_in_the_lists_of_free_pages_is_repaired_without_loss() {
     let original = Original::new();

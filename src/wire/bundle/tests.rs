@@ -7,6 +7,7 @@ use glocal_core::access::bundle::{
 use glocal_core::access::identity::KeyId;
 use glocal_core::name::HostPort;
 use glocal_core::quota::rate::RateLimits;
+use glocal_core::text::hex;
 use glocal_core::time::UnixTime;
 use proptest::prelude::*;
 
@@ -82,10 +83,6 @@ fn envelope() -> Envelope {
         earlier: vec![earlier],
         ..Envelope::new(bundle_key_cert, head, signature, sections)
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use glocal_enroll::est::decode_certificates;
 use glocal_fabric::pki::to_pem;
 
@@ -84,7 +85,7 @@ fn a_request_is_accepted_or_refused_with_its_true_reason() {
     );
     let mut damaged = std::fs::read(device.path("request")).unwrap();
     *damaged.last_mut().unwrap() ^= 1;
-    let refusal = glocal_enroll::est::requested_key(glocal_fabric::pki::base64(&damaged).as_bytes()).unwrap_err();
+    let refusal = glocal_enroll::est::requested_key(BASE64_STANDARD.encode(&damaged).as_bytes()).unwrap_err();
     assert_eq!(refusal, glocal_enroll::est::RequestError::Signature);
 }
 

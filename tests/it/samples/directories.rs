@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use glocal_core::listener::Listener;
 use glocal_node::config::Config;
 use glocal_node::os::state;
 use serde_json::{Value, json};
@@ -14,8 +15,8 @@ fn configurations_keep_their_values() {
         let load = |broker: &str| Config::load(&sample.path(&format!("nodes/{broker}/node.toml")), &[], []).unwrap();
         let hub = load("global-hub").config;
         assert_eq!(hub.node.to_string(), "global/hub");
-        assert_eq!(hub.native_tcp.to_string(), "127.0.0.1:31400");
-        assert_eq!(hub.nats_ws.unwrap().port(), 31404);
+        assert_eq!(hub.address(Listener::Native).to_string(), "127.0.0.1:31400");
+        assert_eq!(hub.ports.get(Listener::NatsWs), Some(31404));
         assert_eq!(hub.state_dir, sample.path("nodes/global-hub/state"));
         assert!(hub.bundle_signing.is_some());
         let west = load("west-broker").config;

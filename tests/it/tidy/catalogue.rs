@@ -34,6 +34,7 @@ const LIMITS_ELSEWHERE: &[(&str, &str)] = &[
     ("src/wire/slice.rs: OPEN_HEADER_BYTES_MAX", "follows from the slice's layout"),
     ("src/core/quota/rate.rs: TOKENS_MAX", "keeps arithmetic from overflow, above every configurable rate"),
     ("src/settings/lib.rs: SHOWN_CHARS_MAX", "width of a message, refuses nothing"),
+    ("src/settings/reader.rs: LISTED_KEYS_MAX", "width of a message, refuses nothing"),
     ("src/settings/suggest.rs: SUGGEST_CHARS_MAX", "effort spent on a hint, refuses nothing"),
 ];
 

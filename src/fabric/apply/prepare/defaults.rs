@@ -9,13 +9,14 @@ use std::path::{Path, PathBuf};
 use glocal_core::access::bundle::{Bundle, Home};
 use glocal_core::limits::{BUNDLE_BYTES_MAX, PEM_BYTES_MAX};
 use glocal_core::name::{NodeId, TenantId};
+use glocal_files::SECRET;
 
 use super::Work;
 use super::signing::Known;
 use crate::apply::ApplyError;
 use crate::bundle::tenants_of;
 use crate::diff::some;
-use crate::files::{FileError, SECRET, state_lines};
+use crate::files::{FileError, state_lines};
 use crate::node_config::SIGNING_CERTIFICATE;
 use crate::plan::Plan;
 

@@ -10,12 +10,13 @@ use glocal_core::access::bundle::{Bundle, Connection};
 use glocal_core::access::identity::{KeyId, LeafName, leaf_name};
 use glocal_core::name::{Label, NodeId};
 use glocal_core::time::UnixTime;
+use glocal_files::PUBLIC;
 use rustls_pki_types::{CertificateDer, ServerName};
 
 use super::{Authority, Pair, Planned, Work};
 use crate::apply::{Action, ApplyError, Item, Renew, Write};
 use crate::diff::some;
-use crate::files::{FileError, PUBLIC};
+use crate::files::FileError;
 use crate::inspect::date;
 use crate::issue::{read_certificates, start_of_validity};
 use crate::pki::{self, DAY_SECONDS, LeafKind, LeafRequest};

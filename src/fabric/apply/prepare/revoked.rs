@@ -8,13 +8,14 @@ use std::collections::BTreeMap;
 use glocal_core::access::bundle::{Bundle, Revocation};
 use glocal_core::access::identity::LeafName;
 use glocal_core::name::{Label, TenantId};
+use glocal_core::text::hex;
 use glocal_settings::suggest;
 
 use super::Work;
 use super::leaves::Leaf;
 use crate::apply::{Hit, NewRevocation};
 use crate::bundle::{Issuers, revocations_for};
-use crate::inspect::{date, hex};
+use crate::inspect::date;
 use crate::plan::{RevocationPlan, Revoked};
 
 const RESIGNER: &str = "hits the re-signer. Its key bundle-signing.key stays valid, and can sign any rule; if the thief has \

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use glocal_core::access::bundle::{Bundle, BundleState, is_operator_version};
 use glocal_core::limits::BUNDLE_BYTES_MAX;
 use glocal_core::name::{NodeId, TenantId};
+use glocal_files::{PUBLIC, SECRET};
 use glocal_pki::BundleKey;
 use glocal_wire::bundle::{Envelope, decode_head};
 
@@ -14,7 +15,7 @@ use super::{Authority, Pair, Planned, RENEWAL_BY_ROOT, Work};
 use crate::bundle::{
     self, BundleFileError, Changed, Contents, EPOCH, Issuers, Revocations, administered, may_lack_changes,
 };
-use crate::files::{self, FileError, PUBLIC, SECRET};
+use crate::files::{self, FileError};
 use crate::homes::Homes;
 use crate::inspect::date;
 use crate::pki::{self, BACKDATE_SECONDS};

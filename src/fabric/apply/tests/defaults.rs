@@ -1,5 +1,7 @@
 //! Defaults of plans, and configurations that were edited by hand.
 
+use glocal_core::listener::{Listener, Ports};
+
 use super::*;
 
 /// Returns a plan with a broker for each entry, which has its further keys.
@@ -126,7 +128,8 @@ fn a_configuration_that_was_saved_on_windows_still_follows_the_plan() {
     std::fs::write(fabric.out().join(path), saved).unwrap();
     let mut plan = fabric.plan.clone();
     for node in &mut plan.nodes {
-        node.quic_port = 4711;
+        let old = node.ports;
+        node.ports = Ports::from_fn(|listener| if listener == Listener::Quic { Some(4711) } else { old.get(listener) });
     }
     fabric.apply(&plan).unwrap();
     assert!(String::from_utf8(fabric.read(path)).unwrap().contains("quic_port = 4711\n"));

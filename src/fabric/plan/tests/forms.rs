@@ -1,6 +1,7 @@
 //! Tests that all forms of a size, a duration or a time give the same plan.
 
 use glocal_core::access::bundle::TenantAnswer;
+use glocal_core::listener::Listener;
 
 use super::Plan;
 use crate::plan::{parse_part, render_part};
@@ -67,7 +68,8 @@ fn public_addresses_replace_the_inner_ports_and_need_their_host() {
                 [[edge]]\nname = 'e'\ndial = 'r/m'\naccept = 'r/n'\ntenants = ['a']\n";
     let plan = Plan::parse(text, "p").unwrap();
     let node = &plan.nodes[0];
-    let addresses = [plan.controller_address(), node.client_address(Some(32010)), node.client_address(Some(22))];
+    let addresses =
+        [plan.controller_address(), node.client_address(Listener::Native), node.client_address(Listener::Nats)];
     assert_eq!(addresses.map(|address| address.unwrap().to_string()), ["gate:443", "gate:1", "inner:22"]);
     assert_eq!(plan.edges[0].address, "other:2");
     for (right, wrong, expected) in [

@@ -7,6 +7,7 @@
 
 use aws_lc_rs::hmac;
 use glocal_core::keys::TenantKey;
+use glocal_core::text::hex;
 use glocal_engine::bridge::handshake::Mac;
 use glocal_engine::shared::link::Link;
 
@@ -58,6 +59,6 @@ fn exported(link: &Link, connection: &quinn::Connection) -> Result<[u8; 32], End
 /// Returns the server name by which the dialler requests the certificate of a tenant.
 pub(super) fn server_name(point: &AttachPoint, link: &Link, tenant: &str) -> Option<String> {
     let key = exported_key(&point.connection, NAME_LABEL, link).ok()?;
-    let name: String = code_of(&key, tenant).iter().map(|byte| format!("{byte:02x}")).collect();
+    let name = hex(&code_of(&key, tenant));
     Some(format!("{name}.tenant.glocal"))
 }

@@ -133,7 +133,7 @@ fn key_value_files_have_the_same_keys() {
     let Loaded { config, notes } = pairs(text).unwrap();
     assert!(notes.is_empty());
     assert_eq!(config.node.to_string(), "region-a/broker");
-    assert_eq!((config.native_tcp.port(), config.broker_security_log_allow), (32020, true));
+    assert_eq!((config.ports.number(Listener::Native), config.broker_security_log_allow), (32020, true));
     assert_eq!(config.state_dir, Path::new("/etc/glocal/var"));
     assert_eq!((config.broker_superuser_tenants.unwrap().len(), config.broker_cross_tenant_sinks.len()), (2, 2));
 }

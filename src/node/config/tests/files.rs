@@ -76,7 +76,7 @@ fn the_two_region_mesh_fits_together() {
     for region in [load("region-a.toml"), load("region-b.toml")] {
         let up = &region.edges[0];
         assert_eq!(up.peer, global.node);
-        assert_eq!(region.addresses_of(up)[0].to_string(), global.bridge.to_string());
+        assert_eq!(region.addresses_of(up)[0].to_string(), global.address(Listener::Bridge).to_string());
         let down = global.edges.iter().find(|edge| edge.name == up.name).unwrap();
         assert_eq!(down.peer, region.node);
         assert!(down.addresses.is_empty(), "the global accepts");

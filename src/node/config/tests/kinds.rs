@@ -12,7 +12,7 @@ fn may_be_good(kind: &Kind, value: &str) -> bool {
     match kind {
         Kind::Bool => value == "true",
         Kind::Integer { .. } | Kind::SizePerSecond { .. } | Kind::Duration { .. } => value == "7",
-        Kind::Path | Kind::SecretPem | Kind::Names => value == "\"?\"",
+        Kind::Path | Kind::SecretPem { .. } | Kind::Names => value == "\"?\"",
         _ => false,
     }
 }

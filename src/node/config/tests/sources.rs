@@ -3,7 +3,7 @@
 use super::*;
 
 fn port(overrides: &[(&str, &str)], env: &[(&str, &str)], file: &str) -> u16 {
-    compile_with(&format!("{BASE}{file}"), overrides, env).unwrap().config.native_tcp.port()
+    compile_with(&format!("{BASE}{file}"), overrides, env).unwrap().config.ports.number(Listener::Native)
 }
 
 #[test]
@@ -101,7 +101,10 @@ fn unknown_keys_are_refused_at_every_depth() {
     assert_eq!(errors(with("peer = \"a/b\"\n")), ["node.toml:4: peer: unknown key here; it is a key of [[edges]]"]);
     assert_eq!(
         errors(with("edges = [{name = \"a\", peer = \"b/c\", class = {x = 1}}]\n")),
-        ["node.toml:4: edges[0].class: unknown key"]
+        [
+            "node.toml:4: edges[0].class: unknown key; the keys here are: addresses, certificates, lane_bytes, metric, mode, \
+ name, peer, queue_bytes, rate, tenant_rate, tenants"
+        ]
     );
     let noted = compile_with(BASE, &[], &[("CRESCO_JAVA_HOME", "x")]).unwrap();
     assert_eq!(
@@ -229,7 +232,10 @@ fn the_service_variables_of_kubernetes_are_ignored() {
             assert_eq!(format!("{:?}", compile_with(BASE, &[], &[(&name, value)]).expect(&name)), plain, "{name}");
         }
     }
-    assert_eq!(compile_with(BASE, &[], &[("GLOCAL_BROKER_PORT", "7")]).unwrap().config.native_tcp.port(), 7);
+    assert_eq!(
+        compile_with(BASE, &[], &[("GLOCAL_BROKER_PORT", "7")]).unwrap().config.ports.number(Listener::Native),
+        7
+    );
     for (name, value) in [("GLOCAL_PORT_X", "1"), ("GLOCAL_BROKR_PORT", "1"), ("GLOCAL_SERVICE_NAME", "x")] {
         assert!(errors(compile_with(BASE, &[], &[(name, value)]))[0].contains("unknown key"), "{name}");
     }

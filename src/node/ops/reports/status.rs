@@ -9,6 +9,7 @@ use glocal_core::deny::{Access, Deny};
 use glocal_core::name::{Class, TenantId};
 use glocal_core::policy::{Administer, Permit};
 use glocal_core::tenant::Tenant;
+use glocal_core::text::hex;
 use glocal_store::{CellStatus, Role};
 
 use super::{bridge, names, permitted, planned};
@@ -131,7 +132,7 @@ fn revocations(bundle: &Bundle, is_shown: impl Fn(&TenantId) -> bool) -> Vec<Rev
 fn revoked(tenant: Option<&TenantId>, revocation: &Revocation) -> Revoked {
     let scope = match revocation {
         Revocation::Serial { issuer, serial } => {
-            let serial = serial.iter().map(|byte| format!("{byte:02x}")).collect();
+            let serial = hex(serial);
             Scope::Serial { issuer: issuer.to_string(), serial }
         }
         Revocation::IssuedBefore { region, agent, before } => {

@@ -11,6 +11,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use glocal_core::access::bundle::TENANT_REQUESTS;
 use glocal_core::access::identity::Principal;
 use glocal_core::limits::{RELIABLE_TICK_MS, TENANT_REQUEST_BYTES_MAX, TENANT_REQUEST_PAUSE_MS};
+use glocal_core::listener::Listener;
 use glocal_core::name::{Class, REPLY_TOKEN, TenantId};
 use glocal_core::queue::sched::{Drops, SessionLanes};
 use glocal_engine::driver::Command;
@@ -97,7 +98,7 @@ impl Desk {
             let source = Source {
                 principal: self.machine.principal(),
                 session: self.machine.id(),
-                remote: self.context.config().native_tcp,
+                remote: self.context.config().address(Listener::Native),
             };
             carry_out(&self.context, &source, &mut self.effects, now, drop).await;
             let Ok(used) = used else { return };

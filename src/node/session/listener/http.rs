@@ -26,9 +26,8 @@ use crate::net::read_ahead::Transport;
 use crate::session;
 use crate::trust::tls::{ALPN_HTTP, TlsError, http_server_config};
 
-/// Accepts HTTP clients until the shutdown begins, if there is a port for them.
-pub(crate) fn start(context: &Context, listener: Option<TcpListener>, handshakes: &Handshakes) -> Result<(), TlsError> {
-    let Some(listener) = listener else { return Ok(()) };
+/// Accepts HTTP clients until the shutdown begins.
+pub(crate) fn start(context: &Context, listener: TcpListener, handshakes: &Handshakes) -> Result<(), TlsError> {
     let acceptor = TlsAcceptor::from(http_server_config(&context.trust)?);
     context.tasks.spawn(accept(context.clone(), listener, handshakes.clone(), move |context, stream, place| {
         handshake(context, acceptor.clone(), stream, place)

@@ -7,9 +7,8 @@ const FRAMES: &str = include_str!("../../../../wire/golden/v1.txt");
 
 /// Returns the frames with names that begin with `prefix`.
 fn samples(prefix: &str) -> Vec<(&'static str, Vec<u8>)> {
-    let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap();
     let lines = FRAMES.lines().filter_map(|line| line.split_once(' ')).filter(|(name, _)| name.starts_with(prefix));
-    lines.map(|(name, digits)| (name, digits.as_bytes().chunks(2).map(byte).collect())).collect()
+    lines.map(|(name, digits)| (name, glocal_core::text::parse_hex(digits).unwrap())).collect()
 }
 
 /// Returns one or more frames of every control kind.

@@ -1,0 +1,54 @@
+//! Bytes as hexadecimal digits: two for each byte, the high one first.
+
+use std::fmt;
+
+/// Displays bytes in lower case, without an allocation.
+#[derive(Clone, Copy, Debug)]
+pub struct Hex<'b>(pub &'b [u8]);
+
+impl fmt::Display for Hex<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+/// Returns the digits of bytes, in lower case.
+pub fn hex(bytes: &[u8]) -> String {
+    Hex(bytes).to_string()
+}
+
+/// Parses digits in any case. Returns `None` for an odd number of them, or for any other character.
+///
+/// The result is the only copy of the bytes in the heap, so a caller can erase a secret.
+pub fn parse_hex(text: &str) -> Option<Vec<u8>> {
+    let (pairs, rest) = text.as_bytes().as_chunks();
+    if !rest.is_empty() || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return None;
+    }
+    let value = |digit: u8| char::from(digit).to_digit(16);
+    let mut bytes = Vec::with_capacity(pairs.len());
+    for &[high, low] in pairs {
+        bytes.push(u8::try_from(16 * value(high)? + value(low)?).ok()?);
+    }
+    Some(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_byte_has_two_digits_in_either_case() {
+        assert_eq!(hex(&[0, 0x0f, 0xa0, 0xff]), "000fa0ff");
+        let all: Vec<u8> = (0..=u8::MAX).collect();
+        assert_eq!(parse_hex(&hex(&all)).unwrap(), all);
+        assert_eq!(parse_hex(&hex(&all).to_uppercase()).unwrap(), all);
+    }
+
+    #[test]
+    fn only_whole_pairs_of_digits_are_parsed() {
+        for text in ["0", "abc", "+1", "-1", "0x", "0g", " 1", "00 ", "\u{e9}", "\u{ff11}0"] {
+            assert_eq!(parse_hex(text), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Changes of the names in a directory. A name survives a power cut only after its directory is synced.
+
+use std::fs::{DirBuilder, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+
+use crate::{PUBLIC_DIRECTORY, SECRET_DIRECTORY};
+
+/// Creates a directory with `mode`, and its missing parents with [`PUBLIC_DIRECTORY`]. Existing ones are unchanged.
+///
+/// # Errors
+/// The error of the file system.
+pub fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
+    make(path, mode, PUBLIC_DIRECTORY)
+}
+
+/// Creates a directory and its missing parents, all with [`SECRET_DIRECTORY`]. Existing ones are unchanged.
+///
+/// # Errors
+/// The error of the file system.
+pub fn make_secret_directories(path: &Path) -> io::Result<()> {
+    make(path, SECRET_DIRECTORY, SECRET_DIRECTORY)
+}
+
+/// Renames a file or a directory whose content is synced.
+///
+/// # Errors
+/// The error of the file system.
+pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    std::fs::rename(from, to)?;
+    sync_name(to)?;
+    if parent_of(from) == parent_of(to) { Ok(()) } else { sync_name(from) }
+}
+
+/// Deletes a file, so that it does not come back after a power cut.
+///
+/// # Errors
+/// The error of the file system.
+pub fn remove(path: &Path) -> io::Result<()> {
+    std::fs::remove_file(path)?;
+    sync_name(path)
+}
+
+fn make(path: &Path, mode: u32, parents_mode: u32) -> io::Result<()> {
+    if path.as_os_str().is_empty() || path.is_dir() {
+        return Ok(());
+    }
+    // If the parent is a file, the error below says that it is not a directory.
+    if let Some(parent) = path.parent().filter(|parent| !parent.exists()) {
+        make(parent, parents_mode, parents_mode)?;
+    }
+    // Without a final `.`, which the system would refuse in the name of a new directory.
+    match DirBuilder::new().mode(mode).create(path.components().as_path()) {
+        // Another process was faster, and may not have synced the name yet.
+        Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => {}
+        made => made?,
+    }
+    sync_name(path)
+}
+
+/// Syncs the directory that contains `path`.
+pub(crate) fn sync_name(path: &Path) -> io::Result<()> {
+    match File::open(parent_of(path)).and_then(|directory| directory.sync_all()) {
+        // A directory that may be written but not read cannot be opened, and some network file systems cannot sync one.
+        Err(error) if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::InvalidInput) => Ok(()),
+        synced => synced,
+    }
+}
+
+pub(crate) fn parent_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}

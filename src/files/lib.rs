@@ -1,0 +1,48 @@
+//! Atomic and durable changes of files. Only the store of streams has writes of its own.
+//!
+//! A file is written as a [`Draft`]: under a temporary name in its directory, and with its final mode from the start. The draft is
+//! synced and renamed, and then the directory is synced. So readers see the old file or the whole new one, also after a power cut,
+//! and other users can read a secret at no time. A failure deletes the draft.
+//!
+//! The crate is internal to Glocal, and its API may change in any release.
+
+mod directory;
+mod draft;
+
+use std::io::{self, Write as _};
+use std::path::Path;
+
+pub use directory::{make_directory, make_secret_directories, remove, rename};
+pub use draft::{Draft, remove_stale_drafts};
+
+/// Mode of private keys and other secrets.
+pub const SECRET: u32 = 0o600;
+/// Mode of other files.
+pub const PUBLIC: u32 = 0o644;
+/// Mode of directories that contain secrets.
+pub const SECRET_DIRECTORY: u32 = 0o700;
+/// Mode of other directories.
+pub const PUBLIC_DIRECTORY: u32 = 0o755;
+
+/// Writes a new file. The umask applies to `mode`.
+///
+/// # Errors
+/// As [`Draft::create`].
+pub fn create(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+    let mut draft = Draft::begin(path, mode)?;
+    draft.write_all(bytes)?;
+    draft.create()
+}
+
+/// Writes a file, and replaces an existing one. The umask applies to `mode`.
+///
+/// # Errors
+/// As [`Draft::replace`].
+pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+    let mut draft = Draft::begin(path, mode)?;
+    draft.write_all(bytes)?;
+    draft.replace()
+}
+
+#[cfg(test)]
+mod tests;

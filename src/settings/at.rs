@@ -1,0 +1,142 @@
+//! Values with their positions, and their conversion to checked ones.
+
+use std::fmt;
+
+use crate::units::UnitError;
+use crate::{Findings, Place, Problem, Raw, RawValue, join};
+
+/// A value with its position. Mistakes are reported at this position.
+#[derive(Clone, Debug)]
+pub struct At<'a, T = ()> {
+    /// The value.
+    pub value: T,
+    pub(crate) line: usize,
+    /// Path of the key, such as `edges[0].peer`.
+    pub(crate) path: String,
+    /// Variable or override that has the value; `None` for the file.
+    pub(crate) source: Option<&'a Place>,
+    pub(crate) findings: &'a Findings<'a>,
+}
+
+/// Reason why a value is refused.
+#[derive(Debug)]
+pub enum Wrong {
+    /// The value has another type, or is out of range.
+    Type,
+    /// The value has the right type. The reason continues a sentence that begins with the value.
+    Value(String),
+}
+
+impl From<UnitError> for Wrong {
+    fn from(error: UnitError) -> Self {
+        match error {
+            UnitError::Malformed => Self::Type,
+            UnitError::Ambiguous(reason) => Self::Value(reason),
+        }
+    }
+}
+
+impl<'a, T> At<'a, T> {
+    /// Returns another value with the same position.
+    pub fn with<U>(&self, value: U) -> At<'a, U> {
+        At { value, line: self.line, path: self.path.clone(), source: self.source, findings: self.findings }
+    }
+
+    /// Returns the findings about the whole file.
+    pub const fn findings(&self) -> &'a Findings<'a> {
+        self.findings
+    }
+
+    /// Returns the line of the file, the variable or the override.
+    pub fn place(&self) -> Place {
+        self.source.cloned().unwrap_or_else(|| Place::line(self.findings.file(), self.line))
+    }
+
+    /// Returns the path of the key, such as `edges[0].peer`. It is empty for the file itself.
+    pub fn path(&self) -> &str {
+        &self.path
+    }
+
+    /// Returns a message with this position.
+    pub fn problem(&self, text: impl Into<String>) -> Problem {
+        Problem::new(self.place(), self.path.clone(), text)
+    }
+
+    /// Reports a mistake.
+    pub fn report(&self, text: impl Into<String>) {
+        self.findings.report(self.problem(text));
+    }
+
+    /// Reports a mistake about a key of the table at this position.
+    pub fn report_key(&self, key: &str, text: impl Into<String>) {
+        At { path: join(&self.path, key), ..self.with(()) }.report(text);
+    }
+
+    /// Reports a value that does not fit the declarations of other tables.
+    pub fn report_reference(&self, text: impl Into<String>) {
+        self.findings.references.borrow_mut().push(self.problem(text));
+    }
+
+    /// Adds a warning. The file stays valid.
+    pub fn warn(&self, text: impl Into<String>) {
+        self.findings.warnings.borrow_mut().push(self.problem(text));
+    }
+
+    /// Parses the value. Reports a failure with the text of its error.
+    pub fn parse<U, E: fmt::Display>(self, parse: impl FnOnce(&T) -> Result<U, E>) -> Option<At<'a, U>> {
+        parse(&self.value).map(|value| self.with(value)).map_err(|error| self.report(error.to_string())).ok()
+    }
+}
+
+impl<'a> At<'a, &'a RawValue> {
+    /// Converts the value. Reports a refused one, with `wanted` as the description of a good one.
+    pub fn convert<U>(self, wanted: &str, convert: impl FnOnce(&'a RawValue) -> Result<U, Wrong>) -> Option<At<'a, U>> {
+        self.convert_as(None, wanted, convert)
+    }
+
+    /// Like [`Self::convert`], but no message shows the value. They call it `noun`, such as "the URL".
+    pub fn convert_secret<U>(
+        self,
+        noun: &str,
+        wanted: &str,
+        convert: impl FnOnce(&'a RawValue) -> Result<U, Wrong>,
+    ) -> Option<At<'a, U>> {
+        self.convert_as(Some(noun), wanted, convert)
+    }
+
+    /// Returns the value as a string. Reports another type.
+    pub fn string(self) -> Option<At<'a, String>> {
+        self.convert("a string", |value| value.text().map(str::to_owned).ok_or(Wrong::Type))
+    }
+
+    /// Returns the entries of a list, each with its own position. Reports another type.
+    pub fn list(self, wanted: &str) -> Option<Vec<Self>> {
+        let list = self.convert(wanted, |value| match value {
+            RawValue::List(items) => Ok(items),
+            _ => Err(Wrong::Type),
+        })?;
+        let item = |(index, Raw { line, value }): (usize, &'a Raw)| At {
+            line: *line,
+            path: format!("{}[{index}]", list.path),
+            ..list.with(value)
+        };
+        Some(list.value.iter().enumerate().map(item).collect())
+    }
+
+    fn convert_as<U>(
+        self,
+        secret: Option<&str>,
+        wanted: &str,
+        convert: impl FnOnce(&'a RawValue) -> Result<U, Wrong>,
+    ) -> Option<At<'a, U>> {
+        self.parse(|value| {
+            convert(value).map_err(|wrong| {
+                let found = value.describe(secret.is_some());
+                match wrong {
+                    Wrong::Type => format!("expected {wanted}, found {found}"),
+                    Wrong::Value(reason) => format!("{} {reason}", secret.unwrap_or(&found)),
+                }
+            })
+        })
+    }
+}

@@ -1,0 +1,78 @@
+//! Errors and warnings that the readers of one file collect.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use crate::Problem;
+
+/// Errors and warnings about one file. All its [`Reader`](crate::Reader)s and values share them.
+#[derive(Debug)]
+pub struct Findings<'f> {
+    file: &'f Path,
+    pub(crate) errors: RefCell<Vec<Problem>>,
+    pub(crate) warnings: RefCell<Vec<Problem>>,
+    /// Errors in references between tables.
+    pub(crate) references: RefCell<Vec<Problem>>,
+    lacks_declaration: Cell<bool>,
+    /// Invalid names that are reported already.
+    invalid_names: RefCell<BTreeSet<String>>,
+    /// Keys of the finished tables, by their paths. Only builds with debug assertions record them.
+    pub(crate) finished: RefCell<BTreeMap<String, BTreeSet<&'static str>>>,
+}
+
+impl<'f> Findings<'f> {
+    /// Begins with the errors of the file's parser.
+    pub fn new(file: &'f Path, errors: Vec<Problem>) -> Self {
+        Self {
+            file,
+            errors: RefCell::new(errors),
+            warnings: RefCell::default(),
+            references: RefCell::default(),
+            lacks_declaration: Cell::default(),
+            invalid_names: RefCell::default(),
+            finished: RefCell::default(),
+        }
+    }
+
+    /// Returns the path of the file.
+    pub const fn file(&self) -> &'f Path {
+        self.file
+    }
+
+    /// Returns the directory of the file, in which relative paths start.
+    pub fn directory(&self) -> &'f Path {
+        self.file.parent().unwrap_or(Path::new(""))
+    }
+
+    /// Adds an error.
+    pub fn report(&self, problem: Problem) {
+        self.errors.borrow_mut().push(problem);
+    }
+
+    /// Notes an invalid name. Returns true the first time, so that the name is reported once however often the file uses it.
+    pub fn note_invalid_name(&self, name: &str) -> bool {
+        self.invalid_names.borrow_mut().insert(name.to_owned())
+    }
+
+    /// Notes that a table is missing because of its invalid name. Errors in references may only follow from that, and are dropped.
+    pub fn note_lost_declaration(&self) {
+        self.lacks_declaration.set(true);
+    }
+
+    /// Removes and returns the warnings, in the order of the file.
+    pub fn take_warnings(&self) -> Vec<Problem> {
+        let mut warnings = self.warnings.take();
+        warnings.sort();
+        warnings
+    }
+
+    /// Removes and returns the errors.
+    pub fn take_errors(&self) -> Vec<Problem> {
+        let mut errors = self.errors.take();
+        if !self.lacks_declaration.get() {
+            errors.extend(self.references.take());
+        }
+        errors
+    }
+}
