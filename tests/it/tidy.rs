@@ -1,4 +1,4 @@
-//! Checks of the rules for the source code: layers, import circles, dependencies, limits, the deny catalogue, links, and files in the repository.
+//! Checks of the rules for the source code: layers, import circles, dependencies, limits, the deny catalogue, links, the summary, and files.
 //!
 //! Each test collects all violations before it fails, one per line, with file and line number. Exceptions are lists in the tests,
 //! each with a reason.
@@ -11,6 +11,7 @@ mod layers;
 mod links;
 mod repository;
 mod scan;
+mod summary;
 mod writes;
 
 pub(crate) use cases::{every_test, sources_of};
