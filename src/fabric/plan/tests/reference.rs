@@ -18,9 +18,9 @@ const TABLES: &[(&str, &str, &[Key])] = &[
     ("", "These keys come before the first table.", &[
         ["fabric", "name", REQUIRED, "Name of the fabric, in its root certificate and its bundle."],
         ["operator", "name", REQUIRED, "Organisation (`O=`) in the certificates of brokers."],
-        ["superusers", "list of tenants", "`[]`", "Tenants whose agents may read and write for every tenant."],
+        ["superusers", "list of tenants", "`[]`", "Tenants whose clients may read and write for every tenant."],
         ["max_payload", NUMBER, "`\"1 MiB\"`", "Largest payload of a message."],
-        ["leaf_days", NUMBER, "`90`", "Validity of the certificates of brokers and agents."],
+        ["leaf_days", NUMBER, "`90`", "Validity of the certificates of brokers and clients."],
         ["bundle_days", NUMBER, "`30`", "Validity of the bundle."],
         ["resigner", "name of a `[[node]]`, or `\"off\"`", "the first broker of the highest role",
          "Broker that [renews the bundle](OPERATIONS.md#renew-the-bundle). It gets a key that can sign any rule. \
@@ -44,10 +44,10 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["nats_ws_port", NUMBER, "no listener", "TCP port of NATS clients over WebSocket."],
         ["http_port", NUMBER, "no listener", "TCP port of [HTTP clients](HTTP.md)."],
         ["enroll_port", NUMBER, "no controller",
-         "TCP port on which the re-signer [enrols brokers and agents](JOIN.md). `glocal init` and `glocal fabric adopt` set it."],
+         "TCP port on which the re-signer [enrols brokers and clients](JOIN.md). `glocal init` and `glocal fabric adopt` set it."],
         ["enroll_address", "`<host>:<port>`", "the first host, and `enroll_port`",
          "Address of a [forwarded](JOIN.md#forwarded-ports) `enroll_port`, for tokens and renewals. Its host must be in `hosts`."],
-        ["broker_address", "`<host>:<port>`", "the first host, and `broker_port`", "The same for `broker_port`, in the contexts of agents."],
+        ["broker_address", "`<host>:<port>`", "the first host, and `broker_port`", "The same for `broker_port`, in the contexts of clients."],
         ["nats_address", "`<host>:<port>`", "the first host, and `nats_port`", "The same for `nats_port`, also in `connect_urls`."],
         ["nats_ws_address", "`<host>:<port>`", "the first host, and `nats_ws_port`", "The same for `nats_ws_port`."],
         ["bridge_address", "`<host>:<port>`", "the first host, and `bridge_port`",
@@ -57,7 +57,7 @@ const TABLES: &[(&str, &str, &[Key])] = &[
           the plan once, when it joins."],
         ["tenants", "list of tenants", "all tenants of its region",
          "The tenants of its region that it serves; `*` works as in an edge. A broker also serves superusers, tenants without \
-          regions, and those on its edges. It gets no section of another tenant, and is not named to its agents. Not for the controller."],
+          regions, and those on its edges. It gets no section of another tenant, and is not named to its clients. Not for the controller."],
         ["ops_listen", "`<address>:<port>`, or `\"off\"`", "`\"127.0.0.1:32080\"`",
          "Metrics and health, without credentials. The default port is `broker_port` + 70, or the next one that the plan \
           leaves free. It is 0 if `broker_port` is 0. `glocal fabric plan` prints it."],
@@ -71,21 +71,21 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["stream_key_file", "file", "in the broker's `state_dir`", "Master key of streams. All brokers of a cell need the same one."],
     ]),
     ("tenant", "An organisation. [LIMITS.md](LIMITS.md) explains rates, shares and memory.", &[
-        ["id", "name", REQUIRED, "`O=` in the certificates of its agents. `tn-shared`, without `regions`, stands for shared names."],
+        ["id", "name", REQUIRED, "`O=` in the certificates of its clients. `tn-shared`, without `regions`, stands for shared names."],
         ["name", "text", "none", "Real name of a tenant with an [opaque id](JOIN.md#hide-the-name-of-a-tenant). Only the controller knows it."],
-        ["regions", "list of regions", REQUIRED, "Regions of its agents. Their CAs issue the agents, unless `ca` says otherwise."],
+        ["regions", "list of regions", REQUIRED, "Regions of its clients. Their CAs issue the clients, unless `ca` says otherwise."],
         ["ca", "list of files, and `\"regions\"`", "the region CAs",
          "Certificates of its [own CAs](SECURITY.md#a-tenants-own-ca) in PEM or DER, relative to the plan's file. They replace the \
           region CAs, unless the list has `\"regions\"`. Every apply reads the files. Not for superusers or the operator."],
         ["administrators", "list of `<region>/<agent>`", "`[]`",
-         "Agents that may [change its rules](OPERATIONS.md#let-a-tenant-change-its-own-rules). They need a re-signer."],
-        ["owner_only_replies", "boolean", "`false`", "If true, only the agent itself may subscribe to its reply subjects."],
+         "Clients that may [change its rules](OPERATIONS.md#let-a-tenant-change-its-own-rules). They need a re-signer."],
+        ["owner_only_replies", "boolean", "`false`", "If true, only the client itself may subscribe to its reply subjects."],
         ["home", "name of a `[[node]]`, a list of up to 8, or `\"off\"`", "the only broker; with several brokers, no streams",
          "Broker that stores its streams. It must serve the tenant in its region, or have an edge that carries the tenant. \
           A default home stays when brokers are added. A list names a [cell](CELL.md): brokers that share a database. \
           All homes with the same broker must be equal."],
-        ["sealed_at", "list of names of `[[node]]`", "not sealed",
-         "The only brokers that [see its payloads](SEALING.md#edge-to-edge) and take its agents, at most 64. They must include \
+        ["sealed_at", "list of names of `[[node]]`", "not sealed edge to edge",
+         "The only brokers that [see its payloads](SEALING.md#edge-to-edge) and take its clients, at most 64. They must include \
           the brokers of its `home`."],
         ["stream_bytes", NUMBER, "`\"1 GiB\"`", "Maximum size of all stored messages."],
         ["streams_max", NUMBER, "`1000`", "Maximum number of streams."],
@@ -125,20 +125,20 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["filter", "filter", REQUIRED, "Names, such as `weather.>`."],
         ["expires", "date, such as `\"2026-05-01\"`", "never", "The grant ends when this day begins, in UTC."],
     ]),
-    ("rule", "A rule for a tenant's own agents. Deny wins. An agent with allow rules for an access needs one that matches.", &[
-        ["tenant", "tenant", REQUIRED, "Tenant of the agents."],
-        ["region", "region", "all", "Region of the agents."],
-        ["agent", "name", "all", "Name of the agent."],
+    ("rule", "A rule for a tenant's own clients. Deny wins. A client with allow rules for an access needs one that matches.", &[
+        ["tenant", "tenant", REQUIRED, "Tenant of the clients."],
+        ["region", "region", "all", "Region of the clients."],
+        ["agent", "name", "all", "Name of the client."],
         ["effect", "`allow` or `deny`", REQUIRED, "Result for matching names."],
         ["access", "`read` or `write`", REQUIRED, "Subscribing or publishing."],
         ["filter", "filter", REQUIRED, "Names, such as `orders.*`."],
     ]),
     ("revocation", "Certificates that brokers refuse. Set either `serial` or `before`. An apply lists the certificates that a new\nrevocation hits.", &[
-        ["tenant", "tenant", REQUIRED, "Tenant of the agents, or the `operator` for brokers."],
+        ["tenant", "tenant", REQUIRED, "Tenant of the clients, or the `operator` for brokers."],
         ["region", "region", REQUIRED, "Region of the issuing CA."],
         ["serial", "hex digits", "none", "Serial number of one certificate, as `glocal pki show` prints it. It also counts for each own CA of the tenant."],
         ["before", "time, such as `\"2026-05-01T00:00:00Z\"`", "none", "Revokes the certificates that were issued before."],
-        ["agent", "name", "all", "Restricts `before` to one agent."],
+        ["agent", "name", "all", "Restricts `before` to one client."],
     ]),
 ];
 
