@@ -7,7 +7,7 @@
 use std::process::ExitCode;
 
 use clap::builder::styling::{AnsiColor, Styles};
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 #[cfg(feature = "bench")]
 mod bench;
@@ -25,6 +25,7 @@ mod fabric;
 mod failure;
 mod fields;
 mod first_process;
+mod help;
 mod init;
 mod input;
 mod inquire;
@@ -80,6 +81,7 @@ Try it:
   glocal init                              make a fabric, and run its first broker
   glocal sub 'orders.>'                    in a second terminal
   glocal pub orders.new 'hello'            in a third
+  glocal help pub                          the options of a command, with examples
 
 Exit codes: 0 ok, 1 refused or failed, 2 wrong usage.";
 
@@ -176,9 +178,14 @@ enum Command {
     Man(completions::ManArgs),
 }
 
+/// Returns the definition of the command line.
+fn command() -> clap::Command {
+    help::grouped(Cli::command())
+}
+
 /// Parses the command line and runs the subcommand.
 pub(crate) fn main() -> ExitCode {
-    let cli = match Cli::try_parse() {
+    let cli = match command().try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(error) => {
             // clap returns help and version as errors, but they are successes.
@@ -263,8 +270,6 @@ fn log_to_stderr(verbose: u8) {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     fn parse(line: &str) -> Result<Cli, clap::Error> {

@@ -116,7 +116,7 @@ def commands_and_flags(mesh, binary, command=()):
     for line in mesh.run(binary, *command, "-h").stdout.splitlines():
         if line and not line.startswith(" "):
             heading = line
-        elif heading == "Commands:" and (found := re.match(r"  ([a-z-]+) ", line)) and found[1] != "help":
+        elif heading.startswith("Commands") and (found := re.match(r"  ([a-z-]+) ", line)) and found[1] != "help":
             for name in [found[1], *re.findall(r"\[alias(?:es)?: (\w+)\]", line)]:
                 yield f"command {title} {name}"
             yield from commands_and_flags(mesh, binary, (*command, found[1]))

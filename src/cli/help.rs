@@ -1,0 +1,61 @@
+//! The list of commands in `glocal --help`, grouped by task. clap itself prints only one list.
+
+use std::fmt::Write as _;
+
+use clap::Command;
+
+/// Headings with their commands. The first group is enough for a new user's first hour.
+pub(super) const GROUPS: &[(&str, &[&str])] = &[
+    ("Commands for the first hour", &["demo", "init", "sub", "pub", "token", "join", "status", "stop", "run"]),
+    ("Commands for requests and stored data", &["request", "reply", "stream", "kv", "object", "seal", "open"]),
+    ("Commands for your identity and tenant", &["whoami", "context", "renew", "tenant"]),
+    ("Commands that change a fabric", &["fabric", "revoke", "check", "reload", "pki"]),
+    (
+        "Commands for whoever is on call",
+        &["page", "edges", "routes", "sessions", "top", "trace", "disconnect", "bench"],
+    ),
+    ("Commands for your shell", &["completions", "man"]),
+];
+
+/// Returns the command with groups in its help.
+pub(super) fn grouped(command: Command) -> Command {
+    let header = *command.get_styles().get_header();
+    let literal = *command.get_styles().get_literal();
+    let width = command.get_subcommands().map(|each| each.get_name().len()).max().unwrap_or(0);
+    let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
+    for (heading, names) in GROUPS {
+        let _ = writeln!(template, "\n{header}{heading}:{header:#}");
+        // A build may lack `bench`.
+        for each in names.iter().filter_map(|name| command.find_subcommand(name)) {
+            let _ = writeln!(template, "  {literal}{:width$}{literal:#}  {}", each.get_name(), summary(each));
+        }
+    }
+    let _ = write!(template, "\n{header}Options:{header:#}\n{{options}}{{after-help}}");
+    command.help_template(template)
+}
+
+fn summary(command: &Command) -> String {
+    let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+    command.get_visible_aliases().fold(about, |text, alias| format!("{text} [alias: {alias}]"))
+}
+
+#[cfg(all(test, feature = "bench"))]
+mod reference;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_command_is_listed_once() {
+        let mut command = crate::cli::command();
+        let names: Vec<_> = command.get_subcommands().map(|each| each.get_name().to_owned()).collect();
+        let help = command.render_help().to_string();
+        for name in &names {
+            assert_eq!(help.matches(&format!("\n  {name} ")).count(), 1, "add '{name}' to one of the GROUPS");
+        }
+        let is_known = |name: &&str| *name == "bench" || names.iter().any(|known| known == name);
+        assert!(GROUPS.iter().all(|(_, group)| group.iter().all(is_known)));
+        assert!(help.lines().all(|line| line.len() <= 100), "{help}");
+    }
+}

@@ -1,0 +1,87 @@
+//! Makes `docs/COMMANDS.md` from the help of all commands.
+
+use std::fmt::Write as _;
+use std::path::Path;
+
+use clap::{Arg, Command};
+
+use super::GROUPS;
+
+const INTRODUCTION: &str = "\
+# Commands
+
+This page has the help of each command. `glocal COMMAND --help` prints it, too.
+To change the page, change the command, and run `UPDATE_DOCS=1 cargo test --bin glocal reference`.
+
+The exit code is 0 for success, 1 if something was refused or has failed, and 2 for wrong usage. An error is one line `error: …` on standard error,
+often with a line `hint: …` below it. Each command takes `--help`, `--version`, and `--verbose` for more log lines.
+";
+const COMMON: [&str; 3] = ["help", "version", "verbose"];
+
+#[test]
+fn the_document_equals_the_help() {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/COMMANDS.md");
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        std::fs::write(&file, markdown()).unwrap();
+    }
+    let document = std::fs::read_to_string(&file).unwrap_or_default();
+    assert!(
+        document == markdown(),
+        "docs/COMMANDS.md is not up to date: UPDATE_DOCS=1 cargo test --bin glocal reference"
+    );
+}
+
+fn markdown() -> String {
+    let mut root = crate::cli::command();
+    root.build();
+    let publish = root.find_subcommand("pub").unwrap();
+    let connection = publish.get_arguments().filter(|arg| arg.get_help_heading() == Some("Connection"));
+    let connection: Vec<&Arg> = connection.collect();
+
+    let mut page = INTRODUCTION.to_owned();
+    page.push_str("\n| task | commands |\n| --- | --- |\n");
+    for (heading, names) in GROUPS {
+        let links: Vec<_> = names.iter().map(|name| format!("[{name}](#glocal-{name})")).collect();
+        writeln!(page, "| {} | {} |", heading.trim_start_matches("Commands "), links.join(", ")).unwrap();
+    }
+    page.push_str("\n## Options of a connection\n\n");
+    let shared = help(publish.clone().help_template("{all-args}"), |arg| connection.contains(&arg));
+    writeln!(page, "```text\n{shared}\n```").unwrap();
+    for (heading, names) in GROUPS {
+        writeln!(page, "\n## {heading}").unwrap();
+        for name in *names {
+            describe(&mut page, root.find_subcommand(name).unwrap(), &format!("glocal {name}"), &connection);
+        }
+    }
+    page
+}
+
+fn describe(page: &mut String, command: &Command, title: &str, connection: &[&Arg]) {
+    let connects = connection.iter().all(|shared| command.get_arguments().any(|arg| is_same(arg, shared)));
+    let is_shared = |arg: &Arg| connects && connection.iter().any(|shared| is_same(arg, shared));
+    let text = help(command.clone(), |arg| !is_shared(arg) && !COMMON.contains(&arg.get_id().as_str()));
+    let level = "#".repeat(1 + title.split(' ').count());
+    writeln!(page, "\n{level} {title}\n\n```text\n{text}\n```").unwrap();
+    if connects {
+        page.push_str("\nIt also takes the [options of a connection](#options-of-a-connection).\n");
+    }
+    for below in command.get_subcommands().filter(|below| below.get_name() != "help" && !below.is_hide_set()) {
+        describe(page, below, &format!("{title} {}", below.get_name()), connection);
+    }
+}
+
+fn is_same(a: &Arg, b: &Arg) -> bool {
+    a.get_long() == b.get_long() && a.get_help() == b.get_help()
+}
+
+/// Returns the long texts in the compact layout. The result depends on neither the terminal nor the environment.
+fn help(command: Command, is_shown: impl Fn(&Arg) -> bool) -> String {
+    let about = command.get_long_about().or(command.get_about()).cloned().unwrap_or_default();
+    let mut command = command.about(about).term_width(100).mut_args(|arg| {
+        let is_hidden = arg.is_hide_set() || !is_shown(&arg);
+        let text = arg.get_long_help().or(arg.get_help()).cloned().unwrap_or_default();
+        arg.help(text).hide(is_hidden).hide_env_values(true)
+    });
+    let text = command.render_help().to_string();
+    Vec::from_iter(text.trim().lines().map(str::trim_end)).join("\n")
+}
