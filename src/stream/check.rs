@@ -14,7 +14,7 @@ pub use self::outline::Outline;
 use crate::clock::Clock;
 use crate::key::{Key, Kind};
 use crate::rows::{
-    ConsumerRow, INDEX_BLOCK, PositionRow, StateRow, Stored, StreamRow, SubjectRow, TenantRow, decode_block,
+    ConsumerRow, INDEX_BLOCK, PositionRow, StateRow, Stored, StreamRow, SubjectRow, TenantRow, decode_block_at,
     decode_open, decode_pending,
 };
 use crate::summary::{SPAN, Summary};
@@ -89,7 +89,7 @@ impl Checker {
             Kind::State => StateRow::decode(value).is_some(),
             Kind::Position => PositionRow::decode(value).is_some(),
             Kind::Open => decode_open(value, &Clock::default(), |_| Time::default()).is_some(),
-            Kind::Index => decode_block(value).is_some(),
+            Kind::Index => decode_block_at(key, value).is_some(),
             Kind::Subject => SubjectRow::decode(value).is_some(),
             Kind::Message => Stored::decode(value).is_some(),
             Kind::Pending => decode_pending(value).is_some(),

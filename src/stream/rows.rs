@@ -1,4 +1,6 @@
 //! Values of stored rows. Every type has an encoding of its own, and a damaged value decodes to `None`.
+//!
+//! The rows of an import can contradict each other. So the keeper lowers stored counts with `saturating_sub`.
 
 use std::sync::Arc;
 
@@ -9,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::clock::Clock;
 use crate::codec::{Read, Write, unzigzag, zigzag};
 use crate::config::{ConsumerConfig, StreamConfig};
+use crate::key::Key;
 
 /// Number of sequences in a row of the index.
 pub(crate) const INDEX_BLOCK: u64 = 64;
@@ -292,6 +295,13 @@ pub(crate) fn encode_block(entries: &[Entry]) -> Vec<u8> {
         last = entry;
     }
     out
+}
+
+/// Decodes the block with this key. A walk through the index would never end with a sequence that is repeated or in another block.
+pub(crate) fn decode_block_at(key: Key, value: &[u8]) -> Option<Vec<Entry>> {
+    let entries = decode_block(value)?;
+    let is_in_place = entries.iter().all(|entry| entry.seq / INDEX_BLOCK == key.a);
+    (is_in_place && entries.is_sorted_by(|a, b| a.seq < b.seq)).then_some(entries)
 }
 
 pub(crate) fn decode_block(value: &[u8]) -> Option<Vec<Entry>> {

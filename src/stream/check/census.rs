@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::outline::{TENANT_KEY, is_outlined, needed_by};
 use crate::key::{Key, Kind};
-use crate::rows::{INDEX_BLOCK, StateRow, TenantRow, decode_block};
+use crate::rows::{INDEX_BLOCK, StateRow, TenantRow, decode_block_at};
 use crate::store::KeyRange;
 
 /// Rows that are missing.
@@ -84,7 +84,7 @@ impl Census {
             Kind::Subject => tally.subjects += 1,
             Kind::Index => {
                 tally.first.get_or_insert(key);
-                for entry in value.and_then(|value| decode_block(value)).unwrap_or_default() {
+                for entry in value.and_then(|value| decode_block_at(key, value)).unwrap_or_default() {
                     tally.listed.push(entry.seq);
                 }
             }
@@ -226,7 +226,7 @@ fn gaps_in_block(rows: &BTreeMap<Key, Option<Bytes>>, index: Key, mask: u64) -> 
         return Vec::from_iter(doubted.any(|key| rows.contains_key(&key)).then_some(Gap::Row(index)));
     };
     // A damaged row of the index is a finding of its own.
-    let entries = value.as_ref().and_then(|value| decode_block(value)).unwrap_or_default();
+    let entries = value.as_ref().and_then(|value| decode_block_at(index, value)).unwrap_or_default();
     let is_missing = |key: &Key| !rows.contains_key(key) && entries.iter().any(|entry| entry.seq == key.a);
     doubted.filter(is_missing).map(Gap::Row).collect()
 }

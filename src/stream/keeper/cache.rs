@@ -12,7 +12,7 @@ use glocal_core::limits::{ROWS_AHEAD_MAX, SUBJECT_ROW_COST_BYTES};
 
 use super::{STEP_COST, StepError, StreamId};
 use crate::key::{Key, Kind};
-use crate::rows::{Entry, INDEX_BLOCK, decode_block, encode_block};
+use crate::rows::{Entry, INDEX_BLOCK, decode_block_at, encode_block};
 use crate::store::{KeyRange, Row};
 use crate::summary::Summary;
 
@@ -223,7 +223,7 @@ impl Cache {
             }
             let bytes = value.len();
             let value = match key.kind {
-                Kind::Index => decode_block(&value).map_or(Value::Damaged, Value::Block),
+                Kind::Index => decode_block_at(key, &value).map_or(Value::Damaged, Value::Block),
                 Kind::Summary if Summary::decode(&value).is_none() => Value::Damaged,
                 _ => Value::Encoded(value),
             };

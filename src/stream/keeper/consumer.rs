@@ -226,7 +226,7 @@ impl Consumer {
 
     /// Counts the deletion of a pending message.
     pub(super) fn remove_pending(&mut self, cache: &mut Cache) {
-        self.position.pending -= 1;
+        self.position.pending = self.position.pending.saturating_sub(1);
         self.store_pending(cache);
     }
 

@@ -136,13 +136,13 @@ impl Keeper {
             state.first = next.map_or(state.last + 1, |next| next.seq);
             state.first_ns = next.map_or(0, |next| next.ns);
         }
-        state.messages -= 1;
-        state.bytes -= entry.bytes;
+        state.messages = state.messages.saturating_sub(1);
+        state.bytes = state.bytes.saturating_sub(entry.bytes);
         *self.state_mut(stream)? = state;
 
         let tenant = &mut self.catalog.tenant;
-        tenant.messages -= 1;
-        tenant.bytes -= entry.bytes;
+        tenant.messages = tenant.messages.saturating_sub(1);
+        tenant.bytes = tenant.bytes.saturating_sub(entry.bytes);
         let spared = &mut self.catalog.stream_mut(stream)?.spared;
         if seq < spared.end {
             spared.messages -= 1;
@@ -182,8 +182,8 @@ impl Keeper {
         lower(&mut state.unswept, old.first);
         self.catalog.stream_mut(stream)?.spared = Spared::default();
         let tenant = &mut self.catalog.tenant;
-        tenant.messages -= old.messages;
-        tenant.bytes -= old.bytes;
+        tenant.messages = tenant.messages.saturating_sub(old.messages);
+        tenant.bytes = tenant.bytes.saturating_sub(old.bytes);
 
         for consumer in self.catalog.consumers_of_mut(stream) {
             // A consumer with a start sequence can be ahead of its stream, and must stay there.

@@ -291,7 +291,7 @@ impl Keeper {
         });
         // A zero becomes null, which `merged` leaves out.
         let subjects = NonZero::new(state.subjects);
-        let deleted = NonZero::new(state.last + 1 - state.first - state.messages);
+        let deleted = NonZero::new((state.last + 1).saturating_sub(state.first).saturating_sub(state.messages));
         let state = merged(merged(always, json!({ "num_subjects": subjects, "num_deleted": deleted })), more);
         let created = text_of(row.created_ns);
         let info = json!({ "config": row.config, "created": created, "state": state, "ts": text_of(self.clock.ns) });

@@ -87,7 +87,7 @@ impl Keeper {
         let mut row = self.subject(stream, &entry.subject)?;
         let state = self.state_mut(stream)?;
         if row.messages == 1 {
-            state.subjects -= 1;
+            state.subjects = state.subjects.saturating_sub(1);
         }
         row.messages = row.messages.saturating_sub(1);
         row.newest.retain(|seq| *seq != entry.seq);
