@@ -25,6 +25,10 @@ mod embedded;
 mod encrypted;
 mod error;
 mod fences;
+#[cfg(any(test, feature = "fuzz"))]
+#[path = "../../tests/fuzz/checks/store.rs"]
+#[allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "these checks are tests")]
+pub mod fuzz;
 mod heads;
 mod keys;
 mod ledger;

@@ -106,16 +106,7 @@ impl Log {
     /// Stores one commit durably. It must have room. After an error, the record may be stored or not.
     pub(crate) fn append(&mut self, edits: &[(u64, Edit)]) -> Result<(), StoreError> {
         let record = &mut self.buffer;
-        record.clear();
-        record.resize(CHECKSUM_BYTES, 0);
-        record.extend_from_slice(&self.id.to_be_bytes());
-        record.extend_from_slice(&self.records.to_be_bytes());
-        record.extend_from_slice(&edit::length(edit::encoded_bytes(edits)));
-        edit::encode(edits, record);
-        let (checksum, covered) = record.split_at_mut(CHECKSUM_BYTES);
-        checksum.copy_from_slice(&edit::checksum(covered).to_be_bytes());
-        record.resize(record.len().next_multiple_of(BLOCK_BYTES), 0);
-
+        write_record(record, self.id, self.records, edit::encoded_bytes(edits), |body| edit::encode(edits, body));
         let written = self.file.write(self.end as u64, record).and_then(|()| self.file.sync());
         written.map_err(|error| StoreError::file(&self.path, error))?;
         self.records += 1;
@@ -124,8 +115,27 @@ impl Log {
     }
 }
 
+/// Replaces the contents of `record`. `append_body` must append `body_bytes` bytes.
+pub(crate) fn write_record(
+    record: &mut Vec<u8>,
+    id: u64,
+    number: u32,
+    body_bytes: usize,
+    append_body: impl FnOnce(&mut Vec<u8>),
+) {
+    record.clear();
+    record.resize(CHECKSUM_BYTES, 0);
+    record.extend_from_slice(&id.to_be_bytes());
+    record.extend_from_slice(&number.to_be_bytes());
+    record.extend_from_slice(&edit::length(body_bytes));
+    append_body(record);
+    let (checksum, covered) = record.split_at_mut(CHECKSUM_BYTES);
+    checksum.copy_from_slice(&edit::checksum(covered).to_be_bytes());
+    record.resize(record.len().next_multiple_of(BLOCK_BYTES), 0);
+}
+
 /// Returns the changes of all records in their order, or `None` if one before the last is damaged.
-fn replay(content: &Bytes, ids: [u64; 2]) -> Option<Edits> {
+pub(crate) fn replay(content: &Bytes, ids: [u64; 2]) -> Option<Edits> {
     let mut edits = Vec::new();
     let mut expected = 0;
     let mut offset = 0;

@@ -17,6 +17,7 @@ mod docs;
 #[path = "../../src/core/fixtures.rs"]
 #[expect(dead_code, reason = "these tests need names only")]
 mod fixtures;
+mod fuzz_corpus;
 mod isolation_matrix;
 mod joining;
 mod mesh_addresses;
