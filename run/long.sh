@@ -50,6 +50,7 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   differential
              random sequences of stream operations show no undocumented difference from nats-server
              (run/tests/streams_differential_test.sh; as many seeds as fit 20 min, and 10 min on a cell)
+  fuzz       libFuzzer finds no fault in ten minutes for each target of tests/fuzz (run/fuzz.sh; needs a C++ compiler)
   package    builds the packages for amd64 and arm64, and tests them: the Debian package, the image with the commands of the Compose
              file and of the Kubernetes manifest, and the demo under qemu (run/package.sh, tests/package/run.sh; two release builds,
              needs root). PACKAGES_DIR names packages to test instead
@@ -68,7 +69,7 @@ END
 }
 
 PARTS=(release clients upgrade failover cuts join turns power flips cost kills cell timing modes matrix models http soak cellsoak differential
-    package manual rustdoc deny workflow msrv)
+    fuzz package manual rustdoc deny workflow msrv)
 
 # Targets of the release build for which no binary is named.
 UNBUILT=()
@@ -183,6 +184,9 @@ part_join() {
     run/bench/join.sh || failed=1
     return "$failed"
 }
+
+# shellcheck disable=SC2329
+part_fuzz() { require_machine && run/fuzz.sh; }
 
 # shellcheck disable=SC2329
 part_turns() { run/bench/turns.sh 600 "$TEST_SEED"; }
