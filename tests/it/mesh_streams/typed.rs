@@ -88,7 +88,8 @@ async fn consumers_move_and_pause(streams: &Streams) {
     for subject in ["jobs.a", "jobs.a", "jobs.b", "jobs.b", "jobs.b"] {
         put(streams, subject, "").await.unwrap();
     }
-    let workers = ConsumerConfig::durable("workers").deliver_policy(DeliverPolicy::All);
+    // No stream stores this subject, so dead letters stay in place.
+    let workers = ConsumerConfig::durable("workers").deliver_policy(DeliverPolicy::All).dead_letter("nowhere");
     assert_eq!(streams.create_consumer("jobs", &workers).await.unwrap().num_pending, 5);
     let job = pull(streams, "workers").await.unwrap();
     let info = streams.consumer_info("jobs", "workers").await.unwrap();
