@@ -28,7 +28,7 @@ const INTRODUCTION: &str = "\
 <!-- Made from the table in src/node/config/keys.rs.
      After a change there: UPDATE_DOCS=1 cargo test -p glocal-node config -->
 
-A node reads one file. `glocal check FILE` checks it without opening a port and prints all errors at once, each as
+A broker reads one file. `glocal check FILE` checks it without opening a port and prints all errors at once, each as
 `file:line: key: message`. `glocal run` refuses the same errors. Unknown and duplicate keys are errors in every table.
 
 **Format.** The name of the file decides, in any letter case. A name that ends in `.ini` or `.properties` means
@@ -67,7 +67,7 @@ keys only, and only for this broker: `broker_cross_tenant_sinks` and `broker_sha
 
 **No hidden gaps.** Settings that would weaken the isolation of tenants without showing it are errors, with the reason.
 
-**Difference from Cresco.** A new node starts secure: security, client certificates and namespacing are on. Cresco's
+**Difference from Cresco.** A new broker starts secure: security, client certificates and namespacing are on. Cresco's
 defaults are in `mesh-configs/cresco-compat.toml` and, in Cresco's form, in `mesh-configs/cresco-compat.ini`.
 
 ## Encodings
@@ -98,7 +98,7 @@ Configurations, plans and flags accept the same forms. In TOML, a value with a u
 - A `.properties` file also has the escapes of `java.util.Properties`, such as `\\:` and `\\u00fc`, and may have `key value`.
 - Unlike Java, Glocal removes quotes around a value and white space behind it. A key that is given twice is an error.
 - A key that is ignored may have any value.
-- There are no `[[edges]]`, so the node uses [those of the bundle](#edges).
+- There are no `[[edges]]`, so the broker uses [those of the bundle](#edges).
 
 ## Names
 

@@ -37,22 +37,23 @@ const _: () = assert!(has_all_listeners(KEYS), "a listener lacks its `Key::port`
 
 /// All top-level keys, in the order of `docs/CONFIG.md`.
 pub const KEYS: &[Key] = &[
-    Key::new("regionname", Kind::Label, Presence::Required, "Region of the node: the `OU=` of its certificate.")
+    Key::new("regionname", Kind::Label, Presence::Required, "Region of the broker: the `OU=` of its certificate.")
         .cresco(),
-    Key::new("agentname", Kind::Label, Presence::Required, "Name of the node: the `CN=` of its certificate.").cresco(),
+    Key::new("agentname", Kind::Label, Presence::Required, "Name of the broker: the `CN=` of its certificate.")
+        .cresco(),
     Key::new(
         "is_global",
         Kind::Bool,
         FALSE,
-        "The node connects regions. Exactly one of `is_global`, `is_region` and `is_agent` must be true.",
+        "The broker connects regions. Exactly one of `is_global`, `is_region` and `is_agent` must be true.",
     )
     .cresco(),
-    Key::new("is_region", Kind::Bool, FALSE, "The node serves one region.").cresco(),
+    Key::new("is_region", Kind::Bool, FALSE, "The broker serves one region.").cresco(),
     Key::new(
         "is_agent",
         Kind::Bool,
         FALSE,
-        "The node is a leaf broker, with a node certificate. Agent programs are clients and do not need a \
+        "The broker is a leaf, below the broker of a region. Clients do not need a \
          configuration file.",
     )
     .cresco(),
@@ -60,7 +61,7 @@ pub const KEYS: &[Key] = &[
         "tenant_id",
         Kind::Tenant,
         Presence::Default("default"),
-        "Tenant of the operator on the node's local socket. It does not affect messages, advisories or clients: \
+        "Tenant of the operator on the broker's local socket. It does not affect messages, advisories or clients: \
          certificates contain the tenants of clients.",
     )
     .cresco(),
@@ -100,7 +101,7 @@ pub const KEYS: &[Key] = &[
         Kind::Bool,
         TRUE,
         "`false`: the broker does not check the tenants' own rules and the owners of inboxes. This is accepted only \
-         if the bundle has one tenant besides superusers. The node warns of it at start.",
+         if the bundle has one tenant besides superusers. The broker warns of it at start.",
     )
     .cresco(),
     Key::new(
@@ -116,14 +117,14 @@ pub const KEYS: &[Key] = &[
         Kind::Tenant,
         Presence::Absent("clients without a certificate are refused"),
         "Tenant of clients without a certificate, if `broker_require_client_auth = false`. It cannot be a superuser \
-         tenant. The node warns of it at start.",
+         tenant. The broker warns of it at start.",
     ),
     Key::new(
         "broker_superuser_tenants",
         Kind::Tenants,
         Presence::Absent("the bundle's superuser tenants"),
         "Restricts the bundle's superuser tenants to the tenants in this list. It cannot add any. With an empty list, \
-         this node has no superusers.",
+         this broker has no superusers.",
     )
     .cresco(),
     Key::new(
@@ -150,7 +151,7 @@ pub const KEYS: &[Key] = &[
         "security_regional_ca",
         Kind::Bool,
         TRUE,
-        "Allows this node to issue certificates with the CAs of regions. With `false`, `enroll_port` is refused.",
+        "Allows this broker to issue certificates with the CAs of regions. With `false`, `enroll_port` is refused.",
     )
     .cresco(),
     Key::new(
@@ -158,7 +159,7 @@ pub const KEYS: &[Key] = &[
         Kind::Host,
         Presence::Absent("each edge has its own addresses"),
         "Host of the global broker. With `global_controller_port`, it is the address of the one edge without \
-         `addresses`, or of the node's edge in the bundle if there are no `[[edges]]`.",
+         `addresses`, or of the broker's edge in the bundle if there are no `[[edges]]`.",
     )
     .cresco(),
     Key::new(
@@ -174,7 +175,7 @@ pub const KEYS: &[Key] = &[
         Kind::Ip,
         Presence::Default("::"),
         "Local address of all ports except `ops_listen`. `::` means all addresses, IPv4 and IPv6; `0.0.0.0` means all \
-         IPv4 addresses. The node also dials its edges from this address, so it must allow the IP family of their \
+         IPv4 addresses. The broker also dials its edges from this address, so it must allow the IP family of their \
          peers.",
     ),
     Key::port(Listener::Native, "TCP port of native sessions over TLS. 0 lets the system choose.").cresco(),
@@ -275,7 +276,7 @@ pub const KEYS: &[Key] = &[
         "bundle",
         Kind::Path,
         Presence::Default("bundle.glocal"),
-        "File of the signed bundle. The node does not start without it.",
+        "File of the signed bundle. The broker does not start without it.",
     ),
     Key::new(
         "bundle_min_version",
@@ -287,7 +288,7 @@ pub const KEYS: &[Key] = &[
         "node_certificate",
         Kind::Path,
         Presence::Default("node.pem"),
-        "PEM chain of this node: its own certificate, then the CA of its region. To renew it, replace the file: a \
+        "PEM chain of this broker: its own certificate, then the CA of its region. To renew it, replace the file: a \
          running broker loads the new certificate.",
     ),
     Key::new(
@@ -300,26 +301,26 @@ pub const KEYS: &[Key] = &[
     Key::new(
         "bundle_signing_key",
         Kind::SecretPem { file_key: "bundle_signing_key_file" },
-        Presence::Absent("this node does not sign bundles"),
-        "Private key for automatic renewal of the bundle. If the bundle names this node as its re-signer, the node \
+        Presence::Absent("this broker does not sign bundles"),
+        "Private key for automatic renewal of the bundle. If the bundle names this broker as its re-signer, the broker \
          signs the same contents again after half of the bundle's validity period. The key can sign any bundle, so \
          only the broker's user may have access to its file.",
     ),
     Key::new(
         "bundle_signing_certificate",
         Kind::Path,
-        Presence::Absent("this node does not sign bundles"),
+        Presence::Absent("this broker does not sign bundles"),
         "PEM certificate of `bundle_signing_key`, issued by the root for the bundle's epoch.",
     ),
     Key::port(
         Listener::Enroll,
-        "TCP port on which the [controller](JOIN.md) enrols brokers and agents, and renews their certificates.",
+        "TCP port on which the [controller](JOIN.md) enrols brokers and clients, and renews their certificates.",
     )
-    .absent("this node is not the controller"),
+    .absent("this broker is not the controller"),
     Key::new(
         "fabric_dir",
         Kind::Path,
-        Presence::Absent("this node is not the controller"),
+        Presence::Absent("this broker is not the controller"),
         "Directory with the plan, the CAs and the tokens. The controller must be able to write there.",
     ),
     Key::new(
@@ -338,13 +339,13 @@ pub const KEYS: &[Key] = &[
         "lame_duck_ms",
         Kind::Duration { unit: MILLISECOND, max: LAME_DUCK_MS_MAX },
         Presence::Default("2000"),
-        "Time in milliseconds that clients and bridges have to disconnect when the node shuts down.",
+        "Time in milliseconds that clients and bridges have to disconnect when the broker shuts down.",
     ),
     Key::new(
         "tenant_messages_per_s",
         MESSAGES_PER_S,
         Presence::Absent("the bundle's limits apply"),
-        "Maximum number of messages per second that each tenant may publish through this node. It can lower the \
+        "Maximum number of messages per second that each tenant may publish through this broker. It can lower the \
          bundle's limits, but not raise them.",
     ),
     Key::new(
@@ -370,8 +371,8 @@ pub const KEYS: &[Key] = &[
         "memory_bytes",
         MEMORY_BYTES,
         Presence::Absent("a quarter of the machine's memory"),
-        "Memory limit of this node, in bytes, for queued messages, sessions, subscriptions, handshakes and the store. \
-         When this memory is nearly full, the queues of the tenants that use most of it count as full. Give the \
+        "Memory limit of this broker, in bytes, for queued messages, sessions, subscriptions, handshakes and the \
+         store. When this memory is nearly full, the queues of the tenants that use most of it count as full. Give the \
          process 1.15 times as much, and 64 MiB more.",
     ),
     Key::new(
@@ -385,13 +386,13 @@ pub const KEYS: &[Key] = &[
         "ready_file",
         Kind::Path,
         Presence::Absent("no file is written"),
-        "JSON file with the bound ports. The node writes it atomically when it is ready.",
+        "JSON file with the bound ports. The broker writes it atomically when it is ready.",
     ),
     Key::new(
         "runtime_threads",
         Kind::Integer { min: 0, max: RUNTIME_THREADS_MAX },
         Presence::Default("0"),
-        "Number of worker threads for sessions and the node's own tasks. 0 means one per core.",
+        "Number of worker threads for sessions and the broker's own tasks. 0 means one per core.",
     ),
     Key::new(
         "bridge_threads",
@@ -421,10 +422,10 @@ pub const KEYS: &[Key] = &[
     Key::new(
         "edges",
         Kind::Tables { header: "edges", keys: EDGE_KEYS },
-        Presence::Absent("the node's edges in the bundle"),
-        "Edges of this node to other brokers, one `[[edges]]` table for each. They can only be given in a TOML file. \
-         Without them, the node uses all its edges of the bundle, with all tenants that the bundle allows: it accepts \
-         their bridges, and dials `global_controller_host` if it is set. `edges = []` means no edges.",
+        Presence::Absent("the broker's edges in the bundle"),
+        "Edges of this broker to other brokers, one `[[edges]]` table for each. They can only be given in a TOML file. \
+         Without them, the broker uses all its edges of the bundle, with all tenants that the bundle allows: it \
+         accepts their bridges, and dials `global_controller_host` if it is set. `edges = []` means no edges.",
     ),
 ];
 
@@ -441,14 +442,14 @@ pub(super) const EDGE_KEYS: &[Key] = &[
         "addresses",
         Kind::Addresses,
         Presence::Default(""),
-        "Addresses of the peer's `bridge_port`. The node tries them in turn, each with a head start of 250 ms. Leave \
+        "Addresses of the peer's `bridge_port`. The broker tries them in turn, each with a head start of 250 ms. Leave \
          the list empty if only the peer dials.",
     ),
     Key::new(
         "tenants",
         Kind::Globs,
         Presence::Default("*"),
-        "Tenants that this node allows on the edge: ids, prefixes such as `acme-*`, or `*`. The bundle must allow \
+        "Tenants that this broker allows on the edge: ids, prefixes such as `acme-*`, or `*`. The bundle must allow \
          them, too. With an empty list, the edge carries no tenant.",
     ),
     Key::new(
@@ -462,7 +463,7 @@ pub(super) const EDGE_KEYS: &[Key] = &[
         "rate",
         Kind::Rate,
         Presence::Absent("no shaping"),
-        "Maximum rate at which this node sends on the edge, such as `100 Mbit/s`, or a number of bits per second. \
+        "Maximum rate at which this broker sends on the edge, such as `100 Mbit/s`, or a number of bits per second. \
          Choose a rate two per cent below the capacity of the link. Messages then wait in the broker, which shares \
          the link fairly, and not in the queues of the network.",
     ),
@@ -497,7 +498,7 @@ pub(super) const EDGE_KEYS: &[Key] = &[
         "certificates",
         Kind::Tables { header: "edges.certificates", keys: CERTIFICATE_KEYS },
         Presence::Default(""),
-        "Certificates of this node for the connections of individual tenants, if `mode = \"dedicated\"`: one \
+        "Certificates of this broker for the connections of individual tenants, if `mode = \"dedicated\"`: one \
          `[[edges.certificates]]` table for each. The connections of all other tenants use `node_certificate`.",
     ),
 ];
@@ -509,9 +510,9 @@ const CERTIFICATE_KEYS: &[Key] = &[
         "certificate",
         Kind::Path,
         Presence::Required,
-        "PEM chain, leaf first. Like `node_certificate`, it names this node and is issued by the CA of its region, \
-         but its `O` is the tenant. `glocal pki issue --dedicated` issues such a certificate. The node reads the file \
-         again for each connection.",
+        "PEM chain, leaf first. Like `node_certificate`, it names this broker and is issued by the CA of its region, \
+         but its `O` is the tenant. `glocal pki issue --dedicated` issues such a certificate. The broker reads the \
+         file again for each connection.",
     ),
     Key::new("key", Kind::Path, Presence::Required, "PEM file of the certificate's private key."),
 ];
