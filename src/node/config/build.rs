@@ -157,7 +157,7 @@ impl Rules<'_> {
             let text =
                 "'glocal fabric add tenant NAME --opaque' hides a tenant's name; \"opaque\" is not yet supported";
             let problem = Problem::new(self.place(self.table, "tenant_id_form"), "tenant_id_form", text);
-            self.walker.problems.push(problem.unsupported());
+            self.findings.report(problem.unsupported());
         }
         if self.table.get("strict") == Some(true) {
             for (key, value) in [("transition", true), ("tenant_namespacing", false)] {
