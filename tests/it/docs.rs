@@ -2,49 +2,111 @@
 //!
 //! Blocks fenced as `console` in `README.md` and `docs/*.md` are run; blocks fenced as `sh` or `text` are not. In a block:
 //!
-//! - `$ command` is a Bash command, and `> more` continues it.
+//! - `$ command` is a Bash command, and `> more` continues it. `laptop$ command` runs on another machine, which is another home directory.
 //! - The lines up to the next command are its expected output, including standard error. `…` stands for any text within a line,
 //!   and a line `...` for any number of lines. If there are no lines, any output is accepted.
 //! - The command must end with status 0. A command that must fail is written as `$ ! command`.
+//! - A command that ends with `# keeps running` has a terminal of its own. The test goes on after its first line. At the next heading,
+//!   it compares the whole output, and ends the command.
+//! - `glocal join TOKEN` gets the last token that a command has printed. The host `hq.example` is this machine.
 //!
-//! The blocks of one document run in one shell, in order, in a temporary directory with copies of `mesh-configs/`, `run/` and the
-//! documents. The home directory is empty, and the built `glocal` comes first in the path. Background processes end with the
-//! shell. The time limit for a document is [`DEADLINE_SECONDS`]. `python3` has the package `nats-py`.
+//! A line `<!-- until: command -->` between blocks is repeated until it succeeds. It waits where a reader is slow enough anyway.
 //!
-//! `DOCUMENT=STREAMS cargo test --test it docs` runs only the documents with this text in their names.
+//! The blocks of one document run in one shell, in order, in an empty directory, with `glocal` first in the path. Its brokers get
+//! [other ports](ports) than the document names. All its processes end with the shell. `python3` has the package `nats-py`.
+//!
+//! | variable | effect |
+//! | --- | --- |
+//! | `DOCUMENT=TOUR` | runs only the documents with this text in their names |
+//! | `GLOCAL_DEB=FILE` | runs the documents of this Debian package, with the package's binary |
 
-use std::fmt::Write as _;
+mod page;
+mod ports;
+mod shell;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Mutex;
+use std::time::Instant;
 
-use crate::tidy::root;
+use crate::tidy::{root, text};
 
-/// Time limit for all commands of one document.
-const DEADLINE_SECONDS: u32 = 300;
-
-#[derive(Debug, PartialEq, Eq)]
-struct Step {
-    /// Line number in the document, from 1.
-    line: usize,
-    command: String,
-    expected: Vec<String>,
-}
+/// Number of documents that run at the same time. They mostly wait.
+const THREADS: usize = 3;
+/// The first parts of the manual, which are for readers without the repository: start and guides.
+const PARTS_FOR_USERS: usize = 2;
+/// The only script that the README names.
+const TEST_SCRIPT: &str = "run/test.sh";
 
 #[test]
 fn documents_show_the_real_output() {
-    let mut failures = Vec::new();
-    let install = Command::new(root().join("tests/clients/install.sh")).arg("python").output().unwrap();
-    assert!(install.status.success(), "{}", String::from_utf8_lossy(&install.stderr));
+    succeed(Command::new(root().join("tests/clients/install.sh")).arg("python"));
+    let extracted = tempfile::tempdir().unwrap();
+    let (top, binary) = match std::env::var_os("GLOCAL_DEB") {
+        Some(package) => {
+            succeed(Command::new("dpkg-deb").arg("--extract").arg(package).arg(extracted.path()));
+            (extracted.path().join("usr/share/doc/glocal"), extracted.path().join("usr/bin/glocal"))
+        }
+        None => (root().to_owned(), built_binary()),
+    };
     let only = std::env::var("DOCUMENT").unwrap_or_default();
-    for document in documents().into_iter().filter(|name| name.contains(&only)) {
-        let text = std::fs::read_to_string(root().join(&document)).unwrap();
-        let steps = steps(&text).unwrap_or_else(|error| panic!("{document}: {error}"));
-        println!("{document}: {} commands", steps.len());
-        if let Err(failure) = run(&steps) {
-            failures.push(format!("{document}:{failure}"));
+    let mut pages = Vec::new();
+    for document in documents(&top).into_iter().filter(|name| name.contains(&only)) {
+        let text = std::fs::read_to_string(top.join(&document)).unwrap_or_else(|error| panic!("{document}: {error}"));
+        let steps = page::steps(&text).unwrap_or_else(|error| panic!("{document}: {error}"));
+        if !steps.is_empty() {
+            pages.push((document, steps));
         }
     }
+    assert!(!pages.is_empty(), "no document with '{only}' in its name has commands");
+    // The longest document starts first, so that the test does not end with it alone.
+    pages.sort_by_key(|(_, steps)| steps.len());
+
+    let pages = Mutex::new(pages);
+    let failures = Mutex::new(Vec::new());
+    let next_page = || pages.lock().unwrap().pop();
+    let work = || {
+        while let Some((document, steps)) = next_page() {
+            let began = Instant::now();
+            if let Err(failure) = shell::run(&steps, &binary) {
+                failures.lock().unwrap().push(format!("{document}:{failure}"));
+            }
+            println!("{document}: {} commands in {:.1?}", steps.len(), began.elapsed());
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..THREADS {
+            scope.spawn(work);
+        }
+    });
+    let failures = failures.into_inner().unwrap();
     assert!(failures.is_empty(), "\n{}", failures.join("\n"));
+}
+
+#[test]
+fn tutorials_and_guides_name_no_script_of_the_repository() {
+    let pages = pages_for_users(&text("docs/SUMMARY.md").unwrap());
+    for needed in ["docs/TOUR.md", "docs/OPERATIONS.md"] {
+        assert!(pages.iter().any(|page| page == needed), "{needed} is not among {pages:?}");
+    }
+    let mut breaches = Vec::new();
+    for page in pages.iter().map(String::as_str).chain(["README.md"]) {
+        for (number, line) in text(page).unwrap().lines().enumerate() {
+            let named = scripts(line).filter(|script| !(page.ends_with("README.md") && *script == TEST_SCRIPT));
+            breaches.extend(named.map(|script| format!("{page}:{}: {script}", number + 1)));
+        }
+    }
+    assert!(breaches.is_empty(), "the packages lack these files:\n  {}", breaches.join("\n  "));
+}
+
+#[test]
+fn a_script_would_be_found() {
+    let found = |line| scripts(line).collect::<Vec<_>>();
+    assert_eq!(found("$ ./run/mesh-up.sh --dir mesh; `tests/lint/run.sh`."), ["run/mesh-up.sh", "tests/lint/run.sh"]);
+    assert_eq!(found("[a plan](../mesh-configs/cell/fabric.toml)"), ["mesh-configs/cell/fabric.toml"]);
+    assert!(found("glocal run -c mesh/run/a.toml; sh mesh/stop.sh; ls /run/systemd").is_empty());
+    let summary = "# Summary\n[a](A)\n# Start\n- [b](B)\n# Guides\n  - [c](x/C)\n# Reference\n- [d](D)\n";
+    assert_eq!(pages_for_users(summary), ["docs/A", "docs/B", "docs/x/C"]);
 }
 
 #[test]
@@ -69,190 +131,76 @@ fn charts_show_their_figures() {
     }
 }
 
-fn documents() -> Vec<String> {
-    let mut found: Vec<String> = ["README.md".to_owned()].into_iter().filter(|f| root().join(f).exists()).collect();
-    let mut docs: Vec<String> = std::fs::read_dir(root().join("docs"))
-        .unwrap()
-        .map(|entry| format!("docs/{}", entry.unwrap().file_name().to_str().unwrap()))
-        .filter(|name| name.ends_with(".md"))
-        .collect();
-    docs.sort();
-    found.append(&mut docs);
-    found
+fn built_binary() -> PathBuf {
+    PathBuf::from(env!("CARGO_BIN_EXE_glocal"))
 }
 
-fn steps(text: &str) -> Result<Vec<Step>, String> {
-    let mut steps: Vec<Step> = Vec::new();
-    let mut block: Option<&str> = None;
-    let mut fresh = false;
-    for (number, line) in text.lines().enumerate() {
-        if let Some(info) = line.trim_start().strip_prefix("```") {
-            block = if block.is_some() { None } else { Some(info.trim()) };
-            fresh = true;
-            continue;
-        }
-        if block != Some("console") {
-            continue;
-        }
-        let line_number = number + 1;
-        if let Some(command) = line.strip_prefix("$ ") {
-            steps.push(Step { line: line_number, command: command.to_owned(), expected: Vec::new() });
-        } else if fresh {
-            return Err(format!("line {line_number}: a console block begins with '$ '"));
-        } else if let Some(step) = steps.last_mut() {
-            match line.strip_prefix("> ") {
-                Some(more) if step.expected.is_empty() => step.command = format!("{}\n{more}", step.command),
-                _ => step.expected.push(line.to_owned()),
-            }
-        }
-        fresh = false;
-    }
-    if block.is_some() { Err("a block has no end".to_owned()) } else { Ok(steps) }
+fn succeed(command: &mut Command) {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Runs all steps in one shell. An error names the line of the first difference.
-fn run(steps: &[Step]) -> Result<(), String> {
-    if steps.is_empty() {
-        return Ok(());
-    }
-    let directory = tempfile::tempdir().unwrap();
-    let place = directory.path().join("glocal");
-    let results = directory.path().join("results");
-    for path in [&place, &results, &directory.path().join("home")] {
-        std::fs::create_dir(path).unwrap();
-    }
-    for part in ["mesh-configs", "run", "docs", "README.md"] {
-        copy(&root().join(part), &place.join(part));
-    }
-    let script = directory.path().join("script.sh");
-    std::fs::write(&script, script_of(steps, &results)).unwrap();
-    let binary = Path::new(env!("CARGO_BIN_EXE_glocal")).parent().unwrap();
-    let python = root().join("tests/clients/python/.venv/bin");
-    let path = format!("{}:{}:{}", binary.display(), python.display(), std::env::var("PATH").unwrap_or_default());
-    let mut command = Command::new("timeout");
-    command.args(["--kill-after=5", &DEADLINE_SECONDS.to_string(), "bash"]).arg(&script);
-    command.current_dir(&place).env("PATH", path).env("HOME", directory.path().join("home"));
-    command.env("NO_COLOR", "1").env("MESH_BIN", env!("CARGO_BIN_EXE_glocal"));
-    let inherited = std::env::vars().map(|(name, _)| name);
-    for name in inherited.filter(|name| ["GLOCAL_", "CRESCO_", "XDG_"].iter().any(|p| name.starts_with(p))) {
-        command.env_remove(name);
-    }
-    let shell = command.output().unwrap();
-    for (index, step) in steps.iter().enumerate() {
-        let printed = std::fs::read_to_string(results.join(format!("{index}.out"))).unwrap_or_default();
-        let status = std::fs::read_to_string(results.join(format!("{index}.status"))).unwrap_or_default();
-        let problem = match status.trim() {
-            "0" if matches(&step.expected, &printed.lines().collect::<Vec<_>>()) => continue,
-            "0" => format!("printed something else than:\n{}", step.expected.join("\n")),
-            "" => format!("did not end within {DEADLINE_SECONDS} s, or ended its shell ({})", shell.status),
-            other => format!("ended with status {other}"),
-        };
-        return Err(format!("{}: '{}' {problem}\n--- it printed:\n{printed}", step.line, step.command));
-    }
-    Ok(())
+/// Returns the paths of the README and the manual's pages below `top`.
+fn documents(top: &Path) -> Vec<String> {
+    let entries = std::fs::read_dir(top.join("docs")).unwrap();
+    let pages = entries.map(|entry| format!("docs/{}", entry.unwrap().file_name().to_str().unwrap()));
+    pages.filter(|name| name.ends_with(".md")).chain(["README.md".to_owned()]).collect()
 }
 
-/// Returns a script that writes each command's output and status to separate files. Its background jobs end with it.
-fn script_of(steps: &[Step], results: &Path) -> String {
-    let results = results.display();
-    // The brokers of a mesh are also stopped if the document fails half-way.
-    let mut script = String::from(
-        "place=$PWD\n\
-         end() {\n\
-         jobs -p | xargs -r kill 2>/dev/null\n\
-         for pids in \"$place\"/*/run/*.pid; do\n\
-         [ -f \"$pids\" ] && \"$place/run/mesh-down.sh\" --dir \"${pids%/run/*}\" >/dev/null 2>&1\n\
-         done\n\
-         }\n\
-         trap end EXIT\n",
-    );
-    for (index, step) in steps.iter().enumerate() {
-        // Writing to a string cannot fail.
-        let _ = write!(
-            script,
-            "{{\n{}\n}} >'{results}/{index}.out' 2>&1 </dev/null\necho $? >'{results}/{index}.status'\n\
-             [ \"$(cat '{results}/{index}.status')\" = 0 ] || exit 1\n",
-            step.command
-        );
-    }
-    script
+/// Returns the paths of the tutorials and guides in the manual's table of contents.
+fn pages_for_users(summary: &str) -> Vec<String> {
+    // The first heading is the title.
+    let parts = summary.split("\n# ").take(1 + PARTS_FOR_USERS);
+    let links = parts.flat_map(|part| part.split("](").skip(1)).filter_map(|rest| rest.split(')').next());
+    links.map(|link| format!("docs/{link}")).collect()
 }
 
-fn copy(from: &PathBuf, to: &PathBuf) {
-    if from.is_file() {
-        std::fs::copy(from, to).unwrap();
-    } else if from.is_dir() {
-        std::fs::create_dir_all(to).unwrap();
-        for entry in std::fs::read_dir(from).unwrap() {
-            let name = entry.unwrap().file_name();
-            if name != ".state" {
-                copy(&from.join(&name), &to.join(&name));
-            }
-        }
-    }
-}
-
-/// Returns true if the output has the expected lines. `...` stands for any lines.
-fn matches(expected: &[String], printed: &[&str]) -> bool {
-    if expected.is_empty() {
-        return true;
-    }
-    lines_match(expected, printed)
-}
-
-fn lines_match(expected: &[String], printed: &[&str]) -> bool {
-    match expected {
-        [] => printed.is_empty(),
-        [wild, rest @ ..] if wild.trim() == "..." => {
-            (0..=printed.len()).any(|skip| lines_match(rest, &printed[skip..]))
-        }
-        [line, rest @ ..] => printed.split_first().is_some_and(|(first, others)| {
-            line_matches(line.trim_end(), first.trim_end()) && lines_match(rest, others)
-        }),
-    }
-}
-
-/// Returns true if a line has the expected text. `…` stands for any text.
-fn line_matches(expected: &str, printed: &str) -> bool {
-    match expected.split_once('…') {
-        None => expected == printed,
-        Some((head, tail)) => printed.strip_prefix(head).is_some_and(|rest| {
-            rest.char_indices().map(|(at, _)| at).chain([rest.len()]).any(|at| line_matches(tail, &rest[at..]))
-        }),
-    }
-}
-
-#[test]
-fn blocks_become_steps() {
-    let text = "```sh\n$ no\n```\n```console\n$ a \\\n> b\nx\n\n$ c\n```\n";
-    let step = |line, command: &str, expected: &[&str]| Step {
-        line,
-        command: command.to_owned(),
-        expected: expected.iter().map(|e| (*e).to_owned()).collect(),
-    };
-    assert_eq!(steps(text).unwrap(), [step(5, "a \\\nb", &["x", ""]), step(9, "c", &[])]);
-    assert!(steps("```console\nx\n```\n").is_err());
-    assert!(steps("```console\n$ x\n").is_err());
-}
-
-#[test]
-fn output_is_compared_with_its_wildcards() {
-    let check = |expected: &str, printed: &str| {
-        let expected: Vec<String> = expected.lines().map(str::to_owned).collect();
-        matches(&expected, &printed.lines().collect::<Vec<_>>())
-    };
-    assert!(check("a\n...\nz", "a\nz") && check("a\n...\nz", "a\nb\nc\nz") && check("...", ""));
-    assert!(check("port … of …!", "port 1 of 2!") && check("", "anything"));
-    assert!(!check("a", "a\nb") && !check("a\nb", "a") && !check("a … c", "a b") && !check("a\n...\nz", "a\nb"));
+/// Returns the scripts and example configurations of the repository that a line names.
+fn scripts(line: &str) -> impl Iterator<Item = &str> {
+    let words = line.split(|c: char| !c.is_ascii_alphanumeric() && !"-_./".contains(c));
+    let paths = words.map(|word| word.trim_start_matches("../").trim_start_matches("./").trim_end_matches('.'));
+    paths.filter(|path| {
+        path.starts_with("run/")
+            || path.starts_with("mesh-configs")
+            || (path.ends_with(".sh") && root().join(path).exists())
+    })
 }
 
 #[test]
 fn a_document_that_lies_is_found() {
-    let run = |block: &str| run(&steps(&format!("```console\n{block}\n```\n")).unwrap());
-    run("$ x=1; cd mesh-configs\n$ echo $x; basename $PWD\n1\nmesh-configs\n$ ! false\n$ cat <<E\n> …\n> E\n…")
-        .unwrap();
-    assert!(run("$ echo a\nb").unwrap_err().contains("2: 'echo a' printed something else"));
-    assert!(run("$ true\n$ false").unwrap_err().contains("3: 'false' ended with status 1"));
-    assert!(run("$ exit 0\n$ true").unwrap_err().contains("2: 'exit 0' did not end"));
-    run("$ glocal --version\nglocal …").unwrap();
+    let run = |text: &str| shell::run(&page::steps(text).unwrap(), &built_binary());
+    let block = |lines: &str| run(&format!("```console\n{lines}\n```\n"));
+    block("$ x=1; ls -A | wc -l\n0\n$ echo $x\n1\n$ ! false\n$ cat <<E\n> …\n> E\n…").unwrap();
+    assert!(block("$ echo a\nb").unwrap_err().contains("2: 'echo a' printed something else"));
+    assert!(block("$ true\n$ false").unwrap_err().contains("3: 'false' ended with status 1"));
+    assert!(block("$ exit 0\n$ true").unwrap_err().contains("2: 'exit 0' did not end"));
+    block("$ glocal --version\nglocal …").unwrap();
+    block("a$ touch ~/file\nb$ ! ls ~/file\na$ ls ~/file").unwrap();
+
+    let follow = "$ echo a > file\n$ tail -f file    # keeps running\na\nb\n$ echo";
+    block(&format!("{follow} b >> file")).unwrap();
+    assert!(block(&format!("{follow} c >> file")).unwrap_err().contains("3: 'tail -f file' printed something else"));
+    run("<!-- until: echo >> file; [ $(wc -l < file) = 3 ] -->\n```console\n$ wc -l < file\n3\n```\n").unwrap();
+}
+
+#[test]
+fn a_detached_broker_stops_starts_again_and_reports_a_failed_start() {
+    let text = "```console
+$ ! glocal stop
+error: there is no broker in '…': …
+hint: pass its directory as --dir
+$ glocal init --detach
+$ glocal whoami
+$ glocal stop && glocal stop
+$ ! glocal whoami --connect-timeout 100ms
+$ ! GLOCAL_ENROLL_PORT=4222 glocal init --detach
+...
+error: …4222…
+...
+error: the broker has ended during its start (exit status: 1)
+$ glocal init --detach
+$ glocal whoami
+```
+";
+    shell::run(&page::steps(text).unwrap(), &built_binary()).unwrap_or_else(|failure| panic!("{failure}"));
 }

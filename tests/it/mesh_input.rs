@@ -11,7 +11,6 @@ use crate::support::fabric::Fabric;
 use crate::support::message;
 use crate::support::node::{GLOBAL, Local, REGION_A, REGION_B};
 use crate::support::proxy::UdpProxy;
-use crate::tidy::root;
 
 /// One broker whose certificate is not for `127.0.0.1`.
 const PLAN: &str = "fabric = 'f'\noperator = 'o'\n# Müller\n[[region]]\nname = 'region-a'\n\
@@ -119,25 +118,6 @@ fn a_context_with_missing_files_is_saved_with_a_warning_for_each() {
     assert!(!saved.contains("format"), "{saved}");
     std::fs::write(&file, notepad(&format!("format = 1\n{saved}"))).unwrap();
     assert_eq!(ok(directory.path(), "context show dev --json", b""), shown);
-}
-
-/// Returns the text of the first here-document after a heading.
-fn here_document(document: &str, heading: &str) -> String {
-    let text = std::fs::read_to_string(root().join("docs").join(document)).unwrap();
-    let (_, section) = text.split_once(heading).unwrap();
-    let lines = section.lines().skip_while(|line| !line.ends_with("<<'END'")).skip(1);
-    lines.take_while(|line| *line != "> END").map(|line| line.trim_start_matches("> ").to_owned() + "\n").collect()
-}
-
-#[test]
-fn the_recipes_of_the_operators_manual_extend_the_first_plan() {
-    let first = here_document("INSTALL.md", "## Make a fabric");
-    let recipe = here_document("OPERATIONS.md", "### Add a tenant");
-    // The reader of a recipe puts in the names of the own regions.
-    let recipe = recipe.replace(", \"region-b\"", "").replace("region-a", "main");
-    let plan = glocal_fabric::Plan::parse(&format!("{first}{recipe}"), "plan.toml").unwrap();
-    assert_eq!((plan.tenants.len(), plan.agents.len()), (2, 2));
-    assert!(!first.contains("[{"), "a recipe cannot add a [[table]] to an inline list");
 }
 
 #[test]
