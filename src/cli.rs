@@ -3,6 +3,7 @@
 //! Exit codes are 0 (success), 1 (refused or failed) and 2 (usage). An error is one `error: …` line on standard error,
 //! optionally with a `hint: …` line below it. If the reader of standard output closes the pipe, the command ends
 //! without an error. Keys and secrets are never printed.
+#![allow(rustdoc::invalid_html_tags, reason = "comments of arguments are their help, in which <name> is a placeholder")]
 
 use std::process::ExitCode;
 

@@ -223,7 +223,9 @@ fn resume(args: &Args, control: &Control) -> anyhow::Result<Plan> {
         let dir = control.site.dir.display();
         complain(
             "warning",
-            &format!("{flag} has no effect, because '{dir}' already has a fabric; docs/OPERATIONS.md says how to change it"),
+            &format!(
+                "{flag} has no effect, because '{dir}' already has a fabric; docs/OPERATIONS.md says how to change it"
+            ),
         );
     }
     Ok(plan)

@@ -1,6 +1,6 @@
 //! Copies of a message: for sessions here, for other brokers, and for the home. They collect in a [`batch`].
 //!
-//! [`publish`] is the path of a message from a session of this broker, and the best place to begin reading.
+//! `publish` is the path of a message from a session of this broker, and the best place to begin reading.
 
 pub mod batch;
 pub(crate) mod forward;

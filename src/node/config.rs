@@ -75,7 +75,7 @@ pub struct Config {
     pub security_regional_ca: bool,
     /// `fabric_dir` and `enroll_port`, if this node is the controller.
     pub controller: Option<ControllerConfig>,
-    /// `global_controller_host` and `global_controller_port`: see [`Config::addresses_of`].
+    /// `global_controller_host` and `global_controller_port`: see `Config::addresses_of`.
     pub uplink: Option<HostPort>,
     /// `listen_address`: local address of all `ports`.
     pub listen_address: IpAddr,

@@ -11,7 +11,7 @@
 //!
 //! # Map of the folder
 //!
-//! The methods of [`Keeper`] are in the files of `keeper/`, by topic. This file has its state and its steps. To follow one message, read
+//! The methods of `Keeper` are in the files of `keeper/`, by topic. This file has its state and its steps. To follow one message, read
 //! `operation`, `publish`, `messages`, `pull`, `deliver` and `acknowledge`, in this order.
 //!
 //! | topic | files |

@@ -1,7 +1,7 @@
 //! Names that clients may write besides raw and qualified ones: Cresco's flat names, names without a class, and names that all
 //! tenants share.
 //!
-//! [`Naming::translate`] turns them into ordinary names before anything else looks at them. So policy decides about qualified
+//! `Naming::translate` turns them into ordinary names before anything else looks at them. So policy decides about qualified
 //! names only, and every broker uses the same name for a message, in whatever mode it runs.
 //!
 //! Cresco's inbox of an agent is `<region>_<agent>`, and in namespaced fabrics `T.<tenant>.<region>_<agent>`. The

@@ -2,7 +2,7 @@
 //!
 //! Local filters are reference-counted, so ten thousand equal subscriptions are one entry. Other brokers receive the
 //! list only on request: a broker with a publisher of the tenant pulls the list of each origin, and then receives its
-//! changes ([`stream`] at the origin, [`pulled`] at the requesting broker). All other brokers receive one bit per
+//! changes ([`stream`] at the origin, `pulled` at the requesting broker). All other brokers receive one bit per
 //! tenant and origin: whether it has any subscriber ([`presence`]).
 //!
 //! - The first subscriber is announced at once, and the loss of the last one after a second.

@@ -1,7 +1,7 @@
 //! Batches: the frames that one read buffer produces, collected per target.
 //!
 //! A small message is copied into the chunk of each target. A large payload is copied once and shared by all targets.
-//! [`Batch::push`] locks each target once, appends its frames, and wakes it at most once.
+//! `Batch::push` locks each target once, appends its frames, and wakes it at most once.
 
 use std::sync::Arc;
 

@@ -1,10 +1,10 @@
 //! Acknowledged delivery: connects the flows of `glocal_core::delivery::reliable` with real messages.
 //!
-//! - A message of a session here is stored by [`crate::deliver::publish`].
-//! - A message of another broker is delivered in sequence ([`arrive`]) and acknowledged once it is in all lanes
+//! - A message of a session here is stored by `crate::deliver::publish`.
+//! - A message of another broker is delivered in sequence (`arrive`) and acknowledged once it is in all lanes
 //!   ([`flush`]).
 //! - Messages without an acknowledgement are retransmitted ([`tick`]).
-//! - Acknowledgements and refusals of other brokers are processed in [`on_routed`].
+//! - Acknowledgements and refusals of other brokers are processed in `on_routed`.
 //!
 //! The state is in [`crate::shared::flows`]. Each lock belongs to one tenant and class, and is never held while waiting.
 

@@ -1,6 +1,6 @@
 //! Client sessions of all protocols: subscriptions, publishes and refusals.
 //!
-//! The protocol machines (such as [`crate::session::native`]) turn bytes into calls of [`Client`], and results into bytes. The
+//! The protocol machines (such as [`crate::session::native`]) turn bytes into calls of `Client`, and results into bytes. The
 //! principal is fixed before the first byte, and the client cannot change it. Policy decides about each publish and
 //! subscription. A refusal is counted and logged here, once, and the session continues.
 

@@ -1,6 +1,6 @@
 //! Admission of tenants' connections to the bridge of a dedicated edge.
 //!
-//! The task that accepts a connection finds the [`AttachPoint`] in the state of the edge, and asks the task of the bridge.
+//! The task that accepts a connection finds the `AttachPoint` in the state of the edge, and asks the task of the bridge.
 
 pub(crate) mod queues;
 
