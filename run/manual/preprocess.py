@@ -20,6 +20,8 @@ from typing import Any
 Json = dict[str, Any]
 
 REPOSITORY = Path(__file__).resolve().parents[2]
+# First page of a folder in the book. It is no file of the repository.
+INDEX = "index" + ".md"
 # Files in docs/ that a browser shows as they are. mdBook copies them.
 SHOWN_AS_IS = (".html", ".png", ".svg")
 LANGUAGES = {".rs": "rust", ".py": "python", ".mjs": "javascript", ".sh": "sh", ".toml": "toml", ".yml": "yaml", ".yaml": "yaml"}
@@ -35,7 +37,7 @@ def is_listing(file: str) -> bool:
 
 def path_in_book(file: str) -> str:
     if file == "README.md":
-        return "index.md"
+        return INDEX
     # Web servers hide a folder such as .github.
     visible = file.removeprefix(".")
     if is_listing(file):
@@ -106,7 +108,7 @@ def main() -> None:
     # A missing file gets no page, so the check of links names the page that links to it.
     files = sorted(file for file in targets if is_listing(file) and (REPOSITORY / file).exists())
     overview = "# Linked files\n\n" + "".join(f"- [{file}](../{path_in_book(file)})\n" for file in files)
-    book["items"].append(new_chapter("Linked files", "source/index.md", overview, [listing(file) for file in files]))
+    book["items"].append(new_chapter("Linked files", f"source/{INDEX}", overview, [listing(file) for file in files]))
     json.dump(book, sys.stdout)
 
 

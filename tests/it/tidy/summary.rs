@@ -34,7 +34,7 @@ fn the_summary_has_four_parts() {
 
 #[test]
 fn a_missing_or_repeated_page_would_be_found() {
-    let summary = "- [a](A.md)\n  - [b](B.md)\n- [b](B.md)\n- [c](../README.md)\n";
-    let pages = ["docs/A.md", "docs/B.md", "README.md", "docs/README.md"].map(str::to_owned);
-    assert_eq!(misplaced(summary, &pages), ["docs/B.md has 2 entries", "docs/README.md has 0 entries"]);
+    let summary = "- [a](A)\n  - [b](B)\n- [b](B)\n- [c](../README)\n";
+    let pages = ["docs/A", "docs/B", "README", "docs/README"].map(str::to_owned);
+    assert_eq!(misplaced(summary, &pages), ["docs/B has 2 entries", "docs/README has 0 entries"]);
 }
