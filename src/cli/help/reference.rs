@@ -45,7 +45,8 @@ fn markdown() -> String {
         writeln!(page, "| {} | {} |", heading.trim_start_matches("Commands "), links.join(", ")).unwrap();
     }
     page.push_str("\n## Options of a connection\n\n");
-    let shared = help(publish.clone().help_template("{all-args}"), |arg| connection.contains(&arg));
+    let shared =
+        help(publish.clone().after_help(None::<&str>).help_template("{all-args}"), |arg| connection.contains(&arg));
     writeln!(page, "```text\n{shared}\n```").unwrap();
     for (heading, names) in GROUPS {
         writeln!(page, "\n## {heading}").unwrap();
@@ -77,11 +78,13 @@ fn is_same(a: &Arg, b: &Arg) -> bool {
 /// Returns the long texts in the compact layout. The result depends on neither the terminal nor the environment.
 fn help(command: Command, is_shown: impl Fn(&Arg) -> bool) -> String {
     let about = command.get_long_about().or(command.get_about()).cloned().unwrap_or_default();
-    let mut command = command.about(about).term_width(100).mut_args(|arg| {
+    // Wrapping would break the lines of examples.
+    let examples = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+    let mut command = command.about(about).after_help(None::<&str>).term_width(100).mut_args(|arg| {
         let is_hidden = arg.is_hide_set() || !is_shown(&arg);
         let text = arg.get_long_help().or(arg.get_help()).cloned().unwrap_or_default();
         arg.help(text).hide(is_hidden).hide_env_values(true)
     });
-    let text = command.render_help().to_string();
+    let text = format!("{}\n{examples}", command.render_help());
     Vec::from_iter(text.trim().lines().map(str::trim_end)).join("\n")
 }
