@@ -215,7 +215,7 @@ mod tests {
         let text = format!("{BASE}fabric_root = \"fabric.pem\"\nbundle = \"fabric\"\n");
         let loaded = config::compile(&text, "node.toml".as_ref(), &[], []).unwrap();
         let keys: Vec<_> = Report::with_files(&loaded).errors.into_iter().map(|error| error.path).collect();
-        assert_eq!(keys, ["fabric_root", "node_certificate", "bundle", "node_key"]);
+        assert_eq!(keys, ["fabric_root", "node_key", "bundle", "node_certificate"]);
     }
 
     #[test]
