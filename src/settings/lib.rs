@@ -161,15 +161,16 @@ pub fn parse(text: &str, file: &Path) -> Result<Parsed, ConfigErrors> {
     let mut problems = Vec::new();
     format::take(&mut entries, file, &mut problems)?;
     let mut only_duplicates = true;
+    // The parser's errors have no kinds. One that is known to be about a duplicate key shows what such errors say, in any version.
+    let known_duplicate = DeTable::parse("a = 0\na = 0").err();
     for error in errors {
         let span = error.span().unwrap_or(0..0);
         let place = Place::line(file, lines.line(span.start));
-        if error.message() == DUPLICATE
-            && let Some(problem) = mixed_forms(text, &lines, &positions, span.start, &place)
-        {
+        let is_duplicate = known_duplicate.as_ref().is_some_and(|known| known.message() == error.message());
+        if is_duplicate && let Some(problem) = mixed_forms(text, &lines, &positions, span.start, &place) {
             // The parser adds the keys of this table to another one, so all further errors would mislead.
             return Err(ConfigErrors::one(problem));
-        } else if error.message() == DUPLICATE {
+        } else if is_duplicate {
             problems.push(duplicate(text, &lines, &positions, span, place));
         } else {
             only_duplicates = false;
@@ -199,9 +200,6 @@ fn pasted(line: &str) -> Option<&'static str> {
     })
 }
 
-/// Message of the parser for a duplicate key.
-const DUPLICATE: &str = "duplicate key";
-
 /// Byte offset, name and path of each key in the tree.
 type Positions = Vec<(usize, String, String)>;
 
@@ -222,7 +220,7 @@ fn duplicate(text: &str, lines: &Lines, positions: &Positions, span: std::ops::R
         Some((at, _, path)) => {
             Problem::new(place, path.clone(), format!("duplicate key, first given on line {}", lines.line(*at)))
         }
-        None => Problem::new(place, shown(name), DUPLICATE),
+        None => Problem::new(place, shown(name), "duplicate key"),
     }
 }
 
