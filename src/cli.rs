@@ -54,6 +54,7 @@ mod sessions;
 mod site;
 mod socket;
 mod spare;
+mod start;
 mod status;
 mod stop;
 mod stream;
@@ -107,6 +108,8 @@ enum Command {
     Token(token::Args),
     /// Makes this machine a broker or an agent of a fabric, with a token.
     Join(join::Args),
+    /// Starts the broker of this machine again.
+    Start(start::Args),
     /// Stops the broker of this machine.
     Stop(stop::Args),
     /// Renews the certificates of your contexts.
@@ -212,6 +215,7 @@ fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
         Command::Init(args) => init::run(args),
         Command::Token(args) => token::run(args),
         Command::Join(args) => join::run(args),
+        Command::Start(args) => start::run(&args),
         Command::Stop(args) => stop::run(&args),
         Command::Renew(args) => renew::run(args),
         Command::Revoke(args) => revoke::run(args),
@@ -289,6 +293,7 @@ mod tests {
             "init",
             "token",
             "join",
+            "start",
             "stop",
             "renew",
             "revoke",

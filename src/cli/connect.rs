@@ -258,8 +258,8 @@ async fn advice_on_hosts(options: &ConnectOptions, error: &ConnectError) -> Opti
 pub(crate) fn advice(error: &ConnectError) -> Option<&'static str> {
     Some(match error {
         ConnectError::Unreachable { .. } | ConnectError::Timeout { .. } => {
-            "check that the broker is running and that the port is right; 'glocal status' on its machine shows its \
-             state"
+            "check that the broker is running, that the port is right, and that no firewall blocks it; 'glocal status' on \
+             its machine shows its state"
         }
         ConnectError::Resolve { .. } => "check the host name",
         ConnectError::ReadFile { .. } | ConnectError::Pem { .. } => {

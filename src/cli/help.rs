@@ -6,10 +6,10 @@ use clap::Command;
 
 /// Headings with their commands. The first group is enough for a new user's first hour.
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
-    ("Commands for the first hour", &["demo", "init", "sub", "pub", "token", "join", "status", "stop", "run"]),
+    ("Commands for the first hour", &["demo", "init", "sub", "pub", "token", "join", "status", "stop", "start"]),
     ("Commands for requests and stored data", &["request", "reply", "stream", "kv", "object", "seal", "open"]),
     ("Commands for your identity and tenant", &["whoami", "context", "renew", "tenant"]),
-    ("Commands that change a fabric", &["fabric", "revoke", "check", "reload", "pki"]),
+    ("Commands for operators", &["fabric", "revoke", "run", "check", "reload", "pki"]),
     (
         "Commands for whoever is on call",
         &["page", "edges", "routes", "sessions", "top", "trace", "disconnect", "bench"],

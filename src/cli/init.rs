@@ -1,5 +1,7 @@
 //! `glocal init`: makes a fabric with one broker, which is its controller, and starts it.
 
+use std::io::ErrorKind;
+use std::net::{IpAddr, UdpSocket};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -92,7 +94,7 @@ pub(crate) struct PortArgs {
 /// Parses a host that others can dial.
 pub(crate) fn host(text: &str) -> Result<String, String> {
     let host = check_host(text).map_err(|_| "a host name or an IP address is needed, without a port or a scheme")?;
-    if host.parse().is_ok_and(|address: std::net::IpAddr| address.is_unspecified()) {
+    if host.parse().is_ok_and(|address: IpAddr| address.is_unspecified()) {
         return Err(
             "nobody can dial this address; give this machine's name or address, and it listens on all".to_owned()
         );
@@ -162,6 +164,7 @@ fn create(args: &Args, control: &Control) -> anyhow::Result<Plan> {
         first.administrators.push(NodeId::new(region.clone(), label_name(ADMINISTRATOR)?));
     }
     let PortArgs { port, nats_port } = args.ports;
+    warn_of_foreign_addresses(&args.hosts);
     let mut hosts = args.hosts.clone();
     if hosts.is_empty() {
         hosts.extend(args.enroll_address.iter().map(|address| address.host().to_owned()));
@@ -186,6 +189,17 @@ fn create(args: &Args, control: &Control) -> anyhow::Result<Plan> {
             .with_context(|| format!("'{}' cannot be written", site.dir.display()))?;
         Ok(turn.apply(Change { plan: Some(text), ..control.change() }).map_err(advised)?.plan)
     })
+}
+
+/// Warns of a typing error in an address. It is no error, because a router may forward the address. Names are not looked up:
+/// they need to resolve only on other machines.
+fn warn_of_foreign_addresses(hosts: &[String]) {
+    for address in hosts.iter().filter_map(|host| host.parse::<IpAddr>().ok()) {
+        if UdpSocket::bind((address, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable) {
+            let advice = "unless a router forwards it, correct 'hosts' as docs/JOIN.md says";
+            complain("warning", &format!("{address} is no address of this machine; {advice}"));
+        }
+    }
 }
 
 /// Refuses ports that are in use, before they are in a plan and in certificates.

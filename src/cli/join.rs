@@ -158,7 +158,7 @@ fn advised(error: EnrollError) -> anyhow::Error {
             "check that the controller runs; with a loopback address, it must be on this machine"
         }
         EnrollError::Unreachable { .. } => {
-            "check that the controller runs, and that a firewall lets TCP pass to this port"
+            "check that the controller runs, that this is its address, and that a firewall lets TCP pass to this port"
         }
         EnrollError::NoAnswer { .. } | EnrollError::NotReady(_) => "run the same command again",
         EnrollError::Untrusted { .. } => "another server or fabric may be at this address, or a proxy that ends TLS",

@@ -43,9 +43,9 @@ pub(crate) struct Args {
     /// Sets a key; overrides the environment and the file.
     #[arg(short = 'D', value_name = "KEY=VALUE", value_parser = key_value)]
     define: Vec<(String, String)>,
-    /// Set by 'glocal init --detach' and 'glocal join --detach'.
+    /// Set by the commands that leave a broker in the background.
     #[arg(long, hide = true)]
-    detached: bool,
+    report_ready: bool,
 }
 
 /// Runs the command. A blocked standard error never prevents the broker from ending.
@@ -61,7 +61,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 
 fn serve(args: Args) -> anyhow::Result<ExitCode> {
     let mut signals = Signals::take()?;
-    let Args { config, define, detached } = args;
+    let Args { config, define, report_ready } = args;
     let loaded = Config::load(&config, &define, config::environment())?;
     telemetry::start(&loaded.config);
     for config::Note { warning, what } in &loaded.notes {
@@ -85,7 +85,7 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
     runtime.block_on(async {
         let node = Node::start(prepared).await?;
         glocal_controller::start(node.context())?;
-        if detached {
+        if report_ready {
             super::site::detach::report_ready();
         }
         if let Some(manager) = manager.clone() {

@@ -18,6 +18,10 @@ use super::{WithHint, usage};
 /// Maximum time for a broker's answer, unless a command has its own.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(5);
 
+/// Advice after a failed connection to the socket.
+pub(crate) const NOT_RUNNING_HINT: &str = "is the broker running, and is this its state_dir? 'glocal start' starts the broker of 'glocal init' or 'glocal join'";
+const NO_BROKER_HINT: &str = "name a broker's directory with --dir, or its socket with --socket; on a client, 'glocal whoami' tests the connection";
+
 /// Arguments that name a broker on this machine.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Broker {
@@ -40,7 +44,7 @@ impl Broker {
     pub(crate) fn socket(self) -> anyhow::Result<PathBuf> {
         let default = || super::site::default_directory().filter(|directory| directory.is_dir());
         let socket = self.socket.or_else(|| Some(self.state_dir.or_else(default)?.join(glocal_node::config::SOCKET)));
-        socket.ok_or_else(|| usage("no broker given", "use --state-dir, which is also --dir, or --socket"))
+        socket.ok_or_else(|| usage("this machine has no broker in the default directory", NO_BROKER_HINT))
     }
 
     /// Returns the broker's answer to a request. A refusal is the error [`Refused`].
@@ -53,9 +57,8 @@ impl Broker {
             let hint = "the broker is busy or frozen, and may still carry out the request; try 'glocal status' later";
             return Err(outcome_unknown(&socket.display().to_string(), cause, hint));
         }
-        let answer = exchanged
-            .map_err(|error| anyhow::anyhow!("{}: {error}", socket.display()))
-            .hint("is the broker running, and is this its state_dir?")?;
+        let answer =
+            exchanged.map_err(|error| anyhow::anyhow!("{}: {error}", socket.display())).hint(NOT_RUNNING_HINT)?;
         Received::read(answer)
     }
 }

@@ -18,12 +18,14 @@ Examples:
   glocal stop                  the broker of 'glocal init' or 'glocal join'
   glocal stop --dir plant      the broker in another directory
 
-The broker tells its clients to leave, as after SIGTERM. Its files stay, and the command that has started it starts it again.
+The broker tells its clients to leave, as after SIGTERM. Its files stay, for 'glocal start'.
 If the broker does not run, the exit code is 0, too.";
 
 /// Maximum wait for the broker's end, which takes `lame_duck_ms` at most.
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// File that each start of a broker writes.
+const INCARNATION: &str = "incarnation";
 
 /// Arguments of `glocal stop`.
 #[derive(Debug, clap::Args)]
@@ -46,16 +48,18 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         await_end(pid)?;
     }
     note(&format!("The broker in '{}' is stopped.", site.dir.display()));
+    if site.config().exists() {
+        note(&format!("'glocal start{}' starts it again.", site.flag()));
+    }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Returns the process that listens on the operators' socket. Unlike a file with a process id, the socket cannot be out of date.
 async fn process_of(site: &Site) -> anyhow::Result<Option<Pid>> {
     let dir = site.dir.display();
-    site.dir
-        .metadata()
-        .with_context(|| format!("there is no broker in '{dir}'"))
-        .hint("pass its directory as --dir")?;
+    // Without this check, a wrong directory would pass for a broker that is stopped.
+    let has_run = site.dir.join(INCARNATION).metadata();
+    has_run.with_context(|| format!("no broker has run in '{dir}'")).hint("pass its directory as --dir")?;
     let stream = match UnixStream::connect(site.socket()).await {
         Ok(stream) => stream,
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => return Ok(None),

@@ -59,7 +59,7 @@ pub(super) fn show(stored: &Stored, json: bool, warnings: &[String]) -> anyhow::
     });
     let code = output::print(json, &document, |out| {
         out.line(&format!(
-            "Joined as {}, with the context '{}'. Try 'glocal whoami'.",
+            "Joined as {}, with the context '{}'. Try 'glocal whoami', 'glocal sub' or 'glocal pub'.",
             agent_name(&stored.chain),
             stored.name
         ))?;

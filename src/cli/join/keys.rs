@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::turn::Turn;
 use crate::cli::context::{Saved, Store};
 use crate::cli::output::note;
-use crate::cli::{owner, usage};
+use crate::cli::{WithHint as _, owner, usage};
 
 const KEY: &str = "agent.key";
 const CERTIFICATE: &str = "agent.pem";
@@ -99,6 +99,7 @@ impl Keys {
             Turn::take(std::fs::File::open(&self.dir)?)
         };
         self.as_owner(|| take().with_context(|| format!("cannot write '{}'", self.dir.display())))
+            .hint("set GLOCAL_CONFIG_DIR to a directory that you may write, and run the same command again")
     }
 
     /// Returns the key for a token.

@@ -30,7 +30,7 @@ pub(super) fn start(site: &Site, mut broker: Command) -> anyhow::Result<()> {
     let mut log = site.as_owner(open).with_context(|| format!("cannot write {log_name}"))?;
     let earlier_bytes = log.metadata()?.len();
 
-    broker.arg("--detached").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log.try_clone()?);
+    broker.arg("--report-ready").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log.try_clone()?);
     let mut child = broker.spawn().context("cannot start the broker")?;
     let mut pipe = child.stdout.take().context("the broker has no standard output")?;
     let (sender, receiver) = mpsc::sync_channel(1);

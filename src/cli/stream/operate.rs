@@ -223,7 +223,7 @@ pub(super) fn send(
 ) -> anyhow::Result<UnixStream> {
     let path = broker.socket()?;
     let connected = UnixStream::connect(&path).map_err(|error| anyhow!("{}: {error}", name(&path)));
-    let mut socket = connected.hint("is the broker running, and is this its state_dir?")?;
+    let mut socket = connected.hint(crate::cli::socket::NOT_RUNNING_HINT)?;
     let tenant = tenant.map(ToString::to_string);
     let key = key.map(|key| key.text().to_string());
     socket::send(&mut socket, &Request::Stream(Command { action, tenant, key }))?;

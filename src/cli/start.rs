@@ -1,0 +1,33 @@
+//! `glocal start`: starts the broker that `glocal init` or `glocal join` has set up on this machine.
+
+use std::process::ExitCode;
+
+use super::WithHint as _;
+use super::site::SiteArgs;
+
+const EXAMPLES: &str = "\
+Examples:
+  glocal start                  the broker of 'glocal init' or 'glocal join'
+  glocal start --dir plant      the broker in another directory
+
+As root with the package's service, it starts the service. Otherwise the broker runs in the
+background until 'glocal stop', and logs to 'broker.log' in its directory. 'glocal run' keeps a
+broker in the foreground. If the broker is already running, the exit code is 0, too.";
+
+/// Arguments of `glocal start`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    site: SiteArgs,
+}
+
+/// Runs the command.
+pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
+    let site = args.site.site()?;
+    if !site.config().exists() {
+        let error = anyhow::anyhow!("there is no broker in '{}'", site.dir.display());
+        return Err(error).hint("pass its directory as --dir; 'glocal init' and 'glocal join' set one up");
+    }
+    site.start(false, true)
+}
