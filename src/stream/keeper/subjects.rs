@@ -51,6 +51,8 @@ impl Keeper {
             row.from = entry.seq;
         }
         row.messages += 1;
+        // Only a forged row names later sequences. The encoding needs them in order.
+        row.newest.truncate(row.newest.partition_point(|seq| *seq < entry.seq));
         row.newest.push(entry.seq);
         row.newest.drain(..row.newest.len().saturating_sub(NEWEST));
         self.put_subject(stream, &entry.subject, &row);
