@@ -8,6 +8,7 @@ use std::time::Duration;
 use glocal_core::deny::{Access, Deny, Escaped};
 use glocal_core::jetstream::StatusLine;
 
+use crate::dial::DialError;
 use crate::options::Address;
 
 /// Error of [`crate::Client::connect`].
@@ -141,6 +142,15 @@ impl ConnectError {
     #[must_use]
     pub fn is_revoked(&self) -> bool {
         matches!(self, Self::RefusedCertificate { reason, .. } if reason == REVOKED)
+    }
+
+    /// Returns the reason why a proxy has not connected this client.
+    #[must_use]
+    pub fn obstacle(&self) -> Option<&DialError> {
+        match self {
+            Self::Unreachable { source, .. } => DialError::within(source),
+            _ => None,
+        }
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::io;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
@@ -13,12 +12,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout_at};
 
 use crate::error::ConnectError;
-use crate::lookup::by_system;
 use crate::options::{Address, ConnectOptions};
 use crate::race::{race, race_targets};
 use crate::state::Session;
 use crate::tls;
-use crate::transport::{self, Link};
+use crate::transport::{self, Link, Route};
 
 /// A connection after the broker's `Welcome`.
 pub(crate) struct Established {
@@ -53,12 +51,9 @@ pub(crate) async fn establish(options: &ConnectOptions) -> Result<Established, C
 async fn attempt(options: &ConnectOptions, address: &Address) -> Result<Established, ConnectError> {
     let timeout = options.timeouts.connect;
     let deadline = Instant::now() + timeout;
-    let targets = timeout_at(deadline, by_system(address.host(), address.port()))
-        .await
-        .map_err(|_| ConnectError::Timeout { address: address.clone(), step: "name lookup", timeout })?
-        .map_err(|source| ConnectError::Resolve { address: address.clone(), source })?;
-    let dial = |target| attempt_at(options, address, target, deadline);
-    let raced = race_targets(targets, dial, |error| matches!(error, ConnectError::Unreachable { .. })).await;
+    let routes = transport::routes(address, deadline, timeout).await?;
+    let dial = |route| attempt_at(options, address, route, deadline);
+    let raced = race_targets(routes, dial, |error| matches!(error, ConnectError::Unreachable { .. })).await;
     raced.unwrap_or_else(|| {
         Err(ConnectError::Unreachable { address: address.clone(), source: io::ErrorKind::AddrNotAvailable.into() })
     })
@@ -67,14 +62,14 @@ async fn attempt(options: &ConnectOptions, address: &Address) -> Result<Establis
 async fn attempt_at(
     options: &ConnectOptions,
     address: &Address,
-    target: SocketAddr,
+    route: Route,
     deadline: Instant,
 ) -> Result<Established, ConnectError> {
     // The verifier notes what it has seen, so attempts cannot share one.
     let tls = &tls::config(options)?;
     let timeout = options.timeouts.connect;
     let late = |step| ConnectError::Timeout { address: address.clone(), step, timeout };
-    let mut link = timeout_at(deadline, transport::dial(address, target, tls))
+    let mut link = timeout_at(deadline, transport::dial(address, route, tls))
         .await
         .map_err(|_| late("connection and TLS handshake"))??;
     let failed = |failure, link: &Link| transport::refusal(address, tls, &failure, link.quic.as_ref());

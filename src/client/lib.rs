@@ -48,6 +48,7 @@ mod backlog;
 mod buckets;
 mod client;
 mod connection;
+pub mod dial;
 mod error;
 mod establish;
 mod lookup;

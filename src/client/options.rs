@@ -3,11 +3,13 @@
 use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use glocal_core::limits;
 use glocal_core::name::Class;
 
+use crate::dial::Proxy;
 use crate::error::ConnectError;
 
 /// Native TLS/TCP port of a broker when an address has none.
@@ -31,12 +33,25 @@ pub struct Address {
     scheme: Scheme,
     host: String,
     port: u16,
+    proxy: Option<Arc<Proxy>>,
 }
 
 impl Address {
     /// Makes an address. The host is a DNS name or an IP address without brackets.
     pub fn new(scheme: Scheme, host: impl Into<String>, port: u16) -> Self {
-        Self { scheme, host: host.into(), port }
+        Self { scheme, host: host.into(), port, proxy: None }
+    }
+
+    /// Returns this address with a proxy on the way to it. A proxy carries no QUIC, so such an address must be one of its exceptions.
+    #[must_use]
+    pub fn through(self, proxy: Proxy) -> Self {
+        Self { proxy: Some(Arc::new(proxy)), ..self }
+    }
+
+    /// Returns the proxy of [`Self::through`], even if this host is one of its exceptions.
+    #[must_use]
+    pub fn proxy(&self) -> Option<&Proxy> {
+        self.proxy.as_deref()
     }
 
     /// Returns the transport protocol.
@@ -92,7 +107,7 @@ impl FromStr for Address {
         if rustls_pki_types::ServerName::try_from(host).is_err() {
             return Err(AddressError::Host);
         }
-        Ok(Self { scheme, host: host.to_owned(), port })
+        Ok(Self::new(scheme, host, port))
     }
 }
 
@@ -296,6 +311,13 @@ impl ConnectOptions {
     #[must_use]
     pub fn identity(mut self, certificate: PemSource, key: PemSource) -> Self {
         self.identity = Some(Identity { certificate, key });
+        self
+    }
+
+    /// Sets an HTTP proxy for the present addresses, and so for the renewals of `glocal-enroll`. The library ignores `HTTPS_PROXY`.
+    #[must_use]
+    pub fn proxy(mut self, proxy: &Proxy) -> Self {
+        self.addresses = self.addresses.into_iter().map(|address| address.through(proxy.clone())).collect();
         self
     }
 

@@ -42,9 +42,9 @@ where
 
 /// Dials the IP addresses of one host in a race. They lead to the same server, so only an error that `is_unreachable` lets
 /// the others go on. Returns `None` if there is no address.
-pub(crate) async fn race_targets<T, E, F>(
-    targets: Vec<SocketAddr>,
-    dial: impl Fn(SocketAddr) -> F,
+pub(crate) async fn race_targets<A, T, E, F>(
+    targets: Vec<A>,
+    dial: impl Fn(A) -> F,
     is_unreachable: fn(&E) -> bool,
 ) -> Option<Result<T, E>>
 where

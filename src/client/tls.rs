@@ -24,6 +24,7 @@ use rustls::{CertificateError, DigitallySignedStruct, SignatureScheme};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 
+use crate::dial::Foreign;
 use crate::error::{ConnectError, ServerError};
 use crate::options::{Address, ConnectOptions, Identity, PemSource};
 use crate::sync::lock;
@@ -85,16 +86,27 @@ impl ConnectOptions {
     /// Dials an address once more, to explain [`ServerError::Host`]. Returns the broker's certificate in DER if the fabric
     /// has issued it, but for other hosts. The handshake ends before this client presents its own certificate.
     pub async fn certificate_for_other_hosts(&self, address: &Address) -> Option<Vec<u8>> {
+        self.outcome_at(address).await?.for_other_hosts
+    }
+
+    /// Dials an address once more, to explain [`ServerError::Untrusted`]. Returns the issuer if the server's certificate is not that
+    /// of any fabric's broker.
+    pub async fn foreign_certificate(&self, address: &Address) -> Option<Foreign> {
+        self.outcome_at(address).await?.foreign
+    }
+
+    async fn outcome_at(&self, address: &Address) -> Option<Outcome> {
         let tls = config(self).ok()?;
         let patience = self.timeouts.connect;
+        let deadline = tokio::time::Instant::now() + patience;
         let dial = async {
-            let targets = crate::lookup::by_system(address.host(), address.port()).await.ok()?;
-            let dial = |target| crate::transport::dial(address, target, &tls);
-            crate::race::race_targets(targets, dial, |error| matches!(error, ConnectError::Unreachable { .. })).await
+            let routes = crate::transport::routes(address, deadline, patience).await.ok()?;
+            let dial = |route| crate::transport::dial(address, route, &tls);
+            crate::race::race_targets(routes, dial, |error| matches!(error, ConnectError::Unreachable { .. })).await
         };
         // The dial is expected to fail. Its result is what the verifier has noted.
-        let _ = tokio::time::timeout(patience, dial).await;
-        lock(&tls.verifier.outcome).for_other_hosts.take()
+        let _ = tokio::time::timeout_at(deadline, dial).await;
+        Some(std::mem::take(&mut *lock(&tls.verifier.outcome)))
     }
 }
 
@@ -182,6 +194,7 @@ struct Outcome {
     node: Option<NodeId>,
     /// Leaf that was refused only because of its hosts.
     for_other_hosts: Option<Vec<u8>>,
+    foreign: Option<Foreign>,
 }
 
 impl BrokerVerifier {
@@ -223,20 +236,23 @@ impl ServerCertVerifier for BrokerVerifier {
         let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
         match self.verify(&chain, server_name, now) {
             Ok(node) => {
-                *lock(&self.outcome) = Outcome { refusal: None, node: Some(node), for_other_hosts: None };
+                *lock(&self.outcome) = Outcome { node: Some(node), ..Outcome::default() };
                 Ok(ServerCertVerified::assertion())
             }
             Err(refusal) => {
+                let foreign = (refusal == ServerError::Untrusted).then(|| Foreign::of(end_entity)).flatten();
                 // rustls gets only the reason for its alert. The full reason is kept for the caller of the dial.
                 let alert = match &refusal {
-                    ServerError::Certificate(Deny::CertUntrusted) => CertificateError::UnknownIssuer,
+                    ServerError::Certificate(Deny::CertUntrusted) => {
+                        foreign.clone().map_or(CertificateError::UnknownIssuer, CertificateError::from)
+                    }
                     ServerError::Certificate(Deny::CertExpired) => CertificateError::Expired,
                     ServerError::Certificate(Deny::CertNotYetValid) => CertificateError::NotValidYet,
                     ServerError::Certificate(Deny::CertUsage) => CertificateError::InvalidPurpose,
                     _ => CertificateError::ApplicationVerificationFailure,
                 };
                 let for_other_hosts = matches!(refusal, ServerError::Host(_)).then(|| end_entity.to_vec());
-                *lock(&self.outcome) = Outcome { refusal: Some(refusal), node: None, for_other_hosts };
+                *lock(&self.outcome) = Outcome { refusal: Some(refusal), node: None, for_other_hosts, foreign };
                 Err(rustls::Error::InvalidCertificate(alert))
             }
         }

@@ -15,9 +15,11 @@ use rustls::AlertDescription;
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
 use crate::error::{ConnectError, REVOKED};
+use crate::lookup::by_system;
 use crate::options::{Address, Scheme};
 use crate::tls::{ALPN, TlsConfig};
 
@@ -59,27 +61,59 @@ impl QuicLink {
     }
 }
 
-/// Connects to `target`, which is one of the IP addresses of `address`.
-pub(crate) async fn dial(address: &Address, target: SocketAddr, tls: &TlsConfig) -> Result<Link, ConnectError> {
+/// One way to a broker.
+pub(crate) enum Route {
+    /// One of the IP addresses of its host.
+    Direct(SocketAddr),
+    /// A connection that a proxy has opened to it.
+    Proxied(TcpStream),
+}
+
+/// Returns the ways to a broker. `timeout` is the time from the start of the attempt to its deadline.
+pub(crate) async fn routes(
+    address: &Address,
+    deadline: Instant,
+    timeout: Duration,
+) -> Result<Vec<Route>, ConnectError> {
+    let (host, port) = (address.host(), address.port());
+    let Some(proxy) = address.proxy().filter(|proxy| proxy.serves(host, port)) else {
+        let targets = tokio::time::timeout_at(deadline, by_system(host, port))
+            .await
+            .map_err(|_| ConnectError::Timeout { address: address.clone(), step: "name lookup", timeout })?
+            .map_err(|source| ConnectError::Resolve { address: address.clone(), source })?;
+        return Ok(targets.into_iter().map(Route::Direct).collect());
+    };
+    let unreachable = |source| ConnectError::Unreachable { address: address.clone(), source };
+    if address.scheme() == Scheme::Quic {
+        let text = format!("the proxy {proxy} carries no QUIC; use a tls:// address, or add this host to no_proxy");
+        return Err(unreachable(io::Error::new(io::ErrorKind::Unsupported, text)));
+    }
+    let stream = crate::dial::connect_until(host, port, Some(proxy), deadline).await;
+    Ok(vec![Route::Proxied(stream.map_err(|error| unreachable(error.into()))?)])
+}
+
+/// Connects to `address` on one of its routes.
+pub(crate) async fn dial(address: &Address, route: Route, tls: &TlsConfig) -> Result<Link, ConnectError> {
     let name = ServerName::try_from(address.host().to_owned()).map_err(|_| ConnectError::Resolve {
         address: address.clone(),
         source: io::Error::from(io::ErrorKind::InvalidInput),
     })?;
-    match address.scheme() {
-        Scheme::Tls => dial_tls(address, target, name, tls).await,
-        Scheme::Quic => dial_quic(address, target, tls).await,
-    }
+    let unreachable = |source| ConnectError::Unreachable { address: address.clone(), source };
+    let tcp = match (route, address.scheme()) {
+        (Route::Direct(target), Scheme::Quic) => return dial_quic(address, target, tls).await,
+        (Route::Direct(target), Scheme::Tls) => TcpStream::connect(target).await.map_err(unreachable)?,
+        (Route::Proxied(tcp), _) => tcp,
+    };
+    tcp.set_nodelay(true).map_err(unreachable)?;
+    dial_tls(address, tcp, name, tls).await
 }
 
 async fn dial_tls(
     address: &Address,
-    target: SocketAddr,
+    tcp: TcpStream,
     name: ServerName<'static>,
     tls: &TlsConfig,
 ) -> Result<Link, ConnectError> {
-    let unreachable = |source| ConnectError::Unreachable { address: address.clone(), source };
-    let tcp = TcpStream::connect(target).await.map_err(unreachable)?;
-    tcp.set_nodelay(true).map_err(unreachable)?;
     let stream = TlsConnector::from(Arc::clone(&tls.rustls))
         .connect(name, BufReader::with_capacity(READ_AHEAD_BYTES, tcp))
         .await

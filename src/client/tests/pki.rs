@@ -12,7 +12,7 @@ use crate::options::PemSource;
 pub(crate) struct Leaf {
     pub(crate) chain: Vec<CertificateDer<'static>>,
     pub(crate) chain_pem: String,
-    key: KeyPair,
+    pub(crate) key: KeyPair,
 }
 
 impl Leaf {

@@ -174,3 +174,39 @@ async fn dead_addresses_in_a_list_do_not_cost_their_time_limit() {
     let clients = futures_util::future::try_join_all((0..12).map(|_| Client::connect(options.clone())));
     tokio::time::timeout(DEADLINE, clients).await.expect("no client waits for a dead address").unwrap();
 }
+
+#[tokio::test]
+async fn a_session_passes_a_proxy_that_alone_can_resolve_the_broker() {
+    let pki = Pki::new();
+    let broker = Broker::tls(&pki, &pki.broker(&[NODE], &["hq.invalid"])).await;
+    let server = broker.address.trim_start_matches("tls://").parse().ok();
+    let through = async |address: &str, answer: &str| {
+        let (proxy, _) = dial::tests::scripted("ann:secret@", &[answer], server).await;
+        ConnectOptions { addresses: vec![address.parse().unwrap()], ..options(&pki, &broker) }.proxy(&proxy)
+    };
+    let options = through("hq.invalid:443", "HTTP/1.1 200 OK\r\n\r\n").await;
+    assert!(!format!("{options:?}").contains("secret"));
+    Client::connect(options).await.unwrap().flush().await.unwrap();
+
+    let error = refusal(through("hq.invalid:443", "HTTP/1.1 403 No\r\n\r\n").await).await;
+    assert!(matches!(error.obstacle(), Some(dial::DialError::Forbidden { .. })), "{error:?}");
+    let error = refusal(through("quic://hq.invalid:443", "").await).await;
+    assert!(matches!(error, ConnectError::Unreachable { source, .. } if source.kind() == io::ErrorKind::Unsupported));
+}
+
+#[tokio::test]
+async fn the_issuer_of_an_inspecting_device_is_named_and_that_of_another_fabric_is_not() {
+    let pki = Pki::new();
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    params.distinguished_name.push(rcgen::DnType::CommonName, "Inspector\u{1b}");
+    let certificate = params.self_signed(&key).unwrap();
+    let device = pki::Leaf { chain: vec![certificate.der().clone()], chain_pem: certificate.pem(), key };
+    let other_fabric = Pki::new().broker(&[NODE], &["127.0.0.1"]);
+    for (leaf, issuer) in [(device, Some("CN=Inspector\\u{1b}")), (other_fabric, None)] {
+        let broker = Broker::tls(&pki, &leaf).await;
+        let options = options(&pki, &broker);
+        let foreign = options.foreign_certificate(&options.addresses[0]).await;
+        assert_eq!(foreign.as_ref().map(dial::Foreign::issuer), issuer);
+    }
+}

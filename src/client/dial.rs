@@ -1,0 +1,64 @@
+//! TCP connections, either direct or through an HTTP proxy. Sessions, tunnels and calls to a controller all begin here.
+//!
+//! A proxy gets `CONNECT` with the host's name (RFC 9110, section 9.3.6), because a site behind one often cannot resolve outside
+//! names. TLS then runs from end to end, so the proxy needs no trust. No error and no `Debug` shows its password.
+
+mod error;
+mod exceptions;
+mod foreign;
+mod proxy;
+mod request;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use std::io;
+use std::time::Duration;
+
+use glocal_core::limits::HANDSHAKE_MS_MAX;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout_at};
+
+pub use self::error::DialError;
+pub use self::foreign::Foreign;
+pub use self::proxy::{Proxy, ProxyError};
+use crate::lookup::by_system;
+use crate::race::race_targets;
+
+/// Opens a connection within 10 s. It is direct if there is no proxy, or if the host is one of its exceptions.
+///
+/// # Errors
+/// [`DialError`], which names the obstacle.
+pub async fn connect(host: &str, port: u16, proxy: Option<&Proxy>) -> Result<TcpStream, DialError> {
+    connect_until(host, port, proxy, Instant::now() + Duration::from_millis(HANDSHAKE_MS_MAX)).await
+}
+
+pub(crate) async fn connect_until(
+    host: &str,
+    port: u16,
+    proxy: Option<&Proxy>,
+    deadline: Instant,
+) -> Result<TcpStream, DialError> {
+    let Some(proxy) = proxy.filter(|proxy| proxy.serves(host, port)) else {
+        return direct(host, port, deadline).await;
+    };
+    let target = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+    let head = request::head(proxy, host, &target)?;
+    let opened = direct(proxy.address().host(), proxy.address().port(), deadline).await;
+    let mut stream = opened.map_err(|error| error.of_proxy(proxy))?;
+    let answered = timeout_at(deadline, request::exchange(&mut stream, &head, proxy, &target)).await;
+    answered.map_err(|_| DialError::ProxySilent { proxy: proxy.to_string(), target })??;
+    Ok(stream)
+}
+
+async fn direct(host: &str, port: u16, deadline: Instant) -> Result<TcpStream, DialError> {
+    let found = timeout_at(deadline, by_system(host, port)).await;
+    let found = found.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+    let targets = found.map_err(|cause| DialError::Resolve { host: host.to_owned(), cause })?;
+
+    let raced = timeout_at(deadline, race_targets(targets, TcpStream::connect, |_| true)).await;
+    let raced = raced.map_err(|_| DialError::Blocked { port })?;
+    let stream = raced.unwrap_or_else(|| Err(io::ErrorKind::AddrNotAvailable.into()));
+    let stream = stream.map_err(DialError::Unreachable)?;
+    stream.set_nodelay(true).map_err(DialError::Unreachable)?;
+    Ok(stream)
+}

@@ -1,0 +1,153 @@
+//! The obstacles on the way to a server.
+
+use std::io;
+use std::path::PathBuf;
+
+use super::Proxy;
+
+/// Reason why there is no connection. Each text is complete, with the cause and the next step.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum DialError {
+    /// The host has no address.
+    #[error("cannot resolve the host {host}: {cause}")]
+    Resolve {
+        /// Name of the host.
+        host: String,
+        /// Error of the resolver.
+        cause: io::Error,
+    },
+    /// The host or a router has refused the connection.
+    #[error(transparent)]
+    Unreachable(io::Error),
+    /// Nothing has answered in time.
+    #[error("timed out: a firewall blocks TCP port {port}, or the host is down")]
+    Blocked {
+        /// The dialled port.
+        port: u16,
+    },
+    /// There is no connection to the proxy itself.
+    #[error("the proxy {proxy} is out of reach: {cause}")]
+    ProxyUnreachable {
+        /// URL of the proxy.
+        proxy: String,
+        /// Obstacle on the way to it.
+        cause: Box<DialError>,
+    },
+    /// The file with the proxy's password cannot be used.
+    #[error("cannot use the proxy's password in '{}': {cause}", path.display())]
+    PasswordFile {
+        /// Path of the file.
+        path: PathBuf,
+        /// Reason.
+        cause: io::Error,
+    },
+    /// Status 407, and no password was sent.
+    #[error("the proxy {proxy} wants a password (status 407); put the user into its URL, and give a password file")]
+    PasswordRequired {
+        /// URL of the proxy.
+        proxy: String,
+    },
+    /// The proxy has refused the user or the password.
+    #[error("the proxy {proxy} refuses this user or password (status {status})")]
+    PasswordRefused {
+        /// URL of the proxy.
+        proxy: String,
+        /// 407, or 401 as from tinyproxy.
+        status: u16,
+    },
+    /// Status 407, and the proxy does not offer Basic authentication.
+    #[error(
+        "the proxy {proxy} wants authentication by {offered} (status 407), but only Basic is supported; ask for an exemption"
+    )]
+    Authentication {
+        /// URL of the proxy.
+        proxy: String,
+        /// Its schemes, with commas.
+        offered: String,
+    },
+    /// Status 403.
+    #[error("the proxy {proxy} forbids {target} (status 403); ask its operator to allow CONNECT to this host and port")]
+    Forbidden {
+        /// URL of the proxy.
+        proxy: String,
+        /// Requested host and port.
+        target: String,
+    },
+    /// Any other status. Proxies use those from 500 on if they cannot reach the server.
+    #[error("the proxy {proxy} does not connect to {target} (status {status}); {}", meaning(*status))]
+    ProxyStatus {
+        /// URL of the proxy.
+        proxy: String,
+        /// Requested host and port.
+        target: String,
+        /// Status of the answer.
+        status: u16,
+    },
+    /// The proxy has not answered the request in time.
+    #[error("the proxy {proxy} has not connected to {target} in time; a firewall behind it may block this port")]
+    ProxySilent {
+        /// URL of the proxy.
+        proxy: String,
+        /// Requested host and port.
+        target: String,
+    },
+    /// The answer is missing, too long, or not HTTP.
+    #[error("{proxy} does not answer as an HTTP proxy: {reason}")]
+    NotAProxy {
+        /// URL of the proxy.
+        proxy: String,
+        /// Description of the answer.
+        reason: String,
+    },
+}
+
+const fn meaning(status: u16) -> &'static str {
+    match status {
+        500.. => "check that the server runs, and that the proxy can resolve and reach it",
+        _ => "check that this is the proxy's port, and that it allows CONNECT",
+    }
+}
+
+impl DialError {
+    /// Returns true if the obstacle is the proxy, or lies behind it.
+    #[must_use]
+    pub const fn is_of_proxy(&self) -> bool {
+        !matches!(self, Self::Resolve { .. } | Self::Unreachable(_) | Self::Blocked { .. })
+    }
+
+    /// Returns true if only a change of settings, here or at the proxy, removes the obstacle. Many attempts with a wrong password
+    /// can lock its account.
+    #[must_use]
+    pub const fn is_lasting(&self) -> bool {
+        match self {
+            Self::PasswordFile { .. }
+            | Self::PasswordRequired { .. }
+            | Self::PasswordRefused { .. }
+            | Self::Authentication { .. }
+            | Self::Forbidden { .. } => true,
+            Self::ProxyStatus { status, .. } => !matches!(*status, 408 | 429 | 500..),
+            _ => false,
+        }
+    }
+
+    /// Returns the obstacle in an error that was made from one.
+    #[must_use]
+    pub fn within(error: &io::Error) -> Option<&Self> {
+        error.get_ref()?.downcast_ref()
+    }
+
+    pub(super) fn of_proxy(self, proxy: &Proxy) -> Self {
+        Self::ProxyUnreachable { proxy: proxy.to_string(), cause: Box::new(self) }
+    }
+}
+
+impl From<DialError> for io::Error {
+    fn from(error: DialError) -> Self {
+        match error {
+            DialError::Unreachable(cause) => cause,
+            DialError::Blocked { .. } | DialError::ProxySilent { .. } => Self::new(io::ErrorKind::TimedOut, error),
+            other => Self::other(other),
+        }
+    }
+}

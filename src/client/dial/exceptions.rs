@@ -1,0 +1,79 @@
+//! Hosts that are dialled without the proxy, in the forms of `NO_PROXY`.
+//!
+//! No standard defines them. These are the forms that curl and Go have in common, with Go's ports. Names are never resolved.
+
+use std::net::IpAddr;
+
+/// Returns true if an entry of the list covers the host. Commas, semicolons or spaces separate the entries. One that cannot be read
+/// covers nothing, because other programs share the variable and have forms of their own.
+pub(super) fn cover(list: &str, host: &str, port: u16) -> bool {
+    let host = host.trim_end_matches('.').to_ascii_lowercase();
+    let list = list.to_ascii_lowercase();
+    let mut entries = list.split(|c: char| c == ',' || c == ';' || c.is_whitespace());
+    entries.any(|entry| covers(entry, &host, port))
+}
+
+fn covers(entry: &str, host: &str, port: u16) -> bool {
+    if entry == "*" {
+        return true;
+    }
+    let (pattern, only_port) = split_port(entry);
+    if only_port.is_some_and(|only| only.parse() != Ok(port)) {
+        return false;
+    }
+    if let Ok(ip) = host.parse() {
+        return contains(&pattern.replace(['[', ']'], ""), ip);
+    }
+    let domain = pattern.trim_start_matches('*').trim_matches('.');
+    let before = host.strip_suffix(domain);
+    !domain.is_empty() && before.is_some_and(|before| before.is_empty() || before.ends_with('.'))
+}
+
+fn split_port(entry: &str) -> (&str, Option<&str>) {
+    match entry.rsplit_once(':') {
+        // Without brackets, the port could be the last group of an IPv6 address.
+        Some((pattern, port)) if pattern.ends_with(']') || !pattern.contains(':') => (pattern, Some(port)),
+        _ => (entry, None),
+    }
+}
+
+/// Returns true if `network` is this address, or a prefix of it such as `10.0.0.0/8`.
+fn contains(network: &str, ip: IpAddr) -> bool {
+    let (first, length) = network.split_once('/').map_or((network, None), |(first, length)| (first, Some(length)));
+    let (same_bits, all_bits) = match (first.parse(), ip) {
+        (Ok(IpAddr::V4(first)), IpAddr::V4(ip)) => ((first.to_bits() ^ ip.to_bits()).leading_zeros(), u32::BITS),
+        (Ok(IpAddr::V6(first)), IpAddr::V6(ip)) => ((first.to_bits() ^ ip.to_bits()).leading_zeros(), u128::BITS),
+        _ => return false,
+    };
+    length.map_or(Ok(all_bits), str::parse::<u32>).is_ok_and(|length| same_bits >= length)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_usual_forms_cover_their_hosts_and_no_others() {
+        for (list, covered, other) in [
+            ("hq.example", "hq.example", "xhq.example"),
+            ("example", "hq.example", "example.org"),
+            (".Example.", "HQ.example.", "counterexample"),
+            ("*.example", "a.b.example", "example.a"),
+            ("a, b;c\td,,", "d", "e"),
+            ("hq:443,lab:444", "hq", "lab"),
+            ("10.1.2.3", "10.1.2.3", "110.1.2.3"),
+            ("2.3,10.1.2.4:443", "10.1.2.4", "10.1.2.3"),
+            ("10.0.0.0/9", "10.127.0.1", "10.128.0.1"),
+            ("0.0.0.0/0", "192.0.2.1", "::2"),
+            ("::1", "0:0::1", "::2"),
+            ("[::1]:443,[::2]:444", "::1", "::2"),
+            ("fd00::/8", "fd12::1", "fe80::1"),
+            ("10.0.0.0/33,10.0.0.0/x,<local>,.,a", "a", "10.0.0.0"),
+        ] {
+            assert!(cover(list, covered, 443), "{list} {covered}");
+            assert!(!cover(list, other, 443), "{list} {other}");
+        }
+        assert!(cover("a,*", "10.0.0.1", 1));
+        assert!(!cover("", "a", 1));
+    }
+}
