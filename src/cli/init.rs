@@ -209,7 +209,7 @@ fn check_ports(node: &NodePlan) -> anyhow::Result<()> {
         Listener::Native | Listener::Quic | Listener::Bridge => Some("--port"),
         Listener::Nats => Some("--nats-port"),
         Listener::Enroll => Some("--enroll-port"),
-        Listener::NatsWs | Listener::Http => None,
+        Listener::NatsWs | Listener::Http | Listener::Single => None,
     };
     let other = flag.map(|flag| format!(", or pass another {flag}")).unwrap_or_default();
     let error = anyhow::anyhow!("another program uses port {port}, which would be this broker's {}", listener.key());

@@ -56,7 +56,7 @@ impl NewBroker {
             Listener::Native | Listener::Bridge => self.port.map(i64::from),
             Listener::Quic => self.port.map(|port| i64::from(port) + 1),
             Listener::Nats => self.nats_port.map(i64::from),
-            Listener::NatsWs | Listener::Http | Listener::Enroll => None,
+            Listener::NatsWs | Listener::Http | Listener::Single | Listener::Enroll => None,
         }
     }
 }

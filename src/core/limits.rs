@@ -17,6 +17,7 @@ mod reliable;
 mod store;
 mod streams;
 mod takeover;
+mod tunnel;
 
 pub use administration::*;
 pub use client::*;
@@ -33,6 +34,7 @@ pub use reliable::*;
 pub use store::*;
 pub use streams::*;
 pub use takeover::*;
+pub use tunnel::*;
 
 /// Longest tenant id, region or agent label, in bytes: one leading character and 62 more.
 pub const LABEL_BYTES_MAX: usize = 63;

@@ -24,6 +24,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use glocal_client::dial::Proxy;
 use glocal_core::access::naming::NamingMode;
 use glocal_core::access::sink::Sink;
 use glocal_core::limits::CONFIG_BYTES_MAX;
@@ -32,7 +33,7 @@ use glocal_core::name::{HostPort, Label, NodeId, OwnedName, TenantId};
 use glocal_core::quota::rate::RateBounds;
 
 pub use docs::markdown;
-pub use fetched::{ADDRESSES, RENEWED_CERTIFICATE};
+pub use fetched::{ADDRESSES, RENEWED_CERTIFICATE, TUNNELS};
 pub use glob::{TenantGlob, TenantSet};
 pub use glocal_settings::{ConfigErrors, Place, Problem};
 pub use keys::{KEYS, OTHER_VARIABLES};
@@ -77,6 +78,8 @@ pub struct Config {
     pub controller: Option<ControllerConfig>,
     /// `global_controller_host` and `global_controller_port`: see `Config::addresses_of`.
     pub uplink: Option<HostPort>,
+    /// `proxy`, with `proxy_password_file` and `no_proxy`.
+    pub proxy: Option<Proxy>,
     /// `listen_address`: local address of all `ports`.
     pub listen_address: IpAddr,
     /// The keys of all listeners.
@@ -138,6 +141,8 @@ pub struct Config {
     pub unknown_edges: Vec<EdgeConfig>,
     /// Addresses that the controller has named for the edges that this node dials.
     pub fetched_addresses: BTreeMap<Label, HostPort>,
+    /// Addresses of tunnels that it has named for them.
+    pub fetched_tunnels: BTreeMap<Label, HostPort>,
 }
 
 /// Settings of the broker that enrols others.
@@ -229,8 +234,10 @@ pub struct EdgeConfig {
     pub name: Label,
     /// `peer`: broker at the other end, never this node.
     pub peer: NodeId,
-    /// `addresses`: addresses of the peer; empty on the side that only accepts.
+    /// `addresses`: UDP addresses of the peer; empty on the side that only accepts.
     pub addresses: Vec<HostPort>,
+    /// The entries of `addresses` with `tcp://`.
+    pub tunnels: Vec<HostPort>,
     /// `tenants`: narrows the tenants that the bundle allows on this edge.
     pub tenants: TenantSet,
     /// `mode`.
@@ -263,6 +270,11 @@ pub struct TenantCertificate {
 }
 
 impl EdgeConfig {
+    /// Returns true if the edge has an address of either kind.
+    pub(crate) const fn has_address(&self) -> bool {
+        !self.addresses.is_empty() || !self.tunnels.is_empty()
+    }
+
     /// Returns the configured certificate for a tenant's connection.
     pub(crate) fn certificate_of(&self, tenant: &TenantId) -> Option<&TenantCertificate> {
         self.certificates.iter().find(|certificate| certificate.tenant == *tenant)
@@ -323,10 +335,18 @@ impl Config {
     /// Returns the addresses to dial for an edge. An edge without addresses uses the one from the controller, otherwise that
     /// of the global broker.
     pub(crate) fn addresses_of(&self, edge: &EdgeConfig) -> Vec<HostPort> {
-        if !edge.addresses.is_empty() {
+        if edge.has_address() {
             return edge.addresses.clone();
         }
         self.fetched_addresses.get(&edge.name).or(self.uplink.as_ref()).into_iter().cloned().collect()
+    }
+
+    /// Returns the addresses of an edge's tunnels. An edge without addresses uses the one from the controller.
+    pub(crate) fn tunnels_of(&self, edge: &EdgeConfig) -> Vec<HostPort> {
+        if edge.has_address() {
+            return edge.tunnels.clone();
+        }
+        self.fetched_tunnels.get(&edge.name).into_iter().cloned().collect()
     }
 
     /// Returns the files that must exist before a start, each with its key.

@@ -354,6 +354,8 @@ pub struct Listening {
     pub nats_ws: Option<SocketAddr>,
     /// Address for HTTP clients.
     pub http: Option<SocketAddr>,
+    /// Address for tunnels, native sessions and enrolment.
+    pub single: Option<SocketAddr>,
     /// Address for other brokers.
     pub bridge: SocketAddr,
     /// Address for operators over HTTP.
@@ -372,6 +374,7 @@ impl Listening {
             Listener::Nats => self.nats,
             Listener::NatsWs => self.nats_ws,
             Listener::Http => self.http,
+            Listener::Single => self.single,
             Listener::Enroll => None,
         }
     }

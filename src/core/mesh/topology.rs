@@ -107,6 +107,7 @@ struct OwnEdge {
     /// Index of this broker's end: 0 for the lesser one.
     end: usize,
     metric: u32,
+    is_tunnelled: bool,
     peer_metric: u32,
     /// Epoch that both ends have agreed on, while the bridge is up.
     epoch: Option<u64>,
@@ -284,6 +285,7 @@ impl Topology {
             place,
             end,
             metric,
+            is_tunnelled: false,
             peer_metric: 0,
             epoch: None,
             proposed: 0,

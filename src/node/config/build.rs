@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use glocal_client::dial::Proxy;
 use glocal_core::access::sink::Sink;
 use glocal_core::limits::SOCKET_PATH_BYTES_MAX;
 use glocal_core::listener::{Listener, Ports, Transport};
@@ -13,6 +14,7 @@ use glocal_settings::{Findings, join};
 
 use super::glob::TenantSet;
 use super::table::Table;
+use super::value::EdgeAddress;
 use super::{
     BundleSigning, ClientAuth, Config, ConfigErrors, ControllerConfig, EdgeConfig, EdgeMode, Loaded, LogFormat,
     NodeRole, Note, Place, Problem, SOCKET, StreamStore, TenantCertificate,
@@ -32,6 +34,7 @@ pub(super) fn build(table: &Table, findings: &Findings<'_>, notes: Vec<Note>) ->
     let clients = rules.clients();
     let edges = rules.edges();
     let uplink = rules.uplink();
+    let proxy = rules.proxy();
     rules.names();
     rules.shared();
     rules.ports();
@@ -45,7 +48,7 @@ pub(super) fn build(table: &Table, findings: &Findings<'_>, notes: Vec<Note>) ->
     if !problems.is_empty() {
         return Err(ConfigErrors::sorted(problems));
     }
-    match assemble(file, table, role, clients, uplink, edges) {
+    match assemble(file, table, role, clients, uplink, proxy, edges) {
         Some(config) => Ok(Loaded { config, notes }),
         // This is unreachable, because every missing or bad value was reported. If there is a bug, refuse the configuration.
         None => Err(ConfigErrors::one(Problem::new(Place::file(file), "", "cannot be assembled"))),
@@ -254,7 +257,8 @@ impl Rules<'_> {
             self.report(host_key, message);
         }
         if let Some(tables) = self.table.get::<Vec<Table>>("edges") {
-            let is_bare = |table: &&Table| table.get::<Vec<HostPort>>("addresses").is_some_and(|list| list.is_empty());
+            let is_bare =
+                |table: &&Table| table.get::<Vec<EdgeAddress>>("addresses").is_some_and(|list| list.is_empty());
             let bare = tables.iter().filter(is_bare).count();
             if self.table.given("edges").is_some() && bare != 1 {
                 let message = format!(
@@ -270,6 +274,24 @@ impl Rules<'_> {
             self.warn(port_key, message);
         }
         HostPort::new(&self.table.get::<String>(host_key)?, port).ok()
+    }
+
+    /// Returns the proxy with its password file and its exceptions.
+    fn proxy(&mut self) -> Option<Proxy> {
+        const PASSWORD: &str = "proxy_password_file";
+        for key in [PASSWORD, "no_proxy"] {
+            if self.table.given(key).is_some() && self.table.given("proxy").is_none() {
+                self.report(key, "needs proxy, too");
+            }
+        }
+        let exceptions: String = self.table.get("no_proxy").unwrap_or_default();
+        let proxy = self.table.get::<Proxy>("proxy")?.except(&exceptions);
+        let Some(file) = self.table.get::<PathBuf>(PASSWORD) else { return Some(proxy) };
+        let with_password = proxy.password_file(file).ok();
+        if with_password.is_none() {
+            self.report(PASSWORD, "needs a user in proxy, as in http://user@proxy.example:3128");
+        }
+        with_password
     }
 
     /// Checks that the signing key and its certificate are given together.
@@ -367,6 +389,7 @@ fn assemble(
     role: Option<NodeRole>,
     clients: Option<ClientAuth>,
     uplink: Option<HostPort>,
+    proxy: Option<Proxy>,
     edges: Option<Vec<EdgeConfig>>,
 ) -> Option<Config> {
     let listen_address: IpAddr = table.get("listen_address")?;
@@ -391,6 +414,7 @@ fn assemble(
             .zip(ports.get(Listener::Enroll).map(|port| SocketAddr::new(listen_address, port)))
             .map(|(fabric_dir, listen)| ControllerConfig { fabric_dir, listen }),
         uplink,
+        proxy,
         listen_address,
         ports,
         nats_tls_first_ms: table.get("nats_tls_first_ms")?,
@@ -429,6 +453,7 @@ fn assemble(
         uses_edges_of_bundle: table.given("edges").is_none(),
         unknown_edges: Vec::new(),
         fetched_addresses: std::collections::BTreeMap::new(),
+        fetched_tunnels: std::collections::BTreeMap::new(),
     })
 }
 
@@ -444,10 +469,15 @@ fn stream_store(table: &Table) -> Option<StreamStore> {
 
 fn edge(table: &Table) -> Option<EdgeConfig> {
     let certificates: Vec<Table> = table.get("certificates")?;
+    let entries: Vec<EdgeAddress> = table.get("addresses")?;
+    let addresses = |is_tunnel: bool| {
+        entries.iter().filter(|entry| entry.is_tunnel == is_tunnel).map(|entry| entry.address.clone()).collect()
+    };
     Some(EdgeConfig {
         name: table.get("name")?,
         peer: table.get("peer")?,
-        addresses: table.get("addresses")?,
+        addresses: addresses(false),
+        tunnels: addresses(true),
         tenants: TenantSet::new(table.get("tenants")?),
         mode: if table.get::<&str>("mode")? == "dedicated" { EdgeMode::Dedicated } else { EdgeMode::Shared },
         rate_bits_per_second: table.get("rate"),

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use glocal_core::access::pem::looks_like_key;
 use glocal_core::access::sink::Sink;
 use glocal_core::limits::{CONFIG_LIST_MAX, CONFIG_RATE_BITS_MAX, CONFIG_RATE_BITS_MIN, CONFIG_SINKS_MAX};
-use glocal_core::name::{HostPort, Label, NodeId, TenantId, check_host};
+use glocal_core::name::{Label, NodeId, TenantId, check_host};
 use glocal_settings::units::{parse_bit_rate, parse_duration_in, parse_size, parse_size_per_second};
 use glocal_settings::{At, RawValue, Wrong, shown, suggest};
 use glocal_store::DatabaseUrl;
@@ -13,7 +13,7 @@ use glocal_store::DatabaseUrl;
 use super::glob::TenantGlob;
 use super::schema::{Key, Kind};
 use super::table::Value;
-use super::value::{Secret, SecretSource, shared_name};
+use super::value::{EdgeAddress, Secret, SecretSource, proxy, shared_name};
 
 /// Converts a value that is not a table. Reports a value of the wrong kind and returns `None`.
 pub(super) fn convert<'a>(key: &Key, at: At<'a, &'a RawValue>) -> Option<Value> {
@@ -25,7 +25,7 @@ pub(super) fn convert<'a>(key: &Key, at: At<'a, &'a RawValue>) -> Option<Value> 
     let convert = |raw| scalar(&key.kind, raw, directory);
     let converted = match key.kind {
         // A refused URL may contain a password.
-        Kind::Database => at.convert_secret("the URL", &wanted, convert),
+        Kind::Database | Kind::Proxy => at.convert_secret("the URL", &wanted, convert),
         Kind::SecretPem { .. } => at.convert_secret("the value", &wanted, convert),
         _ => at.convert(&wanted, convert),
     };
@@ -66,7 +66,9 @@ fn textual(kind: &Kind, text: &str, directory: &Path) -> Result<Value, Wrong> {
         Kind::Names => shared_name(text).map(Value::Name).map_err(Wrong::Value),
         Kind::Sinks => Sink::parse(text).map(Value::Sink).map_err(|e| Wrong::Value(e.to_string())),
         Kind::Origins => origin(text).map(Value::Text).map_err(Wrong::Value),
-        Kind::Addresses => HostPort::parse(text).map(Value::Address).map_err(|e| Wrong::Value(e.to_string())),
+        Kind::Addresses => EdgeAddress::parse(text).map(Value::Address).map_err(Wrong::Value),
+        Kind::Proxy => proxy(text).map(Value::Proxy).map_err(Wrong::Value),
+        Kind::Text => Ok(Value::Text(text.to_owned())),
         Kind::Ip => text.parse().map(Value::Ip).map_err(|_| Wrong::Type),
         Kind::Listen if text == "off" => Ok(Value::Listen(None)),
         Kind::Listen => text.parse().map(|address| Value::Listen(Some(address))).map_err(|_| Wrong::Type),

@@ -16,12 +16,15 @@ use crate::os::state::{read_bounded, unix_ms};
 
 /// File with the addresses that the broker dials, one per line: `<edge> <host>:<port>`.
 pub const ADDRESSES: &str = "addresses";
+/// File with the addresses of tunnels, in the same form. It is separate, because earlier releases read [`ADDRESSES`].
+pub const TUNNELS: &str = "tunnels";
 /// File with the renewed certificate of a broker that cannot write to `node_certificate`.
 pub const RENEWED_CERTIFICATE: &str = "renewed.pem";
 
 /// Adds the addresses of edges, and chooses the renewed certificate if it continues the configured one.
 pub(super) fn complete(config: &mut Config) {
     config.fetched_addresses = addresses(&config.state_dir.join(ADDRESSES)).unwrap_or_default();
+    config.fetched_tunnels = addresses(&config.state_dir.join(TUNNELS)).unwrap_or_default();
     let renewed = config.state_dir.join(RENEWED_CERTIFICATE);
     if let Some((key, rank)) = key_and_rank(&renewed)
         && let Some((configured_key, configured_rank)) = key_and_rank(&config.node_certificate)

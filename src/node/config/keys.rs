@@ -214,6 +214,32 @@ pub const KEYS: &[Key] = &[
         Presence::Default(""),
         "Origins of web pages that may use `http_port` with the browser's certificate.",
     ),
+    Key::port(
+        Listener::Single,
+        "TCP port, usually 443, that serves [tunnels](BRIDGES.md#tunnels) of other brokers, native sessions and, on the \
+         controller, enrolment. 0 lets the system choose.",
+    )
+    .absent("only a controller takes tunnels, on `enroll_port`"),
+    Key::new(
+        "proxy",
+        Kind::Proxy,
+        Presence::Absent("all connections are direct"),
+        "HTTP proxy for this broker's tunnels and for its calls to the controller. A user in the URL needs \
+         `proxy_password_file`. A broker ignores `HTTPS_PROXY` and `NO_PROXY`.",
+    ),
+    Key::new(
+        "proxy_password_file",
+        Kind::Path,
+        Presence::Absent("no password"),
+        "File with the password of the user in `proxy`, for Basic authentication. Each connection reads it again.",
+    ),
+    Key::new(
+        "no_proxy",
+        Kind::Text,
+        Presence::Absent("the proxy serves all hosts"),
+        "Hosts that are dialled without `proxy`, as in `NO_PROXY`: names with their subdomains, IP addresses and \
+         prefixes, separated by commas.",
+    ),
     Key::new(
         "ops_listen",
         Kind::Listen,
@@ -442,8 +468,9 @@ pub(super) const EDGE_KEYS: &[Key] = &[
         "addresses",
         Kind::Addresses,
         Presence::Default(""),
-        "Addresses of the peer's `bridge_port`. The broker tries them in turn, each with a head start of 250 ms. Leave \
-         the list empty if only the peer dials.",
+        "Addresses of the peer: `host:port` for its `bridge_port`, and `tcp://host:port` for a [tunnel](BRIDGES.md#tunnels) \
+         to its `single_port`. The broker tries those of one kind in turn, each with a head start of 250 ms. Leave the \
+         list empty if only the peer dials.",
     ),
     Key::new(
         "tenants",

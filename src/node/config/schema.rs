@@ -139,7 +139,11 @@ pub enum Kind {
     Listen,
     /// A host name or an IP address.
     Host,
-    /// A list of `host:port`.
+    /// Any text.
+    Text,
+    /// The URL of an HTTP proxy, without a password.
+    Proxy,
+    /// A list of `host:port` and `tcp://host:port`.
     Addresses,
     /// A bit rate.
     Rate,
@@ -188,7 +192,9 @@ impl Kind {
             Self::Ip => "an IP address".to_owned(),
             Self::Listen => "an IP address and port, or \"off\"".to_owned(),
             Self::Host => "a host name or address".to_owned(),
-            Self::Addresses => "a list of host:port".to_owned(),
+            Self::Text => "a text".to_owned(),
+            Self::Proxy => "a URL such as http://proxy.example:3128".to_owned(),
+            Self::Addresses => "a list of host:port or tcp://host:port".to_owned(),
             Self::Rate => format!(
                 "a rate such as \"100 Mbit/s\", from {CONFIG_RATE_BITS_MIN} to {CONFIG_RATE_BITS_MAX} bits per second"
             ),

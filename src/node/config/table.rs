@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+use glocal_client::dial::Proxy;
 use glocal_core::access::sink::Sink;
-use glocal_core::name::{HostPort, Label, NodeId, OwnedName, TenantId};
+use glocal_core::name::{Label, NodeId, OwnedName, TenantId};
 use glocal_store::DatabaseUrl;
 
 use super::Place;
 use super::glob::TenantGlob;
 use super::schema::Kind;
-use super::value::SecretSource;
+use super::value::{EdgeAddress, SecretSource};
 
 /// Checked keys of one table.
 ///
@@ -99,7 +100,7 @@ values! {
     Bool: bool = Bool;
     Integer: u64 = Integer | Size | SizePerSecond | Duration | Rate;
     Word: &'static str = Choice;
-    Text: String = Host | Origins;
+    Text: String = Host | Origins | Text;
     Label: Label = Label;
     Node: NodeId = Node;
     Tenant: TenantId = Tenant | Tenants;
@@ -108,7 +109,8 @@ values! {
     Sink: Sink = Sinks;
     Ip: IpAddr = Ip;
     Listen: Option<SocketAddr> = Listen;
-    Address: HostPort = Addresses;
+    Address: EdgeAddress = Addresses;
+    Proxy: Proxy = Proxy;
     Path: PathBuf = Path;
     Secret: SecretSource = SecretPem;
     Database: DatabaseUrl = Database;

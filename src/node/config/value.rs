@@ -3,7 +3,8 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use glocal_core::name::{ADVISORY_TOKEN, NameError, OwnedName, REPLY_TOKEN, RawName};
+use glocal_client::dial::Proxy;
+use glocal_core::name::{ADVISORY_TOKEN, HostPort, NameError, OwnedName, REPLY_TOKEN, RawName};
 
 /// Parses a name that all tenants share.
 ///
@@ -24,6 +25,33 @@ pub(super) fn shared_name(text: &str) -> Result<OwnedName, String> {
         }
         _ => Ok(name.into()),
     }
+}
+
+/// Entry in the `addresses` of an edge.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct EdgeAddress {
+    pub(super) address: HostPort,
+    pub(super) is_tunnel: bool,
+}
+
+impl EdgeAddress {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        let (is_tunnel, address) = match text.split_once("://") {
+            None => (false, text),
+            Some(("tcp", address)) => (true, address),
+            Some(_) => return Err("has an unknown scheme: write host:port for UDP, or tcp://host:port".to_owned()),
+        };
+        Ok(Self { address: HostPort::parse(address).map_err(|error| error.to_string())?, is_tunnel })
+    }
+}
+
+/// Parses the URL of a proxy. No error quotes it.
+pub(super) fn proxy(text: &str) -> Result<Proxy, String> {
+    let proxy = Proxy::parse(text).map_err(|error| format!("is not valid: {error}"))?;
+    if proxy.has_password() {
+        return Err("contains a password; put it into a file, and name that in proxy_password_file".to_owned());
+    }
+    Ok(proxy)
 }
 
 /// Secret text, which `Debug` never shows.

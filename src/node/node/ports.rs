@@ -78,6 +78,7 @@ impl OpenPorts {
             nats: tcp(Listener::Nats),
             nats_ws: tcp(Listener::NatsWs),
             http: tcp(Listener::Http),
+            single: tcp(Listener::Single),
             bridge: self.bridges.local_addr().unwrap_or(config.address(Listener::Bridge)),
             ops: self.ops_address(),
             socket,
@@ -104,7 +105,7 @@ impl OpenPorts {
                 (Listener::NatsWs, Some(socket)) => serve_nats(context, socket, Carrier::WebSocket, &handshakes)?,
                 (Listener::Http, Some(socket)) => http::start(context, socket, &handshakes)?,
                 // The controller serves its own port.
-                (Listener::Enroll, _) | (_, None) => {}
+                (Listener::Single | Listener::Enroll, _) | (_, None) => {}
             }
         }
         if let Some(socket) = self.ops {

@@ -218,6 +218,7 @@ const RELOADABLE: &[Compared] = &[
     Compared(&["nats_ws_allowed_origins"], |old, new| old.nats_ws_allowed_origins != new.nats_ws_allowed_origins),
     Compared(&["http_allowed_origins"], |old, new| old.http_allowed_origins != new.http_allowed_origins),
     Compared(&["global_controller_host", "global_controller_port"], |old, new| old.uplink != new.uplink),
+    Compared(&["proxy", "proxy_password_file", "no_proxy"], |old, new| old.proxy != new.proxy),
 ];
 
 /// Returns the names of all configuration keys that can change on a running node.
@@ -242,7 +243,7 @@ fn changed(compared: &[Compared], old: &Config, new: &Config) -> impl Iterator<I
 /// Describes the changes that can be applied to a running node.
 fn changes(old: &Config, new: &Config) -> Vec<String> {
     let mut lines: Vec<_> = changed(RELOADABLE, old, new).map(|key| format!("{key} changed")).collect();
-    if old.fetched_addresses != new.fetched_addresses {
+    if old.fetched_addresses != new.fetched_addresses || old.fetched_tunnels != new.fetched_tunnels {
         lines.push("addresses from the controller changed".to_owned());
     }
     if old.uses_edges_of_bundle != new.uses_edges_of_bundle {

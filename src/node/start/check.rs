@@ -3,6 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use glocal_client::dial::Proxy;
 use glocal_core::access::bundle::{Bundle, Home};
 use glocal_store::{Database, Keys};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
@@ -71,6 +72,9 @@ pub fn check_files(config: &Config) -> Findings {
 
     let further = if lacks_files { further_missing(config, &errors) } else { Vec::new() };
     let mut errors: Vec<_> = errors.iter().map(|error| error.problem(config)).chain(further).collect();
+    if let Some(Err(error)) = config.proxy.as_ref().map(Proxy::check) {
+        errors.push(Problem::new(Place::file(&config.file), "proxy_password_file", error.to_string()));
+    }
     if let Some(database) = streams::database(config) {
         errors.extend(check_cell(config, &database));
     } else if has_state_dir {

@@ -23,7 +23,11 @@ pub(crate) fn with_known_edges(mut config: Config, bundle: &Bundle) -> Config {
     config.edges = known;
     config.unknown_edges = unknown;
 
-    let complete = |edge: &EdgeConfig| EdgeConfig { addresses: config.addresses_of(edge), ..edge.clone() };
+    let complete = |edge: &EdgeConfig| EdgeConfig {
+        addresses: config.addresses_of(edge),
+        tunnels: config.tunnels_of(edge),
+        ..edge.clone()
+    };
     config.edges = config.edges.iter().map(complete).collect();
     config
 }
@@ -33,6 +37,7 @@ fn edge_of_bundle(name: Label, peer: NodeId) -> EdgeConfig {
         name,
         peer,
         addresses: Vec::new(),
+        tunnels: Vec::new(),
         tenants: TenantSet::all(),
         mode: EdgeMode::Shared,
         rate_bits_per_second: None,
@@ -62,7 +67,7 @@ pub(crate) fn remarks(config: &Config) -> Vec<Note> {
         let names = names.collect::<Vec<_>>().join(", ");
         let dialled = match &config.uplink {
             Some(address) => format!("this node accepts them and dials {address}"),
-            None if config.edges.iter().any(|edge| !edge.addresses.is_empty()) => {
+            None if config.edges.iter().any(EdgeConfig::has_address) => {
                 "this node accepts them and dials the addresses from its controller".to_owned()
             }
             None => "this node accepts them and dials none".to_owned(),

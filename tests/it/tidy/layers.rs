@@ -33,6 +33,7 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
             "glocal-engine",
             "glocal-stream",
             "glocal-store",
+            "glocal-client",
             "glocal-http",
         ],
     ),

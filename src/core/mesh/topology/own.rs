@@ -3,11 +3,20 @@
 use super::{
     Consent, LinkError, LinkMessage, LinkRecord, LinkState, LinkStatement, NeighbourMessage, OwnEdge, Topology,
 };
-use crate::limits::{LINK_COST_HOLD_MS, LINK_COST_MAX, LINK_COST_MICROS, LINK_DIGEST_MS, LINK_REVIEW_MS, LINK_RTTS};
+use crate::limits::{
+    LINK_COST_HOLD_MS, LINK_COST_MAX, LINK_COST_MICROS, LINK_DIGEST_MS, LINK_REVIEW_MS, LINK_RTTS, TUNNEL_METRIC,
+};
 use crate::mesh::edge::EdgeKey;
 use crate::time::Time;
 
 impl Topology {
+    /// Notes the transport of an edge's next bridge.
+    pub(crate) fn set_tunnelled(&mut self, key: EdgeKey, is_tunnelled: bool) {
+        if let Some(own) = self.own_edges.get_mut(&key) {
+            own.is_tunnelled = is_tunnelled;
+        }
+    }
+
     /// Notes that a bridge came up on an edge of this broker.
     pub fn edge_up(&mut self, key: EdgeKey) {
         let own_key = self.keys.get(&self.own).cloned();
@@ -21,7 +30,7 @@ impl Topology {
         own.rtts.clear();
         own.dirty.clear();
         own.messages = own_key.map(|key| LinkMessage::Record(LinkRecord::Key(key))).into_iter().collect();
-        own.messages.push(LinkMessage::Neighbour(NeighbourMessage::Propose { epoch: proposed, metric: own.metric }));
+        own.messages.push(LinkMessage::Neighbour(NeighbourMessage::Propose { epoch: proposed, metric: own.metric() }));
         own.messages.push(LinkMessage::Neighbour(NeighbourMessage::Digest { digest, answer: false }));
         self.introduce_homes(key);
         self.changes.edges = true;
@@ -211,13 +220,18 @@ impl Topology {
             own.proposed = proposed;
             own.epoch = Some(proposed);
             own.disagrees = false;
-            let message = NeighbourMessage::Propose { epoch: proposed, metric: own.metric };
+            let message = NeighbourMessage::Propose { epoch: proposed, metric: own.metric() };
             own.messages.push(LinkMessage::Neighbour(message));
         }
     }
 }
 
 impl OwnEdge {
+    /// Returns the configured metric, with the addition for a tunnel.
+    const fn metric(&self) -> u32 {
+        self.metric.saturating_add(if self.is_tunnelled { TUNNEL_METRIC } else { 0 })
+    }
+
     /// Returns the cost of the edge: one for the hop, one for every [`LINK_COST_MICROS`] of the distance, and the metric. The
     /// distance is the least of the last round-trip times, once there are some: the time on the path, without the delays of a busy
     /// machine.
@@ -225,6 +239,6 @@ impl OwnEdge {
         let rtts = Some(&self.rtts).filter(|rtts| rtts.len() >= LINK_RTTS / 2);
         let distance = rtts.and_then(|rtts| rtts.iter().min()).map_or(0, |micros| micros / LINK_COST_MICROS);
         let distance = u32::try_from(distance).unwrap_or(LINK_COST_MAX);
-        1u32.saturating_add(distance).saturating_add(self.metric.max(self.peer_metric)).min(LINK_COST_MAX)
+        1u32.saturating_add(distance).saturating_add(self.metric().max(self.peer_metric)).min(LINK_COST_MAX)
     }
 }
