@@ -39,7 +39,8 @@ fn summary(command: &Command) -> String {
     command.get_visible_aliases().fold(about, |text, alias| format!("{text} [alias: {alias}]"))
 }
 
-#[cfg(all(test, feature = "bench"))]
+#[cfg(test)]
+#[cfg(feature = "bench")]
 mod reference;
 
 #[cfg(test)]
