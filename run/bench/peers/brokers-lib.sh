@@ -17,6 +17,8 @@ BROKER_IN=(on 0) BROKER_HOST=127.0.0.1
 declare -A HOST=([left]=127.0.0.1 [right]=127.0.0.1) LINK_HOST=([left]=127.0.0.1 [right]=127.0.0.1)
 # What nats-server is told of accounts where two are joined by a route; then certificates say which user a client is.
 NATS_ACCOUNTS=
+# Further settings of both ends of a leaf, each with a comma behind it.
+NATS_LEAF=
 
 # broker_in SIDE: what is started from now on runs at this end. A script whose ends are places of their own says how.
 broker_in() { BROKER_HOST=${HOST[$1]}; }
@@ -171,7 +173,7 @@ start_nats_link() {
     [ -z "$NATS_ACCOUNTS" ] || verify=verify_and_map
     broker_in right
     if [ "$3" = leaf ]; then
-        nats_broker "$1" far "$2" "$far" <<<"leafnodes { listen: \"${LINK_HOST[right]}:$inner\", $(nats_tls) }"
+        nats_broker "$1" far "$2" "$far" <<<"leafnodes { ${NATS_LEAF}listen: \"${LINK_HOST[right]}:$inner\", $(nats_tls) }"
     else
         nats_broker "$1" far "$2" "$far" "$verify" \
             <<<"cluster { name: \"bench\", ${one}listen: \"${LINK_HOST[right]}:$inner\", $(nats_tls) }"$'\n'"$NATS_ACCOUNTS"
@@ -180,7 +182,7 @@ start_nats_link() {
     dial right "$inner"
     broker_in left
     if [ "$3" = leaf ]; then
-        nats_broker "$1" near "$2" "$near" <<<"leafnodes { remotes: [ { url: \"tls://$DIAL_AT\", $(nats_tls | sed 's/, verify: true//') } ] }"
+        nats_broker "$1" near "$2" "$near" <<<"leafnodes { remotes: [ { ${NATS_LEAF}url: \"tls://$DIAL_AT\", $(nats_tls | sed 's/, verify: true//') } ] }"
     else
         nats_broker "$1" near "$2" "$near" "$verify" \
             <<<"cluster { name: \"bench\", ${one}listen: \"${LINK_HOST[left]}:${ports[3]}\", routes: [ \"nats://$DIAL_AT\" ], $(nats_tls) }"$'\n'"$NATS_ACCOUNTS"
