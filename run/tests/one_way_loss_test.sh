@@ -83,10 +83,13 @@ for lost in 'a b 10.77.0.1' 'b a 10.77.0.2'; do
     silent=$(metric "$(node_of "$to")" glocal_edge_failures_total edge=a-b state=silent)
     ip -n "$(netns "$to")" rule add pref 10 from "$address" blackhole
     began=$(now_ms)
-    if wait_for 2 both_say 0; then
+    check "from $from to $to lost: the end that hears nothing says so within 2 s" \
+        wait_for 2 metric_is "$(node_of "$to")" 1 glocal_edge_silent edge=a-b
+    # The bridge waits 5 s for the link to return.
+    if wait_for 6 both_say 0; then
         pass "from $from to $to lost: both ends say so by metric, health and socket after $(($(now_ms) - began)) ms"
     else
-        fail "from $from to $to lost: both ends say so within 2 s" "$(both_say 0)"
+        fail "from $from to $to lost: both ends say that the edge is down within 2 s of the 5 s that a bridge waits" "$(both_say 0)"
     fi
     check "from $from to $to lost: the end that hears nothing has a reason" \
         metric_at_least "$(node_of "$to")" $((silent + 1)) glocal_edge_failures_total edge=a-b state=silent

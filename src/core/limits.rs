@@ -301,9 +301,11 @@ pub const BRIDGE_STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 /// Receive window of one bridge, in bytes. It only bounds the memory that a peer with gaps in its streams can use here, and never
 /// slows a peer. It is four times [`SEND_WINDOW_BYTES_MAX`].
 pub const BRIDGE_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
-/// Send window of one bridge until its rate is known, in bytes: a slow path carries it in a tenth of a second.
+/// First send window of one bridge, in packets (RFC 9002, section 7.2).
+pub const SEND_WINDOW_PACKETS_FIRST: u64 = 10;
+/// Size to which the send window of a bridge may grow before it has measured a rate, in bytes.
 pub const SEND_WINDOW_BYTES_INITIAL: u64 = 128 * 1024;
-/// Largest send window of one bridge, in bytes.
+/// Largest send window of one bridge, in bytes. It also limits the bytes that QUIC keeps behind lost packets.
 pub const SEND_WINDOW_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Longest pause of a session between batches that are lost in full lanes, in milliseconds. A flood still publishes 2 MB/s.
 pub const FLOOD_REST_MS_MAX: u64 = 32;
@@ -323,7 +325,7 @@ pub const SEND_WINDOW_PACKETS_MIN: u64 = 8;
 pub const BRIDGE_DATAGRAM_BYTES_MAX: u16 = 6400;
 /// Idle time after which QUIC itself closes a bridge, in milliseconds. It applies during the handshake. Later the broker's own
 /// check is faster, and informs the peer.
-pub const BRIDGE_IDLE_MS_MAX: u64 = 10_000;
+pub const BRIDGE_IDLE_MS_MAX: u64 = 30_000;
 /// Maximum number of bytes that are buffered for an unaccepted QUIC connection.
 pub const INCOMING_BYTES_MAX: u64 = 64 * 1024;
 /// The same for all unaccepted connections of a port. Clients send packets again that find no room.
@@ -522,7 +524,7 @@ pub const TENANT_ATTACHES_MAX: usize = 1024;
 pub const TENANT_ATTACHES_PER_MINUTE_MAX: u32 = 60;
 /// Pause before a broker dials again if its peer knows another broker with the same name, in milliseconds.
 pub const DUPLICATE_NODE_MS: u64 = 30_000;
-/// Idle time of a peer after which QUIC sends a keep-alive, in milliseconds: five of them fit into [`DEAD_MS_MIN`].
+/// Idle time of a peer after which QUIC sends a keep-alive, in milliseconds: five of them fit into [`SILENT_MS_MIN`].
 pub const KEEP_ALIVE_MS: u64 = 200;
 /// Interval in which a broker checks whether a peer is dead, in milliseconds: detection is late by this much at most.
 pub const LIVENESS_CHECK_MS: u64 = 100;
@@ -563,8 +565,17 @@ pub const PRESENCE_SUMS_MAX: usize = 2_048;
 pub const LINK_DIGEST_MS: u64 = 10_000;
 /// Maximum number of edge records that are sent to one bridge at once. The rest waits, and newer states replace older ones.
 pub const LINK_RECORDS_AT_ONCE: usize = 64;
-/// Shortest silence after which a bridge is dead, in milliseconds. Four round trips apply if they are longer.
-pub const DEAD_MS_MIN: u64 = 1_000;
+/// Shortest silence after which routes avoid an edge, in milliseconds. [`SILENT_ROUND_TRIPS`] apply if they are longer.
+pub const SILENT_MS_MIN: u64 = 1_000;
+/// The same in round trips.
+pub const SILENT_ROUND_TRIPS: u64 = 4;
+/// Shortest silence after which a bridge is dead, in milliseconds. Radio links stall for seconds, and so does TCP after a few
+/// lost packets in a row. [`DEAD_ROUND_TRIPS`] apply if they are longer.
+pub const DEAD_MS_MIN: u64 = 5_000;
+/// The same in round trips.
+pub const DEAD_ROUND_TRIPS: u64 = 10;
+/// Greatest `bridge_grace_ms`. With it, the broker's own check still ends a silent bridge before [`BRIDGE_IDLE_MS_MAX`].
+pub const BRIDGE_GRACE_MS_MAX: u64 = 8_000;
 
 /// Maximum number of other brokers whose addresses a NATS client receives. It is more than any client tries, and INFO stays
 /// within the 32 KiB that clients accept.

@@ -121,6 +121,13 @@ pub enum Command {
         /// Round-trip time in microseconds.
         micros: u64,
     },
+    /// The peer of a bridge that is up has fallen silent, or answers again.
+    Silence {
+        /// Edge.
+        edge: EdgeKey,
+        /// True if the peer does not answer.
+        is_silent: bool,
+    },
     /// A session is about to publish for a tenant for the first time. It must wait until [`Control::is_ready`] returns true.
     PublishFrom {
         /// Session.
@@ -306,6 +313,7 @@ impl Driver {
                 }
             }
             Command::Rtt { edge, micros } => self.control.topology_mut().measured(edge, micros),
+            Command::Silence { edge, is_silent } => self.control.topology_mut().set_silent(edge, is_silent),
             Command::Change(change) => self.change(change),
             Command::PublishFrom { session, tenant } => {
                 self.control.publish_from(session, tenant);

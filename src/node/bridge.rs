@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use glocal_core::access::identity::Principal;
-use glocal_core::limits::{DIAL_MS_MAX, HANDSHAKE_MS_MAX};
+use glocal_core::limits::{DEAD_ROUND_TRIPS, DIAL_MS_MAX, HANDSHAKE_MS_MAX};
 use glocal_core::mesh::edge::{EdgeKey, TenantSet};
 use glocal_engine::bridge::allowance::Allowance;
 use glocal_engine::bridge::handshake::{HandshakeError, check_hello, hello};
@@ -69,9 +69,14 @@ struct Dialled {
 
 impl Candidate {
     /// Time limit for the peer's hello, and again for its allowed set. It is shorter on the side that dialled, because
-    /// that side can retry.
-    const fn handshake_timeout(&self) -> Duration {
-        Duration::from_millis(if self.dialled.is_some() { DIAL_MS_MAX } else { HANDSHAKE_MS_MAX })
+    /// that side can retry, unless the way is long.
+    fn handshake_timeout(&self) -> Duration {
+        let longest = Duration::from_millis(HANDSHAKE_MS_MAX);
+        if self.dialled.is_none() {
+            return longest;
+        }
+        let round_trips = u32::try_from(DEAD_ROUND_TRIPS).unwrap_or(u32::MAX);
+        self.connection.rtt().saturating_mul(round_trips).clamp(Duration::from_millis(DIAL_MS_MAX), longest)
     }
 }
 
@@ -119,7 +124,7 @@ async fn hold_edge(context: &Context, candidate: &Candidate, mut introduction: I
         turn = status.turn.lock() => Some(turn),
     };
     let ended = match turn {
-        Some(_turn) => serve_bridge(context, status, candidate, introduction, cancel).await,
+        Some(_turn) => Box::pin(serve_bridge(context, status, candidate, introduction, cancel)).await,
         None => replaced(),
     };
     if ended.failure == Failure::Version {
@@ -354,6 +359,7 @@ async fn carry(
         biased;
         () = cancel.cancelled() => replaced(),
         ended = path.watch(context.clock, status, |rtt_micros| status.rtt(rtt_micros)) => ended,
+        never = path.report_silence(context, status) => match never {},
         ended = conversation.run(&mut follower, control, to_answer) => ended,
         ended = reader::run(context, connection, &incoming, &path, &mut readers) => ended,
         ended = write => ended,

@@ -43,6 +43,8 @@ pub(crate) struct End {
     pub(crate) coming: Vec<VecDeque<(Time, Bytes)>>,
     /// Failure detector for the peer, once the bridge is up.
     pub(crate) incarnation: Option<Liveness>,
+    /// True if the broker was told that the peer is silent.
+    pub(crate) is_silent: bool,
     /// Number of control frames received.
     pub(crate) received: u64,
     /// Time of the next keep-alive.
@@ -100,6 +102,7 @@ impl Bridge {
             readers: Vec::new(),
             coming: (0..BRIDGE_STREAMS).map(|_| VecDeque::new()).collect(),
             incarnation: None,
+            is_silent: false,
             received: 0,
             keep_alive_at: Time(0),
             control: VecDeque::new(),

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use glocal_core::access::bundle::{NodeEntry, Section};
 use glocal_core::control::Control;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{DEAD_MS_MIN, LINK_RECORDS_AT_ONCE};
+use glocal_core::limits::{LINK_RECORDS_AT_ONCE, SILENT_MS_MIN};
 use glocal_core::mesh::edge::{EdgeKey, TenantSet};
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mesh::topology::{LinkMessage, LinkRecord};
@@ -148,11 +148,11 @@ impl Mesh {
         if let Some(slot) = self.nodes.get_mut(node) {
             *slot = None;
         }
-        self.now += DEAD_MS_MIN;
+        self.now += SILENT_MS_MIN;
         let of = |(edge, ends): (usize, &Ends)| ends.contains(&node).then_some(edge);
         let edges: Vec<usize> = self.edges.iter().enumerate().filter_map(of).collect();
         let cost = self.change(edges, false, true)?;
-        Ok(Cost { millis: cost.millis + DEAD_MS_MIN, ..cost })
+        Ok(Cost { millis: cost.millis + SILENT_MS_MIN, ..cost })
     }
 
     fn set(&mut self, edge: usize, up: bool) {

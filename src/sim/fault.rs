@@ -6,9 +6,11 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use glocal_core::limits::KEEP_ALIVE_MS;
 use glocal_core::time::Time;
-use glocal_engine::bridge::liveness::Liveness;
+use glocal_engine::bridge::liveness::{Liveness, Peer};
+use glocal_engine::driver::Command;
 
 use crate::bridge::Stage;
+use crate::broker::Todo;
 use crate::plan::Plan;
 use crate::world::World;
 
@@ -147,7 +149,8 @@ impl World {
         let broken = bridge.broken;
         let (end, other) = bridge.pair(side);
         let Some(incarnation) = end.incarnation.as_mut().filter(|_| end.stage == Stage::Up) else { return };
-        if incarnation.is_dead(end.received, rtt_micros, now) {
+        let peer = incarnation.check(end.received, rtt_micros, now);
+        if peer == Peer::Dead {
             return self.give_up(edge, side);
         }
         if now >= end.keep_alive_at {
@@ -156,6 +159,18 @@ impl World {
                 enqueue(&mut other.control, now, delay, Bytes::new());
             }
         }
+        let is_silent = peer == Peer::Silent;
+        if std::mem::replace(&mut end.is_silent, is_silent) != is_silent {
+            self.report_silence(edge, side, is_silent);
+        }
+    }
+
+    fn report_silence(&mut self, edge: usize, side: usize, is_silent: bool) {
+        self.faulted = true;
+        let Some(node) = self.plan.edges.get(edge).and_then(|planned| planned.ends.get(side)) else { return };
+        let Some(broker) = self.brokers.get_mut(*node).and_then(Option::as_mut) else { return };
+        let Some(edge) = broker.key(edge) else { return };
+        broker.todo.push_back(Todo::Reader(Command::Silence { edge, is_silent }));
     }
 
     /// Advances the time. Only keep-alives arrive meanwhile.

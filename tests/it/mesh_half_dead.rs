@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use glocal_core::limits::{DEAD_MS_MIN, PATH_DEAD_MS_MIN};
+use glocal_core::limits::{DEAD_MS_MIN, PATH_DEAD_MS_MIN, SILENT_MS_MIN};
 use glocal_core::name::Class;
 use glocal_node::context::edge_status::Failure;
 use glocal_wire::control::FEATURE_PATH_PROBE;
@@ -62,11 +62,42 @@ async fn a_silent_peer_is_dead_on_time_while_writes_to_it_are_blocked() {
     eventually("more than a connection holds", async || (heard() > 8 * 1024 * 1024).then_some(())).await;
     link.rule(|_| false);
     let since = Instant::now();
+    eventually("the silence", async || (global.edge(EDGE).silences.value() > 0).then_some(())).await;
+    let took = since.elapsed();
+    bounds::check!(took < Duration::from_millis(2 * SILENT_MS_MIN), "silent after {took:?}");
     eventually("the edge to be down", async || (!global.edge(EDGE).edge().is_up()).then_some(())).await;
     let took = since.elapsed();
     failed(&global, Failure::Silent).await;
-    bounds::check!(took < Duration::from_millis(2 * DEAD_MS_MIN), "dead after {took:?}");
+    bounds::check!(took < Duration::from_millis(DEAD_MS_MIN + SILENT_MS_MIN), "dead after {took:?}");
     flood.abort();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bridge_outlasts_a_stall_and_delivers_what_was_published_in_it() {
+    let fabric = Fabric::new();
+    let global = Local::start(&fabric, GLOBAL).await;
+    let link = UdpProxy::start(global.at().bridge).await;
+    let manner = Manner { features: FEATURE_PATH_PROBE, ..Manner::default() };
+    let mut peer = Hostile::try_open_with(&fabric, GLOBAL, link.at, &REGION, manner).await.unwrap();
+    global.up(EDGE).await;
+    peer.lane("tenantA", Class::Ctrl, &everything("tenantA")).await;
+    let alice = fabric.client(global.at(), "alice").await;
+    let heard = || peer.heard.lock().unwrap().values().sum::<usize>();
+    let payload = vec![0; 16 * 1024];
+    eventually("a message", async || {
+        alice.publish("stall", &payload).await.unwrap();
+        (heard() > payload.len()).then_some(())
+    })
+    .await;
+    link.rule(|_| false);
+    eventually("the silence", async || global.edge(EDGE).state().is_silent.then_some(())).await;
+    let before = heard();
+    alice.publish("stall", &vec![0; 200_000]).await.unwrap();
+    alice.flush().await.unwrap();
+    link.rule(|_| true);
+    eventually("the message of the stall", async || (heard() > before + 200_000).then_some(())).await;
+    eventually("the end of the silence", async || (!global.edge(EDGE).state().is_silent).then_some(())).await;
+    assert!(global.edge(EDGE).edge().is_up() && global.edge(EDGE).ups.value() == 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

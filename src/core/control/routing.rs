@@ -7,6 +7,7 @@ use super::mesh::{Carried, EdgeState, Mesh};
 use super::presence::Presences;
 use crate::guard::{Guard, off};
 use crate::keys::TenantKey;
+use crate::limits::LINK_COST_MAX;
 use crate::mesh::edge::{Edge, EdgeKey};
 use crate::mesh::routes::{Behind, BrokerIndex, Link, PlannedEdge, Routes, behind, compute};
 use crate::mesh::topology::Topology;
@@ -153,9 +154,11 @@ fn usable(mesh: &Mesh, presences: &Presences, tenant: TenantKey) -> Option<(Usab
 /// Returns the next hops over edges that are allowed, not excluded, and up.
 fn routes_over(mesh: &Mesh, usable: &Usable, group: &Group, incarnations: &Arc<Vec<u64>>) -> Routes {
     let Usable { own, excluded, .. } = usable;
-    let links = links(mesh, &group.allowed, excluded, own, |known, is_own| match known {
-        None if is_own => Some(1),
-        known => known,
+    let links = links(mesh, &group.allowed, excluded, own, |known, own| match own {
+        // A tenant without another way keeps its route, because the bridge is still up.
+        Some(own) if mesh.topology.is_avoided(own) => Some(LINK_COST_MAX),
+        Some(_) => known.or(Some(1)),
+        None => known,
     });
     let hops = compute(mesh.topology.brokers().len(), mesh.topology.own(), &links);
     Routes::new(hops, Arc::clone(&group.behind), Arc::clone(incarnations))
@@ -192,7 +195,7 @@ fn links(
     allowed: &BTreeSet<Label>,
     excluded: &BTreeSet<Label>,
     own: &BTreeSet<EdgeKey>,
-    cost: impl Fn(Option<u32>, bool) -> Option<u32>,
+    cost: impl Fn(Option<u32>, Option<EdgeKey>) -> Option<u32>,
 ) -> Vec<Link> {
     let handles: BTreeMap<&Label, &Arc<Edge>> =
         own.iter().filter_map(|key| mesh.edges.get(key)).map(|state| (state.edge.name(), &state.edge)).collect();
@@ -200,7 +203,7 @@ fn links(
     let link = |(name, [a, b], announced): (&Label, [BrokerIndex; 2], Option<u32>)| {
         let is_own = a == mesh.topology.own() || b == mesh.topology.own();
         let own = handles.get(name).map(|edge| Arc::clone(edge));
-        let cost = cost(announced, is_own)?;
+        let cost = cost(announced, own.as_ref().map(|edge| edge.key()))?;
         (!is_own || own.is_some()).then_some(Link { a, b, cost, own })
     };
     usable.filter_map(link).collect()

@@ -21,6 +21,7 @@ mod edge_exclusions;
 mod interest;
 mod limits;
 mod missed;
+mod silence;
 
 const NODES: [&str; 4] = ["global/g", "region-a/a", "region-b/b", "region-c/c"];
 const EDGES: [(&str, usize, usize); 2] = [("a-global", 0, 1), ("b-global", 0, 2)];

@@ -4,7 +4,7 @@
 pub const SLICE_BYTES_MAX: usize = 16 * 1024;
 /// Pause between an answered probe in a data stream and the next one there, in milliseconds.
 pub const PATH_PROBE_MS: u64 = 500;
-/// Least time that a probe in a data stream may be unanswered, in milliseconds: twice [`super::DEAD_MS_MIN`], since a reader may wait
+/// Least time that a probe in a data stream may be unanswered, in milliseconds: twice [`super::SILENT_MS_MIN`], since a reader may wait
 /// for the control task, and QUIC itself never does.
 pub const PATH_DEAD_MS_MIN: u64 = 2_000;
 /// Time per tenant of a bridge that a probe may be unanswered, in microseconds. The total applies if it exceeds

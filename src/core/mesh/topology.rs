@@ -28,6 +28,7 @@ mod observer;
 mod own;
 mod record;
 mod review;
+mod silence;
 
 pub use digest::{BUCKETS, Digest};
 pub use home::HomeRecord;
@@ -111,10 +112,14 @@ struct OwnEdge {
     peer_metric: u32,
     /// Epoch that both ends have agreed on, while the bridge is up.
     epoch: Option<u64>,
+    /// First such epoch of the bridge.
+    first_epoch: Option<u64>,
     proposed: u64,
     /// Last round-trip times, in microseconds.
     rtts: VecDeque<u64>,
     up: bool,
+    /// True while the bridge is up, but the peer does not answer.
+    is_silent: bool,
     /// True if the two ends had not agreed on the state of the edge at the last tick.
     disagrees: bool,
     /// Items that the neighbour must still receive.
@@ -288,9 +293,11 @@ impl Topology {
             is_tunnelled: false,
             peer_metric: 0,
             epoch: None,
+            first_epoch: None,
             proposed: 0,
             rtts: VecDeque::new(),
             up: false,
+            is_silent: false,
             disagrees: false,
             dirty: BTreeSet::new(),
             messages: Vec::new(),

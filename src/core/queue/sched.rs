@@ -11,6 +11,7 @@
 
 mod classes;
 mod fattest;
+mod flight;
 mod guests;
 mod hdwrr;
 mod lane;
@@ -23,6 +24,7 @@ use bytes::Bytes;
 
 pub use crate::count::Drop as DropReason;
 pub use classes::ClassConfig;
+pub use flight::Flight;
 pub use hdwrr::{Hdwrr, HdwrrConfig, Slice};
 pub use session::{ControlOverflow, SessionLanes};
 pub use window::{Delivered, SendWindow};

@@ -1,17 +1,30 @@
-//! Detection of dead peers, and of data streams that a peer does not read.
+//! Detection of silent and dead peers, and of data streams that a peer does not read.
 //!
-//! A peer is dead if it has sent nothing for max(1 s, 4 × RTT). QUIC sends keep-alives on an idle connection, so a
-//! count of received frames and the clock are enough. A data stream is dead if a probe in it has no answer for max(2 s,
-//! 4 × RTT, 100 µs × tenants). The operator can add a *grace* to both times.
+//! A peer is *silent* if it has sent nothing for max(1 s, 4 × RTT), and *dead* after max(5 s, 10 × RTT). QUIC sends
+//! keep-alives on an idle connection, so a count of received frames and the clock are enough. A data stream is dead if a
+//! probe in it has no answer for max(2 s, 10 × RTT, 100 µs × tenants), while other frames arrive. The operator can add a
+//! *grace* to all times.
 
 use glocal_core::limits::{
-    BRIDGE_STREAMS, DEAD_MS_MIN, LIVENESS_GAP_MS_MAX, PATH_DEAD_MS_MIN, PATH_DEAD_TENANT_MICROS, PATH_PROBE_MS,
+    BRIDGE_STREAMS, DEAD_MS_MIN, DEAD_ROUND_TRIPS, KEEP_ALIVE_MS, LIVENESS_GAP_MS_MAX, PATH_DEAD_MS_MIN,
+    PATH_DEAD_TENANT_MICROS, PATH_PROBE_MS, SILENT_MS_MIN, SILENT_ROUND_TRIPS,
 };
 use glocal_core::time::Time;
 
-/// Decides when a silent peer is dead.
+/// State of a peer, by the time since its last frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Peer {
+    /// It answers.
+    Heard,
+    /// Routes should avoid it, but the link may only have stalled.
+    Silent,
+    /// The bridge must end.
+    Dead,
+}
+
+/// Decides when a peer is silent or dead.
 ///
-/// Silence is measured between calls of [`Self::is_dead`]. A pause between two calls counts as at most
+/// Silence is measured between calls of [`Self::check`]. A pause between two calls counts as at most
 /// [`LIVENESS_GAP_MS_MAX`]: this process did not run, and frames of the peer may still wait to be read.
 #[derive(Clone, Copy, Debug)]
 pub struct Liveness {
@@ -34,19 +47,31 @@ impl Liveness {
         Self { grace_micros: grace_ms * 1000, ..self }
     }
 
-    /// Returns the time since the last call of [`Self::is_dead`] for which this process did not run.
+    /// Returns the time since the last call of [`Self::check`] in which no answer could be read, because this process did
+    /// not run or the link has stalled.
     #[must_use]
     pub fn pause_micros(&self, now: Time) -> u64 {
-        now.micros_since(self.checked).saturating_sub(LIVENESS_GAP_MS_MAX * 1000)
+        let passed = now.micros_since(self.checked);
+        let is_stalled = self.silent_micros > 2 * KEEP_ALIVE_MS * 1000;
+        if is_stalled { passed } else { passed.saturating_sub(LIVENESS_GAP_MS_MAX * 1000) }
     }
 
-    /// Returns true if the peer is dead. `received` is the total number of frames received from it.
-    pub fn is_dead(&mut self, received: u64, rtt_micros: u64, now: Time) -> bool {
+    /// Returns the state of the peer. `received` is the total number of frames received from it.
+    pub fn check(&mut self, received: u64, rtt_micros: u64, now: Time) -> Peer {
         let passed = now.micros_since(self.checked).min(LIVENESS_GAP_MS_MAX * 1000);
         self.checked = now;
         self.silent_micros = if received == self.received { self.silent_micros + passed } else { 0 };
         self.received = received;
-        self.silent_micros.saturating_sub(self.grace_micros) >= (DEAD_MS_MIN * 1000).max(rtt_micros.saturating_mul(4))
+        let silent_micros = self.silent_micros.saturating_sub(self.grace_micros);
+        let exceeds =
+            |millis: u64, round_trips| silent_micros >= rtt_micros.saturating_mul(round_trips).max(millis * 1000);
+        if exceeds(DEAD_MS_MIN, DEAD_ROUND_TRIPS) {
+            Peer::Dead
+        } else if exceeds(SILENT_MS_MIN, SILENT_ROUND_TRIPS) {
+            Peer::Silent
+        } else {
+            Peer::Heard
+        }
     }
 }
 
@@ -115,7 +140,7 @@ impl PathProbes {
         self
     }
 
-    /// Extends the time of the open probes by a pause of this process, in which it could read no answer.
+    /// Extends the time of the open probes by a pause in which no answer could be read.
     pub fn excuse(&mut self, pause_micros: u64) {
         for asked in self.streams.iter_mut().filter_map(|stream| stream.asked.as_mut()) {
             asked.left = asked.left.map(|left| left.plus_micros(pause_micros));
@@ -161,7 +186,8 @@ impl PathProbes {
 
     /// Returns true if the answer to a probe is overdue.
     pub fn is_stuck(&mut self, transmitted: u64, rtt_micros: u64, now: Time) -> bool {
-        let timeout = self.timeout_micros.max(rtt_micros.saturating_mul(4));
+        // Each lost packet before the probe, and each loss of its repetition, costs another round trip.
+        let timeout = self.timeout_micros.max(rtt_micros.saturating_mul(DEAD_ROUND_TRIPS));
         for asked in self.streams.iter_mut().filter_map(|stream| stream.asked.as_mut()) {
             if asked.left.is_none() && transmitted >= asked.left_at {
                 asked.left = Some(now);
@@ -178,30 +204,46 @@ impl PathProbes {
 mod tests {
     use super::*;
 
-    /// Milliseconds of silence after which a peer that is checked every 100 ms is dead.
-    fn dead_after(liveness: &mut Liveness, received: u64, rtt_micros: u64, from: u64) -> u64 {
-        let dead = |ms: &u64| liveness.is_dead(received, rtt_micros, Time::from_millis(*ms));
-        (from..from + 60_000).step_by(100).skip(1).find(dead).unwrap() - from
+    /// Milliseconds of silence after which a peer that is checked every 100 ms is silent, and dead.
+    fn silent_and_dead_after(mut liveness: Liveness, rtt_micros: u64) -> [u64; 2] {
+        let Liveness { received, checked, .. } = liveness;
+        let mut times = (100..60_000).step_by(100);
+        let mut until =
+            |state| times.find(|ms| liveness.check(received, rtt_micros, checked.plus_millis(*ms)) == state);
+        [until(Peer::Silent).unwrap(), until(Peer::Dead).unwrap()]
     }
 
     #[test]
-    fn a_silent_peer_is_dead_after_a_second_and_a_distant_one_after_four_round_trips() {
+    fn a_peer_is_silent_after_a_second_and_dead_after_five_and_a_distant_one_later() {
         let mut liveness = Liveness::new(7, Time(0));
-        assert_eq!(dead_after(&mut liveness, 7, 0, 0), 1_000);
-        assert!(!liveness.is_dead(8, 0, Time::from_millis(1_100)), "it has sent something");
-        assert_eq!(dead_after(&mut liveness, 8, 250_000, 1_100), 1_000);
-        assert!(!liveness.is_dead(9, 0, Time::from_millis(9_000)));
-        assert_eq!(dead_after(&mut liveness, 9, 600_000, 9_000), 2_400);
+        assert_eq!(silent_and_dead_after(liveness, 0), [1_000, 5_000]);
+        let states = [250, 500, 750, 1_000].map(|ms| liveness.check(7, 0, Time::from_millis(ms)));
+        assert_eq!(states, [Peer::Heard, Peer::Heard, Peer::Heard, Peer::Silent]);
+        assert_eq!(liveness.check(8, 0, Time::from_millis(1_100)), Peer::Heard, "it has sent something");
+        assert_eq!(silent_and_dead_after(liveness, 250_000), [1_000, 5_000]);
+        assert_eq!(silent_and_dead_after(liveness, 600_000), [2_400, 6_000]);
     }
 
     #[test]
     fn time_in_which_this_process_stood_still_does_not_kill_the_peer() {
         let mut liveness = Liveness::new(1, Time(0));
-        assert!(!liveness.is_dead(1, 0, Time::from_millis(30_000)), "what has come meanwhile is not read yet");
-        assert!(!liveness.is_dead(2, 0, Time::from_millis(30_100)));
-        let mut gone = Liveness::new(1, Time(0));
-        assert!(!gone.is_dead(1, 0, Time::from_millis(30_000)));
-        assert_eq!(dead_after(&mut gone, 1, 0, 30_000), 800, "the pause counts as 250 ms");
+        assert_eq!(liveness.check(1, 0, Time::from_millis(30_000)), Peer::Heard, "what has come is not read yet");
+        assert_eq!(silent_and_dead_after(liveness, 0), [800, 4_800], "the pause counts as 250 ms");
+    }
+
+    #[test]
+    fn a_stall_of_the_link_does_not_count_against_a_probe() {
+        let mut liveness = Liveness::new(1, Time(0));
+        let mut path = PathProbes::new(0, 1);
+        path.wrote(0, 100);
+        path.ask(200, Time(0));
+        let stuck = |ms: &u64| {
+            let now = Time::from_millis(*ms);
+            path.excuse(liveness.pause_micros(now));
+            liveness.check(if *ms < 4_000 { 1 } else { *ms }, 0, now);
+            path.is_stuck(200, 0, now)
+        };
+        assert_eq!((0..9_000).step_by(100).find(stuck), Some(5_500));
     }
 
     #[test]
@@ -221,9 +263,9 @@ mod tests {
         path.on_answer(99, ms(540));
         assert!(!path.is_stuck(1_500, 0, ms(2_009)), "the other one answers, this one has time yet");
         assert!(path.is_stuck(1_500, 0, ms(2_010)));
-        assert!(!path.is_stuck(1_500, 1_000_000, ms(3_000)), "a long way takes its time");
-        assert!(path.is_stuck(1_500, 1_000_000, ms(4_010)));
-        path.on_answer(2, ms(4_020));
+        assert!(!path.is_stuck(1_500, 1_000_000, ms(10_009)), "a long way takes its time");
+        assert!(path.is_stuck(1_500, 1_000_000, ms(10_010)));
+        path.on_answer(2, ms(10_020));
         assert!(!path.is_stuck(1_500, 0, ms(60_000)));
     }
 
@@ -241,8 +283,8 @@ mod tests {
     }
 
     #[test]
-    fn a_grace_extends_both_deadlines() {
-        assert_eq!(dead_after(&mut Liveness::new(7, Time(0)).with_grace(3_000), 7, 0, 0), 4_000);
+    fn a_grace_extends_all_deadlines() {
+        assert_eq!(silent_and_dead_after(Liveness::new(7, Time(0)).with_grace(3_000), 0), [4_000, 8_000]);
         let mut path = PathProbes::new(0, 1).with_grace(3_000);
         path.wrote(0, 100);
         path.ask(200, Time(0));

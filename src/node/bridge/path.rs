@@ -1,4 +1,4 @@
-//! Detects dead peers, and half-dead peers that answer but do not read a data stream.
+//! Detects silent and dead peers, and half-dead peers that answer but do not read a data stream.
 //!
 //! [`Path::watch`] uses the clock and the frames that QUIC has received. QUIC sends and answers keep-alives in a task of
 //! its own, so neither a blocked write nor a busy control task delays the decision, at either end.
@@ -6,6 +6,7 @@
 //! Probes in the data streams detect half-dead peers. The writer puts them into the streams that it uses. The peer's
 //! readers pass them to its control stream, which answers. A peer that does not support probes receives none.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -13,15 +14,17 @@ use glocal_core::keys::TenantKey;
 use glocal_core::limits::{LIVENESS_CHECK_MS, PATH_ANSWERS_MAX};
 use glocal_core::time::Time;
 use glocal_engine::bridge::lane_writer::StreamWrite;
-use glocal_engine::bridge::liveness::{Liveness, PathProbes};
+use glocal_engine::bridge::liveness::{Liveness, PathProbes, Peer};
+use glocal_engine::driver::Command;
 use glocal_wire::control::FEATURE_PATH_PROBE;
 use glocal_wire::slice::probe_slice;
 use parking_lot::Mutex;
 use quinn::FrameStats;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 
 use super::ended::Ended;
+use crate::context::Context;
 use crate::context::edge_status::{EdgeStatus, Failure};
 use crate::os::clock::Clock;
 
@@ -31,6 +34,7 @@ pub(super) struct Path {
     /// `None` if the peer does not support probes.
     probes: Option<Mutex<PathProbes>>,
     answers: mpsc::Sender<u64>,
+    is_silent: watch::Sender<bool>,
     /// `bridge_grace_ms`.
     grace_ms: u64,
 }
@@ -47,7 +51,8 @@ impl Path {
         let transmitted = connection.stats().udp_tx.bytes;
         let probes = PathProbes::new(transmitted, tenants).with_grace(grace_ms);
         let probes = (features & FEATURE_PATH_PROBE != 0).then(|| Mutex::new(probes));
-        (Self { connection: connection.clone(), probes, answers, grace_ms }, to_answer)
+        let is_silent = watch::Sender::new(false);
+        (Self { connection: connection.clone(), probes, answers, is_silent, grace_ms }, to_answer)
     }
 
     /// Returns when the peer is dead or half-dead. `on_rtt` is called at each check with the smoothed round-trip time in
@@ -72,15 +77,33 @@ impl Path {
             if let Some(probes) = &self.probes {
                 probes.lock().excuse(liveness.pause_micros(now));
             }
-            if liveness.is_dead(received(&stats.frame_rx), rtt_micros, now) {
+            let peer = liveness.check(received(&stats.frame_rx), rtt_micros, now);
+            if peer == Peer::Dead {
                 return Ended::new(Failure::Silent, "the peer does not answer");
             }
+            let is_silent = peer == Peer::Silent;
+            self.is_silent.send_if_modified(|was_silent| std::mem::replace(was_silent, is_silent) != is_silent);
             let is_stuck = |probes: &Mutex<PathProbes>| probes.lock().is_stuck(stats.udp_tx.bytes, rtt_micros, now);
             if self.probes.as_ref().is_some_and(is_stuck) {
                 let detail = "the peer answers, but does not read a stream that carries data";
                 return Ended::new(Failure::HalfDead, detail);
             }
         }
+    }
+
+    /// Tells the routes and the operator when the peer falls silent, and when it answers again. This is no part of
+    /// [`Self::watch`], which must not wait for the control task.
+    pub(super) async fn report_silence(&self, context: &Context, status: &EdgeStatus) -> Infallible {
+        let edge = status.edge();
+        let mut changes = self.is_silent.subscribe();
+        while changes.changed().await.is_ok() {
+            let is_silent = *changes.borrow_and_update();
+            status.set_silent(is_silent);
+            let change = if is_silent { "is silent; the bridge waits" } else { "answers again" };
+            tracing::info!(edge = %edge.name(), peer = %edge.peer(), "the peer {change}");
+            context.control.apply(vec![Command::Silence { edge: edge.key(), is_silent }]).await;
+        }
+        std::future::pending().await
     }
 
     /// Returns the smoothed round-trip time in microseconds.

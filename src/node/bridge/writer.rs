@@ -13,13 +13,11 @@ use super::ended::{Ended, closed};
 use super::path::Path;
 use crate::context::Context;
 use crate::context::edge_status::Failure;
-use crate::net::congestion::Window;
+use crate::net::congestion::{Window, WriteError};
 use crate::os::fine_timer::FineTimer;
 
 /// Maximum number of bytes taken from the lanes at once. Queues below the scheduler must stay short.
 pub(super) const FILL_BYTES: usize = 64 * 1024;
-/// Time limit for a write that the peer does not read.
-pub(super) const UNREAD: Duration = Duration::from_secs(10);
 /// Interval between searches for idle lanes.
 pub(super) const SWEEP: Duration = Duration::from_secs(10);
 
@@ -34,7 +32,7 @@ pub(super) async fn run(context: &Context, connection: &quinn::Connection, link:
     }
     let mut writer = LaneWriter::default();
     let mut rest = FineTimer::new(context.clock);
-    let mut window = Window::of(connection);
+    let Some(window) = Window::of(connection) else { return without_window() };
     let mut sweep = tokio::time::interval(SWEEP);
     let mut probe = tokio::time::interval(Duration::from_millis(PATH_PROBE_MS / 2));
     probe.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -53,18 +51,29 @@ pub(super) async fn run(context: &Context, connection: &quinn::Connection, link:
             _ = probe.tick() => path.due(context.clock.now()),
             _ = sweep.tick() => link.inbox().with(|lanes| writer.sweep(lanes, &context.shared, context.clock.now())),
         };
-        window.apply();
-        for mut write in writes {
+        for write in writes {
             let Some(stream) = streams.get_mut(write.stream) else { continue };
-            // The write empties the parts, so they are measured first.
             let bytes = write.parts.iter().map(bytes::Bytes::len).sum();
-            // A correct peer always reads every stream, because its readers wait for no subscriber.
-            match tokio::time::timeout(UNREAD, stream.write_all_chunks(&mut write.parts)).await {
-                Ok(Ok(())) => path.wrote(write.stream, bytes),
-                Ok(Err(error)) => return Ended::new(Failure::Closed, error),
-                Err(_) => return Ended::new(Failure::Silent, "the peer does not read its data"),
+            if let Err(error) = window.write(stream, write.parts).await {
+                return error.into();
             }
+            path.wrote(write.stream, bytes);
         }
+    }
+}
+
+/// Returns the end of a connection that was not configured as a bridge.
+pub(super) fn without_window() -> Ended {
+    Ended::new(Failure::Closed, "the connection has no send window")
+}
+
+impl From<WriteError> for Ended {
+    fn from(error: WriteError) -> Self {
+        let failure = match error {
+            WriteError::Closed(_) => Failure::Closed,
+            WriteError::Unread => Failure::Silent,
+        };
+        Self::new(failure, error)
     }
 }
 
@@ -76,7 +85,8 @@ fn fit(window: &Window, lanes: &mut EdgeLanes) -> usize {
     if let Some(bytes) = window.packet_bytes() {
         sched.set_packet_bytes(bytes);
     }
-    window.rate().map_or(FILL_BYTES, |rate| sched.set_rate(rate).clamp(1, FILL_BYTES))
+    let bytes = window.rate().map_or_else(|| window.bytes(), |rate| sched.set_rate(rate));
+    bytes.clamp(1, FILL_BYTES)
 }
 
 /// Waits until a frame may be sent, and takes it. Marks `window` as idle while there is no such frame.

@@ -3,9 +3,8 @@
 //! Checks, suggestions and `docs/CONFIG.md` all use this table, so they always agree.
 
 use glocal_core::limits::{
-    BRIDGE_IDLE_MS_MAX, BUSY_POLL_US_MAX, DEAD_MS_MIN, EDGE_BYTES_MAX, EDGE_LANE_BYTES_MAX, EDGE_LANE_BYTES_MIN,
-    LAME_DUCK_MS_MAX, MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, NATS_TLS_FIRST_MS_MAX, RATE_BYTES_MAX, RATE_MESSAGES_MAX,
-    RUNTIME_THREADS_MAX,
+    BRIDGE_GRACE_MS_MAX, BUSY_POLL_US_MAX, EDGE_BYTES_MAX, EDGE_LANE_BYTES_MAX, EDGE_LANE_BYTES_MIN, LAME_DUCK_MS_MAX,
+    MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, NATS_TLS_FIRST_MS_MAX, RATE_BYTES_MAX, RATE_MESSAGES_MAX, RUNTIME_THREADS_MAX,
 };
 use glocal_core::listener::Listener;
 use glocal_settings::units::{MICROSECOND, MILLISECOND};
@@ -429,10 +428,9 @@ pub const KEYS: &[Key] = &[
     ),
     Key::new(
         "bridge_grace_ms",
-        // Later, QUIC itself ends a silent connection.
-        Kind::Duration { unit: MILLISECOND, max: BRIDGE_IDLE_MS_MAX - 2 * DEAD_MS_MIN },
+        Kind::Duration { unit: MILLISECOND, max: BRIDGE_GRACE_MS_MAX },
         Presence::Default("0"),
-        "Further time in milliseconds before a silent peer of a bridge counts as dead. Raise it at both ends if an \
+        "Further time in milliseconds before routes avoid a silent edge, and before its bridge is closed. Raise it at both ends if an \
          overloaded machine loses its bridges, and with them the `live` and `tele` messages on their way. A failover \
          takes that much longer.",
     ),

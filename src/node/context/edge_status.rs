@@ -53,9 +53,11 @@ reasons! {
 pub struct State {
     /// True if the bridge or the connection is up.
     pub up: bool,
+    /// True if the bridge is up, but its peer does not answer at the moment.
+    pub is_silent: bool,
     /// Reason for the last failure; `None` while it is up or before the first attempt.
     pub failure: Option<Failure>,
-    /// Description of the failure.
+    /// Description of the failure, or of the silence.
     pub detail: String,
     /// Time of the last change between up and down.
     pub since: Time,
@@ -131,6 +133,8 @@ pub struct EdgeStatus {
     pub dials: Counter,
     /// Bridges that came up.
     pub ups: Counter,
+    /// Times that the peer of a bridge fell silent.
+    pub silences: Counter,
     /// Bytes of UDP payload that the edge's connections have sent.
     pub sent_bytes: Counter,
     /// Bytes of UDP payload that they have received.
@@ -174,6 +178,14 @@ impl EdgeStatus {
     pub fn up(&self, state: State) {
         self.ups.add(1);
         *self.state.lock() = state;
+    }
+
+    /// Records that the peer has fallen silent, or answers again.
+    pub(crate) fn set_silent(&self, is_silent: bool) {
+        self.silences.add(u64::from(is_silent));
+        let mut state = self.state.lock();
+        state.is_silent = is_silent;
+        state.detail = if is_silent { "the peer does not answer at the moment".to_owned() } else { String::new() };
     }
 
     /// Records a round-trip time.
@@ -248,6 +260,7 @@ impl EdgeStatuses {
             blocked: Mutex::default(),
             dials: Counter::default(),
             ups: Counter::default(),
+            silences: Counter::default(),
             sent_bytes: Counter::default(),
             received_bytes: Counter::default(),
             failures: std::array::from_fn(|_| Counter::default()),

@@ -1,19 +1,23 @@
-//! Congestion controller for bridges. It measures the delivery rate and limits the bytes that wait in QUIC, below the
-//! scheduler.
+//! Connects a bridge's [`SendWindow`] to QUIC. The window is the congestion controller, and it limits the writes.
 //!
-//! Cubic (RFC 9438, from quinn) limits the bytes in flight. [`SendWindow`] limits the bytes that QUIC holds without an
-//! acknowledgement. On a path with a deep buffer, the second limit is much lower. quinn owns the controller, so the
-//! controller and the writing task share atomic numbers in [`Below`].
+//! quinn owns the controller, so the controller and the writing task share their account in [`Below`].
 
 use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use glocal_core::queue::sched::{Delivered, SendWindow};
+use bytes::Bytes;
+use glocal_core::queue::sched::{Delivered, Flight, SendWindow};
 use glocal_core::time::Time;
-use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, Cubic, CubicConfig};
+use parking_lot::Mutex;
+use quinn::congestion::{Controller, ControllerFactory};
 use quinn_proto::RttEstimator;
+use tokio::sync::Notify;
+
+/// Time limit for a write that the peer does not read. A correct peer always reads every stream, because its readers wait for
+/// no subscriber.
+const UNREAD: Duration = Duration::from_secs(10);
 
 /// Creates the congestion controllers of bridges.
 #[derive(Debug, Default)]
@@ -21,18 +25,35 @@ pub(crate) struct Controllers;
 
 impl ControllerFactory for Controllers {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
-        let cubic = Cubic::new(Arc::new(CubicConfig::default()), now, current_mtu);
         let window = SendWindow::new(u64::from(current_mtu));
-        let below = Below { window: AtomicU64::new(window.window()), ..Below::default() };
-        Box::new(Bounded { cubic, window, since: now, delivered: 0, rtt_micros: u64::MAX, below: Arc::new(below) })
+        let flight = Flight::new(&window);
+        let below = Below {
+            flight: Mutex::new(flight),
+            room: Notify::new(),
+            rate: AtomicU64::new(0),
+            packet_bytes: AtomicU64::new(0),
+            configured: AtomicU64::new(0),
+            is_idle: AtomicBool::new(true),
+            was_idle: AtomicBool::new(true),
+        };
+        Box::new(Measuring {
+            window,
+            first_window_bytes: flight.congestion_window(),
+            congestion_window_bytes: flight.congestion_window(),
+            since: now,
+            delivered: 0,
+            rtt_micros: u64::MAX,
+            below: Arc::new(below),
+        })
     }
 }
 
 /// Values that the controller of a connection shares with the task that writes to it.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Below {
-    /// Maximum number of bytes that QUIC may hold without an acknowledgement.
-    window: AtomicU64,
+    flight: Mutex<Flight>,
+    /// Wakes the writing task when `flight` has room again.
+    room: Notify,
     /// Delivery rate in bytes per second; 0 if it is unknown.
     rate: AtomicU64,
     /// Size of packets in bytes; 0 if it is unknown.
@@ -43,11 +64,25 @@ struct Below {
     was_idle: AtomicBool,
 }
 
-/// Cubic and the send window.
+impl Below {
+    /// Changes the account, and wakes the writing task if it may be waiting.
+    fn change(&self, change: impl FnOnce(&mut Flight)) -> Flight {
+        let mut flight = self.flight.lock();
+        let was_full = flight.room() == 0;
+        change(&mut flight);
+        if was_full && flight.room() > 0 {
+            self.room.notify_one();
+        }
+        *flight
+    }
+}
+
+/// Controller that feeds the send window with QUIC's acknowledgements and losses.
 #[derive(Clone)]
-struct Bounded {
-    cubic: Cubic,
+struct Measuring {
     window: SendWindow,
+    first_window_bytes: u64,
+    congestion_window_bytes: u64,
     since: Instant,
     /// Bytes in the acknowledgements that are being processed. `rtt_micros` is their shortest round trip.
     delivered: u64,
@@ -55,50 +90,46 @@ struct Bounded {
     below: Arc<Below>,
 }
 
-impl Controller for Bounded {
-    fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
-        self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
+impl Controller for Measuring {
+    fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, _app_limited: bool, _rtt: &RttEstimator) {
         self.delivered += bytes;
         self.rtt_micros = self.rtt_micros.min(micros(now, sent));
     }
 
-    fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, largest: Option<u64>) {
-        self.cubic.on_end_acks(now, in_flight, app_limited, largest);
-        if self.delivered == 0 {
-            return;
+    fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, _largest: Option<u64>) {
+        if self.delivered > 0 {
+            let was_idle = self.below.was_idle.swap(self.below.is_idle.load(Ordering::Relaxed), Ordering::Relaxed);
+            let delivered = Delivered {
+                bytes: std::mem::take(&mut self.delivered),
+                rtt_micros: std::mem::replace(&mut self.rtt_micros, u64::MAX),
+                // The control stream alone may fill the window, such as with a large bundle.
+                limited: was_idle && app_limited,
+            };
+            let configured = self.below.configured.load(Ordering::Relaxed);
+            self.window.set_rate((configured > 0).then_some(configured));
+            self.window.on_delivered(delivered, Time(micros(now, self.since)));
+            self.below.rate.store(self.window.known_rate().unwrap_or(0), Ordering::Relaxed);
         }
-        let delivered = Delivered {
-            bytes: std::mem::take(&mut self.delivered),
-            rtt_micros: std::mem::replace(&mut self.rtt_micros, u64::MAX),
-            limited: self.below.was_idle.swap(self.below.is_idle.load(Ordering::Relaxed), Ordering::Relaxed),
-        };
-        let configured = self.below.configured.load(Ordering::Relaxed);
-        self.window.set_rate((configured > 0).then_some(configured));
-        self.window.on_delivered(delivered, Time(micros(now, self.since)));
-        self.below.window.store(self.window.window(), Ordering::Relaxed);
-        self.below.rate.store(self.window.known_rate().unwrap_or(0), Ordering::Relaxed);
+        let flight = self.below.change(|flight| flight.on_acknowledged(&self.window, in_flight));
+        self.congestion_window_bytes = flight.congestion_window();
     }
 
-    fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
-        self.cubic.on_sent(now, bytes, last_packet_number);
+    fn on_sent(&mut self, _now: Instant, bytes: u64, _last_packet_number: u64) {
+        self.below.change(|flight| flight.on_sent(bytes));
     }
 
-    fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost_bytes: u64) {
-        self.cubic.on_congestion_event(now, sent, is_persistent, lost_bytes);
+    fn on_congestion_event(&mut self, _now: Instant, _sent: Instant, _is_persistent: bool, lost_bytes: u64) {
+        // quinn reports a router's mark as a loss of no bytes.
+        if lost_bytes == 0 { self.window.on_marked() } else { self.window.on_lost(lost_bytes) }
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {
-        self.cubic.on_mtu_update(new_mtu);
         self.window.set_packet_bytes(u64::from(new_mtu));
         self.below.packet_bytes.store(u64::from(new_mtu), Ordering::Relaxed);
     }
 
     fn window(&self) -> u64 {
-        self.cubic.window()
-    }
-
-    fn metrics(&self) -> ControllerMetrics {
-        self.cubic.metrics()
+        self.congestion_window_bytes
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
@@ -106,7 +137,7 @@ impl Controller for Bounded {
     }
 
     fn initial_window(&self) -> u64 {
-        self.cubic.initial_window()
+        self.first_window_bytes
     }
 
     fn into_any(self: Box<Self>) -> Box<dyn Any> {
@@ -118,60 +149,96 @@ fn micros(now: Instant, before: Instant) -> u64 {
     u64::try_from(now.saturating_duration_since(before).as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Send window of one connection, as its writing task sees it.
-#[derive(Debug)]
-pub(crate) struct Window {
-    connection: quinn::Connection,
-    below: Arc<Below>,
-    /// Window that the connection uses now, in bytes.
-    set: u64,
+/// Reason why data was not written.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum WriteError {
+    #[error(transparent)]
+    Closed(#[from] quinn::WriteError),
+    #[error("the peer does not read its data")]
+    Unread,
 }
 
+/// Send window of one connection, as its writing task sees it.
+#[derive(Debug)]
+pub(crate) struct Window(Arc<Below>);
+
 impl Window {
-    /// Returns the window of a connection. Has no effect if [`Controllers`] did not create the connection's controller.
-    pub(crate) fn of(connection: &quinn::Connection) -> Self {
-        let controller = connection.congestion_state().into_any().downcast::<Bounded>();
-        let below = controller.map(|bounded| bounded.below).unwrap_or_default();
-        Self { connection: connection.clone(), below, set: 0 }
+    /// Returns the window of a connection, or `None` if [`Controllers`] did not create the connection's controller.
+    pub(crate) fn of(connection: &quinn::Connection) -> Option<Self> {
+        let controller = connection.congestion_state().into_any().downcast::<Measuring>().ok()?;
+        Some(Self(controller.below))
     }
 
-    /// Returns true if [`Controllers`] created the connection's controller.
-    #[cfg(test)]
-    pub(crate) fn is_watched(&self) -> bool {
-        self.below.window.load(Ordering::Relaxed) > 0
+    /// Writes the parts to a stream, as fast as the window has room.
+    ///
+    /// # Errors
+    /// Fails if the stream is closed, or if the peer does not read it.
+    pub(crate) async fn write(&self, stream: &mut quinn::SendStream, mut parts: Vec<Bytes>) -> Result<(), WriteError> {
+        let mut left: usize = parts.iter().map(Bytes::len).sum();
+        while left > 0 {
+            let bytes = self.take_room(left).await;
+            let mut piece = split_off_front(&mut parts, bytes);
+            let written = tokio::time::timeout(UNREAD, stream.write_all_chunks(&mut piece)).await;
+            written.map_err(|_| WriteError::Unread)??;
+            left -= bytes;
+        }
+        Ok(())
+    }
+
+    /// Waits for room, and takes at most `bytes` of it.
+    async fn take_room(&self, bytes: usize) -> usize {
+        loop {
+            let taken = self.0.flight.lock().take(bytes as u64);
+            if taken > 0 {
+                return usize::try_from(taken).unwrap_or(bytes);
+            }
+            self.0.room.notified().await;
+        }
     }
 
     /// Sets the configured rate of the edge in bytes per second.
     pub(crate) fn set_rate(&self, configured: Option<u64>) {
-        self.below.configured.store(configured.unwrap_or(0), Ordering::Relaxed);
+        self.0.configured.store(configured.unwrap_or(0), Ordering::Relaxed);
     }
 
-    /// Applies the window to the connection. Ignores changes up to a sixteenth, because each change takes the connection's lock.
-    pub(crate) fn apply(&mut self) {
-        let window = self.below.window.load(Ordering::Relaxed);
-        if window > 0 && window.abs_diff(self.set) > self.set / 16 {
-            self.connection.set_send_window(window);
-            self.set = window;
-        }
+    /// Returns the number of bytes that may be in flight.
+    pub(crate) fn bytes(&self) -> usize {
+        usize::try_from(self.0.flight.lock().window_bytes()).unwrap_or(usize::MAX)
     }
 
     /// Returns the configured or measured rate in bytes per second, or `None` if it is unknown.
     pub(crate) fn rate(&self) -> Option<u64> {
-        Some(self.below.rate.load(Ordering::Relaxed)).filter(|rate| *rate > 0)
+        Some(self.0.rate.load(Ordering::Relaxed)).filter(|rate| *rate > 0)
     }
 
     /// Returns the size of packets, or `None` if it is unknown.
     pub(crate) fn packet_bytes(&self) -> Option<usize> {
-        usize::try_from(self.below.packet_bytes.load(Ordering::Relaxed)).ok().filter(|bytes| *bytes > 0)
+        usize::try_from(self.0.packet_bytes.load(Ordering::Relaxed)).ok().filter(|bytes| *bytes > 0)
     }
 
     /// Marks the connection as idle. Its delivery rate then does not show the capacity of the path.
     pub(crate) fn mark_idle(&self, is_idle: bool) {
-        self.below.is_idle.store(is_idle, Ordering::Relaxed);
+        self.0.is_idle.store(is_idle, Ordering::Relaxed);
         if is_idle {
-            self.below.was_idle.store(true, Ordering::Relaxed);
+            self.0.was_idle.store(true, Ordering::Relaxed);
         }
     }
+}
+
+/// Removes the first `bytes` from the parts, and returns them.
+fn split_off_front(parts: &mut Vec<Bytes>, mut bytes: usize) -> Vec<Bytes> {
+    let mut whole = 0;
+    for part in parts.iter() {
+        let Some(left) = bytes.checked_sub(part.len()) else { break };
+        bytes = left;
+        whole += 1;
+    }
+    let rest = parts.split_off(whole);
+    let mut front = std::mem::replace(parts, rest);
+    if let Some(next) = parts.first_mut().filter(|_| bytes > 0) {
+        front.push(next.split_to(bytes));
+    }
+    front
 }
 
 #[cfg(test)]
@@ -181,15 +248,24 @@ mod tests {
     #[test]
     fn an_idle_time_is_reported_with_the_next_delivered_bytes() {
         let now = Instant::now();
-        let built = Arc::new(Controllers).build(now, 1_200).into_any().downcast::<Bounded>();
-        let mut bounded = built.unwrap_or_else(|_| panic!("another controller"));
-        let was_idle = |bounded: &Bounded| bounded.below.was_idle.load(Ordering::Relaxed);
-        bounded.below.was_idle.store(true, Ordering::Relaxed);
-        bounded.on_end_acks(now, 0, false, None);
-        assert!(was_idle(&bounded), "nothing was delivered that it could be told with");
-        bounded.delivered = 1_200;
-        bounded.rtt_micros = 500;
-        bounded.on_end_acks(now, 0, false, Some(1));
-        assert!(!was_idle(&bounded) && bounded.delivered == 0);
+        let built = Arc::new(Controllers).build(now, 1_200).into_any().downcast::<Measuring>();
+        let mut controller = built.unwrap_or_else(|_| panic!("another controller"));
+        let was_idle = |controller: &Measuring| controller.below.was_idle.load(Ordering::Relaxed);
+        Window(Arc::clone(&controller.below)).mark_idle(false);
+        controller.on_end_acks(now, 0, false, None);
+        assert!(was_idle(&controller), "nothing was delivered that it could be told with");
+        controller.delivered = 1_200;
+        controller.rtt_micros = 500;
+        controller.on_end_acks(now, 0, false, Some(1));
+        assert!(!was_idle(&controller) && controller.delivered == 0);
+    }
+
+    #[test]
+    fn parts_are_split_at_every_byte_without_a_change() {
+        for bytes in 0..=9 {
+            let mut parts = ["abc", "", "d", "efghi"].map(Bytes::from).to_vec();
+            let front = split_off_front(&mut parts, bytes).concat();
+            assert_eq!((&front[..], &parts.concat()[..]), b"abcdefghi".split_at(bytes));
+        }
     }
 }

@@ -238,6 +238,7 @@ impl NodeCollector {
             edges.iter().map(|s| (label(s), value(s))).collect()
         };
         gauges(e, "edge_up", "1 if the edge is up, else 0", each(&|s| u64::from(s.edge().is_up())))?;
+        gauges(e, "edge_silent", "1 if the edge is up but its peer is silent", each(&|s| s.state().is_silent.into()))?;
         gauges(e, "edge_tenants", "Tenants that the edge carries", each(&|s| s.edge().effective().len() as u64))?;
         gauges(e, "edge_rtt_microseconds", "Smoothed round-trip time of the edge", each(&|s| s.state().rtt_micros))?;
         let ever = context.edges.list_ever();
@@ -247,6 +248,7 @@ impl NodeCollector {
         counters(e, "edge_refused", "Frames that the edge does not allow", sum(|s| s.edge().refused.value()))?;
         counters(e, "edge_dials", "Attempts to dial the peer", sum(|s| s.dials.value()))?;
         counters(e, "edge_ups", "Bridges that came up", sum(|s| s.ups.value()))?;
+        counters(e, "edge_silences", "Times that the peer of a bridge fell silent", sum(|s| s.silences.value()))?;
         counters(e, "edge_sent_bytes", "Bytes sent on the edge", sum(|s| s.sent_bytes.value()))?;
         counters(e, "edge_received_bytes", "Bytes received on the edge", sum(|s| s.received_bytes.value()))?;
         let failures = ever.iter().flat_map(|status| {

@@ -17,8 +17,8 @@ use glocal_core::deny::Deny;
 use glocal_core::limits::{
     BRIDGE_DATAGRAM_BYTES_MAX, BRIDGE_IDLE_MS_MAX, BRIDGE_RTT_MS_INITIAL, BRIDGE_STREAM_WINDOW_BYTES, BRIDGE_STREAMS,
     BRIDGE_WINDOW_BYTES, HANDSHAKES_MAX, INCOMING_BYTES_MAX, INCOMING_TOTAL_BYTES_MAX, KEEP_ALIVE_MS,
-    NATIVE_SEND_WINDOW_BYTES_MIN, NATIVE_WINDOW_BYTES, NATIVE_WINDOW_BYTES_MIN, SEND_WINDOW_BYTES_INITIAL,
-    SESSION_PING_MS, SESSION_PINGS_MAX,
+    NATIVE_SEND_WINDOW_BYTES_MIN, NATIVE_WINDOW_BYTES, NATIVE_WINDOW_BYTES_MIN, SEND_WINDOW_BYTES_MAX, SESSION_PING_MS,
+    SESSION_PINGS_MAX,
 };
 use glocal_core::name::{NodeId, TenantId};
 use quinn::crypto::rustls::{NoInitialCipherSuite, QuicClientConfig, QuicServerConfig};
@@ -274,7 +274,7 @@ fn bridge_transport() -> Result<TransportConfig, TlsError> {
         .max_concurrent_uni_streams(VarInt::from_u32(u32::try_from(BRIDGE_STREAMS).unwrap_or(u32::MAX)))
         .stream_receive_window(VarInt::from_u32(BRIDGE_STREAM_WINDOW_BYTES))
         .receive_window(VarInt::from_u32(BRIDGE_WINDOW_BYTES))
-        .send_window(SEND_WINDOW_BYTES_INITIAL)
+        .send_window(SEND_WINDOW_BYTES_MAX)
         .congestion_controller_factory(Arc::new(Controllers));
     Ok(transport)
 }

@@ -5,9 +5,13 @@
 //! sizes and times are in [`crate::limits`].
 
 use crate::limits::{
-    RELIABLE_QUEUE_MS, RELIABLE_TIMEOUT_MS_FIRST, RELIABLE_TIMEOUT_MS_MAX, RELIABLE_TIMEOUT_MS_MIN,
-    RELIABLE_WINDOW_BYTES_FIRST, RELIABLE_WINDOW_BYTES_MAX, RELIABLE_WINDOW_BYTES_MIN, SLICE_BYTES_MAX,
+    RELIABLE_QUEUE_MS, RELIABLE_REPAIR_MS_MAX, RELIABLE_TIMEOUT_MS_FIRST, RELIABLE_TIMEOUT_MS_MAX,
+    RELIABLE_TIMEOUT_MS_MIN, RELIABLE_WINDOW_BYTES_FIRST, RELIABLE_WINDOW_BYTES_MAX, RELIABLE_WINDOW_BYTES_MIN,
+    SLICE_BYTES_MAX,
 };
+
+/// Round trips that a message may take on a bridge that loses packets. It waits one more for each repetition of an earlier packet.
+const LOSSY_ROUND_TRIPS: u64 = 3;
 
 /// Congestion window of one target.
 #[derive(Clone, Debug)]
@@ -90,7 +94,7 @@ impl Window {
 
     /// Returns true if the last round trip was longer than the path explains.
     const fn waits_in_queue(&self) -> bool {
-        self.last_micros > self.least_micros.saturating_mul(2).saturating_add(RELIABLE_QUEUE_MS * 1000)
+        self.last_micros > self.least_micros.saturating_mul(LOSSY_ROUND_TRIPS).saturating_add(RELIABLE_QUEUE_MS * 1000)
     }
 
     /// Notes the round-trip time of a message that was sent only once.
@@ -114,7 +118,14 @@ impl Window {
         let max = RELIABLE_TIMEOUT_MS_MAX * 1000;
         let smoothed = self.smoothed_micros.unwrap_or(RELIABLE_TIMEOUT_MS_FIRST * 1000).min(max);
         let once = smoothed.saturating_add(4 * self.variance_micros.min(max)).max(RELIABLE_TIMEOUT_MS_MIN * 1000);
-        once.saturating_mul(1 << self.backoff.min(8)).min(max)
+        once.saturating_mul(1 << self.backoff.min(8)).min(max).max(self.repair_micros())
+    }
+
+    /// Returns the time in which a bridge repairs its lost packets by itself. An earlier retransmission would only halve
+    /// the window.
+    fn repair_micros(&self) -> u64 {
+        let micros = self.least_micros.checked_mul(LOSSY_ROUND_TRIPS + 2).unwrap_or(0);
+        micros.min(RELIABLE_REPAIR_MS_MAX * 1000)
     }
 }
 
@@ -166,6 +177,16 @@ mod tests {
     }
 
     #[test]
+    fn a_long_way_has_time_to_repair_its_lost_packets() {
+        let mut window = Window::default();
+        (0..50).for_each(|_| window.measured(600_000));
+        assert_eq!(window.timeout_micros(), 3_000_000);
+        window.measured(1_800_000);
+        window.acknowledged(window.bytes(), true);
+        assert_eq!(window.bytes(), 2 * RELIABLE_WINDOW_BYTES_FIRST, "two repetitions of a packet are no queue");
+    }
+
+    #[test]
     fn waiting_follows_the_round_trip_between_its_bounds() {
         let mut window = Window::default();
         assert_eq!(window.timeout_micros(), RELIABLE_TIMEOUT_MS_FIRST * 1000);
@@ -181,6 +202,6 @@ mod tests {
         window.rerouted();
         assert_eq!(window.timeout_micros(), steady);
         window.measured(u64::MAX / 16);
-        assert_eq!(window.timeout_micros(), RELIABLE_TIMEOUT_MS_MAX * 1000);
+        assert_eq!(window.timeout_micros(), RELIABLE_REPAIR_MS_MAX * 1000);
     }
 }

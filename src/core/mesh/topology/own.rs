@@ -24,6 +24,8 @@ impl Topology {
         let Some(proposed) = self.next_epoch(key) else { return };
         let Some(own) = self.own_edges.get_mut(&key) else { return };
         own.up = true;
+        own.is_silent = false;
+        own.first_epoch = None;
         own.disagrees = false;
         own.epoch = None;
         own.proposed = proposed;
@@ -40,6 +42,7 @@ impl Topology {
     pub fn edge_down(&mut self, key: EdgeKey) {
         let Some(own) = self.own_edges.get_mut(&key).filter(|own| own.up) else { return };
         own.up = false;
+        own.first_epoch = None;
         own.epoch = None;
         own.dirty.clear();
         own.messages.clear();
@@ -69,6 +72,7 @@ impl Topology {
         let keys: Vec<EdgeKey> = self.own_edges.iter().filter(|(_, own)| own.up).map(|(key, _)| *key).collect();
         for key in keys {
             self.announce_cost(key, now);
+            self.avoid_if_silent(key);
             self.propose_again(key);
         }
         if self.compared.is_none_or(|last| now >= last.plus_millis(LINK_DIGEST_MS)) {
@@ -120,6 +124,7 @@ impl Topology {
         own.peer_metric = metric.min(LINK_COST_MAX);
         let agreed = own.proposed.max(epoch);
         own.epoch = Some(agreed);
+        own.first_epoch.get_or_insert(agreed);
         own.proposed = agreed;
         let end = own.end;
         let place = own.place;
@@ -163,7 +168,7 @@ impl Topology {
         }
     }
 
-    fn consent(&self, place: usize, epoch: u64, statement: LinkStatement) -> Option<Consent> {
+    pub(super) fn consent(&self, place: usize, epoch: u64, statement: LinkStatement) -> Option<Consent> {
         let edge = self.edges.get(place)?;
         let bytes = statement.signed_bytes(&self.fabric, &edge.name, epoch, self.incarnation);
         Some(Consent { incarnation: self.incarnation, signature: self.crypto.sign(&bytes) })
@@ -205,8 +210,8 @@ impl Topology {
     /// Proposes a later epoch if the bridge is up but its edge is not: one end has announced it as down, or the last
     /// agreement is void. The answer to the last proposal may still be on its way, so a void agreement counts only
     /// after two ticks.
-    fn propose_again(&mut self, key: EdgeKey) {
-        let Some(own) = self.own_edges.get_mut(&key) else { return };
+    pub(super) fn propose_again(&mut self, key: EdgeKey) {
+        let Some(own) = self.own_edges.get_mut(&key).filter(|own| !own.is_silent) else { return };
         let state = self.edges.get(own.place).and_then(|edge| edge.state.as_ref());
         let is_up = matches!(state, Some(LinkState::Up { epoch, .. }) if own.epoch == Some(*epoch));
         let is_over =

@@ -1,44 +1,52 @@
-//! Send window of an edge: enough bytes below its scheduler to keep the path busy, and no more.
+//! Congestion control of a bridge: enough bytes in flight to keep the path busy, and no more.
 //!
-//! The transport sends bytes in the order in which it receives them, without regard to tenants. So the send window is
-//! kept at `rate × (least round trip + 0.5 ms)`, between [`SEND_WINDOW_PACKETS_MIN`] packets and
-//! [`SEND_WINDOW_BYTES_MAX`]. All other frames wait in the scheduler. The rate is the configured one of the edge, or
-//! the greatest recent delivery rate, measured as in BBR (draft-cardwell-iccrg-bbr-congestion-control):
+//! A path delays all packets alike, without regard to tenants. So the window is kept near `rate × least round trip`, and
+//! all other frames wait in the scheduler. The rate is the configured one of the edge, or the greatest recent delivery
+//! rate, measured as in BBR (draft-cardwell-iccrg-bbr-congestion-control). A few lost packets change nothing, because
+//! radio links lose them without being full. Decisions are made once in a [`Round`]:
 //!
-//! - A round is at least a round trip. A round with idle time says nothing about the path, so it counts only if it is
-//!   faster than the known rate.
-//! - Until three rounds in a row have brought less than a quarter more, the window is twice as large. So a long path is
-//!   filled in a few round trips.
-//! - A peer that gets its processor only now and then sends acknowledgements in bursts. The path then seems longer than
-//!   its least round trip, and the window would be too small and shrink further. So the recent burst beyond the rate is
-//!   added to the window: up to [`SEND_BURST_MICROS_MIN`] of the rate, or up to [`SEND_BURST_MICROS_MAX`] if the rate
-//!   falls otherwise. The full addition is not the default, because every tenant waits behind the bytes in the window.
-//! - If the least round trip was not seen again for [`RTT_AGE_MICROS`], it is measured afresh. The window is small
-//!   during that time, so that the edge's own queue is not measured.
+//! - **Start.** The window doubles in each round trip, until the rate stops growing or a queue forms.
+//! - **No queue.** If the fastest packet of a round did not wait, the path may carry more. The window then gets
+//!   [`Headroom`].
+//! - **Congestion** is a long queue, heavy loss, or a router's mark. The rate falls to that of the round.
+//! - **A queue that stays** belongs to other flows, or the path has become longer. It then counts as a part of the path,
+//!   and the window returns. So the bridge yields to TCP, but does not starve.
+//! - **Idle time.** A round with idle time says nothing about the path, so it counts only if it is faster than the
+//!   known rate.
+//!
+//! A peer that gets its processor only now and then sends acknowledgements in bursts. The path then seems longer than
+//! its least round trip, and the window would be too small and shrink further. So the recent burst beyond the rate is
+//! added to the window: up to [`SEND_BURST_MICROS_MIN`] of the rate, or more if the rate falls otherwise. The full
+//! addition is not the default, because every tenant waits behind the bytes in the window.
 
 use crate::limits::{
-    SEND_BURST_MICROS_MAX, SEND_BURST_MICROS_MIN, SEND_WINDOW_BYTES_INITIAL, SEND_WINDOW_BYTES_MAX,
+    SEND_BURST_MICROS_MIN, SEND_WINDOW_BYTES_INITIAL, SEND_WINDOW_BYTES_MAX, SEND_WINDOW_PACKETS_FIRST,
     SEND_WINDOW_PACKETS_MIN,
 };
 use crate::time::Time;
 
+mod headroom;
+mod least_rtt;
+mod peaks;
+mod round;
+
+use headroom::Headroom;
+use least_rtt::LeastRtt;
+use peaks::{Greatest, NeededBurst};
+use round::Round;
+
 /// Time that bytes may queue on the path, in microseconds.
 const QUEUE_MICROS: u64 = 500;
-/// Least length of a round, in microseconds. Shorter rounds would measure how a busy peer bundles acknowledgements.
-const ROUND_MICROS_MIN: u64 = 20_000;
+/// Shortest queue that is congestion, in microseconds. A quarter of the round trip applies if that is longer.
+const LONG_QUEUE_MICROS_MIN: u64 = 5_000;
 /// Least time for which the greatest rate and the greatest burst are remembered, in microseconds and in round trips.
 /// The longest time is twice that.
 const REMEMBERED_MICROS_MIN: u64 = 500_000;
 const REMEMBERED_ROUND_TRIPS: u64 = 5;
 /// Number of rounds without a quarter more after which the path counts as filled.
 const FULL_ROUNDS: u8 = 3;
-/// Number of periods, of [`REMEMBERED_MICROS_MIN`] or more, with full additions for bursts before smaller ones are
-/// tried.
-const BURST_PERIODS: u8 = 8;
-/// Age at which the least round trip is measured afresh, in microseconds.
-const RTT_AGE_MICROS: u64 = 10_000_000;
-/// Least time for which the window is small for that measurement, in microseconds.
-const RTT_PROBE_MICROS_MIN: u64 = 10_000;
+/// Number of rounds for which the window shrinks before a long queue must have become shorter.
+const RETREAT_ROUNDS: u8 = 3;
 
 /// Acknowledgements that were processed together.
 #[derive(Clone, Copy, Debug)]
@@ -55,6 +63,8 @@ pub struct Delivered {
 #[derive(Clone, Debug, Default)]
 pub struct SendWindow {
     packet_bytes: u64,
+    /// Bytes that may be in flight. They follow [`Self::target`].
+    bytes: u64,
     /// Configured rate of the edge in bytes per second, if any.
     configured: Option<u64>,
     rate: Greatest,
@@ -62,33 +72,32 @@ pub struct SendWindow {
     needed: NeededBurst,
     rtt: Option<LeastRtt>,
     round: Option<Round>,
-    /// Number of rounds without a quarter more than `full_rate`. The start phase ends at [`FULL_ROUNDS`].
+    headroom: Headroom,
+    retreat: Option<Retreat>,
+    /// True after the first congestion. A configured rate is only an upper bound from then on.
+    was_congested: bool,
+    /// Number of rounds without a quarter more than `full_rate`. The start ends at [`FULL_ROUNDS`].
     full_rounds: u8,
     full_rate: u64,
-    epoch: Round,
+    /// Beginning of the present burst of acknowledgements, and its bytes.
+    burst_since: Time,
+    burst_bytes: u64,
 }
 
-/// Bytes delivered since a point in time.
-#[derive(Clone, Copy, Debug, Default)]
-struct Round {
-    since: Time,
-    bytes: u64,
-    limited: bool,
-}
-
+/// Rounds in a row with a long queue: the window before them, and their longest round trip.
 #[derive(Clone, Copy, Debug)]
-struct LeastRtt {
-    micros: u64,
-    seen: Time,
-    /// End of a fresh measurement, and its least round trip so far.
-    probe: Option<(Time, u64)>,
+struct Retreat {
+    bytes: u64,
+    rtt_micros: u64,
+    rounds: u8,
 }
 
 impl SendWindow {
     /// Returns the window of a new connection.
     #[must_use]
     pub fn new(packet_bytes: u64) -> Self {
-        Self { packet_bytes: packet_bytes.max(1), ..Self::default() }
+        let packet_bytes = packet_bytes.max(1);
+        Self { packet_bytes, bytes: packet_bytes * SEND_WINDOW_PACKETS_FIRST, ..Self::default() }
     }
 
     /// Sets the configured rate of the edge in bytes per second. With `None` the rate is measured.
@@ -101,99 +110,18 @@ impl SendWindow {
         self.packet_bytes = packet_bytes.max(1);
     }
 
-    /// Applies acknowledgements.
-    pub fn on_delivered(&mut self, delivered: Delivered, now: Time) {
-        self.on_rtt(delivered.rtt_micros.max(1), now);
-        self.on_burst(delivered.bytes, now);
-        let round_micros = delivered.rtt_micros.max(ROUND_MICROS_MIN);
-        let Some(round) = &mut self.round else {
-            self.round = Some(Round { since: now, ..Round::default() });
-            return;
-        };
-        round.bytes += delivered.bytes;
-        round.limited |= delivered.limited;
-        let elapsed = now.micros_since(round.since);
-        if elapsed < round_micros {
-            return;
-        }
-        let rate = per_second(round.bytes, elapsed);
-        let limited = round.limited;
-        self.round = Some(Round { since: now, ..Round::default() });
-        self.on_round(rate, limited, now);
-    }
-
-    fn on_round(&mut self, rate: u64, limited: bool, now: Time) {
-        if limited && rate <= self.rate.value() {
-            return;
-        }
-        self.rate.add(rate, now, self.remembered());
-        if limited {
-            return;
-        }
-        if self.is_full() {
-            self.needed.add(rate, now, self.remembered());
-            return;
-        }
-        if self.rate.value() >= self.full_rate.saturating_add(self.full_rate / 4) {
-            self.full_rate = self.rate.value();
-            self.full_rounds = 0;
-        } else {
-            self.full_rounds += 1;
-        }
-    }
-
-    fn on_rtt(&mut self, micros: u64, now: Time) {
-        let Some(rtt) = &mut self.rtt else {
-            self.rtt = Some(LeastRtt { micros, seen: now, probe: None });
-            return;
-        };
-        if micros <= rtt.micros.saturating_add(rtt.micros / 16) {
-            *rtt = LeastRtt { micros: rtt.micros.min(micros), seen: now, probe: None };
-            return;
-        }
-        match &mut rtt.probe {
-            Some((until, least)) => {
-                *least = micros.min(*least);
-                if now >= *until {
-                    *rtt = LeastRtt { micros: *least, seen: now, probe: None };
-                }
-            }
-            None if now.micros_since(rtt.seen) > RTT_AGE_MICROS => {
-                let lasts = micros.saturating_mul(2).max(RTT_PROBE_MICROS_MIN);
-                rtt.probe = Some((now.plus_micros(lasts), micros));
-            }
-            None => {}
-        }
-    }
-
-    /// Measures the burst: the acknowledged bytes beyond the rate, since a time at which there were none.
-    fn on_burst(&mut self, bytes: u64, now: Time) {
-        let expected = in_micros(self.rate(), now.micros_since(self.epoch.since));
-        if self.epoch.bytes <= expected || !self.is_full() {
-            self.epoch = Round { since: now, ..Round::default() };
-        }
-        self.epoch.bytes += bytes;
-        if !self.is_full() {
-            return;
-        }
-        let expected = in_micros(self.rate(), now.micros_since(self.epoch.since));
-        let ahead = self.epoch.bytes.saturating_sub(expected).min(self.window());
-        self.burst.add(ahead, now, self.remembered());
-    }
-
-    fn remembered(&self) -> u64 {
-        let rtt = self.rtt.map_or(0, |rtt| rtt.micros);
-        rtt.saturating_mul(REMEMBERED_ROUND_TRIPS).max(REMEMBERED_MICROS_MIN)
-    }
-
-    /// Returns true if the rate is known: configured, or no longer growing.
-    const fn is_full(&self) -> bool {
-        self.configured.is_some() || self.full_rounds >= FULL_ROUNDS
+    /// Returns the number of bytes that may be in flight.
+    pub fn window(&self) -> u64 {
+        self.bytes.max(self.least_bytes())
     }
 
     /// Returns the configured or measured rate in bytes per second; zero while it is unknown.
     pub fn rate(&self) -> u64 {
-        self.configured.unwrap_or_else(|| self.rate.value())
+        match self.configured {
+            Some(configured) if self.was_congested => configured.min(self.rate.value()),
+            Some(configured) => configured,
+            None => self.rate.value(),
+        }
     }
 
     /// Returns the rate, unless it is only a lower bound because there was never enough to send.
@@ -201,88 +129,165 @@ impl SendWindow {
         self.is_full().then(|| self.rate())
     }
 
-    /// Returns the number of bytes that may be unacknowledged in the transport.
-    pub fn window(&self) -> u64 {
-        let least = self.packet_bytes.saturating_mul(SEND_WINDOW_PACKETS_MIN);
-        let (Some(rtt), rate @ 1..) = (self.rtt, self.rate()) else {
-            return SEND_WINDOW_BYTES_INITIAL.max(least);
-        };
-        let filled = in_micros(rate, rtt.micros.saturating_add(QUEUE_MICROS));
-        let window = if rtt.probe.is_some() {
-            in_micros(rate, rtt.micros).saturating_mul(3) / 4
+    pub(super) const fn packet_bytes(&self) -> u64 {
+        self.packet_bytes
+    }
+
+    /// Notes lost packets.
+    pub const fn on_lost(&mut self, bytes: u64) {
+        if let Some(round) = &mut self.round {
+            round.add_lost(bytes);
+        }
+    }
+
+    /// Notes that a router has marked a packet as congested.
+    pub const fn on_marked(&mut self) {
+        if let Some(round) = &mut self.round {
+            round.mark();
+        }
+    }
+
+    /// Applies acknowledgements.
+    pub fn on_delivered(&mut self, delivered: Delivered, now: Time) {
+        let rtt_micros = delivered.rtt_micros.max(1);
+        let rtt = self.rtt.get_or_insert(LeastRtt::new(rtt_micros, now));
+        rtt.add(rtt_micros, delivered.limited, now);
+        let is_measuring = rtt.is_measuring();
+        self.on_burst(delivered.bytes, now);
+        match &mut self.round {
+            Some(round) => round.add(Delivered { limited: delivered.limited || is_measuring, ..delivered }),
+            None => self.round = Some(Round::new(now)),
+        }
+        if let Some(round) = self.round.take_if(|round| round.is_over(rtt_micros, now)) {
+            self.round = Some(Round::new(now));
+            self.on_round(&round, now);
+        }
+        self.follow_target(delivered);
+    }
+
+    /// Moves the window towards its target. It at most doubles in a round trip, so that it causes no burst. It at most
+    /// halves, so that the sender never pauses, which would delay all tenants.
+    fn follow_target(&mut self, delivered: Delivered) {
+        let is_starting = self.full_rounds < FULL_ROUNDS;
+        let is_held = is_starting && (delivered.limited || self.is_long_queue(delivered.rtt_micros));
+        let most = if is_held { self.window() } else { self.window().saturating_add(delivered.bytes) };
+        let least = self.window().saturating_sub(delivered.bytes / 2);
+        self.bytes = self.target().clamp(least, most);
+    }
+
+    fn on_round(&mut self, round: &Round, now: Time) {
+        let rate = round.rate(now);
+        let least_rtt_micros = self.least_rtt_micros();
+        if !round.is_limited {
+            self.headroom.measure_jitter(round, least_rtt_micros);
+        }
+        if round.is_overrun(self.packet_bytes) {
+            self.headroom.on_overrun(least_rtt_micros);
+            self.retreat = None;
+            return self.slow_down(rate, now);
+        }
+        if !round.is_limited && self.is_long_queue(round.least_rtt_micros) {
+            self.headroom.give_up();
+            self.slow_down(rate, now);
+            return self.judge_retreat(round.least_rtt_micros, now);
+        }
+        self.retreat = None;
+        if round.is_limited && rate <= self.rate.value() {
+            return;
+        }
+        self.rate.add(rate, now, self.remembered());
+        if round.is_limited {
+            return;
+        }
+        if self.full_rounds >= FULL_ROUNDS {
+            self.needed.add(rate, now, self.remembered());
+            self.headroom.fit(round, least_rtt_micros);
+        } else if self.rate.value() >= self.full_rate.saturating_add(self.full_rate / 4) {
+            self.full_rate = self.rate.value();
+            self.full_rounds = 0;
+        } else {
+            self.full_rounds += 1;
+        }
+    }
+
+    fn slow_down(&mut self, rate: u64, now: Time) {
+        // A round that contains a stall has almost no rate, although the path is as fast as before.
+        let least = self.rate.value() / 2;
+        self.rate.replace(rate.max(least), now);
+        self.was_congested = true;
+        self.full_rounds = FULL_ROUNDS;
+    }
+
+    /// Ends a retreat that has not shortened the queue. That queue then counts as a part of the path.
+    fn judge_retreat(&mut self, rtt_micros: u64, now: Time) {
+        let retreat = self.retreat.get_or_insert(Retreat { bytes: self.bytes, rtt_micros, rounds: 0 });
+        retreat.rounds += 1;
+        retreat.rtt_micros = retreat.rtt_micros.max(rtt_micros);
+        let Some(retreat) = self.retreat.take_if(|retreat| retreat.rounds > RETREAT_ROUNDS) else { return };
+        if rtt_micros < retreat.rtt_micros / 8 * 7 {
+            return;
+        }
+        self.rtt = Some(LeastRtt::new(rtt_micros, now));
+        // The queue of TCP grows until it loses a packet, so only a window that also grows keeps its share.
+        let bytes = retreat.bytes.saturating_add(retreat.bytes / 4);
+        self.rate.replace(bytes.saturating_mul(1_000_000) / rtt_micros, now);
+    }
+
+    /// Measures the burst: the acknowledged bytes beyond the rate, since a time at which there were none.
+    fn on_burst(&mut self, bytes: u64, now: Time) {
+        let expected = in_micros(self.rate(), now.micros_since(self.burst_since));
+        if self.burst_bytes <= expected || !self.is_full() {
+            self.burst_since = now;
+            self.burst_bytes = 0;
+        }
+        self.burst_bytes += bytes;
+        if !self.is_full() {
+            return;
+        }
+        let expected = in_micros(self.rate(), now.micros_since(self.burst_since));
+        let ahead = self.burst_bytes.saturating_sub(expected).min(self.window());
+        self.burst.add(ahead, now, self.remembered());
+    }
+
+    /// Returns the window that suits the path.
+    fn target(&self) -> u64 {
+        let (Some(rtt), rate @ 1..) = (self.rtt, self.rate()) else { return SEND_WINDOW_BYTES_INITIAL };
+        let filled = in_micros(rate, rtt.micros().saturating_add(QUEUE_MICROS));
+        let target = if rtt.is_measuring() {
+            in_micros(rate, rtt.micros()).saturating_mul(3) / 4
         } else if self.is_full() {
             let burst_micros = if self.configured.is_some() { SEND_BURST_MICROS_MIN } else { self.needed.micros() };
-            filled.saturating_add(self.burst.value().min(in_micros(rate, burst_micros)))
+            let burst = self.burst.value().min(in_micros(rate, burst_micros));
+            filled.saturating_add(burst).saturating_add(in_micros(rate, self.headroom.micros()))
         } else {
-            filled.saturating_mul(2).max(SEND_WINDOW_BYTES_INITIAL)
+            // The rate is that of the last round, and the window has doubled since.
+            filled.saturating_mul(4).max(SEND_WINDOW_BYTES_INITIAL)
         };
-        window.max(least).min(SEND_WINDOW_BYTES_MAX)
-    }
-}
-
-/// Greatest recent value, of the last one to two periods. Periods without values do not count.
-#[derive(Clone, Copy, Debug, Default)]
-struct Greatest {
-    before: u64,
-    now: u64,
-    since: Time,
-}
-
-impl Greatest {
-    fn add(&mut self, value: u64, now: Time, period_micros: u64) {
-        if now.micros_since(self.since) > period_micros {
-            *self = Self { before: self.now, now: 0, since: now };
-        }
-        self.now = self.now.max(value);
+        target.min(SEND_WINDOW_BYTES_MAX)
     }
 
-    fn value(&self) -> u64 {
-        self.now.max(self.before)
-    }
-}
-
-/// Decision how much is added to the window for bursts.
-///
-/// A window that is too small for bursts lowers the rate, and the lower rate makes the window smaller. So less is added
-/// only while the rate is more than half of the rate with full additions. If it falls below that, full additions are
-/// made for [`BURST_PERIODS`], and the rate is learned afresh, since the path may have become slower.
-#[derive(Clone, Copy, Debug, Default)]
-struct NeededBurst {
-    /// True if less is added.
-    sparing: bool,
-    /// Number of periods before less is tried.
-    keep: u8,
-    /// Greatest rate of those periods and since.
-    known: u64,
-    period: Greatest,
-}
-
-impl NeededBurst {
-    /// Applies the rate of a round without idle time.
-    fn add(&mut self, rate: u64, now: Time, period_micros: u64) {
-        let ends = now.micros_since(self.period.since) > period_micros;
-        self.period.add(rate, now, period_micros);
-        if !ends {
-            return;
-        }
-        let seen = self.period.before;
-        if self.sparing && seen < self.known / 2 {
-            *self = Self { keep: BURST_PERIODS, period: self.period, ..Self::default() };
-            return;
-        }
-        self.known = self.known.max(seen);
-        self.sparing = self.keep == 0 && self.known > 0;
-        self.keep = self.keep.saturating_sub(1);
+    fn least_rtt_micros(&self) -> u64 {
+        self.rtt.map_or(0, |rtt| rtt.micros())
     }
 
-    /// Returns the most that may be added, in microseconds of the rate.
-    const fn micros(&self) -> u64 {
-        if self.sparing { SEND_BURST_MICROS_MIN } else { SEND_BURST_MICROS_MAX }
+    const fn least_bytes(&self) -> u64 {
+        self.packet_bytes.saturating_mul(SEND_WINDOW_PACKETS_MIN)
     }
-}
 
-fn per_second(bytes: u64, micros: u64) -> u64 {
-    bytes.saturating_mul(1_000_000) / micros.max(1)
+    fn is_long_queue(&self, rtt_micros: u64) -> bool {
+        let least_micros = self.least_rtt_micros();
+        let queue_micros = rtt_micros.saturating_sub(least_micros).saturating_sub(self.headroom.jitter_micros());
+        queue_micros > (least_micros / 4).max(LONG_QUEUE_MICROS_MIN)
+    }
+
+    fn remembered(&self) -> u64 {
+        self.least_rtt_micros().saturating_mul(REMEMBERED_ROUND_TRIPS).max(REMEMBERED_MICROS_MIN)
+    }
+
+    /// Returns true if the rate is known: configured, or no longer growing.
+    const fn is_full(&self) -> bool {
+        self.configured.is_some() || self.full_rounds >= FULL_ROUNDS
+    }
 }
 
 fn in_micros(rate: u64, micros: u64) -> u64 {

@@ -15,7 +15,7 @@ use super::super::control_stream::{ControlStream, RECHECK_MS, due};
 use super::super::ended::{Ended, close, closed, refined};
 use super::super::path::Path;
 use super::super::reader;
-use super::super::writer::UNREAD;
+use super::super::writer::without_window;
 use crate::context::Context;
 use crate::context::attach::queues::{Batch, TenantQueues};
 use crate::context::attach::{Admission, AttachPoint, AttachRefusal, Event};
@@ -201,16 +201,13 @@ async fn write(
         Ok(stream) => stream,
         Err(error) => return closed(&error),
     };
-    let mut window = Window::of(connection);
+    let Some(window) = Window::of(connection) else { return without_window() };
     while let Some(batch) = batches.recv().await {
         window.set_rate(link.inbox().with(|lanes| lanes.sched().shaped_rate()));
         window.mark_idle(false);
-        window.apply();
-        for mut write in batch {
-            match tokio::time::timeout(UNREAD, stream.write_all_chunks(&mut write.parts)).await {
-                Ok(Ok(())) => {}
-                Ok(Err(error)) => return Ended::new(Failure::Closed, error),
-                Err(_) => return Ended::new(Failure::Silent, "the peer does not read its data"),
+        for write in batch {
+            if let Err(error) = window.write(&mut stream, write.parts).await {
+                return error.into();
             }
         }
         let backlog = link.inbox().with(|lanes| lanes.sched().tenant_backlog(tenant));

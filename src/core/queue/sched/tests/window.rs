@@ -6,6 +6,9 @@ use super::Random;
 use crate::queue::sched::{Delivered, SendWindow};
 use crate::time::Time;
 
+mod bad_links;
+mod link;
+
 const PACKET: u64 = 1_200;
 const STEP_MICROS: u64 = 50;
 const MBIT: u64 = 1_000_000 / 8;

@@ -1,0 +1,192 @@
+//! Simulated link that several flows share. It has one buffer, and may lose, delay and hold packets.
+
+use std::collections::VecDeque;
+
+use super::super::Random;
+use crate::queue::sched::{Delivered, SendWindow};
+use crate::time::Time;
+
+const PACKET: u64 = 1_450;
+const STEP_MICROS: u64 = 250;
+
+pub(super) enum Sender {
+    Bridge(Box<SendWindow>),
+    /// TCP with Cubic (RFC 9438). Windows are in thousandths of a packet.
+    Cubic {
+        window: u64,
+        peak: u64,
+        lost_at: Option<u64>,
+    },
+}
+
+impl Sender {
+    pub(super) fn bridge() -> Self {
+        Self::Bridge(Box::new(SendWindow::new(PACKET)))
+    }
+
+    pub(super) const fn cubic() -> Self {
+        Self::Cubic { window: 10_000, peak: 0, lost_at: None }
+    }
+
+    fn window(&self) -> u64 {
+        match self {
+            Self::Bridge(window) => window.window(),
+            Self::Cubic { window, .. } => window * PACKET / 1_000,
+        }
+    }
+
+    fn on_packet(&mut self, packet: &Packet, now: u64) {
+        match self {
+            Self::Bridge(window) if packet.is_lost => window.on_lost(PACKET),
+            Self::Bridge(window) => {
+                let delivered = Delivered { bytes: PACKET, rtt_micros: now - packet.sent, limited: false };
+                window.on_delivered(delivered, Time(now));
+            }
+            Self::Cubic { window, peak, lost_at } if packet.is_lost => {
+                if lost_at.is_none_or(|lost_at| packet.sent > lost_at) {
+                    *peak = *window;
+                    *window = (*window * 7 / 10).max(2_000);
+                    *lost_at = Some(now);
+                }
+            }
+            Self::Cubic { window, lost_at: None, .. } => *window += 1_000,
+            Self::Cubic { window, peak, lost_at: Some(lost_at) } => {
+                // In milliseconds, the curve is 0.4 × (t − k)³ / 1,000,000 + peak.
+                let k = (0..).step_by(50).find(|k: &i64| k.pow(3) * 4 / 10_000_000 >= peak.cast_signed() * 3 / 10);
+                let t = ((now - *lost_at) / 1_000).cast_signed() - k.unwrap();
+                let curve = peak.saturating_add_signed(t.pow(3) * 4 / 10_000_000);
+                let like_reno = 530;
+                *window += curve.saturating_sub(*window).max(like_reno) * 1_000 / *window;
+            }
+        }
+    }
+}
+
+struct Packet {
+    sent: u64,
+    /// Time at which the sender learns its fate.
+    known: u64,
+    is_lost: bool,
+}
+
+struct Flow {
+    sender: Sender,
+    packets: VecDeque<Packet>,
+    /// Time from which pacing allows the next packet.
+    paced: u64,
+}
+
+pub(super) struct Link {
+    /// Bytes per second.
+    pub(super) rate: u64,
+    pub(super) rtt_micros: u64,
+    pub(super) buffer_micros: u64,
+    /// Packets of a thousand that are lost at random.
+    pub(super) loss: u64,
+    /// Longest random delay behind the buffer. Packets keep their order.
+    pub(super) jitter_micros: u64,
+    now: u64,
+    free_at: u64,
+    flows: Vec<Flow>,
+    random: Random,
+}
+
+/// Results of a run.
+#[derive(Debug)]
+pub(super) struct Seen {
+    /// Part of the link's rate that each flow got, in percent.
+    pub(super) percents: Vec<u64>,
+    /// Time in the buffer that 99 of 100 packets do not exceed.
+    pub(super) wait_micros: u64,
+    /// Packets of a hundred that found the buffer full.
+    pub(super) dropped_percent: u64,
+}
+
+impl Link {
+    /// Returns a link of 10 Mbit/s with one bridge. Its buffer holds a third of a second, as that of many routers does.
+    pub(super) fn new(rtt_ms: u64) -> Self {
+        let mut link = Self {
+            rate: 1_250_000,
+            rtt_micros: rtt_ms * 1_000,
+            buffer_micros: 333_000,
+            loss: 0,
+            jitter_micros: 0,
+            now: 0,
+            free_at: 0,
+            flows: Vec::new(),
+            random: Random(7),
+        };
+        link.add(Sender::bridge());
+        link
+    }
+
+    pub(super) fn add(&mut self, sender: Sender) {
+        self.flows.push(Flow { sender, packets: VecDeque::new(), paced: 0 });
+    }
+
+    pub(super) fn remove_last(&mut self) {
+        self.flows.pop();
+    }
+
+    pub(super) fn configure(&mut self, rate: u64) {
+        if let Sender::Bridge(window) = &mut self.flows[0].sender {
+            window.set_rate(Some(rate));
+        }
+    }
+
+    /// Holds all packets for this time.
+    pub(super) fn stall(&mut self, millis: u64) {
+        self.free_at = self.now + millis * 1_000;
+    }
+
+    pub(super) fn run(&mut self, seconds: u64) -> Seen {
+        let mut delivered = vec![0; self.flows.len()];
+        let mut waits = Vec::new();
+        let end = self.now + seconds * 1_000_000;
+        while self.now < end {
+            self.now += STEP_MICROS;
+            for (place, bytes) in delivered.iter_mut().enumerate() {
+                *bytes += self.acknowledge(place);
+                self.send(place, &mut waits);
+            }
+        }
+        let sent = waits.len();
+        let mut waits: Vec<u64> = waits.into_iter().flatten().collect();
+        waits.sort_unstable();
+        Seen {
+            percents: delivered.iter().map(|bytes| bytes * 100 / seconds / self.rate).collect(),
+            wait_micros: waits.get(waits.len() * 99 / 100).copied().unwrap_or(0),
+            dropped_percent: ((sent - waits.len()) * 100 / sent.max(1)) as u64,
+        }
+    }
+
+    fn acknowledge(&mut self, place: usize) -> u64 {
+        let flow = &mut self.flows[place];
+        let mut bytes = 0;
+        while flow.packets.front().is_some_and(|packet| packet.known <= self.now) {
+            let packet = flow.packets.pop_front().unwrap();
+            flow.sender.on_packet(&packet, self.now);
+            bytes += if packet.is_lost { 0 } else { PACKET };
+        }
+        bytes
+    }
+
+    /// Sends what the window allows. `waits` gets each packet's time in the buffer, or `None` if it was dropped.
+    fn send(&mut self, place: usize, waits: &mut Vec<Option<u64>>) {
+        let flow = &mut self.flows[place];
+        while flow.paced <= self.now && (flow.packets.len() as u64 + 1) * PACKET <= flow.sender.window() {
+            let gap = PACKET * self.rtt_micros * 2 / 3 / flow.sender.window();
+            flow.paced = flow.paced.max(self.now.saturating_sub(4 * gap)) + gap;
+            let wait = self.free_at.saturating_sub(self.now);
+            let is_dropped = wait > self.buffer_micros;
+            if !is_dropped {
+                self.free_at = self.now + wait + PACKET * 1_000_000 / self.rate;
+            }
+            waits.push((!is_dropped).then_some(wait));
+            // The delay changes every 20 ms, as that of a radio link does with its turns.
+            let jitter = Random(self.now / 20_000).next() % (self.jitter_micros + 1);
+            let is_lost = is_dropped || self.random.next() % 1_000 < self.loss;
+            flow.packets.push_back(Packet { sent: self.now, known: self.free_at + self.rtt_micros + jitter, is_lost });
+        }
+    }
+}

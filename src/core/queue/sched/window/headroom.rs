@@ -1,0 +1,70 @@
+//! Bytes in flight beyond `rate × least round trip`, in microseconds of the rate.
+//!
+//! Headroom finds a rate that has grown, and makes up for lost packets and for a delay that varies. It grows ever faster
+//! while the fastest packet of each round did not wait. A queue takes it away again.
+
+use super::round::Round;
+
+/// The first headroom, and the queue that counts as none, as parts of the round trip.
+const FIRST_ONE_IN: u64 = 64;
+/// Number of rounds without growth after headroom has overrun a path that shows no queue, such as a policer.
+const PAUSE_ROUNDS: u8 = 24;
+
+/// Headroom of one connection.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Headroom {
+    micros: u64,
+    /// Growth in the last round.
+    step_micros: u64,
+    paused_rounds: u8,
+    /// Smoothed distance between short and long round trips.
+    jitter_micros: u64,
+}
+
+impl Headroom {
+    pub(super) const fn micros(&self) -> u64 {
+        self.micros
+    }
+
+    pub(super) const fn jitter_micros(&self) -> u64 {
+        self.jitter_micros
+    }
+
+    /// Notes how much the round trips of a round with a full window differed.
+    pub(super) fn measure_jitter(&mut self, round: &Round, least_rtt_micros: u64) {
+        let jitter_micros = round.jitter_micros().min(least_rtt_micros);
+        self.jitter_micros = (self.jitter_micros * 7 + jitter_micros) / 8;
+    }
+
+    /// Applies a round with a full window and without congestion.
+    pub(super) fn fit(&mut self, round: &Round, least_rtt_micros: u64) {
+        self.paused_rounds = self.paused_rounds.saturating_sub(1);
+        let queue_micros =
+            round.least_rtt_micros.saturating_sub(least_rtt_micros.saturating_add(self.jitter_micros / 2));
+        let first_micros = least_rtt_micros / FIRST_ONE_IN;
+        if queue_micros > first_micros {
+            self.micros = self.micros.saturating_sub(queue_micros / 2);
+            self.step_micros = 0;
+        } else if self.paused_rounds == 0 {
+            // At most a quarter more than is in flight now, so that a full path gets only a short queue.
+            let used_micros = round.mean_rtt_micros().saturating_sub(least_rtt_micros);
+            let most = used_micros.saturating_add(least_rtt_micros / 4).min(least_rtt_micros);
+            self.step_micros = self.step_micros.saturating_mul(2).max(first_micros).min(most);
+            self.micros = self.micros.saturating_add(self.step_micros).min(most);
+        }
+    }
+
+    /// Gives up the headroom because of a long queue.
+    pub(super) const fn give_up(&mut self) {
+        self.micros = 0;
+        self.step_micros = 0;
+    }
+
+    /// Gives up the headroom because of heavy loss.
+    pub(super) const fn on_overrun(&mut self, least_rtt_micros: u64) {
+        if self.micros >= least_rtt_micros / 8 {
+            self.paused_rounds = PAUSE_ROUNDS;
+        }
+        self.give_up();
+    }
+}

@@ -1,0 +1,73 @@
+//! Recent peaks of the delivery rate and of bursts of acknowledgements.
+
+use crate::limits::{SEND_BURST_MICROS_MAX, SEND_BURST_MICROS_MIN};
+use crate::time::Time;
+
+/// Number of periods with full additions for bursts before smaller ones are tried.
+const BURST_PERIODS: u8 = 8;
+
+/// Greatest recent value, of the last one to two periods. Periods without values do not count.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Greatest {
+    before: u64,
+    now: u64,
+    since: Time,
+}
+
+impl Greatest {
+    pub(super) fn add(&mut self, value: u64, now: Time, period_micros: u64) {
+        if now.micros_since(self.since) > period_micros {
+            *self = Self { before: self.now, now: 0, since: now };
+        }
+        self.now = self.now.max(value);
+    }
+
+    /// Forgets all other values.
+    pub(super) const fn replace(&mut self, value: u64, now: Time) {
+        *self = Self { before: 0, now: value, since: now };
+    }
+
+    pub(super) fn value(&self) -> u64 {
+        self.now.max(self.before)
+    }
+}
+
+/// Decision how much is added to the window for bursts.
+///
+/// A window that is too small for bursts lowers the rate, and the lower rate makes the window smaller. So less is added
+/// only while the rate is more than half of the rate with full additions. If it falls below that, full additions are
+/// made for [`BURST_PERIODS`], and the rate is learned afresh, since the path may have become slower.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct NeededBurst {
+    /// True if less is added.
+    sparing: bool,
+    /// Number of periods before less is tried.
+    keep: u8,
+    /// Greatest rate of those periods and since.
+    known: u64,
+    period: Greatest,
+}
+
+impl NeededBurst {
+    /// Applies the rate of a round without idle time.
+    pub(super) fn add(&mut self, rate: u64, now: Time, period_micros: u64) {
+        let ends = now.micros_since(self.period.since) > period_micros;
+        self.period.add(rate, now, period_micros);
+        if !ends {
+            return;
+        }
+        let seen = self.period.before;
+        if self.sparing && seen < self.known / 2 {
+            *self = Self { keep: BURST_PERIODS, period: self.period, ..Self::default() };
+            return;
+        }
+        self.known = self.known.max(seen);
+        self.sparing = self.keep == 0 && self.known > 0;
+        self.keep = self.keep.saturating_sub(1);
+    }
+
+    /// Returns the most that may be added, in microseconds of the rate.
+    pub(super) const fn micros(&self) -> u64 {
+        if self.sparing { SEND_BURST_MICROS_MIN } else { SEND_BURST_MICROS_MAX }
+    }
+}

@@ -1,0 +1,91 @@
+//! Measurements of one round, which lasts at least a round trip.
+
+use super::Delivered;
+use crate::time::Time;
+
+/// Least length of a round, in microseconds. Shorter rounds would measure how a busy peer bundles acknowledgements.
+const ROUND_MICROS_MIN: u64 = 20_000;
+/// A round is congested if more than one of this many bytes was lost. Radio links lose less without being full.
+const LOST_ONE_IN: u64 = 8;
+/// Fewest lost packets that make a round congested. In a small window, fewer are chance.
+const LOST_PACKETS_MIN: u64 = 4;
+
+/// Acknowledgements and losses since a point in time.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Round {
+    since: Time,
+    bytes: u64,
+    lost_bytes: u64,
+    /// True if a router has marked a packet as congested (RFC 3168).
+    is_marked: bool,
+    /// True if the sender did not use its window at some time.
+    pub(super) is_limited: bool,
+    pub(super) least_rtt_micros: u64,
+    greatest_rtt_micros: u64,
+    /// Greatest distance from a round trip to a later and longer one, and to a later and shorter one.
+    rise_micros: u64,
+    fall_micros: u64,
+    /// Sum of the round trips of all bytes.
+    rtt_sum: u64,
+}
+
+impl Round {
+    pub(super) const fn new(since: Time) -> Self {
+        Self {
+            since,
+            bytes: 0,
+            lost_bytes: 0,
+            is_marked: false,
+            is_limited: false,
+            least_rtt_micros: u64::MAX,
+            greatest_rtt_micros: 0,
+            rise_micros: 0,
+            fall_micros: 0,
+            rtt_sum: 0,
+        }
+    }
+
+    pub(super) fn add(&mut self, delivered: Delivered) {
+        self.bytes = self.bytes.saturating_add(delivered.bytes);
+        self.is_limited |= delivered.limited;
+        self.least_rtt_micros = self.least_rtt_micros.min(delivered.rtt_micros);
+        self.greatest_rtt_micros = self.greatest_rtt_micros.max(delivered.rtt_micros);
+        self.rise_micros = self.rise_micros.max(delivered.rtt_micros - self.least_rtt_micros);
+        self.fall_micros = self.fall_micros.max(self.greatest_rtt_micros - delivered.rtt_micros);
+        self.rtt_sum = self.rtt_sum.saturating_add(delivered.rtt_micros.saturating_mul(delivered.bytes));
+    }
+
+    pub(super) const fn add_lost(&mut self, bytes: u64) {
+        self.lost_bytes = self.lost_bytes.saturating_add(bytes);
+    }
+
+    pub(super) const fn mark(&mut self) {
+        self.is_marked = true;
+    }
+
+    /// Returns true if a packet with this round trip was sent within the round, and the round is long enough.
+    pub(super) fn is_over(&self, rtt_micros: u64, now: Time) -> bool {
+        now.micros_since(self.since) >= rtt_micros.max(ROUND_MICROS_MIN)
+    }
+
+    /// Returns the delivered bytes per second.
+    pub(super) fn rate(&self, now: Time) -> u64 {
+        self.bytes.saturating_mul(1_000_000) / now.micros_since(self.since).max(1)
+    }
+
+    pub(super) fn mean_rtt_micros(&self) -> u64 {
+        self.rtt_sum / self.bytes.max(1)
+    }
+
+    /// Returns by how much the round trips went both up and down. A queue that only grows or shrinks is no jitter.
+    pub(super) fn jitter_micros(&self) -> u64 {
+        self.rise_micros.min(self.fall_micros)
+    }
+
+    /// Returns true if the path has marked packets, or has lost more than a bad link explains.
+    pub(super) const fn is_overrun(&self, packet_bytes: u64) -> bool {
+        let sent = self.bytes.saturating_add(self.lost_bytes);
+        let is_heavy = self.lost_bytes > sent / LOST_ONE_IN && self.lost_bytes >= LOST_PACKETS_MIN * packet_bytes;
+        is_heavy || self.is_marked
+    }
+}
