@@ -23,6 +23,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   cuts       in a cut of five minutes, every copy is delivered or counted, with real brokers and in 20 random meshes (7 min)
   join       a fabric renews itself for five years of a fast clock, and 2,000 agents join in a minute without delaying another tenant
              (run/tests/lifetimes_test.sh --years, run/tests/enrolment_test.sh in full, run/bench/join.sh; 30 min)
+  firewall   sites join and work through tinyproxy, Squid and HAProxy, and behind a firewall that drops UDP; errors name each obstacle
+             (run/tests/firewall_test.sh in full; needs root)
   turns      a search for the input that makes one turn of a broker cost most finds none above 2 million instructions
              (run/bench/turns.sh; searches for 10 min)
   power      the store opens with every answered commit after each of more than 8,000 simulated power cuts, in commits, checkpoints,
@@ -68,7 +70,7 @@ Each run takes a new seed for its random cases, and prints it. TEST_SEED=N repea
 END
 }
 
-PARTS=(release clients upgrade failover cuts join turns power flips cost kills cell timing modes matrix models http soak cellsoak differential
+PARTS=(release clients upgrade failover cuts join firewall turns power flips cost kills cell timing modes matrix models http soak cellsoak differential
     fuzz package manual rustdoc deny workflow msrv)
 
 # Targets of the release build for which no binary is named.
@@ -116,7 +118,7 @@ release_scripts() {
     for script in "$SOAK" "${BESIDE_SOAK[@]}"; do start_job "$script"; done
     JOBS_MAX=1
     for script in run/tests/*.sh; do
-        [[ $script == */nats_* || $script == */cell_test.sh || " $SOAK ${BESIDE_SOAK[*]} " == *" $script "* ]] || start_job "$script"
+        [[ $script == */nats_* || $script == */@(cell|firewall)_test.sh || " $SOAK ${BESIDE_SOAK[*]} " == *" $script "* ]] || start_job "$script"
     done
     start_job "$MESH_BIN" demo
     start_job run/bench/hop.sh
@@ -184,6 +186,9 @@ part_join() {
     run/bench/join.sh || failed=1
     return "$failed"
 }
+
+# shellcheck disable=SC2329
+part_firewall() { prepare ip namespaces openssl curl jq tinyproxy squid haproxy && MESH_BIN=$MESH_BIN run/tests/firewall_test.sh; }
 
 # shellcheck disable=SC2329
 part_fuzz() { require_machine && run/fuzz.sh; }

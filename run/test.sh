@@ -97,7 +97,7 @@ start_if_possible() {
 
 machine() {
     local essential=(cargo rustfmt clippy cc make flock prlimit kill openssl) others=(git shellcheck systemd-analyze python node postgres pgbouncer curl jq faketime)
-    $QUICK || others+=(node_20 nats_server promtool chromium ip namespaces)
+    $QUICK || others+=(node_20 nats_server promtool chromium ip namespaces tinyproxy)
     set_up_machine "${essential[@]}" "${others[@]}"
     require "${essential[@]}"
     if $COMPLETE; then require "${others[@]}"; fi
@@ -159,7 +159,7 @@ tests() {
 declare -A OPTIONS=(
     [insider_test]=--short [federation_failover_test]=--short
     [enrolment_test]=--short [on_call_test]=--short
-    [cell_test]=--short [http_test]=--short
+    [cell_test]=--short [http_test]=--short [firewall_test]=--short
     [tenant_namespacing_test]='--mode namespaced' [tenant_isolation_mesh_test]='--mode flat'
 )
 declare -A NEEDS=(
@@ -170,7 +170,7 @@ declare -A NEEDS=(
     [federation_failover_test]='ip namespaces' [one_way_loss_test]='ip namespaces'
     [streams_differential_test]='python openssl' [nats_workers_test]='python node openssl'
     [join_test]='python openssl jq ip namespaces' [regional_ca_mtls_test]='openssl jq' [enrolment_test]='openssl curl jq'
-    [cell_commands_test]='openssl curl jq postgres'
+    [cell_commands_test]='openssl curl jq postgres' [firewall_test]='jq ip namespaces tinyproxy'
     [page_test]='python node node_20 chromium promtool openssl curl jq faketime postgres'
     [on_call_test]='python jq'
     [security_foundation_test]='openssl jq' [sealed_messages_test]=jq [buckets_test]=python [sealed_test]='python jq'

@@ -39,6 +39,7 @@ mod output;
 mod owner;
 mod page;
 mod pki;
+mod proxy;
 mod publish;
 mod reach;
 mod reload;

@@ -25,7 +25,7 @@ services:
       default:
         aliases: ["${HUB_HOST:-hub}"]
     ports:
-      - "32020:32020" # machines that join and renew
+      - "32020:32020" # machines that join and renew, and tunnels of brokers without UDP
       - "32010:32010/udp" # other brokers
       - "32010:32010" # native clients
       - "32011:32011/udp" # native clients over QUIC

@@ -9,6 +9,7 @@ use anyhow::Context as _;
 use glocal_client::{Address, Client, ConnectError, ConnectOptions, Event, PemSource, ServerError};
 use glocal_core::deny::Deny;
 use glocal_core::text::shell_word;
+use glocal_enroll::with_proxy;
 use tokio::sync::broadcast::error::RecvError;
 
 use super::context::{self, Saved, Store};
@@ -138,7 +139,9 @@ impl ConnectArgs {
             }
         };
         if !self.server.is_empty() {
+            let proxy = options.addresses.iter().find_map(Address::proxy).cloned();
             options.addresses.clone_from(&self.server);
+            options = with_proxy(options, proxy.as_ref());
         }
         if let Some(cert) = &self.cert
             && let Some(key) = &self.key
@@ -171,12 +174,14 @@ fn new_options(servers: Vec<Address>, root: PathBuf) -> ConnectOptions {
 pub(crate) fn saved_options(name: &str, saved: Saved) -> anyhow::Result<ConnectOptions> {
     let server = |text: &String| text.parse().with_context(|| format!("context '{name}': server '{text}'"));
     let servers = saved.server.iter().map(server).collect::<anyhow::Result<_>>()?;
+    let proxy = saved.proxy().with_context(|| format!("context '{name}'"))?;
     let options = ConnectOptions { expected_node: saved.node, ..new_options(servers, saved.root) };
-    match (saved.cert, saved.key) {
-        (Some(cert), Some(key)) => Ok(options.identity(PemSource::File(cert), PemSource::File(key))),
-        (None, None) => Ok(options),
+    let options = match (saved.cert, saved.key) {
+        (Some(cert), Some(key)) => options.identity(PemSource::File(cert), PemSource::File(key)),
+        (None, None) => options,
         _ => anyhow::bail!("context '{name}': cert and key belong together"),
-    }
+    };
+    Ok(with_proxy(options, proxy.as_ref()))
 }
 
 /// Connects. An error contains a hint for the user.
@@ -193,7 +198,7 @@ pub(crate) async fn connect(options: ConnectOptions) -> anyhow::Result<Client> {
         }
         Err(error) => error,
     };
-    let specific = advice_on_hosts(&options, &error).await;
+    let specific = advice_on_hosts(&options, &error).await.or(advice_on_inspection(&options, &error).await);
     let specific = specific.or_else(|| advice_on_names(&options, &error)).or_else(|| advice_on_chain(&options, &error));
     match specific.or_else(|| advice(&error).map(str::to_owned)) {
         Some(text) => Err(error).hint(text),
@@ -254,9 +259,21 @@ async fn advice_on_hosts(options: &ConnectOptions, error: &ConnectError) -> Opti
     ))
 }
 
+/// Names the issuer of a certificate that no fabric has issued.
+async fn advice_on_inspection(options: &ConnectOptions, error: &ConnectError) -> Option<String> {
+    let address = each_error(error).iter().find_map(|error| match error {
+        ConnectError::Server { address, source } if *source == ServerError::Untrusted => Some(address),
+        _ => None,
+    })?;
+    Some(Box::pin(options.foreign_certificate(address)).await?.to_string())
+}
+
 /// Returns advice about an error, where there is any.
 pub(crate) fn advice(error: &ConnectError) -> Option<&'static str> {
     Some(match error {
+        _ if error.obstacle().is_some() => {
+            "'glocal context show' names the proxy, its password file, and the hosts that are dialled without it"
+        }
         ConnectError::Unreachable { .. } | ConnectError::Timeout { .. } => {
             "check that the broker is running, that the port is right, and that no firewall blocks it; 'glocal status' on \
              its machine shows its state"
@@ -360,7 +377,7 @@ mod tests {
     fn saved(key: Option<PathBuf>) -> Saved {
         let root = "/saved/root".into();
         let cert = Some("/saved/cert".into());
-        Saved { server: vec!["tls://saved:1".into()], root, cert, key, node: None }
+        Saved { server: vec!["tls://saved:1".into()], root, cert, key, ..Saved::default() }
     }
 
     #[test]

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::connect;
 use super::output::{self, Out};
+use super::proxy::{ProxyArgs, ProxyKeys};
 use super::{WithHint as _, usage};
 
 const EXAMPLES: &str = "\
@@ -42,7 +43,7 @@ pub(crate) struct Args {
 enum Verb {
     /// Saves a connection; an existing name needs --force.
     #[command(after_help = EXAMPLES)]
-    Add(AddArgs),
+    Add(Box<AddArgs>),
     /// Selects the current context, the default for all commands.
     Use {
         /// Name of the context.
@@ -109,10 +110,12 @@ struct AddArgs {
     /// Replaces a context of the same name.
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    proxy: ProxyArgs,
 }
 
 /// One saved connection.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Saved {
     /// Addresses of the brokers.
@@ -128,13 +131,34 @@ pub(crate) struct Saved {
     /// Name of the only acceptable broker.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) node: Option<String>,
+    /// URL of an HTTP proxy, without a password.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) proxy: Option<String>,
+    /// File with the proxy's password.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) proxy_password_file: Option<PathBuf>,
+    /// Hosts that are dialled without the proxy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) no_proxy: Option<String>,
+}
+
+impl Saved {
+    pub(crate) fn with_proxy(self, keys: ProxyKeys) -> Self {
+        let ProxyKeys { proxy, proxy_password_file, no_proxy } = keys;
+        Self { proxy, proxy_password_file, no_proxy, ..self }
+    }
+
+    pub(crate) fn proxy(&self) -> anyhow::Result<Option<glocal_client::dial::Proxy>> {
+        let Self { proxy, proxy_password_file, no_proxy, .. } = self.clone();
+        ProxyKeys { proxy, proxy_password_file, no_proxy }.proxy()
+    }
 }
 
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let store = Store::open()?;
     match args.verb {
-        Verb::Add(args) => add(&store, args),
+        Verb::Add(args) => add(&store, *args),
         Verb::Use { name } => {
             store.load(&name)?;
             store.set_current(&name)?;
@@ -164,6 +188,7 @@ fn add(store: &Store, args: AddArgs) -> anyhow::Result<ExitCode> {
         cert: args.cert.as_deref().map(absolute).transpose()?,
         key: args.key.as_deref().map(absolute).transpose()?,
         node: args.node,
+        ..Saved::default().with_proxy(args.proxy.keys()?)
     };
     store.save(&args.name, &saved)?;
     if args.make_current {
@@ -227,15 +252,18 @@ fn show(store: &Store, name: Option<&str>, json: bool) -> anyhow::Result<ExitCod
         object.insert("name".to_owned(), name.as_str().into());
     }
     let path = |p: Option<PathBuf>| p.map_or("-".to_owned(), |p| p.display().to_string());
-    let rows = [
+    let mut rows = vec![
         ("name", name),
         ("server", saved.server.join(",")),
         ("root", saved.root.display().to_string()),
         ("cert", path(saved.cert)),
         ("key", path(saved.key)),
         ("node", saved.node.unwrap_or_else(|| "-".to_owned())),
-    ]
-    .map(|(key, value)| vec![key.to_owned(), value]);
+    ];
+    rows.extend(saved.proxy.map(|url| ("proxy", url)));
+    rows.extend(saved.proxy_password_file.map(|file| ("proxy_password_file", path(Some(file)))));
+    rows.extend(saved.no_proxy.map(|hosts| ("no_proxy", hosts)));
+    let rows: Vec<_> = rows.into_iter().map(|(key, value)| vec![key.to_owned(), value]).collect();
     output::print(json, &value, |out| out.table(&["", ""], &rows))
 }
 
@@ -320,7 +348,11 @@ impl Store {
         // The version is checked above.
         table.remove("format");
         let one_line = |error: &toml::de::Error| error.to_string().lines().collect::<Vec<_>>().join(" ");
-        table.try_into().map_err(|error| anyhow::anyhow!("context file '{}': {}", path.display(), one_line(&error)))
+        let file = || format!("context file '{}'", path.display());
+        let saved: Saved = table.try_into().map_err(|error| anyhow::anyhow!("{}: {}", file(), one_line(&error)))?;
+        // This keeps a password in the URL from every command that shows the context.
+        saved.proxy().with_context(file)?;
+        Ok(saved)
     }
 
     fn named_or_current(&self, name: Option<&str>) -> anyhow::Result<(String, Saved)> {
@@ -411,7 +443,7 @@ mod tests {
             root: "/r.pem".into(),
             cert: Some("/c.pem".into()),
             key: Some("/k.pem".into()),
-            node: None,
+            ..Saved::default()
         }
     }
 
@@ -453,6 +485,17 @@ mod tests {
         std::fs::write(store.path("dev"), "server = []\nroot = 'r'\nsecret = 'x'\n").unwrap();
         let error = format!("{:#}", store.load("dev").unwrap_err());
         assert!(error.contains("dev.toml") && error.contains("secret"), "{error}");
+    }
+
+    #[test]
+    fn a_password_that_was_typed_into_a_context_is_in_no_error() {
+        let (_dir, store) = store();
+        store.save("dev", &saved()).unwrap();
+        for value in ["'http://a:hunter2@p:1'", "http://a:hunter2@p:1", "['a:hunter2@p:1']", "'socks5://a:hunter2@p'"] {
+            std::fs::write(store.path("dev"), format!("server = []\nroot = 'r'\nproxy = {value}\n")).unwrap();
+            let error = format!("{:#}", store.load("dev").unwrap_err());
+            assert!(error.contains("dev.toml") && !error.contains("hunter2"), "{error}");
+        }
     }
 
     #[test]

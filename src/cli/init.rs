@@ -1,7 +1,7 @@
 //! `glocal init`: makes a fabric with one broker, which is its controller, and starts it.
 
 use std::io::ErrorKind;
-use std::net::{IpAddr, UdpSocket};
+use std::net::{IpAddr, TcpListener, UdpSocket};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -23,7 +23,7 @@ use serde_json::json;
 
 use super::control::{ChangeArgs, Control, advised};
 use super::failure::with_hint;
-use super::join::keys::{Keys, Stored};
+use super::join::keys::{Keys, Stored, Way};
 use super::output::{self, complain};
 use super::site::{Paths, Site, SiteArgs, quoted, taken_port};
 use super::usage;
@@ -33,6 +33,7 @@ Examples:
   glocal init                                      a fabric on this machine only, to try things
   glocal init --host hq.example --tenant acme      a fabric that other machines can join
   glocal init --dir state --port 4000 --nats-port 4222 --enroll-port 4020
+  glocal init --host hq.example --single-port 443  for sites that may dial only port 443
   glocal init --host hq.example --enroll-address hq.example:443   port 443 is forwarded to this machine's 32020
 
 It makes the keys, a broker with streams and a NATS port, and a context for the agent 'admin' of the first tenant.
@@ -67,6 +68,9 @@ pub(crate) struct Args {
     /// Address that other machines dial instead of --enroll-port, if a router or a container forwards it.
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     enroll_address: Option<HostPort>,
+    /// Address that other machines dial instead of --single-port, if an ingress or a container forwards it.
+    #[arg(long, value_name = "HOST:PORT", value_parser = address, requires = "single_port")]
+    single_address: Option<HostPort>,
     #[command(flatten)]
     site: SiteArgs,
     /// Only writes the files.
@@ -89,6 +93,17 @@ pub(crate) struct PortArgs {
     /// TCP port of NATS clients; 4222 by default.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) nats_port: Option<u16>,
+    /// One more TCP port, such as 443, that serves other brokers, native clients and, on the controller, machines that join.
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) single_port: Option<u16>,
+}
+
+impl Args {
+    /// Returns the listeners that have a public address.
+    fn public(&self) -> Vec<(Listener, &HostPort)> {
+        let given = [(Listener::Single, &self.single_address), (Listener::Enroll, &self.enroll_address)];
+        given.into_iter().filter_map(|(listener, address)| Some((listener, address.as_ref()?))).collect()
+    }
 }
 
 /// Parses a host that others can dial.
@@ -163,23 +178,25 @@ fn create(args: &Args, control: &Control) -> anyhow::Result<Plan> {
     if let Some(first) = tenants.first_mut() {
         first.administrators.push(NodeId::new(region.clone(), label_name(ADMINISTRATOR)?));
     }
-    let PortArgs { port, nats_port } = args.ports;
+    let PortArgs { port, nats_port, single_port } = args.ports;
     warn_of_foreign_addresses(&args.hosts);
     let mut hosts = args.hosts.clone();
     if hosts.is_empty() {
-        hosts.extend(args.enroll_address.iter().map(|address| address.host().to_owned()));
+        hosts.extend(args.public().first().map(|(_, address)| address.host().to_owned()));
     }
-    let broker = NewBroker { id: args.name.clone(), hosts, port, nats_port };
+    let broker = NewBroker { id: args.name.clone(), hosts, port, nats_port, single_port };
     let mut text = first_plan(&args.fabric, &broker, args.enroll_port, &tenants);
-    if let Some(address) = &args.enroll_address {
+    for (listener, address) in args.public() {
         let mut draft = Draft::new(&text, control.directory.parse(&text).map_err(advised)?)?;
-        draft.set_enroll_address(address);
+        draft.set_controller_address(listener, address);
         text = draft.text();
     }
 
     let plan = control.directory.parse(&text).map_err(advised)?;
     if !args.no_start {
-        check_ports(plan.controller().context("the plan has no controller")?)?;
+        let node = plan.controller().context("the plan has no controller")?;
+        check_ports(node)?;
+        check_privilege(node)?;
     }
     site.create()?;
     site.as_owner(|| {
@@ -209,11 +226,24 @@ fn check_ports(node: &NodePlan) -> anyhow::Result<()> {
         Listener::Native | Listener::Quic | Listener::Bridge => Some("--port"),
         Listener::Nats => Some("--nats-port"),
         Listener::Enroll => Some("--enroll-port"),
-        Listener::NatsWs | Listener::Http | Listener::Single => None,
+        Listener::Single => Some("--single-port"),
+        Listener::NatsWs | Listener::Http => None,
     };
     let other = flag.map(|flag| format!(", or pass another {flag}")).unwrap_or_default();
     let error = anyhow::anyhow!("another program uses port {port}, which would be this broker's {}", listener.key());
     Err(with_hint(error, format!("nothing was written; stop that program{other}")))
+}
+
+/// Refuses a single port that this user may not open. Most systems keep the ports below 1024 for root.
+fn check_privilege(node: &NodePlan) -> anyhow::Result<()> {
+    let Some(port) = node.ports.get(Listener::Single) else { return Ok(()) };
+    if !TcpListener::bind((node.listen, port)).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
+        return Ok(());
+    }
+    let hint = format!(
+        "nothing was written; use the package's service, or forward the port: --single-port 8443 --single-address HOST:{port}"
+    );
+    Err(with_hint(anyhow::anyhow!("this user may not open port {port}, which needs CAP_NET_BIND_SERVICE"), hint))
 }
 
 /// Completes an interrupted first call, and warns of flags that come too late.
@@ -226,10 +256,13 @@ fn resume(args: &Args, control: &Control) -> anyhow::Result<Plan> {
         Ok(control.directory.applied()?)
     })?;
     let node = plan.controller().context("the plan has no controller")?;
+    let is_moved = |listener, given: &Option<HostPort>| given.is_some() && *given != node.client_address(listener);
     let differences = [
         ("--host", args.hosts.iter().any(|host| !node.hosts.contains(host))),
         ("--tenant", args.tenants.iter().any(|tenant| plan.tenant(tenant.as_str()).is_none())),
-        ("--enroll-address", args.enroll_address.is_some() && args.enroll_address != plan.controller_address()),
+        ("--enroll-address", is_moved(Listener::Enroll, &args.enroll_address)),
+        ("--single-address", is_moved(Listener::Single, &args.single_address)),
+        ("--single-port", args.ports.single_port.is_some_and(|port| Some(port) != node.ports.get(Listener::Single))),
         ("--port", args.ports.port.is_some_and(|port| port != node.ports.number(Listener::Native))),
         ("--nats-port", args.ports.nats_port.is_some_and(|port| Some(port) != node.ports.get(Listener::Nats))),
     ];
@@ -298,7 +331,7 @@ fn first_context(control: &Control, keys: &Keys, plan: &Plan, node: &NodePlan) -
         servers: vec![address(node.ports.number(Listener::Native))?],
         nats: node.ports.get(Listener::Nats).map(address).transpose()?.into_iter().collect(),
     };
-    keys.store(&origin, None, &root, &chain, &brokers).map(Some)
+    keys.store(&origin, None, &root, &chain, &Way { brokers, proxy: None }).map(Some)
 }
 
 fn next_steps(control: &Control, plan: &Plan, node: &NodePlan, context: Option<&Stored>) -> String {
@@ -315,6 +348,9 @@ fn next_steps(control: &Control, plan: &Plan, node: &NodePlan, context: Option<&
         node.ports.get(Listener::Nats).map_or_else(|| "none".to_owned(), |port| port.to_string()),
         node.ports.number(Listener::Enroll),
     );
+    if let Some(address) = node.client_address(Listener::Single) {
+        text += &format!("Brokers and native clients of other sites need only TCP to {address}.\n");
+    }
     if let Some(stored) = context {
         text += &format!(
             "\nThe context '{}' is an administrator of tenant '{tenant}'. Try:\n  \

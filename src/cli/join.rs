@@ -4,12 +4,14 @@ use std::io::Read as _;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use glocal_client::dial::{DialError, Proxy};
 use glocal_core::limits::TOKEN_INPUT_BYTES_MAX;
 use glocal_enroll::{Applicant, EnrollError, Token};
 
 use super::connect::block_on;
 use super::failure::with_hint;
 use super::output::complain;
+use super::proxy::ProxyArgs;
 use super::site::SiteArgs;
 use super::{context, usage};
 
@@ -24,10 +26,12 @@ Examples:
   glocal join glocal1,hq.example:32020,…           the line from 'glocal token create'
   glocal join - < token.txt                        keeps the token out of the list of processes
   glocal join TOKEN --name press --json | jq .cert
+  glocal join TOKEN --proxy http://ward@proxy.internal:3128 --proxy-password-file FILE
 
 An agent's token gives a context, and PEM files for NATS libraries. A broker's token starts a broker: the service, if you are root
 and have the package, otherwise in the foreground or with --detach. The private key is made here, and never leaves this machine.
-It warns if renewals cannot reach the controller, or if a broker's peers do not answer over UDP.
+It warns if renewals cannot reach the controller, or if a broker can reach a peer neither over UDP nor over TCP.
+HTTPS_PROXY and NO_PROXY are the defaults of --proxy and --no-proxy. The proxy is saved, and its password goes into a private file.
 You can repeat the command: after a failure it continues, and afterwards it only starts the broker.";
 
 /// Time for which a controller may be out of reach.
@@ -60,6 +64,8 @@ pub(crate) struct Args {
     /// Prints one JSON document.
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    proxy: ProxyArgs,
 }
 
 impl std::fmt::Debug for Args {
@@ -88,11 +94,20 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     if let Ok(keys) = keys::Keys::open()
         && let Some(stored) = keys.find(&id, args.name.as_deref())?
     {
-        return agent::show(&stored, args.json, &[]);
+        return agent::show_again(&stored, &args);
     }
 
-    let applicant = block_on(patiently(|| Applicant::new(token.clone())))?;
-    if applicant.purpose().broker { broker::join(&applicant, &id, &args) } else { agent::join(&applicant, &id, &args) }
+    let proxy = args.proxy.for_join(&token.controller)?;
+    let applicant = block_on(patiently(|| Applicant::through(token.clone(), proxy.as_ref())))?;
+    let join = if applicant.purpose().broker { broker::join } else { agent::join };
+    join(&applicant, &id, &args, proxy.as_ref())
+}
+
+/// Returns a warning if `--proxy` differs from the proxy in a file that the command does not change.
+fn unsaved_proxy(args: &Args, saved: Option<&Proxy>, file: &str) -> Option<String> {
+    args.proxy
+        .contradicts(saved)
+        .then(|| format!("--proxy is not saved, because {file} exists; set the key proxy there"))
 }
 
 /// Prints the warnings of the checks. The machine has joined, so they are no errors.
@@ -140,7 +155,8 @@ async fn repeat<T, F: Future<Output = Result<T, EnrollError>>>(
             Err(error) => error,
         };
         let patience = if matches!(error, EnrollError::NotReady(_)) { NOT_READY_PATIENCE } else { out_of_reach };
-        if !error.is_transient() || began.elapsed() > patience {
+        let is_lasting = !error.is_transient() || error.obstacle().is_some_and(DialError::is_lasting);
+        if is_lasting || began.elapsed() > patience {
             return Err(advised(error));
         }
         if told != error.to_string() {
@@ -154,11 +170,16 @@ async fn repeat<T, F: Future<Output = Result<T, EnrollError>>>(
 /// Adds the next step to an error of a call to the controller.
 fn advised(error: EnrollError) -> anyhow::Error {
     let hint = match &error {
+        _ if error.obstacle().is_some_and(DialError::is_of_proxy) => {
+            "a join takes --proxy http://USER@HOST:PORT with --proxy-password-file FILE, or --proxy none; other commands use the \
+             proxy in 'glocal context show'"
+        }
         EnrollError::Unreachable { address, .. } if glocal_fabric::plan::loopback(address.host()).is_some() => {
             "check that the controller runs; with a loopback address, it must be on this machine"
         }
         EnrollError::Unreachable { .. } => {
-            "check that the controller runs, that this is its address, and that a firewall lets TCP pass to this port"
+            "check that the controller runs, that this is its address, and that a firewall lets TCP pass to this port; behind a \
+             proxy, join with --proxy URL"
         }
         EnrollError::NoAnswer { .. } | EnrollError::NotReady(_) => "run the same command again",
         EnrollError::Untrusted { .. } => "another server or fabric may be at this address, or a proxy that ends TLS",

@@ -4,9 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use glocal_client::{ConnectOptions, PemSource};
-use glocal_enroll::{
-    Chain, Controller, Renewal, api, check_writable, keep_renewed, renew, renew_if_due, request_renewal,
-};
+use glocal_enroll::{Chain, Controller, Renewal, check_writable, keep_renewed, renew, renew_if_due, request_renewal};
 use glocal_fabric::apply::now;
 use glocal_fabric::inspect::date;
 use serde_json::json;
@@ -30,8 +28,9 @@ Brokers and other commands renew by themselves. The package has a timer: systemc
 
 Exit codes: 0 no renewal has failed, 1 one has, 2 wrong usage.";
 
-/// Longest delay of a command for a renewal, while its certificate still works.
-const EARLY_PATIENCE: Duration = Duration::from_secs(2);
+/// Longest delay of a command for a renewal, while its certificate still works. A call takes four round trips, which is 2.4 s by
+/// satellite, and a lost packet adds a second or two.
+const EARLY_PATIENCE: Duration = Duration::from_secs(5);
 /// The same if it has expired. A controller waits up to a minute after its start.
 const LATE_PATIENCE: Duration = Duration::from_secs(70);
 /// Interval at which `--watch` looks for new contexts.
@@ -153,7 +152,7 @@ async fn renew_one(store: &Store, name: &str, force: bool) -> anyhow::Result<Ren
     let renewal = when_ready(attempt).await?;
     // The certificate is valid, so a controller that is down is no failure.
     if let Ok(controller) = Controller::of(&options)
-        && let Ok(Ok(brokers)) = tokio::time::timeout(EARLY_PATIENCE, controller.get(api::BROKERS)).await
+        && let Ok(Ok(brokers)) = tokio::time::timeout(EARLY_PATIENCE, controller.brokers()).await
         && Keys::open()?.update_brokers(name, brokers)?
     {
         complain("note", &format!("{name}: its region has other brokers now; 'glocal context show {name}' lists them"));

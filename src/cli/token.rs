@@ -73,7 +73,7 @@ enum Command {
 #[command(group = clap::ArgGroup::new("holder").required(true))]
 struct CreateArgs {
     /// Name of the agent. A final '*' becomes random letters.
-    #[arg(long, value_name = "TENANT/REGION/NAME", group = "holder", conflicts_with_all = ["hosts", "tenants", "via", "port", "nats_port"])]
+    #[arg(long, value_name = "TENANT/REGION/NAME", group = "holder", conflicts_with_all = ["hosts", "tenants", "via", "port", "nats_port", "single_port"])]
     agent: Option<String>,
     /// Name of the broker. A new region is added.
     #[arg(long, value_name = "REGION/NAME", group = "holder", value_parser = node_name)]
@@ -210,8 +210,8 @@ pub(super) fn add_broker(id: &NodeId, args: &BrokerArgs, change: &ChangeArgs, js
 fn create_for_broker(control: &Control, id: &NodeId, args: &BrokerArgs, uses: u32) -> anyhow::Result<CreatedToken> {
     let purpose = Purpose { broker: true, name: id.to_string() };
     Issuer::check_terms(&purpose, uses, args.ttl.as_secs())?;
-    let PortArgs { port, nats_port } = args.ports;
-    let broker = NewBroker { id: id.clone(), hosts: args.hosts.clone(), port, nats_port };
+    let PortArgs { port, nats_port, single_port } = args.ports;
+    let broker = NewBroker { id: id.clone(), hosts: args.hosts.clone(), port, nats_port, single_port };
     let has_joined = glocal_controller::directory::reports::read(&control.directory, id).is_some();
     let before = control.directory.applied()?;
     let changed = control.edit(|draft| {

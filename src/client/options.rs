@@ -337,6 +337,13 @@ impl ConnectOptions {
     /// # Errors
     /// [`ConnectError`] with the file's name.
     pub fn check(&self) -> Result<(), ConnectError> {
+        for proxy in self.addresses.iter().filter_map(Address::proxy) {
+            proxy.check().map_err(|error| ConnectError::ReadFile {
+                what: "password of the proxy",
+                file: proxy.to_string(),
+                source: error.into(),
+            })?;
+        }
         crate::tls::config(self).map(drop)
     }
 }

@@ -24,7 +24,7 @@ use glocal_fabric::pki::Ca;
 use glocal_fabric::plan::NodePlan;
 use glocal_fabric::{Above, Applied, ApplyError, Event, FileError, Options, Plan, Renew, Running, issue};
 use glocal_files::{SECRET, SECRET_DIRECTORY, make_directory};
-use glocal_node::config::{ADDRESSES, Config, ConfigErrors};
+use glocal_node::config::{ADDRESSES, Config, ConfigErrors, TUNNELS};
 
 use self::removed::Removed;
 pub use self::restored::Missed;
@@ -332,7 +332,8 @@ impl Turn<'_> {
     /// Gives the controller the addresses that other brokers fetch.
     fn write_own_addresses(&self, plan: &Plan) -> Result<(), FileError> {
         let Some(controller) = plan.controller() else { return Ok(()) };
-        write_addresses(&self.directory.state, &addresses_of(plan, &controller.id)).map(drop)
+        let (addresses, tunnels) = (addresses_of(plan, &controller.id), tunnels_of(plan, &controller.id));
+        write_addresses(&self.directory.state, &addresses, &tunnels).map(drop)
     }
 }
 
@@ -362,23 +363,33 @@ pub fn settings_of(node: &NodePlan, operator: &str) -> NodeSettings {
 /// Addresses of edges, by the edge's name.
 pub type Addresses = std::collections::BTreeMap<String, String>;
 
-/// Returns the addresses that a broker dials.
+/// Returns the addresses that a broker dials over UDP.
 pub(crate) fn addresses_of(plan: &Plan, node: &NodeId) -> Addresses {
     let dialled = plan.edges.iter().filter(|edge| edge.dial == *node);
-    dialled.map(|edge| (edge.name.to_string(), edge.address.clone())).collect()
+    dialled.filter_map(|edge| Some((edge.name.to_string(), edge.udp_address()?.to_owned()))).collect()
 }
 
-/// Stores addresses in a broker's `state_dir`. Returns true if they have changed.
+/// Returns the addresses at which a broker opens tunnels.
+pub(crate) fn tunnels_of(plan: &Plan, node: &NodeId) -> Addresses {
+    let dialled = plan.edges.iter().filter(|edge| edge.dial == *node);
+    dialled.filter_map(|edge| Some((edge.name.to_string(), plan.tunnel_address(edge)?.to_string()))).collect()
+}
+
+/// Stores the addresses over UDP and those of tunnels in a broker's `state_dir`. Returns true if they have changed.
 ///
 /// # Errors
 /// [`FileError`].
-pub fn write_addresses(state: &Path, addresses: &Addresses) -> Result<bool, FileError> {
+pub fn write_addresses(state: &Path, addresses: &Addresses, tunnels: &Addresses) -> Result<bool, FileError> {
+    let has_new_tunnels = write_list(&state.join(TUNNELS), tunnels)?;
+    Ok(write_list(&state.join(ADDRESSES), addresses)? || has_new_tunnels)
+}
+
+fn write_list(path: &Path, addresses: &Addresses) -> Result<bool, FileError> {
     let text: String = addresses.iter().map(|(edge, address)| format!("{edge} {address}\n")).collect();
-    let path = state.join(ADDRESSES);
-    if std::fs::read(&path).unwrap_or_default() == text.as_bytes() {
+    if std::fs::read(path).unwrap_or_default() == text.as_bytes() {
         return Ok(false);
     }
-    write(&path, text.as_bytes())?;
+    write(path, text.as_bytes())?;
     Ok(true)
 }
 

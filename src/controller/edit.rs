@@ -47,6 +47,8 @@ pub struct NewBroker {
     pub port: Option<u16>,
     /// Port of NATS clients.
     pub nats_port: Option<u16>,
+    /// TCP port of tunnels, native clients and enrolment together.
+    pub single_port: Option<u16>,
 }
 
 impl NewBroker {
@@ -56,7 +58,8 @@ impl NewBroker {
             Listener::Native | Listener::Bridge => self.port.map(i64::from),
             Listener::Quic => self.port.map(|port| i64::from(port) + 1),
             Listener::Nats => self.nats_port.map(i64::from),
-            Listener::NatsWs | Listener::Http | Listener::Single | Listener::Enroll => None,
+            Listener::Single => self.single_port.map(i64::from),
+            Listener::NatsWs | Listener::Http | Listener::Enroll => None,
         }
     }
 }
@@ -129,11 +132,12 @@ impl Draft {
         self.document.to_string()
     }
 
-    /// Gives the controller a public address for tokens and renewals.
-    pub fn set_enroll_address(&mut self, address: &glocal_core::name::HostPort) {
+    /// Gives a listener of the controller a public address.
+    pub fn set_controller_address(&mut self, listener: Listener, address: &glocal_core::name::HostPort) {
+        let Some(key) = listener.address_key() else { return };
         for table in tables(&mut self.document, "node").filter(|table| table.contains_key(Listener::Enroll.key())) {
             extend(table, "hosts", [address.host()]);
-            table.insert("enroll_address", value(address.to_string()));
+            table.insert(key, value(address.to_string()));
         }
     }
 

@@ -11,7 +11,7 @@ use glocal_client::{ConnectOptions, PemSource};
 use glocal_core::access::bundle::KNOWN_EXTENSIONS;
 use glocal_core::time::Time;
 use glocal_enroll::api::{self, NodeFiles};
-use glocal_enroll::{Chain, Controller, EnrollError, replace_file, request_renewal};
+use glocal_enroll::{Chain, Controller, EnrollError, replace_file, request_renewal, with_proxy};
 use glocal_fabric::FileError;
 use glocal_fabric::diff::join;
 use glocal_node::config::{Config, RENEWED_CERTIFICATE};
@@ -196,7 +196,7 @@ fn store_files(config: &Config, files: &NodeFiles, bundle: &[u8]) -> Result<bool
     if is_own {
         write(&config.bundle, bundle).map_err(of_file)?;
     }
-    write_addresses(&config.state_dir, &files.addresses).map_err(of_file)
+    write_addresses(&config.state_dir, &files.addresses, &files.tunnels).map_err(of_file)
 }
 
 async fn keep_renewing(context: &Context) {
@@ -251,7 +251,9 @@ fn store_certificate(config: &Config, chain: &Chain) -> Result<(), EnrollError> 
 fn credentials(config: &Config) -> Result<ConnectOptions, EnrollError> {
     let key = config.node_key.read().map_err(|error| EnrollError::Key(error.to_string()))?;
     let options = ConnectOptions::new(Vec::new(), PemSource::File(config.fabric_root.clone()));
-    Ok(options.identity(PemSource::File(config.node_certificate.clone()), PemSource::Text(key.reveal().to_owned())))
+    let options =
+        options.identity(PemSource::File(config.node_certificate.clone()), PemSource::Text(key.reveal().to_owned()));
+    Ok(with_proxy(options, config.proxy.as_ref()))
 }
 
 fn of_file(error: FileError) -> EnrollError {

@@ -13,7 +13,7 @@ use glocal_core::access::bundle::{Bundle, Connection};
 use glocal_core::access::identity::{KeyId, LeafName};
 use glocal_core::deny::Deny;
 use glocal_core::limits::RENEWAL_GRACE_SECONDS;
-use glocal_core::name::{Label, NodeId};
+use glocal_core::name::{HostPort, Label, NodeId};
 use glocal_core::time::UnixTime;
 use glocal_enroll::Chain;
 use glocal_fabric::Plan;
@@ -66,7 +66,8 @@ impl Issuer<'_> {
     pub fn issue(&self, holder: &Holder, key: &PublicKey) -> Result<Chain, Refusal> {
         let request = self.request(holder)?;
         let ca = self.authority(&request.region)?;
-        self.sign(&ca, &request, key, start_of_validity(Some(self.bundle), &request, self.now))
+        let start = start_of_validity(Some(self.bundle), &request, self.now);
+        self.sign(&ca, &request, key, start, self.plan.controller_address())
     }
 
     /// Renews the certificate of a peer that has proved to have its key.
@@ -102,7 +103,8 @@ impl Issuer<'_> {
 
         // A revocation that is on its way to the controller covers all that start five minutes ago, and so this one, too.
         let start = issued.max(UnixTime(self.now.0 - BACKDATE_SECONDS));
-        let chain = self.sign(&ca, &self.request(&holder)?, key, start)?;
+        let controller = self.plan.renewed_controller_address(glocal_pki::controller::of(old).as_ref());
+        let chain = self.sign(&ca, &self.request(&holder)?, key, start, controller)?;
         self.note(&chain);
         Ok((holder, chain))
     }
@@ -170,8 +172,14 @@ impl Issuer<'_> {
         })
     }
 
-    fn sign(&self, ca: &Ca, request: &LeafRequest, key: &PublicKey, start: UnixTime) -> Result<Chain, Refusal> {
-        let controller = self.plan.controller_address();
+    fn sign(
+        &self,
+        ca: &Ca,
+        request: &LeafRequest,
+        key: &PublicKey,
+        start: UnixTime,
+        controller: Option<HostPort>,
+    ) -> Result<Chain, Refusal> {
         let leaf = pki::issue_from(ca, request, key, start, self.now, controller.as_ref())?;
         let chain = Chain::new(vec![leaf, ca.der().clone()]).ok_or(pki::PkiError::Malformed)?;
         self.admit(chain.name(), key_id(ca)?)?;

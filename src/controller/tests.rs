@@ -4,6 +4,7 @@ mod certificates;
 mod changes;
 mod lookups;
 mod rights;
+mod single_port;
 mod sites;
 
 use glocal_core::access::bundle::Revocation;
@@ -55,7 +56,7 @@ fn tenant(name: &str, regions: &[&str]) -> NewTenant {
 }
 
 fn broker(name: &str, host: &str) -> NewBroker {
-    NewBroker { id: node(name), hosts: vec![host.to_owned()], port: None, nats_port: None }
+    NewBroker { id: node(name), hosts: vec![host.to_owned()], port: None, nats_port: None, single_port: None }
 }
 
 fn key() -> PublicKey {

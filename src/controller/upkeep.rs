@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use glocal_core::access::bundle::BundleState;
 use glocal_core::limits::{AUTHORITY_WARNING_SECONDS, CERTIFICATE_AHEAD_SECONDS_MAX};
+use glocal_core::listener::Listener;
 use glocal_core::time::{Time, UnixTime};
 use glocal_enroll::Chain;
 use glocal_fabric::issue::read_certificates;
@@ -91,6 +92,7 @@ pub(crate) async fn run(controller: Arc<Controller>) {
             });
             let [plan, authority] = found.await.unwrap_or_default();
             context.enrolment.set_warning("plan", plan);
+            context.enrolment.set_warning("single port", single_port_warning(&controller.plan(), &context.config()));
             context.enrolment.set_warning("authorities", authority);
         }
         if now >= next_sweep {
@@ -139,6 +141,17 @@ fn plan_warning(directory: &Directory) -> Option<String> {
     let plan = directory.plan_path();
     (!directory.is_applied())
         .then(|| format!("{} has changes that are not applied; run 'glocal fabric apply'", plan.display()))
+}
+
+/// No apply changes the controller's configuration, so tokens could name a port that is closed.
+fn single_port_warning(plan: &Plan, config: &Config) -> Option<String> {
+    let planned = plan.controller()?.ports.get(Listener::Single)?;
+    config.ports.get(Listener::Single).is_none().then(|| {
+        format!(
+            "tokens and edges name the plan's single_port, but it is closed; add single_port = {planned} to this broker's \
+             configuration, and restart it"
+        )
+    })
 }
 
 fn authority_warning(directory: &Directory, plan: &Plan, now: UnixTime) -> Option<String> {

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub const TOKEN: &str = "/glocal/v1/token";
 /// Route of a broker's bundle and addresses.
 pub const NODE: &str = "/glocal/v1/node";
-/// Route of the brokers that an agent should dial.
+/// Route of the brokers that an agent should dial. An agent behind a proxy adds the query `via=proxy`.
 pub const BROKERS: &str = "/glocal/v1/brokers";
 /// Route of the certificates of an agent. `/<region>/<name>` follows it.
 pub const AGENTS: &str = "/glocal/v1/agents";
@@ -54,6 +54,10 @@ pub struct NodeFiles {
     pub bundle: String,
     /// Addresses of the edges that the broker dials, by the edge's name.
     pub addresses: BTreeMap<String, String>,
+    /// TCP addresses at which the peers of these edges accept tunnels. They have a field of their own, because 0.5.0 would dial them
+    /// over UDP.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub tunnels: BTreeMap<String, String>,
     /// Hosts that its certificate should have.
     pub hosts: Vec<String>,
     /// Settings for its first configuration.

@@ -7,7 +7,8 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use glocal_client::ConnectOptions;
+use glocal_client::dial::{self, Foreign, Proxy};
+use glocal_client::{Address, ConnectOptions, Scheme};
 use glocal_core::limits::{ENROLL_ANSWER_BYTES_MAX, FETCH_WAIT_SECONDS, HANDSHAKE_MS_MAX};
 use glocal_core::name::HostPort;
 use glocal_core::text::printable;
@@ -23,10 +24,24 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::{Chain, EnrollError, Secret, Token, pin};
+use crate::{Chain, EnrollError, Secret, Token, api, pin};
 
 /// Time limit of an answer. The controller holds back some of them.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(FETCH_WAIT_SECONDS + 40);
+/// Protocol by which a port with several services, or an ingress, recognises these calls.
+const ALPN: &[u8] = b"http/1.1";
+
+/// Returns options whose sessions and calls to the controller use this proxy. Only an address can hold a proxy, so options without
+/// one get the controller's, which also takes sessions.
+#[must_use]
+pub fn with_proxy(mut options: ConnectOptions, proxy: Option<&Proxy>) -> ConnectOptions {
+    let Some(proxy) = proxy else { return options };
+    if options.addresses.is_empty() {
+        let controller = Chain::of(&options).ok().and_then(|chain| chain.controller());
+        options.addresses.extend(controller.map(|at| Address::new(Scheme::Tls, at.host(), at.port())));
+    }
+    options.proxy(proxy)
+}
 
 /// The way to a controller, with the proof of who is calling.
 #[derive(Clone, Debug)]
@@ -34,6 +49,7 @@ pub struct Controller {
     address: HostPort,
     tls: Arc<rustls::ClientConfig>,
     secret: Option<Secret>,
+    proxy: Option<Proxy>,
 }
 
 /// A successful answer.
@@ -44,7 +60,8 @@ pub(crate) struct Answer {
 }
 
 impl Controller {
-    /// Returns the controller that a certificate names. It must have a broker's certificate of the fabric for its host.
+    /// Returns the controller that a certificate names. It must have a broker's certificate of the fabric for its host. Calls use the
+    /// proxy of the options' addresses.
     ///
     /// # Errors
     /// [`EnrollError::NotRenewable`] if the certificate names none, or an error of the files.
@@ -62,20 +79,41 @@ impl Controller {
     pub fn at(address: HostPort, options: &ConnectOptions) -> Result<Self, EnrollError> {
         // The expected node is the agent's own broker, which need not be the controller.
         let tls = ConnectOptions { expected_node: None, ..options.clone() }.tls()?;
-        Ok(Self { address, tls: Arc::new(tls), secret: None })
+        Ok(Self::new(address, tls, options.addresses.iter().find_map(Address::proxy)))
     }
 
     /// Returns the controller that a token names.
-    pub(crate) fn of_token(token: &Token) -> Result<Self, EnrollError> {
+    pub(crate) fn of_token(token: &Token, proxy: Option<&Proxy>) -> Result<Self, EnrollError> {
         let tls = pin::config(token.pin).map_err(glocal_client::ConnectError::Tls)?;
-        Ok(Self { address: token.controller.clone(), tls: Arc::new(tls), secret: Some(token.secret) })
+        Ok(Self { secret: Some(token.secret), ..Self::new(token.controller.clone(), tls, proxy) })
     }
 
     /// Returns the controller that a token names, for calls with a certificate. The token's host may be that of a tunnel.
     pub(crate) fn of_token_as(token: &Token, options: &ConnectOptions) -> Result<Self, EnrollError> {
         let mut tls = options.tls()?;
         pin::restrict(&mut tls, token.pin);
-        Ok(Self { address: token.controller.clone(), tls: Arc::new(tls), secret: None })
+        Ok(Self::new(token.controller.clone(), tls, options.addresses.iter().find_map(Address::proxy)))
+    }
+
+    fn new(address: HostPort, mut tls: rustls::ClientConfig, proxy: Option<&Proxy>) -> Self {
+        tls.alpn_protocols = vec![ALPN.to_vec()];
+        Self { address, tls: Arc::new(tls), secret: None, proxy: proxy.cloned() }
+    }
+
+    /// Returns the proxy of its calls, even if the controller is one of the exceptions.
+    #[must_use]
+    pub const fn proxy(&self) -> Option<&Proxy> {
+        self.proxy.as_ref()
+    }
+
+    /// Returns the brokers that the calling agent should dial.
+    ///
+    /// # Errors
+    /// [`EnrollError`].
+    #[doc(hidden)]
+    pub async fn brokers(&self) -> Result<api::Brokers, EnrollError> {
+        let query = if self.proxy.is_some() { "?via=proxy" } else { "" };
+        self.get(&format!("{}{query}", api::BROKERS)).await
     }
 
     /// Reads a JSON document. Returns `None` if the answer is empty, because nothing has changed.
@@ -151,7 +189,7 @@ impl Controller {
         if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
             return Err(EnrollError::NotReady(text));
         }
-        if status == StatusCode::CONFLICT && path.starts_with(crate::api::NODE) {
+        if status == StatusCode::CONFLICT && path.starts_with(api::NODE) {
             return Err(EnrollError::Duplicate(text));
         }
         Err(EnrollError::Refused(text))
@@ -159,18 +197,20 @@ impl Controller {
 
     async fn connect(&self) -> Result<TlsStream<TcpStream>, EnrollError> {
         let address = &self.address;
-        let dial = |target| async move {
-            let name = ServerName::try_from(address.host().to_owned()).map_err(io::Error::other)?;
-            let tcp = TcpStream::connect(target).await?;
-            tcp.set_nodelay(true)?;
-            TlsConnector::from(Arc::clone(&self.tls)).connect(name, tcp).await
-        };
-        let connect = glocal_client::dial_host(address.host(), address.port(), dial);
-        let connected = tokio::time::timeout(Duration::from_millis(HANDSHAKE_MS_MAX), connect).await;
-        connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|cause| {
+        let unreachable = |cause| EnrollError::Unreachable { address: address.clone(), cause };
+        let name = ServerName::try_from(address.host().to_owned());
+        let name = name.map_err(|error| unreachable(io::Error::other(error)))?;
+        let tcp = dial::connect(address.host(), address.port(), self.proxy.as_ref()).await;
+        let tcp = tcp.map_err(|error| unreachable(error.into()))?;
+
+        // The handshake has a limit of its own, because a slow link can use up most of the first one.
+        let handshake = TlsConnector::from(Arc::clone(&self.tls)).connect(name, tcp);
+        let connected = tokio::time::timeout(Duration::from_millis(HANDSHAKE_MS_MAX), handshake).await;
+        let late = || io::Error::new(io::ErrorKind::TimedOut, "timed out in the handshake of TLS");
+        connected.unwrap_or_else(|_| Err(late())).map_err(|cause| {
             match cause.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
                 Some(error) => EnrollError::Untrusted { address: address.clone(), reason: distrust(error) },
-                None => EnrollError::Unreachable { address: address.clone(), cause },
+                None => unreachable(cause),
             }
         })
     }
@@ -195,6 +235,9 @@ async fn exchange(
 }
 
 fn distrust(error: &rustls::Error) -> String {
+    if let Some(foreign) = Foreign::within(error) {
+        return foreign.to_string();
+    }
     match error {
         rustls::Error::General(reason) => reason.clone(),
         rustls::Error::InvalidCertificate(CertificateError::Expired | CertificateError::NotValidYet) => {

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use glocal_client::dial::DialError;
 use glocal_core::name::HostPort;
 use glocal_core::time::UnixTime;
 
@@ -91,6 +92,15 @@ impl EnrollError {
     #[must_use]
     pub const fn is_transient(&self) -> bool {
         matches!(self, Self::Unreachable { .. } | Self::NoAnswer { .. } | Self::NotReady(_))
+    }
+
+    /// Returns the reason why no connection was made, such as the refusal of a proxy.
+    #[must_use]
+    pub fn obstacle(&self) -> Option<&DialError> {
+        match self {
+            Self::Unreachable { cause, .. } => DialError::within(cause),
+            _ => None,
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! The first certificate of a machine.
 
+use glocal_client::dial::Proxy;
 use glocal_client::{ConnectOptions, PemSource};
 use glocal_core::access::pem;
 use glocal_core::limits::TENANT_REQUEST_SECONDS_MAX;
@@ -12,7 +13,7 @@ use rustls_pki_types::CertificateDer;
 use crate::api::{self, Purpose};
 use crate::chain::to_pem;
 use crate::controller::decode;
-use crate::{Chain, Controller, EnrollError, Token, est};
+use crate::{Chain, Controller, EnrollError, Token, est, with_proxy};
 
 /// Makes a private key, and returns it as the text of a PEM file.
 ///
@@ -63,7 +64,15 @@ impl Applicant {
     /// # Errors
     /// [`EnrollError`], also if the clocks differ.
     pub async fn new(token: Token) -> Result<Self, EnrollError> {
-        let controller = Controller::of_token(&token)?;
+        Self::through(token, None).await
+    }
+
+    /// Works as [`Self::new`], with a proxy for all calls.
+    ///
+    /// # Errors
+    /// As [`Self::new`].
+    pub async fn through(token: Token, proxy: Option<&Proxy>) -> Result<Self, EnrollError> {
+        let controller = Controller::of_token(&token, proxy)?;
         let answer = controller.call(Method::GET, api::TOKEN, None).await?;
         let here = crate::now();
         // Certificates are dated back by the same time that requests of administrators may differ.
@@ -101,6 +110,7 @@ impl Applicant {
         let chain = certify(&self.controller, &path, key_pem.as_bytes()).await?;
         let options = ConnectOptions::new(Vec::new(), PemSource::Text(self.root_pem()))
             .identity(PemSource::Text(chain.to_pem()), PemSource::Text(key_pem.to_owned()));
+        let options = with_proxy(options, self.controller.proxy());
         let controller = Controller::of_token_as(&self.token, &options)?;
         Ok(Enrolled { chain, controller, renewer: Controller::of(&options)?, region: self.token.region.clone() })
     }

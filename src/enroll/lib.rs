@@ -33,7 +33,7 @@ mod token;
 
 pub use address_book::AddressBook;
 pub use chain::Chain;
-pub use controller::Controller;
+pub use controller::{Controller, with_proxy};
 pub use error::EnrollError;
 pub use file::{check_writable, replace_file};
 pub use join::{Applicant, Enrolled, new_key};

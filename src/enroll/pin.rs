@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use glocal_client::dial::Foreign;
 use glocal_core::access::identity::KeyId;
 use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -48,6 +49,9 @@ impl ServerCertVerifier for Pinned {
     ) -> Result<ServerCertVerified, Error> {
         if glocal_pki::key_of(end_entity) == Some(self.pin) {
             return Ok(ServerCertVerified::assertion());
+        }
+        if let Some(foreign) = Foreign::of(end_entity) {
+            return Err(Error::InvalidCertificate(foreign.into()));
         }
         Err(Error::General("it has another key than the token names, so the secret was not sent".to_owned()))
     }

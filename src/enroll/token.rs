@@ -26,7 +26,7 @@ const ID_DIGITS: usize = 12;
 /// A token for `glocal join`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
-    /// Address of the controller's `enroll_port`.
+    /// Address of the controller's `single_port` or `enroll_port`.
     pub controller: HostPort,
     /// Region whose CA issues the certificate.
     pub region: Label,

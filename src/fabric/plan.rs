@@ -27,6 +27,7 @@ mod public;
 mod reach;
 mod sealed;
 mod served;
+mod shared_port;
 mod splits;
 mod topology;
 
@@ -214,7 +215,7 @@ pub struct EdgePlan {
     pub dial: NodeId,
     /// Broker that accepts.
     pub accept: NodeId,
-    /// Address of the accepting broker, `host:port`.
+    /// Address of the accepting broker, `host:port`. For an edge that is only a tunnel, it is `tcp://host:port`.
     pub address: String,
     /// Tenants as written in the plan: ids, or globs with `*`.
     pub patterns: Vec<String>,
@@ -269,11 +270,6 @@ impl Plan {
     /// Returns the broker that enrols others and renews their certificates.
     pub fn controller(&self) -> Option<&NodePlan> {
         self.nodes.iter().find(|node| node.is_controller())
-    }
-
-    /// Returns the address at which brokers and agents reach the controller's `enroll_port`.
-    pub fn controller_address(&self) -> Option<HostPort> {
-        self.controller()?.client_address(Listener::Enroll)
     }
 
     /// Returns the edges of a broker, in the order of the plan.

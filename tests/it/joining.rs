@@ -95,13 +95,31 @@ fn a_broker_that_restarts_after_a_kill_is_no_duplicate() {
 }
 
 #[test]
+fn a_site_without_udp_gets_a_tunnel_without_any_flag() {
+    let hub = Hub::start_with(&[], &["bridge_port=0"]);
+    let _firewall = UdpSocket::bind(("127.0.0.1", hub.port)).unwrap();
+    let site = Machine::new();
+    let output = site.command(&["join", &hub.broker_token("plant/b1", 4000), "--no-start"]).output().unwrap();
+    let remarks = String::from_utf8_lossy(&output.stderr);
+    assert!(remarks.contains("uses a tunnel over TCP") && !remarks.contains("warning"), "{output:?}");
+    site.run_site().shows("status", "/edges/0/transport", "tcp");
+}
+
+#[test]
 fn dropped_udp_is_named_by_join_status_and_the_page() {
     let hub = Hub::start_with(&[], &["bridge_port=0"]);
     let _firewall = UdpSocket::bind(("127.0.0.1", hub.port)).unwrap();
     let port = format!("UDP port {}", hub.port);
+    let token = hub.broker_token("plant/b1", 4000);
+    // An edge with an address has no tunnel.
+    let plan = hub.machine.path("state/fabric/plan.toml");
+    let with_address = format!("[[edge]]\naddress = '127.0.0.1:{}'", hub.port);
+    std::fs::write(&plan, std::fs::read_to_string(&plan).unwrap().replace("[[edge]]", &with_address)).unwrap();
+    hub.machine.ok(&["fabric", "apply"]);
     let site = Machine::new();
-    let output = site.command(&["join", &hub.broker_token("plant/b1", 4000), "--no-start"]).output().unwrap();
-    assert!(output.status.success() && String::from_utf8_lossy(&output.stderr).contains(&port), "{output:?}");
+    let output = site.command(&["join", &token, "--no-start"]).output().unwrap();
+    let remarks = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && remarks.contains(&port) && remarks.contains("single_port"), "{output:?}");
 
     let broker = site.run_site();
     broker.shows("status", "/edges/0/detail", &port);
@@ -109,6 +127,18 @@ fn dropped_udp_is_named_by_join_status_and_the_page() {
     let advice = format!("let UDP pass from plant/b1 to 127.0.0.1:{}", hub.port);
     hub.broker.shows("status", "/edges/0/detail", &advice);
     hub.broker.page_shows(&advice);
+}
+
+#[test]
+fn a_single_port_that_only_the_plan_has_is_named_by_status() {
+    let hub = Hub::start(&[]);
+    let plan = hub.machine.path("state/fabric/plan.toml");
+    let with_port = std::fs::read_to_string(&plan).unwrap().replace("enroll_port", "single_port = 443\nenroll_port");
+    std::fs::write(&plan, with_port).unwrap();
+    hub.machine.ok(&["fabric", "apply"]);
+    eventually_blocking("the warning", || {
+        hub.broker.ask("status")["enrolment"].to_string().contains("add single_port = 443").then_some(())
+    });
 }
 
 #[test]

@@ -34,7 +34,7 @@ pub(super) fn hand_over(story: &mut Story, mesh: &mut Mesh, fabric: &Fabric, fol
         let (cert, key) = fabric.identity(agent);
         let server = vec![format!("tls://{}", mesh.ready(agent.node())?.native_tcp)];
         let root = fabric.root();
-        store.save(agent.name, &Saved { server, root, cert: Some(cert), key: Some(key), node: None })?;
+        store.save(agent.name, &Saved { server, root, cert: Some(cert), key: Some(key), ..Saved::default() })?;
     }
     let socket = word(&mesh.ready(REGION_A)?.socket);
     let http = mesh.ready(REGION_A)?.http;

@@ -3,45 +3,54 @@
 use std::path::Path;
 use std::process::ExitCode;
 
+use glocal_client::dial::Proxy;
 use glocal_enroll::Applicant;
-use glocal_enroll::api::{self, Brokers};
 use glocal_fabric::inspect::date;
 use serde_json::json;
 
-use super::keys::{Keys, Stored, agent_name, urls};
-use super::{Args, checks, patiently, warn};
+use super::keys::{Keys, Stored, Way, agent_name, urls};
+use super::{Args, checks, patiently, unsaved_proxy, warn};
 use crate::cli::connect::block_on;
+use crate::cli::context::Store;
 use crate::cli::output;
 use crate::cli::site::quoted;
 
-pub(super) fn join(applicant: &Applicant, id: &str, args: &Args) -> anyhow::Result<ExitCode> {
+pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&Proxy>) -> anyhow::Result<ExitCode> {
     let keys = Keys::open()?;
     let turn = keys.turn()?;
     // The same command may have run meanwhile.
     if let Some(stored) = keys.find(id, args.name.as_deref())? {
-        return show(&stored, args.json, &[]);
+        return show_again(&stored, args);
     }
     let root = applicant.root_pem();
     if let Some(name) = &args.name {
         keys.check_name(name, &root, &applicant.purpose().name)?;
     }
     let key = keys.key(id)?;
-    let (enrolled, brokers) = block_on(async {
+    let (enrolled, way, mut warnings) = block_on(async {
         let enrolled = patiently(|| applicant.enrol(&key)).await?;
-        let brokers: Brokers = patiently(|| enrolled.controller.get(api::BROKERS)).await?;
-        Ok((enrolled, brokers))
+        let mut way = Way { brokers: patiently(|| enrolled.controller.brokers()).await?, proxy: proxy.cloned() };
+        let warnings = checks::brokers(&mut way, enrolled.chain.controller()).await;
+        Ok((enrolled, way, warnings))
     })?;
-    let stored = keys.store(id, args.name.as_deref(), &root, &enrolled.chain, &brokers)?;
+    let stored = keys.store(id, args.name.as_deref(), &root, &enrolled.chain, &way)?;
     drop(turn);
 
-    let mut warnings = Vec::from_iter(block_on(async { Ok(checks::renewal(&enrolled).await) })?);
-    if brokers.servers.is_empty() {
+    warnings.extend(block_on(async { Ok(checks::renewal(&enrolled).await) })?);
+    if way.brokers.servers.is_empty() {
         warnings.push("no region of this tenant has a broker yet, so commands need --server".to_owned());
     }
     show(&stored, args.json, &warnings)
 }
 
-pub(super) fn show(stored: &Stored, json: bool, warnings: &[String]) -> anyhow::Result<ExitCode> {
+/// Shows the result of an earlier join with the same token.
+pub(super) fn show_again(stored: &Stored, args: &Args) -> anyhow::Result<ExitCode> {
+    let saved = Store::open()?.load(&stored.name).and_then(|saved| saved.proxy()).unwrap_or_default();
+    let warning = unsaved_proxy(args, saved.as_ref(), &format!("the context '{}'", stored.name));
+    show(stored, args.json, warning.as_slice())
+}
+
+fn show(stored: &Stored, json: bool, warnings: &[String]) -> anyhow::Result<ExitCode> {
     let name = stored.chain.name();
     let nats = urls(&stored.brokers.nats);
     let document = json!({
@@ -55,6 +64,7 @@ pub(super) fn show(stored: &Stored, json: bool, warnings: &[String]) -> anyhow::
         "key": stored.key,
         "servers": urls(&stored.brokers.servers),
         "nats": nats,
+        "proxy": stored.proxy.proxy,
         "warnings": warnings,
     });
     let code = output::print(json, &document, |out| {
@@ -63,6 +73,9 @@ pub(super) fn show(stored: &Stored, json: bool, warnings: &[String]) -> anyhow::
             agent_name(&stored.chain),
             stored.name
         ))?;
+        if let Some(file) = &stored.proxy.proxy_password_file {
+            out.line(&format!("The proxy's password is in {}.", quoted(file)))?;
+        }
         if let Some(url) = nats.first() {
             out.line(&nats_lines(stored, url))?;
         }

@@ -6,20 +6,23 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use glocal_client::dial::Proxy;
 use glocal_controller::directory::{write, write_addresses};
 use glocal_controller::follower::bundle_of;
 use glocal_core::name::NodeId;
 use glocal_enroll::Applicant;
 use glocal_enroll::api::{self, NodeFiles};
 use glocal_fabric::apply::now;
+use glocal_node::config::Config;
 use serde_json::json;
 
 use super::keys::key_in;
 use super::turn::Turn;
-use super::{Args, checks, patiently, warn};
+use super::{Args, checks, patiently, unsaved_proxy, warn};
 use crate::cli::connect::block_on;
 use crate::cli::failure::with_hint;
-use crate::cli::site::{Paths, Site, taken_port};
+use crate::cli::proxy::{PASSWORD_FILE, ProxyKeys, keep_password};
+use crate::cli::site::{Paths, Site, quoted, taken_port};
 use crate::cli::{output, usage};
 
 /// File with the id of the token with which the broker has joined.
@@ -32,7 +35,7 @@ pub(super) fn has_joined(site: &Site, id: &str) -> bool {
     std::fs::read_to_string(site.dir.join(JOINED)).is_ok_and(|known| known.trim() == id)
 }
 
-pub(super) fn join(applicant: &Applicant, id: &str, args: &Args) -> anyhow::Result<ExitCode> {
+pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&Proxy>) -> anyhow::Result<ExitCode> {
     let site = args.site.site()?;
     let node = NodeId::parse(&applicant.purpose().name).context("the controller names no broker")?;
     let root = applicant.root_pem();
@@ -66,9 +69,10 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args) -> anyhow::Resu
         write(&site.dir.join(&paths.bundle), &bundle_of(&files)?)?;
         write(&site.dir.join(&paths.certificate), chain.to_pem().as_bytes())?;
         write(&site.dir.join(&paths.key), key.as_bytes())?;
-        Ok(write_addresses(&site.dir, &files.addresses)?)
+        Ok(write_addresses(&site.dir, &files.addresses, &files.tunnels)?)
     })?;
-    site.write_config(&node, &files.settings, &paths, "")?;
+    let proxy_lines = proxy.map(|proxy| save_proxy(&site, proxy)).transpose()?;
+    site.write_config(&node, &files.settings, &paths, &proxy_lines.unwrap_or_default())?;
     site.as_owner(|| {
         write(&site.dir.join(JOINED), format!("{id}\n").as_bytes())?;
         Ok(std::fs::remove_file(&new_key)?)
@@ -77,7 +81,7 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args) -> anyhow::Resu
     drop(turn);
 
     let warnings = block_on(async {
-        let (of_renewal, of_edges) = tokio::join!(checks::renewal(&enrolled), checks::edges(&files.addresses));
+        let (of_renewal, of_edges) = tokio::join!(checks::renewal(&enrolled), checks::edges(&files, proxy));
         Ok(of_renewal.into_iter().chain(of_edges).collect::<Vec<_>>())
     })?;
     // After a revocation, the certificate starts at the controller's time, which may be a little ahead.
@@ -96,6 +100,17 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args) -> anyhow::Resu
         return Err(with_hint(anyhow::anyhow!("{node} has joined, but another program uses its port {number}"), hint));
     }
     start(&site, args, true, &warnings)
+}
+
+/// Stores the password of a proxy, and returns the lines for the configuration.
+fn save_proxy(site: &Site, proxy: &Proxy) -> anyhow::Result<String> {
+    let mut lines = format!("\n{}", toml::to_string(&ProxyKeys::of(proxy, None))?);
+    if let Some(password) = proxy.reveal_password()? {
+        site.as_owner(|| keep_password(&site.dir, &password))?;
+        output::note(&format!("The proxy's password is in {}.", quoted(&site.dir.join(PASSWORD_FILE))));
+        lines += &format!("proxy_password_file = {}\n", site.setting(PASSWORD_FILE));
+    }
+    Ok(lines)
 }
 
 /// Refuses a directory with another broker, before the token is used.
@@ -122,11 +137,16 @@ fn check_site(site: &Site, node: &NodeId, root: &str) -> anyhow::Result<()> {
 pub(super) fn start(site: &Site, args: &Args, has_new_files: bool, warnings: &[String]) -> anyhow::Result<ExitCode> {
     let config = site.config();
     let node = site.configured_node()?.with_context(|| format!("'{}' is missing", config.display()))?;
-    let document = json!({"broker": node.to_string(), "dir": site.dir, "config": config, "warnings": warnings});
+    let proxy = Config::load(&config, &[], [])?.config.proxy;
+    let mut warnings = warnings.to_vec();
+    warnings.extend(unsaved_proxy(args, proxy.as_ref(), &quoted(&config)));
+    let proxy = proxy.as_ref().map(Proxy::to_string);
+    let document =
+        json!({"broker": node.to_string(), "dir": site.dir, "config": config, "proxy": proxy, "warnings": warnings});
     output::print(args.json, &document, |out| {
         out.line(&format!("Joined as the broker {node}. Its configuration is {}.", config.display()))
     })?;
-    warn(warnings);
+    warn(&warnings);
     if args.no_start {
         site.tell_start();
         return Ok(ExitCode::SUCCESS);

@@ -1,15 +1,22 @@
 //! Checks of the paths that a machine needs after its join. The join itself has used only TCP to the token's address.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_ok};
-use glocal_core::limits::DIAL_MS_MAX;
+use glocal_client::dial::{self, Proxy};
 use glocal_core::name::HostPort;
 use glocal_enroll::Enrolled;
+use glocal_enroll::api::NodeFiles;
 use tokio::net::{UdpSocket, lookup_host};
+use tokio::time::timeout;
 
+use super::keys::Way;
+use crate::cli::output::complain;
+
+/// Time for the answer to a probe over UDP. With a round trip of 600 ms, eight probes can be answered within it.
+const UDP_PATIENCE: Duration = Duration::from_secs(3);
 /// Interval at which a probe is sent again.
 const RESEND: Duration = Duration::from_millis(300);
 /// Start of a QUIC packet with a reserved version (RFC 9000 section 15), and two connection ids of 8 bytes. A server answers with
@@ -28,28 +35,80 @@ pub(super) async fn renewal(enrolled: &Enrolled) -> Option<String> {
     ))
 }
 
-/// Returns a warning for each edge whose peer does not answer over UDP. `addresses` has the peers by the names of their edges.
-pub(super) async fn edges(addresses: &BTreeMap<String, String>) -> Vec<String> {
-    let checks = addresses.iter().map(|(name, address)| edge(name, address));
+/// Makes each broker of an agent that only a direct connection reaches an exception of the proxy. Such a broker is inside the site.
+/// Returns a warning for each one that is out of reach in both ways.
+pub(super) async fn brokers(way: &mut Way, controller: Option<HostPort>) -> Vec<String> {
+    let Some(mut proxy) = way.proxy.take() else { return Vec::new() };
+    let addresses = way.brokers.servers.iter().filter_map(|address| HostPort::parse(address).ok());
+    let unknown = addresses.filter(|address| Some(address) != controller.as_ref());
+    let given = &proxy.clone();
+    let checks = unknown.filter(|address| given.serves(address.host(), address.port())).map(|address| async move {
+        let error = dial::connect(address.host(), address.port(), Some(given)).await.err()?;
+        let is_inside = dial::connect(address.host(), address.port(), None).await.is_ok();
+        Some((address, error, is_inside))
+    });
+    let mut warnings = Vec::new();
+    for (address, error, is_inside) in join_all(checks).await.into_iter().flatten() {
+        if is_inside {
+            complain("note", &format!("the broker at {address} answers only without the proxy, so no_proxy names it"));
+            proxy = proxy.except(&address.to_string());
+        } else {
+            warnings.push(format!("the broker at {address} is out of reach: {error}"));
+        }
+    }
+    way.proxy = Some(proxy);
+    warnings
+}
+
+/// Returns a warning for each edge whose peer is out of reach both over UDP and for a tunnel.
+pub(super) async fn edges(files: &NodeFiles, proxy: Option<&Proxy>) -> Vec<String> {
+    let names: BTreeSet<_> = files.addresses.keys().chain(files.tunnels.keys()).collect();
+    let checks = names.into_iter().map(|name| {
+        let [udp, tunnel] = [&files.addresses, &files.tunnels].map(|list| HostPort::parse(list.get(name)?).ok());
+        edge(name, udp, tunnel, proxy)
+    });
     join_all(checks).await.into_iter().flatten().collect()
 }
 
-async fn edge(name: &str, address: &str) -> Option<String> {
-    let address = HostPort::parse(address).ok()?;
+/// Tries the transports in the order of the broker.
+async fn edge(name: &str, udp: Option<HostPort>, tunnel: Option<HostPort>, proxy: Option<&Proxy>) -> Option<String> {
+    let over_udp = async || match &udp {
+        Some(address) => udp_obstacle(address).await,
+        None => Some("it has no address for UDP".to_owned()),
+    };
+    let over_tcp = async || {
+        let Some(address) = &tunnel else {
+            return Some("it has no tunnel over TCP, which needs single_port at the peer and in the plan".to_owned());
+        };
+        let error = dial::connect(address.host(), address.port(), proxy).await.err()?;
+        Some(format!("no tunnel to {address}: {error}"))
+    };
+    let (of_udp, of_tunnel) = if proxy.is_some() {
+        let of_tunnel = over_tcp().await?;
+        (over_udp().await?, of_tunnel)
+    } else {
+        let of_udp = over_udp().await?;
+        let Some(of_tunnel) = over_tcp().await else {
+            complain("note", &format!("edge '{name}' uses a tunnel over TCP: {of_udp}"));
+            return None;
+        };
+        (of_udp, of_tunnel)
+    };
+    Some(format!(
+        "edge '{name}' carries no messages yet: {of_udp}, and {of_tunnel}. Check that the peer runs, and that firewalls let one of the \
+         two pass; the broker keeps trying"
+    ))
+}
+
+async fn udp_obstacle(address: &HostPort) -> Option<String> {
     let (host, port) = (address.host(), address.port());
     let targets: Vec<_> = lookup_host((host, port)).await.into_iter().flatten().collect();
     if targets.is_empty() {
-        return Some(format!("edge '{name}' carries no messages yet: this machine cannot resolve the host {host}"));
+        return Some(format!("this machine cannot resolve the host {host}"));
     }
     let probes = select_ok(targets.into_iter().map(|target| Box::pin(probe(target))));
-    let has_answer =
-        tokio::time::timeout(Duration::from_millis(DIAL_MS_MAX), probes).await.is_ok_and(|result| result.is_ok());
-    (!has_answer).then(|| {
-        format!(
-            "edge '{name}' carries no messages yet: no answer from UDP port {port} of {host}. Brokers connect over UDP, and a join uses \
-             only TCP. Check that the peer runs, and that firewalls let UDP pass to this port; the broker keeps trying"
-        )
-    })
+    let has_answer = timeout(UDP_PATIENCE, probes).await.is_ok_and(|result| result.is_ok());
+    (!has_answer).then(|| format!("no answer from UDP port {port} of {host}"))
 }
 
 /// Waits until a server of QUIC answers.
@@ -62,7 +121,7 @@ async fn probe(target: SocketAddr) -> std::io::Result<()> {
     packet.resize(PROBE_BYTES, 0);
     loop {
         socket.send(&packet).await?;
-        if let Ok(answer) = tokio::time::timeout(RESEND, socket.recv(&mut [0; PROBE_BYTES])).await {
+        if let Ok(answer) = timeout(RESEND, socket.recv(&mut [0; PROBE_BYTES])).await {
             return answer.map(drop);
         }
     }

@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use glocal_client::dial::Proxy;
 use glocal_controller::directory::write;
 use glocal_core::limits::NAME_STEM_BYTES_MAX;
 use glocal_core::name::Label;
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::turn::Turn;
 use crate::cli::context::{Saved, Store};
 use crate::cli::output::note;
+use crate::cli::proxy::{PASSWORD_FILE, ProxyKeys, keep_password};
 use crate::cli::{WithHint as _, owner, usage};
 
 const KEY: &str = "agent.key";
@@ -39,6 +41,17 @@ struct Origin {
     token: String,
     #[serde(flatten)]
     brokers: Brokers,
+    /// URL of the proxy of the join.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    proxy: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    no_proxy: Option<String>,
+}
+
+/// The brokers of a new agent, and the proxy on the way to them.
+pub(crate) struct Way {
+    pub(crate) brokers: Brokers,
+    pub(crate) proxy: Option<Proxy>,
 }
 
 /// An agent that has joined.
@@ -50,6 +63,7 @@ pub(crate) struct Stored {
     pub(crate) key: PathBuf,
     pub(crate) chain: Chain,
     pub(crate) brokers: Brokers,
+    pub(crate) proxy: ProxyKeys,
 }
 
 /// Returns the key in a file. Makes and syncs one if the file is missing.
@@ -82,7 +96,7 @@ impl Keys {
             if wanted.is_some_and(|wanted| wanted != name) {
                 continue;
             }
-            let stored = self.stored(name, origin.brokers)?;
+            let stored = self.stored(name, origin)?;
             // The last step of the join may have been interrupted.
             if !self.contexts.exists(&stored.name) {
                 self.as_owner(|| self.save_context(&stored))?;
@@ -128,9 +142,18 @@ impl Keys {
         name: Option<&str>,
         root: &str,
         chain: &Chain,
-        brokers: &Brokers,
+        way: &Way,
     ) -> anyhow::Result<Stored> {
-        self.as_owner(|| self.store_as_owner(token, name, root, chain, brokers))
+        let password = way.proxy.as_ref().map(Proxy::reveal_password).transpose()?.flatten();
+        let ProxyKeys { proxy, no_proxy, .. } =
+            way.proxy.as_ref().map(|proxy| ProxyKeys::of(proxy, None)).unwrap_or_default();
+        let origin = Origin { token: token.to_owned(), brokers: way.brokers.clone(), proxy, no_proxy };
+        self.as_owner(|| {
+            if let Some(password) = &password {
+                keep_password(&self.unfinished(token), password)?;
+            }
+            self.store_as_owner(origin, name, root, chain)
+        })
     }
 
     /// Gives a context the brokers that the controller names now, unless its user has chosen others. Returns true if they are new.
@@ -155,21 +178,11 @@ impl Keys {
         owner::as_owner(self.dir.ancestors().find(|dir| dir.exists()).unwrap_or(&self.dir), work)
     }
 
-    fn store_as_owner(
-        &self,
-        token: &str,
-        name: Option<&str>,
-        root: &str,
-        chain: &Chain,
-        brokers: &Brokers,
-    ) -> anyhow::Result<Stored> {
-        let unfinished = self.unfinished(token);
+    fn store_as_owner(&self, origin: Origin, name: Option<&str>, root: &str, chain: &Chain) -> anyhow::Result<Stored> {
+        let unfinished = self.unfinished(&origin.token);
         write(&unfinished.join(ROOT), root.as_bytes())?;
         write(&unfinished.join(CERTIFICATE), chain.to_pem().as_bytes())?;
-        write(
-            &unfinished.join(ORIGIN),
-            &serde_json::to_vec(&Origin { token: token.to_owned(), brokers: brokers.clone() })?,
-        )?;
+        write(&unfinished.join(ORIGIN), &serde_json::to_vec(&origin)?)?;
 
         let name = name.map_or_else(|| self.free_name(root, chain), str::to_owned);
         let dir = self.dir.join(&name);
@@ -179,7 +192,7 @@ impl Keys {
             note(&format!("the earlier key is in '{}'; delete it if no sealed message needs it", kept.display()));
         }
         glocal_files::rename(&unfinished, &dir).with_context(|| format!("cannot make '{}'", dir.display()))?;
-        let stored = self.stored(name, brokers.clone())?;
+        let stored = self.stored(name, origin)?;
         self.save_context(&stored)?;
         Ok(stored)
     }
@@ -214,8 +227,10 @@ impl Keys {
         is_context_ours && (!dir.exists() || (is_same_fabric && is_same_agent))
     }
 
-    fn stored(&self, name: String, brokers: Brokers) -> anyhow::Result<Stored> {
+    fn stored(&self, name: String, origin: Origin) -> anyhow::Result<Stored> {
         let dir = self.dir.join(&name);
+        let Origin { brokers, proxy, no_proxy, .. } = origin;
+        let proxy_password_file = Some(dir.join(PASSWORD_FILE)).filter(|file| proxy.is_some() && file.exists());
         Ok(Stored {
             name,
             root: dir.join(ROOT),
@@ -223,6 +238,7 @@ impl Keys {
             key: dir.join(KEY),
             chain: chain_in(&dir)?,
             brokers,
+            proxy: ProxyKeys { proxy, proxy_password_file, no_proxy },
         })
     }
 
@@ -232,7 +248,7 @@ impl Keys {
             root: stored.root.clone(),
             cert: Some(stored.certificate.clone()),
             key: Some(stored.key.clone()),
-            node: None,
+            ..Saved::default().with_proxy(stored.proxy.clone())
         };
         self.contexts.save(&stored.name, &saved)?;
         self.contexts.set_current(&stored.name)

@@ -109,6 +109,14 @@ impl Proxy {
         Ok(Self { password: Some(Password::File(path.into())), ..self })
     }
 
+    /// Reads the password's file once, and keeps the password. The file may then be a pipe.
+    ///
+    /// # Errors
+    /// [`DialError::PasswordFile`].
+    pub fn load_password(self) -> Result<Self, DialError> {
+        Ok(Self { password: self.reveal_password()?.map(Password::Text), ..self })
+    }
+
     /// Adds hosts that are dialled directly, as in `NO_PROXY`: names, domains, addresses and networks, with commas.
     #[must_use]
     pub fn except(mut self, hosts: &str) -> Self {
@@ -126,13 +134,19 @@ impl Proxy {
         !exceptions::cover(&self.exceptions, host, port)
     }
 
+    /// Returns true if a list in the form of `NO_PROXY` has this host.
+    #[must_use]
+    pub fn is_exception(hosts: &str, host: &str, port: u16) -> bool {
+        exceptions::cover(hosts, host, port)
+    }
+
     /// Returns the list of exceptions.
     #[must_use]
     pub fn exceptions(&self) -> &str {
         &self.exceptions
     }
 
-    /// Returns true if the URL has a password, and no file replaces it.
+    /// Returns true if the password is in this value, and not in a file.
     #[must_use]
     pub const fn has_password(&self) -> bool {
         matches!(self.password, Some(Password::Text(_)))

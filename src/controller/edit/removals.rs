@@ -68,9 +68,11 @@ pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
             lost.push(format!("{dropped} from edge {}", edge.name));
         }
     }
-    if let Some(address) = old.controller_address().filter(|address| Some(address) != new.controller_address().as_ref())
-    {
-        lost.push(format!("the controller's address {address}, at which all certificates renew"));
+    let [before, after] =
+        [old, new].map(|plan| plan.controller().map(|node| node.shared_addresses()).unwrap_or_default());
+    let which = if before.len() > 1 { "certificates" } else { "all certificates" };
+    for address in before.iter().filter(|address| !after.contains(address)) {
+        lost.push(format!("the controller's address {address}, at which {which} renew"));
     }
     lost
 }

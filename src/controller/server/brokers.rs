@@ -27,7 +27,7 @@ use super::call::{Call, Response, json, respond};
 use super::fetches::Open;
 use super::queues::Queue;
 use crate::directory::reports::{self, Report};
-use crate::directory::{addresses_of, settings_of};
+use crate::directory::{addresses_of, settings_of, tunnels_of};
 use crate::issuer::Refusal;
 
 /// Pause before each answer. A newer request of the same broker ends an older one meanwhile, so one broker can cause at most
@@ -130,6 +130,7 @@ fn files_of(plan: &Plan, holding: &Holding, id: &NodeId) -> Result<NodeFiles, Re
         tag: String::new(),
         bundle: BASE64_STANDARD.encode(bundle),
         addresses: addresses_of(plan, id),
+        tunnels: tunnels_of(plan, id),
         hosts: node.hosts.clone(),
         settings: settings_of(node, plan.operator.as_str()),
     };
@@ -152,8 +153,17 @@ pub(super) fn addresses(call: &Call) -> Result<Response, Refusal> {
     if nodes.is_empty() {
         nodes = open.collect();
     }
-    let at = |listener| {
-        nodes.iter().filter_map(|node| node.client_address(listener)).map(|address| address.to_string()).collect()
-    };
-    Ok(json(&Brokers { servers: at(Listener::Native), nats: at(Listener::Nats) }))
+    let is_shared = needs_shared_ports(call, &plan);
+    let native =
+        |node: &&NodePlan| node.shared_address().filter(|_| is_shared).or(node.client_address(Listener::Native));
+    let servers = nodes.iter().filter_map(native).map(|address| address.to_string()).collect();
+    let nats = nodes.iter().filter_map(|node| node.client_address(Listener::Nats));
+    Ok(json(&Brokers { servers, nats: nats.map(|address| address.to_string()).collect() }))
+}
+
+/// Returns true if an agent is behind a proxy, or has joined a controller with a single port. Its site may allow no other port.
+fn needs_shared_ports(call: &Call, plan: &Plan) -> bool {
+    let named = call.peer.chain.first().and_then(|leaf| glocal_pki::controller::of(leaf));
+    let has_single_port = plan.controller().is_some_and(|node| node.client_address(Listener::Single).is_some());
+    call.parameter("via") == Some("proxy") || (has_single_port && named == plan.controller_address())
 }

@@ -100,9 +100,14 @@ impl Controller {
     fn blocked_text(&self, name: &glocal_core::name::Label, peer: &NodeId) -> Option<String> {
         let plan = self.plan();
         let edge = plan.edges.iter().find(|edge| edge.name == *name)?;
-        Some(format!(
-            "{peer} runs, and reaches this controller over TCP, but no bridge comes up; let UDP pass from {} to {}",
-            edge.dial, edge.address
-        ))
+        let dial = &edge.dial;
+        let advice = match (edge.udp_address(), plan.tunnel_address(edge)) {
+            (Some(udp), Some(tcp)) => {
+                format!("let UDP pass from {dial} to {udp}, or TCP to {tcp} for a tunnel, which needs 0.6.0")
+            }
+            (Some(udp), None) => format!("let UDP pass from {dial} to {udp}"),
+            (None, _) => format!("let TCP pass from {dial} to {}", edge.address),
+        };
+        Some(format!("{peer} runs, and reaches this controller over TCP, but no bridge comes up; {advice}"))
     }
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use glocal_core::name::HostPort;
 use glocal_settings::Reader;
 
+use super::shared_port::TUNNEL_SCHEME;
 use super::topology::loopback;
 use super::{NodePlan, Plan};
 
@@ -28,7 +29,8 @@ pub(super) fn warn_of_loopback(root: &Reader<'_>, plan: &Plan) {
         let (Some((dial, _)), Some((accept, of_accept))) = (nodes.get(&edge.dial), nodes.get(&edge.accept)) else {
             continue;
         };
-        let is_loopback = HostPort::parse(&edge.address).is_ok_and(|address| loopback(address.host()).is_some());
+        let address = HostPort::parse(edge.address.trim_start_matches(TUNNEL_SCHEME));
+        let is_loopback = address.is_ok_and(|address| loopback(address.host()).is_some());
         if !is_loopback || !are_apart(dial, accept) {
             continue;
         }

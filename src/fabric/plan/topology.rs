@@ -13,6 +13,7 @@ use super::homes::read_store;
 use super::names::{ReadName as _, label_name, node_name};
 use super::parse::{distinct, each, is_new, listed, word};
 use super::public::{check_addresses, read_addresses};
+use super::shared_port::TUNNEL_SCHEME;
 use super::{EdgePlan, NodePlan, NodeRole, OPS_PORT_DEFAULT, TenantPlan};
 
 pub(super) fn known_node<'a>(at: &At<'_, NodeId>, nodes: &'a [NodePlan]) -> Option<&'a NodePlan> {
@@ -204,9 +205,7 @@ pub(super) fn read_edges(root: &Reader<'_>, nodes: &[NodePlan], tenants: &[Tenan
             is_new(name, &mut seen, "edge");
         }
         let [dial, accept] = ["dial", "accept"].map(|key| known_node(&table.required(key)?.name(node_name)?, nodes));
-        let address = table
-            .string("address")
-            .map(|t| t.parse(|t| HostPort::parse(t).map_err(|_| "is not <host>:<port> with a port from 1 to 65535")));
+        let address = table.string("address").map(|text| text.parse(|text| edge_address(text)));
         let patterns = table.strings("tenants").unwrap_or_else(|| {
             table.at.report_key("tenants", "missing; list tenants, or [\"*\"] for all");
             Vec::new()
@@ -219,7 +218,7 @@ pub(super) fn read_edges(root: &Reader<'_>, nodes: &[NodePlan], tenants: &[Tenan
             return None;
         }
         let address = match address {
-            Some(address) => address?.value.to_string(),
+            Some(address) => address?.value,
             None if accept.ports.number(Listener::Bridge) == 0 && !accept.public.contains_key(&Listener::Bridge) => {
                 let text = format!(
                     "node '{}' has bridge_port = 0, so its port is not known in advance; set a port, or address = \
@@ -240,6 +239,12 @@ pub(super) fn read_edges(root: &Reader<'_>, nodes: &[NodePlan], tenants: &[Tenan
             tenants: carried,
         })
     })
+}
+
+fn edge_address(text: &str) -> Result<String, &'static str> {
+    let (scheme, rest) = text.strip_prefix(TUNNEL_SCHEME).map_or(("", text), |rest| (TUNNEL_SCHEME, rest));
+    let address = HostPort::parse(rest).map_err(|_| "is not <host>:<port> with a port from 1 to 65535")?;
+    Ok(format!("{scheme}{address}"))
 }
 
 /// Returns the default address for dialling a node: its public address, its listen address, or its first host.

@@ -193,8 +193,9 @@ impl Work<'_> {
 
     /// Returns true if the plan has a controller, and the leaf names another one or other hosts, or is from a clock that was ahead.
     fn is_outdated(&self, name: &LeafName, der: &CertificateDer<'_>, request: &LeafRequest) -> bool {
-        let Some(controller) = self.plan.controller_address() else { return false };
-        let has_other_names = glocal_pki::controller::of(der) != Some(controller) || check_hosts(der, request).is_err();
+        let named = glocal_pki::controller::of(der);
+        let Some(controller) = self.plan.renewed_controller_address(named.as_ref()) else { return false };
+        let has_other_names = named != Some(controller) || check_hosts(der, request).is_err();
         has_other_names || name.not_before > self.now
     }
 
@@ -222,7 +223,7 @@ impl Work<'_> {
         } else {
             start_of_validity(Some(bundle), request, self.now)
         };
-        let controller = self.plan.controller_address();
+        let controller = self.plan.renewed_controller_address(glocal_pki::controller::of(old).as_ref());
         let renewed = pki::issue_from(signer, request, &pki::public_key(old)?, start, self.now, controller.as_ref())?;
         let bytes = (pki::to_pem(&renewed) + &pki::to_pem(&ca.der)).into_bytes();
         Ok(Some(Write { bytes, mode: PUBLIC, replace: true }))

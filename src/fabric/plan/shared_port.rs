@@ -1,0 +1,55 @@
+//! The ports that serve tunnels, native sessions and enrolment together: `single_port`, and the controller's `enroll_port`.
+
+use glocal_core::listener::Listener;
+use glocal_core::name::HostPort;
+
+use super::{EdgePlan, NodePlan, Plan};
+
+/// Scheme of an edge's address that is dialled only as a tunnel.
+pub(super) const TUNNEL_SCHEME: &str = "tcp://";
+/// The listeners, in the order in which new tokens and edges prefer them.
+const SHARED: [Listener; 2] = [Listener::Single, Listener::Enroll];
+
+impl NodePlan {
+    /// Returns the addresses of its shared ports, the preferred one first. An address that the plan names precedes a default, which a
+    /// router may not forward.
+    pub fn shared_addresses(&self) -> Vec<HostPort> {
+        let mut listeners = SHARED;
+        listeners.sort_by_key(|listener| !self.public.contains_key(listener));
+        listeners.into_iter().filter_map(|listener| self.client_address(listener)).collect()
+    }
+
+    /// Returns the preferred address of its shared ports.
+    pub fn shared_address(&self) -> Option<HostPort> {
+        self.shared_addresses().into_iter().next()
+    }
+}
+
+impl EdgePlan {
+    /// Returns its address over UDP, or `None` if it is only a tunnel.
+    pub fn udp_address(&self) -> Option<&str> {
+        (!self.address.starts_with(TUNNEL_SCHEME)).then_some(&self.address)
+    }
+}
+
+impl Plan {
+    /// Returns the address of the controller in new tokens and first certificates.
+    pub fn controller_address(&self) -> Option<HostPort> {
+        self.controller()?.shared_address()
+    }
+
+    /// Returns the address of the controller in the renewal of a certificate that names `old`. It keeps the port if it can, because
+    /// the machine's firewall may allow no other.
+    pub fn renewed_controller_address(&self, old: Option<&HostPort>) -> Option<HostPort> {
+        let addresses = self.controller()?.shared_addresses();
+        addresses.into_iter().min_by_key(|new| (Some(new) != old, Some(new.port()) != old.map(HostPort::port)))
+    }
+
+    /// Returns the address of an edge's tunnel. An edge with a UDP `address` has none, because the operator has chosen its way.
+    pub fn tunnel_address(&self, edge: &EdgePlan) -> Option<HostPort> {
+        if self.omitted.address.contains(&edge.name) {
+            return self.node(&edge.accept)?.shared_address();
+        }
+        HostPort::parse(edge.address.strip_prefix(TUNNEL_SCHEME)?).ok()
+    }
+}
