@@ -10,6 +10,8 @@
 HOSTS_HAVE_NAMESPACES=false
 # Further variables for the commands of all hosts.
 HOST_VARIABLES=()
+# No broker then answers at the UDP port that the others know, so they fall back to the controller's tunnels.
+if uses_tunnels; then HOST_VARIABLES+=(GLOCAL_BRIDGE_PORT=0); fi
 # Longest wait for a controller, in seconds. After its start, it may wait a minute for a neighbour.
 CONTROLLER_SECONDS_MAX=150
 

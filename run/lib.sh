@@ -80,6 +80,7 @@ checks() {
 
 # Prints the totals; succeeds only when something passed and nothing failed.
 summary() {
+    if uses_tunnels; then check 'bridges have used tunnels' grep -qE 'bridge up.*transport="?tcp' "$MESH_DIR"/run/*.log; fi
     printf '%d passed, %d failed\n' "$PASSED" "$FAILED"
     [ "$FAILED" -eq 0 ] && [ "$PASSED" -gt 0 ]
 }
@@ -226,6 +227,24 @@ make_fabric() {
         cat "$MESH_DIR/apply.log" >&2
         die "the plan '$MESH_DIR/fabric.toml' was not applied"
     }
+    point_to_tunnels
+}
+
+# Succeeds if the brokers of a test dial tunnels instead of UDP. 'run/long.sh tunnels' sets MESH_TRANSPORT=tcp.
+uses_tunnels() { [ "${MESH_TRANSPORT:-udp}" = tcp ]; }
+
+# tunnel_port BRIDGE_PORT: prints the single_port that replaces it. It has the same number, unless clients use that.
+tunnel_port() { if grep -qx "broker_port = $1" "$MESH_DIR"/nodes/*/node.toml; then say "$(($1 + 5))"; else say "$1"; fi; }
+
+# With MESH_TRANSPORT=tcp, replaces the address of each edge by that of a tunnel.
+point_to_tunnels() {
+    local config port
+    uses_tunnels || return 0
+    for config in "$MESH_DIR"/nodes/*/node.toml; do
+        while read -r port; do
+            sed -i "s|^addresses = \[\"\([^/]*\):$port\"\]|addresses = [\"tcp://\1:$(tunnel_port "$port")\"]|" "$config"
+        done < <(sed -n 's|^addresses = \["[^/]*:\([0-9]*\)"\].*|\1|p' "$config")
+    done
 }
 
 # The nodes of the mesh, one a line.
@@ -256,6 +275,8 @@ start_node() {
     shift
     mkdir -p "$MESH_DIR/run"
     rm -f "$(ready_file "$node")"
+    point_to_tunnels
+    if uses_tunnels; then set -- "GLOCAL_SINGLE_PORT=$(tunnel_port "$(node_key "$node" bridge_port)")" "$@"; fi
     env -u GLOCAL_SERVER -u GLOCAL_ROOT -u GLOCAL_CERT -u GLOCAL_KEY -u GLOCAL_CONTEXT "$@" \
         setsid "$binary" run -c "$MESH_DIR/nodes/$node/node.toml" -D "ready_file=$(ready_file "$node")" \
         >>"$(log_file "$node")" 2>&1 </dev/null &

@@ -40,6 +40,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   timing     the response times for 100,000 names of other tenants and of missing ones do not differ
              (Welch's t-test; 5 min)
   modes      mesh tests also pass with brokers in transition and in strict mode (20 min)
+  tunnels    the tests of edges, dedicated edges, sealing, failover, insiders and memory also pass over tunnels
+             (MESH_TRANSPORT=tcp; 15 min, needs root)
   matrix     no message leaks and none is refused without a reason, in all 68,000 cells of the isolation matrix
              (run/tests/isolation_matrix_test.sh)
   models     the mesh keeps its promises for 120 seeds of the simulator, and streams theirs for 2,000 seeds and 10,000 random histories;
@@ -70,8 +72,8 @@ Each run takes a new seed for its random cases, and prints it. TEST_SEED=N repea
 END
 }
 
-PARTS=(release clients upgrade failover cuts join firewall turns power flips cost kills cell timing modes matrix models http soak cellsoak differential
-    fuzz package manual rustdoc deny workflow msrv)
+PARTS=(release clients upgrade failover cuts join firewall turns power flips cost kills cell timing modes tunnels matrix models http soak
+    cellsoak differential fuzz package manual rustdoc deny workflow msrv)
 
 # Targets of the release build for which no binary is named.
 UNBUILT=()
@@ -235,6 +237,18 @@ part_modes() {
     for name in "${skipped[@]}"; do set -- "$@" --skip "$name"; done
     for setting in transition strict; do
         MESH_NAMING_MODE=$setting cargo test --test it mesh_ -- "$@" || failed=1
+    done
+    return "$failed"
+}
+
+# shellcheck disable=SC2329
+part_tunnels() {
+    local script failed=0
+    prepare prlimit kill openssl python curl jq || return 1
+    MESH_TRANSPORT=tcp cargo test --test it -- --include-ignored mesh_tunnels mesh_edges mesh_dedicated mesh_hostile mesh_half_dead mesh_memory \
+        mesh_delivery mesh_cases mesh_reload mesh_stolen_key mesh_versions || failed=1
+    for script in edge_tenants dedicated_bridge sealed federation_ring federation_failover insider; do
+        MESH_TRANSPORT=tcp "run/tests/${script}_test.sh" || failed=1
     done
     return "$failed"
 }

@@ -29,7 +29,8 @@ pub(crate) fn run(args: status::Args) -> anyhow::Result<ExitCode> {
 /// Shows the edges of a broker, and what waits or was lost there.
 fn show(out: &mut Out, Edges { edges, windows, .. }: &Edges) -> anyhow::Result<()> {
     let rows: Vec<_> = edges.iter().map(edge_row).collect();
-    let header = ["EDGE", "PEER", "MODE", "STATE", "SINCE s", "RTT ms", "COST", "CROSSES", "QUEUED B", "REFUSED"];
+    let header =
+        ["EDGE", "PEER", "MODE", "STATE", "SINCE s", "RTT ms", "COST", "CROSSES", "QUEUED B", "REFUSED", "TRANSPORT"];
     out.table(&header, &rows)?;
     print_lines(out, edges.iter().flat_map(remarks))?;
     let connections = rows_of(edges, |edge| &edge.connections, connection_cells);
@@ -57,6 +58,7 @@ fn edge_row(edge: &Edge) -> Vec<String> {
         names(&edge.tenants.effective, NAMED),
         edge.queued_bytes.to_string(),
         bridge.refused.to_string(),
+        status::transport(bridge),
     ]
 }
 

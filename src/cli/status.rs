@@ -116,7 +116,7 @@ fn show(out: &mut Out, status: &Status) -> anyhow::Result<()> {
     further_table(out, &["NEW SECTION OF", "CAN COME FROM", "UNTIL THEN"], &awaited)?;
     out.line("")?;
     let edges: Vec<_> = status.edges.iter().map(edge_row).collect();
-    out.table(&["EDGE", "PEER", "STATE", "SINCE s", "RTT ms", "TENANTS", "QUEUED B", "REFUSED"], &edges)?;
+    out.table(&["EDGE", "PEER", "STATE", "SINCE s", "RTT ms", "TENANTS", "QUEUED B", "REFUSED", "TRANSPORT"], &edges)?;
     out.line("")?;
     let tenants: Vec<_> = status.tenants.iter().flat_map(tenant_rows).collect();
     out.table(&["TENANT", "CLASS", "FILTERS", "PUBLISHED", "DELIVERED", "OUT", "IN", "DROPPED", "DENIED"], &tenants)?;
@@ -198,7 +198,13 @@ fn edge_row(edge: &EdgeSummary) -> Vec<String> {
         tenants + remark,
         edge.queued_bytes.to_string(),
         bridge.refused.to_string(),
+        transport(bridge),
     ]
+}
+
+/// Returns the transport of an edge that is up. A broker of 0.5.0 names none, and has only UDP.
+pub(super) fn transport(bridge: &glocal_node::ops::protocol::edges::Bridge) -> String {
+    bridge.transport.as_deref().unwrap_or(if bridge.state == "up" { "udp" } else { "-" }).to_owned()
 }
 
 fn tenant_rows(tenant: &TenantStatus) -> Vec<Vec<String>> {

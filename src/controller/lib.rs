@@ -42,7 +42,7 @@ pub enum StartError {
     #[error("fabric_dir: its plan does not have this broker as its controller")]
     NotController,
     /// The port or the thread is not available.
-    #[error("enroll_port: cannot listen on {address}")]
+    #[error("enroll_port: cannot listen on {address}{}", glocal_node::net::sockets::advice(source))]
     Listen {
         /// Address of the port.
         address: std::net::SocketAddr,

@@ -27,8 +27,7 @@ use glocal_core::name::NodeId;
 use glocal_enroll::api;
 use glocal_fabric::Plan;
 use glocal_fabric::apply::APPLIED_PLAN;
-use glocal_node::context::Context;
-use glocal_node::context::accept::accepted;
+use glocal_node::context::{Context, single_port};
 use glocal_node::net::handshakes::{Handshakes, Place};
 use glocal_node::net::{check_plain_head, sockets};
 use glocal_node::trust::{tls, unix_now};
@@ -198,7 +197,9 @@ pub(crate) fn start(controller: Arc<Controller>, address: SocketAddr) -> io::Res
 async fn serve(controller: Arc<Controller>, listener: TcpListener, tls: TlsAcceptor) {
     let context = &controller.context;
     let handshakes = Handshakes::new(context.clock).charged_to(context.shared.tenants().memory(), TCP_HANDSHAKE_BYTES);
-    while let Some((stream, remote)) = accepted(context, &listener, &context.stop).await {
+    // The port also takes tunnels and sessions for the node, and the node's `single_port` also takes enrolments.
+    tokio::spawn(single_port::serve(context.clone(), listener));
+    while let Some((stream, remote)) = context.arrivals.enrolments.next(&context.stop).await {
         match handshakes.enter(remote, ENROLL_CONNECTIONS_MAX).await {
             Some(place) => drop(tokio::spawn(connection(Arc::clone(&controller), stream, tls.clone(), place))),
             None => context.enrolment.refused.add(1),

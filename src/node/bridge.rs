@@ -5,6 +5,7 @@
 
 mod accept;
 mod allowed;
+mod carrier;
 mod control_stream;
 mod conversation;
 mod dedicated;
@@ -40,10 +41,11 @@ use crate::context::attach::DialId;
 use crate::context::edge_status::{EdgeStatus, Failure, Holder, State};
 use crate::trust::{PeerChain, Usage};
 
-pub(crate) use accept::serve;
+pub(crate) use accept::{TunnelServer, serve};
 pub(crate) use dial::start_diallers;
 
 use allowed::exchange_allowed;
+use carrier::Carrier;
 use control_stream::ControlStream;
 use conversation::Conversation;
 use dedicated::TenantConnections;
@@ -54,6 +56,7 @@ use path::Path;
 /// Connection that is not a bridge yet.
 struct Candidate {
     connection: quinn::Connection,
+    carrier: Carrier,
     principal: Arc<Principal>,
     chain: PeerChain,
     /// `None` if the peer dialled.
@@ -88,7 +91,7 @@ async fn run(context: &Context, candidate: Candidate, accepted: Option<(ControlS
         Ok(introduction) => introduction,
         Err(ended) => {
             close(&candidate.connection, &ended);
-            return ended;
+            return candidate.carrier.explain(ended);
         }
     };
     let edge = introduction.edge;
@@ -98,7 +101,7 @@ async fn run(context: &Context, candidate: Candidate, accepted: Option<(ControlS
         context.later_incarnation.refused(context.shared.incarnation());
     }
     close(&candidate.connection, &ended);
-    Ended { edge: Some(edge), ..ended }
+    candidate.carrier.explain(Ended { edge: Some(edge), ..ended })
 }
 
 /// Runs the bridge of a known edge, unless another bridge keeps the edge.
@@ -257,6 +260,7 @@ async fn serve_bridge(
     let effective = allowance.accepts();
     let allowed = effective.len();
     let tenants = tenants_of(context, status, &link, candidate, &introduction, &effective);
+    link.edge().set_tunnelled(candidate.carrier.tunnel.is_some());
     let up = Command::EdgeUp { edge, effective, peer_incarnation: introduction.peer.incarnation };
     let lists = match context.control.apply(vec![up]).await.first() {
         Some(Outcome::Lists(lists)) => *lists,
@@ -269,9 +273,10 @@ async fn serve_bridge(
             let remote = candidate.connection.remote_address().to_string();
             let since = context.clock.now();
             let dialled = candidate.dialled.is_some();
-            status.up(State { since, dialled, remote: remote.clone(), ..State::default() });
+            let transport = candidate.carrier.transport;
+            status.up(State { since, dialled, remote: remote.clone(), transport: Some(transport), ..State::default() });
             tracing::info!(edge = %link.edge().name(), peer = %link.edge().peer(), %remote, tenants = allowed,
-                "bridge up: {} <-> {}", context.shared.node, link.edge().peer());
+                transport = transport.code(), "bridge up: {} <-> {}", context.shared.node, link.edge().peer());
             let agreed =
                 Agreed { control: introduction.control, allowance, tenants, features: introduction.peer.features };
             carry(context, status, &link, candidate, agreed, cancel).await

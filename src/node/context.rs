@@ -14,7 +14,9 @@ pub mod page_keys;
 pub(crate) mod polling;
 pub(crate) mod quic_port;
 pub mod reloader;
+pub mod single_port;
 pub mod streams;
+pub mod tunnels;
 pub(crate) mod turns;
 
 use std::sync::Arc;
@@ -40,7 +42,9 @@ use self::later_incarnation::LaterIncarnation;
 use self::page_keys::PageKeys;
 use self::polling::BusyPolls;
 use self::reloader::Reloader;
+use self::single_port::Arrivals;
 use self::streams::Streams;
+use self::tunnels::Tunnels;
 use self::turns::Turns;
 use crate::config::Config;
 use crate::os::clock::Clock;
@@ -75,6 +79,10 @@ pub struct Context {
     pub changes: Changes,
     /// QUIC endpoint of bridges.
     pub bridges: quinn::Endpoint,
+    /// Open tunnels.
+    pub tunnels: Arc<Tunnels>,
+    /// Connections from the ports that choose by ALPN.
+    pub arrivals: Arc<Arrivals>,
     /// Threads on which bridges run.
     pub bridge_threads: tokio::runtime::Handle,
     /// Certificates that the endpoint of bridges presents.
@@ -172,7 +180,8 @@ impl Gauge {
 impl Context {
     /// Returns the current limits for the connections of clients.
     pub(crate) fn places(&self) -> Places {
-        self.descriptors.places().within(self.shared.tenants().memory().bounds().node_bytes)
+        let descriptors = self.descriptors.and(self.tunnels.open());
+        descriptors.places().within(self.shared.tenants().memory().bounds().node_bytes)
     }
 
     /// Applies commands of a session of `principal` when it is its tenant's turn. Returns their outcomes, or an empty

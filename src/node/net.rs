@@ -3,8 +3,10 @@
 pub(crate) mod congestion;
 mod datagrams;
 pub mod handshakes;
+pub(crate) mod hello;
 pub(crate) mod quic_driver;
 pub(crate) mod read_ahead;
 pub mod sockets;
+pub(crate) mod tunnel;
 
 pub use glocal_http::{HeadError, check_plain_head};

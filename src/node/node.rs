@@ -95,6 +95,8 @@ impl Node {
             dial_requests: Arc::default(),
             changes: Changes::default(),
             bridges: ports.bridges().clone(),
+            tunnels: Arc::default(),
+            arrivals: Arc::default(),
             bridge_threads,
             bridge_certificates,
             advisor: Arc::new(Advisor::new(Arc::clone(&shared))),

@@ -35,6 +35,7 @@ pub use credential::{CredentialError, NamedPem, NodeIdentity, load_roots};
 pub use glocal_pki::{HeadError, Roots, Usage, VerifiedChain};
 pub use link::{LinkKeyError, NodeLinkCrypto, admit_by};
 pub use peer::PeerChain;
+pub(crate) use refusal::deny_of_tls;
 pub use refusal::{Refusals, Side, deny_of_alert, deny_of_quic};
 pub use signed::{
     BundleFile, BundleFileError, BundleLoadError, Unsigned, read_bundle, read_bundle_file, section_piece, verify_head,

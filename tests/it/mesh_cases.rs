@@ -60,7 +60,7 @@ fn set(fabric: &Fabric, node: &str, edge: &str, key: &str, value: &str) {
 
 /// Lets `node` dial `address` for one edge, even if the plan only lets it accept.
 fn point(fabric: &Fabric, node: &str, edge: &str, address: SocketAddr) {
-    set(fabric, node, edge, "addresses", &format!("[\"{address}\"]"));
+    set(fabric, node, edge, "addresses", &format!("{:?}", [crate::support::tunnel::entry(address)]));
 }
 
 async fn texts(subscription: &mut Subscription, count: usize) -> Vec<String> {

@@ -8,6 +8,7 @@ pub(crate) mod initial;
 pub(crate) mod node;
 pub(crate) mod peer;
 pub(crate) mod proxy;
+pub(crate) mod tunnel;
 
 use std::net::SocketAddr;
 use std::process::Command;

@@ -1,17 +1,24 @@
-//! Pauses before an edge is dialled again: back-off with jitter.
+//! Pauses before an edge is dialled again: back-off with jitter. Also the choice of the transport that is tried first.
 
-use glocal_core::limits::{DIAL_MS_MAX, DUPLICATE_NODE_MS, REDIAL_MS_MAX, REDIAL_MS_MIN};
+use glocal_core::limits::{
+    DIAL_MS_MAX, DUPLICATE_NODE_MS, REDIAL_MS_MAX, REDIAL_MS_MIN, TUNNEL_FIRST_MS, UDP_SHORT_LIFE_MS,
+    UDP_SHORT_LIVES_MAX,
+};
+use glocal_core::time::Time;
 
 /// Back-off between attempts to dial one edge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Redial {
     pause_ms: u64,
     duplicate: bool,
+    /// Number of bridges over UDP in a row that fell silent soon after their start.
+    short_lives: u32,
+    tunnel_first_until: Time,
 }
 
 impl Default for Redial {
     fn default() -> Self {
-        Self { pause_ms: REDIAL_MS_MIN, duplicate: false }
+        Self { pause_ms: REDIAL_MS_MIN, duplicate: false, short_lives: 0, tunnel_first_until: Time(0) }
     }
 }
 
@@ -29,6 +36,28 @@ impl Redial {
     pub fn ended(&mut self, duplicate: bool, lived_ms: u64) {
         self.duplicate = duplicate;
         self.pause_ms = if lived_ms >= DIAL_MS_MAX { REDIAL_MS_MIN } else { (self.pause_ms * 2).min(REDIAL_MS_MAX) };
+    }
+
+    /// Notes the end of a bridge over UDP. Some firewalls pass a handshake and drop what follows, so returns true if dials begin to
+    /// prefer the tunnel. Only silence counts: a peer that restarts or refuses says nothing about the path.
+    pub fn udp_ended(&mut self, fell_silent: bool, began: Time, now: Time) -> bool {
+        if now >= began.plus_millis(UDP_SHORT_LIFE_MS) {
+            self.short_lives = 0;
+        } else if fell_silent {
+            self.short_lives += 1;
+        }
+        if self.short_lives < UDP_SHORT_LIVES_MAX {
+            return false;
+        }
+        self.short_lives = 0;
+        self.tunnel_first_until = now.plus_millis(TUNNEL_FIRST_MS);
+        true
+    }
+
+    /// Returns true if a dial must try the tunnel before UDP.
+    #[must_use]
+    pub fn prefers_tunnel(&self, now: Time) -> bool {
+        now < self.tunnel_first_until
     }
 
     /// Returns the next pause in milliseconds. `random` sets it between half and all of the back-off, so that brokers
@@ -72,6 +101,36 @@ mod tests {
         for _ in 0..20 {
             redial.ended(false, DIAL_MS_MAX);
             assert!((0..1000).all(|random| redial.pause_ms(random) <= REDIAL_MS_MIN));
+        }
+    }
+
+    /// Ends bridges over UDP one after another, each with its seconds and its silence. Returns the time after the last one.
+    fn live(redial: &mut Redial, lives: &[(u64, bool)]) -> Time {
+        lives.iter().fold(Time(0), |began, (seconds, fell_silent)| {
+            let now = began.plus_millis(seconds * 1_000);
+            assert_eq!(redial.udp_ended(*fell_silent, began, now), redial.prefers_tunnel(now));
+            redial.ended(false, seconds * 1_000);
+            now
+        })
+    }
+
+    #[test]
+    fn three_short_lives_prefer_the_tunnel_for_an_hour() {
+        let mut redial = Redial::default();
+        let now = live(&mut redial, &[(5, true), (29, true), (1, false), (3, true)]);
+        redial.up();
+        assert!(redial.prefers_tunnel(now.plus_millis(3_599_999)));
+        let later = now.plus_millis(3_600_000);
+        assert!(!redial.prefers_tunnel(later));
+        assert!(!redial.udp_ended(true, later, later), "the count begins afresh");
+    }
+
+    #[test]
+    fn a_long_life_or_a_peer_that_closes_leaves_udp_first() {
+        for lives in [[(5, true), (5, true), (30, true), (5, true), (5, true)], [(1, false); 5]] {
+            let mut redial = Redial::default();
+            let now = live(&mut redial, &lives);
+            assert!(!redial.prefers_tunnel(now));
         }
     }
 

@@ -1,16 +1,23 @@
 //! Accepts bridges that other brokers dial.
 
+mod tunnels;
+
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use glocal_core::access::identity::Principal;
+use glocal_core::deny::Deny;
 use glocal_core::limits::{BRIDGE_HANDSHAKES_MAX, HANDSHAKE_MS_MAX};
 use glocal_wire::control::Control;
 
+pub(crate) use self::tunnels::TunnelServer;
+use super::carrier::Carrier;
 use super::control_stream::{ControlStream, not_a_hello};
 use super::ended::{Ended, close};
 use super::{Candidate, dedicated, note, run};
 use crate::context::Context;
+use crate::context::accept::canonical;
 use crate::context::edge_status::Failure;
 use crate::context::quic_port;
 use crate::net::handshakes::{Handshakes, Place};
@@ -34,7 +41,7 @@ async fn carry(context: Context, incoming: quinn::Incoming, place: Box<Place>) {
     };
     // The connection of a single tenant outlives this task.
     driver.detach();
-    Box::pin(take(&context, connection, chain, principal, place)).await;
+    Box::pin(take(&context, connection, Carrier::UDP, chain, principal, place)).await;
 }
 
 /// Returns the connection of an identified broker. Counts and logs a failure.
@@ -44,11 +51,9 @@ async fn shake_hands(
     incoming: quinn::Incoming,
     place: &Place,
 ) -> Option<(quinn::Connection, PeerChain, Principal)> {
-    let remote = place.remote();
     let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
     let failed = |why: &dyn std::fmt::Display| {
-        context.counters.handshakes_failed.add(1);
-        tracing::debug!(%remote, "bridge handshake failed: {why}");
+        count_failure(context, place.remote(), why);
         None
     };
     let connection = match place.step(timeout, driver.accept(incoming)).await {
@@ -56,18 +61,30 @@ async fn shake_hands(
         Ok(Err(error)) => return failed(&error),
         Err(unfinished) => return failed(&unfinished),
     };
-    let chain = PeerChain::of_quic(&connection);
-    match context.trust().identify_dialler(chain.certificates(), unix_now()) {
-        Ok(principal) => Some((connection, chain, principal)),
-        Err(reason) => {
-            context.counters.handshakes_failed.add(1);
-            if context.logs_unknown_peer() {
-                tracing::warn!(%remote, reason = reason.code(), "bridge refused: {}", reason.template());
-            }
-            connection.close(quinn::VarInt::from_u32(1), reason.code().as_bytes());
-            None
-        }
+    let (chain, principal) = identify(context, &connection)?;
+    Some((connection, chain, principal))
+}
+
+fn count_failure(context: &Context, remote: SocketAddr, why: &dyn std::fmt::Display) {
+    context.counters.handshakes_failed.add(1);
+    tracing::debug!(%remote, "bridge handshake failed: {why}");
+}
+
+/// Returns the broker of a connection, or refuses it.
+fn identify(context: &Context, connection: &quinn::Connection) -> Option<(PeerChain, Principal)> {
+    let chain = PeerChain::of_quic(connection);
+    let identified = context.trust().identify_dialler(chain.certificates(), unix_now());
+    let principal = identified.inspect_err(|reason| refuse_certificate(context, connection, *reason)).ok()?;
+    Some((chain, principal))
+}
+
+fn refuse_certificate(context: &Context, connection: &quinn::Connection, reason: Deny) {
+    context.counters.handshakes_failed.add(1);
+    if context.logs_unknown_peer() {
+        let remote = canonical(connection.remote_address());
+        tracing::warn!(%remote, reason = reason.code(), "bridge refused: {}", reason.template());
     }
+    connection.close(quinn::VarInt::from_u32(1), reason.code().as_bytes());
 }
 
 /// Reads the first frame of a broker's connection. The frame decides between a bridge and the connection of a single
@@ -75,6 +92,7 @@ async fn shake_hands(
 async fn take(
     context: &Context,
     connection: quinn::Connection,
+    carrier: Carrier,
     chain: PeerChain,
     principal: Principal,
     place: Box<Place>,
@@ -90,7 +108,8 @@ async fn take(
             // The certificate of a single tenant cannot open a bridge.
             match context.trust().identify_node(chain.certificates(), Usage::Client, unix_now()) {
                 Ok(principal) => {
-                    let candidate = Candidate { connection, principal: Arc::new(principal), chain, dialled: None };
+                    let candidate =
+                        Candidate { connection, carrier, principal: Arc::new(principal), chain, dialled: None };
                     run(context, candidate, Some((control, hello))).await
                 }
                 Err(reason) => refuse(&connection, Ended::new(Failure::Refused, reason.template())),
@@ -98,16 +117,19 @@ async fn take(
         }
         Ok((control, Control::TenantAttach(attach))) => {
             let Some(peer) = peer else { return };
-            return dedicated::accept(context, &peer, connection, chain, control, &attach).await;
+            return dedicated::accept(context, &peer, connection, carrier, chain, control, &attach).await;
         }
         Ok((_, other)) => refuse(&connection, not_a_hello(&other)),
-        Err(ended) => refuse(&connection, ended),
+        Err(ended) => refuse(&connection, carrier.explain(ended)),
     };
 
     // If the edge is not known yet, report the reason for any edge to this peer.
     let of_peer = || context.edges.list().into_iter().find(|s| Some(s.edge().peer()) == peer.as_ref());
     match ended.edge.and_then(|edge| context.edges.get(edge)).or_else(of_peer) {
-        Some(status) => note(context, &status, &ended, Some(remote)),
+        Some(status) => {
+            *status.peer_failed_at.lock() = (!ended.lacks_packets()).then(|| context.clock.now());
+            note(context, &status, &ended, Some(remote));
+        }
         None => tracing::warn!(%remote, "bridge refused: {}", ended.detail),
     }
 }

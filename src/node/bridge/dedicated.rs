@@ -97,6 +97,7 @@ impl TenantConnections {
             dial,
             connection: bridge.connection.clone(),
             dialled: bridge.dialled.is_some(),
+            tunnel: bridge.carrier.address.clone(),
             key: bridge.chain.leaf_key(),
             peer: Arc::clone(&bridge.principal),
             events: sender,

@@ -1,27 +1,24 @@
 //! Keeps the bridge of one edge up, with jittered pauses between attempts.
 
+mod addresses;
+pub(super) mod tunnel;
+
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use glocal_core::limits::DIAL_MS_MAX;
+use glocal_core::limits::{DIAL_MS_MAX, REDIAL_MS_MAX};
 use glocal_core::mesh::edge::EdgeKey;
-use glocal_core::name::HostPort;
+use glocal_core::time::Time;
 use glocal_engine::bridge::redial::Redial;
 
-use super::ended::{Ended, failure_of, refusal};
-use super::race::race;
-use super::{Candidate, Dialled, duplicate, note, run};
+use self::addresses::{Dial, Failed};
+use super::ended::{Ended, refusal};
+use super::{Candidate, duplicate, note, run};
+use crate::config::EdgeConfig;
 use crate::context::Context;
+use crate::context::accept::canonical;
 use crate::context::edge_status::{EdgeStatus, Failure};
-use crate::net::sockets::misfit;
 use crate::os::random::rand_u64;
-use crate::trust::tls::{BRIDGE_SERVER_NAME, bridge_client_config};
-use crate::trust::{PeerChain, Usage, unix_now};
-
-/// Number of the next dial. The peer keeps the later of two bridges from one incarnation.
-static DIALS: AtomicU64 = AtomicU64::new(1);
 
 /// Starts a dialler for each edge of the node, and for each edge that a reload adds.
 pub(crate) fn start_diallers(context: &Context) {
@@ -53,29 +50,22 @@ async fn keep_dialled(context: Context, edge: EdgeKey) {
     let mut changes = context.changes.subscribe();
     let mut redial = Redial::default();
     loop {
-        let addresses = addresses(&context, status);
+        let configured = configured(&context, status);
         if status.edge().is_retired() {
             return;
         }
-        if addresses.is_empty() {
+        let Some(configured) = configured else {
             // Wait until the configuration has an address.
             tokio::select! {
                 _ = changes.changed() => continue,
                 () = context.stop.cancelled() => return,
             }
-        }
+        };
         if status.edge().is_up() {
             // The peer has dialled the bridge that holds the edge.
             redial.up();
         } else {
-            let before = context.clock.now();
-            let Attempt { ended, remote } = dial_any(&context, status, &addresses).await;
-            note(&context, status, &ended, remote);
-            if ended.failure == Failure::DuplicateNode && !status.edge().is_up() {
-                duplicate::note_refusal(&context, status);
-            }
-            let lived_ms = context.clock.now().micros_since(before) / 1000;
-            redial.ended(ended.failure == Failure::DuplicateNode, lived_ms);
+            attempt(&Dial { context: &context, status, configured: &configured }, &mut redial).await;
         }
         let pause = Duration::from_millis(redial.pause_ms(rand_u64()));
         tokio::select! {
@@ -85,103 +75,93 @@ async fn keep_dialled(context: Context, edge: EdgeKey) {
     }
 }
 
-fn addresses(context: &Context, status: &EdgeStatus) -> Vec<HostPort> {
+/// Returns the configuration of an edge, if it has an address.
+fn configured(context: &Context, status: &EdgeStatus) -> Option<EdgeConfig> {
     let config = context.config();
     let edge = status.edge();
-    let configured = config.edges.iter().find(|e| e.name == *edge.name() && e.peer == *edge.peer());
-    configured.map(|e| e.addresses.clone()).unwrap_or_default()
+    config.edges.iter().find(|e| e.name == *edge.name() && e.peer == *edge.peer() && e.has_address()).cloned()
 }
 
-/// End of an attempt to dial, or of the bridge that it has made.
-struct Attempt {
-    ended: Ended,
-    /// `None` if no name was resolved.
-    remote: Option<SocketAddr>,
-}
-
-/// Dials the addresses in a race, and runs the first connection as a bridge until it ends.
-async fn dial_any(context: &Context, status: &EdgeStatus, addresses: &[HostPort]) -> Attempt {
-    let attempts = addresses.iter().map(|address| dial_host(context, status, address)).collect();
-    match race(attempts).await {
-        Ok((candidate, remote)) => Attempt { ended: run(context, candidate, None).await, remote: Some(remote) },
-        Err(failed) => most_telling(failed, "no address is configured"),
+/// Dials once, and runs the connection as a bridge until it ends.
+async fn attempt(dial: &Dial<'_>, redial: &mut Redial) {
+    let Dial { context, status, .. } = *dial;
+    let before = context.clock.now();
+    let dialled = Box::pin(dial.any(redial.prefers_tunnel(before)));
+    let Some(dialled) = context.stop.run_until_cancelled(dialled).await else { return };
+    let Failed { ended, remote } = match dialled {
+        // A late tunnel must not replace the bridge that the peer has dialled meanwhile.
+        Ok(candidate) if candidate.carrier.tunnel.is_some() && status.edge().is_up() => return,
+        Ok(candidate) => hold(context, status, candidate, redial).await,
+        Err(failed) => failed,
+    };
+    if !is_superseded(context, status, &ended) {
+        note(context, status, &ended, remote);
     }
-}
-
-/// Dials the IP addresses of one name in a race.
-async fn dial_host(
-    context: &Context,
-    status: &EdgeStatus,
-    address: &HostPort,
-) -> Result<(Candidate, SocketAddr), Attempt> {
-    let resolved = tokio::net::lookup_host((address.host(), address.port())).await.map_err(|error| Attempt {
-        ended: Ended::new(Failure::Unreachable, format!("{address}: {error}")),
-        remote: None,
-    })?;
-    let attempts = resolved.map(|remote| async move {
-        status.dials.add(1);
-        match dial(context, status, remote).await {
-            Ok(candidate) => Ok((candidate, remote)),
-            Err(ended) => Err(Attempt { ended, remote: Some(remote) }),
-        }
-    });
-    let attempts = attempts.collect();
-    race(attempts).await.map_err(|failed| most_telling(failed, "the host name has no address"))
-}
-
-/// Returns the last failure with an answer of the peer, or else the last one. `otherwise` is the reason if there is none.
-fn most_telling(failed: Vec<Attempt>, otherwise: &str) -> Attempt {
-    let telling = failed.into_iter().max_by_key(|attempt| attempt.ended.failure != Failure::Unreachable);
-    telling.unwrap_or_else(|| Attempt { ended: Ended::new(Failure::Unreachable, otherwise), remote: None })
-}
-
-async fn dial(context: &Context, status: &EdgeStatus, remote: SocketAddr) -> Result<Candidate, Ended> {
-    let peer = status.edge().peer().clone();
-    let config = bridge_client_config(&context.trust, peer).map_err(|e| Ended::new(Failure::Refused, e))?;
-    if let Some(why) = context.bridges.local_addr().ok().and_then(|own| misfit(own.ip(), remote.ip())) {
-        return Err(Ended::new(Failure::Unreachable, why));
+    if ended.failure == Failure::DuplicateNode && !status.edge().is_up() {
+        duplicate::note_refusal(context, status);
     }
-    let connection = connect(&context.bridges, config, remote, BRIDGE_SERVER_NAME).await?;
-    let chain = PeerChain::of_quic(&connection);
-    let principal = context
-        .trust()
-        .identify_node(chain.certificates(), Usage::Server, unix_now())
-        .map_err(|reason| Ended::new(failure_of(reason), reason.template()))?;
-    let dialled = Some(Dialled { edge: status.edge().key(), number: DIALS.fetch_add(1, Ordering::Relaxed) });
-    Ok(Candidate { connection, principal: Arc::new(principal), chain, dialled })
+    let lived_ms = context.clock.now().micros_since(before) / 1000;
+    redial.ended(ended.failure == Failure::DuplicateNode, lived_ms);
 }
 
-/// Opens a connection within [`DIAL_MS_MAX`].
-pub(super) async fn connect(
+/// Runs a bridge until it ends, and notes how long one over UDP has lived.
+async fn hold(context: &Context, status: &EdgeStatus, candidate: Candidate, redial: &mut Redial) -> Failed {
+    let began = context.clock.now();
+    let remote = Some(canonical(candidate.connection.remote_address()));
+    let is_udp = candidate.carrier.tunnel.is_none();
+    let ended = run(context, candidate, None).await;
+    let has_tunnel = || configured(context, status).is_some_and(|edge| !edge.tunnels.is_empty());
+    if is_udp && redial.udp_ended(ended.is_silence(), began, context.clock.now()) && has_tunnel() {
+        tracing::warn!(edge = %status.edge().name(), peer = %status.edge().peer(),
+            "bridges over UDP fall silent soon after their start, so the tunnel is tried first for an hour");
+    }
+    Failed { ended, remote }
+}
+
+/// Returns true if this side cannot reach a peer whose own dials arrive, as from behind a firewall. These dials tell the edge's state.
+fn is_superseded(context: &Context, status: &EdgeStatus, ended: &Ended) -> bool {
+    let is_recent = |at: Time| context.clock.now() < at.plus_millis(2 * REDIAL_MS_MAX);
+    let peer_failed_at = *status.peer_failed_at.lock();
+    let peer_dials = status.holder.lock().is_some() || peer_failed_at.is_some_and(is_recent);
+    peer_dials && matches!(ended.failure, Failure::Unreachable | Failure::Proxy)
+}
+
+/// Opens a connection. Returns `None` without an answer within [`DIAL_MS_MAX`].
+async fn connect(
     endpoint: &quinn::Endpoint,
     config: quinn::ClientConfig,
     remote: SocketAddr,
     name: &str,
+) -> Option<Result<quinn::Connection, Ended>> {
+    let connecting = match endpoint.connect_with(config, remote, name) {
+        Ok(connecting) => connecting,
+        Err(error) => return Some(Err(Ended::new(Failure::Unreachable, error))),
+    };
+    let connected = tokio::time::timeout(Duration::from_millis(DIAL_MS_MAX), connecting).await.ok()?;
+    Some(connected.map_err(|error| refusal(&error)))
+}
+
+/// Opens a connection over UDP. `advice` ends the text for a peer that does not answer.
+pub(super) async fn connect_udp(
+    endpoint: &quinn::Endpoint,
+    config: quinn::ClientConfig,
+    remote: SocketAddr,
+    name: &str,
+    advice: &str,
 ) -> Result<quinn::Connection, Ended> {
-    let unreachable = |why: &dyn std::fmt::Display| Ended::new(Failure::Unreachable, why);
-    let connecting = endpoint.connect_with(config, remote, name).map_err(|error| unreachable(&error))?;
-    let connected = tokio::time::timeout(Duration::from_millis(DIAL_MS_MAX), connecting).await;
-    match connected {
-        Ok(Ok(connection)) => Ok(connection),
-        Ok(Err(error)) => Err(refusal(&error)),
-        Err(_elapsed) => Err(unreachable(&format!(
-            "no answer from UDP port {} of {}; check that the peer runs, that this is its bridge_port, and that firewalls let UDP pass",
+    connect(endpoint, config, remote, name).await.unwrap_or_else(|| {
+        let text = format!(
+            "no answer from UDP port {} of {}; check that the peer runs, that this is its bridge_port, and that firewalls let UDP pass{advice}",
             remote.port(),
             remote.ip()
-        ))),
-    }
+        );
+        Err(Ended::new(Failure::Unreachable, text))
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_silent_address_does_not_hide_the_refusal_at_another() {
-        let failed = [Failure::Unreachable, Failure::Refused, Failure::Unreachable];
-        let failed = failed.map(|failure| Attempt { ended: Ended::new(failure, ""), remote: None });
-        assert_eq!(most_telling(failed.into(), "").ended.failure, Failure::Refused);
-    }
 
     #[test]
     fn brokers_that_lost_one_peer_redial_at_spread_times() {

@@ -1,5 +1,8 @@
 //! Reasons why a bridge or a tenant's connection ends, and their conversion from the errors of QUIC and of the handshake.
 
+use std::io;
+
+use glocal_client::dial::Foreign;
 use glocal_core::deny::Deny;
 use glocal_core::limits::TEXT_BYTES_MAX;
 use glocal_core::mesh::edge::EdgeKey;
@@ -7,9 +10,10 @@ use glocal_engine::bridge::handshake::{EDGE_MODE_CODE, HandshakeError};
 use glocal_wire::control::{BridgeError, clip};
 
 use crate::context::edge_status::Failure;
-use crate::trust::{Side, deny_of_quic};
+use crate::trust::{Side, deny_of_quic, deny_of_tls};
 
 const OTHER_PROTOCOL: &str = "this port takes no bridges; dial the peer's bridge_port, not its quic_port";
+pub(super) const NO_TUNNELS: &str = "this port takes no tunnels; dial the peer's single_port, or the enroll_port of a controller of release 0.6 or later";
 
 /// Reason why a bridge ended or never came up.
 #[derive(Clone, Debug)]
@@ -18,13 +22,34 @@ pub(crate) struct Ended {
     pub(super) detail: String,
     /// Edge of the bridge, if the hellos were exchanged.
     pub(super) edge: Option<EdgeKey>,
+    pub(super) cause: Cause,
+}
+
+/// Distinction within [`Failure::Closed`] for the dialler and for tunnels.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// This end has closed the connection, which a tunnel does when its stream ends.
+    ClosedHere,
+    /// The peer has closed it because the packets of this end do not arrive.
+    Unheard,
+    Other,
 }
 
 impl Ended {
     /// Creates a reason. `detail` may quote the peer, so control characters are replaced, and long texts are cut.
     pub(crate) fn new(failure: Failure, detail: impl ToString) -> Self {
         let detail = clip(detail.to_string().as_bytes(), TEXT_BYTES_MAX);
-        Self { failure, detail: detail.replace(char::is_control, "\u{fffd}"), edge: None }
+        Self { failure, detail: detail.replace(char::is_control, "\u{fffd}"), edge: None, cause: Cause::Other }
+    }
+
+    /// Returns true if packets have stopped arriving, in one direction or in both.
+    pub(super) fn is_silence(&self) -> bool {
+        matches!(self.failure, Failure::Silent | Failure::HalfDead) || self.cause == Cause::Unheard
+    }
+
+    /// Returns true if the reason does not show that the two ends can reach each other.
+    pub(super) const fn lacks_packets(&self) -> bool {
+        matches!(self.failure, Failure::Unreachable | Failure::Proxy | Failure::Silent | Failure::Closed)
     }
 }
 
@@ -65,13 +90,8 @@ pub(super) fn refusal(error: &quinn::ConnectionError) -> Ended {
     use quinn::ConnectionError as E;
     let no_protocol = quinn::TransportErrorCode::crypto(rustls::AlertDescription::NoApplicationProtocol.into());
     match (deny_of_quic(error), error) {
-        (Some((Side::Local, Deny::UnknownNode)), _) => {
-            Ended::new(Failure::WrongName, "the address belongs to another node than the edge's peer")
-        }
-        (Some((Side::Local, reason)), _) => Ended::new(failure_of(reason), reason.template()),
-        (Some((Side::Peer, reason)), _) => {
-            Ended::new(failure_of(reason), format!("the peer refused our certificate: {}", reason.template()))
-        }
+        (Some((side, reason)), _) => of_certificate(side, reason),
+        (None, E::LocallyClosed) => closed(error),
         (None, E::TimedOut | E::Reset | E::VersionMismatch) => Ended::new(Failure::Unreachable, error),
         (None, E::ApplicationClosed(close)) => {
             let text = String::from_utf8_lossy(&close.reason).into_owned();
@@ -89,6 +109,48 @@ pub(super) fn refusal(error: &quinn::ConnectionError) -> Ended {
     }
 }
 
+fn of_certificate(refusing: Side, reason: Deny) -> Ended {
+    match (refusing, reason) {
+        (Side::Local, Deny::UnknownNode) => {
+            Ended::new(Failure::WrongName, "the address belongs to another node than the edge's peer")
+        }
+        (Side::Local, _) => Ended::new(failure_of(reason), reason.template()),
+        (Side::Peer, _) => {
+            Ended::new(failure_of(reason), format!("the peer refused our certificate: {}", reason.template()))
+        }
+    }
+}
+
+/// Converts the error of a tunnel's TLS handshake.
+pub(super) fn of_handshake(error: &io::Error) -> Ended {
+    let other = || {
+        let text = format!("the TLS handshake has failed ({error}); check the port, and ask if a firewall filters TLS");
+        Ended::new(Failure::Unreachable, text)
+    };
+    of_tls(error).unwrap_or_else(other)
+}
+
+/// Converts the error that has ended a tunnel's stream. A dialler learns only here that its certificate was refused.
+pub(super) fn of_stream(error: &io::Error) -> Ended {
+    of_tls(error).unwrap_or_else(|| match error.kind() {
+        io::ErrorKind::UnexpectedEof => {
+            Ended::new(Failure::Closed, "the peer or a device on the way closed the tunnel")
+        }
+        _ => Ended::new(Failure::Closed, format!("the tunnel has ended: {error}")),
+    })
+}
+
+fn of_tls(error: &io::Error) -> Option<Ended> {
+    let error: &rustls::Error = error.get_ref()?.downcast_ref()?;
+    if let Some(foreign) = Foreign::within(error) {
+        return Some(Ended::new(Failure::Inspected, foreign));
+    }
+    if *error == rustls::Error::AlertReceived(rustls::AlertDescription::NoApplicationProtocol) {
+        return Some(Ended::new(Failure::Unreachable, NO_TUNNELS));
+    }
+    deny_of_tls(error).map(|(side, reason)| of_certificate(side, reason))
+}
+
 /// Converts the error of a lost connection.
 pub(super) fn closed(error: &quinn::ConnectionError) -> Ended {
     use quinn::ConnectionError as E;
@@ -103,10 +165,12 @@ pub(super) fn closed(error: &quinn::ConnectionError) -> Ended {
             Ended::new(Failure::Clock, "the clocks of the two ends differ by hours: correct the wrong clock")
         }
         E::ApplicationClosed(close) => {
-            Ended::new(Failure::Closed, format!("closed by the peer: {}", String::from_utf8_lossy(&close.reason)))
+            let text = format!("closed by the peer: {}", String::from_utf8_lossy(&close.reason));
+            let cause = if close.reason == Failure::Silent.code().as_bytes() { Cause::Unheard } else { Cause::Other };
+            Ended { cause, ..Ended::new(Failure::Closed, text) }
         }
         E::TimedOut => Ended::new(Failure::Silent, "the peer stopped answering"),
-        E::LocallyClosed => Ended::new(Failure::Closed, "closed by this broker"),
+        E::LocallyClosed => Ended { cause: Cause::ClosedHere, ..Ended::new(Failure::Closed, "closed by this broker") },
         other => Ended::new(Failure::Closed, other),
     }
 }

@@ -174,7 +174,7 @@ pub const KEYS: &[Key] = &[
         Kind::Ip,
         Presence::Default("::"),
         "Local address of all ports except `ops_listen`. `::` means all addresses, IPv4 and IPv6; `0.0.0.0` means all \
-         IPv4 addresses. The broker also dials its edges from this address, so it must allow the IP family of their \
+         IPv4 addresses. The broker also dials over UDP from this address, so it must allow the IP family of its \
          peers.",
     ),
     Key::port(Listener::Native, "TCP port of native sessions over TLS. 0 lets the system choose.").cresco(),

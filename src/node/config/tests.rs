@@ -216,3 +216,36 @@ fn tenants_of_a_dedicated_edge_may_have_certificates() {
         ["node.toml:9: edges[0].certificates[0].certificate: is missing; expected a path"]
     );
 }
+
+#[test]
+fn tunnels_and_the_proxy_are_read_or_refused_without_the_password() {
+    let compiled = |lines: &str| {
+        let text = format!("regionname = 'r'\nagentname = 'n'\nis_region = true\n{lines}");
+        compile(&text, "node.toml".as_ref(), &[], []).map(|loaded| loaded.config).map_err(|errors| errors.to_string())
+    };
+    let edge = |addresses: &str| format!("[[edges]]\nname = 'e'\npeer = 'g/n'\naddresses = [{addresses}]\n");
+    let mut config = compiled(&edge("'tcp://hq:443'")).unwrap();
+    let name = config.edges[0].name.clone();
+    config.fetched_addresses.insert(name.clone(), HostPort::parse("a:1").unwrap());
+    config.fetched_tunnels.insert(name, HostPort::parse("a:2").unwrap());
+    let dialled =
+        |edge: &EdgeConfig| format!("{:?}", [config.addresses_of(edge), config.tunnels_of(edge)].map(|all| all.len()));
+    assert_eq!(config.edges[0].tunnels[0].to_string(), "hq:443");
+    assert_eq!(dialled(&config.edges[0]), "[0, 1]", "an address in the file replaces those of the controller");
+    assert_eq!(dialled(&EdgeConfig { tunnels: Vec::new(), ..config.edges[0].clone() }), "[1, 1]");
+
+    let proxy = compiled("proxy = 'http://p:3128'\nno_proxy = '.lan, 10.0.0.0/8'").unwrap().proxy.unwrap();
+    assert_eq!(["hq", "b.lan", "10.1.1.1"].map(|host| proxy.serves(host, 443)), [true, false, false]);
+    for (lines, words) in [
+        (edge("'https://hq:443'").as_str(), "has an unknown scheme"),
+        ("proxy = 'http://ann:canary@p:1'", "proxy_password_file"),
+        ("proxy = 'socks5://ann:canary@p:1'", "proxy: the URL"),
+        ("proxy = 'http://p:1'\nproxy_password_file = 'f'", "needs a user in proxy"),
+        ("proxy_password_file = 'f'", "needs proxy, too"),
+        ("no_proxy = 'a'", "needs proxy, too"),
+        ("single_port = 32010", "is broker_port, too"),
+    ] {
+        let error = compiled(lines).unwrap_err();
+        assert!(error.contains(words) && !error.contains("canary"), "{error}");
+    }
+}

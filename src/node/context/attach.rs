@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use glocal_core::access::identity::{KeyId, Principal};
 use glocal_core::keys::TenantKey;
+use glocal_core::name::HostPort;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -62,6 +63,8 @@ pub(crate) struct AttachPoint {
     pub(crate) connection: quinn::Connection,
     /// True if this side dialled the bridge.
     pub(crate) dialled: bool,
+    /// Address of the bridge's tunnel, if this side dialled one.
+    pub(crate) tunnel: Option<HostPort>,
     /// Key in the peer's certificate on the bridge.
     pub(crate) key: Option<KeyId>,
     pub(crate) peer: Arc<Principal>,

@@ -45,6 +45,22 @@ reasons! {
         Clock = "clock",
         /// The releases of the two ends have no protocol in common.
         Version = "version",
+        /// The proxy cannot be reached, refuses the tunnel, or cannot reach the peer.
+        Proxy = "proxy",
+        /// A certificate of no fabric has answered a tunnel, as from a device that inspects TLS.
+        Inspected = "inspected",
+    }
+}
+
+reasons! {
+    /// Way in which the packets of a bridge travel.
+    pub enum Transport {
+        /// Directly in UDP.
+        Udp = "udp",
+        /// In a tunnel. The accepting side does not know if it leads through a proxy.
+        Tcp = "tcp",
+        /// In a tunnel that this side has dialled through its proxy.
+        TcpProxy = "tcp-proxy",
     }
 }
 
@@ -65,6 +81,8 @@ pub struct State {
     pub dialled: bool,
     /// Address of the peer.
     pub remote: String,
+    /// Transport of the bridge; `None` while it is down, and for the connection of a tenant.
+    pub transport: Option<Transport>,
     /// True if the peer uses a certificate of the tenant, and not its own.
     pub under_tenant: bool,
     /// Smoothed round-trip time, in microseconds.
@@ -129,6 +147,8 @@ pub struct EdgeStatus {
     pub(crate) outdated_peer: Mutex<Option<u64>>,
     /// Text for a peer that is known to run, although no packet of it arrives.
     blocked: Mutex<Option<String>>,
+    /// Time at which a dial of the peer last ended for a reason that shows that its packets arrive.
+    pub(crate) peer_failed_at: Mutex<Option<Time>>,
     /// Attempts to dial.
     pub dials: Counter,
     /// Bridges that came up.
@@ -159,7 +179,10 @@ impl EdgeStatus {
 
     /// Returns the current state.
     pub fn state(&self) -> State {
-        let state = State { up: self.edge.is_up(), ..self.state.lock().clone() };
+        let mut state = State { up: self.edge.is_up(), ..self.state.lock().clone() };
+        if !state.up {
+            state.transport = None;
+        }
         match self.blocked.lock().clone() {
             Some(detail) if state.lacks_packets() => State { failure: Some(Failure::Unreachable), detail, ..state },
             _ => state,
@@ -258,6 +281,7 @@ impl EdgeStatuses {
             turn: tokio::sync::Mutex::default(),
             outdated_peer: Mutex::default(),
             blocked: Mutex::default(),
+            peer_failed_at: Mutex::default(),
             dials: Counter::default(),
             ups: Counter::default(),
             silences: Counter::default(),

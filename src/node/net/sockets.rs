@@ -27,6 +27,17 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
+/// Returns the next step after this error of opening a port, with its separator, or an empty text.
+#[must_use]
+pub fn advice(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::PermissionDenied => {
+            " (a port below 1024 needs CAP_NET_BIND_SERVICE: start the broker as its systemd service, or choose a higher port)"
+        }
+        _ => "",
+    }
+}
+
 /// Opens a UDP port.
 ///
 /// # Errors
@@ -100,6 +111,12 @@ mod tests {
                 listener.accept().await.unwrap();
             }
         }
+    }
+
+    #[test]
+    fn only_a_lack_of_permission_gets_advice() {
+        assert!(advice(&io::Error::from_raw_os_error(13)).contains("CAP_NET_BIND_SERVICE"));
+        assert_eq!(advice(&io::ErrorKind::AddrInUse.into()), "");
     }
 
     #[test]

@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 
 use crate::bridge;
 use crate::config::Config;
-use crate::context::Context;
+use crate::context::{Context, single_port};
 use crate::net::handshakes::Handshakes;
 use crate::net::quic_driver::Runtime;
 use crate::net::sockets;
@@ -104,10 +104,15 @@ impl OpenPorts {
                 (Listener::Nats, Some(socket)) => serve_nats(context, socket, Carrier::Tcp, &handshakes)?,
                 (Listener::NatsWs, Some(socket)) => serve_nats(context, socket, Carrier::WebSocket, &handshakes)?,
                 (Listener::Http, Some(socket)) => http::start(context, socket, &handshakes)?,
+                (Listener::Single, Some(socket)) => {
+                    context.tasks.spawn(single_port::serve(context.clone(), socket));
+                }
                 // The controller serves its own port.
-                (Listener::Single | Listener::Enroll, _) | (_, None) => {}
+                (Listener::Enroll, _) | (_, None) => {}
             }
         }
+        let tunnels = bridge::TunnelServer::new(context)?;
+        context.tasks.spawn_on(tunnels.serve(context.clone()), &context.bridge_threads);
         if let Some(socket) = self.ops {
             context.tasks.spawn(ops::http::serve(context.clone(), socket));
         }

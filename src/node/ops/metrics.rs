@@ -241,6 +241,15 @@ impl NodeCollector {
         gauges(e, "edge_silent", "1 if the edge is up but its peer is silent", each(&|s| s.state().is_silent.into()))?;
         gauges(e, "edge_tenants", "Tenants that the edge carries", each(&|s| s.edge().effective().len() as u64))?;
         gauges(e, "edge_rtt_microseconds", "Smoothed round-trip time of the edge", each(&|s| s.state().rtt_micros))?;
+        let transport = |s: &EdgeStatus| {
+            Some((
+                vec![("edge", s.edge().name().to_string()), ("transport", s.state().transport?.code().to_owned())],
+                1,
+            ))
+        };
+        let transports = edges.iter().filter_map(|s| transport(s)).collect();
+        gauges(e, "edge_transport", "1 for the transport of an edge that is up", transports)?;
+        gauges(e, "tunnels", "Open tunnels", vec![(Vec::new(), context.tunnels.open() as u64)])?;
         let ever = context.edges.list_ever();
         let sum = |value: fn(&EdgeStatus) -> u64| {
             summed(ever.iter().map(|s| (vec![("edge", s.edge().name().to_string())], value(s))))

@@ -51,6 +51,7 @@ fn bridge(context: &Context, status: &EdgeStatus) -> Bridge {
         rtt_us: state.rtt_micros,
         refused: edge.refused.value(),
         dials: status.dials.value(),
+        transport: state.transport.map(|transport| transport.code().to_owned()),
     }
 }
 

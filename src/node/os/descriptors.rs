@@ -26,6 +26,11 @@ impl OwnDescriptors {
         Self(std::fs::read_dir("/dev/fd").map_or(OWN, Iterator::count))
     }
 
+    /// Adds descriptors that the broker holds for a while.
+    pub(crate) const fn and(self, more: usize) -> Self {
+        Self(self.0 + more)
+    }
+
     /// Returns the numbers of client connections that the limit allows now. Operators may change the limit while the broker runs.
     pub fn places(self) -> Places {
         let limit = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());

@@ -39,14 +39,30 @@ const TCP_UNSENT_BYTES: u32 = 64 * 1024;
 /// Time that a QUIC client has to read the last frames of its session.
 const LAST_FRAMES: Duration = Duration::from_millis(100);
 
+/// Origin of TCP connections.
+enum Source {
+    Port(TcpListener),
+    /// The ports that choose by ALPN.
+    Arrivals,
+}
+
+impl Source {
+    async fn next(&self, context: &Context) -> Option<(TcpStream, std::net::SocketAddr)> {
+        match self {
+            Self::Port(listener) => accepted(context, listener, &context.lame_duck).await,
+            Self::Arrivals => context.arrivals.sessions.next(&context.lame_duck).await,
+        }
+    }
+}
+
 /// Accepts connections until the shutdown begins. Runs `handshake` for each connection that gets a place, in a task of its own.
-async fn accept<H, F>(context: Context, listener: TcpListener, handshakes: Handshakes, handshake: H)
+async fn accept<H, F>(context: Context, source: Source, handshakes: Handshakes, handshake: H)
 where
     H: Fn(Context, TcpStream, Box<Place>) -> F,
     F: Future<Output = ()> + Send + 'static,
 {
     let handshakes = handshakes.charged_to(context.shared.tenants().memory(), TCP_HANDSHAKE_BYTES);
-    while let Some((stream, remote)) = accepted(&context, &listener, &context.lame_duck).await {
+    while let Some((stream, remote)) = source.next(&context).await {
         let Some(place) = handshakes.enter(remote, context.descriptors.places().handshakes).await else {
             context.counters.connections_refused.add(1);
             continue;
@@ -135,10 +151,9 @@ pub(crate) async fn serve_tcp(
     handshakes: Handshakes,
 ) {
     let acceptor = TlsAcceptor::from(tls);
-    accept(context, listener, handshakes, |context, stream, place| {
-        handshake_tcp(context, acceptor.clone(), stream, place)
-    })
-    .await;
+    let handshake = |context, stream, place| handshake_tcp(context, acceptor.clone(), stream, place);
+    let of_port = accept(context.clone(), Source::Port(listener), handshakes.clone(), handshake);
+    tokio::join!(of_port, accept(context, Source::Arrivals, handshakes, handshake));
 }
 
 async fn handshake_tcp(context: Context, acceptor: TlsAcceptor, stream: TcpStream, place: Box<Place>) {

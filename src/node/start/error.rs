@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use glocal_core::access::bundle::BundleError;
 
 use crate::config::{Config, Place, Problem};
+use crate::net::sockets;
 use crate::os::state::StateError;
 use crate::trust::{self, BundleFileError, CredentialError, TrustError};
 
@@ -156,7 +157,10 @@ impl StartError {
             Self::State(error) => ("state_dir", Some(error.detail())),
             Self::StateDir { dir, .. } => ("state_dir", Some(format!("{}: cannot be made or written", dir.display()))),
             Self::Tls(error) => ("", Some(error.to_string())),
-            Self::Listen { key, address, .. } => (*key, Some(format!("cannot listen on {address}"))),
+            Self::Listen { key, address, source } => {
+                let advice = if *key == "state_dir" { "" } else { sockets::advice(source) };
+                (*key, Some(format!("cannot listen on {address}{advice}")))
+            }
             Self::TenantLeaf { edge, .. } => ("edges", Some(format!("'{edge}': certificates"))),
             Self::OwnedName { name } => {
                 let text = format!(

@@ -94,6 +94,17 @@ pub fn deny_of_quic(error: &quinn::ConnectionError) -> Option<(Side, Deny)> {
     Some((side, named.or_else(|| deny_of_alert(AlertDescription::from(alert)))?))
 }
 
+/// Returns the end that refused a certificate, and its reason, if this has ended a handshake over TCP.
+pub(crate) fn deny_of_tls(error: &rustls::Error) -> Option<(Side, Deny)> {
+    let reason = match error {
+        rustls::Error::AlertReceived(alert) => return Some((Side::Peer, deny_of_alert(*alert)?)),
+        rustls::Error::NoCertificatesPresented => Deny::NoCertificate,
+        rustls::Error::InvalidCertificate(CertificateError::Other(other)) => other.0.downcast_ref::<Refused>()?.0,
+        other => *Deny::ALL.iter().find(|reason| refuse(**reason) == *other)?,
+    };
+    Some((Side::Local, reason))
+}
+
 /// Counters of refused handshakes by reason. One limit for the whole node applies to log lines about unknown peers.
 #[derive(Debug)]
 pub struct Refusals {
@@ -144,13 +155,12 @@ impl Refusals {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::deny_of;
     use super::*;
 
     #[test]
     fn every_reason_survives_rustls() {
         for reason in Deny::ALL {
-            assert_eq!(deny_of(&refuse(*reason)), Some(*reason));
+            assert_eq!(deny_of_tls(&refuse(*reason)), Some((Side::Local, *reason)));
         }
     }
 

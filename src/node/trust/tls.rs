@@ -18,7 +18,7 @@ use glocal_core::limits::{
     BRIDGE_DATAGRAM_BYTES_MAX, BRIDGE_IDLE_MS_MAX, BRIDGE_RTT_MS_INITIAL, BRIDGE_STREAM_WINDOW_BYTES, BRIDGE_STREAMS,
     BRIDGE_WINDOW_BYTES, HANDSHAKES_MAX, INCOMING_BYTES_MAX, INCOMING_TOTAL_BYTES_MAX, KEEP_ALIVE_MS,
     NATIVE_SEND_WINDOW_BYTES_MIN, NATIVE_WINDOW_BYTES, NATIVE_WINDOW_BYTES_MIN, SEND_WINDOW_BYTES_MAX, SESSION_PING_MS,
-    SESSION_PINGS_MAX,
+    SESSION_PINGS_MAX, TUNNEL_PACKET_BYTES_MAX,
 };
 use glocal_core::name::{NodeId, TenantId};
 use quinn::crypto::rustls::{NoInitialCipherSuite, QuicClientConfig, QuicServerConfig};
@@ -42,6 +42,8 @@ pub const ALPN_NATIVE: &[u8] = b"glocal/1";
 pub const ALPN_HTTP: &[u8] = b"http/1.1";
 /// ALPN of bridges.
 pub const ALPN_BRIDGE: &[u8] = b"glocal-bridge/1";
+/// ALPN of tunnels, which carry a bridge over TCP.
+pub const ALPN_TUNNEL: &[u8] = b"glocal-tunnel/1";
 /// Server name for dialling bridges, which the API of QUIC requires. It is neither sent nor compared.
 pub const BRIDGE_SERVER_NAME: &str = "bridge.glocal";
 
@@ -113,6 +115,29 @@ pub(crate) fn bridge_server_config(
 ) -> Result<quinn::ServerConfig, TlsError> {
     let tls = server_config(certificates, trust, Expected::Dialler, ALPN_BRIDGE)?;
     quic_server_config(tls, bridge_transport()?, false)
+}
+
+/// Configures the TLS of tunnels that other brokers dial.
+pub(crate) fn tunnel_server_config(trust: &Live<Trust>) -> Result<Arc<rustls::ServerConfig>, TlsError> {
+    server_config(ServerCertificates::new(trust), trust, Expected::Neighbour, ALPN_TUNNEL).map(Arc::new)
+}
+
+/// Configures the TLS of a tunnel that this side dials to `expected`. The server name is sent, so that an ingress can route by it.
+pub(crate) fn tunnel_client_config(
+    trust: &Live<Trust>,
+    expected: NodeId,
+) -> Result<Arc<rustls::ClientConfig>, TlsError> {
+    let mut config = client_config(trust, Expected::Tunnel(expected), trust.now().identity())?;
+    config.alpn_protocols = vec![ALPN_TUNNEL.to_vec()];
+    config.enable_sni = true;
+    Ok(Arc::new(config))
+}
+
+/// Configures a connection inside a tunnel: like a bridge, but with packets of a fixed size.
+pub(crate) fn tunnel_transport() -> Result<Arc<TransportConfig>, TlsError> {
+    let mut transport = bridge_transport()?;
+    transport.mtu_discovery_config(None).initial_mtu(TUNNEL_PACKET_BYTES_MAX).min_mtu(TUNNEL_PACKET_BYTES_MAX);
+    Ok(Arc::new(transport))
 }
 
 /// Configures the endpoint of bridges with its maximum datagram size.

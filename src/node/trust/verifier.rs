@@ -3,6 +3,9 @@
 //! The port decides the type of a connection: clients on native ports, and brokers on the bridge port. A dialler accepts
 //! one broker only. Host names are never compared. The URI SAN identifies a broker.
 
+use std::sync::Arc;
+
+use glocal_client::dial::Foreign;
 use glocal_core::access::identity::Principal;
 use glocal_core::deny::Deny;
 use glocal_core::name::{NodeId, TenantId};
@@ -10,7 +13,7 @@ use glocal_core::time::UnixTime;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName};
 
 use super::provider::signature_algorithms;
@@ -35,8 +38,12 @@ pub(super) enum Expected {
     Applicant,
     /// Brokers that dial the bridge port.
     Dialler,
+    /// Brokers that open a tunnel. The certificate of a single tenant is only valid inside it.
+    Neighbour,
     /// The one broker that this side dials. On the connection of a single tenant, it may present a certificate for this tenant.
     Broker(NodeId, Option<TenantId>),
+    /// The one broker to which this side opens a tunnel. A device on the way may answer in its place.
+    Tunnel(NodeId),
 }
 
 impl PeerVerifier {
@@ -54,12 +61,23 @@ impl PeerVerifier {
             Expected::Client => ("native", trust.identify_client(&chain, now)),
             Expected::Applicant => return Ok(()),
             Expected::Dialler => ("bridge", trust.identify_dialler(&chain, now)),
+            Expected::Neighbour => ("tunnel", trust.identify_node(&chain, Usage::Client, now)),
             Expected::Broker(node, tenant) => ("dial", identify_broker(&trust, node, tenant.as_ref(), &chain, now)),
+            Expected::Tunnel(node) => ("dial", identify_broker(&trust, node, None, &chain, now)),
         };
         result.map(drop).map_err(|reason| {
             trust.refusals().record(reason, port, &glocal_pki::fingerprint(leaf).uid());
-            refuse(reason)
+            match self.foreign(reason, leaf) {
+                Some(foreign) => CertificateError::Other(OtherError(Arc::new(foreign))).into(),
+                None => refuse(reason),
+            }
         })
+    }
+
+    /// Describes a refused certificate that has answered a tunnel and belongs to no fabric.
+    fn foreign(&self, reason: Deny, leaf: &CertificateDer<'_>) -> Option<Foreign> {
+        let is_unknown = matches!(reason, Deny::CertUntrusted | Deny::CertMalformed | Deny::CertUsage);
+        if is_unknown && matches!(self.expected, Expected::Tunnel(_)) { Foreign::of(leaf) } else { None }
     }
 }
 
@@ -113,7 +131,7 @@ impl ClientCertVerifier for PeerVerifier {
         match self.expected {
             Expected::Applicant => false,
             Expected::Client => self.trust.now().options.anonymous.is_none(),
-            Expected::Dialler | Expected::Broker(..) => true,
+            Expected::Dialler | Expected::Neighbour | Expected::Broker(..) | Expected::Tunnel(_) => true,
         }
     }
 

@@ -23,7 +23,7 @@ use tokio::io::AsyncReadExt;
 
 use super::fabric::{Credential, Fabric};
 use super::peer::frame;
-use super::{PATIENCE, soon};
+use super::{PATIENCE, soon, tunnel};
 use crate::fixtures;
 
 /// Incarnation in the hello, above that of any real broker.
@@ -193,7 +193,7 @@ pub(crate) async fn connect(fabric: &Fabric, node: &str, peer: &str, at: SocketA
     let loaded = Config::load(&fabric.config(node), &[state], []).unwrap_or_else(|error| panic!("{error}"));
     let prepared = glocal_node::prepare(loaded.config).unwrap_or_else(|error| panic!("{error}"));
     let config = bridge_client_config(&prepared.trust, fixtures::node(peer)).unwrap();
-    dial(config, at).await
+    dial(config, way(fabric, node, at).await).await
 }
 
 /// Variant of [`connect`] with a certificate of `tenant`.
@@ -216,7 +216,14 @@ pub(crate) async fn connect_for(
     .unwrap();
     let peer = fixtures::node(peer);
     let tenant = fixtures::tenant(tenant);
-    dial(tenant_client_config(&prepared.trust, peer, tenant, &identity).unwrap(), at).await
+    dial(tenant_client_config(&prepared.trust, peer, tenant, &identity).unwrap(), way(fabric, node, at).await).await
+}
+
+/// Returns the address at which `node` reaches a bridge port: that of a tunnel, if the tests run over tunnels.
+async fn way(fabric: &Fabric, node: &str, at: SocketAddr) -> SocketAddr {
+    let Some(single) = tunnel::instead_of(at) else { return at };
+    let tls = super::peer::tls_of(fabric, Some(&fabric.node_credential(node)), tunnel::TUNNEL);
+    tunnel::open(single, tls).await.unwrap().0
 }
 
 async fn dial(config: quinn::ClientConfig, at: SocketAddr) -> quinn::Connection {

@@ -85,7 +85,7 @@ impl Fabric {
     }
 
     fn apply(&self, text: String) {
-        let plan = Plan::parse(&text, "fabric.toml").unwrap_or_else(|error| panic!("{error}"));
+        let plan = Plan::parse(&super::tunnel::planned(&text), "fabric.toml").unwrap_or_else(|error| panic!("{error}"));
         apply(&plan, self.path(), &mut |_| {}).unwrap_or_else(|error| panic!("{error}"));
         *self.plan.lock().unwrap() = text;
     }
@@ -146,10 +146,15 @@ impl Fabric {
 
     /// Sets the address that `node` dials for its edges.
     pub(crate) fn point(&self, node: &str, address: std::net::SocketAddr) {
+        self.point_to(node, &[super::tunnel::entry(address)]);
+    }
+
+    /// Sets the entries of `addresses` for the edges of `node`.
+    pub(crate) fn point_to(&self, node: &str, entries: &[String]) {
         let file = self.config(node);
         let text = std::fs::read_to_string(&file).unwrap();
         let lines = text.lines().map(|line| {
-            if line.starts_with("addresses") { format!("addresses = [\"{address}\"]") } else { line.to_owned() }
+            if line.starts_with("addresses") { format!("addresses = {entries:?}") } else { line.to_owned() }
         });
         let text: Vec<_> = lines.collect();
         std::fs::write(&file, text.join("\n") + "\n").unwrap();

@@ -16,7 +16,7 @@ use glocal_node::{Listening, Node};
 use serde_json::Value;
 
 use super::fabric::Fabric;
-use super::{PATIENCE, eventually, eventually_blocking};
+use super::{PATIENCE, eventually, eventually_blocking, tunnel};
 
 pub(crate) const GLOBAL: &str = "global/broker-g";
 pub(crate) const REGION_A: &str = "region-a/broker-a";
@@ -58,7 +58,11 @@ fn with_mode(define: &[(&str, &str)]) -> Vec<(String, String)> {
     let has_mode = define.iter().any(|(key, _)| Mode::ALL.iter().any(|mode| mode.define().0 == *key));
     let mode = std::env::var("MESH_NAMING_MODE").ok().filter(|_| !has_mode);
     let owned = define.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
-    owned.chain(mode.map(|key| (key, "true".to_owned()))).collect()
+    // A broker that returns to its bridge port also returns to its single port.
+    let bridge_port = define.iter().find(|(key, _)| *key == "bridge_port").and_then(|(_, port)| port.parse().ok());
+    let single = bridge_port.and_then(|port: u16| tunnel::instead_of(([127, 0, 0, 1], port).into()));
+    let single = single.map(|single| ("single_port".to_owned(), single.port().to_string()));
+    owned.chain(mode.map(|key| (key, "true".to_owned()))).chain(single).collect()
 }
 
 pub(crate) struct Local(pub(crate) Node);
@@ -81,7 +85,9 @@ impl Local {
         let define = with_mode(define);
         let loaded = Config::load(file, &define, []).unwrap_or_else(|error| panic!("{error}"));
         let prepared = glocal_node::prepare(loaded.config).unwrap_or_else(|error| panic!("{error}"));
-        Self(Node::start(prepared).await.unwrap_or_else(|error| panic!("{error}")))
+        let node = Node::start(prepared).await.unwrap_or_else(|error| panic!("{error}"));
+        tunnel::note(node.listening());
+        Self(node)
     }
 
     pub(crate) fn at(&self) -> &Listening {
@@ -282,6 +288,7 @@ impl Process {
             }
             std::fs::read_to_string(&ready).ok().map(|text| serde_json::from_str(&text).unwrap())
         });
+        tunnel::note(&at);
         Self { child, at, log, state: dir.join("state") }
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use glocal_core::name::NodeId;
 use glocal_wire::control::{BridgeError, TenantAttach};
 
+use super::super::carrier::Carrier;
 use super::super::control_stream::ControlStream;
 use super::super::ended::{Ended, close};
 use super::codes;
@@ -19,6 +20,7 @@ pub(in super::super) async fn accept(
     context: &Context,
     peer: &NodeId,
     connection: quinn::Connection,
+    carrier: Carrier,
     chain: PeerChain,
     mut control: ControlStream,
     attach: &TenantAttach,
@@ -27,7 +29,7 @@ pub(in super::super) async fn accept(
         Ok(bridge) => bridge,
         Err(refusal) => return refuse(context, peer, &connection, control, refusal).await,
     };
-    match admit(&bridge, &connection, chain, attach).await {
+    match admit(&bridge, &connection, carrier.clone(), chain, attach).await {
         Ok((attached, admission)) => {
             control.hello_done();
             serve(&bridge, attached, control, admission).await;
@@ -71,6 +73,7 @@ fn find_bridge(context: &Context, peer: &NodeId, attach: &TenantAttach) -> Resul
 async fn admit(
     bridge: &Bridge,
     connection: &quinn::Connection,
+    carrier: Carrier,
     chain: PeerChain,
     attach: &TenantAttach,
 ) -> Result<(Attached, Admission), AttachRefusal> {
@@ -86,5 +89,6 @@ async fn admit(
         AttachRefusal::Certificate
     })?;
     let admission = bridge.point.admit(tenant, attach.number).await?;
-    Ok((Attached { connection: connection.clone(), chain, under_tenant, tenant, id, number: attach.number }, admission))
+    let connection = connection.clone();
+    Ok((Attached { connection, carrier, chain, under_tenant, tenant, id, number: attach.number }, admission))
 }

@@ -11,8 +11,9 @@ use glocal_engine::bridge::redial::Redial;
 use glocal_wire::control::{Control, TenantAttach};
 use tokio_util::sync::CancellationToken;
 
+use super::super::carrier::Carrier;
 use super::super::control_stream::ControlStream;
-use super::super::dial::connect;
+use super::super::dial::{connect_udp, tunnel};
 use super::super::ended::{Ended, close};
 use super::codes;
 use super::serve::{Attached, Bridge, check_certificate, note, serve};
@@ -64,16 +65,17 @@ pub(super) async fn keep(bridge: Bridge, tenant: TenantKey, cancel: Cancellation
 
 /// Opens one connection, and attaches it at the peer.
 async fn dial(bridge: &Bridge, tenant: TenantKey, id: &TenantId) -> Result<(Attached, ControlStream), Ended> {
-    let connection = connect_for(bridge, id).await?;
+    let (connection, carrier) = connect_for(bridge, id).await?;
     let deadline = Duration::from_millis(HANDSHAKE_MS_MAX);
-    let answer = tokio::time::timeout(deadline, exchange_hello(bridge, &connection, tenant, id)).await;
+    let answer = tokio::time::timeout(deadline, exchange_hello(bridge, &connection, &carrier, tenant, id)).await;
     let answer = answer.unwrap_or_else(|_| Err(Ended::new(Failure::Silent, "no answer in time")));
-    answer.inspect_err(|ended| close(&connection, ended))
+    answer.map_err(|ended| carrier.explain(ended)).inspect_err(|ended| close(&connection, ended))
 }
 
 async fn exchange_hello(
     bridge: &Bridge,
     connection: &quinn::Connection,
+    carrier: &Carrier,
     tenant: TenantKey,
     id: &TenantId,
 ) -> Result<(Attached, ControlStream), Ended> {
@@ -98,12 +100,13 @@ async fn exchange_hello(
         other => return Err(Ended::new(Failure::Fault, format!("{} instead of an answer", other.name()))),
     }
     control.hello_done();
-    Ok((Attached { connection: connection.clone(), chain, under_tenant, tenant, id: id.clone(), number }, control))
+    let (connection, carrier) = (connection.clone(), carrier.clone());
+    Ok((Attached { connection, carrier, chain, under_tenant, tenant, id: id.clone(), number }, control))
 }
 
 /// Connects from a port of its own, so that routers between the brokers can distinguish the tenants' connections. Uses
-/// the tenant's certificate, if one is configured.
-async fn connect_for(bridge: &Bridge, id: &TenantId) -> Result<quinn::Connection, Ended> {
+/// the bridge's transport, and the tenant's certificate if one is configured.
+async fn connect_for(bridge: &Bridge, id: &TenantId) -> Result<(quinn::Connection, Carrier), Ended> {
     let Bridge { context, link, point, .. } = bridge;
     let config = context.config();
     let trust = context.trust();
@@ -117,10 +120,13 @@ async fn connect_for(bridge: &Bridge, id: &TenantId) -> Result<quinn::Connection
     let refused = |error: &dyn std::fmt::Display| Ended::new(Failure::Refused, error);
     let client = tenant_client_config(&context.trust, link.edge().peer().clone(), id.clone(), identity);
     let client = client.map_err(|error| refused(&error))?;
+    let name = codes::server_name(point, link, id.as_str())
+        .ok_or_else(|| Ended::new(Failure::Handshake, "the bridge exports no key"))?;
+    if let Some(address) = &point.tunnel {
+        return tunnel::connect(context, link.edge().peer(), address, client, &name).await;
+    }
     let own = context.bridges.local_addr().map_err(|error| refused(&error))?;
     let from = endpoint(SocketAddr::new(own.ip(), 0), None, bridge_endpoint_config(), Runtime::Bridges)
         .map_err(|error| refused(&error))?;
-    let name = codes::server_name(point, link, id.as_str())
-        .ok_or_else(|| Ended::new(Failure::Handshake, "the bridge exports no key"))?;
-    connect(&from, client, point.connection.remote_address(), &name).await
+    Ok((connect_udp(&from, client, point.connection.remote_address(), &name, "").await?, Carrier::UDP))
 }

@@ -11,6 +11,7 @@ use glocal_wire::control::{Control, TenantAttached};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
+use super::super::carrier::Carrier;
 use super::super::control_stream::{ControlStream, RECHECK_MS, due};
 use super::super::ended::{Ended, close, closed, refined};
 use super::super::path::Path;
@@ -26,6 +27,7 @@ use crate::trust::{PeerChain, Usage, unix_now};
 /// Connection that was attached, from either side.
 pub(super) struct Attached {
     pub(super) connection: quinn::Connection,
+    pub(super) carrier: Carrier,
     pub(super) chain: PeerChain,
     /// True if the peer uses a certificate of the tenant.
     pub(super) under_tenant: bool,
@@ -106,7 +108,7 @@ pub(super) async fn serve(
     // No reader may still route when the bridge learns of the end, because it then admits the successor.
     point.queues.close(link, tenant);
     readers.shutdown().await;
-    let ended = refined(connection, ended);
+    let ended = attached.carrier.explain(refined(connection, ended));
     close(connection, &ended);
     note(bridge, tenant, &attached.id, &ended);
     drop(admission);

@@ -13,7 +13,7 @@ use super::table::{self, Cell, Column, Query};
 use super::tenants::{Rate, Traffics, name};
 use crate::context::Context;
 use crate::context::control_queue::KnownEdge;
-use crate::context::edge_status::State;
+use crate::context::edge_status::{State, Transport};
 use crate::ops::reports::planned;
 
 /// Number of tenants that a row names.
@@ -124,6 +124,7 @@ pub(super) fn table(
         }),
         ("ends", |row| Cell::text(row.edge.ends.join(" – "))),
         ("state", |row| Cell::text(row.state)),
+        ("transport", |row| Cell::text(row.own.and_then(|own| own.state.transport).map_or("", Transport::code))),
         ("rtt", |row| Cell::count_if_known(row.own.filter(|own| own.state.up).map(|own| own.state.rtt_micros))),
         ("sent", |row| row.own.map_or(Cell::Unknown, |own| Cell::Number(own.sent.per_s))),
         ("received", |row| row.own.map_or(Cell::Unknown, |own| Cell::Number(own.received.per_s))),

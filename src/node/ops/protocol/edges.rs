@@ -38,6 +38,9 @@ pub struct Bridge {
     pub refused: u64,
     /// Attempts to dial.
     pub dials: u64,
+    /// `udp`, `tcp` or `tcp-proxy`; absent while the edge is down.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transport: Option<String>,
 }
 
 /// One edge in detail.

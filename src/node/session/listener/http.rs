@@ -29,9 +29,12 @@ use crate::trust::tls::{ALPN_HTTP, TlsError, http_server_config};
 /// Accepts HTTP clients until the shutdown begins.
 pub(crate) fn start(context: &Context, listener: TcpListener, handshakes: &Handshakes) -> Result<(), TlsError> {
     let acceptor = TlsAcceptor::from(http_server_config(&context.trust)?);
-    context.tasks.spawn(accept(context.clone(), listener, handshakes.clone(), move |context, stream, place| {
-        handshake(context, acceptor.clone(), stream, place)
-    }));
+    context.tasks.spawn(accept(
+        context.clone(),
+        super::Source::Port(listener),
+        handshakes.clone(),
+        move |context, stream, place| handshake(context, acceptor.clone(), stream, place),
+    ));
     Ok(())
 }
 

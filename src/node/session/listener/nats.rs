@@ -35,7 +35,7 @@ pub(crate) async fn serve(
 ) {
     let acceptor = TlsAcceptor::from(tls);
     let listening = Arc::new(listening);
-    accept(context, listener, handshakes, |context, stream, place| {
+    accept(context, super::Source::Port(listener), handshakes, |context, stream, place| {
         let acceptor = acceptor.clone();
         let listening = Arc::clone(&listening);
         async move {

@@ -81,7 +81,7 @@ fn explain(scene: &Scene<'_>, state: &State) -> String {
         );
     };
     let cause = match failure {
-        Failure::Unreachable => "No packets of the peer arrive. Does it run? Do firewalls let UDP pass?",
+        Failure::Unreachable => "No packets of the peer arrive. Does it run? Do firewalls let UDP or a tunnel pass?",
         Failure::WrongCa => "The certificates belong to different fabrics.",
         Failure::Expired => "A certificate is not valid at this time. Renew it, or compare the clocks.",
         Failure::WrongName => "Another broker answers at the peer's address.",
@@ -97,6 +97,8 @@ fn explain(scene: &Scene<'_>, state: &State) -> String {
         Failure::HalfDead => "The peer answers, but does not read. If this repeats, look at its load.",
         Failure::Clock => "The clocks of the two ends differ by hours.",
         Failure::Version => "The two releases have no protocol in common. Upgrade the older broker.",
+        Failure::Proxy => "The proxy does not open the tunnel.",
+        Failure::Inspected => "Something other than a broker answers the tunnel. Does a device inspect TLS?",
     };
     format!("{cause} ({})", state.detail)
 }

@@ -54,6 +54,7 @@ export const VIEWS = [
         { key: "edge", title: "Edge" },
         { key: "ends", title: "Between" },
         { key: "state", title: "State", text: badge },
+        { key: "transport", title: "Transport" },
         { key: "rtt", title: "Round trip", number: millis },
         { key: "sent", title: "Sent", number: bytesPerSecond },
         { key: "received", title: "Received", number: bytesPerSecond },

@@ -1,0 +1,93 @@
+//! Accepts tunnels that other brokers dial, and the one connection inside each.
+
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+
+use glocal_core::deny::Deny;
+use glocal_core::limits::{BRIDGE_HANDSHAKES_MAX, HANDSHAKE_MS_MAX, QUIC_HANDSHAKE_BYTES};
+use glocal_core::name::NodeId;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsAcceptor;
+
+use super::super::carrier::Carrier;
+use super::{count_failure, identify, refuse_certificate, take};
+use crate::context::Context;
+use crate::context::edge_status::Transport;
+use crate::context::tunnels::Counted;
+use crate::net::handshakes::{Handshakes, Place};
+use crate::net::tunnel::{self, Tunnel};
+use crate::trust::tls::{self, ALPN_TUNNEL, TlsError};
+use crate::trust::{Usage, unix_now};
+
+type Error = Box<dyn std::error::Error + Send + Sync>;
+
+/// Settings of both handshakes of a tunnel.
+#[derive(Clone)]
+pub(crate) struct TunnelServer {
+    outer: TlsAcceptor,
+    inner: quinn::ServerConfig,
+}
+
+impl TunnelServer {
+    pub(crate) fn new(context: &Context) -> Result<Self, TlsError> {
+        let mut inner = tls::bridge_server_config(&context.trust, Arc::clone(&context.bridge_certificates))?;
+        // Only the first connection is accepted. A further one waits with a bounded buffer, and the rest is refused.
+        inner.transport_config(tls::tunnel_transport()?).max_incoming(1);
+        Ok(Self { outer: tls::tunnel_server_config(&context.trust)?.into(), inner })
+    }
+
+    /// Accepts tunnels until the node ends. Their handshakes have a limit of their own.
+    pub(crate) async fn serve(self, context: Context) {
+        let memory = Arc::clone(context.shared.tenants().memory());
+        let handshakes = Handshakes::new(context.clock).charged_to(&memory, QUIC_HANDSHAKE_BYTES);
+        while let Some((stream, remote)) = context.arrivals.tunnels.next(&context.stop).await {
+            let places_max = context.descriptors.places().handshakes.min(BRIDGE_HANDSHAKES_MAX);
+            let Some(place) = handshakes.enter(remote, places_max).await else {
+                context.counters.connections_refused.add(1);
+                continue;
+            };
+            // The hello has arrived.
+            place.on_data();
+            context.tasks.spawn(self.clone().carry(context.clone(), stream, place));
+        }
+    }
+
+    async fn carry(self, context: Context, stream: TcpStream, place: Box<Place>) {
+        let failed = |why: &dyn Display| count_failure(&context, place.remote(), why);
+        let opened = place.step(Duration::from_millis(HANDSHAKE_MS_MAX), Box::pin(self.open(&context, stream))).await;
+        let (tunnel, peer, connection) = match opened {
+            Ok(Ok(opened)) => opened,
+            Ok(Err(error)) => return failed(&error),
+            Err(unfinished) => return failed(&unfinished),
+        };
+        let Some((chain, principal)) = identify(&context, &connection) else { return };
+        // Otherwise one broker's tunnels would count for another.
+        if principal.node() != Some(&peer) {
+            return refuse_certificate(&context, &connection, Deny::UnknownNode);
+        }
+        let carrier = Carrier { transport: Transport::Tcp, tunnel: Some(Arc::new(tunnel)), address: None };
+        Box::pin(take(&context, connection, carrier, chain, principal, place)).await;
+    }
+
+    /// Performs both handshakes. Also returns the broker of the outer one.
+    async fn open(self, context: &Context, stream: TcpStream) -> Result<(Tunnel, NodeId, quinn::Connection), Error> {
+        let (stream, ends) = tunnel::prepare(stream)?;
+        let stream = self.outer.accept(stream).await?;
+        let (_, session) = stream.get_ref();
+        tls::require_alpn(session.alpn_protocol(), Some(ALPN_TUNNEL)).map_err(Deny::template)?;
+        let chain = session.peer_certificates().unwrap_or_default();
+        let principal = context.trust().identify_node(chain, Usage::Client, unix_now()).map_err(Deny::template)?;
+        let peer = principal.node().ok_or("no node name")?.clone();
+        let Some(counted) = Counted::accepted(context, &peer) else {
+            if context.logs_unknown_peer() {
+                tracing::warn!(%peer, "tunnel refused: this peer holds more tunnels than its edges need");
+            }
+            return Err("too many tunnels".into());
+        };
+        let tunnel = Tunnel::start(stream, ends, Some(self.inner), &context.tasks, counted)?;
+        let incoming = tunnel.endpoint().accept().await.ok_or("the tunnel has ended")?;
+        let connection = incoming.await?;
+        Ok((tunnel, peer, connection))
+    }
+}

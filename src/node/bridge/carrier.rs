@@ -1,0 +1,30 @@
+//! The way on which a connection's packets travel.
+
+use std::sync::Arc;
+
+use glocal_core::name::HostPort;
+
+use super::ended::{Cause, Ended, of_stream};
+use crate::context::edge_status::Transport;
+use crate::net::tunnel::Tunnel;
+
+/// UDP or a tunnel. A tunnel closes when its last carrier is dropped.
+#[derive(Clone, Debug)]
+pub(super) struct Carrier {
+    pub(super) transport: Transport,
+    pub(super) tunnel: Option<Arc<Tunnel>>,
+    /// Address of the tunnel, if this side dialled it.
+    pub(super) address: Option<HostPort>,
+}
+
+impl Carrier {
+    pub(super) const UDP: Self = Self { transport: Transport::Udp, tunnel: None, address: None };
+
+    /// Names the end of the tunnel's stream, if that has closed the connection.
+    pub(super) fn explain(&self, ended: Ended) -> Ended {
+        match self.tunnel.as_ref().and_then(|tunnel| tunnel.end()) {
+            Some(error) if ended.cause == Cause::ClosedHere => Ended { edge: ended.edge, ..of_stream(error) },
+            _ => ended,
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! One dial of an edge: the order of its transports, and the races of their addresses.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use glocal_core::limits::{DIAL_HEAD_START_MS, DIAL_MS_MAX};
+use glocal_core::name::HostPort;
+
+use super::super::carrier::Carrier;
+use super::super::ended::{Ended, failure_of};
+use super::super::race::{race, udp_first};
+use super::super::{Candidate, Dialled};
+use super::{connect_udp, tunnel};
+use crate::config::EdgeConfig;
+use crate::context::Context;
+use crate::context::edge_status::{EdgeStatus, Failure};
+use crate::net::sockets::misfit;
+use crate::trust::tls::{BRIDGE_SERVER_NAME, bridge_client_config};
+use crate::trust::{PeerChain, Usage, unix_now};
+
+/// Number of the next dial. The peer keeps the later of two bridges from one incarnation.
+static DIALS: AtomicU64 = AtomicU64::new(1);
+
+const NO_TUNNEL_ADDRESS: &str = "; without UDP, set single_port at the peer, and give the edge its tcp:// address";
+
+/// End of a dial, or of the bridge that it has made.
+pub(super) struct Failed {
+    pub(super) ended: Ended,
+    /// `None` if the text names the address, or if there is none.
+    pub(super) remote: Option<SocketAddr>,
+}
+
+impl From<Ended> for Failed {
+    fn from(ended: Ended) -> Self {
+        Self { ended, remote: None }
+    }
+}
+
+/// An edge with at least one address.
+#[derive(Clone, Copy)]
+pub(super) struct Dial<'d> {
+    pub(super) context: &'d Context,
+    pub(super) status: &'d EdgeStatus,
+    pub(super) configured: &'d EdgeConfig,
+}
+
+impl Dial<'_> {
+    /// Returns the first connection. With a proxy or with `prefers_tunnel`, UDP is tried only when all tunnels have failed.
+    pub(super) async fn any(&self, prefers_tunnel: bool) -> Result<Candidate, Failed> {
+        let EdgeConfig { addresses, tunnels, .. } = self.configured;
+        if tunnels.is_empty() {
+            return self.over_udp().await;
+        }
+        if addresses.is_empty() {
+            return self.over_tunnel().await;
+        }
+        let config = self.context.config();
+        if prefers_tunnel || tunnels.iter().any(|address| tunnel::is_proxied(&config, address)) {
+            return match self.over_tunnel().await {
+                Ok(candidate) => Ok(candidate),
+                Err(of_tunnel) => self.over_udp().await.map_err(|of_udp| of_both([of_udp, of_tunnel])),
+            };
+        }
+        udp_first(|| Box::pin(self.over_udp()), self.over_tunnel(), grace).await.map_err(of_both)
+    }
+
+    async fn over_udp(&self) -> Result<Candidate, Failed> {
+        let attempts = self.configured.addresses.iter().map(|address| self.host(address)).collect();
+        race(attempts).await.map_err(|failed| most_telling(failed, "no address is configured"))
+    }
+
+    /// Dials the IP addresses of one name in a race.
+    async fn host(&self, address: &HostPort) -> Result<Candidate, Failed> {
+        let resolved = tokio::net::lookup_host((address.host(), address.port())).await;
+        let resolved = resolved.map_err(|error| Ended::new(Failure::Unreachable, format!("{address}: {error}")))?;
+        let attempts = resolved
+            .map(|remote| async move { self.ip(remote).await.map_err(|ended| Failed { ended, remote: Some(remote) }) });
+        let attempts = attempts.collect();
+        race(attempts).await.map_err(|failed| most_telling(failed, "the host name has no address"))
+    }
+
+    async fn ip(&self, remote: SocketAddr) -> Result<Candidate, Ended> {
+        let config = self.begin()?;
+        let endpoint = &self.context.bridges;
+        if let Some(why) = endpoint.local_addr().ok().and_then(|own| misfit(own.ip(), remote.ip())) {
+            return Err(Ended::new(Failure::Unreachable, why));
+        }
+        let advice = if self.configured.tunnels.is_empty() { NO_TUNNEL_ADDRESS } else { "" };
+        let connection = connect_udp(endpoint, config, remote, BRIDGE_SERVER_NAME, advice).await?;
+        self.candidate(connection, Carrier::UDP)
+    }
+
+    async fn over_tunnel(&self) -> Result<Candidate, Failed> {
+        let attempts = self.configured.tunnels.iter().map(|address| self.tunnel(address)).collect();
+        race(attempts).await.map_err(|failed| most_telling(failed, "no address is configured"))
+    }
+
+    async fn tunnel(&self, address: &HostPort) -> Result<Candidate, Failed> {
+        let config = self.begin()?;
+        let connected = tunnel::connect(self.context, &self.configured.peer, address, config, BRIDGE_SERVER_NAME).await;
+        let named = |ended: Ended| Ended::new(ended.failure, format!("tcp://{address}: {}", ended.detail));
+        let (connection, carrier) = connected.map_err(named)?;
+        Ok(self.candidate(connection, carrier)?)
+    }
+
+    /// Counts an attempt, and returns its settings.
+    fn begin(&self) -> Result<quinn::ClientConfig, Ended> {
+        self.status.dials.add(1);
+        let config = bridge_client_config(&self.context.trust, self.configured.peer.clone());
+        config.map_err(|error| Ended::new(Failure::Refused, error))
+    }
+
+    fn candidate(&self, connection: quinn::Connection, carrier: Carrier) -> Result<Candidate, Ended> {
+        let chain = PeerChain::of_quic(&connection);
+        let identified = self.context.trust().identify_node(chain.certificates(), Usage::Server, unix_now());
+        let principal = identified.map_err(|reason| Ended::new(failure_of(reason), reason.template()))?;
+        let dialled = Some(Dialled { edge: self.status.edge().key(), number: DIALS.fetch_add(1, Ordering::Relaxed) });
+        Ok(Candidate { connection, carrier, principal: Arc::new(principal), chain, dialled })
+    }
+}
+
+/// Returns the time that a handshake over UDP would need on the path of this tunnel: two round trips, and one to spare.
+fn grace(tunnelled: &Candidate) -> Duration {
+    let least = Duration::from_millis(DIAL_HEAD_START_MS);
+    (3 * tunnelled.connection.rtt()).clamp(least, Duration::from_millis(DIAL_MS_MAX))
+}
+
+/// Returns the last failure with an answer, or else the last one. `otherwise` is the reason if there is none.
+fn most_telling(failed: Vec<Failed>, otherwise: &str) -> Failed {
+    let telling = failed.into_iter().max_by_key(|failed| weight(&failed.ended));
+    telling.unwrap_or_else(|| Ended::new(Failure::Unreachable, otherwise).into())
+}
+
+/// Returns the more telling failure of the two transports. If neither has reached anything, the text names both.
+fn of_both([of_udp, of_tunnel]: [Failed; 2]) -> Failed {
+    if weight(&of_udp.ended) + weight(&of_tunnel.ended) > 0 {
+        // QUIC tells more reasons apart than the alerts of TLS.
+        return most_telling(vec![of_tunnel, of_udp], "");
+    }
+    let ended = Ended::new(Failure::Unreachable, format!("{}; {}", of_udp.ended.detail, of_tunnel.ended.detail));
+    Failed { ended, ..of_udp }
+}
+
+/// An answer of the peer tells more than one of a proxy, and that more than none.
+const fn weight(ended: &Ended) -> u8 {
+    match ended.failure {
+        Failure::Unreachable => 0,
+        Failure::Proxy | Failure::Inspected => 1,
+        _ => 2,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn failed(failure: Failure) -> Failed {
+        Ended::new(failure, failure.code()).into()
+    }
+
+    #[test]
+    fn a_silent_address_does_not_hide_the_refusal_at_another() {
+        let all = [Failure::Unreachable, Failure::Refused, Failure::Unreachable].map(failed);
+        assert_eq!(most_telling(all.into(), "").ended.failure, Failure::Refused);
+    }
+
+    #[test]
+    fn the_transport_that_came_further_names_the_obstacle() {
+        for (of_udp, of_tunnel, detail) in [
+            (Failure::Unreachable, Failure::Proxy, "proxy"),
+            (Failure::Unreachable, Failure::Inspected, "inspected"),
+            (Failure::Expired, Failure::Proxy, "expired"),
+            (Failure::WrongName, Failure::Refused, "wrong-name"),
+            (Failure::Unreachable, Failure::Unreachable, "unreachable; unreachable"),
+        ] {
+            assert_eq!(of_both([of_udp, of_tunnel].map(failed)).ended.detail, detail);
+        }
+    }
+}

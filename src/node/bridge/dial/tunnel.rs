@@ -1,0 +1,66 @@
+//! Opens a tunnel, directly or through the proxy, and then the connection inside it.
+
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+
+use glocal_client::dial;
+use glocal_core::limits::HANDSHAKE_MS_MAX;
+use glocal_core::name::{HostPort, NodeId};
+use rustls_pki_types::ServerName;
+use tokio_rustls::TlsConnector;
+
+use super::super::carrier::Carrier;
+use super::super::ended::{Ended, NO_TUNNELS, of_handshake};
+use crate::config::Config;
+use crate::context::Context;
+use crate::context::edge_status::{Failure, Transport};
+use crate::context::tunnels::Counted;
+use crate::net::tunnel::{Ends, Tunnel, prepare};
+use crate::trust::tls::{self, ALPN_TUNNEL};
+
+/// Returns true if a tunnel to this address leads through the proxy.
+pub(super) fn is_proxied(config: &Config, address: &HostPort) -> bool {
+    config.proxy.as_ref().is_some_and(|proxy| proxy.serves(address.host(), address.port()))
+}
+
+/// Connects to `peer` through a new tunnel. `inner` and `name` are those for UDP.
+pub(in super::super) async fn connect(
+    context: &Context,
+    peer: &NodeId,
+    address: &HostPort,
+    mut inner: quinn::ClientConfig,
+    name: &str,
+) -> Result<(quinn::Connection, Carrier), Ended> {
+    inner.transport_config(tls::tunnel_transport().map_err(|error| unreachable(&error))?);
+    let config = context.config();
+    // QUIC begins only now, because its timers would count the time of the other handshakes.
+    let (tunnel, ends) = Box::pin(open(context, &config, peer, address)).await?;
+    let connected = super::connect(tunnel.endpoint(), inner, ends.remote, name).await;
+    let connected = connected.unwrap_or_else(|| Err(unreachable(&"no answer inside the tunnel")));
+    let transport = if is_proxied(&config, address) { Transport::TcpProxy } else { Transport::Tcp };
+    let carrier = Carrier { transport, tunnel: Some(Arc::new(tunnel)), address: Some(address.clone()) };
+    let connection = connected.map_err(|ended| carrier.explain(ended))?;
+    Ok((connection, carrier))
+}
+
+async fn open(context: &Context, config: &Config, peer: &NodeId, address: &HostPort) -> Result<(Tunnel, Ends), Ended> {
+    let outer = tls::tunnel_client_config(&context.trust, peer.clone()).map_err(|error| unreachable(&error))?;
+    let name = ServerName::try_from(address.host().to_owned()).map_err(|error| unreachable(&error))?;
+    let stream = dial::connect(address.host(), address.port(), config.proxy.as_ref())
+        .await
+        .map_err(|error| Ended::new(if error.is_of_proxy() { Failure::Proxy } else { Failure::Unreachable }, error))?;
+    let (stream, ends) = prepare(stream).map_err(|error| unreachable(&error))?;
+    let handshake = TlsConnector::from(outer).connect(name, stream);
+    let stream = match tokio::time::timeout(Duration::from_millis(HANDSHAKE_MS_MAX), handshake).await {
+        Ok(result) => result.map_err(|error| of_handshake(&error))?,
+        Err(_elapsed) => return Err(of_handshake(&std::io::ErrorKind::TimedOut.into())),
+    };
+    tls::require_alpn(stream.get_ref().1.alpn_protocol(), Some(ALPN_TUNNEL)).map_err(|_| unreachable(&NO_TUNNELS))?;
+    let tunnel = Tunnel::start(stream, ends, None, &context.tasks, Counted::dialled(context));
+    Ok((tunnel.map_err(|error| unreachable(&error))?, ends))
+}
+
+fn unreachable(why: &dyn Display) -> Ended {
+    Ended::new(Failure::Unreachable, why)
+}

@@ -1,0 +1,97 @@
+//! Ports that choose a service by the ALPN in a client's hello: `single_port`, and the controller's `enroll_port`.
+//!
+//! The port only sorts connections. Each service does the whole handshake itself, with its own verifier, its own limit of handshakes
+//! and its single protocol. So a wrong choice here gives nobody a role, and a flood of one service leaves the others their places.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use glocal_core::limits::{HANDSHAKE_MS_MAX, HELLO_BYTES_MAX, HELLOS_MAX};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Mutex, mpsc};
+use tokio_util::sync::CancellationToken;
+
+use super::Context;
+use super::accept::accepted;
+use crate::net::handshakes::{Handshakes, Place};
+use crate::net::hello;
+use crate::trust::tls::{ALPN_HTTP, ALPN_NATIVE, ALPN_TUNNEL};
+
+/// Maximum number of connections in the queue of one service. Further ones wait in their places.
+const QUEUED_MAX: usize = 16;
+
+/// Connections that wait for each service.
+#[derive(Debug, Default)]
+pub struct Arrivals {
+    pub(crate) tunnels: Queue,
+    pub(crate) sessions: Queue,
+    /// Requests to the controller.
+    pub enrolments: Queue,
+}
+
+/// Unread connections for one service. They belong to no runtime, because the services have threads of their own.
+#[derive(Debug)]
+pub struct Queue {
+    sender: mpsc::Sender<(std::net::TcpStream, SocketAddr)>,
+    receiver: Mutex<mpsc::Receiver<(std::net::TcpStream, SocketAddr)>>,
+}
+
+impl Default for Queue {
+    fn default() -> Self {
+        let (sender, receiver) = mpsc::channel(QUEUED_MAX);
+        Self { sender, receiver: Mutex::new(receiver) }
+    }
+}
+
+impl Queue {
+    /// Returns the next connection, on the caller's runtime. When `until` is cancelled, closes the queue and returns `None`.
+    pub async fn next(&self, until: &CancellationToken) -> Option<(TcpStream, SocketAddr)> {
+        let mut receiver = self.receiver.lock().await;
+        while let Some(Some((stream, remote))) = until.run_until_cancelled(receiver.recv()).await {
+            match TcpStream::from_std(stream) {
+                Ok(stream) => return Some((stream, remote)),
+                Err(error) => tracing::debug!(%remote, "a connection could not be accepted: {error}"),
+            }
+        }
+        receiver.close();
+        while receiver.try_recv().is_ok() {}
+        None
+    }
+}
+
+/// Sorts the connections of a port until the node ends.
+pub async fn serve(context: Context, listener: TcpListener) {
+    let hellos = Handshakes::new(context.clock).charged_to(context.shared.tenants().memory(), HELLO_BYTES_MAX);
+    while let Some((stream, remote)) = accepted(&context, &listener, &context.stop).await {
+        let places_max = context.descriptors.places().handshakes.min(HELLOS_MAX);
+        match hellos.enter(remote, places_max).await {
+            Some(place) => drop(tokio::spawn(sort(context.clone(), stream, place))),
+            None => context.counters.connections_refused.add(1),
+        }
+    }
+}
+
+async fn sort(context: Context, stream: TcpStream, place: Box<Place>) {
+    let arrivals = &*context.arrivals;
+    let is_controller = context.config().controller.is_some();
+    let queue_of = |protocol: &[u8]| match protocol {
+        ALPN_TUNNEL => Some(&arrivals.tunnels),
+        ALPN_NATIVE => Some(&arrivals.sessions),
+        ALPN_HTTP if is_controller => Some(&arrivals.enrolments),
+        _ => None,
+    };
+    // Many HTTP clients name no protocol. Both services refuse all else with the proper alert.
+    let otherwise = if is_controller { &arrivals.enrolments } else { &arrivals.sessions };
+    let sorted = async {
+        let (stream, queue) = hello::peek(stream, || place.on_data(), queue_of).await?;
+        let sent = queue.unwrap_or(otherwise).sender.send((stream, place.remote())).await;
+        sent.map_err(|_| std::io::Error::other("the node is shutting down"))
+    };
+    let failure = match place.step(Duration::from_millis(HANDSHAKE_MS_MAX), sorted).await {
+        Ok(Ok(())) => return,
+        Ok(Err(error)) => error.to_string(),
+        Err(unfinished) => unfinished.to_string(),
+    };
+    context.counters.handshakes_failed.add(1);
+    tracing::debug!(remote = %place.remote(), "handshake failed: {failure}");
+}

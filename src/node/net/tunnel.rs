@@ -1,0 +1,164 @@
+//! Tunnels: the packets of one QUIC connection in a byte stream, which is TLS over TCP.
+//!
+//! Each tunnel has a QUIC endpoint of its own. The endpoint reads the stream, and one task writes it. No packet is dropped while the
+//! stream lasts: if its queue is full, QUIC waits. The connection and the stream end together, whichever ends first.
+
+mod frames;
+mod socket;
+#[cfg(test)]
+mod tests;
+
+use std::future::Future;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use glocal_core::limits::{TUNNEL_LINGER_MS, TUNNEL_PACKET_BYTES_MAX};
+use quinn::TokioRuntime;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
+
+use self::socket::Socket;
+
+/// Number of bytes to read from the kernel at once. TLS alone would read 4 KiB at a time.
+const READ_BYTES: usize = 32 * 1024;
+
+/// Addresses of a tunnel's TCP connection. QUIC reports them as its own.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ends {
+    pub(crate) local: SocketAddr,
+    pub(crate) remote: SocketAddr,
+}
+
+/// Sets the options of a tunnel's socket. Returns the stream for TLS.
+pub(crate) fn prepare(stream: TcpStream) -> io::Result<(BufReader<TcpStream>, Ends)> {
+    stream.set_nodelay(true)?;
+    #[cfg(target_os = "linux")]
+    {
+        let socket = socket2::SockRef::from(&stream);
+        let _ = socket.set_tcp_notsent_lowat(glocal_core::limits::TUNNEL_UNSENT_BYTES);
+        // BBR does not take loss for congestion. The kernel may lack it, or reserve it for root.
+        let _ = socket.set_tcp_congestion(b"bbr");
+    }
+    let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
+    let ends = Ends { local: canonical(stream.local_addr()?), remote: canonical(stream.peer_addr()?) };
+    Ok((BufReader::with_capacity(READ_BYTES, stream), ends))
+}
+
+/// An open tunnel. Dropping it closes its connection, and then its stream.
+#[derive(Debug)]
+pub(crate) struct Tunnel {
+    endpoint: quinn::Endpoint,
+    socket: Arc<Socket>,
+    _in_use: DropGuard,
+}
+
+impl Tunnel {
+    /// Starts a tunnel on the current runtime. The accepting side has a `server`. `held` is dropped when the stream is closed.
+    pub(crate) fn start(
+        stream: impl AsyncRead + AsyncWrite + Send + 'static,
+        ends: Ends,
+        server: Option<quinn::ServerConfig>,
+        tasks: &TaskTracker,
+        held: impl Send + 'static,
+    ) -> io::Result<Self> {
+        let (input, output) = tokio::io::split(stream);
+        let socket = Arc::new(Socket::new(Box::new(input), ends));
+        let mut config = quinn::EndpointConfig::default();
+        config.max_udp_payload_size(TUNNEL_PACKET_BYTES_MAX).map_err(io::Error::other)?;
+        let closed = CancellationToken::new();
+        let runtime = Arc::new(Ending(closed.clone()));
+        let for_quinn = Arc::clone(&socket);
+        let endpoint = quinn::Endpoint::new_with_abstract_socket(config, server, for_quinn, runtime)?;
+        let unused = CancellationToken::new();
+        let carried = carry(output, Arc::clone(&socket), endpoint.clone(), unused.clone());
+        tasks.spawn(async move {
+            let _held = (held, closed.drop_guard());
+            carried.await;
+        });
+        Ok(Self { endpoint, socket, _in_use: unused.drop_guard() })
+    }
+
+    /// Returns the endpoint. Only one connection may be made or accepted on it.
+    pub(crate) const fn endpoint(&self) -> &quinn::Endpoint {
+        &self.endpoint
+    }
+
+    /// Returns the reason why the stream has ended, if it has. QUIC reports this end as `LocallyClosed`.
+    pub(crate) fn end(&self) -> Option<&io::Error> {
+        self.socket.end()
+    }
+}
+
+/// Writes the stream until it ends or the tunnel is dropped, and then closes both.
+async fn carry(
+    output: impl AsyncWrite + Unpin,
+    socket: Arc<Socket>,
+    endpoint: quinn::Endpoint,
+    unused: CancellationToken,
+) {
+    let mut writing = pin!(write(output, &socket));
+    tokio::select! {
+        // It cannot end before `finish`.
+        () = &mut writing => return,
+        () = unused.cancelled() => {}
+        () = socket.ended() => {}
+    }
+    // The connection has got all packets before this, so a reason from the peer prevails.
+    endpoint.close(quinn::VarInt::from_u32(0), b"");
+    let closing = async {
+        tokio::select! {
+            () = endpoint.wait_idle() => {}
+            () = socket.ended() => {}
+        }
+        socket.finish();
+    };
+    let _ =
+        tokio::time::timeout(Duration::from_millis(TUNNEL_LINGER_MS), async { tokio::join!(writing, closing) }).await;
+    // A handle of the connection may keep the socket, but must not keep the stream.
+    socket.release();
+}
+
+/// Writes all waiting packets at once, until [`Socket::finish`].
+async fn write(mut output: impl AsyncWrite + Unpin, socket: &Socket) {
+    let mut batch = Vec::new();
+    while socket.next_batch(&mut batch).await {
+        // The reader gets the same error, after the packets that have arrived.
+        if output.write_all(&batch).await.is_ok() {
+            let _ = output.flush().await;
+        }
+    }
+    let _ = output.shutdown().await;
+}
+
+/// Runtime whose tasks end with the stream. quinn would keep a closed connection for as long as its peer chooses.
+#[derive(Debug)]
+struct Ending(CancellationToken);
+
+impl quinn::Runtime for Ending {
+    fn spawn(&self, mut task: Pin<Box<dyn Future<Output = ()> + Send>>) {
+        let closed = self.0.clone();
+        tokio::spawn(async move {
+            if closed.run_until_cancelled(&mut task).await.is_none() {
+                // One more poll tells the connection's users that it is closed.
+                futures_util::FutureExt::now_or_never(tokio::task::unconstrained(task));
+            }
+        });
+    }
+
+    fn new_timer(&self, at: Instant) -> Pin<Box<dyn quinn::AsyncTimer>> {
+        TokioRuntime.new_timer(at)
+    }
+
+    fn wrap_udp_socket(&self, _: std::net::UdpSocket) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn now(&self) -> Instant {
+        TokioRuntime.now()
+    }
+}
