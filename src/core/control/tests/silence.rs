@@ -24,6 +24,8 @@ fn either_end_leads_all_routes_around_a_silent_edge_until_it_answers() {
         world.set_silent(end, B_C, true);
         assert_eq!(ways(&world), ["a-global", "a-c"], "only n{end} hears nothing");
         world.set_silent(end, B_C, false);
+        // The new epoch needs a proposal of each end.
+        (0..2).for_each(|_| world.pass(1_000));
         assert_eq!(ways(&world), ["a-c", "b-c"]);
     }
 }

@@ -9,7 +9,7 @@
 //! - **No queue.** If the fastest packet of a round did not wait, the path may carry more. The window then gets
 //!   [`Headroom`].
 //! - **Congestion** is a long queue, heavy loss, or a router's mark. The rate falls to that of the round.
-//! - **A queue that stays** belongs to other flows, or the path has become longer. It then counts as a part of the path,
+//! - **A queue that stays** belongs to other flows, or the path's delay has grown or varies much. It then counts as a part of the path,
 //!   and the window returns. So the bridge yields to TCP, but does not starve.
 //! - **Idle time.** A round with idle time says nothing about the path, so it counts only if it is faster than the
 //!   known rate.
@@ -74,6 +74,8 @@ pub struct SendWindow {
     round: Option<Round>,
     headroom: Headroom,
     retreat: Option<Retreat>,
+    /// Usual delay beyond the least round trip that a smaller window does not shorten, in microseconds.
+    foreign_micros: u64,
     /// True after the first congestion. A configured rate is only an upper bound from then on.
     was_congested: bool,
     /// Number of rounds without a quarter more than `full_rate`. The start ends at [`FULL_ROUNDS`].
@@ -177,21 +179,26 @@ impl SendWindow {
 
     fn on_round(&mut self, round: &Round, now: Time) {
         let rate = round.rate(now);
-        let least_rtt_micros = self.least_rtt_micros();
+        self.foreign_micros = self.foreign_micros.min(self.mean_delay_micros(round));
+        let path_micros = self.path_micros();
         if !round.is_limited {
-            self.headroom.measure_jitter(round, least_rtt_micros);
+            self.headroom.measure_jitter(round, path_micros);
         }
         if round.is_overrun(self.packet_bytes) {
-            self.headroom.on_overrun(least_rtt_micros);
+            self.headroom.on_overrun(path_micros);
             self.retreat = None;
             return self.slow_down(rate, now);
         }
         if !round.is_limited && self.is_long_queue(round.least_rtt_micros) {
             self.headroom.give_up();
             self.slow_down(rate, now);
-            return self.judge_retreat(round.least_rtt_micros, now);
+            return self.judge_retreat(round, now);
         }
-        self.retreat = None;
+        if !round.is_limited && self.is_starved_by_jitter(round) {
+            self.judge_retreat(round, now);
+        } else {
+            self.retreat = None;
+        }
         if round.is_limited && rate <= self.rate.value() {
             return;
         }
@@ -201,7 +208,7 @@ impl SendWindow {
         }
         if self.full_rounds >= FULL_ROUNDS {
             self.needed.add(rate, now, self.remembered());
-            self.headroom.fit(round, least_rtt_micros);
+            self.headroom.fit(round, path_micros);
         } else if self.rate.value() >= self.full_rate.saturating_add(self.full_rate / 4) {
             self.full_rate = self.rate.value();
             self.full_rounds = 0;
@@ -219,7 +226,8 @@ impl SendWindow {
     }
 
     /// Ends a retreat that has not shortened the queue. That queue then counts as a part of the path.
-    fn judge_retreat(&mut self, rtt_micros: u64, now: Time) {
+    fn judge_retreat(&mut self, round: &Round, now: Time) {
+        let rtt_micros = round.mean_rtt_micros().max(1);
         let retreat = self.retreat.get_or_insert(Retreat { bytes: self.bytes, rtt_micros, rounds: 0 });
         retreat.rounds += 1;
         retreat.rtt_micros = retreat.rtt_micros.max(rtt_micros);
@@ -227,7 +235,7 @@ impl SendWindow {
         if rtt_micros < retreat.rtt_micros / 8 * 7 {
             return;
         }
-        self.rtt = Some(LeastRtt::new(rtt_micros, now));
+        self.foreign_micros = self.mean_delay_micros(round);
         // The queue of TCP grows until it loses a packet, so only a window that also grows keeps its share.
         let bytes = retreat.bytes.saturating_add(retreat.bytes / 4);
         self.rate.replace(bytes.saturating_mul(1_000_000) / rtt_micros, now);
@@ -252,9 +260,10 @@ impl SendWindow {
     /// Returns the window that suits the path.
     fn target(&self) -> u64 {
         let (Some(rtt), rate @ 1..) = (self.rtt, self.rate()) else { return SEND_WINDOW_BYTES_INITIAL };
-        let filled = in_micros(rate, rtt.micros().saturating_add(QUEUE_MICROS));
+        let rtt_micros = self.path_micros();
+        let filled = in_micros(rate, rtt_micros.saturating_add(QUEUE_MICROS));
         let target = if rtt.is_measuring() {
-            in_micros(rate, rtt.micros()).saturating_mul(3) / 4
+            in_micros(rate, rtt_micros).saturating_mul(3) / 4
         } else if self.is_full() {
             let burst_micros = if self.configured.is_some() { SEND_BURST_MICROS_MIN } else { self.needed.micros() };
             let burst = self.burst.value().min(in_micros(rate, burst_micros));
@@ -266,22 +275,35 @@ impl SendWindow {
         target.min(SEND_WINDOW_BYTES_MAX)
     }
 
-    fn least_rtt_micros(&self) -> u64 {
-        self.rtt.map_or(0, |rtt| rtt.micros())
+    /// Returns the round trip without a queue of the sender's own.
+    fn path_micros(&self) -> u64 {
+        self.rtt.map_or(0, |rtt| rtt.micros()).saturating_add(self.foreign_micros)
+    }
+
+    /// Returns by how much the mean round trip of a round exceeds the least one.
+    fn mean_delay_micros(&self, round: &Round) -> u64 {
+        round.mean_rtt_micros().saturating_sub(self.rtt.map_or(0, |rtt| rtt.micros()))
     }
 
     const fn least_bytes(&self) -> u64 {
         self.packet_bytes.saturating_mul(SEND_WINDOW_PACKETS_MIN)
     }
 
+    /// Returns true if a delay that varies has made the window small. The sender's own queue would be steady.
+    fn is_starved_by_jitter(&self, round: &Round) -> bool {
+        let delay_micros = self.mean_delay_micros(round);
+        let is_delayed = delay_micros > self.foreign_micros.saturating_add(LONG_QUEUE_MICROS_MIN);
+        is_delayed && self.bytes <= 2 * self.least_bytes() && self.headroom.jitter_micros() > delay_micros / 5
+    }
+
     fn is_long_queue(&self, rtt_micros: u64) -> bool {
-        let least_micros = self.least_rtt_micros();
-        let queue_micros = rtt_micros.saturating_sub(least_micros).saturating_sub(self.headroom.jitter_micros());
-        queue_micros > (least_micros / 4).max(LONG_QUEUE_MICROS_MIN)
+        let path_micros = self.path_micros();
+        let queue_micros = rtt_micros.saturating_sub(path_micros).saturating_sub(self.headroom.jitter_micros());
+        queue_micros > (path_micros / 4).max(LONG_QUEUE_MICROS_MIN)
     }
 
     fn remembered(&self) -> u64 {
-        self.least_rtt_micros().saturating_mul(REMEMBERED_ROUND_TRIPS).max(REMEMBERED_MICROS_MIN)
+        self.path_micros().saturating_mul(REMEMBERED_ROUND_TRIPS).max(REMEMBERED_MICROS_MIN)
     }
 
     /// Returns true if the rate is known: configured, or no longer growing.

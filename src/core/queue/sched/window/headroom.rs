@@ -1,7 +1,8 @@
 //! Bytes in flight beyond `rate × least round trip`, in microseconds of the rate.
 //!
 //! Headroom finds a rate that has grown, and makes up for lost packets and for a delay that varies. It grows ever faster
-//! while the fastest packet of each round did not wait. A queue takes it away again.
+//! while the fastest packet of each round did not wait. A queue takes it away again. `path_micros` is the round trip
+//! without a queue of the sender's own.
 
 use super::round::Round;
 
@@ -31,24 +32,23 @@ impl Headroom {
     }
 
     /// Notes how much the round trips of a round with a full window differed.
-    pub(super) fn measure_jitter(&mut self, round: &Round, least_rtt_micros: u64) {
-        let jitter_micros = round.jitter_micros().min(least_rtt_micros);
+    pub(super) fn measure_jitter(&mut self, round: &Round, path_micros: u64) {
+        let jitter_micros = round.jitter_micros().min(path_micros);
         self.jitter_micros = (self.jitter_micros * 7 + jitter_micros) / 8;
     }
 
     /// Applies a round with a full window and without congestion.
-    pub(super) fn fit(&mut self, round: &Round, least_rtt_micros: u64) {
+    pub(super) fn fit(&mut self, round: &Round, path_micros: u64) {
         self.paused_rounds = self.paused_rounds.saturating_sub(1);
-        let queue_micros =
-            round.least_rtt_micros.saturating_sub(least_rtt_micros.saturating_add(self.jitter_micros / 2));
-        let first_micros = least_rtt_micros / FIRST_ONE_IN;
+        let queue_micros = round.least_rtt_micros.saturating_sub(path_micros.saturating_add(self.jitter_micros / 2));
+        let first_micros = path_micros / FIRST_ONE_IN;
         if queue_micros > first_micros {
             self.micros = self.micros.saturating_sub(queue_micros / 2);
             self.step_micros = 0;
         } else if self.paused_rounds == 0 {
             // At most a quarter more than is in flight now, so that a full path gets only a short queue.
-            let used_micros = round.mean_rtt_micros().saturating_sub(least_rtt_micros);
-            let most = used_micros.saturating_add(least_rtt_micros / 4).min(least_rtt_micros);
+            let used_micros = round.mean_rtt_micros().saturating_sub(path_micros);
+            let most = used_micros.saturating_add(path_micros / 4).min(path_micros);
             self.step_micros = self.step_micros.saturating_mul(2).max(first_micros).min(most);
             self.micros = self.micros.saturating_add(self.step_micros).min(most);
         }
@@ -61,8 +61,8 @@ impl Headroom {
     }
 
     /// Gives up the headroom because of heavy loss.
-    pub(super) const fn on_overrun(&mut self, least_rtt_micros: u64) {
-        if self.micros >= least_rtt_micros / 8 {
+    pub(super) const fn on_overrun(&mut self, path_micros: u64) {
+        if self.micros >= path_micros / 8 {
             self.paused_rounds = PAUSE_ROUNDS;
         }
         self.give_up();

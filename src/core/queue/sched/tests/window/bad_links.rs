@@ -23,9 +23,9 @@ fn random_loss_costs_only_the_lost_packets_and_the_queue_stays_short() {
 
 #[test]
 fn a_delay_that_varies_is_no_congestion() {
-    for rtt_ms in [40, 100, 600] {
-        let seen = settled(rtt_ms, |link| link.jitter_micros = rtt_ms * 1_000 / 4).run(30);
-        assert!(seen.percents[0] >= 70, "{rtt_ms} ms: {seen:?}");
+    for (rtt_ms, jitter_ms) in [(40, 10), (40, 40), (40, 80), (100, 25), (100, 100), (600, 150)] {
+        let seen = settled(rtt_ms, |link| link.jitter_micros = jitter_ms * 1_000).run(30);
+        assert!(seen.percents[0] >= 70, "{rtt_ms} ms and up to {jitter_ms} more: {seen:?}");
     }
 }
 
