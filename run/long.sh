@@ -20,6 +20,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              the client's API (tests/upgrade/run.sh)
   failover   dead, frozen and cut brokers are detected within 2 s while 50, 500 and 5,000 messages/s cross the edge
              (run/tests/federation_failover_test.sh; 20 faults of each kind and load; 20 min, needs root)
+  links      on each lossy, long, changing or stalling link, a bridge stays up for five minutes and loses no 'ctrl' message, over UDP
+             and in a tunnel (run/bench/links.sh --stay; 12 min, needs root)
   cuts       in a cut of five minutes, every copy is delivered or counted, with real brokers and in 20 random meshes (7 min)
   join       a fabric renews itself for five years of a fast clock, and 2,000 agents join in a minute without delaying another tenant
              (run/tests/lifetimes_test.sh --years, run/tests/enrolment_test.sh in full, run/bench/join.sh; 30 min)
@@ -72,7 +74,7 @@ Each run takes a new seed for its random cases, and prints it. TEST_SEED=N repea
 END
 }
 
-PARTS=(release clients upgrade failover cuts join firewall turns power flips cost kills cell timing modes tunnels matrix models http soak
+PARTS=(release clients upgrade failover links cuts join firewall turns power flips cost kills cell timing modes tunnels matrix models http soak
     cellsoak differential fuzz package manual rustdoc deny workflow msrv)
 
 # Targets of the release build for which no binary is named.
@@ -171,6 +173,9 @@ part_failover() {
     done
     return "$failed"
 }
+
+# shellcheck disable=SC2329
+part_links() { prepare python jq ip namespaces tun && MESH_BIN=$MESH_BIN run/bench/links.sh --stay --jobs 8; }
 
 # shellcheck disable=SC2329
 part_cuts() {

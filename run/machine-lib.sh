@@ -31,6 +31,7 @@ declare -A ADVICE=(
     [nats_server]='apt-get update, or install nats-server 2.9'
     [promtool]='apt-get update, or install Prometheus'
     [namespaces]='run as root, with CAP_SYS_ADMIN and CAP_NET_ADMIN'
+    [tun]='the device /dev/net/tun: modprobe tun'
     [actionlint]='install it, or micromamba'
     [cargo-deny]='cargo install --locked cargo-deny, or install micromamba'
     [docker-compose]='install version 2 or newer under this name, or micromamba'
@@ -55,6 +56,7 @@ has_promtool() { "$REPO/tests/clients/install.sh" promtool; }
 has_postgres() { compgen -G '/usr/lib/postgresql/*/bin/initdb' || type -P initdb; }
 has_chromium() { type -P chromium || type -P chromium-browser || type -P google-chrome; }
 has_namespaces() { ip netns add "glocal$$-probe" && ip netns del "glocal$$-probe"; }
+has_tun() { [ -w /dev/net/tun ]; }
 
 has() {
     if declare -F "has_$1"; then "has_$1"; else type -P "$1"; fi

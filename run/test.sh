@@ -97,7 +97,7 @@ start_if_possible() {
 
 machine() {
     local essential=(cargo rustfmt clippy cc make flock prlimit kill openssl) others=(git shellcheck systemd-analyze python node postgres pgbouncer curl jq faketime)
-    $QUICK || others+=(node_20 nats_server promtool chromium ip namespaces tinyproxy)
+    $QUICK || others+=(node_20 nats_server promtool chromium ip namespaces tun tinyproxy)
     set_up_machine "${essential[@]}" "${others[@]}"
     require "${essential[@]}"
     if $COMPLETE; then require "${others[@]}"; fi
@@ -200,6 +200,7 @@ scripts() {
         name=$(basename "$script" .sh)
         [[ " ${LONGEST[*]} ${REPEATS[*]} " == *" $name "* ]] || start_script "$name"
     done
+    start_if_possible 'python jq ip namespaces tun' run/bench/links.sh --short
     finish_jobs
 }
 

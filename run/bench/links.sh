@@ -6,7 +6,6 @@ HERE=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 # A binary that is named is taken as it is.
 BUILD=()
 [ -n "${MESH_BIN:-}" ] || BUILD+=(--bin glocal)
-[ -n "${RAW_LOAD_BIN:-}" ] || BUILD+=(--example raw-load)
 # shellcheck source=run/lib.sh
 source "$HERE/../lib.sh"
 # shellcheck source=run/netns-lib.sh
@@ -14,7 +13,7 @@ source "$HERE/../netns-lib.sh"
 
 usage() {
     cat <<'END'
-usage: run/bench/links.sh [--link NAME]… [--broker NAME]… [--stay] [--jobs N]
+usage: run/bench/links.sh [--link NAME]… [--broker NAME]… [--stay | --short] [--jobs N]
 
 One tenant floods a link, and another sends 100 messages/s. Needs root.
 
@@ -31,6 +30,7 @@ One tenant floods a link, and another sends 100 messages/s. Needs root.
                     bulk                    Glocal over UDP, with a flood in 'bulk', which is acknowledged end to end
                     nats-cubic, nats-bbr    a leaf of nats-server over TCP, with this congestion control
   --stay          five minutes on each link instead, half of them with the flood. The other tenant uses 'ctrl'
+  --short         the same for seconds, on the link 100ms-5% with the broker 'bulk'
   --jobs N        measurements at a time; 2
 
 examples:
@@ -42,13 +42,14 @@ MESH_BIN and RAW_LOAD_BIN name other binaries than those that this script builds
 END
 }
 
-LINKS=() BROKERS=() MODE=victim JOBS=2
+LINKS=() BROKERS=() MODE=victim SECONDS_EACH=20 JOBS=2
 while [ $# -gt 0 ]; do
     case $1 in
         --link) LINKS+=("${2:?'--link needs a name'}") && shift ;;
         --broker) BROKERS+=("${2:?'--broker needs a name'}") && shift ;;
         --jobs) JOBS=${2:?'--jobs needs a number'} && shift ;;
-        --stay) MODE=stay ;;
+        --stay) MODE=stay SECONDS_EACH=150 ;;
+        --short) MODE=stay SECONDS_EACH=1 LINKS=(100ms-5%) BROKERS=(bulk) ;;
         -h | --help) usage && exit 0 ;;
         *) usage >&2 && exit 2 ;;
     esac
@@ -86,7 +87,10 @@ for broker in "${BROKERS[@]}"; do
     [[ $broker =~ ^(udp|tunnel|bulk|nats-cubic|nats-bbr)$ ]] || die "there is no broker '$broker'" "see $0 --help"
 done
 need_netns
-for tool in python3 jq iperf3; do need_tool "$tool"; done
+need_tool python3
+need_tool jq
+[[ ${LINKS[*]} != *shared* ]] || need_tool iperf3
+[[ ${BROKERS[*]} != *nats* || -n ${RAW_LOAD_BIN:-} ]] || BUILD+=(--example raw-load)
 if [ ${#BUILD[@]} -gt 0 ]; then (cd "$REPO" && cargo build --release --quiet --locked "${BUILD[@]}"); fi
 need_binary
 [[ ${BROKERS[*]} != *nats* ]] || "$HERE/peers/install.sh" nats-2.15 >/dev/null
@@ -98,9 +102,8 @@ trap 'exit 130' INT TERM
 
 # start_measurement LINK BROKER
 start_measurement() {
-    local mode=$MODE seconds=20
+    local mode=$MODE
     describe "$1"
-    [ "$MODE" != stay ] || seconds=150
     if [[ $1 == shared* ]]; then
         [[ $2 == udp || $2 == tunnel ]] || return 0
         mode=tcp
@@ -108,7 +111,7 @@ start_measurement() {
     while [ "$(jobs -pr | wc -l)" -ge "$JOBS" ]; do wait -n || true; done
     say "$1, $2 …" >&2
     # A connection needs about 15 round trips to find the rate of its link.
-    "$HERE/links/measure.sh" "$mode" "$2" "$seconds" "$((3 + 15 * RTT_MS / 1000))" "${OPTIONS[@]}" >"$RESULTS/$1.$2" &
+    "$HERE/links/measure.sh" "$mode" "$2" "$SECONDS_EACH" "$((3 + 15 * RTT_MS / 1000))" "${OPTIONS[@]}" >"$RESULTS/$1.$2" &
 }
 
 calculate() { awk "BEGIN { printf \"%.2f\", $1 }"; }
