@@ -25,8 +25,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   cuts       in a cut of five minutes, every copy is delivered or counted, with real brokers and in 20 random meshes (7 min)
   join       a fabric renews itself for five years of a fast clock, and 2,000 agents join in a minute without delaying another tenant
              (run/tests/lifetimes_test.sh --years, run/tests/enrolment_test.sh in full, run/bench/join.sh; 30 min)
-  firewall   sites join and work through tinyproxy, Squid and HAProxy, and behind a firewall that drops UDP; errors name each obstacle
-             (run/tests/firewall_test.sh in full; needs root)
+  firewall   sites join and work through tinyproxy, Squid and HAProxy, by satellite, and behind a firewall that drops UDP; errors name
+             each obstacle (run/tests/firewall_test.sh in full; needs root)
   turns      a search for the input that makes one turn of a broker cost most finds none above 2 million instructions
              (run/bench/turns.sh; searches for 10 min)
   power      the store opens with every answered commit after each of more than 8,000 simulated power cuts, in commits, checkpoints,
@@ -195,7 +195,7 @@ part_join() {
 }
 
 # shellcheck disable=SC2329
-part_firewall() { prepare ip namespaces openssl curl jq tinyproxy squid haproxy && MESH_BIN=$MESH_BIN run/tests/firewall_test.sh; }
+part_firewall() { prepare ip namespaces openssl curl jq python faketime tinyproxy squid haproxy && MESH_BIN=$MESH_BIN run/tests/firewall_test.sh; }
 
 # shellcheck disable=SC2329
 part_fuzz() { require_machine && run/fuzz.sh; }

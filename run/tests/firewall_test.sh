@@ -5,6 +5,7 @@
 #   gate           the proxies, the ingress and a device that inspects TLS. Only it can resolve the controllers' names
 #   ward, clinic   reach only gate, so they have neither UDP nor DNS
 #   plant          has no proxy. gate forwards its packets to TCP port 32020, and drops all others
+#   ship           reaches gate's proxy by satellite: a round trip of 600 ms, with 2 % loss
 #
 # --short runs only the first case, with tinyproxy.
 # shellcheck disable=SC2317 # check and must call the functions
@@ -24,7 +25,7 @@ esac
 PATH=$PATH:/usr/sbin:/sbin
 need_netns
 need_tool tinyproxy tinyproxy-bin
-$SHORT_RUN || for tool in squid haproxy openssl curl; do need_tool "$tool"; done
+$SHORT_RUN || for tool in squid haproxy openssl curl python3 faketime; do need_tool "$tool"; done
 temporary_hosts firewall
 HOSTS_HAVE_NAMESPACES=true
 RUN=$MESH_DIR/run
@@ -35,7 +36,7 @@ chmod 711 "$MESH_DIR"
 
 # ── The network
 
-declare -A NETWORKS=([hq]=10.80.1 [lab]=10.80.2 [far]=10.80.3 [ward]=10.80.4 [clinic]=10.80.5 [plant]=10.80.6)
+declare -A NETWORKS=([hq]=10.80.1 [lab]=10.80.2 [far]=10.80.3 [ward]=10.80.4 [clinic]=10.80.5 [plant]=10.80.6 [ship]=10.80.7)
 netns_add gate
 
 # add_host NAME: the host is NETWORK.2, and gate is NETWORK.1.
@@ -237,6 +238,38 @@ check 'Squid refuses a wrong one, which comes from a pipe' fails_with 'refuses t
 site_works Squid hq clinic west tcp-proxy --proxy "http://ann@$PROXY:3131" --proxy-password-file "$GATE/password"
 check "Squid's password is in no log" lacks_password "$PASSWORD"
 must 'the site is removed' remove_site hq clinic west
+
+# ── A proxy behind a slow link with loss
+
+netns_add ship
+mkfifo "$GATE/link.in"
+ip netns exec "$(netns gate)" python3 "$REPO/run/bench/links/link.py" --rtt 600 --loss 2 <"$GATE/link.in" >"$GATE/link.out" &
+say "$!" >"$RUN/link.sub"
+disown
+exec 7>"$GATE/link.in"
+must 'the link starts' wait_for 20 test -s "$GATE/link.out"
+in_netns gate ip link set right netns "$(netns ship)"
+in_netns gate ip addr add "${NETWORKS[ship]}.1/30" dev left
+in_netns ship ip addr add "${NETWORKS[ship]}.2/30" dev right
+in_netns gate ip link set left up
+in_netns ship ip link set right up
+say up >&7
+site_works satellite hq ship sea tcp-proxy --proxy "${NETWORKS[ship]}.1:3129"
+must 'a token for a distant agent of the hub' token hq --agent acme/hq/distant
+must 'the distant agent joins' on ship join "$TOKEN" --proxy "${NETWORKS[ship]}.1:3129"
+
+# A command waits only briefly for the renewal of a certificate that is due, but still valid.
+renews_in_passing() {
+    local file before HOST_VARIABLES=("LD_PRELOAD=$(faketime -m -f +0 printenv LD_PRELOAD)" FAKETIME=+70d FAKETIME_DONT_FAKE_MONOTONIC=1)
+    file=$(context_field ship distant cert)
+    before=$(<"$file")
+    on ship whoami || true
+    [ "$(<"$file")" != "$before" ]
+}
+check 'its session passes the link' connects_as acme/hq/distant ship
+check 'a command renews a certificate that is due' eventually 30 renews_in_passing
+must 'the ship is removed' remove_site hq ship sea
+stop_subscriber link
 
 # ── No proxy and no flag, but a firewall that drops UDP
 
