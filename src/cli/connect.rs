@@ -262,7 +262,7 @@ async fn advice_on_hosts(options: &ConnectOptions, error: &ConnectError) -> Opti
 /// Names the issuer of a certificate that no fabric has issued.
 async fn advice_on_inspection(options: &ConnectOptions, error: &ConnectError) -> Option<String> {
     let address = each_error(error).iter().find_map(|error| match error {
-        ConnectError::Server { address, source } if *source == ServerError::Untrusted => Some(address),
+        ConnectError::Server { address, source: ServerError::Certificate(_) } => Some(address),
         _ => None,
     })?;
     Some(Box::pin(options.foreign_certificate(address)).await?.to_string())

@@ -89,7 +89,7 @@ impl ConnectOptions {
         self.outcome_at(address).await?.for_other_hosts
     }
 
-    /// Dials an address once more, to explain [`ServerError::Untrusted`]. Returns the issuer if the server's certificate is not that
+    /// Dials an address once more, to explain [`ServerError::Certificate`]. Returns the issuer if the server's certificate is not that
     /// of any fabric's broker.
     pub async fn foreign_certificate(&self, address: &Address) -> Option<Foreign> {
         self.outcome_at(address).await?.foreign
@@ -240,17 +240,18 @@ impl ServerCertVerifier for BrokerVerifier {
                 Ok(ServerCertVerified::assertion())
             }
             Err(refusal) => {
-                let foreign = (refusal == ServerError::Untrusted).then(|| Foreign::of(end_entity)).flatten();
+                // A device may present the certificate of its own CA, which fails at its use before its issuer is looked at.
+                let may_be_foreign = [ServerError::Untrusted, ServerError::Usage].contains(&refusal);
+                let foreign = may_be_foreign.then(|| Foreign::of(end_entity)).flatten();
                 // rustls gets only the reason for its alert. The full reason is kept for the caller of the dial.
                 let alert = match &refusal {
-                    ServerError::Certificate(Deny::CertUntrusted) => {
-                        foreign.clone().map_or(CertificateError::UnknownIssuer, CertificateError::from)
-                    }
+                    ServerError::Certificate(Deny::CertUntrusted) => CertificateError::UnknownIssuer,
                     ServerError::Certificate(Deny::CertExpired) => CertificateError::Expired,
                     ServerError::Certificate(Deny::CertNotYetValid) => CertificateError::NotValidYet,
                     ServerError::Certificate(Deny::CertUsage) => CertificateError::InvalidPurpose,
                     _ => CertificateError::ApplicationVerificationFailure,
                 };
+                let alert = foreign.clone().map_or(alert, CertificateError::from);
                 let for_other_hosts = matches!(refusal, ServerError::Host(_)).then(|| end_entity.to_vec());
                 *lock(&self.outcome) = Outcome { refusal: Some(refusal), node: None, for_other_hosts, foreign };
                 Err(rustls::Error::InvalidCertificate(alert))

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use glocal_core::access::bundle::Bundle;
 use glocal_core::limits::PLAN_BYTES_MAX;
-use glocal_core::name::{Label, NodeId, TenantId};
+use glocal_core::name::{HostPort, Label, NodeId, TenantId};
 use glocal_enroll::api::NodeSettings;
 use glocal_fabric::apply::{APPLIED_PLAN, now};
 use glocal_fabric::bundle::{self, Revocations};
@@ -332,7 +332,7 @@ impl Turn<'_> {
     /// Gives the controller the addresses that other brokers fetch.
     fn write_own_addresses(&self, plan: &Plan) -> Result<(), FileError> {
         let Some(controller) = plan.controller() else { return Ok(()) };
-        let (addresses, tunnels) = (addresses_of(plan, &controller.id), tunnels_of(plan, &controller.id));
+        let (addresses, tunnels) = (addresses_of(plan, &controller.id), tunnels_of(plan, &controller.id, None));
         write_addresses(&self.directory.state, &addresses, &tunnels).map(drop)
     }
 }
@@ -369,10 +369,10 @@ pub(crate) fn addresses_of(plan: &Plan, node: &NodeId) -> Addresses {
     dialled.filter_map(|edge| Some((edge.name.to_string(), edge.udp_address()?.to_owned()))).collect()
 }
 
-/// Returns the addresses at which a broker opens tunnels.
-pub(crate) fn tunnels_of(plan: &Plan, node: &NodeId) -> Addresses {
+/// Returns the addresses at which a broker opens tunnels. `known` is the controller's address in its certificate.
+pub(crate) fn tunnels_of(plan: &Plan, node: &NodeId, known: Option<&HostPort>) -> Addresses {
     let dialled = plan.edges.iter().filter(|edge| edge.dial == *node);
-    dialled.filter_map(|edge| Some((edge.name.to_string(), plan.tunnel_address(edge)?.to_string()))).collect()
+    dialled.filter_map(|edge| Some((edge.name.to_string(), plan.tunnel_address(edge, known)?.to_string()))).collect()
 }
 
 /// Stores the addresses over UDP and those of tunnels in a broker's `state_dir`. Returns true if they have changed.

@@ -1,12 +1,10 @@
 //! Certificates that no fabric has issued. A device that inspects TLS presents such a one.
 
 use glocal_core::access::identity::leaf_name;
+use glocal_core::limits::FOREIGN_ISSUER_BYTES_MAX;
 use glocal_core::text::printable;
 
-/// Longest name of an issuer in a message, in bytes. A stranger chooses it.
-const ISSUER_BYTES_MAX: usize = 200;
-
-/// A server's certificate that is not a broker's. The handshake has ended before the client sent a token or a certificate.
+/// A server's certificate that no fabric has issued. The handshake has ended before the client sent a token or a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "its certificate was issued by '{issuer}', so a device on the way inspects TLS, or this is another server; ask for an exemption \
@@ -17,19 +15,19 @@ pub struct Foreign {
 }
 
 impl Foreign {
-    /// Describes a leaf in DER that was not trusted. Returns `None` if it is malformed, or looks like a broker's of some fabric.
+    /// Describes a leaf in DER that was not trusted. Returns `None` if it is malformed, or looks like one of some fabric.
     #[must_use]
     pub fn of(leaf: &[u8]) -> Option<Self> {
         let (_, certificate) = x509_parser::parse_x509_certificate(leaf).ok()?;
         let issuer = certificate.issuer();
         // Such devices copy the names of the real leaf, so only the issuer tells the two apart.
-        let region_ca = leaf_name(leaf).ok().and_then(|name| name.node).map(|node| format!("{} CA", node.region()));
+        let region_ca = leaf_name(leaf).ok().and_then(|name| name.region).map(|region| format!("{region} CA"));
         let common_name = issuer.iter_common_name().next().and_then(|name| name.as_str().ok());
         if region_ca.is_some() && region_ca.as_deref() == common_name {
             return None;
         }
         let mut name = issuer.to_string().into_bytes();
-        name.truncate(ISSUER_BYTES_MAX);
+        name.truncate(FOREIGN_ISSUER_BYTES_MAX);
         Some(Self { issuer: printable(&name) })
     }
 

@@ -5,6 +5,7 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use glocal_core::limits::PROXY_PASSWORD_BYTES_MAX;
 use glocal_core::name::HostPort;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
@@ -12,8 +13,6 @@ use super::{DialError, exceptions};
 
 /// Port of a URL without one (RFC 9110, section 4.2.1).
 const HTTP_PORT: u16 = 80;
-/// Size limit of a password's file. Proxies refuse longer heads.
-const PASSWORD_BYTES_MAX: u64 = 4_096;
 /// Characters that are escaped in the user of a URL (RFC 3986, section 2.3).
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 /// Schemes that an error may repeat. Any other text before `://` could be a part of a password.
@@ -207,9 +206,9 @@ fn unescaped(text: &str) -> Result<Option<String>, ProxyError> {
 /// Reads one line in any encoding that editors use. Spaces belong to the password.
 fn read_password(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
-    std::fs::File::open(path)?.take(PASSWORD_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > PASSWORD_BYTES_MAX {
-        return Err(io::Error::other(format!("the file is larger than {PASSWORD_BYTES_MAX} bytes")));
+    std::fs::File::open(path)?.take(PROXY_PASSWORD_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > PROXY_PASSWORD_BYTES_MAX {
+        return Err(io::Error::other(format!("the file is larger than {PROXY_PASSWORD_BYTES_MAX} bytes")));
     }
     let text = glocal_core::text::decode(&bytes).map_err(|_| io::Error::other("the file is not text"))?.text;
     match text.trim_matches('\n') {

@@ -4,16 +4,13 @@ use std::io;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use glocal_core::limits::{PROXY_HEAD_BYTES_MAX, PROXY_HEADERS_MAX};
 use glocal_core::name::check_host;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::{DialError, Proxy};
 
-/// Size limit of the head of an answer.
-const HEAD_BYTES_MAX: usize = 8 * 1024;
-/// Maximum number of its fields.
-const FIELDS_MAX: usize = 100;
 /// Schemes of authentication that an error may name. A proxy that repeats the request must not put the password into a log.
 const KNOWN_SCHEMES: [&str; 6] = ["Basic", "Bearer", "Digest", "Kerberos", "Negotiate", "NTLM"];
 
@@ -52,7 +49,7 @@ pub(super) async fn exchange(
     let failed = |error: io::Error| not_a_proxy(error.to_string());
     stream.write_all(head.text.as_bytes()).await.map_err(failed)?;
 
-    let mut bytes = vec![0; HEAD_BYTES_MAX];
+    let mut bytes = vec![0; PROXY_HEAD_BYTES_MAX];
     let mut taken = 0;
     while let Some(free) = bytes.get_mut(taken..).filter(|free| !free.is_empty()) {
         let seen = taken + stream.peek(free).await.map_err(failed)?;
@@ -68,7 +65,7 @@ pub(super) async fn exchange(
             return answer.verdict(head, proxy.to_string(), target.to_owned());
         }
     }
-    Err(not_a_proxy(format!("the head of its answer is longer than {HEAD_BYTES_MAX} bytes")))
+    Err(not_a_proxy(format!("the head of its answer is longer than {PROXY_HEAD_BYTES_MAX} bytes")))
 }
 
 struct Answer {
@@ -82,7 +79,7 @@ impl Answer {
     fn parse(bytes: &[u8]) -> Result<Option<Self>, httparse::Error> {
         let mut head_bytes = 0;
         loop {
-            let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
+            let mut fields = [httparse::EMPTY_HEADER; PROXY_HEADERS_MAX];
             let mut response = httparse::Response::new(&mut fields);
             let httparse::Status::Complete(length) = response.parse(bytes.get(head_bytes..).unwrap_or_default())?
             else {

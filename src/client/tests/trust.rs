@@ -197,13 +197,21 @@ async fn a_session_passes_a_proxy_that_alone_can_resolve_the_broker() {
 #[tokio::test]
 async fn the_issuer_of_an_inspecting_device_is_named_and_that_of_another_fabric_is_not() {
     let pki = Pki::new();
-    let key = rcgen::KeyPair::generate().unwrap();
-    let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
-    params.distinguished_name.push(rcgen::DnType::CommonName, "Inspector\u{1b}");
-    let certificate = params.self_signed(&key).unwrap();
-    let device = pki::Leaf { chain: vec![certificate.der().clone()], chain_pem: certificate.pem(), key };
-    let other_fabric = Pki::new().broker(&[NODE], &["127.0.0.1"]);
-    for (leaf, issuer) in [(device, Some("CN=Inspector\\u{1b}")), (other_fabric, None)] {
+    let device = |is_ca| {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        params.distinguished_name.push(rcgen::DnType::CommonName, "Inspector\u{1b}");
+        params.is_ca = is_ca;
+        let certificate = params.self_signed(&key).unwrap();
+        pki::Leaf { chain: vec![certificate.der().clone()], chain_pem: certificate.pem(), key }
+    };
+    let inspector = Some("CN=Inspector\\u{1b}");
+    for (leaf, issuer) in [
+        (device(rcgen::IsCa::NoCa), inspector),
+        (device(rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained)), inspector),
+        (Pki::new().broker(&[NODE], &["127.0.0.1"]), None),
+        (pki.agent("agent"), None),
+    ] {
         let broker = Broker::tls(&pki, &leaf).await;
         let options = options(&pki, &broker);
         let foreign = options.foreign_certificate(&options.addresses[0]).await;

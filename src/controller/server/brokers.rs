@@ -13,7 +13,7 @@ use base64::prelude::BASE64_STANDARD;
 use glocal_core::access::bundle::Holding;
 use glocal_core::limits::{EXTENSIONS_MAX, FETCH_WAIT_SECONDS};
 use glocal_core::listener::Listener;
-use glocal_core::name::NodeId;
+use glocal_core::name::{HostPort, NodeId};
 use glocal_core::text::hex;
 use glocal_enroll::api::{Brokers, NodeFiles};
 use glocal_fabric::Plan;
@@ -74,7 +74,7 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<NodeFiles, Refusal>
         // The change for which a broker waits may be its own revocation.
         call.broker().map_err(Refusal::of_certificate)?;
         if has_same_edges(&plan, &holding, node) {
-            let files = files_of(&plan, &holding, node)?;
+            let files = files_of(&plan, &holding, node, named_controller(call).as_ref())?;
             if call.parameter("tag") != Some(&files.tag) {
                 return Ok(files);
             }
@@ -113,7 +113,7 @@ fn report(call: &Call) -> Option<Report> {
     Some(Report { version, extensions: extensions.take(EXTENSIONS_MAX).collect() })
 }
 
-fn files_of(plan: &Plan, holding: &Holding, id: &NodeId) -> Result<NodeFiles, Refusal> {
+fn files_of(plan: &Plan, holding: &Holding, id: &NodeId, named: Option<&HostPort>) -> Result<NodeFiles, Refusal> {
     let node = plan.node(id).ok_or_else(|| Refusal::Forbidden(format!("the fabric has no broker {id}")))?;
     let tenants: BTreeSet<_> = tenants_of(plan, id).into_iter().collect();
     let pieces = holding.pieces().filter(|piece| tenants.contains(&piece.section.tenant));
@@ -130,7 +130,7 @@ fn files_of(plan: &Plan, holding: &Holding, id: &NodeId) -> Result<NodeFiles, Re
         tag: String::new(),
         bundle: BASE64_STANDARD.encode(bundle),
         addresses: addresses_of(plan, id),
-        tunnels: tunnels_of(plan, id),
+        tunnels: tunnels_of(plan, id, named),
         hosts: node.hosts.clone(),
         settings: settings_of(node, plan.operator.as_str()),
     };
@@ -163,7 +163,11 @@ pub(super) fn addresses(call: &Call) -> Result<Response, Refusal> {
 
 /// Returns true if an agent is behind a proxy, or has joined a controller with a single port. Its site may allow no other port.
 fn needs_shared_ports(call: &Call, plan: &Plan) -> bool {
-    let named = call.peer.chain.first().and_then(|leaf| glocal_pki::controller::of(leaf));
     let has_single_port = plan.controller().is_some_and(|node| node.client_address(Listener::Single).is_some());
-    call.parameter("via") == Some("proxy") || (has_single_port && named == plan.controller_address())
+    call.parameter("via") == Some("proxy") || (has_single_port && named_controller(call) == plan.controller_address())
+}
+
+/// Returns the controller's address in the caller's certificate.
+fn named_controller(call: &Call) -> Option<HostPort> {
+    glocal_pki::controller::of(call.peer.chain.first()?)
 }

@@ -101,9 +101,9 @@ impl Controller {
         let plan = self.plan();
         let edge = plan.edges.iter().find(|edge| edge.name == *name)?;
         let dial = &edge.dial;
-        let advice = match (edge.udp_address(), plan.tunnel_address(edge)) {
-            (Some(udp), Some(tcp)) => {
-                format!("let UDP pass from {dial} to {udp}, or TCP to {tcp} for a tunnel, which needs 0.6.0")
+        let advice = match (edge.udp_address(), plan.tunnel_address(edge, None)) {
+            (Some(udp), Some(_)) => {
+                format!("let UDP pass from {dial} to {udp}, or see in its status why no tunnel opens")
             }
             (Some(udp), None) => format!("let UDP pass from {dial} to {udp}"),
             (None, _) => format!("let TCP pass from {dial} to {}", edge.address),

@@ -55,11 +55,19 @@ fn tunnels_have_a_list_of_their_own_and_only_where_the_peer_accepts_them() {
     add(broker("hq/c", "c.example"), "hq/b");
     let dialled = |name: &str| {
         let plan = fabric.directory.applied().unwrap();
-        [addresses_of, tunnels_of].map(|list| list(&plan, &node(name)).into_values().collect::<String>())
+        let lists = [addresses_of(&plan, &node(name)), tunnels_of(&plan, &node(name), None)];
+        lists.map(|list| list.into_values().collect::<String>())
     };
     assert_eq!(dialled("hq/a"), ["hq.example:32010", "hq.example:32020"]);
     assert_eq!(dialled("hq/b"), ["a.example:32010", "a.example:443"]);
     assert_eq!(dialled("hq/c"), ["b.example:32010", ""]);
+
+    // A site that has joined earlier may allow only the port in its certificate.
+    let earlier = fabric.directory.applied().unwrap().controller_address();
+    fabric.replace("enroll_port", "single_port = 8443\nenroll_port");
+    assert_eq!(dialled("hq/a"), ["hq.example:32010", "hq.example:8443"]);
+    let kept = tunnels_of(&fabric.directory.applied().unwrap(), &node("hq/a"), earlier.as_ref());
+    assert_eq!(kept.into_values().collect::<String>(), "hq.example:32020");
 
     fabric.replace("dial = \"hq/a\"", "dial = \"hq/a\"\naddress = \"private:1\"");
     assert_eq!(dialled("hq/a"), ["private:1", ""]);

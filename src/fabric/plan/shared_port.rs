@@ -23,6 +23,12 @@ impl NodePlan {
     pub fn shared_address(&self) -> Option<HostPort> {
         self.shared_addresses().into_iter().next()
     }
+
+    /// Returns the address that equals `known`, or has its port, or else the preferred one.
+    fn shared_address_like(&self, known: Option<&HostPort>) -> Option<HostPort> {
+        let differences = |own: &HostPort| (Some(own) != known, Some(own.port()) != known.map(HostPort::port));
+        self.shared_addresses().into_iter().min_by_key(differences)
+    }
 }
 
 impl EdgePlan {
@@ -41,14 +47,14 @@ impl Plan {
     /// Returns the address of the controller in the renewal of a certificate that names `old`. It keeps the port if it can, because
     /// the machine's firewall may allow no other.
     pub fn renewed_controller_address(&self, old: Option<&HostPort>) -> Option<HostPort> {
-        let addresses = self.controller()?.shared_addresses();
-        addresses.into_iter().min_by_key(|new| (Some(new) != old, Some(new.port()) != old.map(HostPort::port)))
+        self.controller()?.shared_address_like(old)
     }
 
     /// Returns the address of an edge's tunnel. An edge with a UDP `address` has none, because the operator has chosen its way.
-    pub fn tunnel_address(&self, edge: &EdgePlan) -> Option<HostPort> {
+    /// `known` is the controller's address in the dialler's certificate. A tunnel to the controller keeps to that port.
+    pub fn tunnel_address(&self, edge: &EdgePlan, known: Option<&HostPort>) -> Option<HostPort> {
         if self.omitted.address.contains(&edge.name) {
-            return self.node(&edge.accept)?.shared_address();
+            return self.node(&edge.accept)?.shared_address_like(known);
         }
         HostPort::parse(edge.address.strip_prefix(TUNNEL_SCHEME)?).ok()
     }
