@@ -250,7 +250,7 @@ part_modes() {
 part_tunnels() {
     local script failed=0
     prepare prlimit kill openssl python curl jq || return 1
-    MESH_TRANSPORT=tcp cargo test --test it -- --include-ignored mesh_tunnels mesh_edges mesh_dedicated mesh_hostile mesh_half_dead mesh_memory \
+    MESH_TRANSPORT=tcp cargo test --test it -- mesh_edges mesh_dedicated mesh_hostile mesh_half_dead mesh_memory \
         mesh_delivery mesh_cases mesh_reload mesh_stolen_key mesh_versions || failed=1
     for script in edge_tenants dedicated_bridge sealed federation_ring federation_failover insider; do
         MESH_TRANSPORT=tcp "run/tests/${script}_test.sh" || failed=1

@@ -4,6 +4,7 @@ mod answers;
 mod clocks;
 mod est;
 mod machine;
+mod protocols;
 
 use std::net::UdpSocket;
 use std::os::unix::fs::PermissionsExt;

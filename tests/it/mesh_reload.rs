@@ -490,7 +490,7 @@ filter = \"desk.>\"
     assert_eq!(message(&mut of_bob).await.payload(), b"written");
     let mut plan = None;
     fabric.edit_plan(|text| {
-        plan = Plan::parse(&text, "fabric.toml").ok();
+        plan = Plan::parse(&crate::support::tunnel::planned(&text), "fabric.toml").ok();
         text
     });
     let mut plan = plan.unwrap();

@@ -4,13 +4,14 @@ use std::net::SocketAddr;
 
 use glocal_core::limits::{HELLOS_MAX, TUNNELS_PER_CONNECTION_MAX};
 use glocal_fabric::pki::LeafKind;
+use glocal_wire::control::Control;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
 use crate::support::bridge::{Hostile, Opening, connect};
 use crate::support::fabric::{Credential, Fabric};
 use crate::support::node::{GLOBAL, Local, REGION_A, REGION_B};
-use crate::support::peer::{BRIDGE, NATIVE, Peer, quic, tls_of};
+use crate::support::peer::{BRIDGE, Heard, NATIVE, Peer, quic, tls_of};
 use crate::support::tunnel::{self, TUNNEL};
 use crate::support::{eventually, soon};
 
@@ -28,18 +29,17 @@ fn offering(fabric: &Fabric, credential: Option<&Credential>, protocols: &[&[u8]
     tls
 }
 
-async fn is_session(at: SocketAddr, tls: rustls::ClientConfig) -> bool {
+pub(crate) async fn is_session(at: SocketAddr, tls: rustls::ClientConfig) -> bool {
     let Ok(mut peer) = Peer::tcp(at, tls).await else { return false };
     let _ = peer.send(crate::support::peer::hello()).await;
     // A tunnel may take the hello for the beginning of a packet, and wait for its rest. Zeros end it.
     let _ = peer.send_bytes(&[0; 2_000]).await;
-    matches!(peer.next().await, Ok(Some(_)))
+    matches!(peer.next().await, Ok(Some(Heard::Control(Control::Welcome(_)))))
 }
 
 /// Returns true if a QUIC server answers inside the connection.
-async fn is_tunnel(fabric: &Fabric, at: SocketAddr, tls: rustls::ClientConfig) -> bool {
+pub(crate) async fn is_tunnel(at: SocketAddr, tls: rustls::ClientConfig, inner: rustls::ClientConfig) -> bool {
     let Ok((front, task)) = tunnel::open(at, tls).await else { return false };
-    let inner = tls_of(fabric, Some(&fabric.node_credential(GLOBAL)), BRIDGE);
     tokio::select! {
         _answer = quic(front, inner) => true,
         _closed = task => false,
@@ -71,7 +71,8 @@ async fn no_protocol_gives_a_certificate_another_role() {
             if soon("an answer", is_session(at, tls())).await {
                 admitted.push((*name, offer, "session"));
             }
-            if soon("an answer", is_tunnel(&fabric, at, tls())).await {
+            let inner = tls_of(&fabric, Some(&fabric.node_credential(GLOBAL)), BRIDGE);
+            if soon("an answer", is_tunnel(at, tls(), inner)).await {
                 admitted.push((*name, offer, "tunnel"));
             }
         }

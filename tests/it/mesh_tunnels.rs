@@ -91,7 +91,6 @@ async fn each_tenant_of_a_dedicated_edge_has_a_tunnel_and_all_end_with_their_con
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "waits for three dials to fall silent; run/long.sh tunnels runs it"]
 async fn a_firewall_that_passes_only_handshakes_leads_to_the_tunnel() {
     let fabric = Fabric::new();
     let (hub, single) = hub(&fabric).await;

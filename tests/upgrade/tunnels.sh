@@ -21,7 +21,7 @@ SINGLE_PORT=$(free_ports 1)
 dial() { sed -i "s|^addresses = .*|addresses = [$2]|" "$MESH_DIR/nodes/$1/node.toml"; }
 
 # shows BINARY NODE PATTERN: the table of edges has a line that matches.
-shows() { "$1" edges --state-dir "$MESH_DIR/nodes/$2/state" | tee /dev/stderr | grep -E -- "$3"; }
+shows() { "$1" edges --state-dir "$MESH_DIR/nodes/$2/state" | tr '\t' ' ' | tee /dev/stderr | grep -E -- "$3"; }
 
 check_both_directions() {
     subscriber at_a tenantA/alice@region-a $A 'orders.>'

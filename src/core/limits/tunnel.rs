@@ -29,3 +29,5 @@ pub const HELLOS_MAX: usize = 512;
 pub const HELLO_BYTES_MAX: usize = 5 + 16 * 1024;
 /// Maximum number of pieces in which a hello may arrive. Each piece costs a copy of all earlier ones.
 pub const HELLO_PIECES_MAX: usize = 64;
+/// Maximum number of connections with a complete hello in the queue of one service. Further ones wait in their places.
+pub const ARRIVALS_MAX: usize = 16;

@@ -6,7 +6,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use glocal_core::limits::{HANDSHAKE_MS_MAX, HELLO_BYTES_MAX, HELLOS_MAX};
+use glocal_core::limits::{ARRIVALS_MAX, HANDSHAKE_MS_MAX, HELLO_BYTES_MAX, HELLOS_MAX};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, mpsc};
 use tokio_util::sync::CancellationToken;
@@ -16,9 +16,6 @@ use super::accept::accepted;
 use crate::net::handshakes::{Handshakes, Place};
 use crate::net::hello;
 use crate::trust::tls::{ALPN_HTTP, ALPN_NATIVE, ALPN_TUNNEL};
-
-/// Maximum number of connections in the queue of one service. Further ones wait in their places.
-const QUEUED_MAX: usize = 16;
 
 /// Connections that wait for each service.
 #[derive(Debug, Default)]
@@ -38,7 +35,7 @@ pub struct Queue {
 
 impl Default for Queue {
     fn default() -> Self {
-        let (sender, receiver) = mpsc::channel(QUEUED_MAX);
+        let (sender, receiver) = mpsc::channel(ARRIVALS_MAX);
         Self { sender, receiver: Mutex::new(receiver) }
     }
 }

@@ -12,7 +12,7 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use glocal_core::limits::{TUNNEL_LINGER_MS, TUNNEL_PACKET_BYTES_MAX};
@@ -54,6 +54,7 @@ pub(crate) fn prepare(stream: TcpStream) -> io::Result<(BufReader<TcpStream>, En
 pub(crate) struct Tunnel {
     endpoint: quinn::Endpoint,
     socket: Arc<Socket>,
+    connection: Arc<OnceLock<quinn::Connection>>,
     _in_use: DropGuard,
 }
 
@@ -75,17 +76,23 @@ impl Tunnel {
         let for_quinn = Arc::clone(&socket);
         let endpoint = quinn::Endpoint::new_with_abstract_socket(config, server, for_quinn, runtime)?;
         let unused = CancellationToken::new();
-        let carried = carry(output, Arc::clone(&socket), endpoint.clone(), unused.clone());
+        let connection = Arc::default();
+        let carried = carry(output, Arc::clone(&socket), endpoint.clone(), Arc::clone(&connection), unused.clone());
         tasks.spawn(async move {
             let _held = (held, closed.drop_guard());
             carried.await;
         });
-        Ok(Self { endpoint, socket, _in_use: unused.drop_guard() })
+        Ok(Self { endpoint, socket, connection, _in_use: unused.drop_guard() })
     }
 
     /// Returns the endpoint. Only one connection may be made or accepted on it.
     pub(crate) const fn endpoint(&self) -> &quinn::Endpoint {
         &self.endpoint
+    }
+
+    /// Notes the connection after its handshake, so that the end of the stream does not replace its peer's reason for closing.
+    pub(crate) fn established(&self, connection: &quinn::Connection) {
+        let _ = self.connection.set(connection.clone());
     }
 
     /// Returns the reason why the stream has ended, if it has. QUIC reports this end as `LocallyClosed`.
@@ -99,6 +106,7 @@ async fn carry(
     output: impl AsyncWrite + Unpin,
     socket: Arc<Socket>,
     endpoint: quinn::Endpoint,
+    connection: Arc<OnceLock<quinn::Connection>>,
     unused: CancellationToken,
 ) {
     let mut writing = pin!(write(output, &socket));
@@ -108,8 +116,10 @@ async fn carry(
         () = unused.cancelled() => {}
         () = socket.ended() => {}
     }
-    // The connection has got all packets before this, so a reason from the peer prevails.
-    endpoint.close(quinn::VarInt::from_u32(0), b"");
+    if connection.get().is_none_or(|connection| connection.close_reason().is_none()) {
+        // This reaches the connection after all its packets, so a reason in one of them prevails.
+        endpoint.close(quinn::VarInt::from_u32(0), b"");
+    }
     let closing = async {
         tokio::select! {
             () = endpoint.wait_idle() => {}

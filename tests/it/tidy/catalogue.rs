@@ -25,6 +25,7 @@ const LIMITS: &[&str] = &[
     "src/core/limits/store.rs",
     "src/core/limits/streams.rs",
     "src/core/limits/takeover.rs",
+    "src/core/limits/tunnel.rs",
     "src/store/limits.rs",
 ];
 

@@ -88,6 +88,7 @@ impl TunnelServer {
         let tunnel = Tunnel::start(stream, ends, Some(self.inner), &context.tasks, counted)?;
         let incoming = tunnel.endpoint().accept().await.ok_or("the tunnel has ended")?;
         let connection = incoming.await?;
+        tunnel.established(&connection);
         Ok((tunnel, peer, connection))
     }
 }

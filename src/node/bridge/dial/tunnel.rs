@@ -38,6 +38,7 @@ pub(in super::super) async fn connect(
     let (tunnel, ends) = Box::pin(open(context, &config, peer, address)).await?;
     let connected = super::connect(tunnel.endpoint(), inner, ends.remote, name).await;
     let connected = connected.unwrap_or_else(|| Err(unreachable(&"no answer inside the tunnel")));
+    let connected = connected.inspect(|connection| tunnel.established(connection));
     let transport = if is_proxied(&config, address) { Transport::TcpProxy } else { Transport::Tcp };
     let carrier = Carrier { transport, tunnel: Some(Arc::new(tunnel)), address: Some(address.clone()) };
     let connection = connected.map_err(|ended| carrier.explain(ended))?;

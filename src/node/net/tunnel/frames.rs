@@ -9,9 +9,9 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 const LENGTH_BYTES: usize = 2;
 /// Size of the largest packet with its length, in bytes.
-pub(super) const FRAME_BYTES_MAX: usize = LENGTH_BYTES + TUNNEL_PACKET_BYTES_MAX as usize;
+pub(super) const FULL_FRAME_BYTES: usize = LENGTH_BYTES + TUNNEL_PACKET_BYTES_MAX as usize;
 /// Size of the buffer for reading: one TLS record behind an incomplete frame.
-const BUFFER_BYTES: usize = 16 * 1024 + FRAME_BYTES_MAX;
+const BUFFER_BYTES: usize = 16 * 1024 + FULL_FRAME_BYTES;
 
 /// Length that no packet may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -17,12 +17,12 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::Ends;
-use super::frames::{self, BadLength, FRAME_BYTES_MAX, Frames};
+use super::frames::{self, BadLength, FULL_FRAME_BYTES, Frames};
 
-/// Maximum number of packets that QUIC sends in one call.
-const SEGMENTS_MAX: usize = 10;
-/// Maximum size of a batch in bytes. One batch is written while the next one is filled.
-const BATCH_BYTES_MAX: usize = TUNNEL_QUEUE_BYTES_MAX / 2;
+/// Number of packets that QUIC may send in one call.
+const SEGMENTS: usize = 10;
+/// Size of a full batch in bytes. One batch is written while the next one is filled.
+const BATCH_BYTES: usize = TUNNEL_QUEUE_BYTES_MAX / 2;
 
 type Input = Box<dyn AsyncRead + Send + Unpin>;
 
@@ -48,7 +48,7 @@ struct Output {
 
 impl Output {
     const fn has_room(&self) -> bool {
-        self.batch.len() + SEGMENTS_MAX * FRAME_BYTES_MAX <= BATCH_BYTES_MAX
+        self.batch.len() + SEGMENTS * FULL_FRAME_BYTES <= BATCH_BYTES
     }
 }
 
@@ -154,9 +154,9 @@ impl AsyncUdpSocket for Socket {
         if !output.has_room() {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        if output.batch.len() + transmit.contents.len() > FRAME_BYTES_MAX {
+        if output.batch.len() + transmit.contents.len() > FULL_FRAME_BYTES {
             // Doubling would exceed the memory that is counted.
-            let free = BATCH_BYTES_MAX - output.batch.len();
+            let free = BATCH_BYTES - output.batch.len();
             output.batch.reserve_exact(free);
         }
         let packet_bytes = transmit.segment_size.unwrap_or(transmit.contents.len());
@@ -177,7 +177,7 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        SEGMENTS_MAX
+        SEGMENTS
     }
 }
 

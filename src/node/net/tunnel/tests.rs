@@ -24,7 +24,11 @@ async fn connected(near: DuplexStream, far: DuplexStream, tasks: &TaskTracker) -
     let far = Tunnel::start(far, ends(), None, tasks, ()).unwrap();
     let connecting = far.endpoint().connect_with(client, ends().remote, "localhost").unwrap();
     let (accepted, dialled) = tokio::join!(async { near.endpoint().accept().await.unwrap().await }, connecting);
-    [(near, accepted.unwrap()), (far, dialled.unwrap())]
+    let both = [(near, accepted.unwrap()), (far, dialled.unwrap())];
+    for (tunnel, connection) in &both {
+        tunnel.established(connection);
+    }
+    both
 }
 
 #[tokio::test(start_paused = true)]
