@@ -121,10 +121,7 @@ async fn carry(
         endpoint.close(quinn::VarInt::from_u32(0), b"");
     }
     let closing = async {
-        tokio::select! {
-            () = endpoint.wait_idle() => {}
-            () = socket.ended() => {}
-        }
+        endpoint.wait_idle().await;
         socket.finish();
     };
     let _ =
@@ -150,12 +147,14 @@ async fn write(mut output: impl AsyncWrite + Unpin, socket: &Socket) {
 struct Ending(CancellationToken);
 
 impl quinn::Runtime for Ending {
-    fn spawn(&self, mut task: Pin<Box<dyn Future<Output = ()> + Send>>) {
+    fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
         let closed = self.0.clone();
         tokio::spawn(async move {
-            if closed.run_until_cancelled(&mut task).await.is_none() {
-                // One more poll tells the connection's users that it is closed.
-                futures_util::FutureExt::now_or_never(tokio::task::unconstrained(task));
+            // A connection that outlived its endpoint's task would replace its reason for closing by an internal error.
+            tokio::select! {
+                biased;
+                () = closed.cancelled() => {}
+                () = task => {}
             }
         });
     }
