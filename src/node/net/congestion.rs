@@ -3,8 +3,8 @@
 //! quinn owns the controller, so the controller and the writing task share their account in [`Below`].
 
 use std::any::Any;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -33,6 +33,7 @@ impl ControllerFactory for Controllers {
             rate: AtomicU64::new(0),
             packet_bytes: AtomicU64::new(0),
             configured: AtomicU64::new(0),
+            tunnel_is_lossy: OnceLock::new(),
             is_idle: AtomicBool::new(true),
             was_idle: AtomicBool::new(true),
         };
@@ -60,6 +61,8 @@ struct Below {
     packet_bytes: AtomicU64,
     /// Configured rate in bytes per second; 0 if there is none.
     configured: AtomicU64,
+    /// Flag of the connection's tunnel, if it has one.
+    tunnel_is_lossy: OnceLock<Arc<AtomicBool>>,
     is_idle: AtomicBool,
     was_idle: AtomicBool,
 }
@@ -93,7 +96,12 @@ struct Measuring {
 impl Controller for Measuring {
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, _app_limited: bool, _rtt: &RttEstimator) {
         self.delivered += bytes;
-        self.rtt_micros = self.rtt_micros.min(micros(now, sent));
+        let rtt_micros = micros(now, sent);
+        self.rtt_micros = self.rtt_micros.min(rtt_micros);
+        if let Some(is_lossy) = self.below.tunnel_is_lossy.get() {
+            self.window.on_tunnelled(rtt_micros);
+            is_lossy.store(self.window.is_in_lossy_tunnel(), Ordering::Relaxed);
+        }
     }
 
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, _largest: Option<u64>) {
@@ -194,6 +202,11 @@ impl Window {
             }
             self.0.room.notified().await;
         }
+    }
+
+    /// Notes that the connection passes a tunnel. `is_lossy` is set while the tunnel's link loses many packets.
+    pub(crate) fn set_tunnel(&self, is_lossy: Arc<AtomicBool>) {
+        let _ = self.0.tunnel_is_lossy.set(is_lossy);
     }
 
     /// Sets the configured rate of the edge in bytes per second.

@@ -4,6 +4,7 @@
 //! stream lasts: if its queue is full, QUIC waits. The connection and the stream end together, whichever ends first.
 
 mod frames;
+mod outer;
 mod socket;
 #[cfg(test)]
 mod tests;
@@ -12,6 +13,7 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -22,31 +24,31 @@ use tokio::net::TcpStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
+use self::outer::Outer;
 use self::socket::Socket;
+use super::congestion::Window;
 
 /// Number of bytes to read from the kernel at once. TLS alone would read 4 KiB at a time.
 const READ_BYTES: usize = 32 * 1024;
 
-/// Addresses of a tunnel's TCP connection. QUIC reports them as its own.
-#[derive(Clone, Copy, Debug)]
+/// A tunnel's TCP connection, as QUIC sees it. QUIC reports its addresses as its own.
+#[derive(Clone, Debug)]
 pub(crate) struct Ends {
     pub(crate) local: SocketAddr,
     pub(crate) remote: SocketAddr,
+    /// True while the link loses many packets.
+    is_lossy: Arc<AtomicBool>,
 }
 
 /// Sets the options of a tunnel's socket. Returns the stream for TLS.
-pub(crate) fn prepare(stream: TcpStream) -> io::Result<(BufReader<TcpStream>, Ends)> {
+pub(crate) fn prepare(stream: TcpStream) -> io::Result<(BufReader<Outer>, Ends)> {
     stream.set_nodelay(true)?;
-    #[cfg(target_os = "linux")]
-    {
-        let socket = socket2::SockRef::from(&stream);
-        let _ = socket.set_tcp_notsent_lowat(glocal_core::limits::TUNNEL_UNSENT_BYTES);
-        // BBR does not take loss for congestion. The kernel may lack it, or reserve it for root.
-        let _ = socket.set_tcp_congestion(b"bbr");
-    }
     let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
-    let ends = Ends { local: canonical(stream.local_addr()?), remote: canonical(stream.peer_addr()?) };
-    Ok((BufReader::with_capacity(READ_BYTES, stream), ends))
+    let local = canonical(stream.local_addr()?);
+    let remote = canonical(stream.peer_addr()?);
+    let is_lossy = Arc::default();
+    let outer = Outer::new(stream, Arc::clone(&is_lossy));
+    Ok((BufReader::with_capacity(READ_BYTES, outer), Ends { local, remote, is_lossy }))
 }
 
 /// An open tunnel. Dropping it closes its connection, and then its stream.
@@ -91,8 +93,12 @@ impl Tunnel {
     }
 
     /// Notes the connection after its handshake, so that the end of the stream does not replace its peer's reason for closing.
+    /// Its send window then chooses the congestion control of TCP.
     pub(crate) fn established(&self, connection: &quinn::Connection) {
         let _ = self.connection.set(connection.clone());
+        if let Some(window) = Window::of(connection) {
+            window.set_tunnel(Arc::clone(&self.socket.ends.is_lossy));
+        }
     }
 
     /// Returns the reason why the stream has ended, if it has. QUIC reports this end as `LocallyClosed`.

@@ -11,6 +11,8 @@
 //! - **Congestion** is a long queue, heavy loss, or a router's mark. The rate falls to that of the round.
 //! - **A queue that stays** belongs to other flows, or the path's delay has grown or varies much. It then counts as a part of the path,
 //!   and the window returns. So the bridge yields to TCP, but does not starve.
+//! - **Losses below a tunnel** show only as [`HoldUps`]. TCP then controls congestion alone, and the window only bounds
+//!   the bytes that wait in it.
 //! - **Idle time.** A round with idle time says nothing about the path, so it counts only if it is faster than the
 //!   known rate.
 //!
@@ -26,11 +28,13 @@ use crate::limits::{
 use crate::time::Time;
 
 mod headroom;
+mod hold_ups;
 mod least_rtt;
 mod peaks;
 mod round;
 
 use headroom::Headroom;
+use hold_ups::HoldUps;
 use least_rtt::LeastRtt;
 use peaks::{Greatest, NeededBurst};
 use round::Round;
@@ -73,6 +77,7 @@ pub struct SendWindow {
     rtt: Option<LeastRtt>,
     round: Option<Round>,
     headroom: Headroom,
+    hold_ups: HoldUps,
     retreat: Option<Retreat>,
     /// Usual delay beyond the least round trip that a smaller window does not shorten, in microseconds.
     foreign_micros: u64,
@@ -149,6 +154,18 @@ impl SendWindow {
         }
     }
 
+    /// Notes the round trip of each packet that has passed a tunnel.
+    pub fn on_tunnelled(&mut self, rtt_micros: u64) {
+        if let Some(round) = &mut self.round {
+            round.add_packet(rtt_micros);
+        }
+    }
+
+    /// Returns true if the packets pass a tunnel whose link loses many of them.
+    pub const fn is_in_lossy_tunnel(&self) -> bool {
+        self.hold_ups.is_lossy()
+    }
+
     /// Applies acknowledgements.
     pub fn on_delivered(&mut self, delivered: Delivered, now: Time) {
         let rtt_micros = delivered.rtt_micros.max(1);
@@ -183,6 +200,10 @@ impl SendWindow {
         let path_micros = self.path_micros();
         if !round.is_limited {
             self.headroom.measure_jitter(round, path_micros);
+            self.hold_ups.add(round.spread_micros(), path_micros - self.foreign_micros);
+        }
+        if self.is_in_lossy_tunnel() {
+            return self.follow_tunnel(round, now);
         }
         if round.is_overrun(self.packet_bytes) {
             self.headroom.on_overrun(path_micros);
@@ -214,6 +235,16 @@ impl SendWindow {
             self.full_rounds = 0;
         } else {
             self.full_rounds += 1;
+        }
+    }
+
+    /// Takes the rate that TCP delivers. Its delays are no sign of congestion.
+    fn follow_tunnel(&mut self, round: &Round, now: Time) {
+        self.foreign_micros = 0;
+        self.full_rounds = FULL_ROUNDS;
+        self.was_congested = true;
+        if !round.is_limited {
+            self.rate.add(round.rate(now), now, self.remembered());
         }
     }
 
@@ -264,6 +295,9 @@ impl SendWindow {
         let filled = in_micros(rate, rtt_micros.saturating_add(QUEUE_MICROS));
         let target = if rtt.is_measuring() {
             in_micros(rate, rtt_micros).saturating_mul(3) / 4
+        } else if self.is_in_lossy_tunnel() {
+            // Delivered packets are acknowledged only when a lost one before them is repaired, and BBR needs a backlog.
+            filled.saturating_mul(3)
         } else if self.is_full() {
             let burst_micros = if self.configured.is_some() { SEND_BURST_MICROS_MIN } else { self.needed.micros() };
             let burst = self.burst.value().min(in_micros(rate, burst_micros));

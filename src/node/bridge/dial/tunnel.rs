@@ -58,7 +58,7 @@ async fn open(context: &Context, config: &Config, peer: &NodeId, address: &HostP
         Err(_elapsed) => return Err(of_handshake(&std::io::ErrorKind::TimedOut.into())),
     };
     tls::require_alpn(stream.get_ref().1.alpn_protocol(), Some(ALPN_TUNNEL)).map_err(|_| unreachable(&NO_TUNNELS))?;
-    let tunnel = Tunnel::start(stream, ends, None, &context.tasks, Counted::dialled(context));
+    let tunnel = Tunnel::start(stream, ends.clone(), None, &context.tasks, Counted::dialled(context));
     Ok((tunnel.map_err(|error| unreachable(&error))?, ends))
 }
 

@@ -28,7 +28,7 @@ type Input = Box<dyn AsyncRead + Send + Unpin>;
 
 /// Socket with one peer. It reports no error to quinn, which would then lose the peer's reason for closing.
 pub(super) struct Socket {
-    ends: Ends,
+    pub(super) ends: Ends,
     /// `None` when the stream has ended.
     input: Mutex<Option<(Input, Frames)>>,
     end: OnceLock<io::Error>,

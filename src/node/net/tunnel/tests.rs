@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, DuplexStream, duplex};
 use super::*;
 
 fn ends() -> Ends {
-    Ends { local: ([127, 0, 0, 1], 1).into(), remote: ([127, 0, 0, 1], 2).into() }
+    Ends { local: ([127, 0, 0, 1], 1).into(), remote: ([127, 0, 0, 1], 2).into(), is_lossy: Arc::default() }
 }
 
 /// Returns the accepting and the dialling tunnel, each with its connection.

@@ -22,6 +22,8 @@ pub(super) struct Round {
     pub(super) is_limited: bool,
     pub(super) least_rtt_micros: u64,
     greatest_rtt_micros: u64,
+    /// Longest round trip of any packet, also of those that were acknowledged together with later ones.
+    longest_rtt_micros: u64,
     /// Greatest distance from a round trip to a later and longer one, and to a later and shorter one.
     rise_micros: u64,
     fall_micros: u64,
@@ -39,6 +41,7 @@ impl Round {
             is_limited: false,
             least_rtt_micros: u64::MAX,
             greatest_rtt_micros: 0,
+            longest_rtt_micros: 0,
             rise_micros: 0,
             fall_micros: 0,
             rtt_sum: 0,
@@ -53,6 +56,15 @@ impl Round {
         self.rise_micros = self.rise_micros.max(delivered.rtt_micros - self.least_rtt_micros);
         self.fall_micros = self.fall_micros.max(self.greatest_rtt_micros - delivered.rtt_micros);
         self.rtt_sum = self.rtt_sum.saturating_add(delivered.rtt_micros.saturating_mul(delivered.bytes));
+    }
+
+    pub(super) fn add_packet(&mut self, rtt_micros: u64) {
+        self.longest_rtt_micros = self.longest_rtt_micros.max(rtt_micros);
+    }
+
+    /// Returns the distance between the shortest and the longest round trip of its packets.
+    pub(super) const fn spread_micros(&self) -> u64 {
+        self.longest_rtt_micros.saturating_sub(self.least_rtt_micros)
     }
 
     pub(super) const fn add_lost(&mut self, bytes: u64) {

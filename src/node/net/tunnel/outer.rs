@@ -1,0 +1,76 @@
+//! The TCP connection of a tunnel, whose congestion control follows the link.
+//!
+//! Cubic adds no delay of its own, but takes each lost packet for congestion. BBR fills a lossy link, but needs a queue in
+//! the socket, and nearly stops for 200 ms every 10 s. So a tunnel uses BBR only while its send window sees losses.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+
+/// TCP connection that applies a change of `is_lossy` with its next write.
+#[derive(Debug)]
+pub(crate) struct Outer {
+    stream: TcpStream,
+    is_lossy: Arc<AtomicBool>,
+    was_lossy: bool,
+}
+
+impl Outer {
+    pub(super) fn new(stream: TcpStream, is_lossy: Arc<AtomicBool>) -> Self {
+        #[cfg(target_os = "linux")]
+        let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(glocal_core::limits::TUNNEL_UNSENT_BYTES);
+        let outer = Self { stream, is_lossy, was_lossy: false };
+        outer.choose_congestion_control();
+        outer
+    }
+
+    /// Asks the kernel, which may lack an algorithm or reserve it for root. The connection then keeps the one that it has.
+    fn choose_congestion_control(&self) {
+        let name = if self.was_lossy { "bbr" } else { "cubic" };
+        #[cfg(target_os = "linux")]
+        if let Err(error) = socket2::SockRef::from(&self.stream).set_tcp_congestion(name.as_bytes()) {
+            tracing::debug!("a tunnel cannot use {name}: {error}");
+        }
+    }
+}
+
+impl AsyncRead for Outer {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for Outer {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[io::IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let is_lossy = self.is_lossy.load(Ordering::Relaxed);
+        if std::mem::replace(&mut self.was_lossy, is_lossy) != is_lossy {
+            self.choose_congestion_control();
+        }
+        Pin::new(&mut self.stream).poll_write_vectored(cx, parts)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
