@@ -82,9 +82,7 @@ impl From<WriteError> for Ended {
 fn fit(window: &Window, lanes: &mut EdgeLanes) -> usize {
     let sched = lanes.sched_mut();
     window.set_rate(sched.shaped_rate());
-    if let Some(bytes) = window.packet_bytes() {
-        sched.set_packet_bytes(bytes);
-    }
+    sched.set_packet_bytes(window.packet_bytes());
     let bytes = window.rate().map_or_else(|| window.bytes(), |rate| sched.set_rate(rate));
     bytes.clamp(1, FILL_BYTES)
 }

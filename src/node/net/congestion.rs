@@ -31,7 +31,7 @@ impl ControllerFactory for Controllers {
             flight: Mutex::new(flight),
             room: Notify::new(),
             rate: AtomicU64::new(0),
-            packet_bytes: AtomicU64::new(0),
+            packet_bytes: AtomicU64::new(u64::from(current_mtu)),
             configured: AtomicU64::new(0),
             tunnel_is_lossy: OnceLock::new(),
             is_idle: AtomicBool::new(true),
@@ -57,7 +57,7 @@ struct Below {
     room: Notify,
     /// Delivery rate in bytes per second; 0 if it is unknown.
     rate: AtomicU64,
-    /// Size of packets in bytes; 0 if it is unknown.
+    /// Size of packets in bytes.
     packet_bytes: AtomicU64,
     /// Configured rate in bytes per second; 0 if there is none.
     configured: AtomicU64,
@@ -224,9 +224,9 @@ impl Window {
         Some(self.0.rate.load(Ordering::Relaxed)).filter(|rate| *rate > 0)
     }
 
-    /// Returns the size of packets, or `None` if it is unknown.
-    pub(crate) fn packet_bytes(&self) -> Option<usize> {
-        usize::try_from(self.0.packet_bytes.load(Ordering::Relaxed)).ok().filter(|bytes| *bytes > 0)
+    /// Returns the size of packets.
+    pub(crate) fn packet_bytes(&self) -> usize {
+        usize::try_from(self.0.packet_bytes.load(Ordering::Relaxed)).unwrap_or(usize::MAX)
     }
 
     /// Marks the connection as idle. Its delivery rate then does not show the capacity of the path.

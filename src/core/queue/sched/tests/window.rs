@@ -196,6 +196,19 @@ fn a_sender_that_gets_its_processor_now_and_then_does_not_starve_itself() {
 }
 
 #[test]
+fn an_overloaded_machine_does_not_hold_the_window_at_its_least_size() {
+    for pause_every in [0, 2] {
+        let mut path = Path::new(100 * MBIT, 100);
+        path.run(500);
+        path.pause_micros = 12_000;
+        path.pause_every = pause_every;
+        path.run(3_000);
+        let percent = path.run(5_000).percent(path.rate);
+        assert!(percent >= 40, "{pause_every}: {percent} %");
+    }
+}
+
+#[test]
 fn bursts_that_do_not_lower_the_rate_are_not_waited_for() {
     let mut path = Path::new(1_000 * MBIT, 100);
     path.pause_micros = 3_000;
