@@ -137,6 +137,17 @@ impl Control {
         Ok(self.directory.turn()?)
     }
 
+    /// Fails if the controller still runs another release, which may not know the keys that this program writes.
+    pub(crate) fn require_own_release(&self) -> anyhow::Result<()> {
+        let Ok(status) = socket::ask::<Status>(&self.site.socket(), &Request::Status(None)) else { return Ok(()) };
+        let own = env!("CARGO_PKG_VERSION");
+        if status.version == own {
+            return Ok(());
+        }
+        let error = anyhow::anyhow!("the controller still runs {}, but this program is {own}", status.version);
+        Err(with_hint(error, "nothing was changed; restart the controller with this program, and try again"))
+    }
+
     /// Edits the plan, and applies it.
     pub(crate) fn edit(&self, edit: impl FnOnce(&mut Draft) -> anyhow::Result<()>) -> anyhow::Result<Changed> {
         let turn = self.turn()?;
