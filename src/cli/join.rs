@@ -103,11 +103,15 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     join(&applicant, &id, &args, proxy.as_ref())
 }
 
-/// Returns a warning if `--proxy` differs from the proxy in a file that the command does not change.
-fn unsaved_proxy(args: &Args, saved: Option<&Proxy>, file: &str) -> Option<String> {
-    args.proxy
-        .contradicts(saved)
-        .then(|| format!("--proxy is not saved, because {file} exists; set the key proxy there"))
+/// Returns a warning if the flags of the proxy have no effect, because the command does not change `file`.
+fn unsaved_proxy(args: &Args, saved: Option<&Proxy>, file: &str, is_repeated: bool) -> Option<String> {
+    if args.proxy.contradicts(saved) {
+        return Some(format!("--proxy is not saved, because {file} exists; set the key proxy there"));
+    }
+    let warning = format!(
+        "this password is not saved, because {file} exists; write it to the file that its proxy_password_file names"
+    );
+    (is_repeated && args.proxy.has_password()).then_some(warning)
 }
 
 /// Prints the warnings of the checks. The machine has joined, so they are no errors.

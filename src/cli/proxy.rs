@@ -58,6 +58,12 @@ impl ProxyArgs {
         given.as_ref().map(Proxy::to_string) != known.map(Proxy::to_string)
     }
 
+    /// Returns true if the flags give a password. A pipe cannot be read again to compare it.
+    pub(crate) fn has_password(&self) -> bool {
+        let in_url = self.proxy.as_deref().is_some_and(|url| Proxy::parse(url).is_ok_and(|proxy| proxy.has_password()));
+        in_url || self.proxy_password_file.is_some()
+    }
+
     /// Returns the keys for `glocal context add`, which ignores the environment.
     pub(crate) fn keys(&self) -> anyhow::Result<ProxyKeys> {
         let keys = ProxyKeys {
@@ -140,6 +146,7 @@ impl ProxyKeys {
             anyhow::ensure!(*self == Self::default(), "a password file or exceptions need a proxy");
             return Ok(None);
         };
+        anyhow::ensure!(!is_none(url), "proxy would name a host '{NONE}'; delete the key to use no proxy");
         let mut proxy = Proxy::parse(url)?.except(self.no_proxy.as_deref().unwrap_or_default());
         anyhow::ensure!(
             !proxy.has_password(),

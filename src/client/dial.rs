@@ -7,6 +7,7 @@ mod error;
 mod exceptions;
 mod foreign;
 mod proxy;
+mod refusal;
 mod request;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -43,11 +44,17 @@ pub(crate) async fn connect_until(
     };
     let target = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
     let head = request::head(proxy, host, &target)?;
+    if let Some(status) = head.password.as_ref().and_then(|password| proxy.last_refusal.status_for(password)) {
+        return Err(DialError::PasswordRefused { proxy: proxy.to_string(), status });
+    }
     let opened = direct(proxy.address().host(), proxy.address().port(), deadline).await;
     let mut stream = opened.map_err(|error| error.of_proxy(proxy))?;
     let answered = timeout_at(deadline, request::exchange(&mut stream, &head, proxy, &target)).await;
-    answered.map_err(|_| DialError::ProxySilent { proxy: proxy.to_string(), target })??;
-    Ok(stream)
+    let verdict = answered.map_err(|_| DialError::ProxySilent { proxy: proxy.to_string(), target })?;
+    if let (Err(DialError::PasswordRefused { status, .. }), Some(password)) = (&verdict, head.password) {
+        proxy.last_refusal.note(password, *status);
+    }
+    verdict.map(|()| stream)
 }
 
 async fn direct(host: &str, port: u16, deadline: Instant) -> Result<TcpStream, DialError> {

@@ -46,7 +46,7 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&
 /// Shows the result of an earlier join with the same token.
 pub(super) fn show_again(stored: &Stored, args: &Args) -> anyhow::Result<ExitCode> {
     let saved = Store::open()?.load(&stored.name).and_then(|saved| saved.proxy()).unwrap_or_default();
-    let warning = unsaved_proxy(args, saved.as_ref(), &format!("the context '{}'", stored.name));
+    let warning = unsaved_proxy(args, saved.as_ref(), &format!("the context '{}'", stored.name), true);
     show(stored, args.json, warning.as_slice())
 }
 

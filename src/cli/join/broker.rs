@@ -139,7 +139,7 @@ pub(super) fn start(site: &Site, args: &Args, has_new_files: bool, warnings: &[S
     let node = site.configured_node()?.with_context(|| format!("'{}' is missing", config.display()))?;
     let proxy = Config::load(&config, &[], [])?.config.proxy;
     let mut warnings = warnings.to_vec();
-    warnings.extend(unsaved_proxy(args, proxy.as_ref(), &quoted(&config)));
+    warnings.extend(unsaved_proxy(args, proxy.as_ref(), &quoted(&config), !has_new_files));
     let proxy = proxy.as_ref().map(Proxy::to_string);
     let document =
         json!({"broker": node.to_string(), "dir": site.dir, "config": config, "proxy": proxy, "warnings": warnings});

@@ -49,7 +49,9 @@ pub enum DialError {
         proxy: String,
     },
     /// The proxy has refused the user or the password.
-    #[error("the proxy {proxy} refuses this user or password (status {status})")]
+    #[error(
+        "the proxy {proxy} refuses this user or password (status {status}); correct the file that proxy_password_file names"
+    )]
     PasswordRefused {
         /// URL of the proxy.
         proxy: String,

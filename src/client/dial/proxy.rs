@@ -9,6 +9,7 @@ use glocal_core::limits::PROXY_PASSWORD_BYTES_MAX;
 use glocal_core::name::HostPort;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
+use super::refusal::LastRefusal;
 use super::{DialError, exceptions};
 
 /// Port of a URL without one (RFC 9110, section 4.2.1).
@@ -36,6 +37,7 @@ pub struct Proxy {
     user: Option<String>,
     password: Option<Password>,
     exceptions: String,
+    pub(super) last_refusal: LastRefusal,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -75,6 +77,10 @@ impl Proxy {
         // People leave `@` and `/` in a password unescaped. A host has neither.
         let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
         let authority = rest.trim_end_matches('/');
+        // A mistyped scheme, such as `http//`, is no path.
+        if authority.contains("//") || authority.contains(":/") {
+            return Err(ProxyError::Address);
+        }
         if authority.contains('/') {
             return Err(ProxyError::Path);
         }
@@ -94,7 +100,8 @@ impl Proxy {
         if user.is_none() && password.is_some() {
             return Err(ProxyError::NoUser);
         }
-        Ok(Self { address, user, password: password.map(Password::Text), exceptions: String::new() })
+        let password = password.map(Password::Text);
+        Ok(Self { address, user, password, exceptions: String::new(), last_refusal: LastRefusal::default() })
     }
 
     /// Takes the password from a file instead of the URL. The file is read for each connection, so it can be replaced.
@@ -282,6 +289,8 @@ mod tests {
             ("", ProxyError::Address),
             ("ann:secret", ProxyError::Address),
             ("http://a:secret@", ProxyError::Address),
+            ("http//p:1", ProxyError::Address),
+            ("http:/p:1", ProxyError::Address),
             ("p:0", ProxyError::Address),
             ("::1", ProxyError::Address),
             ("p\r\nx:1", ProxyError::Address),

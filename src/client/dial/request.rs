@@ -17,7 +17,7 @@ const KNOWN_SCHEMES: [&str; 6] = ["Basic", "Bearer", "Digest", "Kerberos", "Nego
 /// A request, which may contain the password.
 pub(super) struct Head {
     text: String,
-    has_password: bool,
+    pub(super) password: Option<String>,
 }
 
 pub(super) fn head(proxy: &Proxy, host: &str, target: &str) -> Result<Head, DialError> {
@@ -35,7 +35,7 @@ pub(super) fn head(proxy: &Proxy, host: &str, target: &str) -> Result<Head, Dial
         env!("CARGO_PKG_VERSION"),
         authorization.unwrap_or_default()
     );
-    Ok(Head { text, has_password: password.is_some() })
+    Ok(Head { text, password })
 }
 
 /// Sends the request, and reads exactly the head of the answer. The bytes behind it belong to the server.
@@ -101,9 +101,9 @@ impl Answer {
             407 if !schemes.is_empty() && !schemes.contains(&"Basic") => {
                 DialError::Authentication { proxy, offered: schemes.join(", ") }
             }
-            401 | 407 if head.has_password => DialError::PasswordRefused { proxy, status },
+            401 | 407 if head.password.is_some() => DialError::PasswordRefused { proxy, status },
             407 => DialError::PasswordRequired { proxy },
-            401 if !schemes.is_empty() => DialError::PasswordRefused { proxy, status },
+            401 if !schemes.is_empty() => DialError::PasswordRequired { proxy },
             403 => DialError::Forbidden { proxy, target },
             _ => DialError::ProxyStatus { proxy, target, status },
         })

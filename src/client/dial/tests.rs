@@ -103,3 +103,13 @@ async fn a_closed_or_silent_proxy_is_named_and_an_exception_avoids_it() {
     tokio::time::pause();
     assert!(matches!(dial.await.unwrap(), Err(DialError::ProxySilent { .. })));
 }
+
+#[tokio::test]
+async fn a_refused_password_is_not_sent_again_at_once() {
+    let (proxy, task) = scripted("ann:secret@", &["HTTP/1.1 407 No\r\n\r\n"], None).await;
+    let refusal = async || connect("hq.invalid", 443, Some(&proxy.clone())).await.unwrap_err();
+    assert!(matches!(refusal().await, DialError::PasswordRefused { .. }));
+    // The proxy has ended, so another attempt would not reach it.
+    task.await.unwrap();
+    assert!(matches!(refusal().await, DialError::PasswordRefused { status: 407, .. }));
+}

@@ -47,6 +47,9 @@ impl EdgeAddress {
 
 /// Parses the URL of a proxy. No error quotes it.
 pub(super) fn proxy(text: &str) -> Result<Proxy, String> {
+    if text.trim().eq_ignore_ascii_case("none") {
+        return Err("would name a host 'none'; delete the key to use no proxy".to_owned());
+    }
     let proxy = Proxy::parse(text).map_err(|error| format!("is not valid: {error}"))?;
     if proxy.has_password() {
         return Err("contains a password; put it into a file, and name that in proxy_password_file".to_owned());
