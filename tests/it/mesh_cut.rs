@@ -52,14 +52,19 @@ async fn a_client_that_loses_its_link_in_the_tls_handshake_gets_an_error_in_time
     connect(options(&fabric, Scheme::Tls, whole.at, &node)).await.close().await;
     let bytes = whole.carried();
     assert!(bytes > 2_000, "{bytes} bytes");
+    // On a busy machine, twenty handshakes at once would all exceed the timeout, again and again.
+    let turn = tokio::sync::Mutex::new(());
     let cut = |point: u64| {
         let fabric = &fabric;
         let node = &node;
+        let turn = &turn;
         async move {
             let link = TcpProxy::start(at, u64::MAX).await;
             // This client needs the short timeout later. On a busy machine, a sound handshake can exceed it.
             let dial = async || Client::connect(options(fabric, Scheme::Tls, link.at, node)).await.ok();
+            let first_turn = turn.lock().await;
             let client = eventually("a handshake within the timeout", dial).await;
+            drop(first_turn);
             let mut events = client.events();
             // From now on every new connection fails at this point. The last tenth of the bytes belongs to the end of the
             // complete connection.
@@ -71,6 +76,7 @@ async fn a_client_that_loses_its_link_in_the_tls_handshake_gets_an_error_in_time
             let before = link.accepted();
             link.reset();
             eventually("a second attempt", async || (link.accepted() > before + 1).then_some(())).await;
+            let _second_turn = turn.lock().await;
             link.limit(u64::MAX);
             loop {
                 if let Event::Connected { .. } = soon("to be connected again", events.recv()).await.unwrap() {

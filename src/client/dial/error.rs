@@ -42,11 +42,15 @@ pub enum DialError {
         /// Reason.
         cause: io::Error,
     },
-    /// Status 407, and no password was sent.
-    #[error("the proxy {proxy} wants a password (status 407); put the user into its URL, and give a password file")]
+    /// The proxy wants a password, and none was sent.
+    #[error(
+        "the proxy {proxy} wants a password (status {status}); put the user into its URL, and give a password file"
+    )]
     PasswordRequired {
         /// URL of the proxy.
         proxy: String,
+        /// 407, or 401 as from tinyproxy.
+        status: u16,
     },
     /// The proxy has refused the user or the password.
     #[error(

@@ -102,8 +102,8 @@ impl Answer {
                 DialError::Authentication { proxy, offered: schemes.join(", ") }
             }
             401 | 407 if head.password.is_some() => DialError::PasswordRefused { proxy, status },
-            407 => DialError::PasswordRequired { proxy },
-            401 if !schemes.is_empty() => DialError::PasswordRequired { proxy },
+            407 => DialError::PasswordRequired { proxy, status },
+            401 if !schemes.is_empty() => DialError::PasswordRequired { proxy, status },
             403 => DialError::Forbidden { proxy, target },
             _ => DialError::ProxyStatus { proxy, target, status },
         })
