@@ -34,7 +34,7 @@ esac
 need_tool openssl
 need_tool faketime
 # The command knows the place of the library, which depends on the machine.
-LIBRARY=$(faketime -m -f +0 printenv LD_PRELOAD)
+LIBRARY=$("$REPO/run/faketime.sh" -m -f +0 printenv LD_PRELOAD)
 LEAF_DAYS=90
 DAY_S=86400
 STEP_DAYS=6

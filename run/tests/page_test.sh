@@ -56,7 +56,7 @@ plan_with_free_ports "$REPO/mesh-configs/two-region/fabric.toml" | sed \
     -e 's/^bundle_days = .*/bundle_days = 90/' \
     -e 's/^id = "tenantB"/&\nstream_bytes = "10 KiB"\nsession_messages_per_s = 5/' >"$MESH_DIR/fabric.toml"
 # Certificates and bundle are in the last third of their validity.
-faketime -f -70d "$MESH_BIN" fabric apply "$MESH_DIR/fabric.toml" --out "$MESH_DIR" >"$MESH_DIR/apply.log" 2>&1 || die "$(cat "$MESH_DIR/apply.log")"
+"$REPO/run/faketime.sh" -f -70d "$MESH_BIN" fabric apply "$MESH_DIR/fabric.toml" --out "$MESH_DIR" >"$MESH_DIR/apply.log" 2>&1 || die "$(cat "$MESH_DIR/apply.log")"
 sed -i 's/^name = "global-region-a"/&\nmode = "dedicated"/' "$MESH_DIR"/nodes/{$HOME_NODE,$NEAR}/node.toml
 start_node $HOME_NODE
 start_node $NEAR

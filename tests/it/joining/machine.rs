@@ -14,7 +14,9 @@ use crate::support::{eventually_blocking, node, reserved_address};
 pub(super) const SITE_PORTS: [&str; 2] = ["broker_port=0", "bridge_port=0"];
 
 static FAKETIME: LazyLock<String> = LazyLock::new(|| {
-    let output = Command::new("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]).output();
+    let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/run/faketime.sh"))
+        .args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"])
+        .output();
     text(&output.expect("faketime is needed: apt-get install faketime"))
 });
 

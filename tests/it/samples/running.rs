@@ -29,7 +29,9 @@ impl Running {
     pub(super) fn new(sample: Sample, turn_port: u16) -> Self {
         let turn = eventually_blocking("the ports of the sample", || TcpListener::bind(("127.0.0.1", turn_port)).ok());
         move_paths(sample.dir(), sample.dir().to_str().unwrap());
-        let printed = Command::new("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]).output();
+        let printed = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/run/faketime.sh"))
+            .args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"])
+            .output();
         let library = String::from_utf8(printed.expect("faketime is installed").stdout).unwrap().trim().to_owned();
         let now_s = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()).unwrap();
         Self { brokers: Vec::new(), offset_s: sample.now.0 - now_s, library, sample, _turn: turn }
