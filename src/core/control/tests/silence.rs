@@ -25,7 +25,10 @@ fn either_end_leads_all_routes_around_a_silent_edge_until_it_answers() {
         assert_eq!(ways(&world), ["a-global", "a-c"], "only n{end} hears nothing");
         world.set_silent(end, B_C, false);
         // The new epoch needs a proposal of each end.
-        (0..2).for_each(|_| world.pass(1_000));
+        for seconds in [1, 2] {
+            world.nodes.iter_mut().for_each(|node| node.topology_mut().tick(Time::from_millis(seconds * 1_000), 1));
+            world.run();
+        }
         assert_eq!(ways(&world), ["a-c", "b-c"]);
     }
 }
