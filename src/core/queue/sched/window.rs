@@ -309,14 +309,19 @@ impl SendWindow {
         target.min(SEND_WINDOW_BYTES_MAX)
     }
 
+    fn least_rtt_micros(&self) -> u64 {
+        let pair_micros = (2 * self.packet_bytes * 1_000_000).checked_div(self.rate()).unwrap_or(0);
+        self.rtt.map_or(0, |rtt| rtt.micros(pair_micros))
+    }
+
     /// Returns the round trip without a queue of the sender's own.
     fn path_micros(&self) -> u64 {
-        self.rtt.map_or(0, |rtt| rtt.micros()).saturating_add(self.foreign_micros)
+        self.least_rtt_micros().saturating_add(self.foreign_micros)
     }
 
     /// Returns by how much the mean round trip of a round exceeds the least one.
     fn mean_delay_micros(&self, round: &Round) -> u64 {
-        round.mean_rtt_micros().saturating_sub(self.rtt.map_or(0, |rtt| rtt.micros()))
+        round.mean_rtt_micros().saturating_sub(self.least_rtt_micros())
     }
 
     const fn least_bytes(&self) -> u64 {

@@ -15,6 +15,8 @@ const MEASURING_MICROS_MIN: u64 = 10_000;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LeastRtt {
     micros: u64,
+    /// The same of full packets. These are sent while the whole window is in use.
+    full_micros: Option<u64>,
     measured: Time,
     measuring: Option<Measuring>,
 }
@@ -27,11 +29,13 @@ struct Measuring {
 
 impl LeastRtt {
     pub(super) const fn new(micros: u64, now: Time) -> Self {
-        Self { micros, measured: now, measuring: None }
+        Self { micros, full_micros: None, measured: now, measuring: None }
     }
 
-    pub(super) const fn micros(&self) -> u64 {
-        self.micros
+    /// Returns the least round trip of full packets. They are acknowledged in pairs, which take `pair_micros` to pass the
+    /// link. So it may exceed that of a small packet by this much, without any queue.
+    pub(super) fn micros(&self, pair_micros: u64) -> u64 {
+        self.full_micros.map_or(self.micros, |full_micros| full_micros.min(self.micros.saturating_add(pair_micros)))
     }
 
     pub(super) const fn is_measuring(&self) -> bool {
@@ -41,10 +45,13 @@ impl LeastRtt {
     /// Applies a round trip. `is_limited` is true if the sender has not used its window.
     pub(super) fn add(&mut self, micros: u64, is_limited: bool, now: Time) {
         self.micros = self.micros.min(micros);
+        if !is_limited {
+            self.full_micros = Some(self.full_micros.map_or(micros, |least| least.min(micros)));
+        }
         if let Some(measuring) = &mut self.measuring {
             measuring.least_micros = measuring.least_micros.min(micros);
             if now >= measuring.until {
-                *self = Self::new(measuring.least_micros, now);
+                *self = Self { full_micros: Some(measuring.least_micros), ..Self::new(measuring.least_micros, now) };
             }
         } else if is_limited && micros <= self.micros.saturating_add(self.micros / 16) {
             self.measured = now;

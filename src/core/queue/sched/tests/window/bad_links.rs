@@ -22,6 +22,14 @@ fn random_loss_costs_only_the_lost_packets_and_the_queue_stays_short() {
 }
 
 #[test]
+fn the_time_that_full_packets_take_is_no_queue() {
+    let mut link = Link::new(40);
+    link.send_small_packet();
+    let seen = link.run(9);
+    assert!(seen.percents[0] >= 95, "{seen:?}");
+}
+
+#[test]
 fn a_delay_that_varies_is_no_congestion() {
     for (rtt_ms, jitter_ms) in [(40, 10), (40, 40), (40, 80), (100, 25), (100, 100), (600, 150)] {
         let seen = settled(rtt_ms, |link| link.jitter_micros = jitter_ms * 1_000).run(30);

@@ -134,6 +134,14 @@ impl Link {
         }
     }
 
+    /// Gives the bridge the round trip of a small packet. Full ones take longer, and are acknowledged in pairs.
+    pub(super) fn send_small_packet(&mut self) {
+        let rtt_micros = self.rtt_micros - PACKET * 1_000_000 / self.rate;
+        if let Sender::Bridge(window) = &mut self.flows[0].sender {
+            window.on_delivered(Delivered { bytes: 50, rtt_micros, limited: true }, Time(self.now));
+        }
+    }
+
     /// Holds all packets for this time.
     pub(super) fn stall(&mut self, millis: u64) {
         self.free_at = self.now + millis * 1_000;
