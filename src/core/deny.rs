@@ -69,8 +69,8 @@ catalogue! {
     ReplyOwner = "reply-owner", "reply subject of another agent";
     /// Only the node itself writes advisories.
     AdvisoryWrite = "advisory-write", "advisories are written by the node only";
-    /// Only the tenant's home reads `$JS.API.>`, `$JS.ACK.>` and `$JS.FC.>`, and joins the queue groups `$JS` and `$JS.UNKNOWN`.
-    /// Choose another name.
+    /// Only the tenant's stores read `$JS.API.>`, `$JS.ACK.>`, `$JS.FC.>`, `$JS.<site>.API.>` and `$JS.<site>.FC.>`, join the queue
+    /// groups `$JS` and `$JS.UNKNOWN`, and write the names of copies. Choose another name.
     HomeOnly = "home-only", "reserved for the home of the tenant's streams";
     /// The tenant's own deny list names this.
     DenyList = "deny-list", "denied by the tenant's own rules";
@@ -146,6 +146,9 @@ catalogue! {
     ShuttingDown = "shutting-down", "node is shutting down";
     /// An operator or an administrator has ended this session with `glocal disconnect`. The client may connect again.
     Disconnected = "disconnected", "disconnected by an administrator";
+    /// The request of a copy, or its answer, came from a broker that the bundle names neither as the tenant's home nor as its site.
+    /// This can happen for a moment after a site was added or removed. Otherwise the broker may be hostile.
+    NotAStore = "not-a-store", "only a store of the tenant may copy its streams";
 }
 
 impl Deny {

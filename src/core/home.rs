@@ -7,9 +7,13 @@ use std::sync::LazyLock;
 
 use crate::limits::HOME_MESSAGE_OVERHEAD_BYTES;
 use crate::name::{INBOX_TOKEN, QueueGroup, REPLY_TOKEN, RawName};
+use crate::site::{Addressed, home_form};
 
 /// Beginning of all names of the JetStream protocol.
 pub const STREAMS_PREFIX: &str = "$JS.";
+
+/// Beginning of the names of requests.
+pub const API_PREFIX: &str = "$JS.API.";
 
 /// Beginning of the names to which clients send acknowledgements.
 pub const ACK_PREFIX: &str = "$JS.ACK.";
@@ -41,23 +45,35 @@ pub const ACKS_HEADER: &str = "Glocal-Acks";
 /// Header of an update whose body is a JSON merge patch. Its value is `true`.
 pub const MERGE_HEADER: &str = "Glocal-Merge";
 
+/// Header of a publish with the name of the only store that may take it: a site, or `home`.
+pub const EXPECTED_SITE_HEADER: &str = "Glocal-Expected-Site";
+
+/// Header of a copied message with each `stream@site` that it has passed. Stores remove it from the publishes of clients.
+pub const PATH_HEADER: &str = "Glocal-Path";
+
+/// Header of a copied message with its stream and sequence at the origin. Stores remove it from the publishes of clients.
+pub const SOURCE_HEADER: &str = "Nats-Stream-Source";
+
 /// Returns the part of a window that a delivery takes. `bytes` is the size of its subject, reply subject, headers and payload.
 #[must_use]
 pub const fn window_bytes(bytes: u64) -> u64 {
     bytes + HOME_MESSAGE_OVERHEAD_BYTES as u64
 }
 
-/// Returns true if only the home reads a name, or all names of a filter: requests, acknowledgements and flow control.
+/// Returns true if only a store reads a name, or all names of a filter: requests, acknowledgements, flow control, and
+/// [names that address a store](crate::site).
+#[inline]
 #[must_use]
 pub fn is_for_home(name: &str) -> bool {
-    name.strip_prefix(STREAMS_PREFIX).is_some_and(|rest| ["API.", "ACK.", "FC."].iter().any(|of| rest.starts_with(of)))
+    let Some(rest) = name.strip_prefix(STREAMS_PREFIX) else { return false };
+    ["API.", "ACK.", "FC."].iter().any(|of| rest.starts_with(of)) || Addressed::parse(name).is_some()
 }
 
 /// Returns true if only a session's broker may write a name. A client that gave itself credit or a window could fill its session,
 /// and block its whole tenant on its broker.
 #[must_use]
 pub fn is_of_broker(name: RawName<'_>) -> bool {
-    matches!(name.as_str(), CREDIT_SUBJECT | LISTEN_SUBJECT | LEAVE_SUBJECT)
+    matches!(&*home_form(name.as_str()), CREDIT_SUBJECT | LISTEN_SUBJECT | LEAVE_SUBJECT)
 }
 
 /// Returns true if a stream could store a name.

@@ -12,7 +12,7 @@
 //! | modules | contents |
 //! | --- | --- |
 //! | [`limits`], [`time`], [`guard`], [`hash`], [`text`], [`mod@format`], [`listener`] | constants, and values without dependencies |
-//! | [`name`], [`headers`], [`home`], [`inquiry`], [`jetstream`], [`keys`], [`deny`], [`count`] | vocabulary: names, keys, reasons and counters |
+//! | [`name`], [`headers`], [`home`], [`site`], [`inquiry`], [`jetstream`], [`keys`], [`deny`], [`count`] | vocabulary: names, keys, reasons and counters |
 //! | [`quota`] | shares of rate, memory and processor time |
 //! | [`access`] | principals, the signed bundle, and rules about names |
 //! | [`seal`] | keys and replay windows of a sealed tenant |
@@ -47,6 +47,7 @@ pub mod queue;
 pub mod quota;
 pub mod seal;
 pub mod seat;
+pub mod site;
 pub mod table;
 pub mod tenant;
 pub mod text;

@@ -8,6 +8,7 @@ mod destination;
 mod filter;
 mod host;
 mod label;
+mod site;
 
 pub(crate) use destination::flat_inbox;
 pub use destination::{
@@ -16,6 +17,7 @@ pub use destination::{
 pub use filter::{Filter, RawFilter, TenantPattern};
 pub use host::{HostPort, check_host};
 pub use label::{Label, NodeId, QueueGroup, TenantId};
+pub use site::SiteName;
 
 /// Reason for which a text is not a valid name. The messages never quote the input; the caller escapes and adds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
@@ -44,6 +46,9 @@ pub enum NameError {
     /// A region or agent label is outside the same form.
     #[error("a name has 1 to 63 ASCII letters, digits, '_' and '-', and begins with a letter or digit")]
     BadLabel,
+    /// The name of a site is a word that has another meaning in names of JetStream.
+    #[error("no site can be named 'home', 'API', 'ACK', 'FC' or 'EVENT', in any case")]
+    ReservedSite,
     /// The text begins with the token `T` but has no tenant, class and raw part.
     #[error("qualified name is not of the form T.<tenant>.<class>.<name>")]
     Incomplete,

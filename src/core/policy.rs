@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 
+use crate::access::bundle::Section;
 use crate::access::identity::{Principal, Role};
 use crate::access::naming::{Naming, Translated};
 use crate::access::sink::Sink;
@@ -23,6 +24,7 @@ use crate::name::{
     Class, ClassSet, Destination, Filter, NameForm, REPLY_TOKEN, RawFilter, RawName, TenantId, TenantPattern,
     flat_inbox, qualified_rest,
 };
+use crate::site::{Addressed, home_form, is_of_copy};
 use crate::tenant::{Tenant, Tenants};
 use crate::time::Time;
 
@@ -295,6 +297,9 @@ impl Policy {
             return Ok(());
         }
         let reply = RawName::parse(&translated.text)?;
+        if is_of_copy(reply.as_str()) && *rule != Rule::Internal {
+            return Err(Deny::HomeOnly);
+        }
         let section = tenant.section();
         match rule {
             // As for the name itself, the rules of a tenant and of flat names hold for role `Tenant` only.
@@ -303,8 +308,11 @@ impl Policy {
                 section.check_reply_owner(principal, reply.tokens())
             }
             Rule::Own => {
-                self.naming.check_flat(principal, Access::Write, reply.as_str())?;
-                section.check_rules(principal, true, |f| f.matches(reply))
+                let at_home = home_form(reply.as_str());
+                let name = RawName::parse(at_home.as_bytes())?;
+                self.naming.check_flat(principal, Access::Write, name.as_str())?;
+                section.check_rules(principal, true, |f| f.matches(name))?;
+                check_site_form(&section, principal, reply)
             }
             // No grant covers these names, however wide its filter is. The responder's answer would be a request to its home.
             Rule::Grant(_) if is_for_home(reply.as_str()) => Err(Deny::CrossTenant),
@@ -460,15 +468,32 @@ impl Operation for Write<'_> {
         if !own && is_for_home(destination.raw().as_str()) && !may_inquire {
             return Err(Deny::CrossTenant);
         }
-        if is_of_broker(destination.raw()) {
+        let raw = destination.raw();
+        if is_of_broker(raw) || (is_of_copy(raw.as_str()) && principal.role() != Role::Internal) {
             return Err(Deny::HomeOnly);
         }
-        let names = Names::Write(class, destination.raw());
+        let at_home = Addressed::parse(raw.as_str()).map(|addressed| addressed.home_form());
+        let name = at_home.as_ref().map_or(Ok(raw), |name| RawName::parse(name.as_bytes()))?;
+        // An inquiry names its broker, and needs no allow rule.
+        if at_home.is_some() && is_inquiry(name.as_str()) {
+            return Err(Deny::HomeOnly);
+        }
+        let names = Names::Write(class, name);
         let decision = policy.decide(principal, destination.tenant(), destination.is_qualified(), names)?;
-        let (_, rule) = &decision;
+        let (scope, rule) = &decision;
+        if let (Scope::One(tenant), Role::Tenant, Some(_)) = (scope, principal.role(), at_home) {
+            check_site_form(&tenant.section(), principal, raw)?;
+        }
         let may_delay = *rule == Rule::Shared && class.is_reliable();
         if may_delay { Err(Deny::SharedClass) } else { Ok(decision) }
     }
+}
+
+/// Checks the deny rules for a name as it addresses a store. They can keep an agent from one site.
+fn check_site_form(section: &Section, principal: &Principal, name: RawName<'_>) -> Result<(), Deny> {
+    // The site in an acknowledgement is at the place where rules have the stream.
+    let has_site = Addressed::parse(name.as_str()).is_some_and(|addressed| !addressed.is_acknowledgement());
+    if has_site && section.denying_rule(principal, true, name).is_some() { Err(Deny::DenyList) } else { Ok(()) }
 }
 
 impl Operation for Read {

@@ -23,6 +23,7 @@ mod resign;
 mod revocations;
 mod rules;
 mod sealing;
+mod sites;
 mod streams;
 mod tenant_changes;
 mod terms;
@@ -35,13 +36,14 @@ pub use admission::Connection;
 pub use checked::{Bundle, BundleState};
 pub use elsewhere::ClientAddresses;
 pub use error::BundleError;
-pub use extensions::{CELL, EXCLUDED_BROKERS, Extension, KNOWN_EXTENSIONS, LINEAGE_BYTES, OWN_CAS, SEALED};
+pub use extensions::{CELL, EXCLUDED_BROKERS, Extension, KNOWN_EXTENSIONS, LINEAGE_BYTES, OWN_CAS, SEALED, SITES};
 pub use holding::{Awaited, Earlier, Holding, Piece, SignedHead, Standing};
 pub use home::{Cell, Home};
 pub use older::NotInForce;
 pub use resign::{Resign, ResignHold, SignerState, amendment, resign, resign_pause_ms, successor};
 pub use rules::Extent;
 pub use sealing::{KeyCopy, Member, Sealing, TenantKeyId};
+pub use sites::{Site, Store};
 pub use streams::StreamTerms;
 pub use tenant_changes::{Restored, TenantChanges};
 pub use terms::EdgeTerms;
@@ -228,6 +230,8 @@ pub struct Section {
     pub administrators: Administrators,
     /// Home and quotas of the tenant's durable streams; `None` if it cannot have any.
     pub streams: Option<StreamTerms>,
+    /// Further stores, by name in strictly ascending order. [`Self::set_sites`] keeps them equal to their extension.
+    pub sites: Vec<Site>,
     /// Extensions, by type in strictly ascending order.
     pub extensions: Vec<Extension>,
 }
@@ -257,6 +261,7 @@ impl Section {
             owner_only_replies: false,
             administrators: Administrators { agents: Vec::new(), revision: 0 },
             streams: None,
+            sites: Vec::new(),
             extensions: Vec::new(),
         }
     }

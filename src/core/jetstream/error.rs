@@ -75,18 +75,30 @@ catalogue! {
     TooManyConsumers, too_many_consumers = 400 / 10026, "maximum consumers limit reached";
     TooManyStreams, too_many_streams = 400 / 10027, "maximum number of streams reached";
     NoMemory, no_memory = 500 / 10028, "insufficient memory resources available";
+    MirrorSetupFailed, mirror_setup_failed = 500 / 10029, "the mirror cannot copy from its origin";
+    MirrorMessageSize, mirror_message_size = 400 / 10030, "stream mirror must have max message size >= source";
+    MirrorWithSources, mirror_with_sources = 400 / 10031, "stream mirrors can not also contain other sources";
+    MirrorWithTwoStarts, mirror_with_two_starts = 400 / 10032,
+        "stream mirrors can not have both start seq and start time configured";
+    MirrorWithSubjects, mirror_with_subjects = 400 / 10034, "stream mirrors can not contain subjects";
     NoMessage, no_message = 404 / 10037, "no message found";
     BodyNotEmpty, body_not_empty = 400 / 10038, "expected an empty request payload";
     NotEnabled = 503 / 10039, "JetStream not enabled for account";
+    UnknownSite = 400 / 10039, "the tenant has no such site";
     SequenceNotFound = 400 / 10043, "sequence not found";
+    SourceSetupFailed, source_setup_failed = 500 / 10045, "the source cannot copy from its origin";
+    SourceMessageSize, source_message_size = 400 / 10046, "stream source must have max message size >= target";
     NoStorage, no_storage = 500 / 10047, "insufficient storage resources available";
     InvalidStreamConfig = 500 / 10052, "invalid stream configuration";
+    CopyLoop, copy_loop = 508 / 10052, "detected cycle";
     MessageTooLarge, message_too_large = 400 / 10054, "message size exceeds maximum allowed";
+    MirrorFixed, mirror_fixed = 400 / 10055, "stream mirror configuration can not be updated";
     StreamNameDiffers, stream_name_differs = 400 / 10056, "stream name in subject does not match request";
     CannotDelete, cannot_delete = 500 / 10057, "message delete not permitted";
     StreamExists, stream_exists = 400 / 10058, "stream name already in use with a different configuration";
     StreamNotFound, stream_not_found = 404 / 10059, "stream not found";
     OtherStream, other_stream = 400 / 10060, "expected stream does not match";
+    WrongSite = 412 / 10060, "expected site does not match";
     SubjectsOverlap, subjects_overlap = 400 / 10065, "subjects overlap with an existing stream";
     WrongLastId = 400 / 10070, "wrong last msg ID";
     /// A sender that may not read the messages does not learn their last sequence.
@@ -122,15 +134,32 @@ catalogue! {
     NamesDiffer, names_differ = 400 / 10132, "consumer name and durable name have to be equal if both are provided";
     TwoFilters, two_filters = 400 / 10136, "consumer cannot have both FilterSubject and FilterSubjects specified";
     FiltersOverlap, filters_overlap = 400 / 10138, "consumer subject filters cannot overlap";
+    DuplicateSource, duplicate_source = 400 / 10140, "duplicate source configuration detected";
+    SourceName, source_name = 400 / 10141, "sourced stream name is invalid";
+    MirrorName, mirror_name = 400 / 10142, "mirrored stream name is invalid";
+    MirrorWithFirstSequence, mirror_with_first_sequence = 400 / 10143,
+        "stream mirrors can not have first sequence configured";
+    SourceTwoFilters, source_two_filters = 400 / 10144,
+        "source with multiple subject transforms cannot also have a single subject filter";
+    SourceFilter, source_filter = 400 / 10145, "source transform source: invalid subject";
+    SourceTransform, source_transform = 400 / 10146, "source transform: invalid mapping destination";
+    SourceFiltersOverlap, source_filters_overlap = 400 / 10147, "source filters can not overlap";
     /// Its settings differ from those of the request.
     ConsumerExists, consumer_exists = 400 / 10148, "consumer already exists";
     /// Only an update gets this error.
     ConsumerMissing, consumer_missing = 400 / 10149, "consumer does not exist";
+    MirrorTwoFilters, mirror_two_filters = 400 / 10150,
+        "mirror with multiple subject transforms cannot also have a single subject filter";
+    MirrorFilter, mirror_filter = 400 / 10151, "mirror transform source: invalid subject";
+    MirrorFiltersOverlap, mirror_filters_overlap = 400 / 10152, "mirror subject filters can not overlap";
     InactiveThresholdAboveLimit = 400 / 10153, "inactive_threshold is above the stream's limit";
+    MirrorTransform, mirror_transform = 400 / 10154, "mirror transform: invalid mapping destination";
     InvalidTtl, invalid_ttl = 400 / 10165, "invalid per-message TTL";
     NoTtl, no_ttl = 400 / 10166, "per-message TTL is disabled";
     AboveRate, above_rate = 429 / 10167, "too many requests: the answers to gets exceed the tenant's rate limit";
     ApiLevel, api_level = 412 / 10185, "JetStream minimum api level required";
+    MirrorWithSchedules, mirror_with_schedules = 400 / 10186, "stream mirrors can not also schedule messages";
+    SourceWithSchedules, source_with_schedules = 400 / 10187, "stream source can not also schedule messages";
     NoSchedules, no_schedules = 400 / 10188, "message schedules is disabled";
     SchedulePattern, schedule_pattern = 400 / 10189, "message schedules pattern is invalid";
     ScheduleTarget, schedule_target = 400 / 10190, "message schedules target is invalid";
@@ -172,6 +201,9 @@ wordings! {
     sequence_not_found(seq: u64) = SequenceNotFound, "sequence {seq} not found";
     above_quota(quota_bytes: u64) = NoStorage,
         "insufficient storage resources available: max_bytes is above the tenant's quota of {quota_bytes} bytes";
+    unknown_site(site: &str) = UnknownSite, "the tenant has no site '{site}': check the name, or ask the operator to add it";
+    wrong_site(expected: &str, actual: &str) = WrongSite,
+        "the message is for '{expected}', but it has reached '{actual}' and was not stored";
     wrong_last_id(id: &str) = WrongLastId, "wrong last msg ID: {id}";
     wrong_last_sequence(seq: u64) = WrongLastSequence, "wrong last sequence: {seq}";
     stale_delivery(subject: &str) = StaleDelivery, "stale delivery, so nothing was stored: {subject}";

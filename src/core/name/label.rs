@@ -10,7 +10,7 @@ use crate::limits::{LABEL_BYTES_MAX, QUEUE_GROUP_BYTES_MAX};
 /// Prefix of opaque tenant ids. Literal ids must not begin with it.
 pub(crate) const OPAQUE_PREFIX: &str = "tn-";
 
-fn has_label_form(text: &str) -> bool {
+pub(super) fn has_label_form(text: &str) -> bool {
     let bytes = text.as_bytes();
     bytes.len() <= LABEL_BYTES_MAX
         && bytes.first().is_some_and(u8::is_ascii_alphanumeric)

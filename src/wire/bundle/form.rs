@@ -75,6 +75,7 @@ impl Layout for Section {
                 return Err(DecodeError::Other("the list of extensions is empty").into());
             }
             section.complete_home();
+            section.complete_sites();
         }
         Ok(section)
     }
@@ -167,7 +168,7 @@ macro_rules! plain_section {
         }
 
         fn read_plain_section(from: &mut impl Decoder) -> Result<Section, Fault> {
-            Ok(Section { $($field: Form::read(from)?,)* extensions: Vec::new() })
+            Ok(Section { $($field: Form::read(from)?,)* sites: Vec::new(), extensions: Vec::new() })
         }
     };
 }

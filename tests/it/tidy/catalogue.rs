@@ -22,6 +22,7 @@ const LIMITS: &[&str] = &[
     "src/core/limits/page.rs",
     "src/core/limits/processor.rs",
     "src/core/limits/reliable.rs",
+    "src/core/limits/sites.rs",
     "src/core/limits/store.rs",
     "src/core/limits/streams.rs",
     "src/core/limits/takeover.rs",

@@ -120,6 +120,15 @@ pub enum BundleError {
     /// The home of a sealed tenant could not read the messages that it must store.
     #[error("the home of the sealed tenant '{0}' is {1}, which is not in its sealed_at")]
     SealedHome(TenantId, NodeId),
+    /// The extension with the sites is not critical or cannot be decoded, a quota is zero, or the tenant has no home.
+    #[error("the sites of tenant '{0}' are malformed, or the tenant has no home")]
+    Sites(TenantId),
+    /// A broker has one store for each tenant.
+    #[error("{1} cannot be a site of tenant '{0}': it is already its home or another site")]
+    SiteBroker(TenantId, NodeId),
+    /// A site of a sealed tenant could not read the messages that it must store.
+    #[error("a site of the sealed tenant '{0}' is on {1}, which is not in its sealed_at")]
+    SealedSite(TenantId, NodeId),
     /// A superuser tenant or the operator has an own CA.
     #[error("tenant '{0}' is a superuser or the operator, so it cannot have its own CA")]
     PrivilegedOwnCa(TenantId),

@@ -27,8 +27,11 @@ pub const CELL: u16 = 3;
 /// with commas between them. It is not critical, because these brokers do not get the section.
 pub const EXCLUDED_BROKERS: u16 = 4;
 
+/// Type of the critical extension with a tenant's [sites](super::Site).
+pub const SITES: u16 = 5;
+
 /// Types of extensions that this release knows, in ascending order.
-pub const KNOWN_EXTENSIONS: &[u16] = &[OWN_CAS, SEALED, CELL, EXCLUDED_BROKERS];
+pub const KNOWN_EXTENSIONS: &[u16] = &[OWN_CAS, SEALED, CELL, EXCLUDED_BROKERS, SITES];
 
 /// Number of bytes at the start of a section's id that do not depend on its critical types.
 pub const LINEAGE_BYTES: usize = 8;
@@ -117,6 +120,7 @@ impl Section {
             return Err(BundleError::UnknownExtension(self.tenant.clone(), kind));
         }
         self.check_home()?;
+        self.check_sites()?;
         self.check_own_cas()
     }
 

@@ -4,7 +4,7 @@
 //! key id [8] · members, each: length u8 · name · has a copy u8 · [public key [65] · wrapped key [113]]
 //! ```
 
-use super::{BundleError, Extension, SEALED, Section};
+use super::{BundleError, Extension, SEALED, Section, Site};
 use crate::limits::SEAL_MEMBERS_MAX;
 use crate::name::NodeId;
 
@@ -125,8 +125,11 @@ impl Section {
         let sealing = self.sealing().filter(|_| self.critical_types().contains(&SEALED));
         let sealing = sealing.ok_or_else(|| BundleError::Sealing(self.tenant.clone()))?;
         let mut homes = self.streams.iter().flat_map(|terms| terms.home.brokers());
-        match homes.find(|home| sealing.member(home).is_none()) {
-            Some(home) => Err(BundleError::SealedHome(self.tenant.clone(), home.clone())),
+        if let Some(home) = homes.find(|home| sealing.member(home).is_none()) {
+            return Err(BundleError::SealedHome(self.tenant.clone(), home.clone()));
+        }
+        match self.sites.iter().filter_map(Site::broker).find(|site| sealing.member(site).is_none()) {
+            Some(site) => Err(BundleError::SealedSite(self.tenant.clone(), site.clone())),
             None => Ok(()),
         }
     }

@@ -1,0 +1,44 @@
+//! Limits of sites, and of the copies between a tenant's stores.
+
+/// Maximum number of sites of a tenant. A source for all sites keeps a position for each.
+pub const SITES_MAX: usize = 256;
+/// Maximum number of sources in the configuration of a stream. A source for all sites counts once.
+pub const SOURCES_MAX: usize = 64;
+/// Maximum number of origins of one stream, after the sources for all sites are expanded: two such sources.
+pub const STREAM_SOURCES_MAX: usize = 2 * SITES_MAX;
+/// Maximum number of streams in the header `Glocal-Path`. It bounds the header, and ends any loop.
+pub const COPY_PATH_MAX: usize = 8;
+/// Size of a batch of copied messages, in bytes: small enough not to delay other traffic. A larger message goes alone.
+pub const COPY_BATCH_BYTES: usize = 64 * 1024;
+/// Smallest window of a copy, in bytes: one batch travels while another one is committed.
+pub const COPY_WINDOW_BYTES_MIN: usize = 2 * COPY_BATCH_BYTES;
+/// Largest window of a copy, in bytes: four times what a link of 100 Mbit/s and 40 ms holds.
+pub const COPY_WINDOW_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// Longest time that the request of a copy waits at an origin without new messages, in milliseconds.
+pub const COPY_IDLE_MS: u64 = 5_000;
+/// Maximum number of copies that one survey of a store lists. The sums cover all.
+pub const SURVEY_COPIES_MAX: usize = 512;
+/// Maximum number of streams that one survey of a store lists.
+pub const SURVEY_STREAMS_MAX: usize = 512;
+/// Maximum number of messages in a batch, and of its ranges of deleted sequences. It bounds the memory of a decoded batch.
+pub const COPY_BATCH_ITEMS_MAX: usize = 1024;
+/// Least time between two batches that are not full, in milliseconds. Without it, each publish would have a batch of its own.
+pub const COPY_LINGER_MS: u64 = 5;
+/// Time for the confirmation of a batch above which the window shrinks, in milliseconds. It keeps the queues of a slow link short.
+pub const COPY_CONFIRMATION_MS: u64 = 1000;
+/// Time after its last request at which an origin stops sending to a copy, in milliseconds.
+pub const COPY_RUN_MS: u64 = 60_000;
+/// Number of ranges in which an origin notes the deletions that the mirror of a bucket lacks. Further ones widen a range.
+pub const COPY_DELETION_RANGES_MAX: usize = 32;
+/// Pause between two reports of deletions to one mirror, in microseconds for each message that the first one has passed.
+pub const COPY_DELETION_PAUSE_US: u64 = 10;
+/// Longest identity of the creator of a copy, in bytes.
+pub const COPY_CREATOR_BYTES_MAX: usize = 4096;
+/// Memory of one tenant for batches that its copies have not stored yet, in bytes. Beyond it, a copy asks for them again.
+pub const COPY_HELD_BYTES_MAX: u64 = 32 * 1024 * 1024;
+/// Shortest pause before a copy asks again after a refusal or a loss, in milliseconds. Further refusals double it.
+pub const COPY_PAUSE_MS_MIN: u64 = 250;
+/// Time between two looks of a full copy for room, in milliseconds. A look reads no row and sends nothing.
+pub const COPY_ROOM_MS: u64 = 200;
+/// Time between two requests of a full copy, in milliseconds. They keep its lag true, and each costs the link one window.
+pub const COPY_FULL_MS: u64 = 30_000;

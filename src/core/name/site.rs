@@ -1,0 +1,75 @@
+//! Names of sites.
+
+use std::borrow::Borrow;
+use std::fmt;
+
+use super::{Label, NameError};
+
+/// Words that follow `$JS.` in other names, and the name of the home.
+const RESERVED: [&str; 5] = [SiteName::HOME, "API", "ACK", "FC", "EVENT"];
+
+/// Name of a site within its tenant, which NATS clients use as a JetStream domain. It has the grammar of a [`Label`].
+///
+/// An `Option<SiteName>` names a store: `None` is the home.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct SiteName(Label);
+
+impl SiteName {
+    /// Name of the home, wherever a site can be named.
+    pub const HOME: &'static str = "home";
+
+    /// Parses the name of a site.
+    ///
+    /// # Errors
+    /// [`NameError::BadLabel`] or [`NameError::ReservedSite`].
+    pub fn parse(text: &str) -> Result<Self, NameError> {
+        if is_reserved(text) { Err(NameError::ReservedSite) } else { Label::parse(text).map(Self) }
+    }
+
+    /// Parses the name of a store. Returns `None` for [`Self::HOME`].
+    ///
+    /// # Errors
+    /// Same as [`Self::parse`].
+    pub fn parse_store(text: &str) -> Result<Option<Self>, NameError> {
+        if text == Self::HOME { Ok(None) } else { Self::parse(text).map(Some) }
+    }
+
+    /// Returns true if [`Self::parse_store`] accepts a text. It does not allocate.
+    #[must_use]
+    pub fn is_store(text: &str) -> bool {
+        text == Self::HOME || (!is_reserved(text) && super::label::has_label_form(text))
+    }
+
+    /// Returns the name of a site, or [`Self::HOME`].
+    #[must_use]
+    pub fn store_name(site: Option<&Self>) -> &str {
+        site.map_or(Self::HOME, Self::as_str)
+    }
+
+    /// Returns the text.
+    pub fn as_str(&self) -> &str {
+        self.0.as_str()
+    }
+}
+
+fn is_reserved(text: &str) -> bool {
+    RESERVED.iter().any(|word| word.eq_ignore_ascii_case(text))
+}
+
+impl Borrow<str> for SiteName {
+    fn borrow(&self) -> &str {
+        self.as_str()
+    }
+}
+
+impl fmt::Display for SiteName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+impl fmt::Debug for SiteName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}", self.as_str())
+    }
+}

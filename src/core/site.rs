@@ -1,0 +1,196 @@
+//! Names that address one store of a tenant: a site, or the home by the name `home`.
+//!
+//! Each such name has a *home's form*. Policy decides about that form, and the store gets it. So every rule holds at every site.
+//!
+//! | form for the store `plant` | home's form |
+//! | --- | --- |
+//! | `$JS.plant.API.INFO` | `$JS.API.INFO` |
+//! | `$JS.plant.API.$KV.b.k`, `$JS.plant.API.$O.b.M.x` | `$KV.b.k`, `$O.b.M.x` |
+//! | `$JS.ACK.plant._.S.C.1.2.3.4.5` | `$JS.ACK.S.C.1.2.3.4.5` |
+//! | `$JS.plant.FC.CREDIT` | `$JS.FC.CREDIT` |
+
+use std::borrow::Cow;
+
+use crate::home::{ACK_PREFIX, API_PREFIX, FLOW_PREFIX, STREAMS_PREFIX};
+use crate::name::SiteName;
+
+/// Beginning of the requests of a copy to its origin, in the home's form. `<stream>` follows.
+pub const COPY_PREFIX: &str = "$JS.API.GLOCAL.COPY.";
+
+/// Beginning of the reply subjects of these requests.
+pub const COPY_INBOX_PREFIX: &str = "$JS.FC.COPY.";
+
+/// Stands for all sites of a tenant in the origin of a source.
+pub const ALL_SITES: &str = "*";
+
+/// Number of tokens of a short acknowledgement subject after [`ACK_PREFIX`].
+const ACK_TOKENS: usize = 7;
+
+/// Name that addresses a store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Addressed<'n> {
+    /// Name of a site, or [`SiteName::HOME`]. The tenant need not have such a site.
+    pub store: &'n str,
+    /// Beginning of the home's form.
+    prefix: &'static str,
+    /// Rest of the home's form.
+    rest: &'n str,
+}
+
+impl<'n> Addressed<'n> {
+    /// Reads a raw name or filter. Returns `None` if it names no store.
+    #[inline]
+    #[must_use]
+    pub fn parse(name: &'n str) -> Option<Self> {
+        Self::parse_rest(name.strip_prefix(STREAMS_PREFIX)?)
+    }
+
+    fn parse_rest(rest: &'n str) -> Option<Self> {
+        let (store, rest) = rest.split_once('.')?;
+        let addressed = match (store, rest.split_once('.')?) {
+            ("API" | "FC", _) => return None,
+            ("ACK", (store, rest)) => {
+                let (_account, rest) = rest.split_once('.')?;
+                rest.split('.').nth(ACK_TOKENS - 1)?;
+                Self { store, prefix: ACK_PREFIX, rest }
+            }
+            (_, ("API", rest)) if is_of_bucket(rest) => Self { store, prefix: "", rest },
+            (_, ("API", rest)) => Self { store, prefix: API_PREFIX, rest },
+            (_, ("FC", rest)) => Self { store, prefix: FLOW_PREFIX, rest },
+            _ => return None,
+        };
+        SiteName::is_store(addressed.store).then_some(addressed)
+    }
+
+    /// Returns the home's form of the name.
+    #[must_use]
+    pub fn home_form(&self) -> Cow<'n, str> {
+        if self.is_publish() { Cow::Borrowed(self.rest) } else { Cow::Owned([self.prefix, self.rest].concat()) }
+    }
+
+    /// Returns true for a message to a bucket, which the store is to keep.
+    #[must_use]
+    pub const fn is_publish(&self) -> bool {
+        self.prefix.is_empty()
+    }
+
+    /// Returns true for an acknowledgement.
+    #[must_use]
+    pub fn is_acknowledgement(&self) -> bool {
+        self.prefix == ACK_PREFIX
+    }
+
+    /// Returns true if the home's form begins with `prefix`.
+    #[must_use]
+    pub fn starts_with(&self, prefix: &str) -> bool {
+        prefix.strip_prefix(self.prefix).is_some_and(|prefix| self.rest.starts_with(prefix))
+    }
+}
+
+/// Returns true for the subjects of key-value buckets and object stores. Without the name of a store, they mean the home.
+#[inline]
+#[must_use]
+pub fn is_of_bucket(name: &str) -> bool {
+    name.starts_with("$KV.") || name.starts_with("$O.")
+}
+
+/// Returns the home's form of a name. A name without a store is unchanged.
+#[must_use]
+pub fn home_form(name: &str) -> Cow<'_, str> {
+    Addressed::parse(name).map_or(Cow::Borrowed(name), |addressed| addressed.home_form())
+}
+
+/// Returns the name that addresses `store`, for a request, acknowledgement, name of flow control or subject of a bucket.
+#[must_use]
+pub fn site_form(store: &str, home_form: &str) -> String {
+    if let Some(rest) = home_form.strip_prefix(ACK_PREFIX) {
+        // JetStream has a hash of the account after the domain. Clients ignore it.
+        return format!("{ACK_PREFIX}{store}._.{rest}");
+    }
+    match home_form.strip_prefix(STREAMS_PREFIX) {
+        Some(rest) => format!("{STREAMS_PREFIX}{store}.{rest}"),
+        None => format!("{}.{home_form}", api_prefix(store)),
+    }
+}
+
+/// Returns `$JS.<store>.API`.
+#[must_use]
+pub fn api_prefix(store: &str) -> String {
+    format!("{STREAMS_PREFIX}{store}.API")
+}
+
+/// Returns the store in `$JS.<store>.API`: the name of a site, [`SiteName::HOME`] or [`ALL_SITES`].
+#[must_use]
+pub fn store_of_api(api: &str) -> Option<&str> {
+    let store = api.strip_prefix(STREAMS_PREFIX)?.strip_suffix(".API")?;
+    (store == ALL_SITES || SiteName::is_store(store)).then_some(store)
+}
+
+/// Returns the subject of the requests for a copy of a stream at `store`.
+#[must_use]
+pub fn copy_subject(store: &str, stream: &str) -> String {
+    site_form(store, &format!("{COPY_PREFIX}{stream}"))
+}
+
+/// Returns true for the requests of copies and for their reply subjects, in either form. Only stores may use them.
+#[must_use]
+pub fn is_of_copy(name: &str) -> bool {
+    let addressed = Addressed::parse(name);
+    let starts_with = |prefix| addressed.map_or_else(|| name.starts_with(prefix), |name| name.starts_with(prefix));
+    starts_with(COPY_PREFIX) || starts_with(COPY_INBOX_PREFIX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::home::is_for_home;
+
+    #[test]
+    fn each_name_of_a_store_has_a_form_at_the_home() {
+        for (name, at_home) in [
+            ("$JS.plant.API.INFO", "$JS.API.INFO"),
+            ("$JS.plant.API.DIRECT.GET.KV_b.$KV.b.k", "$JS.API.DIRECT.GET.KV_b.$KV.b.k"),
+            ("$JS.plant.API.$KV.b.k", "$KV.b.k"),
+            ("$JS.plant.API.$O.b.M.x", "$O.b.M.x"),
+            ("$JS.ACK.plant._.S.C.1.2.3.4.5", "$JS.ACK.S.C.1.2.3.4.5"),
+            ("$JS.plant.FC.END.S.C", "$JS.FC.END.S.C"),
+        ] {
+            assert_eq!(Addressed::parse(name).map(|addressed| addressed.store), Some("plant"), "{name}");
+            assert_eq!(home_form(name), at_home);
+            assert_eq!(site_form("plant", at_home), name);
+            assert!(is_for_home(name), "{name}");
+        }
+        assert_eq!(home_form("$JS.home.API.INFO"), "$JS.API.INFO");
+    }
+
+    #[test]
+    fn other_names_address_no_store() {
+        for name in [
+            "$JS.API.API.INFO",
+            "$JS.ACK.plant.C.1.2.3.4.5",
+            "$JS.ACK._._.S.C.1.2.3.4.5",
+            "$JS.EVENT.API.X",
+            "$JS.HOME.API.INFO",
+            "$JS.*.API.INFO",
+            "$JS.plant.API",
+            "$JS.plant.ACK.S.C.1.2.3.4.5",
+            "$KV.b.k",
+        ] {
+            assert_eq!(Addressed::parse(name), None, "{name}");
+        }
+        for name in ["home", "Home", "api", "ACK", "fc", "Event", "a.b", "*", ""] {
+            assert!(SiteName::parse(name).is_err(), "{name}");
+        }
+    }
+
+    #[test]
+    fn names_of_copies_are_known_in_both_forms() {
+        assert_eq!(copy_subject("plant", "S"), "$JS.plant.API.GLOCAL.COPY.S");
+        for name in ["$JS.plant.API.GLOCAL.COPY.S", "$JS.API.GLOCAL.COPY.S", "$JS.FC.COPY.1", "$JS.home.FC.COPY.1"] {
+            assert!(is_of_copy(name), "{name}");
+        }
+        assert!(!is_of_copy("$JS.plant.API.$KV.GLOCAL.COPY.S") && !is_of_copy("$JS.plant.API.INFO"));
+        let stores = ["$JS.a.API", "$JS.*.API", "$JS.home.API", "$JS.API", "$JS.a.b.API"].map(store_of_api);
+        assert_eq!(stores, [Some("a"), Some("*"), Some("home"), None, None]);
+    }
+}
