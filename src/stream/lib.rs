@@ -9,6 +9,7 @@ pub mod config;
 pub mod home;
 pub mod keeper;
 pub mod key;
+pub mod protocol;
 mod rows;
 pub mod store;
 mod summary;

@@ -8,6 +8,7 @@ use glocal_core::access::bundle::Extent;
 use glocal_core::delivery::replies::Address;
 use glocal_core::home::{ACK_PREFIX, FLOW_PREFIX, LISTEN_SUBJECT, PULL_PREFIX};
 use glocal_core::name::{RawFilter, RawName};
+use glocal_core::site::COPY_PREFIX;
 
 /// Sender of a message, as far as the keeper tells senders apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +35,18 @@ pub trait Rights: Send + Sync {
     /// Returns true if the agent may have a consumer deliver to a name. The rules for reply subjects apply.
     fn may_deliver_to(&self, name: RawName<'_>) -> bool {
         self.may_write(name)
+    }
+
+    /// Returns true if the sender is the home or a site of the tenant. A refusal is counted and logged.
+    fn is_store(&self) -> bool {
+        false
+    }
+
+    /// Returns the present rights of the agent that has created a copy, or `None` if the tenant has no such agent any more.
+    ///
+    /// The origin asks at each request and for each batch, so the result need not follow later changes of the rules.
+    fn of_agent(&self, _creator: &str) -> Option<Arc<dyn Rights>> {
+        None
     }
 
     /// Returns the sender.
@@ -91,6 +104,11 @@ impl Operation {
     pub fn is_pull(&self) -> bool {
         self.subject.starts_with(PULL_PREFIX)
             || (self.subject.starts_with(ACK_PREFIX) && self.payload.trim_ascii_start().starts_with(b"+NXT"))
+    }
+
+    /// Returns true for the request of a source or mirror, see [`crate::protocol`].
+    pub fn is_copy(&self) -> bool {
+        self.subject.starts_with(COPY_PREFIX)
     }
 
     /// Returns true if a session's broker has sent the operation for a subscriber of a deliver subject.

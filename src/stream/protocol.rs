@@ -1,0 +1,123 @@
+//! Protocol with which a source or mirror (the *copy*) reads a stream of any store of its tenant (the *origin*).
+//!
+//! Each message that the origin still holds is copied once and in order. A restore of either end can repeat messages, but skips
+//! none in silence. Requests and answers may be lost, late or repeated.
+//!
+//! # Position
+//!
+//! The copy stores a [`Position`] in the same commit as the messages of a batch. Only the origin makes and reads positions. A
+//! request leaves after the commit of the position in it, so it also confirms all messages up to there: a work queue or a stream
+//! with retention by interest deletes them only then.
+//!
+//! # Requests and batches
+//!
+//! The copy sends a [`Request`] to `$JS.<site>.API.GLOCAL.COPY.<stream>`. Each request is complete, so the origin may forget
+//! everything but its rows at any time. The origin answers with a *run* of [`Batch`]es, each with the `number` of the request.
+//!
+//! | event at the copy | its reaction |
+//! | --- | --- |
+//! | a batch has another number than the latest request | it drops the batch |
+//! | a batch [follows](Batch::follows) its position | it stores the batch, and sends the new position with the same number |
+//! | a batch does not follow, or cannot be decoded | a batch was lost: it asks with a new number |
+//! | it has stored nothing for lack of room, and has room again | it asks with a new number |
+//! | it has started, or has a new route to the origin | it asks with a number that it has not used lately |
+//! | silence for twice [`COPY_IDLE_MS`](glocal_core::limits::COPY_IDLE_MS) | it repeats the request, with the same number |
+//! | a refusal | it shows the error, and asks with a new number after a pause |
+//!
+//! The same number and reply subject continue the run, and anything else begins a new one at the position. One request may
+//! confirm several batches. A batch is stored whole or not at all, or else [in part](Batch::position_after).
+//!
+//! **Window.** The origin stops when the unconfirmed batches fill its window. The window grows while confirmations come in time,
+//! and shrinks when they are late. A request can limit it. So a copy never holds more than its window and one batch of a run,
+//! and a full copy stops the origin by its silence.
+//!
+//! **Idle wait.** New messages leave at once. If the origin has sent nothing for `COPY_IDLE_MS` after a request, it sends an empty
+//! batch. That shows the copy that the origin lives, and if the batch before was lost. While nothing changes, the position stays
+//! equal, and neither end writes a row.
+//!
+//! **Interruptions.** A run begins with a batch at once, also an empty one. An origin that loses a run, as after a failed commit,
+//! sends a batch that follows no position.
+//!
+//! **Parts.** A batch that exceeds the largest payload of the mesh travels in several messages, which an [`Assembly`] joins.
+//!
+//! **Refusals** are ordinary errors of the API in JSON, or a status of the mesh. They have no number, and end the run.
+//!
+//! # Selection
+//!
+//! Only messages that match the `filters` are sent. `start` applies to a request without a position. After a restart a start
+//! time applies again, but a start sequence does not: it has named a message of the lost history.
+//!
+//! `lag` is the number of matching messages after a batch. `missed` is the number of matching messages that the origin has
+//! deleted before it could send them. The copy adds it up in the commit of the batch, so each such message counts once.
+//! If the origin has lost its count, `missed` has all gaps that it can see, also those of messages that would not have matched.
+//!
+//! # Restarts
+//!
+//! A stream begins a new *life* with its first message after its rows were read, so a restored stream never continues the life
+//! that it has lost. A position names the latest lives, each with the last sequence that the copy has of it. The origin continues
+//! after the last sequence that both have in a common life, or else at its first message. If the copy has more than that, the
+//! first batch has a [`Restart`]. A source counts it and goes on. A mirror gets nothing but this notice: it empties itself, and
+//! asks without a position and with a new number. A restored copy needs no restart. It names its old position, and the messages
+//! that the origin has deleted since are `missed`.
+//!
+//! # Deletions
+//!
+//! With [`Mode::Bucket`], the origin notes where it has deleted messages, for whatever reason: a purge, a roll-up, a limit or
+//! an age. When it has sent all messages, it reports the ranges of sequences there in which it has none, as `deleted`. The mirror
+//! deletes what it has in these ranges. So no value vanishes before its successor has arrived, and a cut of any length needs no
+//! restart. Such a mirror misses nothing, because it ends with the contents of its origin. If the origin cannot tell which
+//! deletions the mirror has, the mirror gets [`Restart::Deletions`].
+//!
+//! # Rights and the end
+//!
+//! Only a store of the tenant may ask. The request names the copy's `creator`, who must be allowed to read the filters, to create
+//! a consumer and to acknowledge. The origin checks that by its current rules, at each request and for each batch.
+//!
+//! The first request creates a consumer at the origin. [`Want::End`] deletes it, and gets no answer. If that request is lost, the
+//! consumer stays until a client deletes it, or until a later stream of the same name and store asks.
+
+use bytes::Bytes;
+
+use crate::codec::{Read, Write};
+
+mod batch;
+mod parts;
+mod position;
+mod request;
+#[cfg(test)]
+mod tests;
+
+pub use batch::{Batch, Message, Restart};
+pub use parts::{Assembly, Reply};
+pub use position::Position;
+pub(crate) use position::{Life, Report, Tally};
+pub use request::{Mode, Request, Start, Want};
+
+/// First byte of requests, parts of batches, and stored positions. No JSON begins with it.
+const VERSION: u8 = 1;
+
+/// Returns a reader for the rest of an encoding, if that has the known version.
+fn open(encoded: &[u8]) -> Option<Read<'_>> {
+    encoded.strip_prefix(&[VERSION]).map(Read)
+}
+
+/// Reads a list of at most `max` items after their number.
+fn list<'a, T>(read: &mut Read<'a>, max: usize, mut item: impl FnMut(&mut Read<'a>) -> Option<T>) -> Option<Vec<T>> {
+    let count = usize::try_from(read.number()?).ok().filter(|count| *count <= max)?;
+    (0..count).map(|_| item(read)).collect()
+}
+
+/// Returns a checksum. It tells values apart, and is no protection against a forger.
+pub(crate) fn digest(bytes: &[u8]) -> u64 {
+    siphasher::sip::SipHasher13::new().hash(bytes)
+}
+
+/// Appends a position that may be absent.
+fn write_position(out: &mut Vec<u8>, position: Option<&Position>) {
+    out.bytes(&position.map(Position::encode).unwrap_or_default());
+}
+
+/// Reads bytes after their length, without a copy. `read` must be a part of `whole`.
+fn shared(read: &mut Read<'_>, whole: &Bytes) -> Option<Bytes> {
+    read.bytes().map(|bytes| whole.slice_ref(bytes))
+}

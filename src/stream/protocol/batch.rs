@@ -1,0 +1,161 @@
+//! Batches of an origin.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use glocal_core::limits::{COPY_BATCH_ITEMS_MAX, COPY_PATH_MAX, HEADERS_BYTES_MAX, RAW_BYTES_MAX};
+use glocal_core::name::RawName;
+
+use super::request::{choice, text};
+use super::{Life, Position, Tally, list, shared, write_position};
+use crate::codec::{Read, Write};
+
+/// Messages and deletions that a copy stores in one commit with its new position.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Batch {
+    /// Number of the request.
+    pub number: u64,
+    /// Mark of the position before the batch.
+    pub(crate) previous: u64,
+    /// Position after the batch.
+    pub position: Position,
+    /// Reason why the origin does not continue the history that the copy has.
+    pub restart: Option<Restart>,
+    /// Number of matching messages that the origin has after the batch.
+    pub lag: u64,
+    /// Number of matching messages that the origin has deleted since the position before, and that the copy never gets.
+    pub missed: u64,
+    /// Streams whose messages the origin has as a mirror, each as `stream@site`. The copy finds loops through mirrors with them.
+    pub upstream: Vec<String>,
+    /// Messages, with rising sequences up to that of the position.
+    pub messages: Vec<Message>,
+    /// Rising ranges of sequences in which the origin has no message. A batch has either these or messages.
+    pub deleted: Vec<RangeInclusive<u64>>,
+}
+
+/// Message as its origin has stored it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Message {
+    /// Sequence at the origin.
+    pub seq: u64,
+    /// Time at the origin, in nanoseconds since 1970.
+    pub ns: u64,
+    /// Subject, which is a valid name.
+    pub subject: Arc<str>,
+    /// Header block, or empty.
+    pub headers: Bytes,
+    /// Payload.
+    pub payload: Bytes,
+}
+
+/// Reason for a restart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Restart {
+    /// The origin has lost messages that the copy has, as after the restore of a backup.
+    Restored,
+    /// The origin is another stream with the same name.
+    Replaced,
+    /// The origin does not know which of its deletions the mirror has repeated.
+    Deletions,
+}
+
+impl Restart {
+    /// Returns the word for advisories.
+    #[must_use]
+    pub const fn code(self) -> &'static str {
+        match self {
+            Self::Restored => "restored",
+            Self::Replaced => "replaced",
+            Self::Deletions => "deletions",
+        }
+    }
+}
+
+const RESTARTS: [Option<Restart>; 4] =
+    [None, Some(Restart::Restored), Some(Restart::Replaced), Some(Restart::Deletions)];
+
+impl Message {
+    /// Returns an upper bound for the size of the message in a batch.
+    pub(crate) fn bytes(&self) -> usize {
+        self.subject.len() + self.headers.len() + self.payload.len() + 30
+    }
+}
+
+impl Batch {
+    /// Returns true if the batch continues exactly at a position.
+    #[must_use]
+    pub fn follows(&self, position: Option<&Position>) -> bool {
+        self.previous == Position::mark(position)
+    }
+
+    /// Returns the position of a copy that has stored the first `count` messages, and has counted `missed` and `restart`. Returns
+    /// `None` if the batch has no such message. Unless it stores the rest, too, the copy must then ask with a new number.
+    #[must_use]
+    pub fn position_after(&self, count: usize) -> Option<Position> {
+        let through = self.messages.get(count.checked_sub(1)?)?.seq;
+        let rest = (self.messages.len() - count) as u64;
+        let Position { stream, lives, tally, report, .. } = &self.position;
+        let lives = lives.iter().map(|life| Life { end: life.end.min(through), ..*life }).collect();
+        let tally = Tally { messages: tally.messages.saturating_sub(rest), ..*tally };
+        Some(if rest == 0 {
+            self.position.clone()
+        } else {
+            Position { through, stream: *stream, lives, tally, report: *report }
+        })
+    }
+
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        let restart = RESTARTS.iter().position(|restart| *restart == self.restart).unwrap_or(0);
+        out.number(self.number).number(self.previous).number(restart as u64).number(self.lag).number(self.missed);
+        write_position(out, Some(&self.position));
+        out.number(self.upstream.len() as u64);
+        for name in &self.upstream {
+            out.bytes(name.as_bytes());
+        }
+        out.number(self.deleted.len() as u64);
+        for range in &self.deleted {
+            out.number(*range.start()).number(*range.end());
+        }
+        out.number(self.messages.len() as u64);
+        for message in &self.messages {
+            out.number(message.seq).number(message.ns).bytes(message.subject.as_bytes());
+            out.bytes(&message.headers).bytes(&message.payload);
+        }
+    }
+
+    pub(super) fn decode(encoded: &Bytes) -> Option<Self> {
+        let mut read = Read(encoded);
+        let batch = Self {
+            number: read.number()?,
+            previous: read.number()?,
+            restart: choice(&mut read, &RESTARTS)?,
+            lag: read.number()?,
+            missed: read.number()?,
+            position: Position::decode(read.bytes()?)?,
+            upstream: list(&mut read, COPY_PATH_MAX, |read| text(read, RAW_BYTES_MAX))?,
+            deleted: list(&mut read, COPY_BATCH_ITEMS_MAX, |read| Some(read.number()?..=read.number()?))?,
+            messages: list(&mut read, COPY_BATCH_ITEMS_MAX, |read| read_message(read, encoded))?,
+        };
+        (read.is_over() && batch.is_ordered()).then_some(batch)
+    }
+
+    fn is_ordered(&self) -> bool {
+        let passed = 1..=self.position.through;
+        let is_passed = |range: &RangeInclusive<u64>| passed.contains(range.start()) && passed.contains(range.end());
+        self.messages.is_sorted_by(|a, b| a.seq < b.seq)
+            && self.messages.iter().all(|message| passed.contains(&message.seq))
+            && self.deleted.is_sorted_by(|a, b| a.end() < b.start())
+            && self.deleted.iter().all(|range| !range.is_empty() && is_passed(range))
+    }
+}
+
+fn read_message(read: &mut Read<'_>, whole: &Bytes) -> Option<Message> {
+    Some(Message {
+        seq: read.number()?,
+        ns: read.number()?,
+        subject: Arc::from(RawName::parse(read.bytes()?).ok()?.as_str()),
+        headers: shared(read, whole).filter(|headers| headers.len() <= HEADERS_BYTES_MAX)?,
+        payload: shared(read, whole)?,
+    })
+}

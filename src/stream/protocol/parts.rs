@@ -1,0 +1,122 @@
+//! Answers as messages of the mesh: whole batches, parts of large ones, and refusals.
+//!
+//! After the version, a payload has the size of its batch and its own offset in it. A size of 0 stands for a whole batch, which
+//! follows at once. The parts of a batch have its checksum in front of their contents, so parts of two batches never mix.
+
+use bytes::Bytes;
+use glocal_core::jetstream::ApiError;
+use glocal_core::limits::{COPY_BATCH_BYTES, MAX_PAYLOAD_BYTES_CEILING, STREAM_REQUEST_BYTES_MAX};
+use serde::Deserialize;
+
+use super::{Batch, Message, VERSION, digest, open};
+use crate::codec::{Read, Write};
+
+/// Upper bound for the bytes in front of the contents of a part.
+const PART_HEAD_BYTES: usize = 20;
+
+/// Meaning of a message from the origin.
+#[derive(Clone, Debug)]
+pub enum Reply {
+    /// A complete batch.
+    Batch(Batch),
+    /// A part of a batch. It shows that the origin lives.
+    Part,
+    /// A refusal of the origin, or of a broker on the way.
+    Refusal(ApiError),
+    /// A malformed message, one of an unknown version, or a part whose predecessor was lost.
+    Unreadable,
+}
+
+/// Parts of the batch that one copy is receiving.
+#[derive(Debug, Default)]
+pub struct Assembly {
+    checksum: u64,
+    contents: Vec<u8>,
+}
+
+#[derive(Deserialize)]
+struct Refusal {
+    error: Error,
+}
+
+#[derive(Deserialize)]
+struct Error {
+    code: u16,
+    err_code: u64,
+    description: String,
+}
+
+impl Batch {
+    /// Returns the payloads of the batch, in order. None is larger than `payload_bytes_max`, if that leaves room for a part.
+    #[must_use]
+    pub fn encode(&self, payload_bytes_max: usize) -> Vec<Bytes> {
+        const WHOLE: [u8; 2] = [VERSION, 0];
+        let bytes: usize = self.messages.iter().map(Message::bytes).sum();
+        let mut whole = Vec::with_capacity(bytes + 256);
+        whole.extend(WHOLE);
+        self.write(&mut whole);
+        if whole.len() <= payload_bytes_max {
+            return vec![whole.into()];
+        }
+
+        let (_, contents) = whole.split_at(WHOLE.len());
+        let checksum = digest(contents);
+        let part_bytes = payload_bytes_max.saturating_sub(PART_HEAD_BYTES).max(1);
+        let parts = contents.chunks(part_bytes).enumerate().map(|(index, chunk)| {
+            let mut part = Vec::with_capacity(PART_HEAD_BYTES + chunk.len());
+            part.push(VERSION);
+            part.number(contents.len() as u64).number((index * part_bytes) as u64).number(checksum).extend(chunk);
+            part.into()
+        });
+        parts.collect()
+    }
+}
+
+impl Assembly {
+    /// Takes the payload of the next message from the origin.
+    pub fn take(&mut self, payload: &Bytes) -> Reply {
+        if payload.starts_with(b"{") {
+            return refusal(payload).map_or(Reply::Unreadable, Reply::Refusal);
+        }
+        let reply = open(payload).and_then(|mut read| match read.number()? {
+            0 => Batch::decode(&payload.slice_ref(read.0)).map(Reply::Batch),
+            batch_bytes => self.add(batch_bytes, read),
+        });
+        if !matches!(reply, Some(Reply::Part)) {
+            *self = Self::default();
+        }
+        reply.unwrap_or(Reply::Unreadable)
+    }
+
+    /// Returns the memory of the parts so far, in bytes.
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        self.contents.capacity()
+    }
+
+    fn add(&mut self, batch_bytes: u64, mut read: Read<'_>) -> Option<Reply> {
+        let offset = read.number()?;
+        let checksum = read.number()?;
+        if offset == 0 {
+            *self = Self { checksum, contents: Vec::new() };
+        }
+        let is_next = checksum == self.checksum && offset == self.contents.len() as u64;
+        // Two batches leave room for the headers and the subject of the largest message, and for the position.
+        let batch_bytes_max = u64::from(MAX_PAYLOAD_BYTES_CEILING) + 2 * COPY_BATCH_BYTES as u64;
+        if !is_next || batch_bytes > batch_bytes_max || offset + read.0.len() as u64 > batch_bytes {
+            return None;
+        }
+        self.contents.extend_from_slice(read.0);
+        if (self.contents.len() as u64) < batch_bytes {
+            return Some(Reply::Part);
+        }
+        let contents = Bytes::from(std::mem::take(&mut self.contents));
+        Batch::decode(&contents).filter(|_| digest(&contents) == checksum).map(Reply::Batch)
+    }
+}
+
+fn refusal(payload: &[u8]) -> Option<ApiError> {
+    let json = Some(payload).filter(|json| json.len() <= STREAM_REQUEST_BYTES_MAX)?;
+    let Error { code, err_code, description } = serde_json::from_slice::<Refusal>(json).ok()?.error;
+    Some(ApiError { code, err_code, description })
+}

@@ -1,0 +1,80 @@
+//! Place of a copy in the history of its origin.
+
+use glocal_core::limits::RESUMPTIONS_MAX;
+use serde::{Deserialize, Serialize};
+
+use super::{VERSION, digest, list, open};
+use crate::codec::Write;
+
+/// Place of a copy in the history of its origin. The copy stores it, and sends it back.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Position {
+    /// Last sequence that the copy needs no more. A start sequence can put it ahead of the stream.
+    pub(crate) through: u64,
+    /// Number that tells the stream from others of its name.
+    pub(crate) stream: u64,
+    /// Latest lives of the stream, oldest first, each up to the last sequence that the copy has of it.
+    pub(crate) lives: Vec<Life>,
+    pub(crate) tally: Tally,
+    pub(crate) report: Report,
+}
+
+/// History of a stream up to a sequence, as one run of its keeper has known it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Life {
+    pub(crate) id: u64,
+    pub(crate) end: u64,
+}
+
+/// Number of matching messages that a copy has got or missed, as one consumer counts them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Tally {
+    /// Number that tells the count from those of earlier consumers.
+    pub(crate) id: u64,
+    pub(crate) messages: u64,
+}
+
+/// Latest report of deletions of which a mirror has got a part.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Report {
+    pub(crate) id: u64,
+    pub(crate) is_partial: bool,
+}
+
+impl Position {
+    /// Returns the last sequence of the origin that the copy has passed.
+    #[must_use]
+    pub const fn through(&self) -> u64 {
+        self.through
+    }
+
+    /// Returns the encoding, which has a version and is never empty.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = vec![VERSION];
+        out.number(self.through).number(self.stream).number(self.tally.id).number(self.tally.messages);
+        out.number(self.report.id).number(self.report.is_partial.into()).number(self.lives.len() as u64);
+        for life in &self.lives {
+            out.number(life.id).number(life.end);
+        }
+        out
+    }
+
+    /// Decodes a position. Returns `None` if it is malformed.
+    #[must_use]
+    pub fn decode(encoded: &[u8]) -> Option<Self> {
+        let mut read = open(encoded)?;
+        // The bound keeps sums of sequences from overflowing.
+        let through = read.number().filter(|seq| *seq < 1 << 62)?;
+        let stream = read.number()?;
+        let tally = Tally { id: read.number()?, messages: read.number()? };
+        let report = Report { id: read.number()?, is_partial: read.number()? != 0 };
+        let lives = list(&mut read, RESUMPTIONS_MAX, |read| Some(Life { id: read.number()?, end: read.number()? }))?;
+        read.is_over().then_some(Self { through, stream, lives, tally, report })
+    }
+
+    /// Returns the number by which a batch names the position before it.
+    pub(crate) fn mark(position: Option<&Self>) -> u64 {
+        position.map_or(0, |position| digest(&position.encode()))
+    }
+}

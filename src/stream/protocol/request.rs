@@ -1,0 +1,132 @@
+//! Requests of a copy.
+
+use glocal_core::jetstream::is_name;
+use glocal_core::limits::{CONFIG_FILTERS_MAX, COPY_CREATOR_BYTES_MAX, RAW_BYTES_MAX};
+use serde::{Deserialize, Serialize};
+
+use super::{Position, VERSION, list, open, write_position};
+use crate::codec::{Read, Write};
+
+/// Request of a copy to its origin.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Request {
+    /// Purpose.
+    pub want: Want,
+    /// Store of the copy: the name of its site, or `home`.
+    pub store: String,
+    /// Name of the stream that copies.
+    pub stream: String,
+    /// Time at which that stream was created. The origin deletes the consumers of earlier streams with the same name and store.
+    pub created_ns: u64,
+    /// Number that tells the copy from the other sources of its stream. It stays the same for the life of the copy.
+    pub copy: u64,
+    /// Number of the run.
+    pub number: u64,
+    /// Upper bound for the origin's window in bytes, or 0 for none. Even the smallest window admits one batch.
+    pub window_bytes: u64,
+    /// Name of the agent that has created the copy, see [`crate::keeper::Rights::of_agent`].
+    pub creator: String,
+    /// Kind of the copy.
+    pub mode: Mode,
+    /// Subjects to copy, which must not overlap. An empty list means all.
+    pub filters: Vec<String>,
+    /// First message to copy.
+    pub start: Start,
+    /// Committed position, or `None` before the first batch.
+    pub position: Option<Position>,
+}
+
+/// Purpose of a request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Want {
+    /// The messages after the position.
+    #[default]
+    Messages,
+    /// The end of the copy. Only `store`, `stream` and `copy` count.
+    End,
+}
+
+/// Kind of a copy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Mode {
+    /// A source, which goes on after a restart.
+    #[default]
+    Source,
+    /// A mirror that keeps the messages which its origin deletes.
+    Mirror,
+    /// A mirror of a bucket or object store, which repeats all deletions of its origin.
+    Bucket,
+}
+
+/// First message of a copy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Start {
+    /// The first message of the origin.
+    #[default]
+    First,
+    /// The message with this sequence.
+    Sequence(u64),
+    /// The first message from this time on, in nanoseconds since 1970, or else the next new one.
+    Time(u64),
+}
+
+impl Request {
+    /// Returns the payload of the request.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let (start, from) = match self.start {
+            Start::First => (0, 0),
+            Start::Sequence(seq) => (1, seq),
+            Start::Time(ns) => (2, ns),
+        };
+        let mut out = vec![VERSION];
+        out.number(self.want as u64).bytes(self.store.as_bytes()).bytes(self.stream.as_bytes());
+        out.number(self.created_ns).number(self.copy).number(self.number).number(self.window_bytes);
+ out.bytes(self.creator.as_bytes());
+        out.number(self.mode as u64).number(start).number(from).number(self.filters.len() as u64);
+        for filter in &self.filters {
+            out.bytes(filter.as_bytes());
+        }
+        write_position(&mut out, self.position.as_ref());
+        out
+    }
+
+    /// Decodes a request. Returns `None` if it is malformed, exceeds a limit, or has an unknown version.
+    #[must_use]
+    pub fn decode(payload: &[u8]) -> Option<Self> {
+        let mut read = open(payload)?;
+        let request = Self {
+            want: choice(&mut read, &[Want::Messages, Want::End])?,
+            store: read.text().filter(|name| is_name(name))?.to_owned(),
+            stream: read.text().filter(|name| is_name(name))?.to_owned(),
+            created_ns: read.number()?,
+            copy: read.number()?,
+            number: read.number()?,
+            window_bytes: read.number()?,
+            creator: text(&mut read, COPY_CREATOR_BYTES_MAX)?,
+            mode: choice(&mut read, &[Mode::Source, Mode::Mirror, Mode::Bucket])?,
+            start: match (read.number()?, read.number()?) {
+                (0, _) => Start::First,
+                (1, seq) => Start::Sequence(seq),
+                (2, ns) => Start::Time(ns),
+                _ => return None,
+            },
+            filters: list(&mut read, CONFIG_FILTERS_MAX, |read| text(read, RAW_BYTES_MAX))?,
+            position: match read.bytes()? {
+                [] => None,
+                encoded => Some(Position::decode(encoded)?),
+            },
+        };
+        read.is_over().then_some(request)
+    }
+}
+
+/// Reads one of some values, by its index.
+pub(super) fn choice<T: Copy>(read: &mut Read<'_>, values: &[T]) -> Option<T> {
+    values.get(usize::try_from(read.number()?).ok()?).copied()
+}
+
+pub(super) fn text(read: &mut Read<'_>, bytes_max: usize) -> Option<String> {
+    read.text().filter(|text| text.len() <= bytes_max).map(str::to_owned)
+}
