@@ -24,6 +24,7 @@
 //! | delivering it | `routes`, `pending`, `pull`, `deliver`, `push`, `listeners`, `flow` |
 //! | finishing it | `acknowledge`, `dead`, `retention` |
 //! | reading without a consumer | `get`, `batch`, `latest`, `held_gets` |
+//! | serving sources and mirrors; the name of a site | `origin`, `domain` |
 //! | searches | `walk`, `search`, `count`, `spans` |
 //! | time | `expiry`, `overdue`, `schedule`, `schedule_list`, `jumps` |
 //! | rights, limits and figures | `reach`, `budget`, `usage`, `survey` |
@@ -57,6 +58,7 @@ mod count;
 mod damage;
 mod dead;
 mod deliver;
+mod domain;
 mod duplicates;
 mod expiry;
 mod flow;
@@ -70,6 +72,7 @@ mod latest;
 mod listeners;
 mod messages;
 mod operation;
+mod origin;
 mod overdue;
 mod owner;
 mod patch;
@@ -104,6 +107,7 @@ use budget::Budget;
 use cache::Cache;
 use catalog::Catalog;
 use damage::Rebuild;
+pub use domain::Sites;
 use flow::Flow;
 pub use glocal_core::delivery::replies::Address;
 use held_gets::HeldGets;
@@ -187,6 +191,7 @@ struct Requests {
 #[derive(Debug)]
 pub(crate) struct Keeper {
     pub(crate) quota: Quota,
+    pub(crate) sites: Sites,
     /// Limit for [`Self::memory_bytes`]. Cached rows and finished deliveries may each take a part of this size in addition.
     pub(crate) memory_bytes_max: u64,
     /// True if no message may be stored, because the disk is full.
@@ -228,6 +233,7 @@ impl Keeper {
     pub(crate) fn new(quota: Quota, secret: u128) -> Self {
         Self {
             quota,
+            sites: Sites::default(),
             memory_bytes_max: u64::MAX,
             is_full: false,
             undecided_since: None,
@@ -345,6 +351,7 @@ impl Keeper {
                 self.control_flow(operation);
                 Ok(Progress::Done(()))
             }
+            _ if self.refuse_unknown_site(operation) => Ok(Progress::Done(())),
             _ => self.publish(operation),
         };
 

@@ -96,6 +96,17 @@ pub use request::{Mode, Request, Start, Want};
 /// First byte of requests, parts of batches, and stored positions. No JSON begins with it.
 const VERSION: u8 = 1;
 
+/// Returns the name of a copy's consumer: `copy-<store>-<stream>-<number>`. Long names are cut, so the number depends on them, too.
+#[must_use]
+pub fn consumer_name(store: &str, stream: &str, copy: u64) -> String {
+    const SHOWN_BYTES: usize = 100;
+    let cut = |name: &str| -> String {
+        name.char_indices().take_while(|(index, _)| *index < SHOWN_BYTES).map(|(_, c)| c).collect()
+    };
+    let number = digest(format!("{store} {stream} {copy}").as_bytes()) >> 32;
+    format!("copy-{}-{}-{number:08x}", cut(store), cut(stream))
+}
+
 /// Returns a reader for the rest of an encoding, if that has the known version.
 fn open(encoded: &[u8]) -> Option<Read<'_>> {
     encoded.strip_prefix(&[VERSION]).map(Read)
@@ -108,7 +119,7 @@ fn list<'a, T>(read: &mut Read<'a>, max: usize, mut item: impl FnMut(&mut Read<'
 }
 
 /// Returns a checksum. It tells values apart, and is no protection against a forger.
-pub(crate) fn digest(bytes: &[u8]) -> u64 {
+fn digest(bytes: &[u8]) -> u64 {
     siphasher::sip::SipHasher13::new().hash(bytes)
 }
 

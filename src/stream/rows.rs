@@ -12,6 +12,7 @@ use crate::clock::Clock;
 use crate::codec::{Read, Write, unzigzag, zigzag};
 use crate::config::{ConsumerConfig, StreamConfig};
 use crate::key::Key;
+use crate::protocol::{Life, Mode};
 
 /// Number of sequences in a row of the index.
 pub(crate) const INDEX_BLOCK: u64 = 64;
@@ -83,6 +84,9 @@ pub(crate) struct StreamRow {
     /// Latest places at which the stream went on after its rows were read, oldest first.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     pub(crate) resumed: Box<[Resumption]>,
+    /// True if a copy has asked for this stream of a site. Until then, the stream deletes nothing for lack of interest.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) was_copied: bool,
 }
 
 /// First sequence of a stream after a start or an import, with its time.
@@ -112,6 +116,39 @@ impl Summarized {
 pub(crate) struct ConsumerRow {
     pub(crate) config: ConsumerConfig,
     pub(crate) created_ns: u64,
+    /// Source or mirror to which the consumer belongs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) copy: Option<Box<CopyRow>>,
+}
+
+/// State of an origin for one copy, besides the position of its consumer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CopyRow {
+    /// Store, name and time of creation of the stream that copies.
+    pub(crate) store: String,
+    pub(crate) stream: String,
+    pub(crate) created_ns: u64,
+    pub(crate) mode: Mode,
+    /// Number that tells the consumer's count of messages from earlier ones.
+    pub(crate) tally: u64,
+    /// Life of the origin in which the last batch was made.
+    pub(crate) served: u64,
+    /// Earlier lives in which the copy may stand. The first one is forgotten first.
+    pub(crate) lives: Vec<Life>,
+    pub(crate) deletions: Deletions,
+}
+
+/// Ranges of sequences, as first and last, that contain the deletions which the mirror of a bucket may lack.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Deletions {
+    /// Ranges for the next report, in order.
+    pub(crate) noted: Vec<(u64, u64)>,
+    /// Ranges of the open report, if there is one.
+    pub(crate) reported: Vec<(u64, u64)>,
+    /// Number of the latest report.
+    pub(crate) report: u64,
+    /// Number of the last report that the mirror has confirmed.
+    pub(crate) confirmed: u64,
 }
 
 numbers! {
@@ -149,7 +186,8 @@ numbers! {
         looked: u64,
         /// Number of messages after `looked` that match. A row of pending messages overrides the stored value.
         pending: u64,
-        /// Number of the last delivery. Without acknowledgements, deliveries are counted from 1.
+        /// Number of the last delivery. Without acknowledgements, deliveries are counted from 1. For a copy, it is the number of
+        /// matching messages that were confirmed or deleted.
         delivery: u64,
         /// Highest sequence that was delivered.
         delivered: u64,

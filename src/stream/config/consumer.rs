@@ -341,6 +341,14 @@ impl ConsumerConfig {
         parse_filters(&texts, ApiError::filters_overlap)
     }
 
+    /// Parses the filters of a consumer that has no configuration yet.
+    ///
+    /// # Errors
+    /// Filters that overlap or are malformed.
+    pub(crate) fn parse_filters(texts: &[String]) -> Result<Vec<RawFilter>, ApiError> {
+        parse_filters(texts, ApiError::filters_overlap)
+    }
+
     /// Returns the filter for the subject of a request, if the configuration has exactly one.
     pub(crate) fn filter_text(&self) -> &str {
         match (self.filter_subject.as_str(), self.filter_subjects.as_slice()) {

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use glocal_core::jetstream::StatusLine;
 use glocal_core::limits::{FINISHED_DELIVERIES_MAX, ROW_CACHE_MS};
+use glocal_core::site::{Addressed, home_form};
 
 use serde::Deserialize;
 
@@ -128,13 +129,18 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
-    /// Reads `$JS.ACK.<stream>.<consumer>.<deliveries>.<sequence>.<delivery number>.<time>.<pending>`.
+    /// Reads `$JS.ACK.<stream>.<consumer>.<deliveries>.<sequence>.<delivery number>.<time>.<pending>`, or its form for this store.
     pub(super) fn delivery(&self, subject: &str) -> Option<Delivery> {
+        // Another store may have a consumer with the same names.
+        if Addressed::parse(subject).is_some_and(|addressed| addressed.store != self.store_name()) {
+            return None;
+        }
+        let subject = home_form(subject);
         // The tenth token is empty if the subject has no more than nine.
         let mut tokens = subject.split('.');
         let tokens: [&str; 10] = std::array::from_fn(|_| tokens.next().unwrap_or_default());
         let ["$JS", "ACK", stream, consumer, _, seq, number, _, _, ""] = tokens else { return None };
-        let id = self.catalog.consumer_id(stream, consumer).ok()?;
+        let id = self.catalog.consumer_id(stream, consumer).ok().filter(|id| !self.is_of_copy(*id))?;
         let seq = seq.parse().ok()?;
         let number = number.parse().ok()?;
         let open = self.catalog.consumer(id).ok()?.open().get(&seq).copied();

@@ -49,7 +49,7 @@ impl Keeper {
             "deliveries": open.deliveries,
         });
 
-        let payload = merged(facts, details).to_string();
+        let payload = merged(merged(facts, details), json!({ "domain": self.site() })).to_string();
         self.cache.cost += payload.len() as u64;
         let target = Target::Subject(format!("$JS.EVENT.ADVISORY.CONSUMER.{token}.{stream}.{consumer}"));
         self.output.answers.push(Answer::new(target, payload));

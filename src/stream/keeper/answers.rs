@@ -147,7 +147,7 @@ impl Keeper {
 }
 
 /// Returns an error as answers have it. Clients fail on any further key.
-fn error_json(ApiError { code, err_code, description }: &ApiError) -> Value {
+pub(super) fn error_json(ApiError { code, err_code, description }: &ApiError) -> Value {
     json!({ "code": code, "err_code": err_code, "description": description })
 }
 

@@ -1,6 +1,7 @@
 //! Requests of the JetStream API: their subjects, and the checks that all of them share.
 
 use glocal_core::jetstream::ApiError;
+use glocal_core::site::COPY_PREFIX;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -27,6 +28,9 @@ pub(super) struct Query {
 impl Keeper {
     /// Answers a request. `request` is the subject after `$JS.API.`.
     pub(super) fn request(&mut self, request: &str, operation: &Operation) -> Result<Progress, StepError> {
+        if let Some(origin) = operation.subject.strip_prefix(COPY_PREFIX) {
+            return self.serve_copy(origin, operation);
+        }
         if !operation.rights.is_own() {
             return Err(ApiError::not_permitted().into());
         }

@@ -8,6 +8,7 @@ use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
 
 use super::latest::Chosen;
+use super::origin::Run;
 use super::pull::Pulls;
 use super::survey::Surveyed;
 use super::{Cache, ConsumerId};
@@ -32,6 +33,8 @@ pub(super) struct Consumer {
     pub(super) inherited: u64,
     pub(super) phases: Phases,
     pub(super) pulls: Pulls,
+    /// Batches for the copy to which the consumer belongs, while that copy asks.
+    pub(super) run: Option<Box<Run>>,
     /// Time of the last pull, delivery or acknowledgement.
     pub(super) used_at: Time,
     /// Last delivery number before the consumer was created, moved or loaded. Names and sequences can repeat, but these
@@ -97,6 +100,7 @@ impl Consumer {
             inherited: 0,
             phases: Phases::default(),
             pulls: Pulls::default(),
+            run: None,
             used_at,
             late_floor: 0,
             late_at: None,
@@ -134,6 +138,11 @@ impl Consumer {
     /// Returns the number of messages that were delivered, and are neither done nor dead.
     pub(super) fn unacknowledged(&self) -> u64 {
         (self.open.len() - self.phases.dead.len()) as u64 - self.phases.undelivered
+    }
+
+    /// Returns the number of waiting pulls or listeners. The request of a copy counts as one.
+    pub(super) fn waiting(&self) -> usize {
+        self.pulls.queue.len() + usize::from(self.run.is_some())
     }
 
     /// Returns the first open message that is not dead.

@@ -63,6 +63,9 @@ impl Keeper {
         }
 
         self.check_reader(id, operation)?;
+        if action != "DELETE" && action != "DEAD" {
+            self.check_not_of_copy(id)?;
+        }
         let answer = match action {
             "DELETE" => {
                 self.delete_consumer(id)?;
@@ -96,6 +99,7 @@ impl Keeper {
         let mut replaced = config.replaced(&request.config);
         let id = match self.catalog.consumer_id(name, &config.name) {
             Ok(id) => {
+                self.check_not_of_copy(id)?;
                 let old = &self.catalog.consumer(id)?.row.config;
                 // A worker that creates its consumer at every start must not end a pause.
                 if config.pause_ns() > self.clock.ns && config.pause_ns() != old.pause_ns() {
@@ -184,7 +188,7 @@ impl Keeper {
     }
 
     /// Checks the filters of a consumer against those of the stream's other consumers. `own` is `None` for a new consumer.
-    fn check_siblings(
+    pub(super) fn check_siblings(
         &mut self,
         stream: StreamId,
         own: Option<ConsumerId>,
@@ -255,7 +259,8 @@ impl Keeper {
         let number =
             if is_transient { self.catalog.next_transient_number(stream) } else { self.catalog.next_number()? };
         let id = ConsumerId { stream, number };
-        let mut consumer = Consumer::new(id, ConsumerRow { config, created_ns: self.clock.ns }, filters, self.now);
+        let row = ConsumerRow { config, created_ns: self.clock.ns, copy: None };
+        let mut consumer = Consumer::new(id, row, filters, self.now);
         consumer.is_transient = is_transient;
         consumer.restart(looked, pending, &mut self.cache);
         if let Some(latest) = self.job().latest.take() {
@@ -357,7 +362,7 @@ impl Keeper {
         Ok(Progress::Done(passed))
     }
 
-    fn put_consumer(&mut self, consumer: Consumer) {
+    pub(super) fn put_consumer(&mut self, consumer: Consumer) {
         consumer.touch(Kind::Consumer, 0, &mut self.cache);
         self.agenda.wake(Owner::Consumer(consumer.id), self.now);
         self.catalog.insert_consumer(consumer);
@@ -379,6 +384,9 @@ impl Keeper {
         let mut consumer = self.catalog.remove_consumer(id)?;
         for pull in &consumer.pulls.queue {
             self.output.answers.push(pull.end(StatusLine::ConsumerDeleted));
+        }
+        if let Some(run) = &consumer.run {
+            self.output.answers.extend(run.interruption(self.quota.payload_bytes));
         }
 
         // The commit deletes each touched row for which the catalog has no consumer.
@@ -472,7 +480,7 @@ impl Keeper {
             "ack_floor": ack_floor,
             "num_ack_pending": consumer.unacknowledged(),
             "num_redelivered": consumer.phases.redelivered,
-            "num_waiting": if config.is_push() { 0 } else { consumer.pulls.queue.len() },
+            "num_waiting": if config.is_push() { 0 } else { consumer.waiting() },
             "num_pending": consumer.pending(),
             "ts": text_of(self.clock.ns),
         });

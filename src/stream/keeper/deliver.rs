@@ -39,6 +39,9 @@ struct Candidate {
 impl Keeper {
     /// Makes one step of a consumer's work. When all is done, returns the time of the next work.
     pub(super) fn maintain_consumer(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
+        if self.is_of_copy(id) {
+            return self.maintain_copy(id);
+        }
         let now = self.now;
         let Ok(consumer) = self.catalog.consumer_mut(id) else { return Ok(Progress::Done(None)) };
         // A pull counts as use until its end, so this comes before the expiry.
@@ -244,7 +247,6 @@ impl Keeper {
         // Without acknowledgements, the delivery finishes the message. The rows for that are read before the first change.
         let is_deleted = !acknowledges && self.prepare_finish(id, seq)?;
 
-        let stream = self.catalog.stream(id.stream)?;
         let consumer = self.catalog.consumer(id)?;
         let Some(pull) = consumer.pulls.queue.front() else { return Ok(()) };
         check_subject(&*pull.rights, &message.subject)?;
@@ -257,10 +259,12 @@ impl Keeper {
         // A number that can be acknowledged must never repeat in the tenant, see `Consumer::late_floor`.
         let delivery = 1 + if acknowledges { self.catalog.tenant.delivery } else { consumer.position.delivery };
         let pending = if open.deliveries == 0 { consumer.pending() - 1 } else { consumer.pending() };
-        let stream = &stream.row.config.name;
+        let stream = &self.catalog.stream(id.stream)?.row.config.name;
         let name = &consumer.row.config.name;
         let mut reply = String::with_capacity(stream.len() + name.len() + 72);
         let _ = write!(reply, "$JS.ACK.{stream}.{name}.{deliveries}.{seq}.{delivery}.{}.{pending}", message.ns);
+        // The ordered consumers of nats-py read only the short form, and acknowledge nothing.
+        let reply = if acknowledges { self.own_form(reply) } else { reply };
         let bytes = (message.subject.len() + reply.len() + message.headers.len() + message.payload.len()) as u64;
         if pull.bytes.is_some_and(|left| bytes > left) {
             return self.end_pull(id, false, |pull| pull.end(StatusLine::MaxBytes));

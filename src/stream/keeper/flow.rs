@@ -197,6 +197,8 @@ impl Keeper {
         }
 
         for consumer in self.catalog.consumers.values_mut() {
+            // A copy asks again when it has a new route, or after a silence.
+            consumer.run.take_if(|run| lost.contains(&run.to.origin) || gone.contains(&run.to));
             let before = consumer.pulls.queue.len();
             let is_push = consumer.row.config.is_push();
             consumer.pulls.queue.retain(|pull| {

@@ -186,6 +186,7 @@ impl Keeper {
         tenant.bytes = tenant.bytes.saturating_sub(old.bytes);
 
         for consumer in self.catalog.consumers_of_mut(stream) {
+            consumer.note_cleared(old.first, old.last, &mut self.cache);
             // A consumer with a start sequence can be ahead of its stream, and must stay there.
             consumer.restart(old.last.max(consumer.position.looked), Pending::default(), &mut self.cache);
             self.agenda.wake(Owner::Consumer(consumer.id), self.now);

@@ -121,9 +121,9 @@ impl Operation {
         self.subject.starts_with(FLOW_PREFIX)
     }
 
-    /// Returns true for a request of the API. Pulls do not count.
+    /// Returns true for a request of the API. Pulls and the requests of copies do not count.
     pub(super) fn is_request(&self) -> bool {
-        !self.is_publish() && self.can_be_refused()
+        !self.is_publish() && !self.is_copy() && self.can_be_refused()
     }
 
     /// Returns true if clients understand an error as the answer. They do not for acknowledgements and pulls.

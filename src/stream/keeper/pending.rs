@@ -25,7 +25,7 @@ impl Keeper {
             self.cache.visit(2);
             if seq > consumer.position.looked {
                 consumer.add_pending(seq, &mut self.cache);
-                if !consumer.pulls.queue.is_empty() {
+                if consumer.note_stored(seq) || !consumer.pulls.queue.is_empty() {
                     self.agenda.wake(Owner::Consumer(id), self.now);
                 }
             }
@@ -42,6 +42,9 @@ impl Keeper {
         for (id, is_match) in matching.chain(heirs) {
             let Some(consumer) = self.catalog.consumers.get_mut(&id) else { continue };
             self.cache.visit(2);
+            if consumer.note_deleted(entry.seq, &mut self.cache) {
+                self.agenda.wake(Owner::Consumer(id), self.now);
+            }
             if is_match && entry.seq > consumer.position.looked {
                 consumer.remove_pending(&mut self.cache);
                 if entry.seq == consumer.next_match && consumer.position.pending > 0 && !consumer.filters.is_empty() {

@@ -243,7 +243,7 @@ impl Keeper {
     /// Forgets everything except waiting pulls and listeners, so that the next steps begin with the stored rows.
     ///
     /// `lost` are answers of a failed commit. A pull that has lost an answer cannot count its messages any more. It ends with a
-    /// status after which clients pull again. Returns these statuses.
+    /// status after which clients pull again. Returns these statuses, and the batches that make copies ask again.
     pub(crate) fn reset(&mut self, lost: Vec<Answer>) -> Vec<Answer> {
         let revisions = match &mut self.opening {
             Some(opening) => std::mem::take(&mut opening.revisions),
@@ -251,6 +251,7 @@ impl Keeper {
         };
         let old = std::mem::replace(self, Self::new(self.quota, self.catalog.secret()));
         self.opening.get_or_insert_default().revisions = revisions;
+        self.sites = old.sites;
         self.clock = old.clock;
         self.budget = old.budget;
         self.flow = old.flow;
@@ -275,6 +276,8 @@ impl Keeper {
             }
         }
 
+        let runs = old.catalog.consumers.values().filter_map(|consumer| consumer.run.as_ref());
+        let interruptions: Vec<_> = runs.flat_map(|run| run.interruption(self.quota.payload_bytes)).collect();
         let mut pulls = match old.opening {
             // The keeper has not opened since the last reset, so no consumer has got its pulls back.
             Some(opening) => opening.pulls,
@@ -288,7 +291,11 @@ impl Keeper {
             pulls.wakes_at = Some(Time::IMMEDIATELY);
         }
         self.opening.get_or_insert_default().pulls = pulls;
-        ended.into_iter().map(|to| Answer::status(to, StatusLine::LeadershipChange.line())).collect()
+        ended
+            .into_iter()
+            .map(|to| Answer::status(to, StatusLine::LeadershipChange.line()))
+            .chain(interruptions)
+            .collect()
     }
 
     /// Resets the keeper, and ends all pulls. Returns their statuses.

@@ -38,6 +38,8 @@ const SUPPORTED: [&str; 9] = [
 #[derive(Serialize)]
 struct Confirmation<'s> {
     stream: &'s str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    domain: Option<&'s str>,
     seq: u64,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     duplicate: bool,
@@ -167,7 +169,7 @@ impl Keeper {
         if !config.no_ack
             && let Some(to) = operation.reply.clone()
         {
-            let confirmation = Confirmation { stream: &config.name, seq, duplicate };
+            let confirmation = Confirmation { stream: &config.name, domain: self.site(), seq, duplicate };
             self.output.answers.push(Answer::plain(to, confirmation.encode()));
         }
         Ok(())

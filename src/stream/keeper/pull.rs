@@ -108,6 +108,10 @@ impl Keeper {
             self.output.answers.push(Answer::status(to, StatusLine::PushBased.line()));
             return Ok(());
         }
+        if self.is_of_copy(id) {
+            self.output.answers.push(Answer::status(to, "409 Consumer belongs to a source or mirror"));
+            return Ok(());
+        }
         if self.check_reader(id, operation).is_err() {
             self.output.answers.push(Answer::status(to, StatusLine::PermissionDenied.line()));
             return Ok(());

@@ -8,6 +8,7 @@
 use glocal_core::home::FLOW_PREFIX;
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{UNANSWERED_BYTES_MAX, UNANSWERED_BYTES_MIN};
+use glocal_core::site::home_form;
 use glocal_core::time::Time;
 
 use super::budget::{Amount, Work};
@@ -111,10 +112,10 @@ impl Keeper {
             return Ok(());
         }
         let stream = &self.catalog.stream(id.stream)?.row.config.name;
-        let reply = format!(
+        let reply = self.own_form(format!(
             "{FLOW_PREFIX}{stream}.{}.{}-{}",
             consumer.row.config.name, consumer.position.delivery, signals.answers
-        );
+        ));
         let request = Request { reply: reply.clone(), bytes: signals.unanswered_bytes };
         self.tell_listeners(id, "100 FlowControl Request", &reply)?;
         self.catalog.consumer_mut(id)?.pulls.signals.request = Some(request);
@@ -128,7 +129,7 @@ impl Keeper {
         // The token can be guessed.
         self.check_reader(id, operation)?;
         let signals = &mut self.catalog.consumer_mut(id)?.pulls.signals;
-        let Some(request) = signals.request.take_if(|request| *request.reply == *operation.subject) else {
+        let Some(request) = signals.request.take_if(|request| home_form(&request.reply) == *operation.subject) else {
             return Ok(());
         };
         signals.unanswered_bytes -= request.bytes;

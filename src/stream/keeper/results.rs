@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use glocal_core::headers::Headers;
 use glocal_core::home::{ACK_PREFIX, ACKS_HEADER};
-use glocal_core::jetstream::ApiError;
+use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::PUBLISH_ACKS_MAX;
 
 use super::answers::rewrite;
@@ -59,6 +59,9 @@ impl Keeper {
             let name = literal(&subject).filter(|_| subject.starts_with(ACK_PREFIX));
             if !operation.rights.may_write(name.ok_or_else(ApiError::no_acknowledgement)?) {
                 return Err(ApiError::not_permitted().into());
+            }
+            if !self.is_own_form(&subject) {
+                return Err(other_store(self.store_name()).into());
             }
             self.add_result(&mut results, subject, operation)?;
         }
@@ -159,6 +162,14 @@ impl Keeper {
         }
         Ok(())
     }
+}
+
+fn other_store(own: &str) -> ApiError {
+    let reason = format!(
+        "'{ACKS_HEADER}' names a delivery of another store than '{own}', so nothing was stored: \
+         publish the result at the store of its job, or acknowledge the job afterwards"
+    );
+    ApiError::new(ErrorKind::BadRequest, reason)
 }
 
 /// Returns the result of a read, or adds its missing rows to a list.

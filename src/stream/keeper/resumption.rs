@@ -29,6 +29,7 @@ pub(super) struct Revisions {
 impl Keeper {
     /// Notes that a stream goes on with its next sequence.
     pub(super) fn resume(&mut self, id: StreamId) -> Result<(), ApiError> {
+        self.end_life(id)?;
         let stream = self.catalog.stream_mut(id)?;
         let new = Resumption { seq: stream.state.last + 1, ns: self.clock.ns };
         let forgotten = (stream.row.resumed.len() + 1).saturating_sub(RESUMPTIONS_MAX);

@@ -145,9 +145,9 @@ impl Keeper {
         Ok(())
     }
 
-    /// Returns true if a message has a schedule, or if a consumer other than `except` has not finished it.
+    /// Returns true if a message has a schedule or awaits the first copy, or if a consumer other than `except` has not finished it.
     fn is_needed(&mut self, stream: StreamId, except: Option<ConsumerId>, entry: &Entry) -> Result<bool, StepError> {
-        Ok(self.is_schedule(stream, entry)? || self.is_unfinished(stream, except, entry))
+        Ok(self.awaits_copy(stream)? || self.is_schedule(stream, entry)? || self.is_unfinished(stream, except, entry))
     }
 
     /// Returns true if the stream deletes a message when this consumer finishes it. Reads the rows for the deletion.

@@ -58,6 +58,7 @@ impl Keeper {
             is_deleted: false,
             summarized: Summarized::default(),
             resumed: Box::default(),
+            was_copied: false,
         };
         let state = StateRow { first, last: first - 1, ..StateRow::default() };
         self.put_stream(stream_id, Stream::new(row, filters.into(), state));

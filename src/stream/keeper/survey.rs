@@ -152,7 +152,7 @@ impl Consumer {
             pending: self.pending(),
             unacknowledged: self.unacknowledged(),
             dead: self.phases.dead.len() as u64 + self.letters,
-            pulls: self.pulls.queue.len() as u64,
+            pulls: self.waiting() as u64,
             waiting_ms: 0,
             state: self.state_at_rest(now, clock_ns),
         };

@@ -135,7 +135,7 @@ impl Keeper {
     pub(super) fn account_info(&self) -> Value {
         let usage = self.add_to(Totals::default());
         let quota = &self.quota;
-        json!({
+        let info = json!({
             "memory": 0, "storage": usage.bytes, "reserved_memory": 0, "reserved_storage": 0,
             "streams": usage.streams, "consumers": usage.consumers,
             "limits": {
@@ -144,7 +144,8 @@ impl Keeper {
                 "storage_max_stream_bytes": -1, "max_bytes_required": false,
             },
             "api": { "level": API_LEVEL, "total": self.requests.total, "errors": self.requests.refused },
-        })
+        });
+        merged(info, json!({ "domain": self.site() }))
     }
 
     pub(super) fn usage(&self) -> Value {

@@ -83,7 +83,7 @@ impl Request {
         let mut out = vec![VERSION];
         out.number(self.want as u64).bytes(self.store.as_bytes()).bytes(self.stream.as_bytes());
         out.number(self.created_ns).number(self.copy).number(self.number).number(self.window_bytes);
- out.bytes(self.creator.as_bytes());
+        out.bytes(self.creator.as_bytes());
         out.number(self.mode as u64).number(start).number(from).number(self.filters.len() as u64);
         for filter in &self.filters {
             out.bytes(filter.as_bytes());

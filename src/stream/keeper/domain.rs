@@ -1,0 +1,54 @@
+//! The name of a site in the answers of its store. NATS clients know it as a JetStream domain.
+//!
+//! The keeper gets all subjects in the form that they have at the home. The subjects that it gives to clients must lead back to it.
+
+use glocal_core::jetstream::ApiError;
+use glocal_core::name::SiteName;
+use glocal_core::site::{Addressed, site_form};
+
+use super::{Keeper, Operation};
+
+/// Place of a store among those of its tenant.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Sites {
+    /// Name of this store, or `None` for the home.
+    pub own: Option<SiteName>,
+    /// Names of all sites of the tenant.
+    pub all: Vec<SiteName>,
+}
+
+impl Keeper {
+    /// Returns the name of the site that the keeper serves, or `None` at the home.
+    pub(super) fn site(&self) -> Option<&str> {
+        self.sites.own.as_ref().map(SiteName::as_str)
+    }
+
+    /// Returns the name of the site, or `home`.
+    pub(super) fn store_name(&self) -> &str {
+        self.site().unwrap_or(SiteName::HOME)
+    }
+
+    /// Returns the form in which an acknowledgement or an answer to flow control reaches this store.
+    pub(super) fn own_form(&self, home_form: String) -> String {
+        match self.site() {
+            Some(site) => site_form(site, &home_form),
+            None => home_form,
+        }
+    }
+
+    /// Returns true if a subject that a client has got from some store leads to this one.
+    pub(super) fn is_own_form(&self, subject: &str) -> bool {
+        Addressed::parse(subject).map_or(SiteName::HOME, |addressed| addressed.store) == self.store_name()
+    }
+
+    /// Refuses an operation that still names a site: its broker knows no such site. Returns false for any other operation.
+    pub(super) fn refuse_unknown_site(&mut self, operation: &Operation) -> bool {
+        let Some(addressed) = Addressed::parse(&operation.subject) else { return false };
+        let error =
+            if operation.rights.is_own() { ApiError::unknown_site(addressed.store) } else { ApiError::not_permitted() };
+        let at_home = Operation { subject: addressed.home_form().into(), ..operation.clone() };
+        self.lost.refused += u64::from(at_home.is_publish() && at_home.reply.is_none());
+        self.output.answers.extend(at_home.refusal(&error, ""));
+        true
+    }
+}

@@ -1,0 +1,343 @@
+//! The origin's end of a copy. [`crate::protocol`] has the rules.
+//!
+//! A copy has a consumer without open messages. Its position is the last sequence that the copy has confirmed, so retention,
+//! quotas and lists treat it like any other consumer. Batches change no row: a *run* in memory knows what is under way.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | this one | takes a request, and finds or makes the consumer |
+//! | `history` | finds the place at which a copy continues |
+//! | `run` | state of a run, and its window |
+//! | `confirm` | moves the consumer over confirmed messages, and counts deleted ones |
+//! | `send` | fills and sends batches |
+//! | `deletions` | notes and reports deletions for the mirror of a bucket |
+
+use std::sync::Arc;
+
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::limits::FIRST_SEQUENCE_MAX;
+use glocal_core::name::RawFilter;
+use serde_json::json;
+
+use super::catalog::config_bytes;
+use super::consumer::Consumer;
+use super::search::check_filters;
+use super::{Address, ConsumerId, Keeper, Operation, Owner, Progress, Rights, StepError, StreamId, done};
+use crate::config::{ConsumerConfig, Retention, literal};
+use crate::key::Kind;
+use crate::protocol::{Batch, Mode, Position, Request, Start, Want, consumer_name};
+use crate::rows::{ConsumerRow, CopyRow, Deletions, Pending};
+
+mod confirm;
+mod deletions;
+mod history;
+mod run;
+mod send;
+
+use history::Continuation;
+pub(super) use run::Run;
+
+/// Request that has passed the checks of rights.
+struct Asked<'a> {
+    request: &'a Request,
+    stream: StreamId,
+    /// Name of the consumer.
+    name: &'a str,
+    filters: &'a [RawFilter],
+    to: &'a Address,
+    sender: &'a Arc<dyn Rights>,
+}
+
+impl Keeper {
+    /// Handles the request of a copy for the stream `origin`.
+    pub(super) fn serve_copy(&mut self, origin: &str, operation: &Operation) -> Result<Progress, StepError> {
+        if !operation.rights.is_store() {
+            return Err(ApiError::not_permitted().into());
+        }
+        let request = Request::decode(&operation.payload).ok_or_else(unreadable)?;
+        let name = consumer_name(&request.store, &request.stream, request.copy);
+        let existing = self.catalog.consumer_id(origin, &name).ok();
+        if request.want == Want::End {
+            if let Some(id) = existing.filter(|id| self.is_of_copy(*id)) {
+                self.catalog.consumer_mut(id)?.run = None;
+                self.delete_consumer(id)?;
+            }
+            return Ok(Progress::Done(()));
+        }
+
+        let Some(to) = &operation.reply else { return Ok(Progress::Done(())) };
+        let stream = self.catalog.stream_id(origin).map_err(|_| self.missing_origin(origin))?;
+        let filters = ConsumerConfig::parse_filters(&request.filters)?;
+        self.creator_rights(stream, &name, &filters, &request.creator, &*operation.rights)?;
+        if existing.is_some_and(|id| !self.is_of_copy(id)) {
+            return Err(ApiError::consumer_name_in_use().into());
+        }
+
+        let asked = Asked { request: &request, stream, name: &name, filters: &filters, to, sender: &operation.rights };
+        let fitting = existing.filter(|id| self.catalog.consumer(*id).is_ok_and(|consumer| asked.fits(consumer)));
+        if let Some(id) = fitting
+            && self.continue_run(id, &asked)?
+        {
+            return Ok(Progress::Done(()));
+        }
+        self.open_run(fitting, existing, &asked)
+    }
+
+    /// Returns true if a consumer belongs to a source or mirror.
+    pub(super) fn is_of_copy(&self, id: ConsumerId) -> bool {
+        self.catalog.consumer(id).is_ok_and(|consumer| consumer.row.copy.is_some())
+    }
+
+    /// Refuses a client's change of a consumer that belongs to a source or mirror.
+    pub(super) fn check_not_of_copy(&self, id: ConsumerId) -> Result<(), ApiError> {
+        let Some(copy) = &self.catalog.consumer(id)?.row.copy else { return Ok(()) };
+        Err(ApiError::consumer_config(format!(
+            "the consumer belongs to the copy in the stream '{}@{}': change that stream, or delete the consumer",
+            copy.stream, copy.store
+        )))
+    }
+
+    /// Returns true if a stream keeps messages without interest, because its first copy may still come.
+    pub(super) fn awaits_copy(&self, stream: StreamId) -> Result<bool, ApiError> {
+        Ok(self.site().is_some() && !self.catalog.stream(stream)?.row.was_copied)
+    }
+
+    fn missing_origin(&self, origin: &str) -> ApiError {
+        let description = format!("stream not found: '{origin}' does not exist at '{}'", self.store_name());
+        ApiError::new(ErrorKind::StreamNotFound, description)
+    }
+
+    /// Returns the present rights of a copy's creator, if they are enough for the consumer `name`.
+    fn creator_rights(
+        &mut self,
+        stream: StreamId,
+        name: &str,
+        filters: &[RawFilter],
+        creator: &str,
+        sender: &dyn Rights,
+    ) -> Result<Arc<dyn Rights>, ApiError> {
+        let stream = self.catalog.stream(stream)?;
+        let origin = &stream.row.config.name;
+        let filters = if filters.is_empty() { &*stream.filters } else { filters };
+        self.cache.visit(4 * (2 + filters.len()));
+        let rights = sender.of_agent(creator).ok_or_else(|| forbidden(creator, "use this tenant"))?;
+        check_filters(&*rights, filters).map_err(|_| forbidden(creator, "read all subjects that it copies"))?;
+        for (action, subject) in [
+            ("create a consumer", format!("$JS.API.CONSUMER.CREATE.{origin}.{name}")),
+            ("acknowledge messages", format!("$JS.ACK.{origin}.{name}.1.1.1.1.0")),
+        ] {
+            if !literal(&subject).is_some_and(|subject| rights.may_write(subject)) {
+                return Err(forbidden(creator, &format!("{action} of the stream '{origin}'")));
+            }
+        }
+        Ok(rights)
+    }
+
+    /// Takes a request as the confirmation of batches. Returns false if it belongs to no run.
+    fn continue_run(&mut self, id: ConsumerId, asked: &Asked<'_>) -> Result<bool, ApiError> {
+        let consumer = self.catalog.consumer_mut(id)?;
+        let run = consumer.run.as_mut().filter(|run| run.number == asked.request.number && run.to == *asked.to);
+        if !run.is_some_and(|run| run.renew(asked.request, asked.sender, self.now)) {
+            return Ok(false);
+        }
+        self.note_request(id, asked.request)?;
+        Ok(true)
+    }
+
+    /// Begins a run at the position of a request. `fitting` is the `existing` consumer, if that can serve the request.
+    fn open_run(
+        &mut self,
+        fitting: Option<ConsumerId>,
+        existing: Option<ConsumerId>,
+        asked: &Asked<'_>,
+    ) -> Result<Progress, StepError> {
+        let request = asked.request;
+        let mut from = self.continuation(asked.stream, fitting, request)?;
+        if from.restart.is_some() && request.mode != Mode::Source {
+            self.tell_restart(asked, from)?;
+            return Ok(Progress::Done(()));
+        }
+
+        // Each step repeats all checks, so other operations may run between the steps of the searches.
+        let job = self.job();
+        job.turn_to(Owner::Stream(asked.stream));
+        job.may_step_aside = true;
+        if from.is_new {
+            from.after = done!(self.start_of(asked, fitting)?);
+        }
+        let id = match fitting {
+            Some(id) => {
+                done!(self.move_back(id, from.after)?);
+                id
+            }
+            None => done!(self.add_copy(asked, existing, from.after)?),
+        };
+
+        let run = Run::new(request, asked.to.clone(), Arc::clone(asked.sender), from, self.now);
+        self.catalog.consumer_mut(id)?.run = Some(Box::new(run));
+        self.keep_life(id, from)?;
+        self.note_request(id, request)?;
+        Ok(Progress::Done(()))
+    }
+
+    fn note_request(&mut self, id: ConsumerId, request: &Request) -> Result<(), ApiError> {
+        let consumer = self.catalog.consumer_mut(id)?;
+        consumer.used_at = self.now;
+        if let Some(position) = &request.position {
+            consumer.confirm_report(position.report, &mut self.cache);
+        }
+        self.agenda.wake(Owner::Consumer(id), self.now);
+        Ok(())
+    }
+
+    /// Tells a mirror that it must begin again.
+    fn tell_restart(&mut self, asked: &Asked<'_>, from: Continuation) -> Result<(), ApiError> {
+        let position = asked.request.position.as_ref();
+        let notice = Batch {
+            number: asked.request.number,
+            previous: Position::mark(position),
+            // A mirror that stores this position gets the same notice again.
+            position: position.cloned().unwrap_or_default(),
+            restart: from.restart,
+            lag: self.state(asked.stream)?.messages,
+            ..Batch::default()
+        };
+        self.answer_copy(asked.to, &notice);
+        Ok(())
+    }
+
+    /// Returns the sequence after which a copy begins that has nothing of this stream.
+    fn start_of(&mut self, asked: &Asked<'_>, fitting: Option<ConsumerId>) -> Result<Progress<u64>, StepError> {
+        let Request { start, position, .. } = asked.request;
+        let stream = self.catalog.stream(asked.stream)?;
+        let last = stream.state.last;
+        // Nobody else could take the jobs before the start.
+        if *start != Start::First && stream.row.config.retention == Retention::WorkQueue {
+            let reason = "the copy of a work queue begins at its first message: remove the start sequence or time";
+            return Err(ApiError::new(ErrorKind::QueueDeliverAll, reason).into());
+        }
+        let after = match *start {
+            Start::Sequence(seq) if position.is_none() => seq.min(2 * FIRST_SEQUENCE_MAX).saturating_sub(1),
+            Start::Time(ns) => done!(self.find_first(asked.stream, 0, &[], ns)?).map_or(last, |seq| seq - 1),
+            Start::First | Start::Sequence(_) => 0,
+        };
+        // The messages since the first request count, even if the answer to that request was lost.
+        let consumer = fitting.and_then(|id| self.catalog.consumer(id).ok());
+        Ok(Progress::Done(consumer.map_or(after, |consumer| after.min(consumer.position.looked))))
+    }
+
+    /// Makes the consumer of a copy that has the messages up to the sequence `after`. It takes the place of `old`.
+    fn add_copy(
+        &mut self,
+        asked: &Asked<'_>,
+        old: Option<ConsumerId>,
+        after: u64,
+    ) -> Result<Progress<ConsumerId>, StepError> {
+        let stream = asked.stream;
+        let retention = self.catalog.stream(stream)?.row.config.retention;
+        // A stream with retention by interest must not be without a consumer for one step.
+        if retention != Retention::Interest {
+            self.delete_predecessors(asked, None)?;
+        }
+        if old.is_none() && self.catalog.consumers.len() >= self.quota.consumers as usize {
+            return Err(ApiError::too_many_consumers().into());
+        }
+        done!(self.check_siblings(stream, old, asked.filters)?);
+        let config = asked.config()?;
+        // A full disk is no reason to refuse: the copy may be the only way to empty it.
+        self.check_memory(config_bytes(&config))?;
+
+        // A work queue may still have jobs that the copy has stored. The run confirms them, unless the filters have changed.
+        let looked = if retention == Retention::WorkQueue && old.is_none() { 0 } else { after };
+        let pending = done!(self.count_after(stream, looked, asked.filters)?);
+        let id = ConsumerId { stream, number: self.catalog.next_number()? };
+        self.delete_predecessors(asked, old)?;
+        self.insert_copy(id, asked, config, looked, pending);
+
+        if self.awaits_copy(stream)? {
+            self.catalog.stream_mut(stream)?.row.was_copied = true;
+            self.cache.touch(stream.key(Kind::Stream, 0, 0));
+            if retention == Retention::Interest {
+                self.check_from(stream, self.state(stream)?.first)?;
+            }
+        }
+        Ok(Progress::Done(id))
+    }
+
+    fn insert_copy(&mut self, id: ConsumerId, asked: &Asked<'_>, config: ConsumerConfig, looked: u64, new: Pending) {
+        let Request { store, stream, created_ns, mode, .. } = asked.request;
+        let tally = self.fresh_id(id, 0);
+        let copy = CopyRow {
+            store: store.clone(),
+            stream: stream.clone(),
+            created_ns: *created_ns,
+            mode: *mode,
+            tally,
+            served: 0,
+            lives: Vec::new(),
+            deletions: Deletions { confirmed: tally, ..Deletions::default() },
+        };
+        let row = ConsumerRow { config, created_ns: self.clock.ns, copy: Some(Box::new(copy)) };
+        let mut consumer = Consumer::new(id, row, asked.filters.to_vec(), self.now);
+        consumer.restart(looked, new, &mut self.cache);
+        self.put_consumer(consumer);
+    }
+
+    /// Deletes the consumer `old`, and those of earlier streams with the name and store of the asking one.
+    fn delete_predecessors(&mut self, asked: &Asked<'_>, old: Option<ConsumerId>) -> Result<(), StepError> {
+        let Request { store, stream, created_ns, .. } = asked.request;
+        let is_earlier =
+            |copy: &CopyRow| copy.store == *store && copy.stream == *stream && copy.created_ns < *created_ns;
+        let mut ended = Vec::new();
+        for consumer in self.catalog.consumers_of(asked.stream) {
+            self.cache.visit(1);
+            let is_namesake = consumer.row.config.name == asked.name;
+            if Some(consumer.id) == old || (!is_namesake && consumer.row.copy.as_deref().is_some_and(is_earlier)) {
+                ended.push(consumer.id);
+            }
+        }
+        ended.into_iter().try_for_each(|id| self.delete_consumer(id))
+    }
+
+    /// Returns a number that follows `before`, and that the same rows do not give again after a restore.
+    fn fresh_id(&self, id: ConsumerId, before: u64) -> u64 {
+        self.catalog.hash(format!(" {} {} {before}", id.number, self.clock.ns)).high
+    }
+}
+
+impl Asked<'_> {
+    /// Returns true if a consumer was made for the copy as it is now.
+    fn fits(&self, consumer: &Consumer) -> bool {
+        let is_same = |copy: &CopyRow| copy.created_ns == self.request.created_ns && copy.mode == self.request.mode;
+        *consumer.filters == *self.filters && consumer.row.copy.as_deref().is_some_and(is_same)
+    }
+
+    /// Returns the configuration that clients see. It inherits no `inactive_threshold`, because a cut may last for any time.
+    fn config(&self) -> Result<ConsumerConfig, ApiError> {
+        let Request { store, stream, mode, filters, .. } = self.request;
+        let kind = if *mode == Mode::Source { "source" } else { "mirror" };
+        let settings = json!({
+            "durable_name": self.name,
+            "name": self.name,
+            "description": format!("{kind} of the stream {stream}@{store}"),
+            "ack_policy": "explicit",
+            "max_deliver": -1,
+            "filter_subjects": filters,
+            "metadata": { "glocal.copy": format!("{stream}@{store}") },
+        });
+        serde_json::from_value(settings).map_err(|error| ApiError::invalid_json(&error))
+    }
+}
+
+fn unreadable() -> ApiError {
+    ApiError::new(ErrorKind::BadRequest, "the origin cannot read the request of this copy: upgrade the origin's broker")
+}
+
+fn forbidden(creator: &str, action: &str) -> ApiError {
+    let creator: String = creator.chars().take(256).collect();
+    let reason = format!(
+        "permission denied: '{creator}' has created this copy, and may not {action}; \
+         grant that right, or let another agent update the stream"
+    );
+    ApiError::new(ErrorKind::NotPermitted, reason)
+}

@@ -1,0 +1,175 @@
+//! Position of a copy's consumer, and its count of messages.
+//!
+//! The consumer counts each matching message that stops being pending, because it was confirmed or deleted. With the pending ones,
+//! that gives the number of all matching messages so far. A position says how many of them the copy has got or missed. Those that
+//! are neither in this number nor still to be sent were missed since. So the origin needs no list of what it has sent.
+
+use std::sync::Arc;
+
+use glocal_core::jetstream::ApiError;
+
+use super::history::Continuation;
+use super::run::Cursor;
+use crate::config::Retention;
+use crate::keeper::consumer::Consumer;
+use crate::keeper::walk::{Met, Walk};
+use crate::keeper::{Cache, ConsumerId, Keeper, Progress, StepError, done};
+use crate::key::Kind;
+use crate::protocol::Restart;
+use crate::rows::Pending;
+
+impl Consumer {
+    /// Returns the number of all matching messages since the consumer of a copy began to count.
+    pub(super) const fn matched(&self) -> u64 {
+        self.position.delivery + self.position.pending
+    }
+
+    /// Tells the run of a copy about a new pending message. Returns true if there is a run.
+    pub(in crate::keeper) fn note_stored(&mut self, seq: u64) -> bool {
+        let Some(run) = &mut self.run else { return false };
+        if let Some(cursor) = &mut run.cursor {
+            if cursor.unsent == 0 {
+                cursor.through = seq - 1;
+            }
+            cursor.unsent += 1;
+        }
+        true
+    }
+
+    /// Notes the deletion of a matching message for a copy. Returns true if its run has work.
+    pub(in crate::keeper) fn note_deleted(&mut self, seq: u64, cache: &mut Cache) -> bool {
+        if self.row.copy.is_none() {
+            return false;
+        }
+        if seq > self.position.looked {
+            self.position_mut(cache).delivery += 1;
+        }
+        if let Some(cursor) = self.cursor_mut().filter(|cursor| seq > cursor.through) {
+            cursor.unsent = cursor.unsent.saturating_sub(1);
+        }
+        self.note_deletion(seq..=seq, cache) && self.run.is_some()
+    }
+
+    /// Notes the deletion of all messages for a copy. The consumer must still have its pending ones.
+    pub(in crate::keeper) fn note_cleared(&mut self, first: u64, last: u64, cache: &mut Cache) {
+        if self.row.copy.is_none() {
+            return;
+        }
+        self.position.delivery = self.matched();
+        if let Some(cursor) = self.cursor_mut() {
+            cursor.unsent = 0;
+        }
+        if first <= last {
+            self.note_deletion(first..=last, cache);
+        }
+    }
+
+    pub(super) fn cursor_mut(&mut self) -> Option<&mut Cursor> {
+        self.run.as_mut()?.cursor.as_mut()
+    }
+
+    /// Moves the position to a later sequence, over `count` pending messages.
+    fn pass(&mut self, seq: u64, count: u64, cache: &mut Cache) {
+        if seq <= self.position.looked {
+            return;
+        }
+        self.closed += count;
+        let position = self.position_mut(cache);
+        position.looked = seq;
+        position.delivered = seq;
+        position.pending = position.pending.saturating_sub(count);
+        position.delivery += count;
+    }
+}
+
+impl Keeper {
+    /// Moves the consumer of a copy back to a sequence, if it stands behind it.
+    pub(super) fn move_back(&mut self, id: ConsumerId, after: u64) -> Result<Progress, StepError> {
+        let consumer = self.catalog.consumer(id)?;
+        if consumer.position.looked <= after {
+            return Ok(Progress::Done(()));
+        }
+        let filters = Arc::clone(&consumer.filters);
+        let pending: Pending = done!(self.count_after(id.stream, after, &filters)?);
+
+        let tally = self.fresh_id(id, self.catalog.consumer(id)?.matched());
+        let consumer = self.catalog.consumer_mut(id)?;
+        let finished = consumer.matched().checked_sub(pending.messages);
+        // Messages from before the consumer's first one were never counted, so the count begins again.
+        if finished.is_none()
+            && let Some(row) = &mut consumer.row.copy
+        {
+            row.tally = tally;
+            self.cache.touch(id.key(Kind::Consumer, 0));
+        }
+        consumer.position.delivery = finished.unwrap_or(0);
+        consumer.restart(after, pending, &mut self.cache);
+        Ok(Progress::Done(()))
+    }
+
+    /// Moves the consumer of a copy forwards to the confirmed sequence. A stream that deletes such messages takes a step for each.
+    pub(super) fn follow_confirmation(&mut self, id: ConsumerId, confirmed: u64) -> Result<Progress, StepError> {
+        if self.catalog.consumer(id)?.position.looked >= confirmed {
+            return Ok(Progress::Done(()));
+        }
+        let stream = self.catalog.stream(id.stream)?;
+        let deletes = stream.row.config.retention != Retention::Limits;
+        let last = stream.state.last.min(confirmed);
+        let spans = self.spans(id.stream)?;
+        let consumer = self.catalog.consumer_mut(id)?;
+        if consumer.position.pending == 0 {
+            consumer.pass(confirmed, 0, &mut self.cache);
+            return Ok(Progress::Done(()));
+        }
+
+        let mut next = consumer.next_match.max(consumer.position.looked + 1);
+        let mut count = 0;
+        let walk = Walk::new(spans, &consumer.filters, last);
+        let progress = if deletes { walk } else { walk.counting() }.run(&mut self.cache, &mut next, |met| {
+            count += match met {
+                Met::Message(_) if deletes => return false,
+                Met::Message(_) => 1,
+                Met::Span(count) => count,
+            };
+            true
+        })?;
+        if next > last || progress == Progress::More {
+            consumer.pass(if next > last { confirmed } else { next - 1 }, count, &mut self.cache);
+            return Ok(Progress::More);
+        }
+
+        let is_deleted = self.prepare_finish(id, next)?;
+        self.catalog.consumer_mut(id)?.pass(next, 1, &mut self.cache);
+        if is_deleted {
+            self.remove(id.stream, next)?;
+        }
+        Ok(Progress::More)
+    }
+
+    /// Returns the cursor of a run whose consumer stands at its beginning.
+    pub(super) fn first_cursor(&self, id: ConsumerId, from: Continuation) -> Result<Cursor, ApiError> {
+        let consumer = self.catalog.consumer(id)?;
+        let cursor =
+            Cursor { through: consumer.position.looked, unsent: consumer.position.pending, accounted: 0, uncounted: 0 };
+        let Some(position) = consumer.run.as_ref().and_then(|run| run.position.as_ref()) else {
+            // A copy without a position has missed whatever its consumer has seen deleted.
+            return Ok(cursor);
+        };
+        if from.restart.is_none() && consumer.row.copy.as_ref().is_some_and(|row| row.tally == position.tally.id) {
+            return Ok(Cursor { accounted: position.tally.messages, ..cursor });
+        }
+
+        // The count is lost, and deleted messages have left no subject. So all gaps that can be seen count as missed.
+        let stream = self.catalog.stream(id.stream)?;
+        let state = stream.state;
+        let is_unplaced = from.is_new && from.restart == Some(Restart::Restored);
+        let had = if is_unplaced { from.after.max(position.through) } else { from.after };
+        let had = had.max(stream.row.config.first_seq.saturating_sub(1));
+        let uncounted = if consumer.filters.is_empty() && (had == from.after || had < state.first) {
+            state.last.saturating_sub(had).saturating_sub(cursor.unsent)
+        } else {
+            state.first.saturating_sub(had + 1)
+        };
+        Ok(Cursor { accounted: consumer.position.delivery, uncounted, ..cursor })
+    }
+}

@@ -1,0 +1,137 @@
+//! Lives of a stream, and the place at which a copy continues.
+//!
+//! Only one run of a keeper ever appends to a life. So two histories with a common life are equal up to the lower of their two
+//! ends of it. For example, a backup has the life A up to 30, and the copy has A up to 50. The restored stream stores 31 to 90
+//! in the life B. The copy continues after 30, although the stream has a message 50 again.
+//!
+//! A stream remembers few lives. The consumer of a copy keeps those in which it has served, so no number of starts during a cut
+//! makes the copy repeat a message.
+
+use glocal_core::jetstream::ApiError;
+use glocal_core::limits::RESUMPTIONS_MAX;
+
+use crate::keeper::{ConsumerId, Keeper, StreamId};
+use crate::key::Kind;
+use crate::protocol::{Life, Mode, Position, Request, Restart};
+use crate::rows::{CopyRow, Resumption};
+
+/// Place at which a run begins.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Continuation {
+    /// Last sequence that the copy needs no more.
+    pub(super) after: u64,
+    pub(super) restart: Option<Restart>,
+    /// True if the copy has nothing of this history, so that its start applies.
+    pub(super) is_new: bool,
+    /// Common life, with its end at the origin.
+    life: Option<Life>,
+}
+
+impl Keeper {
+    /// Returns the place at which the copy of a request continues.
+    pub(super) fn continuation(
+        &self,
+        stream: StreamId,
+        consumer: Option<ConsumerId>,
+        request: &Request,
+    ) -> Result<Continuation, ApiError> {
+        let new = Continuation { is_new: true, ..Continuation::default() };
+        let Some(position) = &request.position else { return Ok(new) };
+        if position.stream != self.stream_mark(stream)? {
+            return Ok(Continuation { restart: Some(Restart::Replaced), ..new });
+        }
+
+        let row = consumer.and_then(|id| self.catalog.consumer(id).ok()?.row.copy.as_deref());
+        let mut own = self.lives(stream)?;
+        own.extend(row.iter().flat_map(|row| &row.lives));
+        let had = position.lives.last().map_or(0, |life| life.end);
+        let Some((common, life)) = common_life(position, &own) else {
+            return Ok(Continuation { restart: Some(Restart::Restored), ..new });
+        };
+        if common < had {
+            return Ok(Continuation {
+                after: common,
+                restart: Some(Restart::Restored),
+                is_new: false,
+                life: Some(life),
+            });
+        }
+        let is_unsure = request.mode == Mode::Bucket && !row.is_some_and(|row| row.deletions.knows(position.report));
+        let restart = is_unsure.then_some(Restart::Deletions);
+        Ok(Continuation { after: position.through, restart, is_new: false, life: Some(life) })
+    }
+
+    /// Returns the number that tells a stream from others of its name.
+    pub(super) fn stream_mark(&self, stream: StreamId) -> Result<u64, ApiError> {
+        self.life_id(stream, Resumption { seq: u64::MAX, ns: 0 })
+    }
+
+    /// Returns the lives that a stream remembers, oldest first. The last one is its present life.
+    pub(super) fn lives(&self, id: StreamId) -> Result<Vec<Life>, ApiError> {
+        let stream = self.catalog.stream(id)?;
+        let resumed = &stream.row.resumed;
+        // A full list may have forgotten the end of the first life.
+        let creation = (resumed.len() < RESUMPTIONS_MAX).then_some(Resumption { seq: 0, ns: 0 });
+        let beginnings: Vec<_> = creation.into_iter().chain(resumed.iter().copied()).collect();
+        let ends = beginnings.iter().skip(1).map(|next| next.seq.saturating_sub(1)).chain([stream.state.last]);
+        beginnings.iter().zip(ends).map(|(began, end)| Ok(Life { id: self.life_id(id, *began)?, end })).collect()
+    }
+
+    fn life_id(&self, stream: StreamId, began: Resumption) -> Result<u64, ApiError> {
+        let created_ns = self.catalog.stream(stream)?.row.created_ns;
+        let numbers = [stream.0.into(), created_ns, began.seq, began.ns].map(u64::to_le_bytes);
+        Ok(self.catalog.hash(numbers.as_flattened()).high)
+    }
+
+    /// Notes that a batch names the present life. The commit of this note precedes the batch.
+    pub(super) fn serve_life(&mut self, id: ConsumerId, life: u64) -> Result<(), ApiError> {
+        let Some(row) = &mut self.catalog.consumer_mut(id)?.row.copy else { return Ok(()) };
+        if row.served != life {
+            row.served = life;
+            self.cache.touch(id.key(Kind::Consumer, 0));
+        }
+        Ok(())
+    }
+
+    /// Makes the life in which a copy stands the last one that its consumer forgets. The next batches may never arrive.
+    pub(super) fn keep_life(&mut self, id: ConsumerId, from: Continuation) -> Result<(), ApiError> {
+        let present = self.lives(id.stream)?.last().map(|life| life.id);
+        let Some(life) = from.life.filter(|life| Some(life.id) != present) else { return Ok(()) };
+        let Some(row) = &mut self.catalog.consumer_mut(id)?.row.copy else { return Ok(()) };
+        if row.lives.last() != Some(&life) {
+            row.keep(life);
+            self.cache.touch(id.key(Kind::Consumer, 0));
+        }
+        Ok(())
+    }
+
+    /// Lets the consumers that have served in a stream's present life keep its end. The stream begins the next life then.
+    pub(in crate::keeper) fn end_life(&mut self, stream: StreamId) -> Result<(), ApiError> {
+        let Some(life) = self.lives(stream)?.pop() else { return Ok(()) };
+        for consumer in self.catalog.consumers_of_mut(stream) {
+            self.cache.visit(1);
+            if let Some(row) = consumer.row.copy.as_mut().filter(|row| row.served == life.id) {
+                row.keep(life);
+                self.cache.touch(consumer.id.key(Kind::Consumer, 0));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl CopyRow {
+    fn keep(&mut self, life: Life) {
+        self.lives.retain(|kept| kept.id != life.id);
+        self.lives.push(life);
+        self.lives.drain(..self.lives.len().saturating_sub(RESUMPTIONS_MAX));
+    }
+}
+
+/// Returns the last sequence up to which the histories of a copy and of its origin are equal, with the origin's life that shows it.
+fn common_life(position: &Position, own: &[Life]) -> Option<(u64, Life)> {
+    let common = position.lives.iter().filter_map(|life| {
+        let known = own.iter().find(|known| known.id == life.id)?;
+        Some((life.end.min(known.end), *known))
+    });
+    common.max_by_key(|(end, _)| *end)
+}

@@ -1,0 +1,204 @@
+//! State of the batches for one request number. It is not stored.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use glocal_core::limits::{
+    COPY_CONFIRMATION_MS, COPY_IDLE_MS, COPY_RUN_MS, COPY_WINDOW_BYTES_MAX, COPY_WINDOW_BYTES_MIN,
+};
+use glocal_core::time::Time;
+
+use super::history::Continuation;
+use crate::keeper::{Address, Answer, Rights};
+use crate::protocol::{Batch, Message, Position, Request};
+
+/// Part of a window that a batch takes besides its contents, in bytes. It bounds the number of batches under way.
+const BATCH_OVERHEAD_BYTES: usize = 512;
+
+pub(in crate::keeper) struct Run {
+    pub(super) number: u64,
+    pub(in crate::keeper) to: Address,
+    /// Rights of the store that has sent the latest request.
+    pub(super) sender: Arc<dyn Rights>,
+    pub(super) creator: String,
+    /// Beginning of the run, until the first batch has left.
+    pub(super) from: Option<Continuation>,
+    /// Position after the last batch, or that of the first request.
+    pub(super) position: Option<Position>,
+    /// Last sequence that the copy has confirmed. The consumer follows it in steps.
+    pub(super) confirmed: u64,
+    /// Place of the next batch. It is unknown until the consumer stands at the beginning of the run.
+    pub(super) cursor: Option<Cursor>,
+    pub(super) draft: Draft,
+    pub(super) window: Window,
+    /// Time at which the latest request gets a batch in any case, unless it has got one.
+    pub(super) answers_at: Option<Time>,
+    /// Earliest time for a batch that is not full.
+    pub(super) lingers_until: Time,
+    pub(super) ends_at: Time,
+    pub(super) reporting: Reporting,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Cursor {
+    /// Last sequence that was looked at.
+    pub(super) through: u64,
+    /// Number of matching messages after it.
+    pub(super) unsent: u64,
+    /// Number of matching messages that earlier batches have carried or have called missed.
+    pub(super) accounted: u64,
+    /// Number of missed messages that the consumer has not counted.
+    pub(super) uncounted: u64,
+}
+
+/// Contents of the next batch.
+#[derive(Default)]
+pub(super) struct Draft {
+    /// Rights of the creator, as they were when the draft began.
+    pub(super) rights: Option<Arc<dyn Rights>>,
+    pub(super) messages: Vec<Message>,
+    pub(super) bytes: usize,
+    pub(super) deleted: Vec<RangeInclusive<u64>>,
+    /// True if the batch has the end of a report of deletions.
+    pub(super) ends_report: bool,
+    pub(super) is_full: bool,
+}
+
+/// Progress of the reports of deletions.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Reporting {
+    /// Report to which `next` belongs.
+    pub(super) id: u64,
+    /// First sequence that is not reported. It is `None` when the report is complete.
+    pub(super) next: Option<u64>,
+    /// Number of messages that the report has passed.
+    pub(super) passed: u64,
+    /// Earliest time for the next report.
+    pub(super) rests_until: Time,
+}
+
+/// Batches that are not confirmed.
+#[derive(Debug)]
+pub(super) struct Window {
+    /// Mark of the confirmed position.
+    confirmed: u64,
+    under_way: VecDeque<Sent>,
+    used_bytes: usize,
+    size_bytes: usize,
+    /// Limit that the copy has asked for.
+    asked_bytes: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sent {
+    /// Mark of the position after the batch.
+    mark: u64,
+    bytes: usize,
+    at: Time,
+}
+
+impl Run {
+    pub(super) fn new(request: &Request, to: Address, sender: Arc<dyn Rights>, from: Continuation, now: Time) -> Self {
+        Self {
+            number: request.number,
+            to,
+            sender,
+            creator: request.creator.clone(),
+            from: Some(from),
+            position: request.position.clone(),
+            confirmed: from.after,
+            cursor: None,
+            draft: Draft::default(),
+            window: Window::new(request),
+            // The first batch shows the copy its lag, and that the origin is there.
+            answers_at: Some(now),
+            lingers_until: now,
+            ends_at: now.plus_millis(COPY_RUN_MS),
+            reporting: Reporting::default(),
+        }
+    }
+
+    /// Takes a further request. Returns false if its position is not one of this run.
+    pub(super) fn renew(&mut self, request: &Request, sender: &Arc<dyn Rights>, now: Time) -> bool {
+        let mark = Position::mark(request.position.as_ref());
+        // The position of the first request may belong to a lost history, so it confirms nothing here.
+        if mark != self.window.confirmed {
+            if !self.window.confirm(mark, now) {
+                return false;
+            }
+            self.confirmed = request.position.as_ref().map_or(0, Position::through);
+        }
+        self.window.asked_bytes = asked_bytes(request);
+        self.sender = Arc::clone(sender);
+        self.creator.clone_from(&request.creator);
+        self.answers_at.get_or_insert(now.plus_millis(COPY_IDLE_MS));
+        self.ends_at = now.plus_millis(COPY_RUN_MS);
+        true
+    }
+
+    /// Returns a batch that follows no position, so that the copy asks again at once.
+    pub(in crate::keeper) fn interruption(&self, payload_bytes: u32) -> impl Iterator<Item = Answer> + use<> {
+        let batch = Batch { number: self.number, previous: 1, ..Batch::default() };
+        answers(&self.to, &batch, payload_bytes)
+    }
+}
+
+/// Returns the messages that carry a batch.
+pub(super) fn answers(to: &Address, batch: &Batch, payload_bytes: u32) -> impl Iterator<Item = Answer> + use<> {
+    let to = to.clone();
+    let parts = batch.encode(payload_bytes as usize).into_iter();
+    parts.map(move |part| Answer { is_delivery: true, ..Answer::plain(to.clone(), part) })
+}
+
+impl Window {
+    fn new(request: &Request) -> Self {
+        Self {
+            confirmed: Position::mark(request.position.as_ref()),
+            under_way: VecDeque::new(),
+            used_bytes: 0,
+            size_bytes: COPY_WINDOW_BYTES_MIN,
+            asked_bytes: asked_bytes(request),
+        }
+    }
+
+    /// Returns true if a further batch may leave. The last one may exceed the window, as a message may be larger than any window.
+    pub(super) fn has_room(&self) -> bool {
+        self.used_bytes < self.size_bytes.min(self.asked_bytes)
+    }
+
+    /// Counts a batch that has changed the position.
+    pub(super) fn send(&mut self, mark: u64, contents_bytes: usize, now: Time) {
+        let bytes = contents_bytes + BATCH_OVERHEAD_BYTES;
+        self.used_bytes += bytes;
+        self.under_way.push_back(Sent { mark, bytes, at: now });
+    }
+
+    /// Frees the batches up to a position. Returns false if no batch has this position.
+    fn confirm(&mut self, mark: u64, now: Time) -> bool {
+        let Some(last) = self.under_way.iter().position(|sent| sent.mark == mark) else { return false };
+        // A window that is hardly used says nothing about the link.
+        let is_tried = 2 * self.used_bytes >= self.size_bytes;
+        for sent in self.under_way.drain(..=last) {
+            self.used_bytes -= sent.bytes;
+            if now > sent.at.plus_millis(COPY_CONFIRMATION_MS) {
+                self.size_bytes = self.size_bytes.saturating_sub(sent.bytes / 2).max(COPY_WINDOW_BYTES_MIN);
+            } else if is_tried {
+                self.size_bytes = (self.size_bytes + sent.bytes).min(COPY_WINDOW_BYTES_MAX);
+            }
+        }
+        self.confirmed = mark;
+        true
+    }
+}
+
+fn asked_bytes(request: &Request) -> usize {
+    usize::try_from(request.window_bytes).ok().filter(|bytes| *bytes > 0).unwrap_or(usize::MAX)
+}
+
+impl fmt::Debug for Run {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "run {} at {:?}, confirmed up to {}", self.number, self.cursor, self.confirmed)
+    }
+}

@@ -1,0 +1,266 @@
+//! Work of a copy's consumer: it fills batches, with one message in each step, and sends them.
+
+use std::sync::Arc;
+
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::limits::{COPY_BATCH_BYTES, COPY_BATCH_ITEMS_MAX, COPY_LINGER_MS};
+use glocal_core::time::Time;
+use serde_json::json;
+
+use super::forbidden;
+use super::run::{Cursor, Draft, Run, answers};
+use crate::clock::earliest;
+use crate::config::Retention;
+use crate::keeper::answers::error_json;
+use crate::keeper::messages::READ_AHEAD;
+use crate::keeper::search::check_subject;
+use crate::keeper::walk::Walk;
+use crate::keeper::{Address, Answer, ConsumerId, Keeper, Progress, Rights, StepError, done};
+use crate::protocol::{Batch, Life, Message, Mode, Position, Report, Tally};
+use crate::rows::Stored;
+
+/// Cost of the encoding of a batch without contents, see [`Keeper::take_cost`].
+const BATCH_COST: u64 = 256;
+
+impl Keeper {
+    /// Makes one step of the work for a copy. When all is done, returns the time of the next work. An error ends the run.
+    pub(in crate::keeper) fn maintain_copy(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
+        match self.serve_run(id) {
+            Err(StepError::Refused(error)) => {
+                if let Some(run) = self.catalog.consumer_mut(id)?.run.take() {
+                    let refusal = json!({ "error": error_json(&error) }).to_string();
+                    // The refusal must not overtake the batches before it.
+                    self.output.answers.push(Answer { is_delivery: true, ..Answer::plain(run.to, refusal) });
+                }
+                Ok(Progress::Done(None))
+            }
+            result => result,
+        }
+    }
+
+    fn serve_run(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
+        let now = self.now;
+        let Some(run) = &self.catalog.consumer(id)?.run else { return Ok(Progress::Done(None)) };
+        let Run { confirmed, ends_at, from, cursor, .. } = **run;
+        let is_congested = self.flow.is_congested(run.to.origin);
+        done!(self.follow_confirmation(id, confirmed)?);
+        if ends_at <= now {
+            self.catalog.consumer_mut(id)?.run = None;
+            return Ok(Progress::Done(None));
+        }
+        if is_congested {
+            self.agenda.blocked.insert(id);
+            return Ok(Progress::Done(Some(ends_at)));
+        }
+        if let (Some(from), None) = (from, cursor) {
+            self.served_run(id)?.cursor = Some(self.first_cursor(id, from)?);
+        }
+
+        let has_room = self.served_run(id)?.window.has_room();
+        let mut next = None;
+        if has_room {
+            next = done!(self.fill(id)?);
+        }
+        let run = self.served_run(id)?;
+        let draft = &run.draft;
+        let sends_at = match (has_room, draft.is_full, draft.messages.is_empty()) {
+            (true, true, _) => Some(now),
+            (true, false, false) => earliest(Some(run.lingers_until), run.answers_at),
+            _ => run.answers_at,
+        };
+        if sends_at.is_none_or(|time| time > now) {
+            return Ok(Progress::Done([next, sends_at, Some(ends_at)].into_iter().flatten().min()));
+        }
+        if has_room {
+            self.send_draft(id)?
+        } else {
+            self.send_sign_of_life(id)?
+        }
+        Ok(Progress::More)
+    }
+
+    pub(super) fn served_run(&mut self, id: ConsumerId) -> Result<&mut Run, ApiError> {
+        self.catalog.consumer_mut(id)?.run.as_deref_mut().ok_or_else(ApiError::consumer_not_found)
+    }
+
+    fn cursor_mut(&mut self, id: ConsumerId) -> Result<&mut Cursor, ApiError> {
+        self.catalog.consumer_mut(id)?.cursor_mut().ok_or_else(ApiError::consumer_not_found)
+    }
+
+    /// Adds to the next batch until it is full, or nothing is left. Returns the time at which there is more in any case.
+    fn fill(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
+        let has_unsent = self.cursor_mut(id)?.unsent > 0;
+        let draft = &mut self.served_run(id)?.draft;
+        // A batch has either messages or deletions.
+        draft.is_full |= has_unsent && !draft.deleted.is_empty();
+        if draft.is_full {
+            return Ok(Progress::Done(None));
+        }
+        if has_unsent {
+            done!(self.add_message(id)?);
+            return Ok(Progress::More);
+        }
+        if draft.messages.is_empty() { self.add_deletions(id) } else { Ok(Progress::Done(None)) }
+    }
+
+    /// Adds the next matching message to the draft, or finds that the draft has no room for it.
+    fn add_message(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
+        let Some(seq) = done!(self.next_unsent(id)?) else { return Err(ApiError::damaged().into()) };
+        done!(self.expire_before_delivery(id.stream, seq)?);
+        let message = match self.message(id.stream, seq, READ_AHEAD) {
+            Ok(Stored { subject, ns, headers, payload }) => Message { seq, ns, subject, headers, payload },
+            Err(StepError::Refused(_)) => return self.pass_damaged(id, seq).map(Progress::Done),
+            Err(missing) => return Err(missing),
+        };
+
+        let rights = self.draft_rights(id)?;
+        let run = self.served_run(id)?;
+        let draft = &mut run.draft;
+        let previous = draft.messages.last();
+        // A stream can hold subjects that its configuration does not name. The messages before such a one leave first.
+        let is_readable = previous.is_some_and(|previous| previous.subject == message.subject)
+            || check_subject(&*rights, &message.subject).is_ok();
+        if previous.is_some() && (!is_readable || draft.bytes + message.bytes() > COPY_BATCH_BYTES) {
+            draft.is_full = true;
+            return Ok(Progress::Done(()));
+        }
+        if !is_readable {
+            return Err(forbidden(&run.creator, &format!("read the subject of the message {seq}")).into());
+        }
+        draft.bytes += message.bytes();
+        draft.messages.push(message);
+        draft.is_full = draft.bytes >= COPY_BATCH_BYTES || draft.messages.len() >= COPY_BATCH_ITEMS_MAX;
+        self.cursor_mut(id)?.pass(seq);
+        Ok(Progress::Done(()))
+    }
+
+    /// Moves the cursor up to the next matching message, and returns its sequence.
+    fn next_unsent(&mut self, id: ConsumerId) -> Result<Progress<Option<u64>>, StepError> {
+        let spans = self.spans(id.stream)?;
+        let last = self.state(id.stream)?.last;
+        let through = self.cursor_mut(id)?.through;
+        let consumer = self.catalog.consumer(id)?;
+        let mut next = consumer.next_match.max(through + 1);
+        let found = Walk::new(spans, &consumer.filters, last).find(&mut self.cache, &mut next)?;
+        self.cursor_mut(id)?.through = next - 1;
+        Ok(found.map(|entry| entry.map(|entry| entry.seq)))
+    }
+
+    /// Leaves out a message that cannot be read, so that it counts as missed. Damage must not make a stream delete it.
+    fn pass_damaged(&mut self, id: ConsumerId, seq: u64) -> Result<(), StepError> {
+        let config = &self.catalog.stream(id.stream)?.row.config;
+        if config.retention == Retention::Limits {
+            self.cursor_mut(id)?.pass(seq);
+            return Ok(());
+        }
+        let reason = format!("the message {seq} of the stream '{}' is damaged: delete it to go on", config.name);
+        let draft = &mut self.served_run(id)?.draft;
+        draft.is_full = true;
+        if draft.messages.is_empty() { Err(ApiError::new(ErrorKind::Damaged, reason).into()) } else { Ok(()) }
+    }
+
+    /// Returns the rights of the creator. The first call for each batch checks them by the current rules.
+    fn draft_rights(&mut self, id: ConsumerId) -> Result<Arc<dyn Rights>, ApiError> {
+        let run = self.served_run(id)?;
+        if let Some(rights) = &run.draft.rights {
+            return Ok(Arc::clone(rights));
+        }
+        let sender = Arc::clone(&run.sender);
+        let creator = run.creator.clone();
+        if !sender.is_store() {
+            return Err(ApiError::not_permitted());
+        }
+        let consumer = self.catalog.consumer(id)?;
+        let name = consumer.row.config.name.clone();
+        let filters = Arc::clone(&consumer.filters);
+        let rights = self.creator_rights(id.stream, &name, &filters, &creator, &*sender)?;
+        self.served_run(id)?.draft.rights = Some(Arc::clone(&rights));
+        Ok(rights)
+    }
+
+    fn send_draft(&mut self, id: ConsumerId) -> Result<(), StepError> {
+        self.draft_rights(id)?;
+        let position = self.next_position(id)?;
+        let is_bucket = self.catalog.consumer(id)?.row.copy.as_ref().is_some_and(|row| row.mode == Mode::Bucket);
+        let cursor = self.cursor_mut(id)?;
+        let Cursor { unsent, accounted, uncounted, .. } = *cursor;
+        *cursor = Cursor { through: position.through, unsent, accounted: position.tally.messages, uncounted: 0 };
+
+        let now = self.now;
+        let run = self.served_run(id)?;
+        let Draft { messages, deleted, bytes, .. } = std::mem::take(&mut run.draft);
+        let missed = position.tally.messages.saturating_sub(accounted + messages.len() as u64) + uncounted;
+        let previous = Position::mark(run.position.as_ref());
+        let mark = Position::mark(Some(&position));
+        if mark != previous {
+            run.window.send(mark, bytes + size_of_val(deleted.as_slice()), now);
+        }
+        run.position = Some(position.clone());
+        run.answers_at = None;
+        run.lingers_until = now.plus_millis(if messages.is_empty() { 0 } else { COPY_LINGER_MS });
+        let batch = Batch {
+            number: run.number,
+            previous,
+            position,
+            restart: run.from.take().and_then(|from| from.restart),
+            lag: unsent,
+            missed: if is_bucket { 0 } else { missed },
+            upstream: Vec::new(),
+            messages,
+            deleted,
+        };
+        self.send_of_run(id, batch)
+    }
+
+    /// Returns the position after the draft.
+    fn next_position(&mut self, id: ConsumerId) -> Result<Position, ApiError> {
+        let Cursor { through, unsent, .. } = *self.cursor_mut(id)?;
+        let through = if unsent == 0 { through.max(self.state(id.stream)?.last) } else { through };
+        let lives = self.lives(id.stream)?;
+        self.serve_life(id, lives.last().map_or(0, |life| life.id))?;
+        let lives = lives.into_iter().map(|life| Life { end: life.end.min(through), ..life }).collect();
+
+        let consumer = self.catalog.consumer(id)?;
+        let (Some(row), Some(run)) = (&consumer.row.copy, &consumer.run) else { return Err(ApiError::damaged()) };
+        let report = match &run.position {
+            _ if run.draft.ends_report || !run.draft.deleted.is_empty() => {
+                Report { id: run.reporting.id, is_partial: !run.draft.ends_report }
+            }
+            Some(position) if row.mode == Mode::Bucket => position.report,
+            _ => Report { id: row.deletions.confirmed, is_partial: false },
+        };
+        let tally = Tally { id: row.tally, messages: consumer.matched().saturating_sub(unsent) };
+        Ok(Position { through, stream: self.stream_mark(id.stream)?, lives, tally, report })
+    }
+
+    /// Answers a request while the window is full, with a batch that changes nothing.
+    fn send_sign_of_life(&mut self, id: ConsumerId) -> Result<(), StepError> {
+        let unsent = self.cursor_mut(id)?.unsent;
+        let run = self.served_run(id)?;
+        run.answers_at = None;
+        let Some(position) = run.position.clone() else { return Ok(()) };
+        let lag = unsent + run.draft.messages.len() as u64;
+        let previous = Position::mark(Some(&position));
+        let batch = Batch { number: run.number, previous, position, lag, ..Batch::default() };
+        self.send_of_run(id, batch)
+    }
+
+    fn send_of_run(&mut self, id: ConsumerId, batch: Batch) -> Result<(), StepError> {
+        let to = self.served_run(id)?.to.clone();
+        self.answer_copy(&to, &batch);
+        Ok(())
+    }
+
+    pub(super) fn answer_copy(&mut self, to: &Address, batch: &Batch) {
+        // The reads have paid for the messages.
+        self.cache.cost += BATCH_COST;
+        self.output.answers.extend(answers(to, batch, self.quota.payload_bytes));
+    }
+}
+
+impl Cursor {
+    const fn pass(&mut self, seq: u64) {
+        self.through = seq;
+        self.unsent = self.unsent.saturating_sub(1);
+    }
+}
