@@ -1,0 +1,48 @@
+// A program of nats.js at a site, with default settings but for the domain. tests/sites/programs.py explains its output.
+// usage: at_site.js URL CA CERT KEY SITE
+
+import { jetstreamManager } from "@nats-io/jetstream";
+import { Kvm } from "@nats-io/kv";
+import { Objm } from "@nats-io/obj";
+import { connect } from "@nats-io/transport-node";
+import assert from "node:assert/strict";
+import { setTimeout as sleep } from "node:timers/promises";
+
+const [url, caFile, certFile, keyFile, domain] = process.argv.slice(2);
+const timeout = process.env.CHECK_BOUNDS === "0" ? 60000 : 5000;
+const connection = await connect({ servers: url, tls: { caFile, certFile, keyFile } });
+const manager = await jetstreamManager(connection, { domain, timeout });
+const streams = manager.jetstream();
+
+const next = async (iterator) => (await iterator.next()).value;
+
+async function follow(watcher, seen) {
+  for await (const entry of watcher) seen.push(entry.string());
+  assert.fail("the watch has ended");
+}
+
+await manager.streams.add({ name: "javascript", subjects: ["javascript"] });
+await manager.streams.purge("javascript");
+await manager.consumers.add("javascript", { durable_name: "pulled", ack_policy: "explicit" });
+await manager.consumers.add("javascript", { durable_name: "pushed", ack_policy: "explicit", deliver_subject: "pushed" });
+const pulled = await streams.consumers.get("javascript", "pulled");
+const pushed = (await (await streams.consumers.getPushConsumer("javascript", "pushed")).consume())[Symbol.asyncIterator]();
+const bucket = await new Kvm(streams).open("config");
+const objects = await new Objm(streams).open("manuals");
+const seen = [null];
+follow(await bucket.watch({ key: "mode" }), seen);
+
+for (let turn = 0; ; turn++) {
+  const payload = String(turn);
+  assert.equal((await streams.publish("javascript", payload)).domain, domain);
+  for (const message of [await pulled.next({ expires: timeout }), await next(pushed)]) {
+    assert.equal(message.string(), payload);
+    assert.ok(await message.ackAck({ timeout }));
+  }
+  assert.equal(Buffer.from(await objects.getBlob("pump")).toString(), "pump".repeat(70000));
+  const watcher = await bucket.watch({ key: "mode" });
+  const values = [(await bucket.get("mode")).string(), (await next(watcher[Symbol.asyncIterator]())).string(), seen.at(-1)];
+  watcher.stop();
+  console.log(JSON.stringify(values));
+  await sleep(200);
+}
