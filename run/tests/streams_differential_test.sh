@@ -8,8 +8,8 @@ source "$REPO/run/postgres-lib.sh"
 
 usage() {
     cat <<'END_OF_USAGE'
-usage: run/tests/streams_differential_test.sh [--cell] [--lone] [--seeds SEED|FIRST..END] [--family pull|push] [--minutes N]
-                                              [--steps N,N…] [--patience SECONDS]
+usage: run/tests/streams_differential_test.sh [--cell] [--lone] [--site] [--seeds SEED|FIRST..END] [--family pull|push|copies]…
+                                              [--minutes N] [--steps N,N…] [--patience SECONDS]
 
 Each seed gives a sequence of about 40 steps for each family. Answers, states, deliveries and stored messages must be equal on both
 servers, except for the differences in docs/JETSTREAM.md. Any other difference is shrunk to a few steps, and printed with the command
@@ -17,9 +17,11 @@ that repeats it.
 
   --cell      the home is a cell on PostgreSQL, so each restart is a takeover
   --lone      the home is the only running broker, and all clients connect to it
+  --site      the store is a site, which clients name as their domain. Not with --cell or --lone
   --seeds     the seeds to run, without END (default: 0..3)
   --family    pull: limits, schedules, pulls and acknowledgements, with the client at the home
-              push: push consumers, buckets, time to live and batched gets, with the client in another region (default: both)
+              push: push consumers, buckets, time to live and batched gets, with the client in another region
+              copies: with --site; sources, mirrors and domains, against a nats-server with a leaf (default: all)
   --minutes   begin no seed after this time
   --steps     run only these steps of each seed, and do not shrink
   --patience  time for a missing answer or an unequal state, until it counts as a difference (default: 20)
@@ -44,6 +46,12 @@ if [[ " $* " == *' --cell '* ]]; then
     postgres_create "$MESH_DIR/db" 'fsync = off'
     HOME_IN_PLAN="[$HOME_IN_PLAN]"
     STORE_KEYS=$(postgres_keys "$MESH_DIR/db")
+fi
+SITES=
+if [[ " $* " == *' --site '* ]]; then
+    [[ " $* " != *' --'@(cell|lone)' '* ]] || { usage >&2 && exit 2; }
+    HOME_IN_PLAN='"far/broker"'
+    SITES=$'[[tenant.site]]\nname = "plant"\nbroker = "global/broker"'
 fi
 cat >"$MESH_DIR/plan.toml" <<END_OF_PLAN
 fabric = "differential"
@@ -72,6 +80,7 @@ tenants = ["*"]
 id = "tenantA"
 regions = ["global", "far"]
 home = $HOME_IN_PLAN
+$SITES
 [[agent]]
 name = "alice"
 region = "global"

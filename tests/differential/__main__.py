@@ -17,8 +17,11 @@ sys.path += [str(CLIENTS), str(CLIENTS / "raw")]
 
 import documented  # noqa: E402
 import generate  # noqa: E402
+import generate_copies  # noqa: E402
 import generate_push  # noqa: E402
+import leaf  # noqa: E402
 import servers  # noqa: E402
+from copies import CopyRun  # noqa: E402
 from lockstep import MAX_PAYLOAD, Difference, Run  # noqa: E402
 from push import PushRun  # noqa: E402
 
@@ -26,20 +29,29 @@ SCRIPT = "run/tests/streams_differential_test.sh"
 # Shrinking only chooses an example of a known difference, so it may be less patient than a verdict.
 SHRINK_PATIENCE_S = 1
 # For each family of sequences: its generator, and the class that runs its steps.
-FAMILIES = {"pull": (generate.sequence, Run), "push": (generate_push.sequence, PushRun)}
+FAMILIES = {
+    "pull": (generate.sequence, Run),
+    "push": (generate_push.sequence, PushRun),
+    "copies": (generate_copies.sequence, CopyRun),
+}
 
 
 def read_options():
     parser = argparse.ArgumentParser(prog=SCRIPT, description=__doc__.splitlines()[0])
     parser.add_argument("--cell", action="store_true", help="the home is a cell on PostgreSQL")
+    parser.add_argument("--site", action="store_true", help="the broker is a site, and the far one its home")
     parser.add_argument("--seeds", default="0..3", help="a seed, or FIRST..END without END (default: %(default)s)")
-    parser.add_argument("--family", choices=FAMILIES, help="run only this family of sequences")
+    parser.add_argument("--family", choices=FAMILIES, action="append", help="run only these families of sequences")
     parser.add_argument("--minutes", type=float, help="begin no seed after this time, for example 20")
     parser.add_argument("--steps", help="run only these steps of each seed, for example 0,1,17")
     parser.add_argument("--patience", type=float, default=20, help="seconds until a state must be equal (default: 20)")
     for name in ("--glocal", "--node", "--url", "--far-url", "--agent", "--nats-server", "--directory"):
         parser.add_argument(name, required=True, help=argparse.SUPPRESS)
-    return parser.parse_args()
+    options = parser.parse_args()
+    if "copies" in (options.family or ()) and not options.site:
+        parser.error("the family 'copies' needs --site")
+    options.family = options.family or [name for name in FAMILIES if options.site or name != "copies"]
+    return options
 
 
 class FarBroker:
@@ -53,12 +65,22 @@ class FarBroker:
 
 
 def describe_servers(options):
+    """Returns the servers to start, and for each family those that it compares."""
     directory = pathlib.Path(options.directory)
     root = pathlib.Path(options.agent).with_name("root.pem")
     identity = ["--ca", str(root), "--cert", f"{options.agent}.pem", "--key", f"{options.agent}.key"]
     command = [options.glocal, "run", "-c", options.node]
     glocal = servers.Server("glocal", options.url, identity, command, log=str(directory / "glocal.log"))
-    return [glocal, servers.reference(options.nats_server, directory / "reference", MAX_PAYLOAD, streams=True)]
+    reference = servers.reference(options.nats_server, directory / "reference", MAX_PAYLOAD, streams=True)
+    far = FarBroker(options.far_url, glocal)
+    if not options.site:
+        return [glocal, reference], {"pull": [glocal, reference], "push": [far, reference]}
+
+    # A site stores only the publishes that enter there, so all clients of one store connect to it.
+    glocal.domain = leaf.SITE
+    hub, site = leaf.hub_and_leaf(options.nats_server, directory, reference)
+    copies = [{leaf.HOME: far, leaf.SITE: glocal}, {leaf.HOME: hub, leaf.SITE: site}]
+    return [glocal, reference, hub, site], {"pull": [glocal, reference], "push": [glocal, reference], "copies": copies}
 
 
 def first_difference(begin_run, steps, chosen, patience_s):
@@ -106,19 +128,17 @@ def report(script, family, seed, steps, difference, chosen):
 
 def passes(family, seed, pair, options):
     sequence, run_class = FAMILIES[family]
-    if family == "push":
-        pair = [FarBroker(options.far_url, pair[0]), pair[1]]
     begin_run = functools.partial(run_class, pair)
     steps = sequence(seed)
     chosen = [int(index) for index in options.steps.split(",")] if options.steps else range(len(steps))
     found = first_difference(begin_run, steps, chosen, options.patience)
     if found:
-        script = f"{SCRIPT} --cell" if options.cell else SCRIPT
+        script = SCRIPT + " --cell" * options.cell + " --site" * options.site
         report(script, family, seed, steps, *(found if options.steps else shrink(begin_run, steps, *found)))
     return not found
 
 
-def run_seeds(pair, options):
+def run_seeds(pairs, options):
     first, _, end = options.seeds.partition("..")
     began = time.monotonic()
     ran = 0
@@ -126,9 +146,9 @@ def run_seeds(pair, options):
     for seed in range(int(first), int(end or int(first) + 1)):
         if options.minutes and time.monotonic() - began > 60 * options.minutes:
             break
-        for family in [options.family] if options.family else FAMILIES:
+        for family in options.family:
             ran += 1
-            failed += not passes(family, seed, pair, options)
+            failed += not passes(family, seed, pairs[family], options)
     for row, count in sorted(documented.USES.items()):
         print(f"      documented, {count} times: {row}")
     print(f"{ran} sequences in {time.monotonic() - began:.0f} s, {failed} with an undocumented difference")
@@ -139,13 +159,13 @@ def main():
     options = read_options()
     # The servers must also end if this program is terminated.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    pair = describe_servers(options)
+    started, pairs = describe_servers(options)
     try:
-        for server in pair:
+        for server in started:
             server.start()
-        return 0 if run_seeds(pair, options) else 1
+        return 0 if run_seeds(pairs, options) else 1
     finally:
-        for server in pair:
+        for server in started:
             server.stop()
 
 

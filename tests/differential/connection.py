@@ -9,6 +9,7 @@ from suite import LOGIN, connect
 
 # Only a server that has stopped answering takes this long.
 SILENCE_S = 60
+API = "$JS.API."
 
 Message = collections.namedtuple("Message", "subject reply headers payload")
 
@@ -23,6 +24,8 @@ class Connection:
         self.socket.settimeout(SILENCE_S)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.socket.sendall(f"CONNECT {json.dumps(LOGIN)}\r\n".encode())
+        # Requests go to the store of this domain.
+        self.api_prefix = f"$JS.{server.domain}.API." if getattr(server, "domain", None) else API
         self.inboxes = []
         self.pongs = []
 
@@ -49,6 +52,10 @@ class Connection:
 
     def send(self, subject, payload=b"", headers=b""):
         """Publishes a message, and returns the inbox for its answers."""
+        if subject.startswith(API):
+            subject = self.api_prefix + subject.removeprefix(API)
+        elif subject.startswith("$KV.") and self.api_prefix != API:
+            subject = self.api_prefix + subject
         reply = f"_INBOX.differential.{id(self)}.{len(self.inboxes)}"
         inbox = self.subscribe(reply)
         line = f"HPUB {subject} {reply} {len(headers)}" if headers else f"PUB {subject} {reply}"

@@ -226,3 +226,37 @@ def avoid_consumer(run, name, config):
     has_moved = name in run.pulled or (name in run.consumers and run.config["retention"] == "workqueue" and has_gap)
     changes_filter = has_moved and run.consumers[name].get("filter_subjects") != config.get("filter_subjects")
     avoid("changed filter", changes_filter)
+
+
+# ── Sites and copies
+
+
+def drop_domain_of_home(answer):
+    if applies("`domain` in the home's answers to publishes", "domain" in answer):
+        del answer["domain"]
+
+
+def without_marks_of_copies(facts):
+    """Removes the headers that only Glocal's copies have, and what follows the origin's name and sequence in `Nats-Stream-Source`."""
+    if "headers" not in facts:
+        return facts
+    lines = [line for line in facts["headers"] if not applies("`Glocal-Path`", line.startswith("Glocal-Path:"))]
+    return {**facts, "headers": list(map(origin_and_sequence, lines))}
+
+
+def origin_and_sequence(line):
+    found = re.match(r"(Nats-Stream-Source: [^: ]+)\S* (\d+)", line)
+    return f"{found[1]} {found[2]}" if applies("`Nats-Stream-Source`", found) else line
+
+
+def avoid_source_again(run):
+    avoid("source that is removed and added again", run.has_dropped)
+
+
+def avoid_copied_publish(run, origin, headers):
+    avoid("roll-up in a copied message", "Nats-Rollup" in headers and run.kind != "bucket")
+    avoid("id in a copied message", "Nats-Msg-Id" in headers and origin == 1)
+
+
+def avoid_removal(run, is_at_copy):
+    avoid("purge or deletion in a mirrored bucket", run.kind == "bucket" and run.config and not is_at_copy)

@@ -14,7 +14,7 @@ from connection import Connection
 from generate import HOUR_NS
 from generate_push import ORDERED
 from lockstep import CONSUMER_CONFIG, SHORT_NS, STREAM_CONFIG, Delivery, Run, configured
-from side import CONSUMER_STATE, STREAM_STATE, content, delivery, header, outcome, picked, status
+from side import CONSUMER_STATE, STREAM_STATE, content, delivery, header, numbers, outcome, picked, status
 
 PUSH_CONFIG = (*CONSUMER_CONFIG, "deliver_subject", "deliver_group", "flow_control", "idle_heartbeat", "deliver_policy")
 IMPLIED_BY_MARKERS = {"allow_msg_ttl": True, "allow_rollup_hdrs": True}
@@ -24,7 +24,7 @@ STALL_MESSAGES, STALL_BYTES = 40, 128 << 10
 
 def number(message):
     """Returns the consumer's sequence of a delivery."""
-    return int(message.reply.split(".")[-3])
+    return numbers(message)[2]
 
 
 def is_delivery(message):
@@ -346,16 +346,16 @@ def is_moving(info, audience):
 
 
 def read_with_stalls(listener):
-    numbers = []
+    sequences = []
     requests = set()
     has_stalled = False
-    while len(numbers) < STALL_MESSAGES:
+    while len(sequences) < STALL_MESSAGES:
         message = listener.next()
         if is_delivery(message):
-            numbers.append((number(message), delivery(message)["seq"]))
+            sequences.append((number(message), delivery(message)["seq"]))
         elif message.reply:
             requests.add(message.headers.split(b"\r\n")[0])
         elif stalled := header(message, "Nats-Consumer-Stalled"):
             has_stalled = True
             listener.connection.publish(stalled)
-    return {"numbers": numbers, "requests": requests, "has stalled": has_stalled}
+    return {"numbers": sequences, "requests": requests, "has stalled": has_stalled}

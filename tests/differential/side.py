@@ -44,8 +44,14 @@ def content(subject, headers, payload):
     return {"subject": subject, "first line": first, "headers": lines, "size": len(payload), "payload": shown}
 
 
+def numbers(message):
+    """Returns the numbers of a subject for acknowledgements. Its long form also has a domain and an account."""
+    tokens = message.reply.split(".")
+    return [int(token) for token in (tokens[4:] if len(tokens) == 9 else tokens[6:11])]
+
+
 def delivery(message):
-    count, seq, _, _, pending = map(int, message.reply.split(".")[-5:])
+    count, seq, _, _, pending = numbers(message)
     facts = content(message.subject, message.headers, message.payload)
     return {"seq": seq, "deliveries": count, "pending": pending, **facts}
 
