@@ -2,7 +2,7 @@
 """A bad link between two TUN devices, 'left' and 'right', for kernels without netem.
 
 Each direction has a buffer in front of its rate, then a delay, and loses packets at random. The program needs root, and
-runs until it is ended.
+runs until it is ended. SIGUSR1 cuts the link, and SIGUSR2 repairs it.
 """
 
 import argparse
@@ -10,6 +10,7 @@ import fcntl
 import os
 import random
 import select
+import signal
 import struct
 import time
 from collections import deque
@@ -31,6 +32,7 @@ class Shape:
     loss: float
     buffer_s: float
     stall_s: float
+    is_cut: bool = False
 
     def rate_at(self, now: float) -> float:
         return self.other_bytes_per_s if int(now / PERIOD_S) % 2 else self.bytes_per_s
@@ -70,7 +72,7 @@ class Direction:
         self.buffered.append((self.free_at, len(packet)))
         self.buffered_bytes += len(packet)
         # A packet that a radio loses has used the link.
-        if self.chance.random() >= self.shape.loss:
+        if self.chance.random() >= self.shape.loss and not self.shape.is_cut:
             self.on_the_way.append((self.free_at + self.shape.delay_s, packet))
 
     def deliver(self) -> float:
@@ -110,6 +112,12 @@ def parse_shape() -> Shape:
 
 def main() -> None:
     shape = parse_shape()
+
+    def set_cut(number: int, _frame: object) -> None:
+        shape.is_cut = number == signal.SIGUSR1
+
+    signal.signal(signal.SIGUSR1, set_cut)
+    signal.signal(signal.SIGUSR2, set_cut)
     left = open_device("left")
     right = open_device("right")
     directions = {left: Direction(left, right, shape, random.Random(1)), right: Direction(right, left, shape, random.Random(2))}

@@ -43,25 +43,6 @@ dial() {
     [ "$BROKER" != tunnel ] || DIAL_AT=tcp://${LINK_HOST[$1]}:$TUNNEL_PORT
 }
 
-# spoil_link OPTION…: replaces the link between left and right by link.py.
-spoil_link() {
-    local side congestion=cubic
-    [ "$BROKER" != nats-bbr ] || congestion=bbr
-    ip -n "$(netns left)" link del shared
-    mkfifo "$MESH_DIR/link.in"
-    exec_in load nice -n -10 python3 "$HERE/link.py" "$@" <"$MESH_DIR/link.in" >"$MESH_DIR/link.out" &
-    CHILDREN+=("$!")
-    exec 7>"$MESH_DIR/link.in"
-    wait_for 20 test -s "$MESH_DIR/link.out" || die 'link.py does not start' 'it needs /dev/net/tun'
-    for side in left right; do
-        ip -n "$(netns load)" link set "$side" netns "$(netns "$side")"
-        ip -n "$(netns "$side")" addr add "${LINK_HOST[$side]}/32" dev "$side"
-        ip -n "$(netns "$side")" link set "$side" txqueuelen 10000 up
-        ip -n "$(netns "$side")" route add 10.76.0.0/30 dev "$side" congctl "$congestion"
-    done
-    echo up >&7
-}
-
 # figure FILE EXPRESSION: of a report in JSON.
 figure() { jq --raw-output "try ($2 | . * 100 | round / 100) catch \"-\"" "$MESH_DIR/$1"; }
 
@@ -118,7 +99,7 @@ measure_tcp() {
 }
 
 link_open
-spoil_link "$@"
+if [ "$BROKER" = nats-bbr ]; then spoil_link bbr "$@"; else spoil_link cubic "$@"; fi
 make_pair victim flood
 [ "$BROKER" != tunnel ] || sed -i "1i single_port = $TUNNEL_PORT" "$NODE/node.toml"
 [[ $BROKER == nats-* ]] || start '' >&2
