@@ -39,6 +39,9 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   cell       a cell on PostgreSQL loses nothing answered, gives no stale read, and stores again within 5 s, in 200 rounds of faults
              and in each scenario (run/tests/cell_test.sh; 10 min). The tests of streams pass on a broker of a cell that is alone
              (run/tests/lone_cell_test.sh --all; 10 min)
+  sites      every answered publish of a site reaches the home once and in order, in 100 rounds of cuts, kills, full quotas and restores,
+             and in 26 with a cell as the home (run/tests/sites_test.sh). Copies resume, fill their link and idle within their
+             bounds (run/bench/sites.sh; 15 min in all, needs root)
   timing     the response times for 100,000 names of other tenants and of missing ones do not differ
              (Welch's t-test; 5 min)
   modes      mesh tests also pass with brokers in transition and in strict mode (20 min)
@@ -55,7 +58,7 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   cellsoak   the same on a cell and over HTTP, with a takeover every five minutes (run/tests/streams_soak.sh --cell)
   differential
              random sequences of stream operations show no undocumented difference from nats-server
-             (run/tests/streams_differential_test.sh; as many seeds as fit 20 min, and 10 min on a cell)
+             (run/tests/streams_differential_test.sh; as many seeds as fit 20 min, 10 min on a cell, and 10 min at a site)
   fuzz       libFuzzer finds no fault in ten minutes for each target of tests/fuzz (run/fuzz.sh; needs a C++ compiler)
   package    builds the packages for amd64 and arm64, and tests them: the Debian package, the image with the commands of the Compose
              file and of the Kubernetes manifest, and the demo under qemu (run/package.sh, tests/package/run.sh; two release builds,
@@ -74,8 +77,8 @@ Each run takes a new seed for its random cases, and prints it. TEST_SEED=N repea
 END
 }
 
-PARTS=(release clients upgrade failover links cuts join firewall turns power flips cost kills cell timing modes tunnels matrix models http soak
-    cellsoak differential fuzz package manual rustdoc deny workflow msrv)
+PARTS=(release clients upgrade failover links cuts join firewall turns power flips cost kills cell sites timing modes tunnels matrix models http
+    soak cellsoak differential fuzz package manual rustdoc deny workflow msrv)
 
 # Targets of the release build for which no binary is named.
 UNBUILT=()
@@ -228,6 +231,17 @@ part_cell() {
 }
 
 # shellcheck disable=SC2329
+part_sites() {
+    local -x MESH_BIN=$MESH_BIN CHECK_BOUNDS=1
+    local failed=0
+    prepare python node openssl postgres ip namespaces tun || return 1
+    run/tests/sites_test.sh --rounds 100 || failed=1
+    run/tests/sites_test.sh --cell --rounds 26 || failed=1
+    run/bench/sites.sh || failed=1
+    return "$failed"
+}
+
+# shellcheck disable=SC2329
 part_timing() {
     GLOCAL_TIMING_TRIES=100000 cargo test --test it mesh_timing -- --nocapture
 }
@@ -287,7 +301,8 @@ part_cellsoak() { prepare python openssl postgres && run/tests/streams_soak.sh -
 part_differential() {
     local seeds=$TEST_SEED..$((TEST_SEED + 1000000))
     prepare python openssl postgres && MESH_BIN=$MESH_BIN run/tests/streams_differential_test.sh --seeds "$seeds" --minutes 20 &&
-        MESH_BIN=$MESH_BIN run/tests/streams_differential_test.sh --cell --seeds "$seeds" --minutes 10
+        MESH_BIN=$MESH_BIN run/tests/streams_differential_test.sh --cell --seeds "$seeds" --minutes 10 &&
+        MESH_BIN=$MESH_BIN run/tests/streams_differential_test.sh --site --seeds "$seeds" --minutes 10
 }
 
 # shellcheck disable=SC2329

@@ -159,12 +159,12 @@ tests() {
 declare -A OPTIONS=(
     [insider_test]=--short [federation_failover_test]=--short
     [enrolment_test]=--short [on_call_test]=--short
-    [cell_test]=--short [http_test]=--short [firewall_test]=--short
+    [cell_test]=--short [http_test]=--short [firewall_test]=--short [sites_test]=--short
     [tenant_namespacing_test]='--mode namespaced' [tenant_isolation_mesh_test]='--mode flat'
 )
 declare -A NEEDS=(
     [cell_test]='python openssl postgres' [lone_cell_test]='openssl postgres'
-    [insider_test]='python openssl curl jq'
+    [insider_test]='python openssl curl jq' [sites_test]='python node' [sites_differential_test]='python openssl'
     [examples_test]='python node' [nats_streams_test]='python node openssl'
     [nats_clients_test]='python node openssl nats_server' [nats_websocket_test]='python node node_20 openssl'
     [federation_failover_test]='ip namespaces' [one_way_loss_test]='ip namespaces'
@@ -181,7 +181,7 @@ declare -A NEEDS=(
 REPEATS=(isolation_matrix_test federation_ring_test dedicated_bridge_test edge_tenants_test nats_matrix_test nats_programs_test
     memory_limit_test lifetimes_test streams_soak)
 # The longest scripts start first, so that the run does not end with one of them alone.
-LONGEST=(enrolment_test http_test nats_streams_test page_test insider_test join_test migration_test cell_test)
+LONGEST=(enrolment_test http_test nats_streams_test page_test insider_test join_test migration_test cell_test sites_test)
 
 # start_script NAME
 start_script() {
