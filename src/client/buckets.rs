@@ -8,6 +8,7 @@ mod error;
 mod key_value;
 mod life;
 mod markers;
+mod mirror;
 mod names;
 mod objects;
 mod patience;
@@ -24,7 +25,7 @@ pub use objects::{Download, ObjectInfo, ObjectLink, ObjectMeta, ObjectStore, Par
 use patience::Patience;
 pub use reader::WatchFrom;
 
-use crate::error::StreamError;
+use crate::error::{RequestError, StreamError};
 use crate::message::Publish;
 use crate::stored::StoredMessage;
 use crate::streams::Streams;
@@ -35,8 +36,7 @@ impl Streams {
     /// # Errors
     /// [`BucketError::NoBucket`].
     pub async fn key_value(&self, name: &str) -> Result<KeyValue, BucketError> {
-        let bucket = Bucket::new(self, BucketKind::KeyValue, name)?;
-        let info = bucket.info().await?;
+        let (bucket, info) = Bucket::new(self, BucketKind::KeyValue, name)?.open().await?;
         Ok(KeyValue::new(bucket, &info))
     }
 
@@ -45,8 +45,7 @@ impl Streams {
     /// # Errors
     /// [`BucketError::NoBucket`].
     pub async fn object_store(&self, name: &str) -> Result<ObjectStore, BucketError> {
-        let bucket = Bucket::new(self, BucketKind::Objects, name)?;
-        bucket.info().await?;
+        let (bucket, _) = Bucket::new(self, BucketKind::Objects, name)?.open().await?;
         Ok(ObjectStore::new(bucket))
     }
 
@@ -117,12 +116,17 @@ struct Bucket {
     kind: BucketKind,
     name: String,
     stream: String,
+    /// Bucket that this one mirrors. It is known only after [`Self::open`].
+    origin: Option<Box<Self>>,
+    /// True if the caller has come here through a mirror.
+    is_origin: bool,
 }
 
 impl Bucket {
     fn new(streams: &Streams, kind: BucketKind, name: &str) -> Result<Self, BucketError> {
         kind.check_name(name)?;
-        Ok(Self { streams: streams.clone(), kind, name: name.to_owned(), stream: kind.stream(name) })
+        let stream = kind.stream(name);
+        Ok(Self { streams: streams.clone(), kind, name: name.to_owned(), stream, origin: None, is_origin: false })
     }
 
     async fn info(&self) -> Result<BucketInfo, BucketError> {
@@ -130,7 +134,7 @@ impl Bucket {
     }
 
     fn describe(&self, stream: &Value) -> Result<BucketInfo, BucketError> {
-        BucketInfo::of_stream(self.kind, stream).ok_or_else(|| BucketError::NoBucket(self.name.clone()))
+        BucketInfo::of_stream(self.kind, stream).ok_or_else(|| BucketError::NoBucket(self.title()))
     }
 
     /// Sends a request whose subject ends with the name of the stream.
@@ -174,8 +178,10 @@ impl Bucket {
 
     /// Speaks of the bucket where the home speaks of its stream.
     fn named(&self, error: StreamError) -> BucketError {
+        let is_away = matches!(error, StreamError::Request(RequestError::NoResponders(_)));
         match error.kind() {
-            Some(ErrorKind::StreamNotFound) => BucketError::NoBucket(self.name.clone()),
+            Some(ErrorKind::StreamNotFound) => BucketError::NoBucket(self.title()),
+            None if is_away && self.is_origin => BucketError::OriginAway(self.title()),
             _ => error.into(),
         }
     }

@@ -91,8 +91,9 @@ pub use seal::{Agent, OpenError, Opened, Recipient, SealError, Sealed, Sealer};
 pub use state::{Event, Session, Statistics};
 pub use stored::StoredMessage;
 pub use streams::{
-    AckPolicy, Acknowledgement, ConsumerConfig, ConsumerInfo, DeliverPolicy, Discard, Paused, Pull, Pulled, Purge,
-    Purged, Retention, SequencePair, Stored, Storing, StreamConfig, StreamInfo, StreamState, Streams,
+    AckPolicy, Acknowledgement, Confirmed, ConsumerConfig, ConsumerInfo, CopyInfo, DeliverPolicy, Discard, Paused,
+    Pull, Pulled, Purge, Purged, Retention, SequencePair, Source, SourceError, Stored, Storing, StreamConfig,
+    StreamInfo, StreamState, Streams,
 };
 pub use subscription::{Subscribe, Subscription};
 pub use unreached::{Unreached, UnreachedTotals};

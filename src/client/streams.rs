@@ -1,12 +1,14 @@
-//! Durable streams, through the JetStream API of the tenant's home. `docs/STREAMS.md` describes the guarantees.
+//! Durable streams, through the JetStream API of the tenant's home or of a site. `docs/STREAMS.md` describes the guarantees.
 //!
 //! Every call waits for the home's answer, which follows the commit. No call is repeated silently.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use glocal_core::home::ACKS_HEADER;
+use glocal_core::home::{ACKS_HEADER, EXPECTED_SITE_HEADER};
 use glocal_core::jetstream::{ApiError, StatusLine};
-use glocal_core::name::Class;
+use glocal_core::name::{Class, SiteName};
+use glocal_core::site::{api_prefix, is_of_bucket};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -26,19 +28,22 @@ macro_rules! setters {
 }
 
 mod consumer_config;
+mod copies;
 mod info;
 mod json;
 mod manage;
 mod refusal;
+pub(crate) mod site;
 mod stream_config;
 
 pub use consumer_config::{AckPolicy, ConsumerConfig, DeliverPolicy};
+pub use copies::{CopyInfo, Source, SourceError};
 pub use info::{ConsumerInfo, Paused, Purged, SequencePair, StreamInfo, StreamState};
 pub use manage::Purge;
 use manage::bad_request;
 pub use stream_config::{Discard, Retention, StreamConfig};
 
-/// Access to the streams of the client's tenant.
+/// Access to the streams of the client's tenant: those of its home, or those of [one site](Self::at_site).
 ///
 /// Where a method names an [`crate::ErrorKind`] as its error, [`StreamError::kind`] returns it.
 ///
@@ -67,6 +72,8 @@ pub use stream_config::{Discard, Retention, StreamConfig};
 pub struct Streams {
     pub(crate) client: Client,
     pub(crate) timeout: Duration,
+    /// Store that the caller has named.
+    site: Option<Arc<str>>,
 }
 
 /// Confirmation that a message is on stable storage.
@@ -79,6 +86,22 @@ pub struct Stored {
     /// True if the stream already had a message with this `Nats-Msg-Id`. `seq` is the sequence of that message.
     #[serde(default)]
     pub duplicate: bool,
+}
+
+/// A [`Stored`] with the store that has the message.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct Confirmed {
+    /// Name of the stream.
+    pub stream: String,
+    /// Sequence of the message in the stream.
+    pub seq: u64,
+    /// As [`Stored::duplicate`].
+    #[serde(default)]
+    pub duplicate: bool,
+    /// Site that has stored the message; `None` for the home.
+    #[serde(default, rename = "domain", deserialize_with = "json::site")]
+    pub site: Option<String>,
 }
 
 /// A publish that is sent and not yet answered.
@@ -122,18 +145,62 @@ impl Client {
     /// Returns access to the tenant's streams. `timeout` limits the wait for each answer.
     #[must_use]
     pub fn streams(&self, timeout: Duration) -> Streams {
-        Streams { client: self.clone(), timeout }
+        Streams { client: self.clone(), timeout, site: None }
     }
 }
 
 impl Streams {
+    /// Returns access to the streams and buckets of a site, or of the `home`. It works from any broker that reaches the site.
+    ///
+    /// Its publishes are stored there or nowhere. A site takes only those that enter at its own broker, and the changes of its
+    /// buckets. Without a site, a publish is stored at the site of the client's broker if a stream there has the subject, and
+    /// otherwise at the home.
+    ///
+    /// ```no_run
+    /// # async fn example(streams: glocal_client::Streams) -> Result<(), glocal_client::StreamError> {
+    /// use glocal_client::{Source, StreamConfig};
+    ///
+    /// streams.at_site("plant")?.create_stream(&StreamConfig::new("readings").subjects(["readings.>"])).await?;
+    /// streams.create_stream(&StreamConfig::new("readings").source(Source::new("readings").site("plant"))).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`crate::ErrorKind::BadRequest`] for a malformed name. Only a request finds out whether the site exists.
+    pub fn at_site(&self, site: &str) -> Result<Self, StreamError> {
+        site::check(site).map_err(bad_request)?;
+        Ok(Self { site: Some(site.into()), ..self.clone() })
+    }
+
+    /// Returns the name that [`Self::at_site`] was given.
+    #[must_use]
+    pub fn site_name(&self) -> Option<&str> {
+        self.site.as_deref()
+    }
+
+    /// Returns the same access with another limit for each answer.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { timeout, ..self.clone() }
+    }
+
+    /// Returns the subject of a request to this store, such as `$JS.plant.API.INFO` for `INFO`.
+    #[must_use]
+    pub fn api_subject(&self, request: &str) -> String {
+        match self.site_name() {
+            None | Some(SiteName::HOME) => format!("$JS.API.{request}"),
+            Some(site) => format!("{}.{request}", api_prefix(site)),
+        }
+    }
+
     /// Sends any request of the JetStream API, and returns its answer. `request` is the subject after `$JS.API.`, such as
     /// `USAGE` or `STREAM.INFO.jobs`.
     ///
     /// # Errors
     /// [`StreamError`].
     pub async fn api(&self, request: &str, body: Value) -> Result<Value, StreamError> {
-        let publish = control(format!("$JS.API.{request}"), body.to_string());
+        let publish = control(self.api_subject(request), body.to_string());
         parse(&self.client.request_with(publish, self.timeout).await?)
     }
 
@@ -143,7 +210,7 @@ impl Streams {
     /// # Errors
     /// [`StreamError`].
     pub async fn merge(&self, request: &str, body: Value) -> Result<Value, StreamError> {
-        let mut publish = control(format!("$JS.API.{request}"), body.to_string());
+        let mut publish = control(self.api_subject(request), body.to_string());
         // The header is constant, so adding it cannot fail.
         let _ = publish.headers.add("Glocal-Merge", "true");
         parse(&self.client.request_with(publish, self.timeout).await?)
@@ -195,6 +262,13 @@ impl Streams {
     /// [`StreamError::Request`].
     pub async fn send(&self, mut publish: Publish) -> Result<Storing, StreamError> {
         publish.class.get_or_insert(Class::Bulk);
+        match (self.site_name(), is_of_bucket(&publish.subject)) {
+            (None, _) | (Some(SiteName::HOME), true) => {}
+            (Some(_), true) => publish.subject = self.api_subject(&publish.subject),
+            (Some(site), false) => {
+                publish.headers.add(EXPECTED_SITE_HEADER, site).map_err(|error| bad_request(error.to_string()))?;
+            }
+        }
         Ok(Storing(self.client.open_request(publish, 1, self.timeout, true).await?))
     }
 
@@ -208,7 +282,7 @@ impl Streams {
         // The reply buffer drops messages above its limit. Half of it leaves room for their reply subjects.
         let bytes = self.client.inner().options.buffering.bytes_max / 2;
         let body = json!({ "batch": batch, "max_bytes": bytes, "no_wait": true, "expires": nanos(wait) });
-        let publish = control(format!("$JS.API.CONSUMER.MSG.NEXT.{stream}.{consumer}"), body.to_string());
+        let publish = control(self.api_subject(&format!("CONSUMER.MSG.NEXT.{stream}.{consumer}")), body.to_string());
         let replies = self.client.request_many(publish, batch, wait.saturating_add(self.timeout)).await?;
         Ok(Pull { replies, remaining: batch, is_served: false, is_unanswered: false })
     }
@@ -253,6 +327,14 @@ impl Storing {
         self.answer().await
     }
 
+    /// Waits as [`Self::stored`] does, and also tells which store has the message.
+    ///
+    /// # Errors
+    /// As [`Self::stored`].
+    pub async fn confirmed(mut self) -> Result<Confirmed, StreamError> {
+        Confirmed::deserialize(parse(&self.0.next().await?)?).map_err(|_| StreamError::Malformed)
+    }
+
     /// Waits as [`Self::stored`] does. The answer is not lost if the future is dropped.
     pub(crate) async fn answer(&mut self) -> Result<Stored, StreamError> {
         Stored::deserialize(parse(&self.0.next().await?)?).map_err(|_| StreamError::Malformed)
@@ -276,7 +358,7 @@ impl Pull {
         }
         let message = self.replies.next().await?;
         // A publisher can put a status line into its message, so the reply subject decides.
-        if let Some(Lease { deliveries, seq }) = message.reply().and_then(Lease::parse) {
+        if let Some(Lease { deliveries, seq, .. }) = message.reply().and_then(Lease::parse) {
             self.remaining -= 1;
             self.is_served = true;
             return Ok(Some(Pulled { message, seq, deliveries }));
@@ -312,17 +394,41 @@ fn parse(message: &Message) -> Result<Value, StreamError> {
 }
 
 /// Numbers in the reply subject of a delivery.
-struct Lease {
+pub(crate) struct Lease {
     deliveries: u32,
     seq: u64,
+    /// Number of the delivery among all of its consumer.
+    pub(crate) delivery: u64,
+    pub(crate) stored_ns: u64,
+    pub(crate) pending: u64,
 }
 
 impl Lease {
-    /// Parses `$JS.ACK.<stream>.<consumer>.<deliveries>.<sequence>.…`.
-    fn parse(reply: &str) -> Option<Self> {
-        let mut tokens = reply.strip_prefix("$JS.ACK.")?.split('.').skip(2);
-        let deliveries = tokens.next()?.parse().ok()?;
-        let seq = tokens.next()?.parse().ok()?;
-        Some(Self { deliveries, seq })
+    /// Parses `$JS.ACK.<stream>.<consumer>.<deliveries>.<sequence>.<delivery>.<time>.<pending>`. The long form of a site has
+    /// its name and an account before the stream, and may have more tokens at the end.
+    pub(crate) fn parse(reply: &str) -> Option<Self> {
+        const SHORT_TOKENS: usize = 7;
+        let tokens = reply.strip_prefix("$JS.ACK.")?.split('.');
+        let names = if tokens.clone().count() > SHORT_TOKENS { 4 } else { 2 };
+        let mut numbers = tokens.skip(names).map(str::parse::<u64>);
+        let mut next = || numbers.next()?.ok();
+        let deliveries = next()?.try_into().ok()?;
+        Some(Self { deliveries, seq: next()?, delivery: next()?, stored_ns: next()?, pending: next()? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_forms_of_a_reply_subject_give_the_same_numbers() {
+        for reply in ["$JS.ACK.9.8.1.2.3.4.5", "$JS.ACK.plant._.9.8.1.2.3.4.5", "$JS.ACK.plant._.9.8.1.2.3.4.5.x"] {
+            let Lease { deliveries, seq, delivery, stored_ns, pending } = Lease::parse(reply).unwrap();
+            assert_eq!((deliveries, seq, delivery, stored_ns, pending), (1, 2, 3, 4, 5), "{reply}");
+        }
+        for reply in ["$JS.ACK.s.c.1.2", "$JS.ACK.x.s.c.1.2.3.4.5", "_INBOX.s.c.1.2.3.4.5"] {
+            assert!(Lease::parse(reply).is_none(), "{reply}");
+        }
     }
 }

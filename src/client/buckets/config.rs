@@ -7,7 +7,7 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::BucketError;
-use crate::streams::{StreamInfo, nanos};
+use crate::streams::{CopyInfo, Source, StreamInfo, nanos};
 
 /// Contents of a bucket. Each kind has its own names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +55,10 @@ pub struct BucketInfo {
     pub created: SystemTime,
     /// True if the bucket refuses all changes.
     pub is_sealed: bool,
+    /// Bucket that this one mirrors.
+    pub origin: Option<Source>,
+    /// State of the mirror, if the bucket is one. It names the origin by its stream.
+    pub mirror: Option<CopyInfo>,
 }
 
 impl BucketKind {
@@ -99,6 +103,17 @@ impl BucketKind {
             "allow_msg_ttl": has_keys,
         })
     }
+
+    /// Returns the configuration of the stream for a new mirror of the stream `origin`.
+    pub(super) fn mirror_settings(self, name: &str, origin: &Source) -> Value {
+        let mut stream = self.default_settings(name);
+        if let Some(settings) = stream.as_object_mut() {
+            settings.remove("subjects");
+            settings.insert("mirror".to_owned(), json!(origin));
+            settings.insert("mirror_direct".to_owned(), true.into());
+        }
+        stream
+    }
 }
 
 impl BucketConfig {
@@ -139,9 +154,12 @@ impl BucketConfig {
 impl BucketInfo {
     /// Reads the home's description of a stream. Returns `None` if the stream is not a bucket of this kind.
     pub(super) fn of_stream(kind: BucketKind, info: &Value) -> Option<Self> {
-        let StreamInfo { config: stream, state, created, .. } = StreamInfo::deserialize(info).ok()?;
+        let StreamInfo { config: stream, state, created, mirror, .. } = StreamInfo::deserialize(info).ok()?;
         let name = stream.name.strip_prefix(&kind.stream(""))?.to_owned();
-        if !kind.subjects(&name).iter().all(|needed| stream.subjects.contains(needed)) {
+        let mut origin = stream.mirror;
+        if let Some(origin) = &mut origin {
+            origin.name = origin.name.strip_prefix(&kind.stream(""))?.to_owned();
+        } else if !kind.subjects(&name).iter().all(|needed| stream.subjects.contains(needed)) {
             return None;
         }
 
@@ -163,6 +181,8 @@ impl BucketInfo {
             revision: state.last_seq,
             created,
             is_sealed: stream.sealed,
+            origin,
+            mirror,
         })
     }
 }

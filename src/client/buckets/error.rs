@@ -14,10 +14,13 @@ pub enum BucketError {
     /// A name, key or setting cannot be used. Nothing was sent.
     #[error("{0}")]
     Invalid(String),
-    /// The bucket does not exist.
+    /// The bucket does not exist. If the caller has named a site, the name is `NAME@SITE`.
     #[error("there is no bucket '{0}'")]
     NoBucket(String),
-    /// The bucket was created again or restored from a backup during a watch or a read.
+    /// The bucket is a mirror, and this origin, which takes its changes, is out of reach.
+    #[error("a mirror is changed at its origin, and {0} is out of reach")]
+    OriginAway(String),
+    /// The bucket was created again or restored from a backup during a watch or a read, or a mirror has begun again.
     #[error("the bucket '{0}' was replaced, so its revisions have another meaning")]
     Replaced(String),
     /// The condition of a change does not hold. Nothing is stored.
@@ -83,6 +86,7 @@ impl BucketError {
     pub(super) fn may_pass(&self) -> bool {
         match self {
             Self::Stream(error) => error.is_outage() || error.kind() == Some(ErrorKind::Unavailable),
+            Self::OriginAway(_) => true,
             _ => false,
         }
     }

@@ -24,6 +24,8 @@ const OPERATION: &str = "KV-Operation";
 /// An open key-value bucket; see [`crate::Streams::key_value`]. A change returns its revision when it is on disk, and
 /// is never repeated silently.
 ///
+/// A mirror answers reads and watches itself. It sends changes to its origin, and shows them a moment later.
+///
 /// ```no_run
 /// # async fn example(streams: glocal_client::Streams) -> Result<(), glocal_client::BucketError> {
 /// use glocal_client::{BucketConfig, BucketKind, WatchFrom, Watched};
@@ -117,7 +119,33 @@ pub enum Watched {
 impl KeyValue {
     pub(super) fn new(bucket: Bucket, info: &BucketInfo) -> Self {
         let BucketConfig { history, ttl, marker_ttl, .. } = info.config;
-        Self { prefix: format!("$KV.{}.", bucket.name), bucket, has_history: history != Some(1), ttl, marker_ttl }
+        Self {
+            prefix: format!("$KV.{}.", bucket.subject_name()),
+            bucket,
+            has_history: history != Some(1),
+            ttl,
+            marker_ttl,
+        }
+    }
+
+    /// Opens the bucket that takes the changes: the origin of a mirror, or else this one. Its reads are never behind.
+    ///
+    /// # Errors
+    /// [`BucketError::OriginAway`], [`BucketError::NoBucket`], or [`BucketError::Invalid`] if the origin is a mirror, too.
+    pub async fn origin(&self) -> Result<Self, BucketError> {
+        Ok(self.bucket.open_origin().await?.map_or_else(|| self.clone(), |(origin, info)| Self::new(origin, &info)))
+    }
+
+    /// Returns true if the bucket was a mirror when it was opened.
+    #[must_use]
+    pub const fn is_mirror(&self) -> bool {
+        self.bucket.origin.is_some()
+    }
+
+    /// Returns the name of the bucket, as `NAME@SITE` if it was opened at a site or as an origin.
+    #[must_use]
+    pub fn title(&self) -> String {
+        self.bucket.title()
     }
 
     /// Returns the time for which the bucket keeps a revision with the time to live `ttl`, by the settings with which it was
@@ -133,7 +161,7 @@ impl KeyValue {
     /// # Errors
     /// [`BucketError::Invalid`] for a malformed key, or the error of the request.
     pub async fn get(&self, key: &str) -> Result<Option<Entry>, BucketError> {
-        Ok(self.latest(key).await?.filter(|entry| entry.change == Change::Put))
+        Ok(self.latest(&self.bucket, key).await?.filter(|entry| entry.change == Change::Put))
     }
 
     /// Returns one revision of a key, which may be a marker. Returns `None` if the key does not have it.
@@ -202,7 +230,8 @@ impl KeyValue {
         ttl: Option<Duration>,
     ) -> Result<u64, BucketError> {
         check_headers(&headers)?;
-        if ttl.is_some() && self.has_history && !matches!(condition, Condition::Absent | Condition::Revision(0)) {
+        let may_replace = !matches!(condition, Condition::Absent | Condition::Revision(0));
+        if ttl.is_some() && may_replace && self.origin().await?.has_history {
             let rule = "in a bucket with a history, only a key without a value can get a time to live: \
                         the value before would return at the expiry";
             return Err(BucketError::Invalid(rule.to_owned()));
@@ -236,9 +265,10 @@ impl KeyValue {
     /// # Errors
     /// The error of a request. The markers before it are removed.
     pub async fn compact(&self, older_than: Duration) -> Result<u64, BucketError> {
+        let bucket = self.origin().await?.bucket;
         let selection = Selection { headers_only: true, ..self.selection(">", WatchFrom::Latest)? };
         let is_marker = |message: &StoredMessage| Change::of(message) != Change::Put;
-        self.bucket.remove_markers(Reader::new(&self.bucket, selection), older_than, is_marker).await
+        bucket.remove_markers(Reader::new(&bucket, selection), older_than, is_marker).await
     }
 
     /// Returns the sorted keys that have a value and match a filter, such as `>` or `log.*`.
@@ -295,8 +325,8 @@ impl KeyValue {
         Ok(Watch { reader, prefix: self.prefix.clone() })
     }
 
-    async fn latest(&self, key: &str) -> Result<Option<Entry>, BucketError> {
-        let message = self.bucket.latest(&self.subject(key)?).await?;
+    async fn latest(&self, bucket: &Bucket, key: &str) -> Result<Option<Entry>, BucketError> {
+        let message = bucket.latest(&self.subject(key)?).await?;
         Ok(message.map(|message| Entry::new(message, &self.prefix)))
     }
 
@@ -306,7 +336,7 @@ impl KeyValue {
             Condition::Revision(revision) => self.publish(key, publish, Some(revision)).await,
             Condition::Absent => match self.publish(key, publish.clone(), Some(0)).await {
                 // The key has a revision, which may be a marker, or may have expired since.
-                Err(conflict @ BucketError::Conflict(_)) => match self.latest(key).await? {
+                Err(conflict @ BucketError::Conflict(_)) => match self.latest(self.bucket.writable(), key).await? {
                     Some(entry) if entry.change == Change::Put => Err(conflict),
                     marker => self.publish(key, publish, Some(marker.map_or(0, |marker| marker.revision))).await,
                 },
@@ -319,14 +349,16 @@ impl KeyValue {
         if let Some(revision) = expected {
             publish = with_header(publish, "Nats-Expected-Last-Subject-Sequence", &revision.to_string());
         }
-        match self.bucket.streams.publish(publish).await {
+        match self.bucket.writable().streams.publish(publish).await {
             Ok(stored) => Ok(stored.seq),
             Err(error) if error.kind() == Some(ErrorKind::WrongLastSequence) => {
                 Err(BucketError::Conflict(key.to_owned()))
             }
             Err(error @ StreamError::Request(RequestError::NoResponders(_))) => {
                 // The home is away, or the bucket is deleted.
-                self.bucket.info().await?;
+                if self.bucket.open_origin().await?.is_none() {
+                    self.bucket.info().await?;
+                }
                 Err(error.into())
             }
             Err(error) => Err(error.into()),

@@ -3,6 +3,7 @@
 //! A revision alone cannot say that: a bucket that is restored from a backup has its old time of creation, and may give out revisions
 //! a second time. So the reader also keeps the time of the latest revision that it knows. The home names the places at which the
 //! bucket went on after a start or an import. If one of them is not behind that revision, but is younger, the revision was undone.
+//! A mirror keeps the times of its origin, so it counts how often it has begun again.
 
 use std::time::SystemTime;
 
@@ -22,6 +23,8 @@ pub(super) struct Point {
 #[derive(Clone, Debug)]
 pub(super) struct Life {
     created: SystemTime,
+    /// Number of times that a mirror has emptied itself.
+    restarts: u64,
     latest: Point,
     /// Empty if the home has an older release.
     resumed: Vec<Point>,
@@ -35,11 +38,13 @@ impl Life {
         let resumed = answer.pointer("/state/glocal_resumed").and_then(Value::as_array);
         Self {
             created: info.created,
+            restarts: info.mirror.as_ref().map_or(0, |mirror| mirror.restarts),
             latest: Point {
                 revision: info.revision,
                 time: time(answer.pointer("/state/last_ts")).unwrap_or(info.created),
             },
-            resumed: resumed.into_iter().flatten().filter_map(point).collect(),
+            // The start of a mirror's store is younger than revisions that were on their way, and undoes none of them.
+            resumed: resumed.filter(|_| info.origin.is_none()).into_iter().flatten().filter_map(point).collect(),
         }
     }
 
@@ -55,7 +60,8 @@ impl Life {
         let Point { revision, time } = self.latest;
         // A known place can seem younger if the home's clock has jumped back.
         let undoes = |point: &Point| point.revision <= revision && point.time > time && !self.resumed.contains(point);
-        self.created == later.created && revision <= later.latest.revision && !later.resumed.iter().any(undoes)
+        let is_same = self.created == later.created && self.restarts == later.restarts;
+        is_same && revision <= later.latest.revision && !later.resumed.iter().any(undoes)
     }
 }
 
@@ -70,6 +76,7 @@ mod tests {
             |(revision, seconds)| Point { revision, time: SystemTime::UNIX_EPOCH + Duration::from_secs(seconds) };
         Life {
             created: SystemTime::UNIX_EPOCH,
+            restarts: 0,
             latest: point(latest),
             resumed: resumed.iter().copied().map(point).collect(),
         }
@@ -84,5 +91,6 @@ mod tests {
             assert_eq!(known.continues_in(&life((9, 90), &[resumed])), continues, "{resumed:?}");
         }
         assert!(!known.continues_in(&life((4, 40), &[])));
+        assert!(!known.continues_in(&Life { restarts: 1, ..life((9, 90), &[]) }));
     }
 }

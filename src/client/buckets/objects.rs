@@ -27,11 +27,12 @@ pub use upload::Upload;
 
 use super::names::{Names, Source};
 use super::reader::{Reader, Selection, WatchFrom};
-use super::{Bucket, BucketError, BucketKind, with_header};
+use super::{Bucket, BucketError, BucketInfo, with_header};
 use crate::message::Publish;
 use crate::stored::StoredMessage;
+use crate::streams::Streams;
 
-/// An open bucket of objects; see [`crate::Streams::object_store`].
+/// An open bucket of objects; see [`crate::Streams::object_store`]. A mirror answers reads itself, and sends changes to its origin.
 ///
 /// ```no_run
 /// # async fn example(streams: glocal_client::Streams) -> Result<(), Box<dyn std::error::Error>> {
@@ -58,12 +59,40 @@ impl ObjectStore {
         Self { bucket }
     }
 
+    /// Opens the bucket that takes the changes: the origin of a mirror, or else this one. Its reads are never behind.
+    ///
+    /// # Errors
+    /// As [`crate::KeyValue::origin`].
+    pub async fn origin(&self) -> Result<Self, BucketError> {
+        Ok(self.bucket.open_origin().await?.map_or_else(|| self.clone(), |(origin, _)| Self::new(origin)))
+    }
+
+    /// Returns the name of the bucket, as `NAME@SITE` if it was opened at a site or as an origin.
+    #[must_use]
+    pub fn title(&self) -> String {
+        self.bucket.title()
+    }
+
+    /// Returns access to the store that has this bucket.
+    #[must_use]
+    pub const fn streams(&self) -> &Streams {
+        &self.bucket.streams
+    }
+
+    /// Returns the settings and the size of the bucket.
+    ///
+    /// # Errors
+    /// [`BucketError::NoBucket`].
+    pub async fn bucket_info(&self) -> Result<BucketInfo, BucketError> {
+        self.bucket.info().await
+    }
+
     /// Stores all bytes of a reader as an object, which replaces an earlier one of its name.
     ///
     /// # Errors
     /// [`BucketError::Read`], and those of [`Upload`].
     pub async fn put(&self, meta: ObjectMeta, mut contents: impl AsyncRead + Unpin) -> Result<ObjectInfo, BucketError> {
-        let mut upload = self.upload(meta)?;
+        let mut upload = self.origin().await?.upload(meta)?;
         let mut buffer = vec![0; OBJECT_CHUNK_BYTES];
         let error = loop {
             let written = match contents.read(&mut buffer).await {
@@ -79,13 +108,14 @@ impl ObjectStore {
         Err(error)
     }
 
-    /// Begins an object whose bytes the caller writes in parts.
+    /// Begins an object whose bytes the caller writes in parts. In a mirror, it waits a minute for an origin that is out of
+    /// reach; [`Self::origin`] finds that out at once.
     ///
     /// # Errors
     /// [`BucketError::Invalid`] for an empty or overlong name.
     pub fn upload(&self, meta: ObjectMeta) -> Result<Upload, BucketError> {
         self.description_subject(&meta.name)?;
-        Ok(Upload::new(self.clone(), meta))
+        Ok(Upload::new(Self::new(self.bucket.writable().clone()), meta))
     }
 
     /// Begins to read an object. Follows links, also into other buckets.
@@ -107,7 +137,9 @@ impl ObjectStore {
                 }
                 error => error,
             };
-            store = Self::new(Bucket::new(&self.bucket.streams, BucketKind::Objects, bucket).map_err(dangling)?);
+            if bucket != store.bucket.subject_name() {
+                store = self.bucket.streams.object_store(bucket).await.map_err(dangling)?;
+            }
             info = store.info(target).await.map_err(dangling)?;
         }
         Err(broken(format!("leads in a circle, or through more than {OBJECT_LINKS_MAX} links")))
@@ -162,6 +194,14 @@ impl ObjectStore {
         name: &str,
         holds: impl FnOnce(Option<&ObjectInfo>) -> bool,
     ) -> Result<(), BucketError> {
+        self.origin().await?.delete_here(name, holds).await
+    }
+
+    async fn delete_here(
+        &self,
+        name: &str,
+        holds: impl FnOnce(Option<&ObjectInfo>) -> bool,
+    ) -> Result<(), BucketError> {
         let missing = || BucketError::NoObject(name.to_owned());
         let old = self.description(name).await?.ok_or_else(missing)?;
         // An object with a malformed description can be deleted, too.
@@ -194,16 +234,17 @@ impl ObjectStore {
     /// # Errors
     /// [`BucketError::Damaged`] if a description is malformed, because its chunks are unknown. Nothing is deleted then.
     pub async fn prune(&self, idle: Duration) -> Result<u64, BucketError> {
+        let store = self.origin().await?;
         // A put that ends between both lists is in the second one, so its chunks stay.
-        let mut unused = self.chunk_ids().await?;
-        for object in self.descriptions().await? {
+        let mut unused = store.chunk_ids().await?;
+        for object in store.descriptions().await? {
             unused.remove(&object?.id);
         }
         let mut deleted = 0;
         for id in unused {
-            let last = self.bucket.locate(json!({ "last_by_subj": self.chunk_subject(&id) })).await?;
+            let last = store.bucket.locate(json!({ "last_by_subj": store.chunk_subject(&id) })).await?;
             if last.is_some_and(|(_, time)| time.elapsed().unwrap_or_default() >= idle) {
-                deleted += self.delete_chunks(&id).await?;
+                deleted += store.delete_chunks(&id).await?;
             }
         }
         Ok(deleted)
@@ -215,7 +256,8 @@ impl ObjectStore {
     /// The error of a request. The markers before it are removed.
     pub async fn compact(&self, older_than: Duration) -> Result<u64, BucketError> {
         let is_marker = |message: &StoredMessage| matches!(ObjectInfo::read(&self.bucket.name, message), Ok(None));
-        self.bucket.remove_markers(self.description_reader(), older_than, is_marker).await
+        let store = self.origin().await?;
+        store.bucket.remove_markers(store.description_reader(), older_than, is_marker).await
     }
 
     /// Reads the message with the description of an object.
@@ -223,14 +265,14 @@ impl ObjectStore {
         let found = self.bucket.latest(&self.description_subject(name)?).await?;
         match info::latin_1(name) {
             Some(bytes) if found.is_none() => {
-                self.bucket.latest(&format!("$O.{}.M.{}", self.bucket.name, URL_SAFE.encode(bytes))).await
+                self.bucket.latest(&format!("$O.{}.M.{}", self.bucket.subject_name(), URL_SAFE.encode(bytes))).await
             }
             _ => Ok(found),
         }
     }
 
     fn description_reader(&self) -> Reader {
-        let filter = format!("$O.{}.M.>", self.bucket.name);
+        let filter = format!("$O.{}.M.>", self.bucket.subject_name());
         // Each description deletes the one before, so all messages are the latest ones.
         let selection =
             Selection { filter, from: WatchFrom::Revision(1), headers_only: false, batch: BUCKET_BATCH_MAX };
@@ -327,11 +369,11 @@ impl ObjectStore {
     }
 
     fn chunk_subject(&self, id: &str) -> String {
-        format!("$O.{}.C.{id}", self.bucket.name)
+        format!("$O.{}.C.{id}", self.bucket.subject_name())
     }
 
     fn description_subject(&self, name: &str) -> Result<String, BucketError> {
-        let prefix = format!("$O.{}.M.", self.bucket.name);
+        let prefix = format!("$O.{}.M.", self.bucket.subject_name());
         let bytes_max = (RAW_BYTES_MAX - prefix.len()) / 4 * 3;
         if !(1..=bytes_max).contains(&name.len()) {
             return Err(BucketError::Invalid(format!("an object's name in this bucket has 1 to {bytes_max} bytes")));

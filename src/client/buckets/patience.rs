@@ -45,5 +45,5 @@ impl Patience {
 /// instead. On a slow link, the last of many chunks arrives long after it was asked for.
 pub(super) fn without_deadline(streams: &Streams) -> Streams {
     const YEAR: Duration = Duration::from_secs(365 * 86_400);
-    streams.client.streams(YEAR)
+    streams.with_timeout(YEAR)
 }

@@ -17,7 +17,7 @@ use super::{Bucket, BucketError};
 use crate::error::{RequestError, StreamError};
 use crate::request::token;
 use crate::stored::StoredMessage;
-use crate::streams::{AckPolicy, ConsumerConfig, DeliverPolicy, Pull, Pulled, control};
+use crate::streams::{AckPolicy, ConsumerConfig, DeliverPolicy, Lease, Pull, control};
 
 /// Time for which a pull waits for a change. After it, the reader checks that no delivery was lost.
 const IDLE_PULL: Duration = Duration::from_secs(10);
@@ -171,7 +171,8 @@ impl Reader {
         let Some(consumer) = self.consumer.take() else { return };
         let client = &self.bucket.streams.client;
         if client.is_connected() {
-            let subject = format!("$JS.API.CONSUMER.DELETE.{}.{}", self.bucket.stream, consumer.name);
+            let request = format!("CONSUMER.DELETE.{}.{}", self.bucket.stream, consumer.name);
+            let subject = self.bucket.streams.api_subject(&request);
             let _ = timeout(self.bucket.streams.timeout, client.publish_with(control(subject, String::new()))).await;
         }
     }
@@ -198,7 +199,7 @@ impl Reader {
         let info = self.bucket.describe(&answer)?;
         let life = Life::of(&info, &answer);
         match &self.known {
-            Some(known) if !known.continues_in(&life) => return Err(BucketError::Replaced(info.name)),
+            Some(known) if !known.continues_in(&life) => return Err(BucketError::Replaced(self.bucket.title())),
             None if self.selection.from == WatchFrom::Now => self.next_seq = info.revision.saturating_add(1),
             _ => {}
         }
@@ -244,7 +245,7 @@ impl Consumer {
         open.is_served = true;
         open.lost_at = Instant::now() + silence;
 
-        let numbers = Numbers::of(&pulled).ok_or(StreamError::Malformed)?;
+        let numbers = pulled.message.reply().and_then(Lease::parse).ok_or(StreamError::Malformed)?;
         if numbers.delivery != self.delivery + 1 {
             return Ok(Advance::Gap);
         }
@@ -269,24 +270,6 @@ impl Consumer {
         }
         self.pending = info.num_pending;
         Ok(Advance::Nothing)
-    }
-}
-
-/// Numbers at the end of the reply subject of a delivery.
-struct Numbers {
-    delivery: u64,
-    stored_ns: u64,
-    pending: u64,
-}
-
-impl Numbers {
-    /// Parses `$JS.ACK.….<delivery>.<time>.<pending>`.
-    fn of(pulled: &Pulled) -> Option<Self> {
-        let mut tokens = pulled.message.reply()?.rsplit('.');
-        let pending = tokens.next()?.parse().ok()?;
-        let stored_ns = tokens.next()?.parse().ok()?;
-        let delivery = tokens.next()?.parse().ok()?;
-        Some(Self { delivery, stored_ns, pending })
     }
 }
 

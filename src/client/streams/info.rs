@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::json::{duration, timestamp};
-use super::{ConsumerConfig, StreamConfig};
+use super::json::{duration, list, timestamp};
+use super::{ConsumerConfig, CopyInfo, StreamConfig};
 use crate::error::StreamError;
 
 /// Settings and state of a stream.
@@ -21,6 +21,11 @@ pub struct StreamInfo {
     /// Time of the creation.
     #[serde(deserialize_with = "timestamp::required")]
     pub created: SystemTime,
+    /// State of each source.
+    #[serde(default, deserialize_with = "list")]
+    pub sources: Vec<CopyInfo>,
+    /// State of the mirror, if the stream is one.
+    pub mirror: Option<CopyInfo>,
     #[serde(skip)]
     json: Value,
 }
@@ -114,6 +119,13 @@ pub struct Paused {
     pub pause_remaining: Option<Duration>,
     #[serde(skip)]
     json: Value,
+}
+
+impl StreamInfo {
+    /// Returns the states of the mirror and of all sources.
+    pub fn copies(&self) -> impl Iterator<Item = &CopyInfo> {
+        self.mirror.iter().chain(&self.sources)
+    }
 }
 
 macro_rules! answers {

@@ -18,6 +18,18 @@ pub(super) fn positive<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Opti
     Ok(number.and_then(|number| number.as_u64()).filter(|number| *number > 0))
 }
 
+/// Reads the domain in an answer. The home is `None`, whether it names itself or not.
+pub(super) fn site<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
+    let domain: Option<String> = serde::Deserialize::deserialize(from)?;
+    Ok(domain.filter(|domain| !domain.is_empty() && domain != glocal_core::name::SiteName::HOME))
+}
+
+/// Reads a list that may be null.
+pub(super) fn list<'de, D: serde::Deserializer<'de>, T: serde::Deserialize<'de>>(from: D) -> Result<Vec<T>, D::Error> {
+    let items: Option<Vec<T>> = serde::Deserialize::deserialize(from)?;
+    Ok(items.unwrap_or_default())
+}
+
 /// A duration in nanoseconds.
 pub(super) mod duration {
     use std::time::Duration;

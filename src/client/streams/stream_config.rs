@@ -6,7 +6,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::json::{duration, is_default, is_unset, positive};
+use super::Source;
+use super::json::{duration, is_default, is_unset, list, positive};
 
 /// Rule by which a stream deletes messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,9 +54,15 @@ pub struct StreamConfig {
     /// Text for people.
     #[serde(skip_serializing_if = "is_default")]
     pub description: String,
-    /// Filters of the subjects to store. Without any, the stream stores the subject that is its name.
-    #[serde(skip_serializing_if = "is_default")]
+    /// Filters of the subjects to store. Without any, a stream that copies nothing stores the subject that is its name.
+    #[serde(deserialize_with = "list", skip_serializing_if = "is_default")]
     pub subjects: Vec<String>,
+    /// Streams whose messages this one collects.
+    #[serde(deserialize_with = "list", skip_serializing_if = "is_default")]
+    pub sources: Vec<Source>,
+    /// Stream that this one repeats, with its sequences and times. A mirror has no subjects and no sources.
+    #[serde(skip_serializing_if = "is_default")]
+    pub mirror: Option<Source>,
     /// Rule for deleting messages.
     pub retention: Retention,
     /// Messages that a full stream gives up.
@@ -125,7 +132,22 @@ impl StreamConfig {
         self
     }
 
+    /// Adds an origin to `sources`.
+    #[must_use]
+    pub fn source(mut self, source: Source) -> Self {
+        self.sources.push(source);
+        self
+    }
+
+    /// Sets `sources`.
+    #[must_use]
+    pub fn sources(mut self, sources: impl IntoIterator<Item = Source>) -> Self {
+        self.sources = sources.into_iter().collect();
+        self
+    }
+
     setters! {
+        mirror: Source,
         description: impl Into<String>,
         retention: Retention,
         discard: Discard,

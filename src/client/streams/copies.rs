@@ -1,0 +1,221 @@
+//! Copies: a *source* collects the messages of another stream, and a *mirror* repeats a whole stream with its sequences.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::{Duration, SystemTime};
+
+use glocal_core::jetstream::is_name;
+use glocal_core::site::{ALL_SITES, api_prefix, store_of_api};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use super::json::{is_default, is_unset, positive, timestamp};
+use super::site;
+
+/// Origin of a source or a mirror. Its text is `NAME` in the same store, `NAME@SITE`, `NAME@home`, or `NAME@*` for all sites.
+///
+/// ```
+/// use glocal_client::{Source, StreamConfig};
+///
+/// let all = StreamConfig::new("readings").source(Source::new("readings").all_sites());
+/// assert_eq!(all.sources, ["readings@*".parse().unwrap()]);
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Source {
+    /// Name of the stream, or of the bucket for [`crate::Streams::create_bucket_mirror`].
+    pub name: String,
+    /// Filter of the subjects to copy. Without one, these are all.
+    #[serde(skip_serializing_if = "is_default")]
+    pub filter_subject: String,
+    /// First sequence to copy.
+    #[serde(deserialize_with = "positive", skip_serializing_if = "is_unset")]
+    pub opt_start_seq: Option<u64>,
+    /// Time of the first message to copy.
+    #[serde(with = "timestamp", skip_serializing_if = "Option::is_none")]
+    pub opt_start_time: Option<SystemTime>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    external: Option<External>,
+    #[serde(flatten)]
+    other: Map<String, Value>,
+}
+
+/// Store of an origin, as the JetStream API names it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct External {
+    api: String,
+}
+
+/// Error for a text that names no [`Source`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct SourceError(String);
+
+/// State of a source or a mirror. A source of all sites has one for each site.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(from = "Reported")]
+#[non_exhaustive]
+pub struct CopyInfo {
+    /// Name of the origin's stream.
+    pub name: String,
+    /// Site of the origin, or `home`. `None` if the answer names none, as for an origin in the same store.
+    pub site: Option<String>,
+    /// Word for the state, such as `current`, `copying` or `unreachable`. Later releases may add words.
+    pub state: String,
+    /// Reason why nothing is copied.
+    pub cause: Option<String>,
+    /// Number of messages that waited at the origin at the last contact.
+    pub lag: u64,
+    /// Time since the last answer of the origin; `None` if there was none since the store has opened.
+    pub last_contact: Option<Duration>,
+    /// Number of messages that the origin deleted before they were copied.
+    pub missed: u64,
+    /// Number of times that the copy has begun again, because its origin was restored or replaced.
+    pub restarts: u64,
+}
+
+/// JSON of a [`CopyInfo`].
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Reported {
+    name: String,
+    external: Option<External>,
+    site: Option<String>,
+    state: String,
+    error: Option<Cause>,
+    lag: u64,
+    /// Nanoseconds, or -1.
+    active: Option<i64>,
+    missed: u64,
+    restarts: u64,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Cause {
+    description: String,
+}
+
+impl Source {
+    /// Returns the origin with this name in the store of the copy itself.
+    pub fn new(name: impl Into<String>) -> Self {
+        Self { name: name.into(), ..Self::default() }
+    }
+
+    /// Places the origin at a site, or at the `home`.
+    #[must_use]
+    pub fn site(self, site: &str) -> Self {
+        Self { external: Some(External { api: api_prefix(site) }), ..self }
+    }
+
+    /// Collects the stream of this name from every site, also from those that are added later. A mirror cannot do that.
+    #[must_use]
+    pub fn all_sites(self) -> Self {
+        self.site(ALL_SITES)
+    }
+
+    setters! {
+        filter_subject: impl Into<String>,
+        opt_start_seq: u64,
+        opt_start_time: SystemTime,
+    }
+
+    /// Sets any setting of the JetStream API, such as `subject_transforms`.
+    #[must_use]
+    pub fn setting(mut self, key: impl Into<String>, value: impl Into<Value>) -> Self {
+        self.other.insert(key.into(), value.into());
+        self
+    }
+
+    /// Returns the site of the origin, `home` or `*`. Returns `None` for the store of the copy itself.
+    #[must_use]
+    pub fn site_name(&self) -> Option<&str> {
+        let domain = || self.other.get("domain")?.as_str().filter(|domain| !domain.is_empty());
+        self.external.as_ref().and_then(External::site).or_else(domain)
+    }
+}
+
+impl FromStr for Source {
+    type Err = SourceError;
+
+    fn from_str(text: &str) -> Result<Self, SourceError> {
+        // The name of a stream may have an '@', but that of a site may not.
+        let (name, site) = text.rsplit_once('@').map_or((text, None), |(name, site)| (name, Some(site)));
+        if !is_name(name) {
+            let rule = "an origin is NAME or NAME@SITE; its name is one word without '.', '*', '>' and slashes";
+            return Err(SourceError(rule.to_owned()));
+        }
+        let Some(site) = site else { return Ok(Self::new(name)) };
+        if site != ALL_SITES {
+            site::check(site).map_err(SourceError)?;
+        }
+        Ok(Self::new(name).site(site))
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&site::title(&self.name, self.site_name()))
+    }
+}
+
+impl External {
+    fn site(&self) -> Option<&str> {
+        store_of_api(&self.api)
+    }
+}
+
+impl CopyInfo {
+    /// Returns the origin as `NAME` or `NAME@SITE`.
+    #[must_use]
+    pub fn origin(&self) -> String {
+        site::title(&self.name, self.site.as_deref())
+    }
+}
+
+impl From<Reported> for CopyInfo {
+    fn from(copy: Reported) -> Self {
+        let external = copy.external.as_ref().and_then(External::site).map(str::to_owned);
+        Self {
+            name: copy.name,
+            site: copy.site.filter(|site| !site.is_empty()).or(external),
+            state: copy.state,
+            cause: copy.error.map(|cause| cause.description),
+            lag: copy.lag,
+            last_contact: copy.active.and_then(|ns| ns.try_into().ok()).map(Duration::from_nanos),
+            missed: copy.missed,
+            restarts: copy.restarts,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_origin_has_one_text_and_the_json_of_nats_clients() {
+        for (text, expected) in [
+            ("a", json!({ "name": "a" })),
+            ("a@home", json!({ "name": "a", "external": { "api": "$JS.home.API" } })),
+            ("a@b@plant", json!({ "name": "a@b", "external": { "api": "$JS.plant.API" } })),
+            ("a@*", json!({ "name": "a", "external": { "api": "$JS.*.API" } })),
+        ] {
+            let source: Source = text.parse().unwrap();
+            assert_eq!((json!(source), source.to_string().as_str()), (expected, text));
+        }
+        for text in ["", "@plant", "a@", "a.b@plant", "a@b.c", "a@API", "a@>"] {
+            assert!(text.parse::<Source>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_copy_without_contact_has_no_time() {
+        let read = |active: i64| CopyInfo::deserialize(json!({ "name": "a", "active": active })).unwrap().last_contact;
+        assert_eq!((read(-1), read(0)), (None, Some(Duration::ZERO)));
+    }
+}

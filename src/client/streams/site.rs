@@ -1,0 +1,15 @@
+//! Names of a tenant's stores.
+
+use glocal_core::name::SiteName;
+
+/// Checks the name of a site, or `home`. It becomes one token of a subject.
+pub(super) fn check(site: &str) -> Result<(), String> {
+    SiteName::parse_store(site)
+        .map(drop)
+        .map_err(|error| format!("'{}' is no name of a site: {error}", site.escape_debug()))
+}
+
+/// Returns `NAME@SITE`, or the name alone.
+pub(crate) fn title(name: &str, site: Option<&str>) -> String {
+    site.map_or_else(|| name.to_owned(), |site| format!("{name}@{site}"))
+}
