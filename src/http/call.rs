@@ -53,8 +53,8 @@ pub(crate) struct Link {
     pub(crate) host: Host,
     pub(crate) memory: Memory,
     pub(crate) gate: Gate,
-    /// Key-value bucket of the last request, with its name and that request's timeout. Opening one takes a round trip.
-    pub(crate) last_bucket: Mutex<Option<(String, Duration, KeyValue)>>,
+    /// Key-value bucket of the last request, with that request's timeout. Opening one takes a round trip.
+    pub(crate) last_bucket: Mutex<Option<(Duration, KeyValue)>>,
 }
 
 /// A request whose route and query are checked.
@@ -69,6 +69,8 @@ pub(crate) struct Call {
     /// The whole body, unless `contents` has it.
     pub(crate) body: Bytes,
     pub(crate) contents: Option<Input>,
+    /// Store that the request names.
+    pub(crate) streams: Streams,
     /// Time to wait for each answer.
     pub(crate) timeout: Duration,
     /// Memory of the body.
@@ -77,7 +79,7 @@ pub(crate) struct Call {
 
 impl Call {
     pub(crate) fn streams(&self) -> Streams {
-        self.link.client.streams(self.timeout)
+        self.streams.clone()
     }
 
     /// Lets large replies wait for memory, until the result is dropped. The answer must be made and charged by then.

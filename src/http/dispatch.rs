@@ -17,7 +17,7 @@ use crate::digest::Digests;
 use crate::failure::Failure;
 use crate::memory::{BODY_COPIES, JSON_VALUE_BYTES, reserve};
 use crate::pace::Input;
-use crate::route::{Route, TIMEOUT, Takes};
+use crate::route::{Route, SITE, TIMEOUT, Takes};
 use crate::routes::{find, methods};
 use crate::target::Target;
 use crate::{head, json, meaning, origin};
@@ -71,6 +71,7 @@ async fn carry_out(link: &Arc<Link>, request: Request<Incoming>) -> Answer {
             Err(failure) => return last(link, failure),
         }
     };
+    let mut site = None;
     let outcome = async {
         let target = Target::parse(&names, head.uri.query().unwrap_or_default(), &route.parameters())?;
         if route.takes == Takes::Nothing && !matches!(body.trim_ascii(), b"" | b"{}") {
@@ -78,14 +79,29 @@ async fn carry_out(link: &Arc<Link>, request: Request<Incoming>) -> Answer {
         }
         reserve_for_json(&body, route.takes, &mut reserved)?;
         let timeout = Duration::from_millis(target.number(&TIMEOUT));
+        site = target.text(SITE.name).map(str::to_owned);
+        let streams = link.client.streams(timeout);
+        let streams = site.as_deref().map(|site| streams.at_site(site)).transpose()?.unwrap_or(streams);
         let conditions = Conditions::of(&head.headers)?;
         let is_head = head.method == Method::HEAD;
         let link = Arc::clone(link);
         link.host.admission.begin();
-        let call = Call { link, target, headers: head.headers, conditions, is_head, body, contents, timeout, reserved };
+        let call = Call {
+            link,
+            target,
+            headers: head.headers,
+            conditions,
+            is_head,
+            body,
+            contents,
+            streams,
+            timeout,
+            reserved,
+        };
         handle(route, call).await
     };
-    match outcome.await.map_err(|failure| failure.naming_cut(&link.client)) {
+    let outcome = outcome.await;
+    match outcome.map_err(|failure| failure.naming_site(site.as_deref()).naming_cut(&link.client)) {
         Ok(answer) => answer,
         Err(failure) if is_streamed => last(link, failure),
         Err(failure) => answer::failed(&link.memory, failure),

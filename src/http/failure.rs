@@ -7,6 +7,7 @@ use glocal_client::{
     SubscribeError,
 };
 use glocal_core::deny::Deny;
+use glocal_core::name::SiteName;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -28,6 +29,9 @@ pub(crate) struct Failure {
     /// Time to wait before the next attempt. `Retry-After` has it in whole seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) retry_after_ms: Option<u64>,
+    /// True if the store of the request has not answered.
+    #[serde(skip)]
+    pub(crate) is_store_away: bool,
 }
 
 impl Failure {
@@ -40,7 +44,7 @@ impl Failure {
             _ => 0,
         };
         let retry_after_ms = matches!(code, 429 | 503).then_some(RETRY_MS);
-        Self { code, err_code, description: description.into(), retry_after_ms }
+        Self { code, err_code, description: description.into(), retry_after_ms, is_store_away: false }
     }
 
     /// Returns a failure with the number and the status of an error of the JetStream API.
@@ -65,11 +69,21 @@ impl Failure {
         Self::of_kind(ErrorKind::StreamNotFound, text)
     }
 
+    /// Names the site of the request, if it is the store that has not answered.
+    pub(crate) fn naming_site(self, site: Option<&str>) -> Self {
+        match site.filter(|site| self.is_store_away && *site != SiteName::HOME) {
+            Some(site) => {
+                Self { description: format!("the site {site} is out of reach"), is_store_away: false, ..self }
+            }
+            None => self,
+        }
+    }
+
     /// Names the cut that has left the client's last request without responders, if there was one.
     pub(crate) fn naming_cut(self, client: &Client) -> Self {
         match client.take_cut_of_last_request() {
             Some(cut) if self.code == 503 => {
-                Self { description: format!("nobody answers, because {}", cut.cause()), ..self }
+                Self { description: format!("nobody answers, because {}", cut.cause()), is_store_away: false, ..self }
             }
             _ => self,
         }
@@ -114,9 +128,14 @@ const fn status_of(kind: ErrorKind) -> u16 {
     use ErrorKind as K;
     match kind {
         K::NotPermitted => 403,
-        K::StreamNotFound | K::ConsumerNotFound | K::ConsumerMissing | K::NoMessage | K::SequenceNotFound => 404,
+        K::UnknownSite
+        | K::StreamNotFound
+        | K::ConsumerNotFound
+        | K::ConsumerMissing
+        | K::NoMessage
+        | K::SequenceNotFound => 404,
         K::StreamExists | K::ConsumerExists => 409,
-        K::OtherStream | K::WrongLastId | K::WrongLastSequence | K::StaleDelivery | K::ApiLevel => 412,
+        K::WrongSite | K::OtherStream | K::WrongLastId | K::WrongLastSequence | K::StaleDelivery | K::ApiLevel => 412,
         K::MessageTooLarge => 413,
         K::AboveRate => 429,
         K::Damaged => 500,
@@ -187,7 +206,8 @@ impl From<StreamError> for Failure {
         let kind = error.kind();
         match error {
             StreamError::Request(RequestError::NoResponders(_)) | StreamError::Status { code: 503, .. } => {
-                Self::new(503, "the home of the tenant's streams is out of reach, or the plan names no 'home'")
+                let text = "the home of the tenant's streams is out of reach, or the plan names no 'home'";
+                Self { is_store_away: true, ..Self::new(503, text) }
             }
             StreamError::Request(error) => error.into(),
             StreamError::Refused { err_code, description } => Self::refused(kind, err_code, description),
@@ -213,6 +233,7 @@ impl From<BucketError> for Failure {
             BucketError::Invalid(_) => Self::invalid(text),
             BucketError::NoBucket(_) => Self::of_kind(ErrorKind::StreamNotFound, text),
             BucketError::NoObject(_) | BucketError::Link { .. } => Self::of_kind(ErrorKind::NoMessage, text),
+            BucketError::OriginAway(_) => Self::new(503, text),
             BucketError::Changed(_) | BucketError::Replaced(_) => Self::new(409, text),
             BucketError::Conflict(_) | BucketError::Unexpected(_) => Self::new(412, text),
             _ => Self::new(500, text),

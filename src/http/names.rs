@@ -3,10 +3,11 @@
 use glocal_core::home::{ACK_PREFIX, STREAMS_PREFIX};
 use glocal_core::limits::STREAM_NAME_BYTES_MAX;
 use glocal_core::name::{Destination, NameError, RawFilter, RawName};
+use glocal_core::site::Addressed;
 
 use crate::failure::Failure;
 
-/// Number of tokens in the reply subject of a delivery.
+/// Number of tokens in the reply subject of a delivery at the home. That of a site also has its name and an account.
 const ACK_TOKENS: usize = 9;
 
 /// Checks the name of a stream or consumer, which is one token of a request's subject.
@@ -44,7 +45,8 @@ pub(crate) fn filter(text: &str) -> Result<&str, Failure> {
 
 /// Checks the subject of an acknowledgement. No other subject may pass, because rate limits never refuse these.
 pub(crate) fn ack(text: &str) -> Result<&str, Failure> {
-    let is_plain = |raw: RawName<'_>| raw.tokens().count() == ACK_TOKENS && !has_wildcard(raw);
+    let tokens = if Addressed::parse(text).is_some() { ACK_TOKENS + 2 } else { ACK_TOKENS };
+    let is_plain = |raw: RawName<'_>| raw.tokens().count() == tokens && !has_wildcard(raw);
     if text.starts_with(ACK_PREFIX) && RawName::parse(text.as_bytes()).is_ok_and(is_plain) {
         return Ok(text);
     }
@@ -79,7 +81,7 @@ mod tests {
         {
             assert!(ack(text).is_err(), "{text:?}");
         }
-        assert!(ack("$JS.ACK.s.c.1.2.3.4.0").is_ok());
+        assert!(ack("$JS.ACK.s.c.1.2.3.4.0").is_ok() && ack("$JS.ACK.plant._.s.c.1.2.3.4.0").is_ok());
     }
 
     proptest! {

@@ -20,7 +20,7 @@ const ERRORS: [(u16, &str); 18] = [
     (405, "The path has other methods."),
     (408, "The body comes too slowly."),
     (409, "The name exists with other settings, or its state does not allow this."),
-    (412, "A condition does not hold, or a delivery is stale. Nothing is stored."),
+    (412, "A condition does not hold, a delivery is stale, or the message would miss its site. Nothing is stored."),
     (413, "The body is too large."),
     (415, "The route takes no `Content-Encoding`."),
     (416, "The range of a key or an object has none of its bytes."),
@@ -29,7 +29,7 @@ const ERRORS: [(u16, &str); 18] = [
     (500, "Stored data is damaged."),
     (501, "`Transfer-Encoding` is not only `chunked`."),
     (502, "The answer does not come from a stream."),
-    (503, "The home or the service is out of reach. Repeat the request after `Retry-After`."),
+    (503, "The home, the site or the service is out of reach. Repeat the request after `Retry-After`."),
     (504, "No answer has come, so the outcome is unknown."),
     (507, "A quota, the stream or the disk is full."),
 ];

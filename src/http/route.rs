@@ -17,6 +17,16 @@ pub(crate) const TIMEOUT: Parameter = Parameter {
     doc: "Time to wait for each answer of the home or of a service.",
 };
 
+/// Parameter of every route that uses a store.
+pub(crate) const SITE: Parameter = Parameter {
+    name: "site",
+    kind: Kind::Text,
+    doc: "Site whose streams and buckets to use, or `home`. A publish with it is stored there or nowhere.",
+};
+
+/// Beginnings of the paths that use no store.
+const WITHOUT_STORE: [&str; 4] = ["/send/", "/request/", "/subscribe/", "/openapi.json"];
+
 /// Header of the routes that make one message.
 pub(crate) const CARRIER: (&str, &str) =
     ("Glocal-Header", "One header of the message, as `Name: value`. It may be repeated.");
@@ -89,7 +99,8 @@ impl Takes {
 impl Route {
     /// Returns the parameters of the query.
     pub(crate) fn parameters(&self) -> impl Iterator<Item = &'static Parameter> + Clone + use<> {
-        self.query.iter().chain([&TIMEOUT])
+        let has_store = !WITHOUT_STORE.iter().any(|start| self.path.starts_with(start));
+        self.query.iter().chain(has_store.then_some(&SITE)).chain([&TIMEOUT])
     }
 
     /// Returns true if the request's `Nats-*` and `Glocal-*` headers become those of a message.

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use glocal_client::{Acknowledgement, BucketConfig, BucketInfo, ObjectInfo, Publish};
+use glocal_client::{Acknowledgement, BucketConfig, BucketInfo, Confirmed, ObjectInfo, Publish, Source};
 use glocal_core::text::hex;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -46,6 +46,10 @@ pub(crate) struct Stored {
     seq: u64,
     /// True if the stream already had a message with this `Nats-Msg-Id`.
     duplicate: bool,
+    /// Site that has stored the message. The home is not named.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    site: Option<String>,
 }
 
 /// Result for one message of a list.
@@ -184,6 +188,9 @@ pub(crate) struct BucketSettings {
     max_value_bytes: Option<u64>,
     /// Key-value only: lifetime of the marker that tells watchers of an expired key.
     marker_ttl_ms: Option<u64>,
+    /// Bucket to mirror, as `NAME@SITE`. The mirror answers reads, and sends changes to this origin.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mirror: Option<String>,
 }
 
 /// Settings and size of a bucket.
@@ -249,9 +256,20 @@ impl Ack {
     }
 }
 
-impl From<glocal_client::Stored> for Stored {
-    fn from(stored: glocal_client::Stored) -> Self {
-        Self { stream: stored.stream, seq: stored.seq, duplicate: stored.duplicate }
+impl BucketSettings {
+    /// Returns the bucket to mirror.
+    pub(crate) fn origin(&self) -> Result<Option<Source>, Failure> {
+        self.mirror
+            .as_deref()
+            .map(str::parse)
+            .transpose()
+            .map_err(|error| Failure::invalid(format!("'mirror' is wrong: {error}")))
+    }
+}
+
+impl From<Confirmed> for Stored {
+    fn from(stored: Confirmed) -> Self {
+        Self { stream: stored.stream, seq: stored.seq, duplicate: stored.duplicate, site: stored.site }
     }
 }
 
@@ -286,7 +304,8 @@ impl From<BucketInfo> for Bucket {
         let BucketConfig { description, ttl, max_bytes, history, max_value_bytes, marker_ttl } = info.config;
         let ttl_ms = millis(ttl);
         let marker_ttl_ms = millis(marker_ttl);
-        let config = BucketSettings { description, ttl_ms, max_bytes, history, max_value_bytes, marker_ttl_ms };
+        let mirror = info.origin.map(|origin| origin.to_string());
+        let config = BucketSettings { description, ttl_ms, max_bytes, history, max_value_bytes, marker_ttl_ms, mirror };
         Self { name: info.name, stream: info.stream, config, bytes: info.bytes, revision: info.revision }
     }
 }

@@ -25,9 +25,17 @@ pub(crate) async fn create_object_bucket(call: Call) -> Outcome {
 }
 
 async fn create(call: Call, kind: BucketKind) -> Outcome {
-    let config = call.read_object::<BucketSettings>()?.into();
+    let settings = call.read_object::<BucketSettings>()?;
+    let origin = settings.origin()?;
+    let config = settings.into();
     call.check_creation(call.streams().bucket_info(kind, call.name("bucket"))).await?;
-    call.json(&Bucket::from(call.streams().create_bucket(kind, call.name("bucket"), &config).await?))
+    let created = match origin {
+        None => call.streams.create_bucket(kind, call.name("bucket"), &config).await?,
+        Some(origin) => call.streams.create_bucket_mirror(kind, call.name("bucket"), &origin, &config).await?,
+    };
+    // The connection's last bucket may have had this name, with another origin.
+    call.link.last_bucket.lock().take();
+    call.json(&Bucket::from(created))
 }
 
 pub(crate) async fn delete_key_bucket(call: Call) -> Outcome {

@@ -51,7 +51,7 @@ pub(crate) async fn put_key(call: Call) -> Outcome {
         // The bucket's history decides whether a value may expire, and may have changed.
         call.link.last_bucket.lock().take();
     }
-    let bucket = open(&call).await?;
+    let bucket = open_origin(&call).await?;
     let put = |condition| bucket.put_with_headers(call.name("key"), call.body.clone(), headers.clone(), condition, ttl);
     let revision = change(&call, &bucket, put).await?;
     let ttl_s = ttl.map(|ttl| bucket.lifetime(ttl).as_secs_f64());
@@ -59,7 +59,7 @@ pub(crate) async fn put_key(call: Call) -> Outcome {
 }
 
 pub(crate) async fn delete_key(call: Call) -> Outcome {
-    let bucket = open(&call).await?;
+    let bucket = open_origin(&call).await?;
     let key = call.name("key");
     let revision = if call.target.text(PURGE.name) == Some("true") {
         change(&call, &bucket, |condition| bucket.purge(key, condition, None)).await?
@@ -99,14 +99,24 @@ async fn current_revision(call: &Call, bucket: &KeyValue) -> Result<Option<u64>,
     Ok(bucket.get(call.name("key")).await?.map(|entry| entry.revision))
 }
 
+/// Opens the bucket that takes the changes.
+async fn open_origin(call: &Call) -> Result<KeyValue, Failure> {
+    // A mirror may have been replaced since the last request, and its former origin must not get the change.
+    call.link.last_bucket.lock().take_if(|(_, bucket)| bucket.is_mirror());
+    Ok(open(call).await?.origin().await?)
+}
+
 /// Opens the bucket, unless the connection's last request has done so.
 async fn open(call: &Call) -> Result<KeyValue, Failure> {
     let name = call.name("bucket");
     let last = call.link.last_bucket.lock().clone();
-    if let Some((_, _, bucket)) = last.filter(|(known, timeout, _)| known == name && *timeout == call.timeout) {
+    let title = call.streams.site_name().map_or_else(|| name.to_owned(), |site| format!("{name}@{site}"));
+    // The name in the path is unchecked, and must not pass for one with a site.
+    let is_known = |bucket: &KeyValue| !name.contains('@') && bucket.title() == title;
+    if let Some((_, bucket)) = last.filter(|(timeout, bucket)| is_known(bucket) && *timeout == call.timeout) {
         return Ok(bucket);
     }
     let bucket = call.streams().key_value(name).await?;
-    *call.link.last_bucket.lock() = Some((name.to_owned(), call.timeout, bucket.clone()));
+    *call.link.last_bucket.lock() = Some((call.timeout, bucket.clone()));
     Ok(bucket)
 }

@@ -48,7 +48,7 @@ pub(crate) async fn list_messages(call: Call) -> Outcome {
 
 /// Returns the messages of a direct get, up to its first status.
 async fn get_batch(call: &Call, stream: &str, which: &Value) -> Result<Vec<StoredMessage>, StreamError> {
-    let request = Publish::new(format!("$JS.API.DIRECT.GET.{stream}"), which.to_string());
+    let request = Publish::new(call.streams.api_subject(&format!("DIRECT.GET.{stream}")), which.to_string());
     let request = Publish { class: Some(Class::Ctrl), ..request };
     let mut replies = call.link.client.request_many(request, HTTP_BATCH_MAX + 1, call.timeout).await?;
     let mut messages = Vec::new();

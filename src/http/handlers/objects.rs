@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use futures_util::stream::{StreamExt as _, iter, try_unfold};
-use glocal_client::{BucketError, BucketKind, Download, ObjectInfo, ObjectMeta, ObjectStore, Part, Upload};
+use glocal_client::{BucketError, Download, ObjectInfo, ObjectMeta, ObjectStore, Part, Upload};
 use glocal_core::limits::{CLIENT_OUTBOX_BYTES_MAX, OBJECT_CHUNK_BYTES, OBJECT_CHUNKS_IN_FLIGHT_MAX};
 use glocal_core::quota::memory::Reserved;
 use serde_json::{Value, json};
@@ -30,11 +30,11 @@ pub(crate) async fn put_object(mut call: Call) -> Outcome {
     if let Some(encoding) = headers::encoding_of_request(&call.headers)? {
         meta.headers.insert(headers::ENCODING.to_owned(), vec![encoding]);
     }
-    let bucket = call.streams().object_store(call.name("bucket")).await?;
+    let bucket = call.streams().object_store(call.name("bucket")).await?.origin().await?;
     let mut upload = bucket.upload(meta)?;
     check_conditions(&call, &bucket).await?;
     if let Some(size) = size.filter(|size| *size > OBJECT_CHUNK_BYTES as u64) {
-        check_size(&call, size).await?;
+        check_size(&bucket, size).await?;
     }
     let mut reserved = call.link.memory.reservation();
     let bytes = size.and_then(|size| usize::try_from(size).ok()).unwrap_or(usize::MAX);
@@ -74,10 +74,8 @@ async fn check_conditions(call: &Call, bucket: &ObjectStore) -> Result<(), Bucke
 }
 
 /// Refuses an object that can never fit, before its first byte.
-async fn check_size(call: &Call, size: u64) -> Result<(), Failure> {
-    let streams = call.streams();
-    let (bucket, usage) =
-        tokio::join!(streams.bucket_info(BucketKind::Objects, call.name("bucket")), streams.api("USAGE", Value::Null));
+async fn check_size(bucket: &ObjectStore, size: u64) -> Result<(), Failure> {
+    let (bucket, usage) = tokio::join!(bucket.bucket_info(), bucket.streams().api("USAGE", Value::Null));
     // The tenant's rules may keep the usage from this agent. The home enforces the quota all the same.
     let quota = usage.ok().and_then(|usage| usage.pointer("/limits/bytes")?.as_u64());
     match [bucket?.config.max_bytes, quota].into_iter().flatten().min() {

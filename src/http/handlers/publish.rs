@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use glocal_client::{Publish, RequestError, Storing, StreamError};
+use glocal_client::{ErrorKind, Publish, RequestError, Storing, StreamError};
 use glocal_core::limits::HTTP_BATCH_MAX;
+use glocal_core::name::SiteName;
 use tokio::time::timeout;
 
 use crate::answer::Outcome;
@@ -19,7 +20,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 pub(crate) async fn publish(call: Call) -> Outcome {
     let subject = names::subject(call.name("subject"))?;
     let publish = Publish { headers: headers::of_request(&call.headers)?, ..Publish::new(subject, call.body.clone()) };
-    match call.streams().publish(publish).await {
+    match async { call.streams.send(publish).await?.confirmed().await }.await {
         Ok(stored) => call.json(&Stored::from(stored)),
         Err(error) => Err(explain(&call, error).await),
     }
@@ -34,7 +35,7 @@ pub(crate) async fn publish_list(mut call: Call) -> Outcome {
     let mut patience = call.timeout;
     let mut answers = Vec::with_capacity(sent.len());
     for storing in sent {
-        let answer = async { timeout(patience, storing?.stored()).await.map_err(|_| RequestError::Timeout)? }.await;
+        let answer = async { timeout(patience, storing?.confirmed()).await.map_err(|_| RequestError::Timeout)? }.await;
         if answer == Err(RequestError::Timeout.into()) {
             // The later messages have waited as long.
             patience = Duration::ZERO;
@@ -81,7 +82,7 @@ fn read_list(call: &Call) -> Result<Vec<Publish>, Failure> {
 
 /// Sends the messages in order, so that they can share a commit.
 async fn send_all(call: &Call, publishes: Vec<Publish>) -> Vec<Result<Storing, StreamError>> {
-    let streams = call.link.client.streams(DAY);
+    let streams = call.streams.with_timeout(DAY);
     let mut sent: Vec<Result<Storing, StreamError>> = Vec::with_capacity(publishes.len());
     for publish in publishes {
         let storing = match sent.last() {
@@ -97,8 +98,13 @@ async fn send_all(call: &Call, publishes: Vec<Publish>) -> Vec<Result<Storing, S
 /// Returns the failure of a publish. Without responders, the home tells a missing stream from its own absence.
 async fn explain(call: &Call, error: StreamError) -> Failure {
     let StreamError::Request(RequestError::NoResponders(subject)) = &error else { return error.into() };
+    let site = call.streams.site_name();
     match call.streams().stream_of(subject).await {
         Ok(None) => Failure::no_stream(),
-        _ => Failure::from(error).naming_cut(&call.link.client),
+        Ok(Some(_)) if site.is_some_and(|site| site != SiteName::HOME) => {
+            Failure::of_kind(ErrorKind::WrongSite, "a site takes only messages that enter at its own broker")
+        }
+        Err(unknown) if unknown.kind() == Some(ErrorKind::UnknownSite) => unknown.into(),
+        _ => Failure::from(error).naming_site(site).naming_cut(&call.link.client),
     }
 }

@@ -46,7 +46,10 @@ pub(crate) async fn create_stream(call: Call) -> Outcome {
     let name = call.stream()?;
     let mut config = settings::of_stream(call.read()?)?;
     config.entry("name").or_insert(json!(name));
-    config.entry("subjects").or_insert(json!([name, format!("{name}.>")]));
+    let is_set = |key| config.get(key).is_some_and(|value| !value.is_null() && *value != json!([]));
+    if !is_set("sources") && !is_set("mirror") {
+        config.entry("subjects").or_insert(json!([name, format!("{name}.>")]));
+    }
     call.check_creation(ask_stream(&call, "STREAM.INFO", Value::Null)).await?;
     ask_stream(&call, "STREAM.CREATE", config.into()).await
 }

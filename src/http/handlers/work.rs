@@ -5,6 +5,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use glocal_client::{Pulled, RequestError, StatusLine, StreamError};
 use glocal_core::limits::{HTTP_BATCH_MAX, HTTP_WAIT_MS_MAX};
+use glocal_core::name::SiteName;
+use glocal_core::site::Addressed;
 use hyper::StatusCode;
 
 use crate::answer::{self, Outcome};
@@ -107,6 +109,12 @@ pub(crate) async fn acknowledge(mut call: Call) -> Outcome {
     }
     reserve(&mut call.reserved, BODY_COPIES * call.body.len() + OPEN_REQUEST_BYTES * acks.len())?;
     let checked = acks.iter().map(Ack::checked).collect::<Result<Vec<_>, _>>()?;
+    let store_of = |subject| Addressed::parse(subject).map_or(SiteName::HOME, |subject| subject.store);
+    if call.streams.site_name().is_some_and(|site| checked.iter().any(|(subject, _)| store_of(subject) != site)) {
+        return Err(Failure::invalid(
+            "an 'ack' belongs to another store than 'site'; it finds its store without that parameter",
+        ));
+    }
     let streams = call.streams();
     // All are sent at once, so that they share a commit.
     let answers = join_all(checked.into_iter().map(|(subject, how)| streams.acknowledge_subject(subject, how))).await;

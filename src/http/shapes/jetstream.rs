@@ -10,8 +10,11 @@ use utoipa::ToSchema;
 /// Settings of a stream, with all keys of the JetStream API. Times are in nanoseconds, and -1 means no limit.
 #[derive(ToSchema)]
 pub(crate) struct StreamConfig {
-    /// The default is the stream's name and all subjects below it.
+    /// The default is the stream's name and all subjects below it, and none for a copy.
     subjects: Option<Vec<String>>,
+    /// Streams whose messages this one collects.
+    sources: Option<Vec<Origin>>,
+    mirror: Option<Origin>,
     /// `limits` (default), `workqueue` or `interest`.
     #[schema(example = "workqueue")]
     retention: Option<String>,
@@ -24,6 +27,43 @@ pub(crate) struct StreamConfig {
     max_bytes: Option<i64>,
     max_msgs_per_subject: Option<i64>,
     duplicate_window: Option<i64>,
+}
+
+/// Stream that a source collects, or that a mirror repeats with its sequences.
+#[derive(ToSchema)]
+pub(crate) struct Origin {
+    name: String,
+    external: Option<External>,
+    filter_subject: Option<String>,
+    opt_start_seq: Option<u64>,
+}
+
+/// Store of an origin. The default is that of the copy.
+#[derive(ToSchema)]
+pub(crate) struct External {
+    /// `$JS.<site>.API`, where the site may be `home`, or `*` for all sites.
+    #[schema(example = "$JS.plant.API")]
+    api: String,
+}
+
+/// State of a source or a mirror.
+#[derive(ToSchema)]
+pub(crate) struct CopyInfo {
+    name: String,
+    site: Option<String>,
+    /// Such as `current`, `copying` or `unreachable`.
+    state: String,
+    /// Reason why nothing is copied.
+    #[schema(value_type = Option<Object>)]
+    error: Option<()>,
+    /// Number of messages that waited at the origin at the last contact.
+    lag: u64,
+    /// Nanoseconds since the last contact, or -1 if there was none.
+    active: i64,
+    /// Number of messages that the origin deleted before they were copied.
+    missed: u64,
+    /// Number of times that the copy has begun again.
+    restarts: u64,
 }
 
 /// Settings of a consumer, with all keys of the JetStream API. Times are in nanoseconds, and -1 means no limit.
@@ -45,6 +85,8 @@ pub(crate) struct ConsumerConfig {
 pub(crate) struct StreamInfo {
     config: StreamConfig,
     state: StreamState,
+    sources: Option<Vec<CopyInfo>>,
+    mirror: Option<CopyInfo>,
     created: String,
 }
 
@@ -137,6 +179,8 @@ mod tests {
         assert_knows::<StreamConfig, glocal_client::StreamConfig>(&json!({}));
         assert_knows::<ConsumerConfig, glocal_stream::config::ConsumerConfig>(&json!({}));
         assert_knows::<ConsumerConfig, glocal_client::ConsumerConfig>(&json!({}));
+        assert_knows::<Origin, glocal_client::Source>(&json!({}));
+        assert_knows::<CopyInfo, glocal_client::CopyInfo>(&json!({}));
         assert_knows::<StreamState, glocal_client::StreamState>(&json!({}));
         let position = json!({ "consumer_seq": 0, "stream_seq": 0 });
         let info = json!({
