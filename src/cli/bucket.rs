@@ -4,13 +4,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use glocal_client::{BucketConfig, BucketError, BucketInfo, BucketKind, ErrorKind};
+use glocal_client::{BucketConfig, BucketError, BucketInfo, BucketKind, ErrorKind, Source};
 use serde_json::{Value, json};
 
 use super::failure::{usage, with_hint};
 use super::fields::text;
 use super::output::{self, counted};
-use super::stream::{Home, advice, confirm, duration, print_list, show_duration, show_size, show_time};
+use super::stream::{Home, confirm, copies, duration, print_list, show_duration, show_size, show_time};
 use super::units::size;
 
 /// Arguments of `create` for both kinds of buckets.
@@ -31,6 +31,9 @@ pub(super) struct Settings {
     /// Text that 'list' and 'info' show.
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
+    /// Bucket to mirror, as NAME@SITE; the site may be 'home'. The mirror answers reads, and sends changes to this origin.
+    #[arg(long, value_name = "ORIGIN", value_parser = origin)]
+    mirror: Option<Source>,
 }
 
 /// Arguments of `compact` for both kinds of buckets.
@@ -53,6 +56,13 @@ pub(super) fn name(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
+/// Parses the origin of a mirror.
+fn origin(text: &str) -> Result<Source, String> {
+    let origin = text.parse::<Source>().map_err(|error| error.to_string())?;
+    name(&origin.name)?;
+    Ok(origin)
+}
+
 /// Parses a time to live.
 pub(super) fn lifetime(text: &str) -> Result<Duration, String> {
     duration(text).map(Duration::from_nanos)
@@ -68,39 +78,64 @@ pub(super) struct Buckets<'h> {
 impl Buckets<'_> {
     /// Creates a bucket, or compares the existing one with the given settings. `more` has those of its kind.
     pub(super) async fn create(self, settings: Settings, more: BucketConfig) -> anyhow::Result<ExitCode> {
-        let Settings { bucket, update, ttl, max_bytes, description } = settings;
+        let Settings { bucket, update, ttl, max_bytes, description, mirror } = settings;
         let config = BucketConfig { description, ttl, max_bytes, ..more };
         let streams = &self.home.streams;
+        let about = self.home.placed(&format!("bucket {bucket}"));
         let (result, line) = match streams.bucket_info(self.kind, &bucket).await {
-            Err(BucketError::NoBucket(_)) => {
-                (streams.create_bucket(self.kind, &bucket, &config).await, format!("created bucket {bucket}"))
-            }
-            Err(error) => return Err(self.advised(&bucket, error)),
-            Ok(old) => match differences(&config, &old.config).as_slice() {
-                [] => (Ok(old), format!("bucket {bucket} exists")),
-                _ if update => {
-                    (streams.update_bucket(self.kind, &bucket, &config).await, format!("updated bucket {bucket}"))
+            Err(BucketError::NoBucket(_)) => match &mirror {
+                None => (streams.create_bucket(self.kind, &bucket, &config).await, format!("created {about}")),
+                Some(origin) => {
+                    let created = streams.create_bucket_mirror(self.kind, &bucket, origin, &config).await;
+                    (created, format!("created {about} as a mirror of {origin}"))
                 }
+            },
+            Err(error) => return Err(self.advised(&bucket, error)),
+            Ok(old)
+                if mirror.is_some()
+                    && mirror.as_ref().map(Source::to_string) != old.origin.as_ref().map(Source::to_string) =>
+            {
+                let is = old.origin.map_or_else(|| "no mirror".to_owned(), |origin| format!("a mirror of {origin}"));
+                return Err(with_hint(
+                    anyhow!("{about} exists, and is {is}"),
+                    "delete it first, or choose another name",
+                ));
+            }
+            Ok(old) => match differences(&config, &old.config).as_slice() {
+                [] => (Ok(old), format!("{about} exists")),
+                _ if update => (streams.update_bucket(self.kind, &bucket, &config).await, format!("updated {about}")),
                 flags => {
-                    let error = anyhow!("bucket {bucket} exists with other settings: {}", flags.join(", "));
+                    let error = anyhow!("{about} exists with other settings: {}", flags.join(", "));
                     return Err(with_hint(error, "add --update to change them, or choose another name"));
                 }
             },
         };
-        self.home.say(&members(&result.map_err(|error| self.advised(&bucket, error))?), &line)
+        let info = result.map_err(|error| self.advised(&bucket, error))?;
+        let code = self.home.say(&members(&info), &line)?;
+        if mirror.is_some() {
+            copies::warn_of_origins(self.home, &info.stream).await;
+        }
+        Ok(code)
     }
 
     /// Lists the buckets.
     pub(super) async fn list(self) -> anyhow::Result<ExitCode> {
         let buckets = self.home.streams.buckets(self.kind).await.map_err(|error| self.advised("buckets", error))?;
+        let has_mirrors = buckets.iter().any(|bucket| bucket.origin.is_some());
         let row = |bucket: &Value| {
             let size = show_size(bucket["bytes"].as_u64().unwrap_or(0));
             let ttl = bucket["ttl"].as_u64().map_or_else(|| "-".to_owned(), show_duration);
-            vec![text(bucket, "bucket"), size, ttl, text(bucket, "description")]
+            let mirror = has_mirrors.then(|| match bucket.get("mirror") {
+                Some(mirror) => format!("{} ({})", text(bucket, "origin"), text(mirror, "state")),
+                None => "-".to_owned(),
+            });
+            [text(bucket, "bucket"), size, ttl].into_iter().chain(mirror).chain([text(bucket, "description")]).collect()
         };
-        let none = format!("no buckets; 'glocal {} create NAME' makes one", self.command());
-        let buckets: Vec<_> = buckets.iter().map(members).collect();
-        print_list(self.home, &buckets, &["BUCKET", "SIZE", "TTL", "DESCRIPTION"], row, &none)
+        let mirrors = has_mirrors.then_some("MIRROR OF");
+        let header: Vec<_> = ["BUCKET", "SIZE", "TTL"].into_iter().chain(mirrors).chain(["DESCRIPTION"]).collect();
+        let create = format!("glocal {} create NAME{}", self.command(), self.home.site_flag());
+        let none = format!("{}; '{create}' makes one", self.home.placed("no buckets"));
+        print_list(self.home, &buckets.iter().map(members).collect::<Vec<_>>(), &header, row, &none)
     }
 
     /// Shows a bucket.
@@ -112,6 +147,8 @@ impl Buckets<'_> {
         let facts = [
             ("description", config.description.clone()),
             ("stream", Some(info.stream.clone())),
+            ("site", self.home.site().map(str::to_owned)),
+            ("mirror", info.origin.as_ref().map(Source::to_string)),
             ("size", Some(show_size(info.bytes))),
             ("entries", has_keys.then(|| info.messages.to_string())),
             ("revision", has_keys.then(|| info.revision.to_string())),
@@ -122,14 +159,17 @@ impl Buckets<'_> {
             ("max-value-bytes", config.max_value_bytes.map(show_size)),
             ("sealed", info.is_sealed.then(|| "yes".to_owned())),
         ];
-        print_facts(self.home, &members(&info), facts)
+        output::print(self.home.json, &members(&info), |out| {
+            out.table(&["", ""], &known(facts))?;
+            copies::print(out, &info.mirror)
+        })
     }
 
     /// Deletes a bucket. On a terminal, it asks first.
     pub(super) async fn delete(self, bucket: &str, is_confirmed: bool) -> anyhow::Result<ExitCode> {
         confirm(self.home, &format!("bucket {bucket} with all its contents"), is_confirmed)?;
         self.home.streams.delete_bucket(self.kind, bucket).await.map_err(|error| self.advised(bucket, error))?;
-        self.home.say(&json!({ "bucket": bucket }), &format!("deleted bucket {bucket}"))
+        self.home.say(&json!({ "bucket": bucket }), &format!("deleted bucket {}", self.home.placed(bucket)))
     }
 
     /// Removes the markers of a bucket. On a terminal, it asks first.
@@ -150,10 +190,13 @@ impl Buckets<'_> {
     /// Adds the next step to an error about a bucket or its contents.
     pub(super) fn advised(self, bucket: &str, error: BucketError) -> anyhow::Error {
         let hint = self.advice(bucket, &error);
+        self.home.set_in_vain(matches!(error, BucketError::NoBucket(_)));
         match (error, hint) {
             (BucketError::Invalid(rule), _) => usage(rule, format!("see 'glocal {} --help'", self.command())),
             (BucketError::Stream(error), None) => self.home.advised(bucket, error),
-            (BucketError::Stream(error), Some(hint)) => with_hint(anyhow!("{bucket}: {error}"), hint),
+            (BucketError::Stream(error), Some(hint)) => {
+                with_hint(anyhow!("{}: {error}", self.home.placed(bucket)), hint)
+            }
             (error, Some(hint)) => with_hint(error.into(), hint),
             (error, None) => error.into(),
         }
@@ -163,6 +206,10 @@ impl Buckets<'_> {
         let command = format!("glocal {}", self.command());
         Some(match error {
             BucketError::NoBucket(_) => format!("'{command} list' shows the buckets, and '{command} create' makes one"),
+            BucketError::OriginAway(_) => {
+                "nothing is changed, and the mirror still answers reads; repeat the change when the link is up"
+                    .to_owned()
+            }
             BucketError::Replaced(_) | BucketError::Changed(_) => "run the command again".to_owned(),
             BucketError::NoObject(_) | BucketError::Link { .. } => {
                 format!("'{command} list {bucket}' shows its objects")
@@ -194,10 +241,10 @@ impl Buckets<'_> {
     fn advice_after_put(self, bucket: &str, cause: &BucketError) -> String {
         let general = match cause {
             BucketError::Damaged { .. } => return "put it again; the bucket's --ttl must outlast the put".to_owned(),
-            BucketError::Stream(error) => advice(error),
+            BucketError::Stream(error) => self.home.advice(error),
             _ => None,
         };
-        self.advice(bucket, cause).unwrap_or_else(|| general.unwrap_or("check that the home is up").to_owned())
+        self.advice(bucket, cause).or(general).unwrap_or_else(|| format!("check that {} is up", self.home.store()))
     }
 
     const fn command(self) -> &'static str {
@@ -214,8 +261,11 @@ pub(super) fn print_facts<'k>(
     value: &Value,
     facts: impl IntoIterator<Item = (&'k str, Option<String>)>,
 ) -> anyhow::Result<ExitCode> {
-    let rows: Vec<_> = facts.into_iter().filter_map(|(key, fact)| Some(vec![key.to_owned(), fact?])).collect();
-    output::print(home.json, value, |out| out.table(&["", ""], &rows))
+    output::print(home.json, value, |out| out.table(&["", ""], &known(facts)))
+}
+
+fn known<'k>(facts: impl IntoIterator<Item = (&'k str, Option<String>)>) -> Vec<Vec<String>> {
+    facts.into_iter().filter_map(|(key, fact)| Some(vec![key.to_owned(), fact?])).collect()
 }
 
 /// Returns the flags whose values the bucket does not have.
@@ -246,6 +296,8 @@ fn members(info: &BucketInfo) -> Value {
         "bytes": info.bytes,
         "revision": info.revision,
         "sealed": info.is_sealed,
+        "origin": info.origin.as_ref().map(Source::to_string),
+        "mirror": info.mirror.as_ref().map(copies::members),
         "description": config.description,
         "history": config.history,
         "ttl": config.ttl.map(nanos),

@@ -60,6 +60,17 @@ pub(crate) fn with_hint(error: anyhow::Error, hint: impl Into<String>) -> anyhow
     Failure { message: format!("{error:#}"), hint: Some(hint.into()), code: 1 }.into()
 }
 
+/// Replaces the hint of an error. `change` gets the present one, if there is any.
+pub(crate) fn rehint(error: anyhow::Error, change: impl FnOnce(Option<String>) -> Option<String>) -> anyhow::Error {
+    match error.downcast::<Failure>() {
+        Ok(failure) => Failure { hint: change(failure.hint), ..failure }.into(),
+        Err(error) => match change(None) {
+            Some(hint) => with_hint(error, hint),
+            None => error,
+        },
+    }
+}
+
 /// Returns the error for a time-out or a lost connection after something was sent. It may still take effect.
 pub(crate) fn outcome_unknown(about: &str, cause: impl fmt::Display, hint: &str) -> anyhow::Error {
     with_hint(anyhow::anyhow!("{about}: {cause}; the outcome is unknown"), hint)

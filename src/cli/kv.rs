@@ -20,6 +20,7 @@ Examples:
   glocal kv put config log.level debug     returns when the value is on disk
   glocal kv get config log.level
   glocal kv watch config 'log.>'           prints the values, and then every change
+  glocal kv get config mode --site plant   reads the mirror of a site, also in a cut
 
 A key has words of ASCII letters, digits, '-', '_', '/' and '=', with dots between them.
 NATS clients read and write the same buckets. The commands work from any broker.";
@@ -86,8 +87,10 @@ Examples:
   glocal kv create config --history 5
   glocal kv create sessions --ttl 30m --marker-ttl 1m    watchers learn of expired keys
   glocal kv create config --history 10 --update          changes one setting
+  glocal kv create config --site plant --mirror config@home
 
-A lower --history or --ttl deletes at once. A full bucket refuses changes.")]
+A lower --history or --ttl deletes at once. A full bucket refuses changes. A mirror takes --history
+and --ttl from its origin, if that answers when the mirror is created.")]
 struct Create {
     #[command(flatten)]
     settings: Settings,
@@ -149,4 +152,12 @@ async fn open(home: &Home, bucket: &str) -> anyhow::Result<KeyValue> {
     let opened = home.streams.key_value(bucket).await.map_err(|error| buckets(home).advised(bucket, error))?;
     home.note_answer();
     Ok(opened)
+}
+
+/// Opens the bucket that takes the changes of `bucket`. Returns also its name for the user.
+async fn open_origin(home: &Home, bucket: &str) -> anyhow::Result<(KeyValue, String)> {
+    let opened = open(home, bucket).await?;
+    let origin = opened.origin().await.map_err(|error| buckets(home).advised(bucket, error))?;
+    let title = origin.title();
+    Ok((origin, title))
 }

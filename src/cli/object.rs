@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::bucket::{Buckets, Compaction, Settings, lifetime, name, print_facts, without_nulls};
 use super::fields::text;
 use super::output::counted;
-use super::stream::{Home, Remote, confirm, print_list, show_size, show_time};
+use super::stream::{Home, Remote, confirm_named, print_list, show_size, show_time};
 
 mod get;
 mod put;
@@ -76,6 +76,7 @@ Examples:
   glocal object create models
   glocal object create builds --ttl 30d --max-bytes 500MiB
   glocal object create builds --ttl 7d --update     changes one setting
+  glocal object create models --site plant --mirror models@home
 
 A lower --ttl deletes at once. A full bucket refuses new objects.")]
 struct Create {
@@ -167,10 +168,11 @@ struct Delete {
 
 async fn delete(home: &Home, Delete { bucket, name, yes, .. }: Delete) -> anyhow::Result<ExitCode> {
     let Some(name) = name else { return buckets(home).delete(&bucket, yes).await };
-    let store = open(home, &bucket).await?;
-    confirm(home, &format!("object {} of {bucket}", name.escape_debug()), yes)?;
+    let store = open_origin(home, &bucket).await?;
+    let title = store.title();
+    confirm_named(home, &format!("object {} of {title}", name.escape_debug()), yes)?;
     store.delete(&name).await.map_err(|error| buckets(home).advised(&bucket, error))?;
-    home.say(&json!({ "bucket": bucket, "name": name }), &format!("deleted object {name} of {bucket}"))
+    home.say(&json!({ "bucket": bucket, "name": name }), &format!("deleted object {name} of {title}"))
 }
 
 #[derive(Debug, clap::Args)]
@@ -213,6 +215,11 @@ const fn buckets(home: &Home) -> Buckets<'_> {
 
 async fn open(home: &Home, bucket: &str) -> anyhow::Result<ObjectStore> {
     home.streams.object_store(bucket).await.map_err(|error| buckets(home).advised(bucket, error))
+}
+
+/// Opens the bucket that takes the changes of `bucket`.
+async fn open_origin(home: &Home, bucket: &str) -> anyhow::Result<ObjectStore> {
+    open(home, bucket).await?.origin().await.map_err(|error| buckets(home).advised(bucket, error))
 }
 
 /// Returns an object's description as JSON.

@@ -1,6 +1,6 @@
 //! `glocal stream`: stored messages and work queues.
 //!
-//! The commands of tenants are requests of the JetStream API, sent over any broker to the tenant's home.
+//! The commands of tenants are requests of the JetStream API, sent over any broker to the tenant's home or to a site.
 
 use std::process::ExitCode;
 
@@ -8,12 +8,14 @@ mod cell;
 mod check;
 mod confirm;
 mod consumer;
+pub(super) mod copies;
 mod create;
 mod damage;
 mod dead;
 mod delete;
 mod get;
 mod home;
+mod local;
 mod operate;
 mod outage;
 mod paced;
@@ -26,8 +28,8 @@ pub(super) mod units;
 mod worker;
 
 // Buckets are streams, so their commands share these parts.
-pub(super) use delete::confirm;
-pub(super) use home::{Home, Remote, advice};
+pub(super) use delete::{confirm, confirm_named};
+pub(super) use home::{Home, Remote};
 pub(super) use paced::Paced;
 pub(super) use report::print_list;
 pub(super) use units::{duration, show_duration, show_size, show_time};
@@ -39,8 +41,10 @@ Examples:
   glocal stream pull orders --ack             takes one message and acknowledges it
   glocal stream dead orders                   lists the messages that the workers gave up
   glocal stream redrive orders                puts them back into the queue
+  glocal stream list --site plant             the streams of a site
 
-A tenant's streams are stored at its home: one broker, or a cell of brokers. The commands work from any broker.";
+A tenant's streams are stored at its home: one broker, or a cell of brokers. A site has streams
+of its own, which work while it is cut off. The commands work from any broker.";
 
 /// Arguments of `glocal stream`.
 #[derive(Debug, clap::Args)]
@@ -52,7 +56,7 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Creates or changes a stream, a work queue or a consumer.
+    /// Creates or changes a stream, a work queue, a copy or a consumer.
     Create(Remote<create::Args>),
     /// Stores messages, now or at a later time.
     Put(Remote<put::Args>),
@@ -62,7 +66,7 @@ enum Command {
     Pull(Remote<pull::Args>),
     /// Lists the streams of your tenant.
     List(Remote<report::List>),
-    /// Shows a stream and its consumers.
+    /// Shows a stream, its consumers and the state of its copies.
     Info(Remote<report::Info>),
     /// Lists the schedules that wait or repeat.
     Schedules(Remote<schedules::Args>),

@@ -10,6 +10,7 @@ pub mod usage;
 use std::sync::Arc;
 
 use glocal_core::access::identity::{Principal, Role};
+use glocal_core::name::NodeId;
 use glocal_core::tenant::Tenant;
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +31,24 @@ pub enum Question {
     },
     /// The next step of a message. The answer is a [`trace::Step`].
     Trace(trace::Probe),
+    /// The site that the broker is. The answer is an [`OwnSite`].
+    Site,
+}
+
+/// Answer to [`Question::Site`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct OwnSite {
+    /// Name of the site; `None` if the broker is no site of the tenant.
+    pub site: Option<String>,
+}
+
+impl OwnSite {
+    /// Returns the answer of the broker `node`.
+    #[must_use]
+    pub fn of(tenant: &Tenant, node: &NodeId) -> Self {
+        Self { site: tenant.section().store_at(node).and_then(|store| store.site).map(ToString::to_string) }
+    }
 }
 
 /// Rights of an asker in one tenant.
@@ -77,7 +96,7 @@ impl Asker {
     #[must_use]
     pub fn may_ask(&self, question: &Question) -> bool {
         let is_about_itself = matches!(question, Question::Trace(probe) if probe.agent.is_none());
-        is_about_itself || self.rank >= Rank::Administrator
+        is_about_itself || *question == Question::Site || self.rank >= Rank::Administrator
     }
 }
 

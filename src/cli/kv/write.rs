@@ -9,12 +9,12 @@ use anyhow::anyhow;
 use glocal_client::{BucketError, Condition, KeyValue};
 use serde_json::json;
 
-use super::{KEY, buckets, open};
+use super::{KEY, buckets, open_origin};
 use crate::cli::bucket::{lifetime, name, nanos};
 use crate::cli::failure::with_hint;
 use crate::cli::output::complain;
 use crate::cli::publish::read_payload;
-use crate::cli::stream::{Home, confirm, show_duration};
+use crate::cli::stream::{Home, confirm_named, show_duration};
 
 /// Arguments of `glocal kv put`.
 #[derive(Debug, clap::Args)]
@@ -54,14 +54,14 @@ pub(super) struct Put {
 /// Runs `glocal kv put`.
 pub(super) async fn put(home: &Home, args: Put) -> anyhow::Result<ExitCode> {
     let Put { bucket, key, value, file, create, revision, ttl } = args;
-    let store = open(home, &bucket).await?;
+    let (store, title) = open_origin(home, &bucket).await?;
     let value = read_payload(value.as_deref(), file.as_deref(), home.client.whoami().max_payload as usize).await?;
     let condition = if create { Condition::Absent } else { condition_of(revision) };
     let result = store.put_with(&key, value, condition, ttl).await;
     if result.is_ok() {
         warn_of_lifetime(&store, &bucket, ttl);
     }
-    Changing { home, bucket: &bucket, key: &key, condition }.report(result, "stored")
+    Changing { home, bucket: &bucket, title: &title, key: &key, condition }.report(result, "stored")
 }
 
 /// Arguments of `glocal kv delete`.
@@ -93,11 +93,11 @@ pub(super) struct Delete {
 pub(super) async fn delete(home: &Home, args: Delete) -> anyhow::Result<ExitCode> {
     let Delete { bucket, key, revision, yes, .. } = args;
     let Some(key) = key else { return buckets(home).delete(&bucket, yes).await };
-    let store = open(home, &bucket).await?;
-    confirm(home, &format!("key {} of {bucket}", key.escape_debug()), yes)?;
+    let (store, title) = open_origin(home, &bucket).await?;
+    confirm_named(home, &format!("key {} of {title}", key.escape_debug()), yes)?;
     let condition = condition_of(revision);
     let result = store.delete(&key, condition).await;
-    Changing { home, bucket: &bucket, key: &key, condition }.report(result, "deleted")
+    Changing { home, bucket: &bucket, title: &title, key: &key, condition }.report(result, "deleted")
 }
 
 /// Arguments of `glocal kv purge`.
@@ -129,14 +129,14 @@ pub(super) struct Purge {
 /// Runs `glocal kv purge`.
 pub(super) async fn purge(home: &Home, args: Purge) -> anyhow::Result<ExitCode> {
     let Purge { bucket, key, revision, ttl, yes } = args;
-    let store = open(home, &bucket).await?;
-    confirm(home, &format!("key {} of {bucket} with its history", key.escape_debug()), yes)?;
+    let (store, title) = open_origin(home, &bucket).await?;
+    confirm_named(home, &format!("key {} of {title} with its history", key.escape_debug()), yes)?;
     let condition = condition_of(revision);
     let result = store.purge(&key, condition, ttl).await;
     if result.is_ok() {
         warn_of_lifetime(&store, &bucket, ttl);
     }
-    Changing { home, bucket: &bucket, key: &key, condition }.report(result, "purged")
+    Changing { home, bucket: &bucket, title: &title, key: &key, condition }.report(result, "purged")
 }
 
 /// Warns if the bucket keeps a revision for another time than `--ttl` says.
@@ -163,6 +163,8 @@ fn condition_of(revision: Option<u64>) -> Condition {
 struct Changing<'c> {
     home: &'c Home,
     bucket: &'c str,
+    /// Name of the bucket that takes the change, with its site.
+    title: &'c str,
     key: &'c str,
     condition: Condition,
 }
@@ -170,11 +172,11 @@ struct Changing<'c> {
 impl Changing<'_> {
     /// Prints the new revision, or explains the error. `done` is the verb for the change.
     fn report(self, result: Result<u64, BucketError>, done: &str) -> anyhow::Result<ExitCode> {
-        let Self { home, bucket, key, condition } = self;
+        let Self { home, bucket, title, key, condition } = self;
         let error = match (result, condition) {
             (Ok(revision), _) => {
                 let value = json!({ "bucket": bucket, "key": key, "revision": revision });
-                return home.say(&value, &format!("{key} is {done} in {bucket} as revision {revision}"));
+                return home.say(&value, &format!("{key} is {done} in {title} as revision {revision}"));
             }
             (Err(BucketError::Conflict(_)), Condition::Revision(revision)) => {
                 anyhow!("the latest revision of the key '{key}' is not {revision}")

@@ -10,7 +10,7 @@ use glocal_client::{ObjectMeta, Upload};
 use glocal_core::limits::OBJECT_CHUNK_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-use super::{buckets, members, open, progress};
+use super::{buckets, members, open_origin, progress};
 use crate::cli::bucket::name;
 use crate::cli::connect::interrupted;
 use crate::cli::failure::{outcome_unknown, usage, with_hint};
@@ -52,7 +52,8 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     let bucket = &args.bucket;
     let advised = |error| buckets(home).advised(bucket, error);
     let meta = args.meta()?;
-    let mut upload = open(home, bucket).await?.upload(meta).map_err(advised)?;
+    let store = open_origin(home, bucket).await?;
+    let mut upload = store.upload(meta).map_err(advised)?;
     let source = Source::open(&args.file).await?;
 
     // The signal also ends the writer of a pipe. The end of its output must not be taken for the end of the object.
@@ -80,7 +81,10 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
         }
         finished = Box::pin(upload.finish()) => finished.map_err(advised)?,
     };
-    home.say(&members(&object), &format!("{} is stored in {bucket}: {}", object.meta.name, show_size(object.size)))
+    home.say(
+        &members(&object),
+        &format!("{} is stored in {}: {}", object.meta.name, store.title(), show_size(object.size)),
+    )
 }
 
 impl Args {

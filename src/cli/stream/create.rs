@@ -7,14 +7,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use glocal_client::{ConsumerConfig, Discard, ErrorKind, Retention, StreamConfig, StreamError};
+use glocal_client::{ConsumerConfig, Discard, ErrorKind, Retention, Source, StreamConfig, StreamError};
 use glocal_core::limits::{DUPLICATE_WINDOW_NS_MAX, DUPLICATE_WINDOW_NS_MIN};
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::copies::{kept, origin, warn_of_origins};
 use super::home::{Home, name};
 use super::put::schedules_of;
-use super::report::subjects;
+use super::report::{origins, subjects};
 use super::units::{duration, size};
 use crate::cli::failure::with_hint;
 use crate::cli::output::complain;
@@ -26,10 +27,18 @@ Examples:
   glocal stream create events --max-age 7d                a log of the last week
   glocal stream create events --consumer audit            adds a reader to this log
   glocal stream create events --max-age 30d --update      changes one setting
+  glocal stream create readings --site plant              a log that the site keeps itself
+  glocal stream create readings --source readings@plant   collects it at the home
+  glocal stream create readings --source 'readings@*'     collects it from every site
+  glocal stream create hot --source 'readings@plant=readings.oven.>'
+  glocal stream create plans --site plant --mirror plans@home
 
 A work queue deletes acknowledged messages, and refuses new ones when it is full. It comes with the
 consumer 'workers' and the stream '<STREAM>-dead' for dead letters. A full log deletes its oldest
-messages. Scheduled messages wait under '<STREAM>-scheduled.>'.";
+messages. Scheduled messages wait under '<STREAM>-scheduled.>'.
+
+A copy catches up by itself after a cut. Its origin need not exist yet. An origin without '@SITE' is
+in the store of the copy. 'glocal stream info' shows the state of each copy.";
 
 /// Arguments of `glocal stream create`.
 #[derive(Debug, clap::Args)]
@@ -44,13 +53,30 @@ pub(super) struct Args {
     /// Changes the given settings if the stream or consumer exists.
     #[arg(long)]
     update: bool,
-    /// Subjects to store; repeat for more. The default is the stream's name and all subjects below it.
+    /// Subjects to store; repeat for more. The default is the stream's name and all subjects below it, and none for a copy.
     #[arg(long, value_name = "FILTER")]
     subject: Vec<String>,
     #[command(flatten)]
     limits: Limits,
     #[command(flatten)]
+    origins: Origins,
+    #[command(flatten)]
     reader: Reader,
+}
+
+#[derive(Clone, Debug, Default, clap::Args)]
+#[command(next_help_heading = "Copies")]
+struct Origins {
+    /// Stream to collect, as NAME@SITE or NAME@SITE=FILTER; repeat for more. The site may be 'home', or '*' for all sites. With --update,
+    /// these replace the present sources.
+    #[arg(long, value_name = "ORIGIN", value_parser = origin)]
+    source: Vec<Source>,
+    /// With --update: ends all sources. The collected messages stay.
+    #[arg(long, requires = "update", conflicts_with = "source")]
+    no_sources: bool,
+    /// Stream to repeat with its sequences, as NAME@SITE or NAME@SITE=FILTER. A mirror takes no other messages.
+    #[arg(long, value_name = "ORIGIN", value_parser = origin, conflicts_with_all = ["source", "no_sources", "subject"])]
+    mirror: Option<Source>,
 }
 
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
@@ -130,6 +156,9 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     for part in parts {
         home.say(&part.info, &part.line)?;
     }
+    if args.origins.copies() {
+        warn_of_origins(home, &args.stream).await;
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -154,12 +183,13 @@ async fn take_back(home: &Home, Part { stream, change, .. }: &Part) -> anyhow::R
 async fn make(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result<()> {
     let Args { stream, limits, reader, .. } = args;
     let schedules = [format!("{}.>", schedules_of(stream))];
-    let mut defaults = StreamConfig::new(stream)
-        .subjects([stream, &format!("{stream}.>"), &schedules[0]])
-        .discard(if args.queue { Discard::New } else { Discard::Old })
-        .allow_msg_schedules(true);
+    let mut defaults = StreamConfig::new(stream).discard(if args.queue { Discard::New } else { Discard::Old });
+    if !args.origins.copies() {
+        defaults = defaults.subjects([stream, &format!("{stream}.>"), &schedules[0]]).allow_msg_schedules(true);
+    }
     let mut given = Given {
-        subjects: (!args.subject.is_empty()).then(|| [args.subject.as_slice(), &schedules].concat()),
+        subjects: (!args.subject.is_empty()).then(|| args.subject.clone()),
+        origins: args.origins.clone(),
         is_queue: args.queue,
         limits: Limits::default(),
     };
@@ -190,9 +220,11 @@ async fn make(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result
 async fn make_consumer(home: &Home, args: &Args, config: &StreamConfig, parts: &mut Vec<Part>) -> anyhow::Result<()> {
     let Args { stream, reader, .. } = args;
     let schedules = format!("{}.>", schedules_of(stream));
-    let mut defaults = ConsumerConfig::durable(reader.consumer.as_deref().unwrap_or("workers"))
-        .max_deliver(5)
-        .filter_subjects(config.subjects.iter().filter(|one| **one != schedules));
+    let mut defaults = ConsumerConfig::durable(reader.consumer.as_deref().unwrap_or("workers")).max_deliver(5);
+    // Collected messages keep the subjects of their origins.
+    if config.sources.is_empty() {
+        defaults = defaults.filter_subjects(config.subjects.iter().filter(|one| **one != schedules));
+    }
     // A log keeps dead messages in place. A redriven copy would reach its other consumers twice.
     if config.retention == Retention::WorkQueue {
         let dead = format!("{stream}-dead");
@@ -219,7 +251,7 @@ async fn ensure_stream(
     if let Some(old) = &old
         && !needs_update(&about, &old.config, &config, may_update)?
     {
-        return Ok((Part::unchanged(stream, &about, old.json()), config));
+        return Ok((Part::unchanged(stream, &home.placed(&about), old.json()), config));
     }
     given.limits.fit_window(&mut config);
 
@@ -235,9 +267,18 @@ async fn ensure_stream(
         );
     }
     warn_of_ignored(&about, &info.config.metadata);
-    let line = format!("{action} {about} for {}", subjects(info.config.subjects.iter().map(String::as_str)));
+    let line = format!("{action} {} {}", home.placed(&about), inputs(&info.config));
     let change = old.map_or(Change::Created, |old| Change::Updated(Box::new(old.config)));
     Ok((Part { stream, info: info.json().clone(), line, change }, info.config))
+}
+
+/// Says where the messages of a stream come from.
+fn inputs(config: &StreamConfig) -> String {
+    let own = (!config.subjects.is_empty()).then(|| subjects(config.subjects.iter().map(String::as_str)));
+    let inputs =
+        [("for", own), ("from", origins(&config.sources)), ("as a mirror of", origins(config.mirror.as_slice()))];
+    let inputs = inputs.into_iter().filter_map(|(word, input)| Some(format!("{word} {}", input?)));
+    inputs.collect::<Vec<_>>().join(", and ")
 }
 
 /// Creates a consumer, or compares the existing one with the given settings.
@@ -307,19 +348,40 @@ impl Part {
 #[derive(Default)]
 struct Given {
     subjects: Option<Vec<String>>,
+    origins: Origins,
     is_queue: bool,
     limits: Limits,
 }
 
 impl Given {
     fn apply(&self, config: &mut StreamConfig) {
+        self.origins.apply(config);
         if let Some(subjects) = &self.subjects {
             config.subjects.clone_from(subjects);
+            if config.sources.is_empty() || config.allow_msg_schedules {
+                config.subjects.push(format!("{}.>", schedules_of(&config.name)));
+            }
         }
         if self.is_queue {
             config.retention = Retention::WorkQueue;
         }
         self.limits.apply(config);
+    }
+}
+
+impl Origins {
+    /// Returns true if the user has named an origin.
+    const fn copies(&self) -> bool {
+        !self.source.is_empty() || self.mirror.is_some()
+    }
+
+    fn apply(&self, config: &mut StreamConfig) {
+        if !self.source.is_empty() || self.no_sources {
+            config.sources = self.source.iter().map(|given| kept(given, &config.sources)).collect();
+        }
+        if let Some(given) = &self.mirror {
+            config.mirror = Some(kept(given, &config.mirror));
+        }
     }
 }
 

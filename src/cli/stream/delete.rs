@@ -50,7 +50,7 @@ pub(super) async fn purge(home: &Home, args: Purge) -> anyhow::Result<ExitCode> 
         selection = selection.keep(count);
     }
     let answer = home.repeat(&stream, || home.streams.purge_stream(&stream, &selection)).await?;
-    home.say(answer.json(), &format!("deleted {} of {stream}", counted(answer.purged, "message")))
+    home.say(answer.json(), &format!("deleted {} of {}", counted(answer.purged, "message"), home.placed(&stream)))
 }
 
 /// Arguments of `glocal stream delete`.
@@ -87,11 +87,16 @@ pub(super) async fn delete(home: &Home, args: Delete) -> anyhow::Result<ExitCode
     };
     confirm(home, &about, args.yes)?;
     let answer = home.ask(&about, &request, args.message.map_or(Value::Null, |seq| json!({ "seq": seq }))).await?;
-    home.say(&answer, &format!("deleted {about}"))
+    home.say(&answer, &format!("deleted {}", home.placed(&about)))
 }
 
-/// Asks on a terminal before `object` is deleted.
+/// Asks on a terminal before `object` is deleted in the store of the command.
 pub(crate) fn confirm(home: &Home, object: &str, is_confirmed: bool) -> anyhow::Result<()> {
+    confirm_named(home, &home.placed(object), is_confirmed)
+}
+
+/// Works as [`confirm`] for an object whose text names its store. A deletion through a mirror takes effect at the origin.
+pub(crate) fn confirm_named(home: &Home, object: &str, is_confirmed: bool) -> anyhow::Result<()> {
     if is_confirmed || !is_interactive() {
         return Ok(());
     }

@@ -1,16 +1,19 @@
-//! Requests to the tenant's home, and advice about their errors.
+//! Requests to the tenant's home or to a site, and advice about their errors.
 
+use std::cell::Cell;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::anyhow;
 use glocal_client::{Client, ErrorKind, RequestError, StreamError, Streams};
+use glocal_core::name::SiteName;
 use serde_json::Value;
 
+use super::local::site_of_broker;
 use super::outage::Outage;
 use crate::cli::connect::{ConnectArgs, block_on};
 use crate::cli::cuts;
-use crate::cli::failure::{may_have_arrived, outcome_unknown, with_hint};
+use crate::cli::failure::{may_have_arrived, outcome_unknown, rehint, with_hint};
 use crate::cli::output::{self, escape};
 use crate::cli::units::seconds;
 
@@ -18,9 +21,15 @@ use crate::cli::units::seconds;
 pub(super) const NO_HOME: &str = "the tenant's table in the plan needs home = \"<region>/<broker>\"; that broker must be up, and \
                                   the edges to it must allow the tenant";
 
+/// Hint for a request that no site answers.
+pub(super) const NO_SITE: &str = "the broker of the site must be up, and the edges to it must allow the tenant; 'glocal fabric tenants' lists the sites";
+
 /// Arguments of one command, and the flags of all commands that talk to the home.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Remote<A: clap::Args> {
+    /// Site whose streams and buckets to use, or 'home'.
+    #[arg(long, env = "GLOCAL_SITE", value_name = "SITE", value_parser = site, display_order = 899)]
+    site: Option<String>,
     /// Prints JSON: one object per line.
     #[arg(long, display_order = 900)]
     json: bool,
@@ -51,8 +60,13 @@ impl<A: clap::Args> Remote<A> {
         block_on(async move {
             let client = self.connect.connect(self.reconnects).await?;
             let outage = self.reconnects.then(Outage::default);
-            let home = Home { streams: client.streams(self.timeout), client, json: self.json, outage };
-            let result = command(&home, *self.args).await;
+            let streams = client.streams(self.timeout);
+            let streams = self.site.map(|site| streams.at_site(&site)).transpose()?.unwrap_or(streams);
+            let home = Home { streams, client, json: self.json, outage, is_in_vain: Cell::new(false) };
+            let result = match command(&home, *self.args).await {
+                Err(error) => Err(home.with_site_in_hint(error).await),
+                done => done,
+            };
             home.client.close().await;
             result
         })
@@ -66,9 +80,56 @@ pub(crate) struct Home {
     pub(crate) json: bool,
     /// `None` if the command fails in an outage.
     outage: Option<Outage>,
+    /// True if the store was away, or lacked the stream. Another store may be the one that the user means.
+    is_in_vain: Cell<bool>,
 }
 
 impl Home {
+    /// Returns the site that the command uses. Returns `None` for the home.
+    pub(crate) fn site(&self) -> Option<&str> {
+        self.streams.site_name().filter(|site| *site != SiteName::HOME)
+    }
+
+    /// Returns "the home", or "the site NAME".
+    pub(crate) fn store(&self) -> String {
+        self.site().map_or_else(|| "the home".to_owned(), |site| format!("the site {site}"))
+    }
+
+    /// Returns the name of an object with its site, if that is not the home.
+    pub(crate) fn placed(&self, object: &str) -> String {
+        self.site().map_or_else(|| object.to_owned(), |site| format!("{object} at site {site}"))
+    }
+
+    /// Returns the flag that leads another command to the same store, with a space before it.
+    pub(crate) fn site_flag(&self) -> String {
+        self.site().map(|site| format!(" --site {site}")).unwrap_or_default()
+    }
+
+    /// Records whether `--site` may help against the command's error.
+    pub(crate) fn set_in_vain(&self, is_in_vain: bool) {
+        self.is_in_vain.set(is_in_vain);
+    }
+
+    /// Adds `--site` to the hint of an error: for the commands in it, or as the way to the site of the command's own broker.
+    async fn with_site_in_hint(&self, error: anyhow::Error) -> anyhow::Error {
+        if let Some(site) = self.site() {
+            let names_command = |hint: &str| {
+                ["glocal stream ", "glocal kv ", "glocal object "].iter().any(|command| hint.contains(command))
+            };
+            // The operator's check takes the broker's directory instead.
+            let needs_site = |hint: &str| names_command(hint) && !hint.contains("glocal stream check");
+            return rehint(error, |hint| {
+                hint.map(|hint| if needs_site(&hint) { format!("{hint} (with --site {site})") } else { hint })
+            });
+        }
+        if self.streams.site_name().is_some() || !self.is_in_vain.get() {
+            return error;
+        }
+        let Some(site) = site_of_broker(&self.client).await else { return error };
+        let own = format!("this broker is the site {site}, and --site {site} uses its own streams and buckets");
+        rehint(error, |hint| Some(hint.map_or_else(|| own.clone(), |hint| format!("{own}; for the home: {hint}"))))
+    }
+
     /// Sends a request of the JetStream API.
     pub(super) async fn ask(&self, about: &str, request: &str, body: Value) -> anyhow::Result<Value> {
         self.repeat(about, || self.streams.api(request, body.clone())).await
@@ -111,7 +172,7 @@ impl Home {
     /// Pauses if an error may pass and the command waits for that. Otherwise returns the error.
     pub(super) async fn outlast(&self, about: &str, error: StreamError) -> anyhow::Result<()> {
         match &self.outage {
-            Some(outage) if outage.outlasts(&self.client, &error).await => Ok(()),
+            Some(outage) if outage.outlasts(self, &error).await => Ok(()),
             _ => Err(self.advised(about, error)),
         }
     }
@@ -119,14 +180,14 @@ impl Home {
     /// Tells the user of an outage that the library waits for.
     pub(crate) fn note_outage(&self) {
         if let Some(outage) = &self.outage {
-            outage.note(&self.client);
+            outage.note(self);
         }
     }
 
     /// Records that the home has answered.
     pub(crate) fn note_answer(&self) {
         if let Some(outage) = &self.outage {
-            outage.end();
+            outage.end(self);
         }
     }
 
@@ -142,10 +203,14 @@ impl Home {
 
     /// Adds the object of the request and the next step to an error.
     pub(crate) fn advised(&self, about: &str, error: StreamError) -> anyhow::Error {
-        if matches!(error, StreamError::Request(RequestError::NoResponders(_)))
-            && let Some(cut) = cuts::unanswered(&self.client, "the home of the streams does not answer")
-        {
-            return cut;
+        self.set_in_vain(error.is_outage() || error.kind() == Some(ErrorKind::StreamNotFound));
+        if matches!(error, StreamError::Request(RequestError::NoResponders(_))) {
+            if let Some(cut) = cuts::unanswered(&self.client, &self.silence()) {
+                return cut;
+            }
+            if self.site().is_some() {
+                return with_hint(anyhow!(self.silence()), NO_SITE);
+            }
         }
         if matches!(error, StreamError::Request(RequestError::NoResponders(_)))
             || error.kind() == Some(ErrorKind::NotEnabled)
@@ -154,18 +219,33 @@ impl Home {
             return with_hint(error, NO_HOME);
         }
         if matches!(&error, StreamError::Request(error) if may_have_arrived(error)) {
-            return outcome_unknown(about, error, "check that the home is up, or set a longer --timeout");
+            let hint = format!("check that {} is up, or set a longer --timeout", self.store());
+            return outcome_unknown(about, error, &hint);
         }
-        let named = anyhow!("{about}: {error}");
-        match advice(&error) {
+        let named = match error.kind() {
+            // The refusal names the sites itself.
+            Some(ErrorKind::UnknownSite | ErrorKind::WrongSite) => anyhow!("{about}: {error}"),
+            _ => anyhow!("{}: {error}", self.placed(about)),
+        };
+        match self.advice(&error) {
             Some(hint) => with_hint(named, hint),
             None => named,
         }
     }
+
+    /// Returns the next step after an error, where there is one.
+    pub(crate) fn advice(&self, error: &StreamError) -> Option<String> {
+        advice(error).map(|hint| hint.replace("the home", &self.store()))
+    }
+
+    /// Returns the sentence for a store that is away.
+    pub(super) fn silence(&self) -> String {
+        let store = if self.site().is_some() { self.store() } else { "the home of the streams".to_owned() };
+        format!("{store} does not answer")
+    }
 }
 
-/// Returns the next step after an error, where there is one.
-pub(crate) fn advice(error: &StreamError) -> Option<&'static str> {
+fn advice(error: &StreamError) -> Option<&'static str> {
     match error {
         StreamError::Request(RequestError::Denied(_)) | StreamError::Status { code: 403, .. } => {
             advice_for(ErrorKind::NotPermitted)
@@ -206,6 +286,15 @@ const fn advice_for(kind: ErrorKind) -> Option<&'static str> {
         K::QueueNotUnique | K::QueueFilterNotUnique => {
             "workers share one consumer; several consumers of a work queue each need their own --filter"
         }
+        K::UnknownSite => "check --site and GLOCAL_SITE; the operator lists the sites with 'glocal fabric tenants'",
+        K::WrongSite => {
+            "nothing is stored: a site takes the messages that enter at its own broker and fit one of its streams, and all others \
+             go home"
+        }
+        K::MirrorFixed => "a mirror keeps its origin; delete it and create it again",
+        K::MirrorWithSubjects | K::MirrorWithSources => {
+            "a mirror has no other input; --source collects beside other inputs"
+        }
         K::StaleDelivery => "set a longer lease with 'glocal stream create --update --lease'",
         _ => return None,
     })
@@ -224,6 +313,11 @@ pub(super) fn at<'v>(value: &'v Value, pointer: &str) -> &'v Value {
 /// Returns the number at a JSON pointer. A missing or negative number, which means no limit, gives 0.
 pub(super) fn number(value: &Value, pointer: &str) -> u64 {
     at(value, pointer).as_u64().unwrap_or(0)
+}
+
+/// Parses the name of a site, or `home`.
+fn site(text: &str) -> Result<String, String> {
+    SiteName::parse_store(text).map(|_| text.to_owned()).map_err(|error| error.to_string())
 }
 
 /// Parses the name of a stream or consumer. It becomes one token of a request's subject.

@@ -3,8 +3,9 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use glocal_client::{Client, StreamError};
+use glocal_client::StreamError;
 
+use super::home::{Home, NO_HOME, NO_SITE};
 use crate::cli::output::complain;
 
 /// Pause before a request that found no home is repeated.
@@ -26,42 +27,43 @@ enum Cause {
 
 impl Outage {
     /// Pauses and returns true if the error may pass.
-    pub(super) async fn outlasts(&self, client: &Client, error: &StreamError) -> bool {
-        if !error.is_outage() || client.is_closed() {
+    pub(super) async fn outlasts(&self, home: &Home, error: &StreamError) -> bool {
+        if !error.is_outage() || home.client.is_closed() {
             return false;
         }
-        self.note(client);
+        self.note(home);
         tokio::time::sleep(RETRY_PAUSE).await;
         true
     }
 
     /// Records a failed request, and tells the user if its cause is new.
-    pub(super) fn note(&self, client: &Client) {
-        let cause = if client.is_connected() { Cause::Home } else { Cause::OwnBroker };
+    pub(super) fn note(&self, home: &Home) {
+        let cause = if home.client.is_connected() { Cause::Home } else { Cause::OwnBroker };
         if self.cause.replace(Some(cause)) != Some(cause) {
-            self.announce(client, cause);
+            self.announce(home, cause);
         }
     }
 
     /// Records an answer of the home.
-    pub(super) fn end(&self) {
+    pub(super) fn end(&self, home: &Home) {
         self.has_answered.set(true);
         if self.cause.take().is_some() {
-            complain("note", "the home answers again");
+            complain("note", &format!("{} answers again", home.store()));
         }
     }
 
-    fn announce(&self, client: &Client, cause: Cause) {
+    fn announce(&self, home: &Home, cause: Cause) {
+        let client = &home.client;
         if cause == Cause::OwnBroker {
             complain("note", &format!("the connection to the broker {} is lost; reconnecting", client.whoami().node));
             return;
         }
-        complain("note", "the home of the streams does not answer; waiting for it");
+        complain("note", &format!("{}; waiting for it", home.silence()));
         if let Some(cut) = client.take_cut_of_last_request() {
             complain("note", &cut.cause());
         } else if !self.has_answered.get() {
             // A broker before 0.6.0 gives the same answer for a tenant without a home as for one whose home is down.
-            complain("hint", super::home::NO_HOME);
+            complain("hint", if home.site().is_some() { NO_SITE } else { NO_HOME });
         }
     }
 }

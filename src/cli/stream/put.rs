@@ -14,6 +14,7 @@ use tokio::sync::{Notify, mpsc};
 
 use super::home::Home;
 use super::units::{duration, from_now, time};
+use crate::cli::bucket::without_nulls;
 use crate::cli::failure::{may_have_arrived, outcome_unknown, with_hint};
 use crate::cli::lines::Lines;
 use crate::cli::message::header;
@@ -30,8 +31,10 @@ Examples:
   glocal stream put orders.remind 'table 4' --in 10m      is delivered in ten minutes
   glocal stream put orders.count now --every 1h --schedule orders-scheduled.count
   glocal stream purge orders --subject orders-scheduled.count     cancels this schedule
+  glocal stream put readings.oven 210 --site plant        is stored at this site, or nowhere
 
-Each printed line confirms that one message is on the disk of the home.";
+Each printed line confirms that one message is on a disk. If your broker is a site with a stream for
+the subject, that is the disk of the site, and otherwise that of the home.";
 
 /// Arguments of `glocal stream put`.
 #[derive(Debug, clap::Args)]
@@ -91,23 +94,29 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
         let mut first_error = None;
         while let Some(Sent { line, subject, storing }) = sent.recv().await {
             let about = if args.lines { format!("line {line}") } else { subject.clone() };
-            match storing.stored().await {
+            match storing.confirmed().await {
                 Ok(stored) => {
                     let stream = stored.stream;
+                    let place =
+                        stored.site.as_ref().map_or_else(|| stream.clone(), |site| format!("{stream} at site {site}"));
                     let seq = stored.seq;
                     let duplicate = stored.duplicate;
                     let text = match (duplicate, subject == args.subject) {
-                        (true, _) => format!("{about} was already stored in {stream} as message {seq}"),
-                        (_, true) => format!("{about} is stored in {stream} as message {seq}"),
+                        (true, _) => format!("{about} was already stored in {place} as message {seq}"),
+                        (_, true) => format!("{about} is stored in {place} as message {seq}"),
                         (_, false) => format!("{} is scheduled under {subject}", args.subject),
                     };
-                    let value = json!({ "line": line, "subject": subject, "stream": stream, "seq": seq, "duplicate": duplicate });
+                    let value = without_nulls(json!({
+                        "line": line, "subject": subject, "stream": stream, "seq": seq, "duplicate": duplicate, "site": stored.site,
+                    }));
                     // A closed pipe must not end the command with success while input is left.
                     let _ = home.say(&value, &text);
                 }
                 Err(error) if first_error.is_none() => {
                     failed.notify_one();
                     first_error = Some(advised(home, &args, &about, &subject, error).await);
+                    // The site of this broker would have taken the message without the flag.
+                    home.set_in_vain(false);
                 }
                 Err(_) => {}
             }
@@ -177,7 +186,7 @@ async fn stream_of(home: &Home, subject: &str) -> anyhow::Result<String> {
         let first = shell_word(subject.split('.').next().unwrap_or(subject));
         let hint =
             format!("'glocal stream list' shows the stored subjects; to store this one: glocal stream create {first}");
-        with_hint(anyhow!("no stream stores the subject '{subject}'"), hint)
+        with_hint(anyhow!("{} stores the subject '{subject}'", home.placed("no stream")), hint)
     })
 }
 
@@ -188,6 +197,10 @@ async fn advised(home: &Home, args: &Args, about: &str, subject: &str, error: St
             Ok(stream) if subject != args.subject => {
                 let error = anyhow!("stream {stream} does not store the subject '{subject}' of the schedule");
                 with_hint(error, "name a subject of this stream with --schedule")
+            }
+            Ok(_) if home.site().is_some() => {
+                let error = anyhow!("{about}: {} takes only messages that enter at its own broker", home.store());
+                with_hint(error, "nothing is stored; connect to that broker with --server or --context")
             }
             Ok(_) => home.advised(about, error),
         },

@@ -3,12 +3,14 @@
 use std::process::ExitCode;
 use std::time::SystemTime;
 
-use glocal_client::{ConsumerInfo, Retention, StreamConfig, StreamInfo};
+use glocal_client::{ConsumerInfo, Retention, Source, StreamConfig, StreamInfo};
 use serde_json::{Value, json};
 
 use super::consumer::state;
+use super::copies::{self, show_origin};
 use super::home::{Home, at, name, number};
 use super::units::{show_duration, show_period, show_size, show_time};
+use crate::cli::bucket::without_nulls;
 use crate::cli::fields::cells;
 use crate::cli::output::{self, Out, escape, note};
 use crate::cli::status::further_table;
@@ -28,14 +30,21 @@ pub(super) async fn list(home: &Home, _: List) -> anyhow::Result<ExitCode> {
             state.messages.to_string(),
             show_size(state.bytes),
             state.consumer_count.to_string(),
-            subjects(config.subjects.iter().map(String::as_str)),
+            own_subjects(config),
         ]
     };
     let header = ["STREAM", "KIND", "MESSAGES", "SIZE", "CONSUMERS", "SUBJECTS"];
-    print_rows(home, streams.iter().map(StreamInfo::json), &header, streams.iter().map(row), NO_STREAMS)
+    print_rows(home, streams.iter().map(StreamInfo::json), &header, streams.iter().map(row), &no_streams(home))?;
+    let mut out = Out::new();
+    if !home.json {
+        copies::print_all(&mut out, &streams)?;
+    }
+    out.finish()
 }
 
-const NO_STREAMS: &str = "no streams; 'glocal stream create NAME' makes one";
+fn no_streams(home: &Home) -> String {
+    format!("{}; 'glocal stream create NAME{}' makes one", home.placed("no streams"), home.site_flag())
+}
 
 /// Arguments of `glocal stream info`.
 #[derive(Debug, clap::Args)]
@@ -43,8 +52,11 @@ const NO_STREAMS: &str = "no streams; 'glocal stream create NAME' makes one";
 Examples:
   glocal stream info orders
   glocal stream info orders --json | jq '.consumers[].num_pending'
+  glocal stream info readings --json | jq '.sources[] | {site, state, lag}'
 
-PENDING messages were never delivered. OPEN messages are delivered and not acknowledged.")]
+PENDING messages were never delivered. OPEN messages are delivered and not acknowledged.
+For a source or a mirror, LAG is the number of messages that waited at the last CONTACT. MISSED
+messages were deleted before they were copied. RESTARTS follow a restore of the origin.")]
 pub(super) struct Info {
     /// Name of the stream.
     #[arg(value_parser = name)]
@@ -61,7 +73,10 @@ pub(super) async fn info(home: &Home, Info { stream }: Info) -> anyhow::Result<E
     };
     let facts = [
         ("kind", Some(kind(config))),
-        ("subjects", Some(subjects(config.subjects.iter().map(String::as_str)))),
+        ("site", home.site().map(str::to_owned)),
+        ("subjects", Some(own_subjects(config))),
+        ("sources", origins(&config.sources)),
+        ("mirror", origins(config.mirror.as_slice())),
         ("messages", Some(state.messages.to_string())),
         ("size", Some(show_size(state.bytes))),
         ("first", edge(state.first_seq, state.first_ts)),
@@ -72,14 +87,18 @@ pub(super) async fn info(home: &Home, Info { stream }: Info) -> anyhow::Result<E
     ];
     let facts: Vec<_> = facts.into_iter().filter_map(|(key, value)| Some(vec![key.to_owned(), value?])).collect();
     let answer = info.json();
-    let all = json!({
+    let all = without_nulls(json!({
+        "site": home.site(),
+        "sources": answer.get("sources"),
+        "mirror": answer.get("mirror"),
         "config": answer.get("config"),
         "created": answer.get("created"),
         "state": answer.get("state"),
         "consumers": consumers.iter().map(ConsumerInfo::json).collect::<Vec<_>>(),
-    });
+    }));
     output::print(home.json, &all, |out| {
         out.table(&["", ""], &facts)?;
+        copies::print(out, info.copies())?;
         let header = ["CONSUMER", "PENDING", "OPEN", "PULLS", "LEASE", "DELIVERIES", "STATE", "SUBJECTS"];
         further_table(out, &header, &consumers.iter().map(consumer_row).collect::<Vec<_>>())
     })
@@ -147,7 +166,7 @@ pub(super) async fn metrics(home: &Home, _: Metrics) -> anyhow::Result<ExitCode>
         row
     };
     let header = ["STREAM", "CONSUMER", "MESSAGES", "PENDING", "OPEN", "HELD", "REDELIVERED", "DEAD", "OLDEST"];
-    print_list(home, &metrics, &header, row, NO_STREAMS)
+    print_list(home, &metrics, &header, row, &no_streams(home))
 }
 
 /// Prints items as JSON lines or as a table. The text `none` goes to standard error instead of an empty table.
@@ -183,10 +202,22 @@ fn print_rows<'v>(
 
 fn kind(config: &StreamConfig) -> String {
     match &config.retention {
+        Retention::Limits if config.mirror.is_some() => "mirror".to_owned(),
         Retention::Limits => "log".to_owned(),
         Retention::WorkQueue => "queue".to_owned(),
         other => escape(json!(other).as_str().unwrap_or_default().as_bytes()),
     }
+}
+
+/// Returns the subjects under which a stream takes publishes.
+fn own_subjects(config: &StreamConfig) -> String {
+    if config.subjects.is_empty() { "-".to_owned() } else { subjects(config.subjects.iter().map(String::as_str)) }
+}
+
+/// Returns origins, separated by spaces.
+pub(super) fn origins(sources: &[Source]) -> Option<String> {
+    let all: Vec<_> = sources.iter().map(show_origin).collect();
+    (!all.is_empty()).then(|| escape(all.join(" ").as_bytes()))
 }
 
 /// Returns the filters of a stream or consumer, separated by spaces.

@@ -88,6 +88,6 @@ impl<'w> Worker<'w> {
     }
 
     fn impatient(&self) -> Streams {
-        self.home.client.streams(PATIENCE)
+        self.home.streams.with_timeout(PATIENCE)
     }
 }

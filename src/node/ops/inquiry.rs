@@ -16,7 +16,7 @@ use glocal_engine::driver::Command;
 use glocal_engine::inquiry::reach::{Edges, Reach};
 use glocal_engine::inquiry::trace::{Probe, Step, Tracer};
 use glocal_engine::inquiry::usage::{Query, Report, Row, run_mark, shown_filter};
-use glocal_engine::inquiry::{Asker, Question};
+use glocal_engine::inquiry::{Asker, OwnSite, Question};
 use glocal_engine::shared::roster::{Roster, Samples};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -42,7 +42,10 @@ pub(crate) async fn answer_operator(
         }
         (Question::Trace(probe), Some(tenant)) => encode(&trace_as_operator(context, tenant, probe).await?),
         (Question::Brokers, Some(tenant)) => encode(&Job::free(context).brokers(tenant, false).await?),
-        (Question::Trace(_) | Question::Brokers, None) => return Err("this question needs a tenant".to_owned()),
+        (Question::Site, Some(tenant)) => encode(&OwnSite::of(tenant, &context.shared.node)),
+        (Question::Trace(_) | Question::Brokers | Question::Site, None) => {
+            return Err("this question needs a tenant".to_owned());
+        }
     })
 }
 

@@ -1,0 +1,125 @@
+//! Sources and mirrors on the command line: their flags, and their state.
+
+use std::time::Duration;
+
+use glocal_client::{CopyInfo, Source, StreamInfo};
+use glocal_core::name::RawFilter;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::home::Home;
+use super::units::show_period;
+use crate::cli::output::{Out, complain, escape};
+use crate::cli::status::further_table;
+
+/// Longest wait for the first answer of a new copy's origin.
+const FIRST_CONTACT: Duration = Duration::from_secs(2);
+const LOOK: Duration = Duration::from_millis(25);
+
+/// Parses `NAME[@SITE][=FILTER]`.
+pub(super) fn origin(text: &str) -> Result<Source, String> {
+    let (origin, filter) = text.split_once('=').map_or((text, None), |(origin, filter)| (origin, Some(filter)));
+    let source = origin.parse::<Source>().map_err(|error| error.to_string())?;
+    let Some(filter) = filter else { return Ok(source) };
+    RawFilter::parse(filter.as_bytes()).map_err(|error| format!("the filter after '=' is malformed: {error}"))?;
+    Ok(source.filter_subject(filter))
+}
+
+/// Returns an origin as [`origin`] reads it.
+pub(super) fn show_origin(source: &Source) -> String {
+    match source.filter_subject.as_str() {
+        "" => source.to_string(),
+        filter => format!("{source}={filter}"),
+    }
+}
+
+/// Returns the origin among `old` that the user means by `given`, with the settings that have no flag, or else `given`.
+pub(super) fn kept<'s>(given: &'s Source, old: impl IntoIterator<Item = &'s Source>) -> Source {
+    old.into_iter().find(|old| show_origin(old) == show_origin(given)).unwrap_or(given).clone()
+}
+
+/// Waits a moment for the origins of a stream, and warns of each that is not being copied.
+pub(crate) async fn warn_of_origins(home: &Home, stream: &str) {
+    let ends_at = Instant::now() + FIRST_CONTACT;
+    let is_undecided = |copy: &CopyInfo| copy.cause.is_none() && copy.last_contact.is_none();
+    let mut latest = None;
+    // The stream is made, so a failure of this look is none of the command.
+    while let Ok(Ok(info)) = timeout_at(ends_at, home.streams.stream_info(stream)).await {
+        if !latest.insert(info).copies().any(is_undecided) {
+            break;
+        }
+        sleep(LOOK).await;
+    }
+    let Some(info) = latest else { return };
+    for copy in info.copies() {
+        let origin = copy.origin();
+        if let Some(cause) = &copy.cause {
+            complain(
+                "warning",
+                &format!("{origin} is not being copied ({}): {cause}; the copy keeps trying", copy.state),
+            );
+        } else if is_undecided(copy) {
+            complain("warning", &format!("{origin} has not answered yet; the copy keeps trying"));
+        }
+    }
+    if info.copies().next().is_none() {
+        complain("warning", "there is nothing to copy yet: the tenant has no other site");
+    }
+}
+
+/// Prints a table with the copies of one stream or bucket, if it has any.
+pub(crate) fn print<'c>(out: &mut Out, copies: impl IntoIterator<Item = &'c CopyInfo>) -> anyhow::Result<()> {
+    further_table(out, &HEADER, &copies.into_iter().map(row).collect::<Vec<_>>())
+}
+
+/// Prints a table with the copies of several streams, if they have any.
+pub(super) fn print_all(out: &mut Out, streams: &[StreamInfo]) -> anyhow::Result<()> {
+    let rows = streams
+        .iter()
+        .flat_map(|info| info.copies().map(|copy| [vec![escape(info.config.name.as_bytes())], row(copy)].concat()));
+    further_table(out, &[&["STREAM"][..], &HEADER[..]].concat(), &rows.collect::<Vec<_>>())
+}
+
+/// Returns a copy as a JSON object, with the names that the information about a stream has.
+pub(crate) fn members(copy: &CopyInfo) -> Value {
+    let active = copy.last_contact.map_or(-1, |since| i64::try_from(since.as_nanos()).unwrap_or(i64::MAX));
+    crate::cli::bucket::without_nulls(json!({
+        "name": copy.name,
+        "site": copy.site,
+        "state": copy.state,
+        "error": copy.cause.as_ref().map(|cause| json!({ "description": cause })),
+        "lag": copy.lag,
+        "active": active,
+        "missed": copy.missed,
+        "restarts": copy.restarts,
+    }))
+}
+
+const HEADER: [&str; 7] = ["ORIGIN", "STATE", "LAG", "CONTACT", "MISSED", "RESTARTS", "CAUSE"];
+
+fn row(copy: &CopyInfo) -> Vec<String> {
+    vec![
+        escape(copy.origin().as_bytes()),
+        escape(copy.state.as_bytes()),
+        copy.lag.to_string(),
+        copy.last_contact.map_or_else(|| "never".to_owned(), |since| format!("{} ago", show_period(since))),
+        copy.missed.to_string(),
+        copy.restarts.to_string(),
+        copy.cause.as_ref().map_or_else(|| "-".to_owned(), |cause| escape(cause.as_bytes())),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_origin_is_shown_as_it_is_written() {
+        for text in ["a", "a@plant", "a@*", "a@home=a.*.b", "a=k=v.>"] {
+            assert_eq!(show_origin(&origin(text).unwrap()), text);
+        }
+        for text in ["a@", "a@plant=", "=a", "a@plant=a..b", "a.>"] {
+            assert!(origin(text).is_err(), "{text}");
+        }
+    }
+}
