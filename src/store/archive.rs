@@ -9,7 +9,7 @@
 //! ```
 //!
 //! So a reader detects records that are changed, missing, reordered or taken from another export. Version 1 has the same layout,
-//! but fewer kinds of rows.
+//! but fewer kinds of rows. Version 3 adds the rows of sources and mirrors, and is written only for a tenant that has some.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -22,7 +22,8 @@ use glocal_core::name::TenantId;
 use crate::edit::Edit;
 use crate::{Keys, StoreError, keys};
 
-const VERSION: u64 = 2;
+const VERSION: u64 = 3;
+const SOURCES_MAGIC: [u8; 16] = *b"glocal-streams-3";
 const MAGIC: [u8; 16] = *b"glocal-streams-2";
 const FIRST_MAGIC: [u8; 16] = *b"glocal-streams-1";
 /// [`MAGIC`] without its version.
@@ -45,14 +46,24 @@ impl<F> Archive<'_, F> {
 }
 
 impl<'a, F: Write> Archive<'a, F> {
-    pub(crate) fn create(file: F, key: &'a Keys, tenant: &TenantId, generation: u32) -> Result<Self, StoreError> {
-        let mut archive = Self { file, key, magic: MAGIC, id: keys::random()?, records: 0 };
+    pub(crate) fn create(
+        file: F,
+        key: &'a Keys,
+        tenant: &TenantId,
+        generation: u32,
+        has_sources: bool,
+    ) -> Result<Self, StoreError> {
+        let magic = if has_sources { SOURCES_MAGIC } else { MAGIC };
+        let mut archive = Self { file, key, magic, id: keys::random()?, records: 0 };
         archive.file.write_all(&[archive.magic, archive.id].concat()).map_err(interrupted)?;
         archive.write_record(&[&generation.to_be_bytes(), tenant.as_str().as_bytes()].concat())?;
         Ok(archive)
     }
 
     pub(crate) fn write(&mut self, edit: &Edit) -> Result<(), StoreError> {
+        if self.magic != SOURCES_MAGIC && edit.has_sources() {
+            return Err(refused("met the tenant's first source or mirror, which changes its version; repeat it"));
+        }
         let mut plain = Vec::with_capacity(edit.encoded_bytes());
         edit.encode(&mut plain);
         self.write_record(&plain)
@@ -76,7 +87,7 @@ impl<'a, F: Read> Archive<'a, F> {
         let magic = read_array(&mut file)?;
         format::check_magic(&magic, MAGIC_PREFIX, VERSION)
             .map_err(|newer| refused(&format!("{newer}; {UPGRADE_HINT}")))?;
-        if ![MAGIC, FIRST_MAGIC].contains(&magic) {
+        if ![SOURCES_MAGIC, MAGIC, FIRST_MAGIC].contains(&magic) {
             return Err(refused("has an unknown format; name a file that 'glocal stream export' wrote"));
         }
 

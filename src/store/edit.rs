@@ -6,7 +6,7 @@
 //! ```
 
 use bytes::{Buf, Bytes};
-use glocal_stream::key::Key;
+use glocal_stream::key::{Key, Kind};
 use glocal_stream::store::{KeyRange, Row};
 use twox_hash::XxHash3_128;
 
@@ -23,6 +23,12 @@ pub(crate) type Edits = Vec<(u64, Edit)>;
 impl Edit {
     pub(crate) fn is_empty(&self) -> bool {
         self.deleted.is_empty() && self.written.is_empty()
+    }
+
+    /// Returns true if the changes name a row of a source or mirror. Releases before 0.6.0 cannot decode its key.
+    pub(crate) fn has_sources(&self) -> bool {
+        let deleted = self.deleted.iter().map(|range| range.start);
+        deleted.chain(self.written.iter().map(|row| row.key)).any(|key| key.kind == Kind::Source)
     }
 
     pub(crate) fn encoded_bytes(&self) -> usize {
@@ -55,6 +61,11 @@ impl Edit {
         }
         Some(edit)
     }
+}
+
+/// Same as [`Edit::has_sources`], for the changes of several spaces.
+pub(crate) fn has_sources(edits: &[(u64, Edit)]) -> bool {
+    edits.iter().any(|(_, edit)| edit.has_sources())
 }
 
 pub(crate) fn encoded_bytes(edits: &[(u64, Edit)]) -> usize {

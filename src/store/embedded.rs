@@ -31,7 +31,7 @@ use redb::Database;
 use self::compaction::Compactor;
 use crate::StoreError;
 use crate::disk::{self, Disk};
-use crate::edit::{Edit, Edits};
+use crate::edit::{self, Edit, Edits};
 use crate::fences::Fences;
 use crate::heads::TenantHead;
 use crate::ledger::Ledger;
@@ -83,6 +83,8 @@ struct Files {
     appender: Option<Appender>,
     logged: Logged,
     stamper: Stamper,
+    /// True if the database has the version for sources and mirrors.
+    has_sources: bool,
 }
 
 impl Files {
@@ -287,6 +289,8 @@ impl Embedded {
             || files.logged.segment_bytes >= 2 * self.limits.segment_bytes
             // A full disk must not be promised more than the reserve can keep.
             || self.is_full()
+            // Only a checkpoint changes the version.
+            || (!files.has_sources && edit::has_sources(edits))
     }
 
     /// Moves the large values of `edits` to a segment, if they have at least `bytes_min` together. Returns true if it did.

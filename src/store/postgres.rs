@@ -43,7 +43,7 @@ use self::reading::Bounds;
 pub(crate) use self::reading::Snapshot;
 pub use self::setup::Setup;
 pub(crate) use self::setup::cell_keys;
-use self::setup::{LOOK, OwnerRow};
+use self::setup::{LOOK, OwnerRow, WITH_SOURCES};
 use self::statement::Call;
 use self::vacuum::{Churn, Group};
 use crate::edit::{self, Edits};
@@ -111,6 +111,8 @@ pub(crate) struct View {
     pub(crate) last_space: u64,
     /// Counter of the copies since a head was last replaced.
     readers: Arc<()>,
+    /// True if the database has the version for sources and mirrors.
+    has_sources: bool,
 }
 
 /// Commits since the last checkpoint.
@@ -253,6 +255,7 @@ impl Postgres {
             logged,
             master_id: owner.master_id.into(),
             readers: Arc::default(),
+            has_sources: owner.has_sources,
         })
     }
 
@@ -270,7 +273,11 @@ impl Postgres {
 
     /// Stores changes durably, all or none.
     pub(crate) fn write(&self, changes: Changes<'_>) -> Result<(), StoreError> {
-        let view = self.snapshot()?.view;
+        let mut view = self.snapshot()?.view;
+        if !view.has_sources && edit::has_sources(&changes.edits) {
+            self.raise_version(view.fence)?;
+            view.has_sources = true;
+        }
         let load = view.memtable.load().with(&changes.edits);
         let fits = load.bytes < self.limits.memtable_bytes
             && load.rows < self.limits.memtable_rows
@@ -291,6 +298,21 @@ impl Postgres {
             view.logged.add(entry.len());
             // This copies the memtable only while a reader has it.
             Arc::make_mut(&mut view.memtable).apply(changes.edits);
+        }
+        Ok(())
+    }
+
+    /// Gives the database the version for sources and mirrors. In another term this changes nothing, and the next commit fails.
+    fn raise_version(&self, fence: Fence) -> Result<(), StoreError> {
+        let waits = |age| self.waits(fence, Length::Short, age);
+        let patience = Patience { retries: Duration::ZERO, waits: &waits };
+        let raised = self.pool.schema(&patience).and_then(|schema| {
+            let sql = format!("UPDATE {schema}.glocal_owner SET version = {WITH_SOURCES} WHERE term = {}", fence.term);
+            self.pool.script(&sql, &patience)
+        });
+        raised.map_err(|failure| self.error(failure))?;
+        if let Some(view) = &mut self.state.lock().view {
+            view.has_sources = true;
         }
         Ok(())
     }

@@ -5,6 +5,9 @@
 //! Version 2 adds checksums of heads and a list of garbage, see [`crate::heads`]. Version 3 adds the log and the segments. Opening
 //! upgrades a database in one commit, which changes no row. The release that wrote version 1 reads no version, so each upgrade
 //! renames a table that it needs.
+//!
+//! Version 4 adds only the rows of sources and mirrors. A database gets it with the first such row, so that a store without them
+//! still opens in earlier releases.
 
 use std::panic::catch_unwind;
 use std::path::Path;
@@ -24,8 +27,10 @@ const FIRST_SIZES: TableDefinition<(), (u64, u64)> = TableDefinition::new("sizes
 /// Name of [`SIZES`] in version 2.
 const SECOND_SIZES: TableDefinition<(), (u64, u64)> = TableDefinition::new("sizes-2");
 
-/// Version that this release writes.
+/// Version of a new or upgraded database.
 pub(crate) const CURRENT: u64 = 3;
+/// Version of a database that has had a row of a source or mirror.
+pub(crate) const WITH_SOURCES: u64 = 4;
 
 /// Makes a new database an empty one of version 1.
 pub(crate) fn create_first(database: &Database) -> Result<(), redb::Error> {
@@ -67,6 +72,6 @@ pub(crate) fn of_file(path: &Path) -> Option<u64> {
 
 /// Refuses the version of a later release.
 pub(crate) fn check(path: &Path, version: u64) -> Result<(), StoreError> {
-    format::check(version, CURRENT)
+    format::check(version, WITH_SOURCES)
         .map_err(|newer| StoreError::NewerVersion(format!("{} {newer}; {UPGRADE_HINT}", path.display())))
 }

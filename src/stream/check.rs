@@ -14,8 +14,8 @@ pub use self::outline::Outline;
 use crate::clock::Clock;
 use crate::key::{Key, Kind};
 use crate::rows::{
-    ConsumerRow, INDEX_BLOCK, PositionRow, StateRow, Stored, StreamRow, SubjectRow, TenantRow, decode_block_at,
-    decode_open, decode_pending,
+    ConsumerRow, INDEX_BLOCK, PositionRow, SourceRow, StateRow, Stored, StreamRow, SubjectRow, TenantRow,
+    decode_block_at, decode_open, decode_pending,
 };
 use crate::summary::{SPAN, Summary};
 
@@ -94,6 +94,7 @@ impl Checker {
             Kind::Message => Stored::decode(value).is_some(),
             Kind::Pending => decode_pending(value).is_some(),
             Kind::Summary => Summary::decode(value).is_some(),
+            Kind::Source => SourceRow::decode(value).is_some(),
             // These values have no decoder here. Only an export marks one as damaged.
             Kind::Keys | Kind::Ids | Kind::Schedule => *value != UNREADABLE,
         }

@@ -4,13 +4,17 @@
 
 mod consumer;
 mod ignored;
+mod origin;
 mod stream;
+mod transform;
 
 pub use consumer::{AckPolicy, ConsumerConfig, DeliverPolicy};
 pub use ignored::find_mistake;
 pub(crate) use ignored::{name_ignored, unknown_settings};
+pub(crate) use origin::{External, Origin};
 pub(crate) use stream::limit;
 pub use stream::{Discard, Retention, StreamConfig};
+pub(crate) use transform::Transform;
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{CONFIG_FILTERS_MAX, STREAM_FILTER_TOKENS_MAX, STREAM_REQUEST_BYTES_MAX};

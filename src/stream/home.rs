@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{
@@ -18,7 +19,7 @@ use glocal_core::limits::{
     COMMIT_SLOW_MS, HOME_TURN_BYTES_MAX, STREAM_RETRY_MS,
 };
 use glocal_core::mesh::routes::BrokerIndex;
-use glocal_core::name::RawFilter;
+use glocal_core::name::{RawFilter, SiteName};
 use glocal_core::quota::memory::{Account, Reserved};
 use glocal_core::quota::rate::RateLimits;
 use glocal_core::quota::turns::{Turns, Usage};
@@ -26,7 +27,7 @@ use glocal_core::time::{Time, Timers};
 
 use crate::Now;
 use crate::clock::earliest;
-use crate::keeper::{Address, Answer, Keeper, Operation, Quota, Step};
+use crate::keeper::{Address, Answer, Keeper, Operation, Quota, Sites, Step};
 pub use crate::keeper::{Lost, Totals};
 use crate::store::{CommitError, KeyRange, OwnError, ReadError, Row, Rows, Term, report};
 
@@ -197,6 +198,29 @@ impl Home {
     pub fn set_rates(&mut self, tenant: TenantKey, limits: RateLimits) {
         if let Some(member) = self.member(tenant) {
             member.keeper.set_rates(limits);
+        }
+    }
+
+    /// Says which store of a tenant this is, and which sites the tenant has. By default it is the home, and there are none.
+    pub fn set_sites(&mut self, tenant: TenantKey, sites: Sites) {
+        if let Some(member) = self.member(tenant) {
+            member.keeper.set_sites(sites);
+        }
+    }
+
+    /// Says if a route leads to a site of a tenant, or with `None` to its home. By default one does. Each call with `true` makes
+    /// the copies from that store ask at once.
+    pub fn set_reachable(&mut self, tenant: TenantKey, site: Option<&SiteName>, is_reachable: bool) {
+        if let Some(member) = self.member(tenant) {
+            member.keeper.set_reachable(site, is_reachable);
+        }
+    }
+
+    /// Takes an answer to a request for a [`crate::keeper::Target::Store`], with the key of that request. The caller must have
+    /// checked that the store `from` has sent it. It needs no room: the keeper drops what it cannot hold, and asks again.
+    pub fn copied(&mut self, tenant: TenantKey, from: Option<&SiteName>, key: &str, headers: &[u8], payload: Bytes) {
+        if let Some(member) = self.member(tenant) {
+            member.keeper.copied(from, key, headers, payload);
         }
     }
 

@@ -23,6 +23,7 @@
 //! | storing a message | `publish`, `room`, `ids`, `duplicates`, `results`, `messages`, `subjects` |
 //! | delivering it | `routes`, `pending`, `pull`, `deliver`, `push`, `listeners`, `flow` |
 //! | finishing it | `acknowledge`, `dead`, `retention` |
+//! | sources and mirrors | `source`, `source_plan`, `source_requests`, `source_batches`, `source_report`, `mirror`, `path` |
 //! | reading without a consumer | `get`, `batch`, `latest`, `held_gets` |
 //! | serving sources and mirrors; the name of a site | `origin`, `domain` |
 //! | searches | `walk`, `search`, `count`, `spans` |
@@ -71,11 +72,13 @@ mod jumps;
 mod latest;
 mod listeners;
 mod messages;
+mod mirror;
 mod operation;
 mod origin;
 mod overdue;
 mod owner;
 mod patch;
+mod path;
 mod pending;
 mod persist;
 mod progress;
@@ -91,6 +94,11 @@ mod routes;
 mod schedule;
 mod schedule_list;
 mod search;
+mod source;
+mod source_batches;
+mod source_plan;
+mod source_report;
+mod source_requests;
 mod spans;
 mod streams;
 mod strict;
@@ -117,8 +125,10 @@ use jumps::Rescheduling;
 use latest::Rescan;
 use listeners::Listeners;
 pub use operation::{Answer, Author, Operation, Rights, Target};
-use owner::{ConsumerId, Owner, StreamId};
+use owner::{ConsumerId, Owner, SourceId, StreamId};
 use progress::{MissingRows, Progress, StepError, done};
+use source::Sources;
+pub use source_report::{CopyReport, CopyState, CopySums, StreamReport};
 pub use survey::{Backlog, Queue, QueueState, Storage};
 pub use usage::{Lost, Totals};
 
@@ -202,6 +212,7 @@ pub(crate) struct Keeper {
     pub(crate) lost: Lost,
     pub(crate) output: Output,
     catalog: Catalog,
+    sources: Sources,
     cache: Cache,
     ids: Ids,
     agenda: Agenda,
@@ -240,6 +251,7 @@ impl Keeper {
             lost: Lost::default(),
             output: Output::default(),
             catalog: Catalog::new(secret),
+            sources: Sources::default(),
             cache: Cache::default(),
             ids: Ids::default(),
             agenda: Agenda::default(),
@@ -403,6 +415,7 @@ impl Keeper {
             Owner::Tenant => Ok(self.free_memory()),
             Owner::Stream(stream) => self.maintain_stream(stream),
             Owner::Consumer(consumer) => self.maintain_consumer(consumer),
+            Owner::Source(source) => self.maintain_source(source),
             Owner::LongRequests => self.continue_aside(),
         };
         let next = match result {

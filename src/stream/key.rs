@@ -36,11 +36,13 @@ pub enum Kind {
     Pending = 12,
     /// Subjects of the messages in a span of sequences, with counts: `a` is the span.
     Summary = 13,
+    /// Position of a source or mirror in its origin: `a` is its number.
+    Source = 14,
 }
 
 impl Kind {
     /// Every kind, in the order of its number.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Keys,
         Self::Tenant,
         Self::Stream,
@@ -55,6 +57,7 @@ impl Kind {
         Self::Schedule,
         Self::Pending,
         Self::Summary,
+        Self::Source,
     ];
 
     /// Returns the word for operators.
@@ -74,12 +77,13 @@ impl Kind {
             Self::Schedule => "schedule",
             Self::Pending => "pending",
             Self::Summary => "summary",
+            Self::Source => "source",
         }
     }
 
     /// Returns true if a home reads all rows of this kind when it opens a tenant. It cannot serve the tenant without one.
     pub const fn is_catalog(self) -> bool {
-        (self as u8) < Self::Index as u8 || matches!(self, Self::Pending)
+        (self as u8) < Self::Index as u8 || matches!(self, Self::Pending | Self::Source)
     }
 }
 

@@ -14,6 +14,10 @@ use crate::config::{ConsumerConfig, StreamConfig};
 use crate::key::Key;
 use crate::protocol::{Life, Mode};
 
+mod source;
+
+pub(crate) use source::{OriginKey, SourceRow};
+
 /// Number of sequences in a row of the index.
 pub(crate) const INDEX_BLOCK: u64 = 64;
 /// Number of sequences in a row of open messages.
@@ -87,6 +91,20 @@ pub(crate) struct StreamRow {
     /// True if a copy has asked for this stream of a site. Until then, the stream deletes nothing for lack of interest.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) was_copied: bool,
+}
+
+impl StreamRow {
+    /// Returns the row of a new stream.
+    pub(crate) fn new(config: StreamConfig, created_ns: u64) -> Self {
+        Self {
+            config,
+            created_ns,
+            is_deleted: false,
+            summarized: Summarized::default(),
+            resumed: Box::default(),
+            was_copied: false,
+        }
+    }
 }
 
 /// First sequence of a stream after a start or an import, with its time.

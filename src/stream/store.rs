@@ -59,6 +59,9 @@ impl KeyRange {
         Self::new(Key::new(first, 0, 0, 0), Key::new(last, u32::MAX, u64::MAX, u64::MAX))
     };
 
+    /// Range of the rows of all sources and mirrors.
+    pub const SOURCES: Self = Self::new(Key::new(Kind::Source, 0, 0, 0), Key::new(Kind::Source, u32::MAX, 0, 0));
+
     /// Returns the range from `start` to the key before `end`.
     #[must_use]
     pub const fn new(start: Key, end: Key) -> Self {

@@ -20,7 +20,7 @@ use crate::limits::APPENDED_ROWS_MIN;
 use crate::memtable::Memtable;
 use crate::segment::{self, Pointer};
 use crate::snapshot::{ADDRESS_BYTES, Address, ROWS, address, damaged};
-use crate::version::SIZES;
+use crate::version::{FORMAT, SIZES, WITH_SOURCES};
 use crate::{StoreError, keys};
 
 /// Id of the last checkpoint twice, and the number of the next segment. With one copy, a flipped bit would hide the whole log.
@@ -79,6 +79,7 @@ impl Embedded {
         self.separate(files, &mut edits, 0)?;
         let held = self.fences.lock().hold(&mut edits, self.limits.held_bytes);
 
+        let raises_version = !files.has_sources && edit::has_sources(&changes.edits);
         let id = new_id()?;
         let mut culprit = None;
         let prepared = self.attempt_write(|| {
@@ -86,6 +87,9 @@ impl Embedded {
             // Without this, a start after a crash reads the whole file. It also gives the commit two phases.
             transaction.set_quick_repair(true);
             write_heads(&transaction, changes)?;
+            if raises_version {
+                transaction.open_table(FORMAT)?.insert((), WITH_SOURCES)?;
+            }
             let mut tally = Tally { ledger: &mut files.ledger, added: 0, removed: 0 };
             write_rows(&transaction, &edits, &mut tally, &mut culprit)?;
             files.sizes = tally.applied_to(files.sizes);
@@ -99,6 +103,7 @@ impl Embedded {
         let committed = self.attempt_write(|| Ok(transaction.commit()?));
         self.signals.has_two_phases.store(false, Ordering::Relaxed);
         committed.map_err(StoreError::unknown_outcome)?;
+        files.has_sources |= raises_version;
 
         self.stamp(files, id).map_err(StoreError::unknown_outcome)?;
         let memtable = Memtable::of(detached(held));

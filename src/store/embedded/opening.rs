@@ -142,7 +142,9 @@ impl Embedded {
 
         let database = slot.take().ok_or(StoreError::NotOpen)?;
         let (sizes, stamper) = (stored.sizes, found.stamper);
-        let mut files = Files { database, sizes, log, ledger, appender: None, logged: Logged::default(), stamper };
+        let has_sources = version >= version::WITH_SOURCES;
+        let logged = Logged::default();
+        let mut files = Files { database, sizes, log, ledger, appender: None, logged, stamper, has_sources };
         match self.recover(&mut files, Memtable::of(changes)) {
             Ok(()) => Ok(files),
             Err(error) => {

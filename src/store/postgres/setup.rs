@@ -16,6 +16,8 @@ use crate::{Keys, StoreError};
 
 /// Version of the tables and functions that this release uses.
 const VERSION: i32 = 1;
+/// Version of the same tables once they have had a row of a source or mirror, which releases before 0.6.0 cannot read.
+pub(super) const WITH_SOURCES: i32 = 2;
 const SCHEMA: &str = include_str!("schema.sql");
 /// Oldest release of PostgreSQL, as in `server_version_num`.
 const SERVER_VERSION_MIN: i32 = 150_000;
@@ -30,15 +32,17 @@ pub(super) struct OwnerRow {
     pub(super) broker: Option<String>,
     pub(super) master_id: Vec<u8>,
     pub(super) log_rows: u64,
+    /// True if the version is [`WITH_SOURCES`].
+    pub(super) has_sources: bool,
 }
 
 impl OwnerRow {
     pub(super) fn parse(rows: &[tokio_postgres::Row]) -> Result<Self, StoreError> {
         let row = rows.first().ok_or_else(|| StoreError::Corrupted("the table glocal_owner is empty".to_owned()))?;
         let version: i32 = column(row, 0)?;
-        if version != VERSION {
+        if !(VERSION..=WITH_SOURCES).contains(&version) {
             return Err(StoreError::NewerVersion(format!(
-                "the database has layout {version}, and this release knows only layout {VERSION}; upgrade glocal"
+                "the database has layout {version}, and this release knows only layouts up to {WITH_SOURCES}; upgrade glocal"
             )));
         }
         let broker: Option<String> = column(row, 2)?;
@@ -48,7 +52,8 @@ impl OwnerRow {
             is_free: broker.is_none(),
             is_spare: column(row, 6)?,
         };
-        Ok(Self { owner, broker, master_id: column(row, 1)?, log_rows: number(row, 5)? })
+        let has_sources = version == WITH_SOURCES;
+        Ok(Self { owner, broker, master_id: column(row, 1)?, log_rows: number(row, 5)?, has_sources })
     }
 }
 

@@ -183,6 +183,21 @@ impl<F: FnOnce()> Read for Interrupted<F> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn on_postgres_the_first_source_raises_the_version() {
+    let cluster = Cluster::new();
+    let a = cluster.broker("r/a");
+    await_active(&a);
+    put(&a, "t", &[row(0, "head")]).await;
+    assert_eq!(cluster.number("SELECT version FROM glocal_owner"), 1);
+    put(&a, "t", &super::versions::rows_of_a_source()).await;
+    assert_eq!(cluster.number("SELECT version FROM glocal_owner"), 2);
+    drop(a);
+    let b = cluster.broker("r/b");
+    await_active(&b);
+    assert_eq!(rows(&b, "t").await.len(), 5);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn on_postgres_streams_move_rotate_and_are_erased() {
     let cluster = Cluster::new();
     let t = || tenant("t");

@@ -1,14 +1,22 @@
 //! Files of earlier releases are upgraded. Those of a later one are refused by name, and stay as they are.
 
+use glocal_stream::key::{Key, Kind};
+use glocal_stream::store::{Row, Term};
 use redb::{ReadableDatabase, TableDefinition};
 
-use super::{INLINE, Image, Limits, REPLACE, SMALL, Site, refused, tenant};
+use super::{INLINE, Image, Limits, REPLACE, SMALL, Site, refused, tenant, writes};
 use crate::version::FORMAT;
 
-const REFUSAL: &str = "has format version 4; this release reads up to version 3";
+const REFUSAL: &str = "has format version 5; this release reads up to version 4";
 
 const fn table(name: &str) -> TableDefinition<'_, (), (u64, u64)> {
     TableDefinition::new(name)
+}
+
+/// Returns the row of a source with those that it needs.
+pub(super) fn rows_of_a_source() -> [Row; 4] {
+    let keys = [(Kind::Tenant, 0, 0), (Kind::Stream, 1, 0), (Kind::State, 1, 0), (Kind::Source, 1, 2)];
+    keys.map(|(kind, stream, a)| Row { key: Key::new(kind, stream, a, 0), value: "value".into() })
 }
 
 /// Returns the files that an earlier version would have for a store without segments.
@@ -76,7 +84,7 @@ fn newer_store(crashes: bool) -> tempfile::TempDir {
     let path = site.dir.path().join("streams.redb");
     let database = redb::Database::open(&path).unwrap();
     let transaction = database.begin_write().unwrap();
-    transaction.open_table(FORMAT).unwrap().insert((), 4).unwrap();
+    transaction.open_table(FORMAT).unwrap().insert((), 5).unwrap();
     transaction.commit().unwrap();
     let while_open = std::fs::read(&path).unwrap();
     drop(database);
@@ -114,8 +122,34 @@ fn a_newer_export_is_refused_and_replaces_nothing() {
     let mut export = Vec::new();
     site.store.export(&tenant("acme"), None, &mut export).unwrap();
     assert!(export.starts_with(b"glocal-streams-2"));
-    export[..16].copy_from_slice(b"glocal-streams-3");
+    export[..16].copy_from_slice(b"glocal-streams-4");
     let error = site.store.import(&tenant("acme"), REPLACE, &mut &export[..]).unwrap_err().to_string();
-    assert!(error.starts_with("the export has format version 3; this release reads up to version 2"), "{error}");
+    assert!(error.starts_with("the export has format version 4; this release reads up to version 3"), "{error}");
     assert_eq!(site.rows("acme"), rows);
+}
+
+#[test]
+fn store_and_export_get_their_next_version_with_the_first_source() {
+    let version = |site: Site| {
+        let site = site.restart();
+        let version = crate::version::of_database(&redb::Database::open(site.path("streams.redb")).unwrap()).unwrap();
+        (version, site)
+    };
+    let site = Site::new();
+    site.fill("beta", 3);
+    site.fill("gone", 3);
+    site.store.erase(&tenant("gone"), None).unwrap();
+    site.settle();
+    let (before, site) = version(site);
+    site.commit(writes("acme", Term(0), &rows_of_a_source())).unwrap();
+    let (after, site) = version(site);
+    assert_eq!([before, after], [3, 4]);
+
+    let export = site.export("acme");
+    assert!(export.starts_with(b"glocal-streams-3") && site.export("beta").starts_with(b"glocal-streams-2"));
+    let key = crate::Keys::read(&site.key_file()).unwrap().unwrap();
+    let other = Site::new();
+    other.store.import(&tenant("acme"), crate::Import { key: Some(&key), ..REPLACE }, &mut &export[..]).unwrap();
+    assert_eq!(other.rows("acme"), site.rows("acme"));
+    assert_eq!(version(other).0, 4);
 }

@@ -30,7 +30,10 @@ impl Outline {
 
 /// Returns true if rows of this kind need others, or are needed.
 pub(super) const fn is_outlined(kind: Kind) -> bool {
-    matches!(kind, Kind::Tenant | Kind::Stream | Kind::State | Kind::Consumer | Kind::Position | Kind::Open)
+    matches!(
+        kind,
+        Kind::Tenant | Kind::Stream | Kind::State | Kind::Consumer | Kind::Position | Kind::Open | Kind::Source
+    )
 }
 
 /// Returns the rows that exist whenever this one does.
@@ -39,7 +42,7 @@ pub(super) fn needed_by(key: Key) -> Vec<Key> {
     let of_consumer = |kind| Key::new(kind, key.stream, key.a, 0);
     match key.kind {
         Kind::Stream => vec![TENANT_KEY, of_stream(Kind::State)],
-        Kind::State => vec![of_stream(Kind::Stream)],
+        Kind::State | Kind::Source => vec![of_stream(Kind::Stream)],
         Kind::Consumer => vec![of_stream(Kind::Stream), of_consumer(Kind::Position)],
         Kind::Position | Kind::Open => vec![of_consumer(Kind::Consumer)],
         _ => Vec::new(),

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use glocal_core::jetstream::{ApiError, is_name};
 use glocal_core::limits::{
     ACK_PENDING_MAX, DUPLICATE_WINDOW_NS_DEFAULT, DUPLICATE_WINDOW_NS_MAX, DUPLICATE_WINDOW_NS_MIN, FIRST_SEQUENCE_MAX,
-    TTL_NS_MIN,
+    SOURCES_MAX, TTL_NS_MIN,
 };
 use glocal_core::name::{INBOX_TOKEN, REPLY_TOKEN, RawFilter};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::ignored::{first_used, is_from_server, replaced};
+use super::origin::{Errors, Origin};
 use super::{UNLIMITED, is_default, parse_filters, read_json};
 
 /// Rule by which a stream deletes messages.
@@ -81,7 +82,8 @@ pub struct StreamConfig {
     pub name: String,
     #[serde(skip_serializing_if = "is_default")]
     description: Rare<String>,
-    /// Subjects whose messages are stored.
+    /// Subjects whose messages are stored. A stream that only copies has none.
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
     pub subjects: Box<[String]>,
     /// Rule for deleting messages.
     pub retention: Retention,
@@ -109,13 +111,18 @@ pub struct StreamConfig {
     pub duplicate_window: u64,
     #[serde(skip_serializing_if = "is_default")]
     placement: Rare<Value>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) mirror: Option<Box<Origin>>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    sources: Box<[Origin]>,
     compression: Compression,
     /// First sequence of a new stream, or 0.
     #[serde(skip_serializing_if = "is_default")]
     pub first_seq: u64,
     /// True if messages can be read without a consumer.
     pub allow_direct: bool,
-    mirror_direct: bool,
+    /// True if a mirror answers the direct gets for its origin, where that stream does not exist.
+    pub(crate) mirror_direct: bool,
     /// True if nothing changes any more.
     pub sealed: bool,
     /// True if single messages cannot be deleted.
@@ -141,9 +148,7 @@ pub struct StreamConfig {
 }
 
 /// Settings that this version cannot honour. A configuration that uses one is refused.
-const UNSUPPORTED: [&str; 9] = [
-    "mirror",
-    "sources",
+const UNSUPPORTED: [&str; 7] = [
     "republish",
     "subject_transform",
     "template_owner",
@@ -161,7 +166,7 @@ pub(crate) struct ConsumerLimits {
 }
 
 impl StreamConfig {
-    /// Reads and checks the configuration in a request, and fills in the defaults.
+    /// Reads and checks the configuration in a request, and fills in the defaults. Also returns its [`Self::filters`].
     ///
     /// # Errors
     /// The first setting that cannot be used.
@@ -172,9 +177,33 @@ impl StreamConfig {
             return Err(ApiError::stream_config(format!("the setting '{key}' is not supported")));
         }
         let mut config: Self = read_json(body)?;
+        Origin::check_keys(&settings)?;
         config.fill();
-        let filters = config.check()?;
+        config.check()?;
+        config.check_origins()?;
+        let filters = config.filters().ok_or_else(ApiError::bad_request)?;
         Ok((config, filters))
+    }
+
+    /// Returns the filters of all messages that the stream takes: its subjects, and then those of its origins. They decide which
+    /// agents may read the stream. Returns `None` if one is malformed.
+    pub(crate) fn filters(&self) -> Option<Vec<RawFilter>> {
+        let subjects = self.subjects.iter().map(|text| RawFilter::parse(text.as_bytes()).ok());
+        let mut filters = subjects.collect::<Option<Vec<_>>>()?;
+        for origin in self.origins() {
+            filters.extend(origin.transforms().ok()?.into_iter().map(|transform| transform.to));
+        }
+        Some(filters)
+    }
+
+    /// Returns the mirror, or the sources.
+    pub(crate) fn origins(&self) -> impl Iterator<Item = &Origin> {
+        self.mirror.as_deref().into_iter().chain(&self.sources)
+    }
+
+    /// Returns true for a mirror, and for a stream with sources.
+    pub(crate) fn is_copy(&self) -> bool {
+        self.origins().next().is_some()
     }
 
     /// Returns the number of replicas that the client has asked for.
@@ -196,7 +225,10 @@ impl StreamConfig {
                 *limit = UNLIMITED;
             }
         }
-        if self.subjects.is_empty() {
+        for origin in self.mirror.as_deref_mut().into_iter().chain(&mut self.sources) {
+            origin.fill();
+        }
+        if self.subjects.is_empty() && !self.is_copy() {
             self.subjects = [self.name.clone()].into();
         }
         // A schedule replaces the earlier messages of its subject, as a roll-up does.
@@ -217,7 +249,8 @@ impl StreamConfig {
             self.allow_rollup_hdrs = false;
         }
         self.num_replicas = self.num_replicas.max(1);
-        if self.duplicate_window == 0 {
+        // Copied messages are never duplicates, so a stream without subjects needs no window.
+        if self.duplicate_window == 0 && !self.subjects.is_empty() {
             // The default must pass `check`, which allows no window above the maximum age.
             let longest = if self.max_age == 0 { u64::MAX } else { self.max_age };
             self.duplicate_window = DUPLICATE_WINDOW_NS_DEFAULT.min(longest);
@@ -228,7 +261,7 @@ impl StreamConfig {
         self.metadata = Rare::from(*metadata);
     }
 
-    fn check(&self) -> Result<Vec<RawFilter>, ApiError> {
+    fn check(&self) -> Result<(), ApiError> {
         const SHORTEST_NS: u64 = 100_000_000;
         let refuse = |reason: &str| Err(ApiError::stream_config(reason));
         if !is_name(&self.name) {
@@ -237,7 +270,7 @@ impl StreamConfig {
         if self.max_age != 0 && self.max_age < SHORTEST_NS {
             return refuse("max age needs to be >= 100ms");
         }
-        if self.duplicate_window < DUPLICATE_WINDOW_NS_MIN {
+        if (1..DUPLICATE_WINDOW_NS_MIN).contains(&self.duplicate_window) {
             return refuse("duplicates window needs to be >= 100ms");
         }
         if self.max_age != 0 && self.duplicate_window > self.max_age {
@@ -271,7 +304,44 @@ impl StreamConfig {
             Some(filter) => Err(ApiError::stream_config(format!(
                 "the subject '{filter}' cannot be stored: it begins with a wildcard, '$JS', '{REPLY_TOKEN}' or '{INBOX_TOKEN}'"
             ))),
-            None => Ok(filters),
+            None => Ok(()),
+        }
+    }
+
+    fn check_origins(&self) -> Result<(), ApiError> {
+        if self.sources.len() > SOURCES_MAX {
+            return Err(ApiError::stream_config(format!("a stream has at most {SOURCES_MAX} sources")));
+        }
+        Origin::check_count(self.origins())?;
+        if self.sealed && self.is_copy() {
+            return Err(ApiError::stream_config("a mirror or a stream with sources can not be sealed"));
+        }
+        if let Some(mirror) = &self.mirror {
+            return self.check_mirror(mirror);
+        }
+        // A schedule and its target need subjects.
+        if self.allow_msg_schedules && self.subjects.is_empty() {
+            return Err(ApiError::source_with_schedules());
+        }
+        self.sources.iter().try_for_each(|source| source.check(Errors::SOURCE))
+    }
+
+    /// Refuses the settings that would give a mirror a second writer, or other sequences than those of its origin.
+    fn check_mirror(&self, mirror: &Origin) -> Result<(), ApiError> {
+        if self.first_seq > 0 {
+            Err(ApiError::mirror_with_first_sequence())
+        } else if !self.subjects.is_empty() {
+            Err(ApiError::mirror_with_subjects())
+        } else if !self.sources.is_empty() {
+            Err(ApiError::mirror_with_sources())
+        } else if self.allow_msg_schedules {
+            Err(ApiError::mirror_with_schedules())
+        } else if self.subject_delete_marker_ttl > 0 {
+            Err(ApiError::stream_config("subject delete markers forbidden on mirrors"))
+        } else if mirror.is_of_all_sites() {
+            Err(ApiError::stream_config("a mirror has one origin: name its site instead of '*', or use 'sources'"))
+        } else {
+            mirror.check(Errors::MIRROR)
         }
     }
 
@@ -299,7 +369,8 @@ impl StreamConfig {
             ("storage", self.storage == Storage::Memory),
             ("compression", self.compression != Compression::None),
             ("placement", self.placement.0.is_some()),
-            ("mirror_direct", self.mirror_direct),
+            ("mirror_direct", self.mirror_direct && self.mirror.is_none()),
+            ("deliver", self.origins().any(|origin| origin.external.as_ref().is_some_and(|to| !to.deliver.is_empty()))),
             ("consumer_limits", self.consumer_limits().max_ack_pending.is_some_and(|max| max > ACK_PENDING_MAX)),
             // A time to live has whole seconds.
             ("subject_delete_marker_ttl", !self.subject_delete_marker_ttl.unsigned_abs().is_multiple_of(TTL_NS_MIN)),
@@ -313,6 +384,14 @@ impl StreamConfig {
     /// The first setting that is fixed.
     pub(crate) fn check_update(&self, new: &Self) -> Result<(), ApiError> {
         let refuse = |reason: &str| Err(ApiError::stream_config(reason));
+        if self.mirror != new.mirror {
+            return Err(ApiError::mirror_fixed());
+        }
+        let is_moved =
+            |source: &Origin| new.sources.iter().any(|new| new.is_same(source) && new.start() != source.start());
+        if self.sources.iter().any(is_moved) {
+            return refuse("the start of a source can not be updated: remove the source, and add it again");
+        }
         if self.sealed && !new.sealed {
             return refuse("stream configuration update can not unseal a sealed stream");
         }
@@ -364,7 +443,7 @@ mod tests {
     #[test]
     fn settings_that_cannot_be_honoured_are_refused_by_name() {
         for (settings, reason) in [
-            (r#""mirror":{"name":"x"}"#, "'mirror' is not supported"),
+            (r#""republish":{"dest":"x"}"#, "'republish' is not supported"),
             (r#""subjects":[">"]"#, "'>' cannot be stored"),
             (r#""subjects":["*.a"]"#, "begins with a wildcard"),
             (r#""subjects":["$JS.API.x"]"#, "'$JS.API.x' cannot be stored"),

@@ -1,11 +1,14 @@
 //! Survey of all open tenants of a home, in short steps.
 
+use std::cmp::Reverse;
+
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{SURVEY_QUEUES_MAX, SURVEY_STEP_ITEMS};
+use glocal_core::limits::{SURVEY_COPIES_MAX, SURVEY_QUEUES_MAX, SURVEY_STEP_ITEMS, SURVEY_STREAMS_MAX};
+use glocal_core::name::SiteName;
 
 use super::Home;
 use crate::Now;
-use crate::keeper::{Queue, Storage};
+use crate::keeper::{CopyReport, CopySums, Queue, Storage, StreamReport};
 
 /// Storage and backlog of a home's tenants.
 #[derive(Debug, Default)]
@@ -14,6 +17,12 @@ pub struct Survey {
     pub tenants: Vec<(TenantKey, Storage)>,
     /// The [`SURVEY_QUEUES_MAX`] most urgent consumers. They are sorted when the survey is complete.
     pub queues: Vec<(TenantKey, Queue)>,
+    /// The [`SURVEY_COPIES_MAX`] most urgent sources and mirrors, sorted likewise.
+    pub copies: Vec<(TenantKey, CopyReport)>,
+    /// Figures of all sources and mirrors, by tenant and by the store of their origins.
+    pub copy_sums: Vec<(TenantKey, Option<SiteName>, CopySums)>,
+    /// The [`SURVEY_STREAMS_MAX`] largest streams, sorted likewise.
+    pub streams: Vec<(TenantKey, StreamReport)>,
     /// Damaged rows that the home has met since its start.
     pub damaged: u64,
     /// Publishes and acknowledgements that it has dropped without an answer since then.
@@ -38,19 +47,22 @@ impl Survey {
     fn cut(&mut self) {
         self.queues.sort_by_key(|(_, queue)| queue.backlog.urgency());
         self.queues.truncate(SURVEY_QUEUES_MAX);
+        self.copies.sort_by_key(|(_, copy)| copy.urgency());
+        self.copies.truncate(SURVEY_COPIES_MAX);
+        self.streams.sort_by_key(|(_, stream)| Reverse(stream.bytes));
+        self.streams.truncate(SURVEY_STREAMS_MAX);
     }
 }
 
 impl Home {
-    /// Adds the next tenants to a survey, until it has visited [`SURVEY_STEP_ITEMS`] tenants and consumers.
+    /// Adds the next tenants to a survey, until it has visited [`SURVEY_STEP_ITEMS`] tenants, streams, consumers and
+    /// copies.
     pub fn survey(&mut self, survey: &mut Survey, now: Now) {
         let mut items = 0;
         for (tenant, member) in self.members.range_mut(TenantKey(survey.next)..) {
             if items >= SURVEY_STEP_ITEMS as u64 {
                 survey.next = tenant.0;
-                if survey.queues.len() > SURVEY_QUEUES_MAX {
-                    survey.cut();
-                }
+                survey.cut();
                 return;
             }
             items += 1;
@@ -58,10 +70,15 @@ impl Home {
                 continue;
             }
             let (storage, queues) = member.keeper.survey(now);
-            items += storage.consumers;
+            items += storage.consumers + storage.streams + member.keeper.copy_count() as u64;
             if storage.streams > 0 {
                 survey.tenants.push((*tenant, storage));
                 survey.queues.extend(queues.into_iter().map(|queue| (*tenant, queue)));
+                let found = member.keeper.survey_copies(SURVEY_COPIES_MAX, now.time);
+                survey.copies.extend(found.copies.into_iter().map(|copy| (*tenant, copy)));
+                survey.copy_sums.extend(found.sums.into_iter().map(|(site, sums)| (*tenant, site, sums)));
+                let streams = member.keeper.survey_streams(SURVEY_STREAMS_MAX);
+                survey.streams.extend(streams.into_iter().map(|stream| (*tenant, stream)));
             }
         }
         survey.cut();

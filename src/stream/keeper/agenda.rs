@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use glocal_core::limits::{COMMIT_QUANTUM_BYTES, SETTLING_STEPS_MAX, SETTLING_STEPS_MIN};
 use glocal_core::time::{Time, Timers};
 
-use super::{ConsumerId, Owner, StreamId};
+use super::{ConsumerId, Owner, SourceId, StreamId};
 
 /// Times at which streams and consumers have work. A time may be too early, but never too late.
 #[derive(Debug, Default)]
@@ -22,23 +22,26 @@ pub(super) struct Agenda {
     lead: u64,
 }
 
-/// Order of the owners whose work is due at the same time: the tenant, each stream before its consumers, the long requests.
+/// Order of the owners whose work is due at the same time: the tenant, each stream before its consumers and then its sources, the
+/// long requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     stream: u32,
-    /// 0 for the stream itself.
-    consumer: u32,
+    is_source: bool,
+    /// Number of the consumer or source, or 0 for the stream itself.
+    number: u32,
 }
 
 impl Rank {
-    const FIRST: Self = Self { stream: 0, consumer: 0 };
-    const LAST: Self = Self { stream: u32::MAX, consumer: u32::MAX };
+    const FIRST: Self = Self { stream: 0, is_source: false, number: 0 };
+    const LAST: Self = Self { stream: u32::MAX, is_source: true, number: u32::MAX };
 
     const fn of(owner: Owner) -> Self {
         match owner {
             Owner::Tenant => Self::FIRST,
-            Owner::Stream(stream) => Self { stream: stream.0, consumer: 0 },
-            Owner::Consumer(id) => Self { stream: id.stream.0, consumer: id.number },
+            Owner::Stream(stream) => Self { stream: stream.0, is_source: false, number: 0 },
+            Owner::Consumer(id) => Self { stream: id.stream.0, is_source: false, number: id.number },
+            Owner::Source(id) => Self { stream: id.stream.0, is_source: true, number: id.number },
             Owner::LongRequests => Self::LAST,
         }
     }
@@ -47,8 +50,9 @@ impl Rank {
         match self {
             Self::FIRST => Owner::Tenant,
             Self::LAST => Owner::LongRequests,
-            Self { stream, consumer: 0 } => Owner::Stream(StreamId(stream)),
-            Self { stream, consumer } => Owner::Consumer(ConsumerId { stream: StreamId(stream), number: consumer }),
+            Self { stream, is_source: true, number } => Owner::Source(SourceId { stream: StreamId(stream), number }),
+            Self { stream, number: 0, .. } => Owner::Stream(StreamId(stream)),
+            Self { stream, number, .. } => Owner::Consumer(ConsumerId { stream: StreamId(stream), number }),
         }
     }
 }

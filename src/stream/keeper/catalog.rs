@@ -27,6 +27,7 @@ pub(super) struct Hash {
 #[derive(Debug)]
 pub(super) struct Stream {
     pub(super) row: StreamRow,
+    /// See [`crate::config::StreamConfig::filters`].
     pub(super) filters: Box<[RawFilter]>,
     pub(super) state: StateRow,
     pub(super) spared: Spared,
@@ -56,6 +57,11 @@ impl Spared {
 impl Stream {
     pub(super) fn new(row: StreamRow, filters: Box<[RawFilter]>, state: StateRow) -> Self {
         Self { row, filters, state, spared: Spared::default(), is_loaded: false }
+    }
+
+    /// Returns the filters of the publishes that the stream stores.
+    pub(super) fn subjects(&self) -> &[RawFilter] {
+        self.filters.get(..self.row.config.subjects.len()).unwrap_or_default()
     }
 
     /// Returns the number of messages that count for the limits.
@@ -250,7 +256,7 @@ impl Catalog {
         // A deleted stream stays until its rows are swept, but its name and its subjects are free at once.
         if !stream.row.is_deleted {
             self.stream_names.insert(self.hash(&stream.row.config.name), id);
-            for filter in &stream.filters {
+            for filter in stream.subjects() {
                 let stored = StreamFilter::new(filter.clone(), id);
                 let index = self.filters.partition_point(|other| other.prefix() <= stored.prefix());
                 self.filters.insert(index, stored);

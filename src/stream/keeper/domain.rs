@@ -17,6 +17,18 @@ pub struct Sites {
     pub all: Vec<SiteName>,
 }
 
+impl Sites {
+    /// Returns the name of this store: that of its site, or `home`.
+    pub(super) fn own_name(&self) -> &str {
+        SiteName::store_name(self.own.as_ref())
+    }
+
+    /// Returns true if the tenant has a store with this name.
+    pub(super) fn has(&self, store: &str) -> bool {
+        store == SiteName::HOME || store == self.own_name() || self.all.iter().any(|site| site.as_str() == store)
+    }
+}
+
 impl Keeper {
     /// Returns the name of the site that the keeper serves, or `None` at the home.
     pub(super) fn site(&self) -> Option<&str> {
@@ -25,7 +37,7 @@ impl Keeper {
 
     /// Returns the name of the site, or `home`.
     pub(super) fn store_name(&self) -> &str {
-        self.site().unwrap_or(SiteName::HOME)
+        self.sites.own_name()
     }
 
     /// Returns the form in which an acknowledgement or an answer to flow control reaches this store.

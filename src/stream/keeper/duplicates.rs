@@ -50,7 +50,7 @@ impl Keeper {
             Author::Agent(agent) => agent,
         };
         let subject = within("subject", &operation.subject);
-        Ok(if self.catalog.stream(stream)?.filters.iter().all(|filter| rights.writes_all(filter)) {
+        Ok(if self.catalog.stream(stream)?.subjects().iter().all(|filter| rights.writes_all(filter)) {
             Scoped::Wide { all, subject }
         } else {
             Scoped::Narrow { all, subject, agent: within("agent", agent) }

@@ -138,7 +138,7 @@ impl Keeper {
         } else {
             self.oldest_aging(stream_id)?.map(|entry| entry.ns)
         };
-        Ok(oldest_ns.map(|ns| self.clock.past(ns).saturating_add(max_age)))
+        Ok(oldest_ns.map(|ns| self.born_ns(stream, ns).saturating_add(max_age)))
     }
 
     /// Returns the oldest message that `max_age` has not passed over.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use glocal_core::access::bundle::Extent;
 use glocal_core::delivery::replies::Address;
 use glocal_core::home::{ACK_PREFIX, FLOW_PREFIX, LISTEN_SUBJECT, PULL_PREFIX};
-use glocal_core::name::{RawFilter, RawName};
+use glocal_core::name::{RawFilter, RawName, SiteName};
 use glocal_core::site::COPY_PREFIX;
 
 /// Sender of a message, as far as the keeper tells senders apart.
@@ -158,6 +158,13 @@ pub enum Target {
     },
     /// All subscribers of a subject.
     Subject(String),
+    /// The origin of a source or mirror. [`Answer::reply`] is the key under which [`crate::home::Home::copied`] takes its answers.
+    Store {
+        /// Store of the origin, or `None` for the home.
+        site: Option<SiteName>,
+        /// Name of the origin.
+        stream: String,
+    },
 }
 
 /// Message that the home sends after the commit.

@@ -113,7 +113,8 @@ impl Keeper {
         }
         let Some(entry) = self.entry(stream, seq)? else { return Ok(false) };
         let max_age = self.catalog.stream(stream)?.row.config.max_age;
-        let is_too_old = max_age != 0 && entry.due_ns != NEVER_NS && ns - self.clock.past(entry.ns) >= max_age;
+        let age_ns = ns.saturating_sub(self.born_ns(self.catalog.stream(stream)?, entry.ns));
+        let is_too_old = max_age != 0 && entry.due_ns != NEVER_NS && age_ns >= max_age;
         Ok((is_too_old || (1..=ns).contains(&entry.due_ns)) && !self.is_schedule(stream, entry)?)
     }
 }

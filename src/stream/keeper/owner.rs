@@ -37,6 +37,30 @@ impl ConsumerId {
     }
 }
 
+/// Number of a source or mirror, with its stream. It comes from the same counter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct SourceId {
+    pub(super) stream: StreamId,
+    pub(super) number: u32,
+}
+
+impl SourceId {
+    /// Returns the copy to which a row belongs. Returns `None` if no copy can have this key.
+    pub(super) fn of(key: Key) -> Option<Self> {
+        let number = key.a.try_into().ok().filter(|number| *number > 0 && key.b == 0)?;
+        Some(Self { stream: StreamId::of(key), number })
+    }
+
+    /// Returns the owner of the work that makes the sources of a stream follow the list of sites.
+    pub(super) const fn planner(stream: StreamId) -> Self {
+        Self { stream, number: 0 }
+    }
+
+    pub(super) fn key(self) -> Key {
+        self.stream.key(Kind::Source, self.number.into(), 0)
+    }
+}
+
 /// Part of a tenant that can have timed work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Owner {
@@ -44,6 +68,7 @@ pub(super) enum Owner {
     Tenant,
     Stream(StreamId),
     Consumer(ConsumerId),
+    Source(SourceId),
     /// The requests that have stepped aside, see [`super::aside`].
     LongRequests,
 }

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use glocal_core::jetstream::StatusLine;
-use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
 
 use super::cache::READ_BYTES_PER_COST;
@@ -12,11 +11,14 @@ use super::catalog::Stream;
 use super::consumer::Consumer;
 use super::pull::Pulls;
 use super::resumption::Revisions;
-use super::{Answer, ConsumerId, Keeper, Owner, STEP_COST, StreamId, Target};
+use super::source::Source;
+use super::{Answer, ConsumerId, Keeper, Owner, STEP_COST, SourceId, StreamId, Target};
 use crate::Now;
 use crate::clock::Clock;
 use crate::key::{Key, Kind};
-use crate::rows::{ConsumerRow, OPEN_BLOCK, PositionRow, StateRow, StreamRow, TenantRow, decode_open, encode_open};
+use crate::rows::{
+    ConsumerRow, OPEN_BLOCK, PositionRow, SourceRow, StateRow, StreamRow, TenantRow, decode_open, encode_open,
+};
 use crate::store::{KeyRange, ReadError, Row, Rows};
 
 const TENANT_KEY: Key = Key::new(Kind::Tenant, 0, 0, 0);
@@ -96,14 +98,20 @@ impl Keeper {
                 return Err(ReadError::Damaged(*missing));
             }
         }
-        match (&mut self.opening, rest.first()) {
-            (Some(opening), Some(rest)) => opening.rest = *rest,
-            (Some(opening), None) if asked.end != PENDING_ROWS.end && !self.catalog.consumers.is_empty() => {
-                opening.rest = PENDING_ROWS;
-            }
+        let next = rest.first().copied().or_else(|| self.catalog_after(asked));
+        match (&mut self.opening, next) {
+            (Some(opening), Some(next)) => opening.rest = next,
             _ => self.open(),
         }
         Ok(())
+    }
+
+    /// Returns the next range of the catalog that can have rows.
+    fn catalog_after(&self, read: KeyRange) -> Option<KeyRange> {
+        if read.end < PENDING_ROWS.end && !self.catalog.consumers.is_empty() {
+            return Some(PENDING_ROWS);
+        }
+        (read.end < KeyRange::SOURCES.end && !self.copying_streams().is_empty()).then_some(KeyRange::SOURCES)
     }
 
     fn load(&mut self, Row { key, value }: &Row) -> Option<()> {
@@ -121,9 +129,8 @@ impl Keeper {
             // Without the row of the tenant, numbers would be used twice.
             Kind::Stream if key.stream <= self.catalog.tenant.number => {
                 let row: StreamRow = serde_json::from_slice(value).ok()?;
-                let filters = row.config.subjects.iter().map(|text| RawFilter::parse(text.as_bytes()).ok());
                 // Lists that have grown leave holes in the heap. Their copies have the exact size.
-                let filters = filters.collect::<Option<Vec<_>>>()?.as_slice().into();
+                let filters = row.config.filters()?.as_slice().into();
                 let row = row.clone();
                 self.catalog.insert_stream(
                     stream,
@@ -152,6 +159,10 @@ impl Keeper {
             }
             Kind::Ids => self.ids.load(*key, value)?,
             Kind::Pending => self.load_pending(*key, value)?,
+            Kind::Source if self.catalog.streams.contains_key(&stream) => {
+                let source = Source::new(SourceRow::decode(value)?, self.now);
+                self.sources.all.insert(SourceId::of(*key)?, Box::new(source));
+            }
             _ => return None,
         }
         Some(())
@@ -180,6 +191,12 @@ impl Keeper {
         }
         for id in self.catalog.consumers.keys().copied().collect::<Vec<_>>() {
             self.open_push(id);
+        }
+        for stream in self.copying_streams() {
+            // The sites may have changed. After a failure, timed work tries again.
+            if self.plan_sources(stream, None).is_err() {
+                self.agenda.wake(Owner::Source(SourceId::planner(stream)), self.now);
+            }
         }
     }
 
@@ -228,6 +245,7 @@ impl Keeper {
             }
             Kind::Ids => self.ids.encode(key)?,
             Kind::Pending => self.encode_pending(key)?,
+            Kind::Source => self.sources.all.get(&SourceId::of(key)?)?.row.encode(),
             _ => return self.cache.encoded(key),
         };
         // A block without open messages has no row.
@@ -253,6 +271,7 @@ impl Keeper {
         self.opening.get_or_insert_default().revisions = revisions;
         self.sites = old.sites;
         self.clock = old.clock;
+        self.sources = old.sources.after_reset();
         self.budget = old.budget;
         self.flow = old.flow;
         self.flow.forget_windows();

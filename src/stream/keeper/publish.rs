@@ -12,13 +12,14 @@ use serde::Serialize;
 
 use super::dead::DEAD_SUBJECT;
 use super::expiry::{TTL, Ttl};
+use super::path::{check_expected_site, without_reserved};
 use super::room::Allowance;
 use super::{Answer, Keeper, Operation, Progress, Rights, StepError, StreamId, done};
 use crate::config::{Discard, literal};
 use crate::rows::{Entry, Stored};
 
 /// Header of a heartbeat that makes NATS clients publish to its value. In a stored message, it would borrow the rights of each reader.
-const STALLED: &str = "Nats-Consumer-Stalled";
+pub(super) const STALLED: &str = "Nats-Consumer-Stalled";
 /// Beginnings of the headers that ask the home or a reader for something.
 const REQUESTS: [&str; 7] =
     ["Nats-Expected-", "Nats-Schedule-", "Nats-Batch-", "Nats-Incr", "Nats-Required-Api-Level", ACKS_HEADER, STALLED];
@@ -115,7 +116,7 @@ impl Keeper {
         let mut message = Stored {
             subject: Arc::clone(&operation.subject),
             ns,
-            headers: results.stored_headers(&operation.headers),
+            headers: without_reserved(results.stored_headers(&operation.headers)),
             payload: operation.payload.clone(),
         };
         let config = &self.catalog.stream(stream)?.row.config;
@@ -178,6 +179,7 @@ impl Keeper {
     fn check_headers(&self, stream: StreamId, headers: &Headers, operation: &Operation) -> Result<(), ApiError> {
         let config = &self.catalog.stream(stream)?.row.config;
         literal(&operation.subject).ok_or_else(ApiError::wildcard_subject)?;
+        check_expected_site(&operation.headers, self.sites.own_name())?;
         if config.sealed {
             return Err(ApiError::sealed());
         }

@@ -1,5 +1,7 @@
 //! Limits that refuse a new message: those of its stream, the tenant's quota and the disk.
 
+use std::sync::Arc;
+
 use glocal_core::jetstream::ApiError;
 use glocal_core::name::RawName;
 
@@ -24,20 +26,42 @@ impl Allowance {
     }
 }
 
+/// Facts about a message on which its room depends.
+#[derive(Clone, Debug)]
+pub(super) struct Shape {
+    pub(super) subject: Arc<str>,
+    /// Size for the limits of all messages, see [`Stored::size`].
+    pub(super) bytes: u64,
+    /// Size for the limits of one message: that of its headers and its payload.
+    pub(super) content_bytes: u64,
+}
+
+impl Shape {
+    pub(super) fn of(message: &Stored) -> Self {
+        let content_bytes = (message.headers.len() + message.payload.len()) as u64;
+        Self { subject: Arc::clone(&message.subject), bytes: message.size(), content_bytes }
+    }
+}
+
 fn exceeds(value: u64, max: i64) -> bool {
     limit(max).is_some_and(|max| value > max)
 }
 
 impl Keeper {
     /// Checks all limits that refuse a new message.
-    pub(super) fn check_room(
+    pub(super) fn check_room(&self, stream: StreamId, message: &Stored, allowance: Allowance) -> Result<(), StepError> {
+        self.check_shape(stream, &Shape::of(message), allowance)
+    }
+
+    /// Same as [`Self::check_room`], without the message itself.
+    pub(super) fn check_shape(
         &self,
         stream_id: StreamId,
-        message: &Stored,
+        message: &Shape,
         allowance: Allowance,
     ) -> Result<(), StepError> {
         let config = &self.catalog.stream(stream_id)?.row.config;
-        let content = (message.headers.len() + message.payload.len()) as u64;
+        let content = message.content_bytes;
         if config.sealed {
             return Err(ApiError::sealed().into());
         }
@@ -48,14 +72,14 @@ impl Keeper {
             self.check_not_full(stream_id, message, allowance)?;
         }
         // No deletion can make room for a message that is larger than the whole stream.
-        if exceeds(message.size(), config.max_bytes) {
+        if exceeds(message.bytes, config.max_bytes) {
             return Err(ApiError::bytes_full().into());
         }
 
         let used_bytes = self.catalog.tenant.bytes;
         let quota_bytes = self.quota.bytes.saturating_add(allowance.credit_bytes);
         // A stream at its own limit deletes old messages next, so it may exceed the quota by this one.
-        if used_bytes + message.size() > quota_bytes
+        if used_bytes + message.bytes > quota_bytes
             && (used_bytes > quota_bytes || !self.displaces(stream_id, message)?)
         {
             return Err(ApiError::resource_limits().into());
@@ -64,7 +88,7 @@ impl Keeper {
     }
 
     /// Checks the limits of a stream with `discard: new`. A full subject still gives up its oldest message.
-    fn check_not_full(&self, stream_id: StreamId, message: &Stored, allowance: Allowance) -> Result<(), StepError> {
+    fn check_not_full(&self, stream_id: StreamId, message: &Shape, allowance: Allowance) -> Result<(), StepError> {
         let stream = self.catalog.stream(stream_id)?;
         let config = &stream.row.config;
         let is_subject_full = self.is_subject_full(stream_id, &message.subject)?;
@@ -77,10 +101,10 @@ impl Keeper {
         if !is_subject_full && exceeds(stream.limited_messages() + 1, config.max_msgs) {
             return Err(ApiError::messages_full().into());
         }
-        if exceeds(stream.limited_bytes() + message.size(), config.max_bytes) {
+        if exceeds(stream.limited_bytes() + message.bytes, config.max_bytes) {
             // The stream does not grow if the subject gives up a message that is at least as large.
             let oldest = if is_subject_full { self.oldest_of(stream_id, &message.subject)? } else { None };
-            if oldest.is_none_or(|oldest| oldest.bytes < message.size()) {
+            if oldest.is_none_or(|oldest| oldest.bytes < message.bytes) {
                 return Err(ApiError::bytes_full().into());
             }
         }
@@ -93,9 +117,9 @@ impl Keeper {
     }
 
     /// Returns true if a limit of the stream deletes an older message for this one.
-    fn displaces(&self, stream_id: StreamId, message: &Stored) -> Result<bool, StepError> {
+    fn displaces(&self, stream_id: StreamId, message: &Shape) -> Result<bool, StepError> {
         let stream = self.catalog.stream(stream_id)?;
-        Ok(stream.is_over(1, message.size()) || self.is_subject_full(stream_id, &message.subject)?)
+        Ok(stream.is_over(1, message.bytes) || self.is_subject_full(stream_id, &message.subject)?)
     }
 
     /// Returns the refusal of a publish above the quota. For the tenant's own agents it names the largest stream, which

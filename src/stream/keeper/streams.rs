@@ -14,11 +14,11 @@ use super::api::Query;
 use super::catalog::{Stream, config_bytes};
 use super::patch::{patch_in, patched_stream};
 use super::search::{Search, check_filters, check_subject, optional_filter};
-use super::{Keeper, Operation, Owner, Progress, StepError, StreamId, done};
+use super::{Keeper, Operation, Owner, Progress, Rights, StepError, StreamId, done};
 use crate::clock::text_of;
 use crate::config::{StreamConfig, limit, name_ignored, read_json, unknown_settings};
 use crate::key::Kind;
-use crate::rows::{Entry, StateRow, StreamRow, Summarized};
+use crate::rows::{Entry, StateRow, StreamRow};
 
 /// Number of messages up to which the information about a stream without rows of subjects includes `num_subjects`.
 const COUNTED_MESSAGES: u64 = 16_384;
@@ -33,12 +33,17 @@ impl Keeper {
             // Clients create their streams at every start.
             Ok(stream_id) if self.catalog.stream(stream_id)?.row.config == config => stream_id,
             Ok(_) => return Err(ApiError::stream_exists().into()),
-            Err(_) => done!(self.add_stream(config, filters)?),
+            Err(_) => done!(self.add_stream(config, filters, &*operation.rights)?),
         };
         Ok(Progress::Done(merged(self.configured(stream_id, operation)?, json!({ "did_create": true }))))
     }
 
-    fn add_stream(&mut self, config: StreamConfig, filters: Vec<RawFilter>) -> Result<Progress<StreamId>, StepError> {
+    fn add_stream(
+        &mut self,
+        config: StreamConfig,
+        filters: Vec<RawFilter>,
+        rights: &dyn Rights,
+    ) -> Result<Progress<StreamId>, StepError> {
         if config.sealed {
             return Err(ApiError::stream_config("stream configuration for create can not be sealed").into());
         }
@@ -47,21 +52,16 @@ impl Keeper {
         }
         self.check_replicas(&config, 1)?;
         self.check_max_bytes(&config, None)?;
-        done!(self.check_subjects(None, &filters)?);
+        done!(self.check_subjects(None, &config, &filters)?);
         self.check_config(&config, 0)?;
+        self.check_origins(&config, None, rights)?;
 
         let stream_id = StreamId(self.catalog.next_number()?);
         let first = config.first_seq.max(1);
-        let row = StreamRow {
-            config,
-            created_ns: self.clock.ns,
-            is_deleted: false,
-            summarized: Summarized::default(),
-            resumed: Box::default(),
-            was_copied: false,
-        };
+        let row = StreamRow::new(config, self.clock.ns);
         let state = StateRow { first, last: first - 1, ..StateRow::default() };
         self.put_stream(stream_id, Stream::new(row, filters.into(), state));
+        self.plan_sources(stream_id, Some(rights))?;
         Ok(Progress::Done(stream_id))
     }
 
@@ -95,6 +95,10 @@ impl Keeper {
         let old = self.catalog.stream(stream_id)?;
         let was = &old.row.config;
         if is_applied || *was == config {
+            if !is_applied {
+                self.plan_sources(stream_id, Some(&*operation.rights))?;
+                self.adopt_refused(stream_id, &*operation.rights)?;
+            }
             self.job().may_step_aside = true;
             done!(self.settle(stream_id)?);
             return Ok(Progress::Done(self.configured(stream_id, operation)?));
@@ -114,18 +118,20 @@ impl Keeper {
         self.check_config(&config, config_bytes(was))?;
         // These two rules can delete any message, not only the oldest ones.
         let must_check = was.retention != config.retention || was.max_msgs_per_subject != config.max_msgs_per_subject;
-        if *old.filters != *filters {
+        if *old.filters != *filters || was.subjects != config.subjects {
             // The subjects decide which agents may manage the stream's consumers.
             check_filters(&*operation.rights, &old.filters)?;
             check_filters(&*operation.rights, &filters)?;
-            done!(self.check_subjects(Some(stream_id), &filters)?);
+            done!(self.check_subjects(Some(stream_id), &config, &filters)?);
         }
+        self.check_origins(&config, Some(stream_id), &*operation.rights)?;
 
         let mut stream = self.catalog.remove_stream(stream_id)?;
         stream.row.config = config;
         stream.filters = filters.into();
         let first = stream.state.first;
         self.put_stream(stream_id, stream);
+        self.plan_sources(stream_id, Some(&*operation.rights))?;
         if must_check {
             self.check_from(stream_id, first)?;
         }
@@ -143,7 +149,13 @@ impl Keeper {
     }
 
     /// Checks that the subjects of a stream overlap those of no other stream. `own` is `None` for a new stream.
-    fn check_subjects(&mut self, own: Option<StreamId>, filters: &[RawFilter]) -> Result<Progress, StepError> {
+    fn check_subjects(
+        &mut self,
+        own: Option<StreamId>,
+        config: &StreamConfig,
+        filters: &[RawFilter],
+    ) -> Result<Progress, StepError> {
+        let filters = filters.get(..config.subjects.len()).unwrap_or_default();
         let others = self.catalog.filters.iter().filter(|stored| Some(stored.stream) != own);
         let others: Vec<_> = others.map(|stored| &stored.filter).collect();
         // Each step has parsed the configuration again, and has compared its subjects with each other.
@@ -159,7 +171,7 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
-    fn put_stream(&mut self, stream_id: StreamId, stream: Stream) {
+    pub(super) fn put_stream(&mut self, stream_id: StreamId, stream: Stream) {
         self.catalog.insert_stream(stream_id, stream);
         self.cache.touch(stream_id.key(Kind::Stream, 0, 0));
         self.cache.touch(stream_id.key(Kind::State, 0, 0));
@@ -168,7 +180,12 @@ impl Keeper {
     }
 
     pub(super) fn delete_stream(&mut self, name: &str) -> Result<Value, StepError> {
-        let stream_id = self.catalog.stream_id(name)?;
+        self.discard_stream(self.catalog.stream_id(name)?)?;
+        Ok(json!({ "success": true }))
+    }
+
+    /// Deletes a stream with its consumers and sources.
+    pub(super) fn discard_stream(&mut self, stream_id: StreamId) -> Result<(), StepError> {
         let consumers: Vec<_> = self.catalog.consumers_of(stream_id).map(|consumer| consumer.id).collect();
         for id in consumers {
             self.delete_consumer(id)?;
@@ -179,7 +196,7 @@ impl Keeper {
         let mut stream = self.catalog.remove_stream(stream_id)?;
         stream.row.is_deleted = true;
         self.put_stream(stream_id, stream);
-        Ok(json!({ "success": true }))
+        Ok(self.plan_sources(stream_id, None)?)
     }
 
     pub(super) fn describe_stream(
@@ -221,11 +238,13 @@ impl Keeper {
             self.cache.visit(total);
         }
 
+        // A mirror never has two messages under one sequence, and its times are not those of this store.
+        let tells_resumptions = query.glocal_resumed && self.catalog.stream(stream_id)?.row.config.mirror.is_none();
         let more = json!({
             "num_subjects": Some(count).filter(|count| *count > 0),
             "subjects": Some(subjects).filter(|subjects| !subjects.is_empty()),
             "deleted": Some(deleted).filter(|deleted| !deleted.is_empty()),
-            "glocal_resumed": query.glocal_resumed.then(|| self.resumptions(stream_id)).transpose()?,
+            "glocal_resumed": tells_resumptions.then(|| self.resumptions(stream_id)).transpose()?,
         });
         Ok(Progress::Done(merged(self.stream_info(stream_id, more)?, page)))
     }
@@ -266,8 +285,13 @@ impl Keeper {
 
     pub(super) fn list_streams(&mut self, names_only: bool, query: &Query) -> Result<Value, StepError> {
         let wanted = optional_filter(&query.subject)?;
-        let fits = |stream: &Stream| wanted.iter().all(|wanted| stream.filters.iter().any(|one| one.overlaps(wanted)));
-        let streams = self.catalog.streams.iter().filter(|(_, stream)| !stream.row.is_deleted && fits(stream));
+        let fits =
+            |stream: &Stream| wanted.iter().all(|wanted| stream.subjects().iter().any(|one| one.overlaps(wanted)));
+        let present = || self.catalog.streams.iter().filter(|(_, stream)| !stream.row.is_deleted);
+        // Clients look for an object store by its subjects, and a mirror has none.
+        let is_stored = present().any(|(_, stream)| fits(stream));
+        let is_mirrored = |stream: &Stream| !is_stored && wanted.iter().all(|wanted| stream.mirrors_bucket(wanted));
+        let streams = present().filter(|(_, stream)| fits(stream) || is_mirrored(stream));
         let mut streams: Vec<_> = streams.map(|(stream_id, stream)| (&stream.row.config.name, *stream_id)).collect();
         streams.sort_unstable();
         self.cache.visit(4 * self.catalog.filters.len() + self.catalog.consumers.len());
@@ -296,7 +320,7 @@ impl Keeper {
         let state = merged(merged(always, json!({ "num_subjects": subjects, "num_deleted": deleted })), more);
         let created = text_of(row.created_ns);
         let info = json!({ "config": row.config, "created": created, "state": state, "ts": text_of(self.clock.ns) });
-        Ok(name_ignored(info, row.config.ignored()))
+        Ok(name_ignored(merged(info, self.copies_info(stream_id)), row.config.ignored()))
     }
 }
 

@@ -26,6 +26,7 @@ mod flow;
 mod hostile;
 mod limits;
 mod log_model;
+mod mirrors;
 mod model;
 mod origin;
 mod overdue;
@@ -39,6 +40,8 @@ mod resumption;
 mod schedules;
 mod search_model;
 mod settings;
+mod sources;
+mod stores;
 mod strict;
 mod survey;
 

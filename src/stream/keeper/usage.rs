@@ -5,7 +5,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::answers::{Page, merged};
-use super::catalog::config_bytes;
+use super::catalog::{Stream, config_bytes};
+use super::source::SOURCE_BYTES;
 use super::{ConsumerId, Keeper, Owner, Progress, Quota, StepError, StreamId, done};
 
 /// Estimated memory of one open message, in bytes.
@@ -88,7 +89,8 @@ impl Keeper {
     /// Returns the estimated memory that the tenant must reserve for this keeper, in bytes.
     pub(crate) fn reserved_bytes(&self) -> u64 {
         let cached_bytes = self.cache.added_bytes.min(self.memory_bytes_max / 4);
-        let waiting_bytes = self.aside.held_bytes + self.held_gets.bytes + self.flow.len() as u64 * WINDOW_BYTES;
+        let held_bytes = self.aside.held_bytes + self.held_gets.bytes + self.sources.held_bytes;
+        let waiting_bytes = held_bytes + self.flow.len() as u64 * WINDOW_BYTES;
         let listeners_bytes = self.listeners.len() as u64 * PULL_BYTES;
         self.memory_bytes() + self.finished_bytes() + cached_bytes + waiting_bytes + listeners_bytes + self.scan_bytes()
     }
@@ -101,7 +103,8 @@ impl Keeper {
     fn memory_bytes(&self) -> u64 {
         let catalog = &self.catalog;
         let message_bytes = catalog.open as u64 * OPEN_BYTES + catalog.chosen as u64 * CHOSEN_BYTES;
-        catalog.config_bytes + self.ids.bytes() + message_bytes + catalog.pulls as u64 * PULL_BYTES
+        let config_bytes = catalog.config_bytes + self.sources.all.len() as u64 * SOURCE_BYTES;
+        config_bytes + self.ids.bytes() + message_bytes + catalog.pulls as u64 * PULL_BYTES
     }
 
     /// Returns true if there is memory for more pulls and leases.
@@ -166,7 +169,7 @@ impl Keeper {
         let item = match next {
             Some(Owner::Stream(id)) => self.stream_figures(id)?,
             Some(Owner::Consumer(id)) => done!(self.consumer_figures(id)?),
-            Some(Owner::Tenant | Owner::LongRequests) | None => {
+            Some(Owner::Tenant | Owner::Source(_) | Owner::LongRequests) | None => {
                 let items = std::mem::take(&mut self.job().items);
                 let page = Page { total, offset, limit: METRICS_PAGE };
                 return Ok(Progress::Done(self.page("metrics", page, items.into_iter())));
@@ -192,7 +195,7 @@ impl Keeper {
             "stream": stream.row.config.name,
             "messages": state.messages,
             "bytes": state.bytes,
-            "oldest_age": self.age_ns(state.first_ns),
+            "oldest_age": self.age_ns(stream, state.first_ns),
         }))
     }
 
@@ -208,7 +211,7 @@ impl Keeper {
             "stream": self.catalog.stream(id.stream)?.row.config.name,
             "consumer": consumer.row.config.name,
             "pending": consumer.pending(),
-            "oldest_age": self.age_ns(oldest_ns.unwrap_or(0)),
+            "oldest_age": self.age_ns(self.catalog.stream(id.stream)?, oldest_ns.unwrap_or(0)),
             "open": consumer.unacknowledged(),
             "held": consumer.phases.held.len(),
             "redelivered": consumer.phases.redelivered,
@@ -217,7 +220,7 @@ impl Keeper {
     }
 
     /// Returns the age of a message with this time. The time 0 stands for no message, and gives 0.
-    const fn age_ns(&self, ns: u64) -> u64 {
-        if ns == 0 { 0 } else { self.clock.ns - self.clock.past(ns) }
+    const fn age_ns(&self, stream: &Stream, ns: u64) -> u64 {
+        if ns == 0 { 0 } else { self.clock.ns.saturating_sub(self.born_ns(stream, ns)) }
     }
 }

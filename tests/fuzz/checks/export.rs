@@ -44,7 +44,7 @@ fn tenant() -> TenantId {
 
 fn write(edits: &[Edit], key: &Keys) -> Vec<u8> {
     let mut file = Vec::new();
-    let mut archive = Archive::create(&mut file, key, &tenant(), 1).unwrap();
+    let mut archive = Archive::create(&mut file, key, &tenant(), 1, true).unwrap();
     for edit in edits {
         archive.write(edit).unwrap();
     }

@@ -205,7 +205,7 @@ impl Keeper {
             restart: run.from.take().and_then(|from| from.restart),
             lag: unsent,
             missed: if is_bucket { 0 } else { missed },
-            upstream: Vec::new(),
+            upstream: self.upstream(id.stream),
             messages,
             deleted,
         };
@@ -241,7 +241,14 @@ impl Keeper {
         let Some(position) = run.position.clone() else { return Ok(()) };
         let lag = unsent + run.draft.messages.len() as u64;
         let previous = Position::mark(Some(&position));
-        let batch = Batch { number: run.number, previous, position, lag, ..Batch::default() };
+        let batch = Batch {
+            number: run.number,
+            previous,
+            position,
+            lag,
+            upstream: self.upstream(id.stream),
+            ..Batch::default()
+        };
         self.send_of_run(id, batch)
     }
 

@@ -24,7 +24,7 @@ fn a_patch_of_a_stream_changes_only_what_it_names() {
 
     assert_eq!(patch(&mut home, "STREAM.UPDATE.S", &json!({ "max_bytes": null }))["config"]["max_bytes"], -1);
     assert_eq!(patch(&mut home, "STREAM.UPDATE.S", &json!({ "name": "T" }))["error"]["err_code"], 10056);
-    assert_eq!(patch(&mut home, "STREAM.UPDATE.S", &json!({ "mirror": {} }))["error"]["err_code"], 10052);
+    assert_eq!(patch(&mut home, "STREAM.UPDATE.S", &json!({ "republish": {} }))["error"]["err_code"], 10052);
     assert_eq!(patch(&mut home, "STREAM.UPDATE.S", &json!([1]))["error"]["err_code"], 10025);
     assert_eq!(patch(&mut home, "STREAM.UPDATE.T", &json!({}))["error"]["code"], 404);
 }

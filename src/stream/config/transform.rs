@@ -1,0 +1,130 @@
+//! Filter of a source or mirror, with the subject that its messages get in the copy.
+
+use std::sync::Arc;
+
+use glocal_core::home::may_be_stored;
+use glocal_core::name::{RawFilter, RawName};
+
+use super::literal;
+
+/// Token of a new subject.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Token {
+    Literal(Box<str>),
+    /// The token at this index of the old subject.
+    At(usize),
+    /// All tokens of the old subject from this index on.
+    From(usize),
+}
+
+/// Rule that selects messages, and perhaps renames them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Transform {
+    /// Subjects at the origin.
+    pub(crate) from: RawFilter,
+    /// Subjects in the copy.
+    pub(crate) to: RawFilter,
+    /// Tokens of the new subject. There are none if the subject stays.
+    tokens: Vec<Token>,
+}
+
+impl Transform {
+    /// Parses the destination of a filter. An empty one keeps the subjects.
+    ///
+    /// # Errors
+    /// The reason why the destination cannot be used.
+    pub(crate) fn parse(from: RawFilter, destination: &str) -> Result<Self, String> {
+        if destination.is_empty() {
+            return Ok(Self { to: from.clone(), from, tokens: Vec::new() });
+        }
+        let tokens = destination.split('.').map(|text| token(text, &from)).collect::<Result<Vec<_>, _>>()?;
+        if from.tokens().any(|token| token == ">") && !matches!(tokens.last(), Some(Token::From(_))) {
+            return Err("must end with '>', as its source does".to_owned());
+        }
+        let shapes = tokens.iter().map(|token| match token {
+            Token::Literal(text) => text,
+            Token::At(_) => "*",
+            Token::From(_) => ">",
+        });
+        let to =
+            RawFilter::parse(shapes.collect::<Vec<_>>().join(".").as_bytes()).map_err(|error| error.to_string())?;
+        if !RawName::parse(to.as_str().as_bytes()).is_ok_and(may_be_stored) {
+            return Err("is no subject that a stream can store".to_owned());
+        }
+        Ok(Self { from, to, tokens })
+    }
+
+    /// Returns true if the rule changes subjects.
+    pub(crate) const fn renames(&self) -> bool {
+        !self.tokens.is_empty()
+    }
+
+    /// Returns the subject in the copy for one that the rule matches. Returns `None` if no stream can store the result.
+    pub(crate) fn apply(&self, subject: &Arc<str>) -> Option<Arc<str>> {
+        let new = if self.renames() { self.rename(subject)?.into() } else { Arc::clone(subject) };
+        literal(&new).is_some_and(may_be_stored).then_some(new)
+    }
+
+    fn rename(&self, subject: &str) -> Option<String> {
+        let parts = self.tokens.iter().map(|token| match token {
+            Token::Literal(text) => Some(&**text),
+            Token::At(index) => subject.split('.').nth(*index),
+            Token::From(index) => subject.splitn(index + 1, '.').nth(*index),
+        });
+        Some(parts.collect::<Option<Vec<_>>>()?.join("."))
+    }
+}
+
+fn token(text: &str, from: &RawFilter) -> Result<Token, String> {
+    if text == ">" {
+        let index = from.tokens().position(|token| token == ">");
+        return index.map(Token::From).ok_or_else(|| "has '>', but its source has none".to_owned());
+    }
+    if let Some(number) = wildcard_number(text) {
+        let mut stars = from.tokens().enumerate().filter(|(_, token)| *token == "*");
+        let star = number.checked_sub(1).and_then(|before| stars.nth(before));
+        return star.map(|(index, _)| Token::At(index)).ok_or_else(|| format!("names a missing wildcard: {number}"));
+    }
+    if text == "*" || text.starts_with("{{") {
+        return Err("may have only words, '{{wildcard(n)}}', '$n' and a last '>'".to_owned());
+    }
+    Ok(Token::Literal(text.into()))
+}
+
+/// Returns the number in `$1` or `{{wildcard(1)}}`.
+fn wildcard_number(text: &str) -> Option<usize> {
+    if let Some(number) = text.strip_prefix('$') {
+        return number.parse().ok();
+    }
+    let call = text.strip_prefix("{{")?.strip_suffix("}}")?.trim().strip_suffix(')')?;
+    let (function, number) = call.split_once('(')?;
+    function.trim().eq_ignore_ascii_case("wildcard").then(|| number.trim().parse().ok())?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(from: &str, to: &str) -> Result<Transform, String> {
+        Transform::parse(RawFilter::parse(from.as_bytes()).unwrap(), to)
+    }
+
+    #[test]
+    fn subjects_are_renamed_token_by_token() {
+        for (from, to, subject, expected) in [
+            ("a.>", "", "a.b.c", Some("a.b.c")),
+            ("$KV.a.>", "$KV.b.>", "$KV.a.x.y", Some("$KV.b.x.y")),
+            ("*.x.*.>", "$2.{{ Wildcard(1) }}.y.>", "a.x.b.c.d", Some("b.a.y.c.d")),
+            (">", "plant.>", "a", Some("plant.a")),
+            ("a.>", ">", "a.$JS.API.INFO", None),
+            ("a.>", "", "a.*", None),
+        ] {
+            assert_eq!(parse(from, to).unwrap().apply(&subject.into()).as_deref(), expected, "{from} to {to}");
+        }
+        assert_eq!(parse("*.>", "b.$1.>").unwrap().to.as_str(), "b.*.>");
+        for to in ["b", "b.*.>", "$0.>", "$2.>", "{{partition(3,1)}}.>", ">.b.>", "b..>", "$JS.>", "_INBOX.>"] {
+            assert!(parse("*.>", to).is_err(), "{to}");
+        }
+        assert!(parse("a", "b.>").is_err());
+    }
+}

@@ -1,0 +1,176 @@
+//! Mirrors: streams with the sequences and times of their origin, so that the revisions of keys stay valid.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use glocal_core::jetstream::{ApiError, StatusLine};
+use glocal_core::limits::COPY_PATH_MAX;
+use glocal_core::name::RawFilter;
+
+use super::catalog::Stream;
+use super::consumer::Consumer;
+use super::headers::raw_value;
+use super::path::without_requests;
+use super::room::{Allowance, Shape};
+use super::source::Activity;
+use super::source_batches::{Outcome, ttl_of};
+use super::{ConsumerId, Keeper, Owner, Progress, SourceId, StepError, StreamId};
+use crate::protocol::Message;
+use crate::rows::{Entry, Pending, StateRow, Stored, StreamRow};
+
+impl Keeper {
+    /// Stores a message under its sequence at the origin, which must be above the last one.
+    pub(super) fn store_mirrored(
+        &mut self,
+        stream: StreamId,
+        subject: Arc<str>,
+        message: Message,
+    ) -> Result<Outcome, StepError> {
+        let config = &self.catalog.stream(stream)?.row.config;
+        let rollup = raw_value(&message.headers, "Nats-Rollup").filter(|_| config.allow_rollup_hdrs);
+        let (replaces_subject, replaces_all) = (rollup == Some(b"sub"), rollup == Some(b"all"));
+        // The time 0 stands for no message.
+        let ns = message.ns.max(1);
+        let stored = Stored { subject, ns, headers: without_requests(&message.headers), payload: message.payload };
+        let ttl = ttl_of(&stored, config);
+        let shape = Shape::of(&stored);
+        let allowance = Allowance { is_rollup: replaces_subject || replaces_all, ..Allowance::default() };
+        if let Some(error) = self.lack_of_room(stream, &shape, allowance)? {
+            return Ok(Outcome::Full(shape, error));
+        }
+
+        self.leave_hole(stream, message.seq)?;
+        self.append_expiring(stream, &stored, Entry { is_rollup: replaces_subject, ..Entry::default() }, ttl)?;
+        self.cache.cost += stored.size();
+        let state = self.state_mut(stream)?;
+        if replaces_subject {
+            state.unrecorded = state.unrecorded.max(state.first);
+        } else if replaces_all {
+            state.rollup = message.seq;
+        }
+        Ok(Outcome::Stored)
+    }
+
+    /// Makes `seq` the next sequence of a stream. The caller must append a message in the same step.
+    fn leave_hole(&mut self, stream: StreamId, seq: u64) -> Result<(), StepError> {
+        if seq == self.state(stream)?.last + 1 {
+            return Ok(());
+        }
+        // The append must miss no row after this change.
+        self.cache.block(stream, seq)?;
+        if self.catalog.stream(stream)?.is_loaded {
+            self.resume(stream)?;
+        }
+        let state = self.state_mut(stream)?;
+        state.last = seq - 1;
+        if state.messages == 0 {
+            state.first = seq;
+        }
+        Ok(())
+    }
+
+    /// Deletes the messages in a range, one in each step.
+    pub(super) fn delete_range(
+        &mut self,
+        stream: StreamId,
+        range: &RangeInclusive<u64>,
+    ) -> Result<Progress, StepError> {
+        let first = self.entries(stream, *range.start())?.first().map(|entry| entry.seq);
+        match first.filter(|seq| range.contains(seq)) {
+            Some(seq) => self.remove(stream, seq).map(|_| Progress::More),
+            None => Ok(Progress::Done(())),
+        }
+    }
+
+    /// Empties a mirror whose origin has another history, and returns its new copy.
+    ///
+    /// The sequences come again, and the old rows go only step by step. So a new stream with the same name takes the place of the
+    /// mirror. Durable consumers begin again with it. All others are deleted, which tells watchers that their values are void.
+    pub(super) fn begin_again(&mut self, id: SourceId) -> Result<SourceId, StepError> {
+        let stream = StreamId(self.catalog.next_number()?);
+        let consumers = self.renew_consumers(id.stream, stream)?;
+        let old = self.catalog.stream(id.stream)?;
+        let row = StreamRow::new(old.row.config.clone(), self.clock.ns.max(old.row.created_ns + 1));
+        let filters = old.filters.clone();
+
+        let mut source = self.sources.remove(id).ok_or_else(ApiError::stream_not_found)?;
+        self.cache.touch(id.key());
+        self.discard_stream(id.stream)?;
+        self.put_stream(stream, Stream::new(row, filters, StateRow { first: 1, ..StateRow::default() }));
+        for mut consumer in consumers {
+            let consumer_id = consumer.id;
+            consumer.restart(0, Pending::default(), &mut self.cache);
+            self.put_consumer(consumer);
+            self.open_push(consumer_id);
+        }
+
+        let id = SourceId { stream, ..id };
+        source.row.position = None;
+        source.activity = Activity::Paused(self.now);
+        self.sources.all.insert(id, source);
+        self.cache.touch(id.key());
+        self.agenda.wake(Owner::Source(id), self.now);
+        Ok(id)
+    }
+
+    /// Returns successors in the stream `new` for the durable consumers of the stream `old`. Their pulls end with a status after
+    /// which clients pull again.
+    fn renew_consumers(&mut self, old: StreamId, new: StreamId) -> Result<Vec<Consumer>, ApiError> {
+        let mut successors = Vec::new();
+        let late_floor = self.catalog.tenant.delivery;
+        for consumer in self.catalog.consumers_of_mut(old).filter(|consumer| consumer.outlives_history()) {
+            if !consumer.row.config.is_push() {
+                let pulls = std::mem::take(&mut consumer.pulls);
+                self.output.answers.extend(pulls.queue.iter().map(|pull| pull.end(StatusLine::LeadershipChange)));
+            }
+            let id = ConsumerId { stream: new, ..consumer.id };
+            let mut successor = Consumer::new(id, consumer.row.clone(), consumer.filters.to_vec(), self.now);
+            successor.late_floor = late_floor;
+            successors.push(successor);
+        }
+        self.cache.visit(16 * successors.len());
+        Ok(successors)
+    }
+
+    /// Returns the streams whose messages a mirror has, as `stream@site` and the farthest first. Other streams have none.
+    pub(super) fn upstream(&self, stream: StreamId) -> Vec<String> {
+        let is_mirror = self.catalog.stream(stream).is_ok_and(|stream| stream.row.config.mirror.is_some());
+        let Some((_, source)) = self.sources.of(stream).next().filter(|_| is_mirror) else { return Vec::new() };
+        let too_far = (source.upstream.len() + 1).saturating_sub(COPY_PATH_MAX);
+        source.upstream.iter().skip(too_far).cloned().chain([source.origin_name(&self.sites)]).collect()
+    }
+
+    /// Returns the time from which the age of a message counts. A mirror has the times of another clock, which may be ahead.
+    pub(super) const fn born_ns(&self, stream: &Stream, ns: u64) -> u64 {
+        if stream.row.config.mirror.is_some() { ns } else { self.clock.past(ns) }
+    }
+
+    /// Returns the name of the mirror that answers direct gets for a stream that this store lacks.
+    pub(super) fn direct_mirror(&mut self, name: &str) -> Option<String> {
+        if self.sources.all.is_empty() || self.catalog.stream_id(name).is_ok() {
+            return None;
+        }
+        self.cache.visit(self.catalog.streams.len());
+        let mut configs = self.catalog.streams.values().filter(|one| !one.row.is_deleted).map(|one| &one.row.config);
+        let mirror =
+            configs.find(|config| config.mirror_direct && config.mirror.as_ref().is_some_and(|of| of.name == name));
+        mirror.map(|config| config.name.clone())
+    }
+}
+
+impl Stream {
+    /// Returns true for the mirror of a bucket or object store that has such subjects.
+    pub(super) fn mirrors_bucket(&self, wanted: &RawFilter) -> bool {
+        let Some(subjects) = self.row.config.mirror.as_ref().and_then(|origin| origin.bucket_subjects()) else {
+            return false;
+        };
+        self.filters.iter().any(|filter| if filter.as_str() == ">" { &subjects } else { filter }.overlaps(wanted))
+    }
+}
+
+impl Consumer {
+    /// Returns true if the consumer stays when its mirror begins again. Another copy must notice that, so its consumer goes.
+    fn outlives_history(&self) -> bool {
+        self.row.config.is_durable() && !self.is_transient && self.row.copy.is_none()
+    }
+}

@@ -1,0 +1,223 @@
+//! State of the *copies* of a tenant: one for a mirror, and one for each source and each site that it stands for.
+//!
+//! A copy asks its origin by the [protocol](crate::protocol). `source_plan` makes copies from configurations, `source_requests`
+//! asks and takes the answers, `source_batches` and `mirror` store them, and `source_report` shows the result.
+//!
+//! Only the row of a copy is stored. After a restart each copy asks again from its position, without any client.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use glocal_core::jetstream::ApiError;
+use glocal_core::site::ALL_SITES;
+use glocal_core::time::Time;
+
+use super::room::Shape;
+use super::{CopyState, Keeper, Sites, SourceId, StreamId};
+use crate::config::{Origin, Transform};
+use crate::protocol::{Assembly, Batch, Mode};
+use crate::rows::SourceRow;
+
+/// Estimated memory of a copy without its batches, in bytes.
+pub(super) const SOURCE_BYTES: u64 = 1536;
+/// Estimated memory of a message or a range in a batch besides its contents, in bytes.
+const ITEM_BYTES: u64 = 128;
+
+/// Entry of a configuration, in the form that its copies use.
+#[derive(Debug)]
+pub(super) struct Plan {
+    /// Place of the entry in the configuration.
+    pub(super) index: usize,
+    pub(super) origin: Origin,
+    pub(super) transforms: Vec<Transform>,
+    pub(super) mode: Mode,
+}
+
+/// Reason why a copy does not get on.
+#[derive(Clone, Debug)]
+pub(super) struct Fault {
+    pub(super) state: CopyState,
+    pub(super) error: ApiError,
+}
+
+/// Activity of a copy.
+#[derive(Debug)]
+pub(super) enum Activity {
+    /// It asks at this time.
+    Paused(Time),
+    /// It asks when its stream has room for this message, and at the latest at this time.
+    Full(Shape, Time),
+    Running(Box<Run>),
+}
+
+/// Latest request of a copy, with the batches that it has brought and that are not stored yet.
+#[derive(Debug, Default)]
+pub(super) struct Run {
+    pub(super) number: u64,
+    pub(super) began: Time,
+    /// Time of the last message from the origin.
+    pub(super) answered_at: Option<Time>,
+    /// Time at which the request is repeated if no message comes.
+    pub(super) repeats_at: Time,
+    pub(super) assembly: Assembly,
+    pub(super) batches: VecDeque<Batch>,
+    /// Estimated memory of the batches in bytes.
+    pub(super) batch_bytes: u64,
+    /// Number of the messages or ranges of the first batch that are done.
+    pub(super) done: usize,
+    /// Time since which the stream has had no room for the next message.
+    pub(super) blocked_since: Option<Time>,
+    /// True if a message has come since the last step.
+    pub(super) has_news: bool,
+    pub(super) refusal: Option<ApiError>,
+    /// True if an answer was lost, dropped or a refusal. The run ends after the batches before it.
+    pub(super) has_hole: bool,
+    /// True if a batch has followed the position.
+    pub(super) has_followed: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Source {
+    pub(super) row: SourceRow,
+    /// `None` while the site has left the bundle. The position stays, so that its return repeats nothing.
+    pub(super) plan: Option<Arc<Plan>>,
+    pub(super) activity: Activity,
+    pub(super) fault: Option<Fault>,
+    /// Number of refusals since the last batch.
+    pub(super) refusals: u32,
+    /// Time of the last answer that was no refusal.
+    pub(super) heard_at: Option<Time>,
+    /// Time at which the copy was made or loaded.
+    pub(super) since: Time,
+    /// Number of messages that the origin had left for the copy at the last contact.
+    pub(super) lag: u64,
+    /// Streams of which the origin is a mirror, see [`Batch::upstream`].
+    pub(super) upstream: Vec<String>,
+    /// Part of [`Sources::held_bytes`].
+    counted_bytes: u64,
+}
+
+impl Source {
+    pub(super) fn new(row: SourceRow, now: Time) -> Self {
+        Self {
+            row,
+            plan: None,
+            activity: Activity::Paused(now),
+            fault: None,
+            refusals: 0,
+            heard_at: None,
+            since: now,
+            lag: 0,
+            upstream: Vec::new(),
+            counted_bytes: 0,
+        }
+    }
+
+    /// Returns true for the row that keeps the creator of a source for all sites. It never asks.
+    pub(super) fn is_template(&self) -> bool {
+        self.row.origin.store == ALL_SITES
+    }
+
+    /// Returns the name of the origin's store.
+    pub(super) fn store<'s>(&'s self, sites: &'s Sites) -> &'s str {
+        if self.row.origin.store.is_empty() { sites.own_name() } else { &self.row.origin.store }
+    }
+
+    /// Returns the origin as `stream@site`.
+    pub(super) fn origin_name(&self, sites: &Sites) -> String {
+        format!("{}@{}", self.row.origin.stream, self.store(sites))
+    }
+
+    pub(super) fn run(&self) -> Option<&Run> {
+        if let Activity::Running(run) = &self.activity { Some(run) } else { None }
+    }
+
+    pub(super) fn run_mut(&mut self) -> Option<&mut Run> {
+        if let Activity::Running(run) = &mut self.activity { Some(run) } else { None }
+    }
+
+    /// Returns the memory of the answers that the copy holds, in bytes.
+    pub(super) fn held_bytes(&self) -> u64 {
+        self.run().map_or(0, |run| run.batch_bytes + run.assembly.bytes() as u64)
+    }
+}
+
+/// Returns the estimated memory of a batch in bytes.
+pub(super) fn batch_bytes(batch: &Batch) -> u64 {
+    let contents: usize = batch.messages.iter().map(crate::protocol::Message::bytes).sum();
+    let names: usize = batch.upstream.iter().map(String::len).sum();
+    (contents + names) as u64 + SOURCE_BYTES + (batch.messages.len() + batch.deleted.len()) as u64 * ITEM_BYTES
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Sources {
+    pub(super) all: BTreeMap<SourceId, Box<Source>>,
+    /// Memory of the answers that are not stored yet, in bytes.
+    pub(super) held_bytes: u64,
+    /// Running copies that are behind. They share the memory for answers.
+    pub(super) busy: BTreeSet<SourceId>,
+    /// Names of the stores to which no route leads.
+    pub(super) unreachable: BTreeSet<String>,
+    /// Number of the latest run of any copy.
+    pub(super) last_run: u64,
+}
+
+impl Sources {
+    pub(super) fn source(&self, id: SourceId) -> Result<&Source, ApiError> {
+        self.all.get(&id).map(Box::as_ref).ok_or_else(ApiError::stream_not_found)
+    }
+
+    pub(super) fn source_mut(&mut self, id: SourceId) -> Result<&mut Source, ApiError> {
+        self.all.get_mut(&id).map(Box::as_mut).ok_or_else(ApiError::stream_not_found)
+    }
+
+    pub(super) fn of(&self, stream: StreamId) -> impl Iterator<Item = (SourceId, &Source)> {
+        self.all.range(source_ids(stream)).map(|(id, source)| (*id, &**source))
+    }
+
+    pub(super) fn ids_of(&self, stream: StreamId) -> Vec<SourceId> {
+        self.of(stream).map(|(id, _)| id).collect()
+    }
+
+    pub(super) fn remove(&mut self, id: SourceId) -> Option<Box<Source>> {
+        let mut source = self.all.remove(&id)?;
+        self.held_bytes -= std::mem::take(&mut source.counted_bytes);
+        self.busy.remove(&id);
+        Some(source)
+    }
+
+    /// Updates the tenant's figures after a copy has changed.
+    pub(super) fn recount(&mut self, id: SourceId) {
+        let Some(source) = self.all.get_mut(&id) else { return };
+        let held_bytes = source.held_bytes();
+        self.held_bytes = self.held_bytes + held_bytes - std::mem::replace(&mut source.counted_bytes, held_bytes);
+        if source.lag > 0 && source.run().is_some() {
+            self.busy.insert(id);
+        } else {
+            self.busy.remove(&id);
+        }
+    }
+
+    /// Returns what outlives the state of a keeper: the routes, and the numbers that were used.
+    pub(super) fn after_reset(self) -> Self {
+        Self { unreachable: self.unreachable, last_run: self.last_run, ..Self::default() }
+    }
+}
+
+const fn source_ids(stream: StreamId) -> RangeInclusive<SourceId> {
+    SourceId { stream, number: 0 }..=SourceId { stream, number: u32::MAX }
+}
+
+impl Keeper {
+    /// Returns the row of a copy for a change that the next commit stores.
+    pub(super) fn source_row_mut(&mut self, id: SourceId) -> Result<&mut SourceRow, ApiError> {
+        self.cache.touch(id.key());
+        Ok(&mut self.sources.source_mut(id)?.row)
+    }
+
+    /// Returns a stream of this store as `stream@site`.
+    pub(super) fn full_name(&self, stream: StreamId) -> Result<String, ApiError> {
+        Ok(format!("{}@{}", self.catalog.stream(stream)?.row.config.name, self.sites.own_name()))
+    }
+}

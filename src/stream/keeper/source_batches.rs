@@ -1,0 +1,283 @@
+//! Storing of the batches that a copy has got: one message in each step, together with the position after it.
+//!
+//! A source ignores the ids, conditions, schedules and roll-ups of its messages. They have had their effect at the origin, and
+//! here they would let one site stop the copy or delete the messages of another.
+
+use std::sync::Arc;
+
+use glocal_core::headers::Headers;
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::limits::{COPY_FULL_MS, COPY_IDLE_MS, COPY_ROOM_MS};
+use glocal_core::name::RawName;
+use glocal_core::time::Time;
+use serde_json::json;
+
+use super::expiry::{TTL, Ttl};
+use super::headers::raw_value;
+use super::path::{Passage, Path};
+use super::room::{Allowance, Shape};
+use super::source::{Activity, Fault, Plan, Source, batch_bytes};
+use super::{Answer, CopyState, Keeper, Progress, SourceId, StepError, StreamId, Target, done};
+use crate::clock::text_of;
+use crate::config::{Discard, StreamConfig, Transform};
+use crate::protocol::{Batch, Message, Mode, Restart, Want};
+use crate::rows::{Entry, Stored};
+
+/// Result of the attempt to store a message.
+#[derive(Debug)]
+pub(super) enum Outcome {
+    Stored,
+    /// It has come from the copy's own stream.
+    Looped,
+    /// It has passed too many streams.
+    Missed,
+    /// A limit refuses it.
+    Full(Shape, ApiError),
+}
+
+impl Source {
+    /// Returns the first batch, and the number of its items that are done.
+    fn current(&self) -> Result<(&Batch, usize), ApiError> {
+        let run = self.run().ok_or_else(ApiError::bad_request)?;
+        Ok((run.batches.front().ok_or_else(ApiError::bad_request)?, run.done))
+    }
+}
+
+impl Keeper {
+    /// Makes one step in the first batch of a copy.
+    pub(super) fn store_next(&mut self, id: SourceId) -> Result<Progress<Option<Time>>, StepError> {
+        let result = self.try_next(id);
+        if let Err(StepError::Refused(error)) = result {
+            // A damaged row, or a batch that no origin should send. Nothing is skipped, so the copy goes on after a repair.
+            self.fail_source(id, Fault { state: CopyState::Failed, error });
+            return Ok(Progress::More);
+        }
+        result
+    }
+
+    fn try_next(&mut self, id: SourceId) -> Result<Progress<Option<Time>>, StepError> {
+        let source = self.sources.source(id)?;
+        let plan = source.plan.clone().ok_or_else(ApiError::bad_request)?;
+        let (batch, index) = source.current()?;
+        let message = batch.messages.get(index).cloned();
+        let range = index.checked_sub(batch.messages.len()).and_then(|index| batch.deleted.get(index)).cloned();
+        if index == 0 && !self.admit_batch(id, &plan)? {
+            return Ok(Progress::More);
+        }
+
+        if let Some(message) = message {
+            match done!(self.store_copied(id, &plan, message)?) {
+                Outcome::Full(shape, error) => return self.block(id, shape, &error),
+                outcome => self.pass_message(id, &outcome)?,
+            }
+        } else if let Some(range) = range.filter(|_| plan.mode == Mode::Bucket) {
+            done!(self.delete_range(id.stream, &range)?);
+            self.sources.source_mut(id)?.run_mut().ok_or_else(ApiError::bad_request)?.done += 1;
+        } else {
+            self.finish_batch(id)?;
+        }
+        Ok(Progress::More)
+    }
+
+    /// Returns true if the first batch continues the copy. Otherwise the run ends.
+    fn admit_batch(&mut self, id: SourceId, plan: &Plan) -> Result<bool, StepError> {
+        let own = self.full_name(id.stream)?;
+        let last = self.state(id.stream)?.last;
+        let source = self.sources.source_mut(id)?;
+        let (batch, _) = source.current()?;
+        if !batch.follows(source.row.position.as_ref()) {
+            let run = source.run_mut().ok_or_else(ApiError::bad_request)?;
+            run.has_hole = true;
+            run.batches.clear();
+            return Ok(false);
+        }
+
+        // A mirror whose row was lost has no position, and would get its sequences again.
+        let goes_back = batch.messages.first().is_some_and(|message| message.seq <= last);
+        let restart = batch.restart.or(goes_back.then_some(Restart::Replaced));
+        (source.lag, source.upstream) = (batch.lag.saturating_add(batch.messages.len() as u64), batch.upstream.clone());
+        if source.upstream.contains(&own) {
+            let reason = format!("detected cycle: '{}' is a mirror of '{own}'", source.origin_name(&self.sites));
+            let error = ApiError::new(ErrorKind::CopyLoop, reason);
+            self.fail_source(id, Fault { state: CopyState::Loop, error });
+            return Ok(false);
+        }
+        if let Some(restart) = restart.filter(|_| plan.mode != Mode::Source) {
+            let new = self.begin_again(id)?;
+            self.count_restart(new, restart)?;
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    fn store_copied(&mut self, id: SourceId, plan: &Plan, message: Message) -> Result<Progress<Outcome>, StepError> {
+        let (transform, subject) = select(plan, &message.subject)?;
+        let config = &self.catalog.stream(id.stream)?.row.config;
+        if config.discard == Discard::New && config.max_msgs_per_subject > 0 {
+            // The room in a subject depends on its row, so that must be complete.
+            done!(self.settle(id.stream)?);
+        }
+        if plan.mode != Mode::Source {
+            return Ok(Progress::Done(self.store_mirrored(id.stream, subject, message)?));
+        }
+
+        let source = self.sources.source(id)?;
+        let path = Path::of(&message.headers).through(&source.upstream, source.origin_name(&self.sites));
+        match path.passage(&self.full_name(id.stream)?) {
+            Passage::Open => {}
+            Passage::Loop => return Ok(Progress::Done(Outcome::Looped)),
+            Passage::TooLong => return Ok(Progress::Done(Outcome::Missed)),
+        }
+        let name = match &plan.origin.external {
+            Some(_) => format!("{}:{}", plan.origin.name, source.store(&self.sites)),
+            None => plan.origin.name.clone(),
+        };
+        let destination = if transform.renames() { transform.to.as_str() } else { ">" };
+        let place = format!("{name} {} {} {destination} {}", message.seq, transform.from, message.subject);
+        let content_bytes = (message.headers.len() + message.payload.len()) as u64;
+        let headers = path.stamp(&message.headers, &place);
+        let mut stored = Stored { subject, ns: self.clock.ns, headers, payload: message.payload };
+        let config = &self.catalog.stream(id.stream)?.row.config;
+        let ttl = ttl_of(&stored, config).map(|ttl| ttl.fit(config, &mut stored));
+
+        // The new headers do not count towards the largest message, or the copy would stop at one that its origin has taken.
+        let shape = Shape { content_bytes, ..Shape::of(&stored) };
+        if let Some(error) = self.lack_of_room(id.stream, &shape, Allowance::default())? {
+            return Ok(Progress::Done(Outcome::Full(shape, error)));
+        }
+        self.append_expiring(id.stream, &stored, Entry::default(), ttl)?;
+        self.cache.cost += stored.size();
+        Ok(Progress::Done(Outcome::Stored))
+    }
+
+    /// Returns the limit that refuses a message, if there is one.
+    pub(super) fn lack_of_room(
+        &self,
+        stream: StreamId,
+        shape: &Shape,
+        allowance: Allowance,
+    ) -> Result<Option<ApiError>, StepError> {
+        match self.check_shape(stream, shape, allowance) {
+            Ok(()) => Ok(None),
+            Err(StepError::Refused(error)) if !error.is(ErrorKind::Damaged) => Ok(Some(error)),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(super) fn has_room_for(&self, stream: StreamId, shape: &Shape) -> Result<bool, StepError> {
+        Ok(self.lack_of_room(stream, shape, Allowance::default())?.is_none())
+    }
+
+    /// Lets a copy wait for room. It keeps its batches for a while, because the workers of a full queue make room all the time.
+    fn block(&mut self, id: SourceId, shape: Shape, error: &ApiError) -> Result<Progress<Option<Time>>, StepError> {
+        let source = self.sources.source_mut(id)?;
+        let (batch, index) = source.current()?;
+        let seq = batch.messages.get(index).map_or(0, |message| message.seq);
+        let origin = source.origin_name(&self.sites);
+        let description = format!("no room for message {seq} of '{origin}': {}", error.description);
+        let was_full = source.fault.is_some() && source.run().is_some_and(|run| !run.has_followed);
+        source.fault = Some(Fault { state: CopyState::Full, error: ApiError { description, ..*error } });
+
+        let run = source.run_mut().ok_or_else(ApiError::bad_request)?;
+        if was_full || run.blocked_since.get_or_insert(self.now).plus_millis(COPY_IDLE_MS) <= self.now {
+            // A rare request keeps the lag true, and finds out if the origin has deleted the message.
+            source.activity = Activity::Full(shape, self.now.plus_millis(COPY_FULL_MS));
+            self.sources.recount(id);
+        }
+        Ok(Progress::Done(Some(self.now.plus_millis(COPY_ROOM_MS))))
+    }
+
+    /// Moves the position behind the next message of the first batch.
+    fn pass_message(&mut self, id: SourceId, outcome: &Outcome) -> Result<(), ApiError> {
+        self.open_batch(id)?;
+        self.cache.touch(id.key());
+        let source = self.sources.source_mut(id)?;
+        let (batch, index) = source.current()?;
+        source.row.position = batch.position_after(index + 1);
+        source.lag = source.lag.saturating_sub(1);
+        let count = match outcome {
+            Outcome::Looped => &mut source.row.looped,
+            Outcome::Missed => &mut source.row.missed,
+            Outcome::Stored | Outcome::Full(..) => &mut source.row.copied,
+        };
+        *count = count.saturating_add(1);
+        source.run_mut().ok_or_else(ApiError::bad_request)?.done += 1;
+        Ok(())
+    }
+
+    /// Notes progress. The step that moves the position into a batch also counts its missed messages and its restart, once.
+    fn open_batch(&mut self, id: SourceId) -> Result<(), ApiError> {
+        let source = self.sources.source_mut(id)?;
+        source.fault = None;
+        source.refusals = 0;
+        let run = source.run_mut().ok_or_else(ApiError::bad_request)?;
+        run.has_followed = true;
+        run.blocked_since = None;
+        let batch = run.batches.front_mut().ok_or_else(ApiError::bad_request)?;
+        let (missed, restart) = (std::mem::take(&mut batch.missed), batch.restart.take());
+        if missed > 0 {
+            let row = self.source_row_mut(id)?;
+            row.missed = row.missed.saturating_add(missed);
+        }
+        restart.map_or(Ok(()), |restart| self.count_restart(id, restart))
+    }
+
+    /// Takes the position after the first batch, and confirms it. An idle copy changes no row.
+    fn finish_batch(&mut self, id: SourceId) -> Result<(), ApiError> {
+        self.open_batch(id)?;
+        let source = self.sources.source_mut(id)?;
+        let run = source.run_mut().ok_or_else(ApiError::bad_request)?;
+        let batch = run.batches.pop_front().ok_or_else(ApiError::bad_request)?;
+        run.batch_bytes -= batch_bytes(&batch);
+        run.done = 0;
+        // The origin may have waited for this confirmation, so its silence until now says nothing.
+        run.answered_at = Some(self.now);
+        run.repeats_at = self.now.plus_millis(2 * COPY_IDLE_MS);
+        source.lag = batch.lag;
+        if source.row.position.as_ref() != Some(&batch.position) {
+            self.source_row_mut(id)?.position = Some(batch.position);
+        }
+        self.sources.recount(id);
+        self.send_request(id, Want::Messages)
+    }
+
+    /// Counts a restart, and tells the tenant.
+    fn count_restart(&mut self, id: SourceId, restart: Restart) -> Result<(), ApiError> {
+        let row = self.source_row_mut(id)?;
+        row.restarts = row.restarts.saturating_add(1);
+        let source = self.sources.source(id)?;
+        let stream = &self.catalog.stream(id.stream)?.row.config.name;
+        let facts = json!({
+            "type": "io.glocal.advisory.v1.copy_restarted",
+            "id": format!("{}-{}-{}-restarted", id.number, source.row.restarts, self.clock.ns),
+            "timestamp": text_of(self.clock.ns),
+            "stream": stream,
+            "site": self.sites.own_name(),
+            "origin": source.row.origin.stream,
+            "origin_site": source.store(&self.sites),
+            "reason": restart.code(),
+            "restarts": source.row.restarts,
+        });
+        let payload = facts.to_string();
+        self.cache.cost += payload.len() as u64;
+        let target = Target::Subject(format!("$JS.EVENT.ADVISORY.STREAM.COPY_RESTARTED.{stream}"));
+        self.output.answers.push(Answer::new(target, payload));
+        Ok(())
+    }
+}
+
+/// Returns the rule for a subject of the origin, and the subject in the copy. The origin is not trusted to have filtered.
+fn select<'p>(plan: &'p Plan, subject: &Arc<str>) -> Result<(&'p Transform, Arc<str>), ApiError> {
+    let name = RawName::parse(subject.as_bytes()).ok();
+    let transform = name.and_then(|name| plan.transforms.iter().find(|transform| transform.from.matches(name)));
+    transform.and_then(|transform| Some((transform, transform.apply(subject)?))).ok_or_else(|| {
+        let kind = if plan.mode == Mode::Source { ErrorKind::SourceSetupFailed } else { ErrorKind::MirrorSetupFailed };
+        ApiError::new(kind, "the origin has sent a subject that is outside the filter, or that no stream can store")
+    })
+}
+
+/// Returns the time to live of a copied message. In a stream that allows none, the message stays.
+pub(super) fn ttl_of(message: &Stored, config: &StreamConfig) -> Option<Ttl> {
+    raw_value(&message.headers, TTL).filter(|_| config.allow_msg_ttl)?;
+    Ttl::read(&Headers::decode(&message.headers), TTL, config).ok().flatten()
+}

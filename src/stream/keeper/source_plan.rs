@@ -1,0 +1,262 @@
+//! Copies that the configuration of a stream asks for: the checks of a request, and their creation and removal.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use glocal_core::home::ACK_PREFIX;
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::limits::STREAM_SOURCES_MAX;
+use glocal_core::name::RawName;
+use glocal_core::site::ALL_SITES;
+
+use super::source::{Fault, Plan, SOURCE_BYTES, Source};
+use super::{Author, CopyState, Keeper, Owner, Rights, Sites, SourceId, StreamId};
+use crate::config::{Origin, StreamConfig};
+use crate::protocol::{Mode, Want, consumer_name};
+use crate::rows::{OriginKey, SourceRow};
+
+impl Keeper {
+    /// Tells the keeper its own store and the tenant's sites. The sources for all sites follow in later steps.
+    pub(crate) fn set_sites(&mut self, sites: Sites) {
+        if self.sites == sites {
+            return;
+        }
+        self.sites = sites;
+        for stream in self.copying_streams() {
+            self.agenda.wake(Owner::Source(SourceId::planner(stream)), self.now);
+        }
+    }
+
+    /// Returns the streams that have sources or are mirrors.
+    pub(super) fn copying_streams(&self) -> Vec<StreamId> {
+        let streams = self.catalog.streams.iter().filter(|(_, stream)| !stream.row.is_deleted);
+        streams.filter(|(_, stream)| stream.row.config.is_copy()).map(|(id, _)| *id).collect()
+    }
+
+    /// Checks the origins in a request against the tenant's stores and streams, and against the rights of the sender. `old` is the
+    /// stream that the request updates.
+    pub(super) fn check_origins(
+        &mut self,
+        config: &StreamConfig,
+        old: Option<StreamId>,
+        rights: &dyn Rights,
+    ) -> Result<(), ApiError> {
+        if !config.is_copy() {
+            return Ok(());
+        }
+        let before: Vec<_> = old.into_iter().flat_map(|id| self.sources.of(id)).map(|(_, source)| source).collect();
+        let known: BTreeSet<_> = before.iter().map(|source| &source.row.origin).collect();
+        let mut keys = BTreeSet::new();
+        for origin in config.origins() {
+            let is_new = !known.contains(&self.key_of(origin, origin.store()));
+            if let Some(store) = origin.store().filter(|store| is_new && *store != ALL_SITES && !self.sites.has(store))
+            {
+                return Err(ApiError::unknown_site(store));
+            }
+            if is_new {
+                self.check_creator(config, origin, rights)?;
+            }
+            if !self.keys_of(config, origin).into_iter().all(|key| keys.insert(key)) {
+                return Err(ApiError::duplicate_source());
+            }
+        }
+        if keys.iter().filter(|key| key.store != ALL_SITES).count() > STREAM_SOURCES_MAX {
+            let reason = format!("a stream has at most {STREAM_SOURCES_MAX} origins, and each site of '*' is one");
+            return Err(ApiError::stream_config(reason));
+        }
+        if let Some(added @ 1..) = keys.len().checked_sub(before.len()) {
+            self.check_memory(added as u64 * SOURCE_BYTES)?;
+        }
+        self.cache.visit(8 * keys.len());
+        self.check_loop(config)
+    }
+
+    /// Checks that an agent could copy the messages itself. The origin checks that again for as long as the copy exists.
+    fn check_creator(&self, config: &StreamConfig, origin: &Origin, rights: &dyn Rights) -> Result<(), ApiError> {
+        let refusal = |lack: String| {
+            let reason = format!("permission denied: a copy of '{}' needs the right to {lack}", origin.name);
+            Err(ApiError::new(ErrorKind::NotPermitted, reason))
+        };
+        for transform in origin.transforms()? {
+            let hint = if transform.from.as_str() == ">" { ", or a filter" } else { "" };
+            if !rights.may_read(&transform.from) {
+                return refusal(format!("read '{}'{hint}", transform.from));
+            }
+            if !rights.writes_all(&transform.to) {
+                return refusal(format!("write '{}'{hint}", transform.to));
+            }
+        }
+        let consumer = consumer_name(self.sites.own_name(), &config.name, origin.selection());
+        let creation = format!("$JS.API.CONSUMER.CREATE.{}.{consumer}", origin.name);
+        let acknowledgement = format!("{ACK_PREFIX}{}.{consumer}.1.1.1.1.0", origin.name);
+        for subject in [creation, acknowledgement] {
+            if !RawName::parse(subject.as_bytes()).is_ok_and(|name| rights.may_write(name)) {
+                return refusal(format!("write '{subject}'"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a stream that copies itself, or that would close a circle of unfiltered copies within this store. No store sees the
+    /// configurations of another one, so other circles show in their messages, see `path`.
+    fn check_loop(&mut self, config: &StreamConfig) -> Result<(), ApiError> {
+        let own = self.sites.own_name();
+        let is_local = |origin: &&Origin| origin.store().is_none_or(|store| store == own);
+        let is_whole = |origin: &&Origin| origin.rules().all(|(filter, _)| filter == ">");
+        if config.origins().filter(is_local).any(|origin| origin.name == config.name) {
+            let reason = format!("detected cycle: '{}@{own}' would copy itself; name another site", config.name);
+            return Err(ApiError::new(ErrorKind::CopyLoop, reason));
+        }
+        let mut seen = BTreeSet::new();
+        let mut open = vec![config];
+        while let Some(copy) = open.pop() {
+            for origin in copy.origins().filter(is_local).filter(is_whole) {
+                self.cache.visit(4);
+                if origin.name == config.name {
+                    let reason = format!("detected cycle: '{}' already copies '{}'", copy.name, config.name);
+                    return Err(ApiError::new(ErrorKind::CopyLoop, reason));
+                }
+                if let Some(id) = self.catalog.stream_id(&origin.name).ok().filter(|id| seen.insert(*id)) {
+                    open.push(&self.catalog.stream(id)?.row.config);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn key_of(&self, origin: &Origin, store: Option<&str>) -> OriginKey {
+        let store = store.filter(|store| *store != self.sites.own_name()).unwrap_or_default();
+        OriginKey { stream: origin.name.clone(), selection: origin.selection(), store: store.to_owned() }
+    }
+
+    /// Returns the keys of the rows for one entry. With all sites, the template is first, and the stream itself is left out.
+    fn keys_of(&self, config: &StreamConfig, origin: &Origin) -> Vec<OriginKey> {
+        let mut keys = vec![self.key_of(origin, origin.store())];
+        if origin.is_of_all_sites() {
+            let of_sites = self.sites.all.iter().map(|site| self.key_of(origin, Some(site.as_str())));
+            keys.extend(of_sites.filter(|key| !key.store.is_empty() || origin.name != config.name));
+        }
+        keys
+    }
+
+    /// Gives a stream the copies that its configuration asks for, and ends all others. `creator` is the sender of the request that
+    /// has changed the configuration.
+    pub(super) fn plan_sources(&mut self, stream: StreamId, creator: Option<&dyn Rights>) -> Result<(), ApiError> {
+        let mut old: BTreeMap<_, _> = self.sources.of(stream).map(|(id, one)| (one.row.origin.clone(), id)).collect();
+        let mut placed = BTreeSet::new();
+        let mut of_all_sites = BTreeSet::new();
+        for (plan, keys) in self.plans(stream)? {
+            self.cache.visit(8 * keys.len());
+            let first = keys.first().and_then(|key| old.get(key)).and_then(|id| self.sources.all.get(id));
+            // If the row of an entry is missing, the origin refuses the copy until an update gives it a creator.
+            let creator = first.map(|first| first.row.creator.clone()).or_else(|| creator.map(name_of));
+            let mut template = None;
+            for key in keys.into_iter().filter(|key| placed.insert(key.clone())) {
+                let id = match old.remove(&key) {
+                    Some(id) => id,
+                    None if template.is_some() && !self.has_room_for_site(stream, template) => continue,
+                    None => self.add_source(stream, key.clone(), creator.clone().unwrap_or_default())?,
+                };
+                let source = self.sources.source_mut(id)?;
+                source.plan = Some(Arc::clone(&plan));
+                if source.is_template() {
+                    source.fault = None;
+                    template = Some(id);
+                    of_all_sites.insert((key.stream, key.selection));
+                }
+                self.agenda.wake(Owner::Source(id), self.now);
+            }
+        }
+        for (key, id) in old {
+            let has_left = !key.store.is_empty() && !self.sites.has(&key.store);
+            if has_left && of_all_sites.contains(&(key.stream, key.selection)) {
+                self.sources.source_mut(id)?.plan = None;
+                self.pause_source(id, self.now);
+            } else {
+                self.end_source(id);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the entries of a stream, each with the keys of its rows. A deleted stream has none.
+    fn plans(&self, stream: StreamId) -> Result<Vec<(Arc<Plan>, Vec<OriginKey>)>, ApiError> {
+        let row = &self.catalog.stream(stream)?.row;
+        let plan = |(index, origin): (usize, &Origin)| {
+            let mode = match row.config.mirror {
+                None => Mode::Source,
+                Some(_) if origin.bucket_subjects().is_some() => Mode::Bucket,
+                Some(_) => Mode::Mirror,
+            };
+            let plan = Plan { index, origin: origin.clone(), transforms: origin.transforms()?, mode };
+            Ok((Arc::new(plan), self.keys_of(&row.config, origin)))
+        };
+        row.config.origins().filter(|_| !row.is_deleted).enumerate().map(plan).collect()
+    }
+
+    /// Returns true if a stream can copy from one more site. Otherwise the template of its entry shows the reason.
+    fn has_room_for_site(&mut self, stream: StreamId, template: Option<SourceId>) -> bool {
+        let count = self.sources.of(stream).filter(|(_, source)| !source.is_template()).count();
+        self.cache.visit(count / 8);
+        if count < STREAM_SOURCES_MAX && self.has_memory() {
+            return true;
+        }
+        if let Some(template) = template.and_then(|id| self.sources.all.get_mut(&id)) {
+            let reason = format!(
+                "some sites are not copied: a stream has at most {STREAM_SOURCES_MAX} origins, and they need the \
+                 tenant's memory; make room, and update the stream"
+            );
+            let error = ApiError::new(ErrorKind::ResourceLimits, reason);
+            template.fault = Some(Fault { state: CopyState::Full, error });
+        }
+        false
+    }
+
+    fn add_source(&mut self, stream: StreamId, origin: OriginKey, creator: String) -> Result<SourceId, ApiError> {
+        let id = SourceId { stream, number: self.catalog.next_number()? };
+        let row = SourceRow { origin, creator, ..SourceRow::default() };
+        self.sources.all.insert(id, Box::new(Source::new(row, self.now)));
+        self.cache.touch(id.key());
+        Ok(id)
+    }
+
+    /// Deletes a copy, and asks its origin once to delete the consumer.
+    fn end_source(&mut self, id: SourceId) {
+        if self.sources.source(id).is_ok_and(|source| !source.is_template()) {
+            // A site that has left the bundle cannot be told.
+            let _ = self.send_request(id, Want::End);
+        }
+        self.sources.remove(id);
+        self.cache.touch(id.key());
+        self.agenda.set(Owner::Source(id), None);
+    }
+
+    /// Makes the sender of an update the creator of the refused copies of a stream, as far as it has the rights. Other copies keep
+    /// their creator, so that an update by a short-lived agent does not end them later.
+    pub(super) fn adopt_refused(&mut self, stream: StreamId, rights: &dyn Rights) -> Result<(), ApiError> {
+        let config = &self.catalog.stream(stream)?.row.config;
+        let is_refused = |source: &Source| source.fault.as_ref().is_some_and(|fault| fault.state == CopyState::Refused);
+        let refused = self.sources.of(stream).filter(|(_, source)| is_refused(source));
+        let mut plans: BTreeMap<_, _> =
+            refused.filter_map(|(_, source)| source.plan.as_ref()).map(|plan| (plan.index, Arc::clone(plan))).collect();
+        plans.retain(|_, plan| self.check_creator(config, &plan.origin, rights).is_ok());
+
+        for id in self.sources.ids_of(stream) {
+            self.cache.visit(1);
+            let source = self.sources.source_mut(id)?;
+            if source.plan.as_ref().is_some_and(|plan| plans.contains_key(&plan.index)) {
+                source.fault.take_if(|fault| fault.state == CopyState::Refused);
+                self.source_row_mut(id)?.creator = name_of(rights);
+                self.pause_source(id, self.now);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn name_of(rights: &dyn Rights) -> String {
+    match rights.author() {
+        Author::Agent(name) => name.to_owned(),
+        Author::Guest(_) => String::new(),
+    }
+}

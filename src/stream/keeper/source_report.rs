@@ -1,0 +1,285 @@
+//! State of copies and streams for clients and operators. It reads no rows.
+
+use std::borrow::Cow;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::name::SiteName;
+use glocal_core::site::api_prefix;
+use glocal_core::time::Time;
+use serde_json::{Value, json};
+
+use super::answers::{error_json, merged};
+use super::source::{Fault, Plan, Source};
+use super::{Keeper, StreamId};
+use crate::config::External;
+use crate::protocol::Mode;
+
+/// State of a source or mirror.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CopyState {
+    /// It had all messages of its origin at the last contact.
+    Current,
+    /// It is catching up.
+    Copying,
+    /// It waits for the first answer.
+    Connecting,
+    /// No route leads to the origin's store, or that store does not answer.
+    Unreachable,
+    /// The origin or its site does not exist.
+    Missing,
+    /// A limit of its stream, the tenant's quota or the disk refuses the next message.
+    Full,
+    /// The origin refuses it, mostly because its creator has lost a right.
+    Refused,
+    /// The origin is a mirror of the copy's own stream.
+    Loop,
+    /// A row is damaged, or the origin has sent a message that must not be stored.
+    Failed,
+}
+
+impl CopyState {
+    /// Every state, in the order of [`CopySums::by_state`].
+    pub const ALL: [Self; 9] = [
+        Self::Current,
+        Self::Copying,
+        Self::Connecting,
+        Self::Unreachable,
+        Self::Missing,
+        Self::Full,
+        Self::Refused,
+        Self::Loop,
+        Self::Failed,
+    ];
+
+    /// Returns the word for clients and operators.
+    #[must_use]
+    pub const fn code(self) -> &'static str {
+        match self {
+            Self::Current => "current",
+            Self::Copying => "copying",
+            Self::Connecting => "connecting",
+            Self::Unreachable => "unreachable",
+            Self::Missing => "missing",
+            Self::Full => "full",
+            Self::Refused => "refused",
+            Self::Loop => "loop",
+            Self::Failed => "failed",
+        }
+    }
+
+    /// Returns true if nothing holds the copy up.
+    #[must_use]
+    pub const fn is_healthy(self) -> bool {
+        matches!(self, Self::Current | Self::Copying | Self::Connecting)
+    }
+}
+
+/// State of one source or mirror.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CopyReport {
+    /// Name of the stream that copies.
+    pub stream: String,
+    /// Name of the origin.
+    pub origin: String,
+    /// Store of the origin, or `None` for the home.
+    pub site: Option<SiteName>,
+    /// True for a mirror.
+    pub is_mirror: bool,
+    /// State.
+    pub state: CopyState,
+    /// Cause of a state that is not healthy.
+    pub error: Option<String>,
+    /// Messages that the origin had left for the copy at the last contact.
+    pub lag: u64,
+    /// Time since the last contact in milliseconds, or `None` if there was none since the tenant was opened.
+    pub silent_ms: Option<u64>,
+    /// Messages that the copy never gets.
+    pub missed: u64,
+    /// Number of times that the origin was restored or replaced.
+    pub restarts: u64,
+}
+
+impl CopyReport {
+    /// Returns a key that sorts the most urgent copy first.
+    #[must_use]
+    pub const fn urgency(&self) -> Reverse<(CopyState, u64, u64)> {
+        Reverse((self.state, self.missed, self.lag))
+    }
+}
+
+/// Figures of all copies of a tenant whose origins are in one store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CopySums {
+    /// Number of copies.
+    pub copies: u64,
+    /// Number of copies that are not healthy.
+    pub failing: u64,
+    /// Number of copies in each state of [`CopyState::ALL`].
+    pub by_state: [u64; CopyState::ALL.len()],
+    /// Sum of the lags.
+    pub lag: u64,
+    /// Longest time without contact in milliseconds. It begins again when the tenant is opened.
+    pub silent_ms: u64,
+    /// Messages that were ever copied.
+    pub copied: u64,
+    /// Messages that were ever missed.
+    pub missed: u64,
+    /// Restarts ever.
+    pub restarts: u64,
+}
+
+impl CopySums {
+    fn add(&mut self, source: &Source, state: CopyState, now: Time) {
+        self.copies += 1;
+        self.failing += u64::from(!state.is_healthy());
+        if let Some(count) = self.by_state.get_mut(state as usize) {
+            *count += 1;
+        }
+        self.silent_ms = self.silent_ms.max(now.micros_since(source.heard_at.unwrap_or(source.since)) / 1000);
+        // An origin chooses some of these numbers.
+        self.lag = self.lag.saturating_add(source.lag);
+        self.copied = self.copied.saturating_add(source.row.copied);
+        self.missed = self.missed.saturating_add(source.row.missed);
+        self.restarts = self.restarts.saturating_add(source.row.restarts);
+    }
+}
+
+/// Size of one stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StreamReport {
+    /// Name. That of a bucket begins with `KV_`, and that of an object store with `OBJ_`.
+    pub name: String,
+    /// Number of messages.
+    pub messages: u64,
+    /// Size of the messages in bytes.
+    pub bytes: u64,
+    /// Number of consumers.
+    pub consumers: u64,
+    /// Number of origins of its sources. It is 0 for a mirror.
+    pub sources: u64,
+    /// True for a mirror.
+    pub is_mirror: bool,
+}
+
+/// Result of [`Keeper::survey_copies`].
+#[derive(Debug, Default)]
+pub(crate) struct CopySurvey {
+    pub(crate) copies: Vec<CopyReport>,
+    pub(crate) sums: BTreeMap<Option<SiteName>, CopySums>,
+}
+
+impl Keeper {
+    /// Returns the keys `sources` and `mirror` for the information about a stream.
+    pub(super) fn copies_info(&self, stream: StreamId) -> Value {
+        let mut shown: Vec<_> = self.sources.of(stream).filter_map(|(_, source)| shown(source)).collect();
+        shown.sort_by_key(|(source, plan)| (plan.index, &source.row.origin.store));
+        match shown.as_slice() {
+            [] => Value::Null,
+            [(source, plan)] if plan.mode != Mode::Source => json!({ "mirror": self.copy_info(source, plan) }),
+            all => {
+                json!({ "sources": all.iter().map(|(source, plan)| self.copy_info(source, plan)).collect::<Value>() })
+            }
+        }
+    }
+
+    fn copy_info(&self, source: &Source, plan: &Plan) -> Value {
+        let (origin, store) = (&plan.origin, source.store(&self.sites));
+        let (state, fault) = self.copy_state(source);
+        let silent_ns = source.heard_at.map(|time| self.now.micros_since(time).saturating_mul(1000));
+        let always = json!({
+            "name": origin.name,
+            "lag": source.lag,
+            "active": silent_ns.and_then(|ns| i64::try_from(ns).ok()).unwrap_or(-1),
+            "site": store,
+            "state": state.code(),
+            "copied": source.row.copied,
+            "missed": source.row.missed,
+            "looped": source.row.looped,
+            "restarts": source.row.restarts,
+        });
+        let more = json!({
+            "external": origin.external.clone().map(|external| External { api: api_prefix(store), ..external }),
+            "filter_subject": Some(&origin.filter_subject).filter(|filter| !filter.is_empty()),
+            "subject_transforms": Some(&origin.subject_transforms).filter(|transforms| !transforms.is_empty()),
+            "error": fault.map(|fault| error_json(&fault.error)),
+        });
+        merged(always, more)
+    }
+
+    fn copy_state<'s>(&self, source: &'s Source) -> (CopyState, Option<Cow<'s, Fault>>) {
+        let store = source.store(&self.sites);
+        if self.sources.unreachable.contains(store) && self.sites.has(store) {
+            let error = ApiError::new(ErrorKind::Unavailable, format!("no route leads to '{store}'"));
+            return (CopyState::Unreachable, Some(Cow::Owned(Fault { state: CopyState::Unreachable, error })));
+        }
+        match &source.fault {
+            Some(fault) => (fault.state, Some(Cow::Borrowed(fault))),
+            None if source.run().is_none_or(|run| !run.has_followed) => (CopyState::Connecting, None),
+            None if source.lag > 0 || source.held_bytes() > 0 => (CopyState::Copying, None),
+            None => (CopyState::Current, None),
+        }
+    }
+
+    /// Returns the sums of all copies, and the `max` most urgent ones.
+    pub(crate) fn survey_copies(&self, max: usize, now: Time) -> CopySurvey {
+        let mut survey = CopySurvey::default();
+        let mut found = Vec::new();
+        for (id, source) in &self.sources.all {
+            let Some((source, plan)) = shown(source) else { continue };
+            // A template shows only that some sites are left out. It counts for the store that has this problem.
+            let site = SiteName::parse_store(source.store(&self.sites)).unwrap_or_else(|_| self.sites.own.clone());
+            let (state, _) = self.copy_state(source);
+            survey.sums.entry(site.clone()).or_default().add(source, state, now);
+            found.push((Reverse((state, source.row.missed, source.lag)), id.stream, source, plan, site));
+        }
+        found.sort_by_key(|(urgency, ..)| *urgency);
+        for (_, stream, source, plan, site) in found.into_iter().take(max) {
+            let Ok(stream) = self.catalog.stream(stream) else { continue };
+            let (state, fault) = self.copy_state(source);
+            survey.copies.push(CopyReport {
+                stream: stream.row.config.name.clone(),
+                origin: plan.origin.name.clone(),
+                site,
+                is_mirror: plan.mode != Mode::Source,
+                state,
+                error: fault.map(|fault| fault.error.description.clone()),
+                lag: source.lag,
+                silent_ms: source.heard_at.map(|time| now.micros_since(time) / 1000),
+                missed: source.row.missed,
+                restarts: source.row.restarts,
+            });
+        }
+        survey
+    }
+
+    /// Returns the number of copies.
+    pub(crate) fn copy_count(&self) -> usize {
+        self.sources.all.len()
+    }
+
+    /// Returns the `max` largest streams.
+    pub(crate) fn survey_streams(&self, max: usize) -> Vec<StreamReport> {
+        let mut streams: Vec<_> = self.catalog.streams.iter().filter(|(_, stream)| !stream.row.is_deleted).collect();
+        streams.sort_by_key(|(_, stream)| Reverse(stream.state.bytes));
+        let reports = streams.into_iter().take(max).map(|(id, stream)| {
+            let is_mirror = stream.row.config.mirror.is_some();
+            StreamReport {
+                name: stream.row.config.name.clone(),
+                messages: stream.state.messages,
+                bytes: stream.state.bytes,
+                consumers: self.catalog.consumers_of(*id).count() as u64,
+                sources: self.sources.of(*id).filter(|(_, one)| !is_mirror && shown(one).is_some()).count() as u64,
+                is_mirror,
+            }
+        });
+        reports.collect()
+    }
+}
+
+/// Returns a copy with its plan, unless its site has left or it is a template without a problem.
+fn shown(source: &Source) -> Option<(&Source, &Plan)> {
+    let plan = source.plan.as_deref().filter(|_| !source.is_template() || source.fault.is_some())?;
+    Some((source, plan))
+}

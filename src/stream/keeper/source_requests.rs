@@ -1,0 +1,234 @@
+//! Requests of a copy, and the answers of its origin until they are stored.
+//!
+//! Answers do not wait in the queue of operations, and nothing slows their sender but its window. So an answer without room is
+//! dropped, and the copy asks for it again.
+
+use bytes::Bytes;
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::limits::{
+    COPY_BATCH_BYTES, COPY_HELD_BYTES_MAX, COPY_IDLE_MS, COPY_PAUSE_MS_MIN, COPY_ROOM_MS, STREAM_RETRY_MS,
+};
+use glocal_core::name::SiteName;
+use glocal_core::time::Time;
+
+use super::advisory::reason_text;
+use super::source::{Activity, Fault, Run, batch_bytes};
+use super::{Answer, CopyState, Keeper, Owner, Progress, SourceId, StepError, StreamId, Target};
+use crate::protocol::{Reply, Request, Want};
+
+/// Time without a message after which an origin counts as unreachable, in milliseconds.
+const SILENCE_MS: u64 = 2 * COPY_IDLE_MS;
+
+impl Keeper {
+    /// Notes if a route leads to a store. With a new route, its copies ask at once.
+    pub(crate) fn set_reachable(&mut self, site: Option<&SiteName>, is_reachable: bool) {
+        let store = SiteName::store_name(site);
+        if !is_reachable {
+            self.sources.unreachable.insert(store.to_owned());
+            return;
+        }
+        self.sources.unreachable.remove(store);
+        self.cache.visit(self.sources.all.len());
+        let of_store = self.sources.all.iter().filter(|(_, source)| source.store(&self.sites) == store);
+        for id in of_store.map(|(id, _)| *id).collect::<Vec<_>>() {
+            if let Ok(source) = self.sources.source_mut(id) {
+                source.refusals = 0;
+            }
+            self.pause_source(id, Time::IMMEDIATELY);
+        }
+    }
+
+    /// Takes a message that the store `from` has sent to the reply key of a request. Only the latest request counts.
+    pub(crate) fn copied(&mut self, from: Option<&SiteName>, key: &str, headers: &[u8], payload: Bytes) {
+        let Some((id, number)) = parse_key(key) else { return };
+        let (held_bytes, held_bytes_max) = (self.sources.held_bytes, self.held_bytes_max());
+        let Ok(source) = self.sources.source_mut(id) else { return };
+        let is_only_holder = source.held_bytes() == held_bytes;
+        let is_origin = source.store(&self.sites) == SiteName::store_name(from);
+        let Some(run) = source.run_mut().filter(|run| is_origin && run.number == number && !run.has_hole) else {
+            return;
+        };
+        self.cache.cost += payload.len() as u64 / super::cache::READ_BYTES_PER_COST;
+        run.has_news = true;
+
+        // One batch always fits, however large it is.
+        let fits = held_bytes + payload.len() as u64 <= held_bytes_max || (is_only_holder && run.batches.is_empty());
+        // A message with headers is a status of the mesh.
+        let reply = if !headers.is_empty() {
+            Reply::Refusal(ApiError::unavailable())
+        } else if fits {
+            run.assembly.take(&payload)
+        } else {
+            Reply::Unreadable
+        };
+        match reply {
+            Reply::Batch(batch) if batch.number == number => {
+                run.batch_bytes += batch_bytes(&batch);
+                run.batches.push_back(batch);
+            }
+            Reply::Batch(_) | Reply::Part => {}
+            Reply::Unreadable => run.has_hole = true,
+            Reply::Refusal(error) => {
+                run.has_hole = true;
+                run.refusal = Some(error);
+            }
+        }
+        self.sources.recount(id);
+        self.agenda.wake(Owner::Source(id), self.now);
+    }
+
+    /// Returns the memory for the answers of all origins, in bytes.
+    fn held_bytes_max(&self) -> u64 {
+        (self.memory_bytes_max / 4).min(COPY_HELD_BYTES_MAX)
+    }
+
+    /// Ends a run after its last batch, because of a refusal or a lost answer.
+    fn end_run(&mut self, id: SourceId) {
+        let Ok(source) = self.sources.source_mut(id) else { return };
+        let origin = source.origin_name(&self.sites);
+        let Some(run) = source.run_mut() else { return };
+        let Some(error) = run.refusal.take() else {
+            // An origin whose answers never fit must not keep both ends busy.
+            let until = run.began.plus_millis(COPY_PAUSE_MS_MIN);
+            return self.pause_source(id, until);
+        };
+        let state = match ErrorKind::of(error.code, error.err_code) {
+            Some(ErrorKind::StreamNotFound | ErrorKind::UnknownSite) => CopyState::Missing,
+            Some(ErrorKind::Unavailable | ErrorKind::NotEnabled) => CopyState::Unreachable,
+            _ => CopyState::Refused,
+        };
+        let description = format!("'{origin}' answers: {}", reason_text(error.description.as_bytes()));
+        self.fail_source(id, Fault { state, error: ApiError { description, ..error } });
+    }
+
+    /// Ends the run of a copy with a fault. The pauses before its next requests grow.
+    pub(super) fn fail_source(&mut self, id: SourceId, fault: Fault) {
+        let Ok(source) = self.sources.source_mut(id) else { return };
+        // A store that is opening or being taken over is back in a moment.
+        let longest_ms = if fault.state == CopyState::Unreachable { STREAM_RETRY_MS } else { COPY_IDLE_MS };
+        let pause_ms = (COPY_PAUSE_MS_MIN << source.refusals.min(8)).min(longest_ms);
+        source.refusals = source.refusals.saturating_add(1);
+        source.fault = Some(fault);
+        self.pause_source(id, self.now.plus_millis(pause_ms));
+    }
+
+    /// Drops the run of a copy with all its batches. The copy asks again at this time.
+    pub(super) fn pause_source(&mut self, id: SourceId, until: Time) {
+        if let Ok(source) = self.sources.source_mut(id) {
+            source.activity = Activity::Paused(until);
+        }
+        self.sources.recount(id);
+        self.agenda.wake(Owner::Source(id), until);
+    }
+
+    /// Makes one step of a copy. When it must wait, returns the time of its next work.
+    pub(super) fn maintain_source(&mut self, id: SourceId) -> Result<Progress<Option<Time>>, StepError> {
+        if id == SourceId::planner(id.stream) && self.catalog.streams.contains_key(&id.stream) {
+            self.plan_sources(id.stream, None)?;
+        }
+        self.note_news(id);
+        let source = self.sources.source(id).ok().filter(|source| source.plan.is_some() && !source.is_template());
+        let Some(source) = source else { return Ok(Progress::Done(None)) };
+        match &source.activity {
+            Activity::Paused(until) if *until > self.now => return Ok(Progress::Done(Some(*until))),
+            Activity::Full(shape, until) if *until > self.now && !self.has_room_for(id.stream, shape)? => {
+                return Ok(Progress::Done(Some(self.now.plus_millis(COPY_ROOM_MS))));
+            }
+            Activity::Paused(_) | Activity::Full(..) => self.begin_run(id)?,
+            Activity::Running(run) if !run.batches.is_empty() => return self.store_next(id),
+            Activity::Running(run) if run.has_hole => self.end_run(id),
+            Activity::Running(run) if run.repeats_at > self.now => return Ok(Progress::Done(Some(run.repeats_at))),
+            Activity::Running(_) => self.repeat_request(id)?,
+        }
+        Ok(Progress::More)
+    }
+
+    /// Dates the answers since the last step. They arrive between steps, when the keeper does not know the time.
+    fn note_news(&mut self, id: SourceId) {
+        let Ok(source) = self.sources.source_mut(id) else { return };
+        let Some(run) = source.run_mut().filter(|run| run.has_news) else { return };
+        run.has_news = false;
+        run.answered_at = Some(self.now);
+        run.repeats_at = self.now.plus_millis(SILENCE_MS);
+        if run.refusal.is_none() {
+            source.heard_at = Some(self.now);
+        }
+    }
+
+    /// Asks for the messages after the position, with a number that no earlier request had.
+    fn begin_run(&mut self, id: SourceId) -> Result<(), ApiError> {
+        let source = self.sources.source(id)?;
+        if !self.sites.has(source.store(&self.sites)) {
+            let error = ApiError::unknown_site(source.store(&self.sites));
+            self.fail_source(id, Fault { state: CopyState::Missing, error });
+            return Ok(());
+        }
+        // The clock keeps the numbers growing over restarts.
+        let number = (self.sources.last_run + 1).max(self.clock.ns / 1000);
+        self.sources.last_run = number;
+        let repeats_at = self.now.plus_millis(2 * COPY_PAUSE_MS_MIN);
+        let run = Run { number, began: self.now, repeats_at, ..Run::default() };
+        self.sources.source_mut(id)?.activity = Activity::Running(Box::new(run));
+        self.sources.recount(id);
+        self.send_request(id, Want::Messages)
+    }
+
+    /// Repeats a request that may have been lost. The first repetitions come soon, because a new route may still lack its way back.
+    fn repeat_request(&mut self, id: SourceId) -> Result<(), ApiError> {
+        let source = self.sources.source_mut(id)?;
+        let store = source.store(&self.sites).to_owned();
+        let Some(run) = source.run_mut() else { return Ok(()) };
+        let silent_ms = self.now.micros_since(run.answered_at.unwrap_or(run.began)) / 1000;
+        run.repeats_at = self.now.plus_millis(silent_ms.clamp(COPY_PAUSE_MS_MIN, SILENCE_MS));
+        if silent_ms >= SILENCE_MS {
+            // The rest of a batch in parts does not come any more.
+            run.assembly = crate::protocol::Assembly::default();
+            let error = ApiError::new(ErrorKind::Unavailable, format!("'{store}' does not answer"));
+            source.fault = Some(Fault { state: CopyState::Unreachable, error });
+            self.sources.recount(id);
+        }
+        self.send_request(id, Want::Messages)
+    }
+
+    /// Sends a request after the next commit, so that it never confirms a message that is not stored.
+    pub(super) fn send_request(&mut self, id: SourceId, want: Want) -> Result<(), ApiError> {
+        let source = self.sources.source(id)?;
+        let row = &self.catalog.stream(id.stream)?.row;
+        let store = source.store(&self.sites);
+        let site = SiteName::parse_store(store).ok().filter(|_| self.sites.has(store));
+        let site = site.ok_or_else(|| ApiError::unknown_site(store))?;
+        let mut request = Request {
+            want,
+            store: self.sites.own_name().to_owned(),
+            stream: row.config.name.clone(),
+            created_ns: row.created_ns,
+            copy: source.row.origin.selection,
+            number: source.run().map_or(0, |run| run.number),
+            // A decoded batch of small messages takes four times its size.
+            window_bytes: (self.held_bytes_max() / 4 / self.sources.busy.len().max(1) as u64)
+                .max(COPY_BATCH_BYTES as u64),
+            creator: source.row.creator.clone(),
+            position: source.row.position.clone(),
+            ..Request::default()
+        };
+        if let Some(plan) = &source.plan {
+            let filters = plan.transforms.iter().map(|transform| transform.from.as_str());
+            request.filters = filters.filter(|filter| *filter != ">").map(str::to_owned).collect();
+            request.mode = plan.mode;
+            request.start = plan.origin.start();
+        }
+        let payload = request.encode();
+        self.cache.cost += payload.len() as u64;
+        let reply = format!("{}-{}-{}", id.stream.0, id.number, request.number);
+        let target = Target::Store { site, stream: source.row.origin.stream.clone() };
+        self.output.answers.push(Answer { reply, ..Answer::new(target, payload) });
+        Ok(())
+    }
+}
+
+/// Returns the copy and the number of the run in the reply key of a request.
+fn parse_key(key: &str) -> Option<(SourceId, u64)> {
+    let (stream, rest) = key.split_once('-')?;
+    let (number, run) = rest.split_once('-')?;
+    Some((SourceId { stream: StreamId(stream.parse().ok()?), number: number.parse().ok()? }, run.parse().ok()?))
+}

@@ -1,0 +1,138 @@
+//! Mirrors of streams and buckets.
+
+use super::stores::{HOME, MILL, PLANT, Stores, origin};
+use super::*;
+
+fn bucket(more: Value) -> Value {
+    let always = json!({
+        "max_msgs_per_subject": 2, "discard": "new", "allow_rollup_hdrs": true, "allow_msg_ttl": true, "allow_direct": true,
+    });
+    answers::merged(always, more)
+}
+
+/// Returns stores with a bucket at the home, and its mirror at the plant.
+fn mirrored(is_cold: bool) -> Stores {
+    let mut stores = Stores::new(is_cold);
+    stores.create(HOME, "KV_c", bucket(json!({ "subjects": ["$KV.c.>"] })));
+    stores.create(PLANT, "KV_m", bucket(json!({ "mirror": origin("KV_c", "home"), "mirror_direct": true })));
+    stores
+}
+
+#[test]
+fn a_mirror_keeps_sequences_times_and_holes_and_takes_no_publishes() {
+    let mut stores = Stores::new(true);
+    // The origin's clock is an hour ahead, which must not make the messages of the mirror old.
+    stores.homes[HOME].start_ns += 3_600_000_000_000;
+    stores.create(HOME, "S", json!({ "subjects": ["s.*"], "first_seq": 60 }));
+    let mirror = json!({ "name": "S", "domain": "home", "filter_subject": "s.a" });
+    stores.create(PLANT, "S", json!({ "mirror": mirror, "max_age": 2_000_000_000_u64 }));
+    stores.create(MILL, "S", json!({ "mirror": origin("S", "plant") }));
+    stores.ask(PLANT, "CONSUMER.CREATE.S.c", &json!({ "config": { "durable_name": "c", "ack_policy": "explicit" } }));
+    stores.pass(3000);
+    for round in 0..3 {
+        stores.publish(HOME, "s.b", &["b"; 40].join(" "));
+        stores.restart(PLANT, None);
+        stores.publish(HOME, "s.a", &format!("a{round}"));
+    }
+    stores.pass(3000);
+    let mut expected = stores.stored(HOME, "S");
+    expected.retain(|(_, message)| &*message.subject == "s.a");
+    assert_eq!(expected.iter().map(|(seq, _)| *seq).collect::<Vec<_>>(), [100, 141, 182]);
+    assert_eq!([stores.stored(PLANT, "S"), stores.stored(MILL, "S")], [expected.clone(), expected]);
+    assert_eq!(stores.send(PLANT, "s.a", "", "lost"), Value::Null);
+    assert_eq!(payloads(&stores.homes[PLANT].pull("S", "c", 9)), ["a0", "a1", "a2"]);
+
+    stores.ask(HOME, "STREAM.PURGE.S", &json!({}));
+    stores.pass(6000);
+    assert_eq!(stores.words(PLANT, "S"), "a0 a1 a2", "only a bucket repeats deletions");
+}
+
+#[test]
+fn the_mirror_of_a_bucket_ends_with_the_contents_of_its_origin() {
+    for (is_cold, is_cut) in [(false, false), (true, true)] {
+        let mut stores = mirrored(is_cold);
+        for key in ["a", "b", "c", "d"] {
+            stores.publish(HOME, &format!("$KV.c.{key}"), &format!("{key}1 {key}2"));
+        }
+        stores.send(HOME, "$KV.c.e", "Nats-TTL: 2", "e1");
+        stores.cut = is_cut.then_some(PLANT);
+        stores.publish(HOME, "$KV.c.a", "a3 a4 a5");
+        stores.send(HOME, "$KV.c.b", "KV-Operation: PURGE\r\nNats-Rollup: sub", "purged");
+        stores.ask(HOME, "STREAM.PURGE.KV_c", &json!({ "filter": "$KV.c.c" }));
+        stores.pass(3000);
+        if is_cut {
+            assert_eq!(stores.words(PLANT, "KV_m"), "a1 a2 b1 b2 c1 c2 d1 d2", "a time to live ends in a cut, too");
+            stores.restart(HOME, None);
+        }
+        stores.cut = None;
+        stores.pass(6000);
+        assert_eq!(stores.words(PLANT, "KV_m"), "d1 d2 a4 a5 purged");
+        assert_eq!(stores.stored(PLANT, "KV_m"), stores.stored(HOME, "KV_c"));
+        assert_eq!([stores.shown(PLANT, "KV_m", "missed"), stores.shown(PLANT, "KV_m", "restarts")], [0, 0]);
+
+        let names =
+            ["$KV.c.a", "$KV.x.a"].map(|subject| stores.ask(PLANT, "STREAM.NAMES", &json!({ "subject": subject })));
+        assert_eq!(names.map(|mut names| names["streams"].take()), [json!(["KV_m"]), json!([])]);
+        for name in ["KV_m", "KV_c"] {
+            assert_eq!(
+                payloads(&stores.homes[PLANT].send(&format!("$JS.API.DIRECT.GET.{name}.$KV.c.a"), "", "")),
+                ["a5"]
+            );
+        }
+        let watch =
+            json!({ "deliver_policy": "last_per_subject", "filter_subject": "$KV.c.>", "ack_policy": "explicit" });
+        stores.ask(PLANT, "CONSUMER.CREATE.KV_m.w", &json!({ "config": watch }));
+        assert_eq!(payloads(&stores.homes[PLANT].pull("KV_m", "w", 9)), ["d2", "a5", "purged"]);
+    }
+}
+
+#[test]
+fn a_mirror_begins_again_with_a_restored_origin_and_its_readers_learn_it() {
+    let mut stores = mirrored(true);
+    stores.create(MILL, "KV_m", bucket(json!({ "mirror": origin("KV_m", "plant") })));
+    stores.publish(HOME, "$KV.c.a", "kept");
+    let backup = stores.homes[HOME].rows.clone();
+    stores.publish(HOME, "$KV.c.b", "undone");
+    for (name, key) in [("durable", "durable_name"), ("watch", "name")] {
+        let config = json!({ key: name, "ack_policy": "explicit", "inactive_threshold": 60_000_000_000_u64 });
+        stores.ask(PLANT, &format!("CONSUMER.CREATE.KV_m.{name}"), &json!({ "config": config }));
+        assert_eq!(stores.homes[PLANT].pull("KV_m", name, 9).len(), 2);
+        stores.send(PLANT, &format!("$JS.API.CONSUMER.MSG.NEXT.KV_m.{name}"), "", r#"{"expires":9000000000}"#);
+    }
+    let created = stores.info(PLANT, "KV_m")["created"].take();
+
+    stores.restart(HOME, Some(&backup));
+    stores.publish(HOME, "$KV.c.c", "new");
+    stores.pass(6000);
+    for at in [PLANT, MILL] {
+        assert_eq!(stores.stored(at, "KV_m"), stores.stored(HOME, "KV_c"));
+        assert_eq!(stores.shown(at, "KV_m", "restarts"), 1);
+    }
+    assert_ne!(stores.info(PLANT, "KV_m")["created"], created);
+    let statuses = stores.others.iter().filter(|answer| answer.is_delivery).map(|answer| answer.headers.clone());
+    let statuses: Vec<_> =
+        statuses.map(|block| String::from_utf8_lossy(&block).lines().next().unwrap().to_owned()).collect();
+    assert_eq!(statuses, ["NATS/1.0 409 Leadership Change", "NATS/1.0 409 Consumer Deleted"]);
+    stores.restart(PLANT, None);
+    assert_eq!(payloads(&stores.homes[PLANT].pull("KV_m", "durable", 9)), ["kept", "new"]);
+    assert_eq!(
+        stores.homes[PLANT].rows.keys().filter(|key| matches!(key.kind, Kind::Stream | Kind::Source)).count(),
+        2
+    );
+}
+
+#[test]
+fn a_loop_through_a_mirror_is_named_and_copies_nothing_back() {
+    let mut stores = Stores::new(false);
+    stores.create(HOME, "S", json!({ "subjects": ["s"], "sources": [origin("S", "plant")] }));
+    stores.create(PLANT, "S", json!({ "mirror": origin("S", "home") }));
+    stores.create(PLANT, "M", json!({ "mirror": origin("M", "mill") }));
+    stores.create(MILL, "M", json!({ "mirror": origin("M", "plant") }));
+    stores.publish(HOME, "s", "once");
+    stores.pass(6000);
+    assert_eq!([stores.words(HOME, "S"), stores.words(PLANT, "S")], ["once", "once"]);
+    for (at, name) in [(HOME, "S"), (PLANT, "M"), (MILL, "M")] {
+        assert_eq!(stores.shown(at, name, "state"), "loop");
+    }
+    assert_eq!(stores.shown(HOME, "S", "error")["description"], "detected cycle: 'S@plant' is a mirror of 'S@home'");
+}

@@ -1,0 +1,325 @@
+//! Streams that collect the messages of other stores.
+
+use std::sync::atomic::Ordering;
+
+use super::stores::{Agent, HOME, MILL, PLANT, Stores, origin, site};
+use super::*;
+use crate::protocol::{Batch, Message, Position, Request};
+
+/// Returns stores with the stream `R` at the plant, and its copy at the home.
+fn collecting(is_cold: bool, at_plant: Value, at_home: Value) -> Stores {
+    let mut stores = Stores::new(is_cold);
+    stores.create(PLANT, "R", answers::merged(json!({ "subjects": ["r.>"] }), at_plant));
+    stores.create(HOME, "R", answers::merged(json!({ "sources": [origin("R", "plant")] }), at_home));
+    stores
+}
+
+#[test]
+fn a_source_gets_each_message_once_through_losses_restarts_and_failed_commits() {
+    for is_cold in [false, true] {
+        let mut stores = collecting(is_cold, json!({ "retention": "workqueue" }), json!({}));
+        stores.loses_every = 7;
+        let words: Vec<_> = (0..90).map(|number| number.to_string()).collect();
+        for (number, word) in words.iter().enumerate() {
+            stores.cut = (number % 30 >= 20).then_some(PLANT);
+            match number % 13 {
+                3 => stores.restart(HOME, None),
+                6 => stores.restart(PLANT, None),
+                9 | 11 => stores.homes[HOME].fails = Some(number % 2 == 0),
+                _ => {}
+            }
+            stores.publish(PLANT, "r.a", word);
+            stores.pass(300);
+        }
+        (stores.cut, stores.loses_every, stores.homes[HOME].fails) = (None, 0, None);
+        stores.pass(21_000);
+        assert_eq!(stores.words(HOME, "R"), words.join(" "));
+        assert_eq!(stores.words(PLANT, "R"), "", "the queue deletes what the copy has confirmed");
+        let shown = stores.info(HOME, "R")["sources"][0].take();
+        let figures = ["state", "site", "lag", "copied", "missed", "restarts"].map(|key| shown[key].clone());
+        assert_eq!(Value::from_iter(figures), json!(["current", "plant", 0, 90, 0, 0]));
+    }
+}
+
+#[test]
+fn an_idle_source_writes_nothing_and_a_new_route_wakes_it() {
+    let mut stores = collecting(false, json!({ "max_msgs": 2 }), json!({}));
+    stores.publish(PLANT, "r.a", "1");
+    stores.pass(200_000);
+    let (written, carried) = (stores.homes.each_ref().map(|home| home.meter.rows_written.clone()), stores.carried);
+    stores.pass(60_000);
+    assert_eq!(stores.homes.each_ref().map(|home| home.meter.rows_written.clone()), written);
+    assert!(stores.carried - carried <= 26, "one request and one answer in five seconds");
+    assert!(stores.shown(HOME, "R", "active").as_u64() <= Some(5_100_000_000));
+
+    stores.cut = Some(PLANT);
+    stores.publish(PLANT, "r.a", "2 3 4 5");
+    stores.pass(12_000);
+    assert_eq!(stores.shown(HOME, "R", "error")["description"], "'plant' does not answer");
+    stores.homes[HOME].keeper.set_reachable(site(PLANT).as_ref(), false);
+    assert_eq!(stores.shown(HOME, "R", "error")["description"], "no route leads to 'plant'");
+    let survey = stores.homes[HOME].keeper.survey_copies(9, stores.homes[HOME].now().time);
+    assert_eq!((survey.copies[0].state, survey.sums[&site(PLANT)].failing), (CopyState::Unreachable, 1));
+    assert!(survey.sums[&site(PLANT)].silent_ms >= 12_000);
+
+    stores.cut = None;
+    stores.homes[HOME].keeper.set_reachable(site(PLANT).as_ref(), true);
+    stores.pass(20);
+    assert_eq!(stores.words(HOME, "R"), "1 4 5");
+    assert_eq!([stores.shown(HOME, "R", "missed"), stores.shown(HOME, "R", "state")], [json!(2), json!("current")]);
+}
+
+#[test]
+fn a_source_for_all_sites_follows_their_list_and_keeps_the_position_of_one_that_left() {
+    let mut stores = Stores::new(true);
+    stores.set_sites(&[PLANT]);
+    for at in [PLANT, MILL] {
+        stores.create(at, "R", json!({ "subjects": ["r.>"] }));
+    }
+    stores.create(HOME, "R", json!({ "subjects": ["r.>"], "sources": [origin("R", "*")] }));
+    let sites = |stores: &mut Stores| {
+        let sources = stores.info(HOME, "R")["sources"].take();
+        sources.as_array().unwrap().iter().map(|one| one["external"]["api"].clone()).collect::<Value>()
+    };
+    for (at, word) in [(MILL, "m1"), (PLANT, "p1"), (HOME, "h1")] {
+        stores.publish(at, "r.a", word);
+    }
+    assert_eq!((stores.words(HOME, "R"), sites(&mut stores)), ("p1 h1".into(), json!(["$JS.plant.API"])));
+
+    stores.set_sites(&[MILL]);
+    stores.restart(HOME, None);
+    stores.publish(PLANT, "r.a", "p2");
+    assert_eq!((stores.words(HOME, "R"), sites(&mut stores)), ("p1 h1 m1".into(), json!(["$JS.mill.API"])));
+    stores.set_sites(&[PLANT, MILL]);
+    stores.pass(20);
+    assert_eq!(stores.words(HOME, "R"), "p1 h1 m1 p2");
+
+    // Naming one site keeps its position, and ends the copy of the other one.
+    stores.update(HOME, "R", json!({ "subjects": ["r.>"], "sources": [origin("R", "plant")] }));
+    let consumers =
+        |stores: &mut Stores| [PLANT, MILL].map(|at| stores.info(at, "R")["state"]["consumer_count"].take());
+    assert_eq!(consumers(&mut stores), [1, 0]);
+    assert_eq!(stores.words(HOME, "R"), "p1 h1 m1 p2");
+    stores.ask(HOME, "STREAM.DELETE.R", &json!({}));
+    assert_eq!(consumers(&mut stores), [0, 0]);
+    assert!(stores.homes[HOME].rows.keys().all(|key| key.kind == Kind::Tenant));
+}
+
+#[test]
+fn a_source_ignores_what_its_messages_ask_for_and_stamps_them() {
+    let settings = json!({ "allow_rollup_hdrs": true, "allow_msg_ttl": true });
+    let mut stores = collecting(true, settings.clone(), answers::merged(settings, json!({ "subjects": ["r.>"] })));
+    stores.send(HOME, "r.a", "Nats-Msg-Id: 1\r\nglocal-path : R@plant\r\nGlocal-Expected-Site: home", "own");
+    let asking = "Nats-Msg-Id: 1\r\nNats-Rollup: all\r\nNats-Expected-Last-Sequence: 0\r\nGLOCAL-PATH: R@home";
+    stores.send(PLANT, "r.a", asking, "copied");
+    stores.send(PLANT, "r.b", "Nats-TTL: 1\r\nNats-Stream-Source: forged", "brief");
+    let headers: Vec<_> = stores.stored(HOME, "R").into_iter().map(|(_, message)| message.headers).collect();
+    let expected = [
+        "Nats-Msg-Id: 1",
+        "Nats-Stream-Source: R:plant 1 > > r.a\r\nGlocal-Path: R@plant\r\nNats-Msg-Id: 1",
+        "Nats-Stream-Source: R:plant 2 > > r.b\r\nGlocal-Path: R@plant\r\nNats-TTL: 1",
+    ];
+    assert_eq!(headers, expected.map(|lines| format!("NATS/1.0\r\n{lines}\r\n\r\n")));
+    stores.pass(1100);
+    assert_eq!(stores.words(HOME, "R"), "own copied");
+
+    let refusal = stores.send(HOME, "r.a", "glocal-expected-site: plant", "lost");
+    assert_eq!(
+        refusal["error"]["description"],
+        "the message is for 'plant', but it has reached 'home' and was not stored"
+    );
+
+    // The largest messages arrive, although the stamps make them larger.
+    stores.send(PLANT, "r.c", &format!("Long: {}", "h".repeat(32_700)), "");
+    stores.publish(PLANT, "r.c", &"x".repeat(1 << 20));
+    let stored = stores.stored(HOME, "R");
+    assert!(stored[2].1.headers.ends_with(b"R@plant\r\nGlocal-Headers-Dropped: true\r\n\r\n"));
+    assert_eq!(stored[3].1.payload.len(), 1 << 20);
+}
+
+#[test]
+fn filters_starts_and_transforms_select_and_rename() {
+    let mut stores = Stores::new(false);
+    stores.create(HOME, "R", json!({ "subjects": ["r.>"] }));
+    for (subject, word) in [("r.a.x", "1"), ("r.b.x", "2"), ("r.a.y", "3"), ("r.c.x", "4")] {
+        stores.publish(HOME, subject, word);
+    }
+    let transforms = json!([{ "src": "r.*.x", "dest": "x.{{wildcard(1)}}" }]);
+    let sources = json!([
+        { "name": "R", "filter_subject": "r.a.*", "opt_start_seq": 2 },
+        { "name": "R", "domain": "home", "subject_transforms": transforms },
+    ]);
+    stores.create(HOME, "C", json!({ "sources": sources }));
+    let subjects: Vec<_> = stores.stored(HOME, "C").into_iter().map(|(_, one)| one.subject.to_string()).collect();
+    assert_eq!(subjects, ["r.a.y", "x.a", "x.b", "x.c"]);
+    assert_eq!(stores.send(HOME, "x.a", "", "no subject of the stream"), Value::Null);
+
+    let config = stores.info(HOME, "C")["config"].take();
+    assert_eq!(config["sources"][1]["external"], json!({ "api": "$JS.home.API", "deliver": "" }));
+    stores.create(HOME, "C", config);
+    // Readers need the rights for the copied subjects, although the stream has none of its own.
+    stores.homes[HOME].rights = Arc::new(Agent { name: "bob", denied: "x." });
+    let all = stores.ask(HOME, "CONSUMER.CREATE.C.all", &json!({ "config": {} }));
+    let part = stores.ask(HOME, "CONSUMER.CREATE.C.part", &json!({ "config": { "filter_subject": "r.a.y" } }));
+    assert_eq!([&all["error"]["code"], &part["num_pending"]], [403, 1]);
+}
+
+#[test]
+fn streams_that_copy_each_other_have_each_message_once() {
+    let mut stores = Stores::new(false);
+    for (at, from) in [(HOME, "plant"), (PLANT, "mill"), (MILL, "home")] {
+        stores.create(at, "R", json!({ "subjects": ["r"], "sources": [origin("R", from)] }));
+    }
+    assert_eq!(stores.shown(PLANT, "R", "state"), "missing");
+    stores.pass(1000);
+    stores.publish(HOME, "r", "h");
+    stores.publish(PLANT, "r", "p");
+    stores.pass(100);
+    for at in [HOME, PLANT, MILL] {
+        assert_eq!(stores.stored(at, "R").len(), 2);
+    }
+    assert_eq!([HOME, PLANT, MILL].map(|at| stores.shown(at, "R", "looped")), [1, 1, 0]);
+
+    // A chain ends after eight streams, and says so.
+    for number in 1..=9 {
+        let before = if number == 1 { "R".to_owned() } else { format!("C{}", number - 1) };
+        stores.create(MILL, &format!("C{number}"), json!({ "sources": [{ "name": before }] }));
+    }
+    stores.publish(MILL, "r", "m");
+    stores.pass(200);
+    assert_eq!([stores.words(MILL, "C8"), stores.words(MILL, "C9")], ["m", ""]);
+    assert_eq!(stores.shown(MILL, "C9", "missed"), 1);
+}
+
+#[test]
+fn a_full_source_stops_says_why_and_goes_on_when_there_is_room() {
+    let mut stores = collecting(true, json!({ "retention": "workqueue" }), json!({ "max_msgs": 2, "discard": "new" }));
+    stores.publish(PLANT, "r.a", "1 2 3 4 5");
+    assert_eq!(stores.shown(HOME, "R", "state"), "full");
+    let error = stores.shown(HOME, "R", "error");
+    assert_eq!(error["description"], "no room for message 3 of 'R@plant': maximum messages exceeded");
+    stores.ask(HOME, "STREAM.MSG.DELETE.R", &json!({ "seq": 1 }));
+    stores.pass(250);
+    assert_eq!(stores.words(HOME, "R"), "2 3");
+
+    stores.pass(6000);
+    assert_eq!(stores.homes[HOME].keeper.sources.held_bytes, 0);
+    stores.publish(PLANT, "r.a", "6");
+    stores.pass(31_000);
+    assert_eq!([stores.shown(HOME, "R", "state"), stores.shown(HOME, "R", "lag")], [json!("full"), json!(3)]);
+
+    stores.homes[HOME].keeper.quota.bytes = 1;
+    stores.update(HOME, "R", json!({ "sources": [origin("R", "plant")] }));
+    stores.pass(1000);
+    assert_eq!(stores.words(HOME, "R"), "2 3");
+    stores.homes[HOME].keeper.quota.bytes = 1 << 20;
+    stores.pass(250);
+    assert_eq!([stores.words(HOME, "R"), stores.words(PLANT, "R")], ["2 3 4 5 6", ""]);
+    assert_eq!(stores.shown(HOME, "R", "state"), "current");
+}
+
+#[test]
+fn a_restored_origin_is_counted_and_announced_and_nothing_is_skipped() {
+    let mut stores = collecting(false, json!({}), json!({}));
+    stores.publish(PLANT, "r.a", "1");
+    let backup = stores.homes[PLANT].rows.clone();
+    stores.publish(PLANT, "r.a", "2 3");
+    stores.cut = Some(PLANT);
+    stores.restart(PLANT, Some(&backup));
+    stores.publish(PLANT, "r.a", "4 5 6");
+    stores.cut = None;
+    stores.pass(1000);
+    assert_eq!((stores.words(HOME, "R"), stores.shown(HOME, "R", "restarts")), ("1 2 3 4 5 6".into(), json!(1)));
+    let [advisory] = &stores.others[..] else { panic!("{:?}", stores.others) };
+    assert_eq!(advisory.target, Target::Subject("$JS.EVENT.ADVISORY.STREAM.COPY_RESTARTED.R".into()));
+    assert_eq!(serde_json::from_slice::<Value>(&advisory.payload).unwrap()["reason"], "restored");
+}
+
+#[test]
+fn a_copy_needs_the_rights_of_its_creator_and_an_update_replaces_one_that_lost_them() {
+    let mut stores = collecting(false, json!({}), json!({}));
+    let config = json!({ "sources": [origin("R", "plant")] });
+    for (denied, lack) in
+        [(">", "read '>', or a filter"), ("$JS.API.CONSUMER.CREATE.R", "CREATE"), ("$JS.ACK.R", "ACK")]
+    {
+        stores.homes[HOME].rights = Arc::new(Agent { name: "bob", denied });
+        let error = stores.configure(HOME, "CREATE", "C", config.clone());
+        assert!(error["code"] == 403 && error["description"].as_str().unwrap().contains(lack), "{error}");
+    }
+
+    stores.peer.has_revoked_alice.store(true, Ordering::Relaxed);
+    stores.restart(HOME, None);
+    stores.publish(PLANT, "r.a", "1");
+    stores.update(HOME, "R", config.clone());
+    stores.pass(6000);
+    assert_eq!((stores.words(HOME, "R"), stores.shown(HOME, "R", "state")), (String::new(), json!("refused")));
+    stores.homes[HOME].rights = Arc::new(Agent { name: "bob", denied: " " });
+    stores.update(HOME, "R", config);
+    assert_eq!((stores.words(HOME, "R"), stores.shown(HOME, "R", "state")), ("1".into(), json!("current")));
+}
+
+#[test]
+fn a_hostile_origin_stores_nothing_outside_the_filter_and_holds_bounded_memory() {
+    let mut stores = Stores::new(false);
+    stores.cut = Some(PLANT);
+    stores.create(HOME, "R", json!({ "sources": [{ "name": "R", "domain": "plant", "filter_subject": "r.*" }] }));
+    let answer = |stores: &mut Stores, from: usize, subject: &str, count: usize| {
+        let asked = stores.request.clone().unwrap();
+        let Request { number, position, .. } = Request::decode(&asked.payload).unwrap();
+        let payload = vec![0; 60_000].into();
+        let messages = vec![Message { seq: 1, ns: 1, subject: subject.into(), headers: Bytes::new(), payload }];
+        let previous = Position::mark(position.as_ref());
+        let position = Position { through: 1, ..Position::default() };
+        let batch = Batch { number, previous, position, messages, ..Batch::default() }.encode(1 << 20).remove(0);
+        let keeper = &mut stores.homes[HOME].keeper;
+        keeper.memory_bytes_max = 4 << 20;
+        (0..count).for_each(|_| keeper.copied(site(from).as_ref(), &asked.reply, b"", batch.clone()));
+        assert!(keeper.sources.held_bytes < (1 << 20) + 70_000 && keeper.reserved_bytes() > keeper.sources.held_bytes);
+        stores.pass(10);
+        let shown = (stores.stored(HOME, "R").len(), stores.shown(HOME, "R", "state"));
+        stores.pass(1000);
+        shown
+    };
+    assert_eq!(answer(&mut stores, MILL, "r.a", 1), (0, json!("connecting")), "another site must not answer");
+    assert_eq!(answer(&mut stores, PLANT, "other", 1), (0, json!("failed")));
+    assert_eq!(answer(&mut stores, PLANT, "r.*", 1), (0, json!("failed")));
+    assert_eq!(answer(&mut stores, PLANT, "r.a", 1000).0, 1, "a repeated batch does not follow");
+    assert_eq!(stores.homes[HOME].keeper.sources.held_bytes, 0);
+}
+
+#[test]
+fn origins_that_cannot_work_are_refused_by_name() {
+    let mut stores = collecting(false, json!({}), json!({}));
+    stores.create(HOME, "B", json!({ "sources": [{ "name": "A" }] }));
+    stores.create(HOME, "M", json!({ "mirror": origin("R", "plant") }));
+    let source = |more: Value| json!({ "sources": [answers::merged(json!({ "name": "R" }), more)] });
+    let mirror = |more: Value| answers::merged(json!({ "mirror": { "name": "R" } }), more);
+    for (name, config, reason) in [
+        ("A", source(json!({ "domain": "nowhere" })), "no site 'nowhere'"),
+        ("A", source(json!({ "external": { "api": "other.API" } })), "'other.API' names no site"),
+        ("A", source(json!({ "name": "a.b" })), "sourced stream name is invalid"),
+        ("A", source(json!({ "consumer": { "name": "c" } })), "'consumer' of a source or mirror is not supported"),
+        ("A", source(json!({ "filter_subject": "a..b" })), "'a..b'"),
+        ("A", source(json!({ "filter_subject": "a", "subject_transforms": [{ "src": "b" }] })), "cannot also have"),
+        ("A", source(json!({ "subject_transforms": [{ "src": "a.*" }, { "src": "*.b" }] })), "can not overlap"),
+        ("A", source(json!({ "subject_transforms": [{ "src": "a", "dest": "$JS.x" }] })), "'$JS.x' is no subject"),
+        ("A", source(json!({ "opt_start_time": "noon" })), "RFC 3339"),
+        ("A", source(json!({ "name": "A", "domain": "home" })), "'A@home' would copy itself"),
+        ("A", source(json!({ "name": "B" })), "'B' already copies 'A'"),
+        ("A", json!({ "sources": [origin("R", "*"), origin("R", "mill")] }), "duplicate source"),
+        ("A", json!({ "sources": vec![origin("R", "mill"); 65] }), "at most 64 sources"),
+        ("A", json!({ "mirror": origin("R", "*") }), "a mirror has one origin"),
+        ("A", mirror(json!({ "subjects": ["a"] })), "can not contain subjects"),
+        ("A", mirror(source(json!({}))), "can not also contain other sources"),
+        ("A", mirror(json!({ "first_seq": 9 })), "first sequence"),
+        ("A", mirror(json!({ "allow_msg_schedules": true })), "schedule"),
+        ("A", mirror(json!({ "subject_delete_marker_ttl": 1_000_000_000 })), "markers forbidden"),
+        ("M", json!({}), "mirror configuration can not be updated"),
+        ("R", mirror(json!({})), "mirror configuration can not be updated"),
+        ("R", source(json!({ "domain": "plant", "opt_start_seq": 4 })), "start of a source"),
+        ("R", answers::merged(source(json!({ "domain": "plant" })), json!({ "sealed": true })), "can not be sealed"),
+    ] {
+        let error = stores.configure(HOME, if name == "A" { "CREATE" } else { "UPDATE" }, name, config);
+        assert!(error["description"].as_str().is_some_and(|text| text.contains(reason)), "{reason}: {error}");
+    }
+}

@@ -1,0 +1,247 @@
+//! A home and two sites, with the messages between their keepers.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use glocal_core::name::SiteName;
+use glocal_core::site::{COPY_INBOX_PREFIX, COPY_PREFIX};
+
+use super::*;
+
+pub(super) const HOME: usize = 0;
+pub(super) const PLANT: usize = 1;
+pub(super) const MILL: usize = 2;
+const NAMES: [&str; 3] = ["home", "plant", "mill"];
+
+/// Agent with all rights, except for the names that begin with `denied`.
+pub(super) struct Agent {
+    pub(super) name: &'static str,
+    pub(super) denied: &'static str,
+}
+
+impl Rights for Agent {
+    fn is_own(&self) -> bool {
+        true
+    }
+
+    fn may_read(&self, filter: &RawFilter) -> bool {
+        !filter.as_str().starts_with(self.denied)
+    }
+
+    fn may_write(&self, name: RawName<'_>) -> bool {
+        !name.as_str().starts_with(self.denied)
+    }
+
+    fn author(&self) -> Author<'_> {
+        Author::Agent(self.name)
+    }
+}
+
+/// Sender of the requests of copies. It knows Bob, and Alice until she is revoked.
+#[derive(Default)]
+pub(super) struct Peer {
+    pub(super) has_revoked_alice: AtomicBool,
+}
+
+impl Rights for Peer {
+    fn is_own(&self) -> bool {
+        true
+    }
+
+    fn is_store(&self) -> bool {
+        true
+    }
+
+    fn of_agent(&self, creator: &str) -> Option<Arc<dyn Rights>> {
+        let is_known = creator == "bob" || (creator == "alice" && !self.has_revoked_alice.load(Ordering::Relaxed));
+        is_known.then(|| Arc::new(All) as Arc<dyn Rights>)
+    }
+
+    fn may_read(&self, _: &RawFilter) -> bool {
+        true
+    }
+
+    fn may_write(&self, _: RawName<'_>) -> bool {
+        true
+    }
+}
+
+pub(super) struct Stores {
+    pub(super) homes: [Home; 3],
+    pub(super) peer: Arc<Peer>,
+    /// Sites in the bundle.
+    sites: Vec<usize>,
+    /// Store whose messages to and from others are lost.
+    pub(super) cut: Option<usize>,
+    /// Every so many messages between stores, one is lost. 0 loses none.
+    pub(super) loses_every: u64,
+    /// Number of messages between stores so far.
+    pub(super) carried: u64,
+    /// Latest request of a copy.
+    pub(super) request: Option<Answer>,
+    /// Messages for clients and subscribers that no call has returned.
+    pub(super) others: Vec<Answer>,
+}
+
+pub(super) fn site(index: usize) -> Option<SiteName> {
+    SiteName::parse_store(NAMES[index]).unwrap()
+}
+
+/// Returns the entry for a stream of a store.
+pub(super) fn origin(name: &str, store: &str) -> Value {
+    json!({ "name": name, "external": { "api": format!("$JS.{store}.API") } })
+}
+
+impl Stores {
+    pub(super) fn new(is_cold: bool) -> Self {
+        let homes =
+            [(); 3].map(|()| Home { is_cold, rights: Arc::new(Agent { name: "alice", denied: " " }), ..Home::new() });
+        let peer = Arc::default();
+        let mut stores =
+            Self { homes, peer, sites: vec![], cut: None, loses_every: 0, carried: 0, request: None, others: vec![] };
+        stores.set_sites(&[PLANT, MILL]);
+        stores
+    }
+
+    pub(super) fn set_sites(&mut self, sites: &[usize]) {
+        self.sites = sites.to_vec();
+        for (index, home) in self.homes.iter_mut().enumerate() {
+            home.keeper.set_sites(Sites { own: site(index), all: sites.iter().filter_map(|one| site(*one)).collect() });
+        }
+    }
+
+    /// Starts a store again, with its own rows or with those of a backup.
+    pub(super) fn restart(&mut self, at: usize, backup: Option<&BTreeMap<Key, Bytes>>) {
+        self.homes[at].restart();
+        if let Some(rows) = backup {
+            self.homes[at].rows = rows.clone();
+        }
+        self.set_sites(&self.sites.clone());
+        for home in &mut self.homes {
+            home.keeper.set_reachable(site(at).as_ref(), true);
+        }
+        self.pass(10);
+    }
+
+    /// Passes on the messages of a store, and all that follow from them.
+    pub(super) fn carry(&mut self, from: usize, answers: Vec<Answer>) {
+        let mut queue: VecDeque<_> = answers.into_iter().map(|answer| (from, answer)).collect();
+        while let Some((from, answer)) = queue.pop_front() {
+            let to = match &answer.target {
+                Target::Store { site: to, .. } => (0..3).find(|index| site(*index) == *to).unwrap(),
+                Target::Requester { to, .. } if to.inbox.starts_with(COPY_INBOX_PREFIX) => to.token.try_into().unwrap(),
+                _ => {
+                    self.others.push(answer);
+                    continue;
+                }
+            };
+            if matches!(answer.target, Target::Store { .. }) {
+                self.request = Some(answer.clone());
+            }
+            self.carried += 1;
+            let is_cut = from != to && self.cut.is_some_and(|cut| cut == from || cut == to);
+            if !is_cut && !self.carried.is_multiple_of(self.loses_every) {
+                queue.extend(self.arrive(from, to, answer).into_iter().map(|answer| (to, answer)));
+            }
+        }
+    }
+
+    fn arrive(&mut self, from: usize, to: usize, answer: Answer) -> Vec<Answer> {
+        let home = &mut self.homes[to];
+        match answer.target {
+            Target::Store { stream, .. } => {
+                let inbox = format!("{COPY_INBOX_PREFIX}{}", answer.reply).into();
+                home.run(Some(&Operation {
+                    subject: format!("{COPY_PREFIX}{stream}").into(),
+                    headers: Bytes::new(),
+                    payload: answer.payload,
+                    reply: Some(Address { inbox, origin: BrokerIndex(5), token: from as u64 }),
+                    rights: Arc::clone(&self.peer) as Arc<dyn Rights>,
+                }))
+            }
+            Target::Requester { to, .. } => {
+                let key = to.inbox.strip_prefix(COPY_INBOX_PREFIX).unwrap();
+                home.keeper.copied(site(from).as_ref(), key, &answer.headers, answer.payload);
+                home.run(None)
+            }
+            Target::Subject(_) => unreachable!(),
+        }
+    }
+
+    /// Lets time pass for all stores.
+    pub(super) fn pass(&mut self, millis: u64) {
+        for _ in 0..millis.div_ceil(10) {
+            let answers = self.homes.each_mut().map(|home| home.pass(10));
+            for (index, answers) in answers.into_iter().enumerate() {
+                self.carry(index, answers);
+            }
+        }
+    }
+
+    /// Sends an operation, and returns its JSON answer.
+    pub(super) fn send(&mut self, at: usize, subject: &str, header: &str, payload: &str) -> Value {
+        let headers = if header.is_empty() { String::new() } else { format!("NATS/1.0\r\n{header}\r\n\r\n") };
+        let mut answers = self.homes[at].send(subject, headers, payload);
+        let is_own = |answer: &Answer| {
+            !answer.is_delivery && matches!(&answer.target, Target::Requester { to, .. } if &*to.inbox == "_INBOX.test")
+        };
+        let own = answers.iter().position(is_own).map(|index| answers.remove(index));
+        self.carry(at, answers);
+        self.pass(10);
+        own.and_then(|answer| serde_json::from_slice(&answer.payload).ok()).unwrap_or_default()
+    }
+
+    pub(super) fn ask(&mut self, at: usize, request: &str, body: &Value) -> Value {
+        self.send(at, &format!("$JS.API.{request}"), "", &body.to_string())
+    }
+
+    /// Creates or updates a stream. Returns the error, or null.
+    pub(super) fn configure(&mut self, at: usize, action: &str, name: &str, mut config: Value) -> Value {
+        config["name"] = name.into();
+        self.ask(at, &format!("STREAM.{action}.{name}"), &config)["error"].take()
+    }
+
+    #[track_caller]
+    pub(super) fn create(&mut self, at: usize, name: &str, config: Value) {
+        assert_eq!(self.configure(at, "CREATE", name, config), Value::Null);
+    }
+
+    #[track_caller]
+    pub(super) fn update(&mut self, at: usize, name: &str, config: Value) {
+        assert_eq!(self.configure(at, "UPDATE", name, config), Value::Null);
+    }
+
+    /// Publishes each word as a message.
+    #[track_caller]
+    pub(super) fn publish(&mut self, at: usize, subject: &str, words: &str) {
+        for word in words.split(' ') {
+            let answer = self.send(at, subject, "", word);
+            assert!(answer["seq"].as_u64() > Some(0), "{answer}");
+        }
+    }
+
+    pub(super) fn info(&mut self, at: usize, stream: &str) -> Value {
+        self.ask(at, &format!("STREAM.INFO.{stream}"), &json!({}))
+    }
+
+    /// Returns a figure of the only source or of the mirror.
+    pub(super) fn shown(&mut self, at: usize, stream: &str, key: &str) -> Value {
+        let info = self.info(at, stream);
+        info.get("mirror").unwrap_or(&info["sources"][0])[key].clone()
+    }
+
+    /// Returns the stored messages of a stream with their sequences.
+    pub(super) fn stored(&self, at: usize, stream: &str) -> Vec<(u64, crate::rows::Stored)> {
+        let home = &self.homes[at];
+        let id = home.keeper.catalog.stream_id(stream).unwrap();
+        let first = home.keeper.state(id).unwrap().first;
+        let rows = home.rows.range(id.key(Kind::Message, first, 0)..id.key(Kind::Message, u64::MAX, 0));
+        rows.map(|(key, value)| (key.a, crate::rows::Stored::decode(value).unwrap())).collect()
+    }
+
+    /// Returns the payloads of a stream, with spaces between them.
+    pub(super) fn words(&self, at: usize, stream: &str) -> String {
+        let words = self.stored(at, stream).into_iter().map(|(_, one)| String::from_utf8(one.payload.into()).unwrap());
+        words.collect::<Vec<_>>().join(" ")
+    }
+}
