@@ -67,7 +67,7 @@ struct Trace {
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let Args { subject, class, agent, common } = args;
-    let probe = Probe { subject, class: Some(class.as_str().to_owned()), agent: agent.clone(), targets: None };
+    let probe = Probe { subject, class: Some(class.as_str().to_owned()), agent: agent.clone(), ..Probe::default() };
     // Without a tenant, the command traces the message that 'glocal pub' would send.
     let prefer = if common.tenant.is_some() { Prefer::Socket } else { Prefer::Context };
     let (mut trace, is_local) = block_on(async {
@@ -99,7 +99,7 @@ async fn trace(way: &Way, tenant: Option<&str>, probe: Probe) -> anyhow::Result<
         first = at_publisher(&mut desk, &probe, first).await?;
     }
     let mut trace = follow(&mut desk, &probe, first).await;
-    if trace.steps.iter().any(|step| step.home.is_some() && !step.is_request)
+    if trace.steps.iter().any(|step| step.home.is_some() && step.site.is_none() && !step.is_request)
         && desk.tenant == mesh.client.whoami().tenant
     {
         trace.stream = stream_of(mesh, &probe.subject).await;
@@ -131,6 +131,7 @@ async fn at_publisher(desk: &mut Desk, probe: &Probe, nearest: Step) -> anyhow::
 async fn follow(desk: &mut Desk, probe: &Probe, first: Step) -> Trace {
     let mut asked = BTreeSet::from([first.node.clone()]);
     let mut next = next_brokers(&first);
+    let probe = Probe { has_site: first.site.is_some(), ..probe.clone() };
     let mut trace = Trace { steps: vec![first], ..Trace::default() };
     while !next.is_empty() {
         let round: Vec<_> = next.drain(..).filter(|(node, _)| asked.insert(node.clone())).collect();
@@ -211,8 +212,12 @@ fn step_lines(step: &Step, stream: Option<&str>) -> Vec<String> {
         lines.push(format!("delivers to {} of other tenants", counted(step.observer_count, "observer")));
     }
     let stream = stream.map_or_else(|| "a stream".to_owned(), |name| format!("the stream {name}"));
+    let (store, stream) = match &step.site {
+        Some(site) => (format!("the site {site}"), format!("{stream} of the site {site}")),
+        None => ("the home of the tenant's streams".to_owned(), stream),
+    };
     match &step.home {
-        Some(home) if step.is_request => lines.push(format!("the home of the tenant's streams, {home}, answers it")),
+        Some(home) if step.is_request => lines.push(format!("{store}, {home}, answers it")),
         Some(home) if *home == step.node => lines.push(format!("stores it in {stream}")),
         Some(home) => lines.push(format!("{stream} at {home} wants it")),
         None => {}

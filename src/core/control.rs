@@ -35,6 +35,8 @@ mod stream_subjects;
 mod subscriptions;
 mod tables;
 
+use deliver_subjects::Announcer;
+use homes::may_be_site;
 use mesh::{EdgeState, Mesh};
 use presence::{Moved, Presences};
 use routing::Routing;
@@ -169,6 +171,10 @@ impl Control {
         local_only: bool,
     ) -> Result<(), Deny> {
         let tenants = &self.mesh.tables.tenants;
+        let is_at_site =
+            || permit.tenant().is_some_and(|of| may_be_site(&self.mesh, of.key(), self.mesh.topology.own()));
+        // A site stores only the messages that enter there, so no other broker learns the subjects of its streams.
+        let local_only = local_only || (queue.as_ref().and_then(HomeGroup::of).is_some() && is_at_site());
         let sub = Subscription::new(Arc::clone(session), sid, &permit.object().0, queue, permit.rule().is_observer());
         let reach = Reach::new(permit.scope(), tenants, !local_only);
         let record = self.subscriptions.add(sub.tagged(tag), reach, tenants)?;
@@ -183,12 +189,13 @@ impl Control {
 
     /// Adds a subscription to one tenant's table and interest.
     fn reach(&mut self, tenant: TenantKey, record: &SubRecord) {
-        let tables = &mut self.mesh.tables;
         if record.sub.queue() == Some(push_group()) {
-            tables.announce_deliver_subject(tenant, record.sub.raw());
-        } else if let Some(table) = tables.change(tenant) {
+            let own = Announcer::of(&self.mesh, tenant, self.mesh.topology.own());
+            self.mesh.tables.announce_deliver_subject(tenant, record.sub.raw(), own);
+        } else if let Some(table) = self.mesh.tables.change(tenant) {
             table.add_local(record.sub.raw(), Arc::clone(&record.sub));
         }
+        let tables = &mut self.mesh.tables;
         if record.sub.may_listen()
             && let Some(of) = tables.tenants.by_key(tenant)
         {
@@ -250,7 +257,7 @@ impl Control {
     fn stop_reaching(&mut self, tenant: TenantKey, record: &SubRecord) {
         let tables = &mut self.mesh.tables;
         if record.sub.queue() == Some(push_group()) {
-            tables.deliver_subjects.withdraw(tenant, record.sub.raw());
+            tables.deliver_subjects.withdraw(tenant, record.sub.raw(), self.mesh.topology.own());
         } else if let Some(table) = tables.change(tenant) {
             table.remove_local(record.sub.raw(), record.sub.session().id(), record.sub.sid());
         }

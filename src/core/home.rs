@@ -2,6 +2,8 @@
 //!
 //! The bundle names the home, so requests for it need no subscription, and no subscription attracts them. Only the subjects of
 //! streams are interest. It has a reserved queue group, and counts only if it comes from the bundle's home.
+//!
+//! A [site](crate::site) uses the same groups. It never announces its subjects, so it stores only the messages that enter there.
 
 use std::sync::LazyLock;
 
@@ -67,6 +69,12 @@ pub const fn window_bytes(bytes: u64) -> u64 {
 pub fn is_for_home(name: &str) -> bool {
     let Some(rest) = name.strip_prefix(STREAMS_PREFIX) else { return false };
     ["API.", "ACK.", "FC."].iter().any(|of| rest.starts_with(of)) || Addressed::parse(name).is_some()
+}
+
+/// Returns true if a store answers the messages of a name, and does not keep them.
+#[must_use]
+pub fn is_request(name: &str) -> bool {
+    is_for_home(name) && !Addressed::parse(name).is_some_and(|addressed| addressed.is_publish())
 }
 
 /// Returns true if only a session's broker may write a name. A client that gave itself credit or a window could fill its session,

@@ -71,8 +71,8 @@ impl Table {
         &self.unsynced
     }
 
-    /// Returns true if this broker is the tenant's home, and has not read the subjects of its stored streams yet. The home then
-    /// gets every message that a stream could store.
+    /// Returns true if this broker is a store of the tenant, and has not read the subjects of its streams yet. A home then gets
+    /// every message that a stream could store. At a site, their publishers wait.
     pub const fn is_unopened(&self) -> bool {
         self.is_unopened
     }

@@ -1,24 +1,44 @@
 //! Deliver subjects of push consumers, and the subscriptions on this broker to exactly these subjects.
 //!
-//! A home announces its deliver subjects as interest of a reserved queue group. They attract no messages, so they are in no table.
-//! When a subject and a subscription meet, in either order, the session gets a [listener](crate::queue::listeners).
+//! A store announces its deliver subjects as interest of a reserved queue group. They attract no messages, so they are in no table.
+//! When a subject and a subscription meet, in either order, the session gets a [listener](crate::queue::listeners) for
+//! that store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::homes::may_be_site;
+use super::mesh::Mesh;
 use crate::count::Drop;
 use crate::keys::TenantKey;
 use crate::limits::SUBJECT_LISTENERS_MAX;
+use crate::mesh::routes::BrokerIndex;
 use crate::name::{Class, RawFilter};
 use crate::queue::listeners::Listener;
 use crate::queue::session::Subscription;
 use crate::table::Table;
 use crate::tenant::Tenant;
 
-#[derive(Debug, Default)]
+/// Broker that announces a deliver subject.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Announcer {
+    broker: BrokerIndex,
+    /// See [`Listener::site`].
+    site: Option<BrokerIndex>,
+}
+
+impl Announcer {
+    pub(super) fn of(mesh: &Mesh, tenant: TenantKey, broker: BrokerIndex) -> Self {
+        Self { broker, site: may_be_site(mesh, tenant, broker).then_some(broker) }
+    }
+}
+
+/// Deliver subject of one store.
+#[derive(Debug)]
 struct Subject {
-    /// Number of lists that have the subject. A list that is sent again has it twice for a while.
-    announcements: usize,
+    site: Option<BrokerIndex>,
+    /// Broker of each list that has the subject. A list that is sent again has it twice for a while.
+    announcements: Vec<BrokerIndex>,
     /// Subscriptions that listen, by session and number.
     subs: BTreeMap<(u64, u32), Arc<Subscription>>,
 }
@@ -30,64 +50,72 @@ impl Subject {
         }
         let session = sub.session();
         self.subs.insert((session.id(), sub.sid()), Arc::clone(sub));
-        session.open_pulls(tenant.memory()).lock().listeners.add(listener(sub));
+        session.open_pulls(tenant.memory()).lock().listeners.add(self.listener(sub));
         session.retry();
     }
-}
 
-fn listener(sub: &Subscription) -> Listener {
-    Listener { subject: sub.raw().clone(), group: sub.queue().cloned() }
-}
+    fn listener(&self, sub: &Subscription) -> Listener {
+        Listener { subject: sub.raw().clone(), group: sub.queue().cloned(), site: self.site }
+    }
 
-fn release(sub: &Subscription) {
-    if let Some(pulls) = sub.session().pulls() {
-        pulls.lock().listeners.remove(listener(sub));
-        sub.session().retry();
+    fn release(&self, sub: &Subscription) {
+        if let Some(pulls) = sub.session().pulls() {
+            pulls.lock().listeners.remove(self.listener(sub));
+            sub.session().retry();
+        }
     }
 }
 
-/// Deliver subjects of all tenants.
+/// Deliver subjects of all tenants. Several stores may have the same one.
 #[derive(Debug, Default)]
-pub(super) struct DeliverSubjects(BTreeMap<(TenantKey, RawFilter), Subject>);
+pub(super) struct DeliverSubjects(BTreeMap<(TenantKey, RawFilter), Vec<Subject>>);
 
 impl DeliverSubjects {
     /// Adds an announcement of a subject. `table` is the tenant's newest one.
-    pub(super) fn announce(&mut self, tenant: &Tenant, table: &Table, filter: &RawFilter) {
-        let subject = self.0.entry((tenant.key(), filter.clone())).or_default();
-        subject.announcements += 1;
-        if subject.announcements > 1 {
-            return;
+    pub(super) fn announce(&mut self, tenant: &Tenant, table: &Table, filter: &RawFilter, by: Announcer) {
+        let stores = self.0.entry((tenant.key(), filter.clone())).or_insert_with(|| Vec::with_capacity(1));
+        if let Some(subject) = stores.iter_mut().find(|subject| subject.site == by.site) {
+            return subject.announcements.push(by.broker);
         }
+        let mut subject = Subject { site: by.site, announcements: vec![by.broker], subs: BTreeMap::new() };
         // One more than the maximum is counted as dropped.
         for sub in table.exact_subscriptions(filter).take(SUBJECT_LISTENERS_MAX + 1).filter(|sub| sub.may_listen()) {
             subject.add(tenant, sub);
         }
+        stores.push(subject);
     }
 
-    /// Removes an announcement of a subject. The last one ends its listeners.
-    pub(super) fn withdraw(&mut self, tenant: TenantKey, filter: &RawFilter) {
+    /// Removes a broker's announcement of a subject. The last one of a store ends its listeners.
+    pub(super) fn withdraw(&mut self, tenant: TenantKey, filter: &RawFilter, broker: BrokerIndex) {
         let key = (tenant, filter.clone());
-        let Some(subject) = self.0.get_mut(&key) else { return };
-        subject.announcements -= 1;
-        if subject.announcements == 0 {
-            subject.subs.values().for_each(|sub| release(sub));
+        let Some(stores) = self.0.get_mut(&key) else { return };
+        for subject in stores.iter_mut() {
+            if let Some(at) = subject.announcements.iter().position(|by| *by == broker) {
+                subject.announcements.swap_remove(at);
+                break;
+            }
+        }
+        for ended in stores.extract_if(.., |subject| subject.announcements.is_empty()) {
+            ended.subs.values().for_each(|sub| ended.release(sub));
+        }
+        if stores.is_empty() {
             self.0.remove(&key);
         }
     }
 
     /// Notes a new subscription that [may listen](Subscription::may_listen).
     pub(super) fn subscribe(&mut self, tenant: &Tenant, sub: &Arc<Subscription>) {
-        if let Some(subject) = self.0.get_mut(&(tenant.key(), sub.raw().clone())) {
+        for subject in self.0.get_mut(&(tenant.key(), sub.raw().clone())).into_iter().flatten() {
             subject.add(tenant, sub);
         }
     }
 
     /// Notes the end of such a subscription.
     pub(super) fn unsubscribe(&mut self, tenant: TenantKey, sub: &Subscription) {
-        if let Some(subject) = self.0.get_mut(&(tenant, sub.raw().clone()))
-            && subject.subs.remove(&(sub.session().id(), sub.sid())).is_some()
-        {
-            release(sub);
+        for subject in self.0.get_mut(&(tenant, sub.raw().clone())).into_iter().flatten() {
+            if subject.subs.remove(&(sub.session().id(), sub.sid())).is_some() {
+                subject.release(sub);
+            }
         }
     }
 

@@ -14,6 +14,22 @@ pub(super) fn remote_homes(mesh: &Mesh, tenant: TenantKey) -> Vec<BrokerIndex> {
     brokers.filter(|broker| *broker != mesh.topology.own()).collect()
 }
 
+/// Returns the brokers of a tenant's sites, without this one.
+pub(super) fn remote_sites(mesh: &Mesh, tenant: TenantKey) -> Vec<BrokerIndex> {
+    let Some(tenant) = mesh.tables.tenants.by_key(tenant) else { return Vec::new() };
+    let section = tenant.section();
+    let brokers = section.sites().iter().filter_map(|site| mesh.topology.brokers().index(site.broker()?));
+    brokers.filter(|broker| *broker != mesh.topology.own()).collect()
+}
+
+/// Returns true if the tenant has sites, and a broker does not belong to its home. A new site may announce a deliver subject before
+/// its name is known here, so the list of sites does not decide.
+pub(super) fn may_be_site(mesh: &Mesh, tenant: TenantKey, broker: BrokerIndex) -> bool {
+    let Some(section) = mesh.tables.tenants.by_key(tenant).map(|tenant| tenant.section()) else { return false };
+    let Some(terms) = section.streams.as_ref().filter(|_| !section.sites().is_empty()) else { return false };
+    mesh.topology.brokers().name(broker).is_some_and(|name| !terms.home.contains(name))
+}
+
 /// Returns the seat of a tenant's home by the newest routes.
 pub(super) fn seat(mesh: &Mesh, tenant: TenantKey) -> Option<Seat> {
     let section = mesh.tables.tenants.by_key(tenant)?.section();

@@ -3,8 +3,8 @@
 //! The view of a tenant is complete if all neighbours have sent their known presence, and every reachable origin has sent its
 //! list. An origin with an incomplete list here receives all messages and filters them itself.
 //!
-//! A broker without a publisher follows the tenant's home alone, while a subscription may listen to a push consumer. So it learns
-//! the deliver subjects.
+//! A broker without a publisher follows only the tenant's home and sites, while a subscription may listen to a push consumer. So it
+//! learns the deliver subjects.
 //!
 //! It also follows the home after each of its presence records ([`survey`]), and keeps the lists of brokers that are cut off.
 //!
@@ -15,7 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::RecordError;
-use super::homes::{awaits_takeover, is_cut_from_home, remote_homes, seat};
+use super::deliver_subjects::Announcer;
+use super::homes::{awaits_takeover, is_cut_from_home, remote_homes, remote_sites, seat};
 use super::mesh::Mesh;
 use super::presence::{Moved, Presences};
 use super::stream_subjects::StreamSubjects;
@@ -74,7 +75,7 @@ struct TenantInterest {
 impl TenantInterest {
     /// Returns true if a subscription here may listen to a push consumer on another broker.
     fn needs_home(&self, mesh: &Mesh, tenant: TenantKey) -> bool {
-        self.candidates > 0 && !remote_homes(mesh, tenant).is_empty()
+        self.candidates > 0 && !(remote_homes(mesh, tenant).is_empty() && remote_sites(mesh, tenant).is_empty())
     }
 
     /// Returns the tenant's next deadline.
@@ -301,7 +302,12 @@ impl Interests {
     pub(super) fn add_candidate(&mut self, mesh: &mut Mesh, presences: &Presences, tenant: TenantKey) {
         let state = self.tenants.entry(tenant).or_default();
         state.candidates += 1;
-        if state.candidates == 1 && state.following.is_none() && state.needs_home(mesh, tenant) {
+        if state.candidates > 1 {
+            return;
+        }
+        // A broker that follows the home for its subjects does not follow the sites yet.
+        let lacks_sites = |following: &Following| !following.is_whole && !remote_sites(mesh, tenant).is_empty();
+        if state.following.as_ref().is_none_or(lacks_sites) && state.needs_home(mesh, tenant) {
             self.refresh(mesh, presences, tenant);
         }
     }
@@ -389,7 +395,8 @@ impl Interests {
         let is_complete = followed.pulled.is_complete();
         let Taken { changes, list: number, answer, overfull, .. } = taken;
         let changes_streams = changes.iter().any(Change::is_of_home);
-        mesh.tables.change_remote(ListId { tenant, origin, number }, changes);
+        let by = Announcer::of(mesh, tenant, origin);
+        mesh.tables.change_remote(ListId { tenant, origin, number }, by, changes);
         followed.replace_ended(&mut mesh.tables, tenant, origin);
         self.visits.wake(tenant, Time::IMMEDIATELY);
         if overfull {
@@ -413,16 +420,18 @@ impl Interests {
         let homes = remote_homes(mesh, tenant);
         let seat = seat(mesh, tenant);
         // A home without streams is not present, so its tenant's subscribers cost it nothing.
-        let present_homes: BTreeSet<_> =
-            homes.iter().copied().filter(|home| unsynced.binary_search(home).is_ok()).collect();
+        let may_listen = self.tenants.get(&tenant).is_some_and(|state| state.candidates > 0);
+        let sites = if may_listen { remote_sites(mesh, tenant) } else { Vec::new() };
+        let present_stores: BTreeSet<_> =
+            homes.iter().copied().chain(sites).filter(|store| unsynced.binary_search(store).is_ok()).collect();
         if let Some(state) =
-            self.tenants.get_mut(&tenant).filter(|state| state.candidates > 0 && !present_homes.is_empty())
+            self.tenants.get_mut(&tenant).filter(|state| state.candidates > 0 && !present_stores.is_empty())
         {
             state.following.get_or_insert_with(|| Following::of_home(mesh.now));
         }
         if let Some(following) = self.tenants.get_mut(&tenant).and_then(|state| state.following.as_mut()) {
             let routes = mesh.tables.routes(tenant);
-            let absent_homes = homes.iter().copied().filter(|home| !present_homes.contains(home));
+            let absent_homes = homes.iter().copied().filter(|home| !present_stores.contains(home));
             let absent_homes: Vec<_> = absent_homes.filter(|home| routes.hop(*home).is_some()).collect();
             following.follow_seat(seat);
             let present: BTreeSet<BrokerIndex> = if following.is_whole {
@@ -435,7 +444,7 @@ impl Interests {
                     |origin: &BrokerIndex| routes.is_remembered(*origin) && unsynced.binary_search(origin).is_ok();
                 let kept = following.origins.keys().copied().filter(is_kept);
                 let surveyed = absent_homes.into_iter().filter(|_| self.stream_subjects.is_doubted(tenant));
-                present_homes.into_iter().chain(kept).chain(surveyed).collect()
+                present_stores.into_iter().chain(kept).chain(surveyed).collect()
             };
             following.origins.retain(|origin, followed| {
                 let stays = present.contains(origin);

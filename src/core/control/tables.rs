@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::deliver_subjects::DeliverSubjects;
+use super::deliver_subjects::{Announcer, DeliverSubjects};
 use crate::count::Drop;
 use crate::keys::TenantKey;
 use crate::limits::VOID_REMOVED_MAX;
@@ -119,19 +119,19 @@ impl Tables {
     }
 
     /// Adds an announcement of a deliver subject.
-    pub(super) fn announce_deliver_subject(&mut self, key: TenantKey, subject: &RawFilter) {
+    pub(super) fn announce_deliver_subject(&mut self, key: TenantKey, subject: &RawFilter, by: Announcer) {
         let Some(tenant) = self.tenants.by_key(key) else { return };
         let published = tenant.table();
-        self.deliver_subjects.announce(tenant, self.pending.get(&key).unwrap_or(&published), subject);
+        self.deliver_subjects.announce(tenant, self.pending.get(&key).unwrap_or(&published), subject, by);
     }
 
     /// Changes a list of interest of another broker.
-    pub(super) fn change_remote(&mut self, list: ListId, mut changes: Vec<Change>) {
+    pub(super) fn change_remote(&mut self, list: ListId, by: Announcer, mut changes: Vec<Change>) {
         for Change { add, interest, .. } in changes.extract_if(.., |change| change.interest.is_deliver_subject()) {
             if add {
-                self.announce_deliver_subject(list.tenant, &interest.filter);
+                self.announce_deliver_subject(list.tenant, &interest.filter, by);
             } else {
-                self.deliver_subjects.withdraw(list.tenant, &interest.filter);
+                self.deliver_subjects.withdraw(list.tenant, &interest.filter, list.origin);
             }
         }
         if changes.is_empty() {
@@ -168,7 +168,7 @@ impl Tables {
         let Some((id, mut list)) = self.void.pop_front() else { return };
         for (interest, members) in std::iter::from_fn(|| list.pop()).take(VOID_REMOVED_MAX) {
             if interest.is_deliver_subject() {
-                self.deliver_subjects.withdraw(id.tenant, &interest.filter);
+                self.deliver_subjects.withdraw(id.tenant, &interest.filter, id.origin);
                 continue;
             }
             let Some(table) = self.change_unseen(id.tenant) else { return };

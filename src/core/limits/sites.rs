@@ -42,3 +42,5 @@ pub const COPY_PAUSE_MS_MIN: u64 = 250;
 pub const COPY_ROOM_MS: u64 = 200;
 /// Time between two requests of a full copy, in milliseconds. They keep its lag true, and each costs the link one window.
 pub const COPY_FULL_MS: u64 = 30_000;
+/// Interval at which a publisher looks whether its site has read the subjects of its streams, in milliseconds.
+pub const SITE_OPENING_RETRY_MS: u64 = 10;

@@ -352,3 +352,53 @@ fn rules_give_all_names_of_a_filter_a_part_or_nothing() {
         assert_eq!(acme.extent(&alice, true, &filter(text)), All, "{text}");
     }
 }
+
+#[test]
+fn rules_hold_at_every_site_and_can_keep_an_agent_from_one() {
+    let policy = policy_with(|acme| {
+        let rule = |deny, names| AgentRule { region: None, agent: None, deny, write: true, filter: filter(names) };
+        let allowed = ["$JS.API.STREAM.>", "$KV.b.>", "$JS.ACK.plant.>", "$JS.south.API.INFO"];
+        let denied = ["$JS.API.STREAM.DELETE.*", "$JS.north.>", "$JS.ACK.south.>"];
+        acme.rules =
+            allowed.map(|names| rule(false, names)).into_iter().chain(denied.map(|names| rule(true, names))).collect();
+    });
+    let alice = principal("acme", "r", "alice", Role::Tenant);
+    let acme = policy.tenants().by_id("acme").unwrap();
+    for (name, expected) in [
+        ("$JS.south.API.STREAM.INFO.S", Ok(())),
+        ("$JS.south.API.$KV.b.k", Ok(())),
+        ("$JS.ACK.south._.plant.C.1.1.1.1.0", Ok(())),
+        ("$JS.ACK.plant._.other.C.1.1.1.1.0", Err(Deny::NotInAllowList)),
+        ("$JS.south.API.$KV.other.k", Err(Deny::NotInAllowList)),
+        ("$JS.south.API.INFO", Err(Deny::NotInAllowList)),
+        ("$JS.south.API.STREAM.DELETE.S", Err(Deny::DenyList)),
+        ("$JS.home.API.STREAM.DELETE.S", Err(Deny::DenyList)),
+        ("$JS.north.API.STREAM.INFO.S", Err(Deny::DenyList)),
+    ] {
+        assert_eq!(write(&policy, &alice, name).map(drop), expected, "{name}");
+        assert_eq!(policy.check_reply(&alice, acme, &Rule::Own, Class::Live, name.as_bytes()), expected, "{name}");
+    }
+}
+
+#[test]
+fn no_client_reads_the_names_of_a_site_or_writes_those_of_copies() {
+    let policy = policy_with(|acme| acme.grants.push(grant("all", "beta", "any", ">")));
+    let acme = policy.tenants().by_id("acme").unwrap();
+    for role in [Role::Tenant, Role::Superuser, Role::Unchecked] {
+        let alice = principal("acme", "r", "alice", role);
+        for names in ["$JS.plant.API.>", "$JS.plant.API.$KV.b.k", "$JS.plant.FC.>"] {
+            assert_eq!(read(&policy, &alice, names), Err(Deny::HomeOnly), "{names}");
+        }
+        for name in ["$JS.plant.FC.CREDIT", "$JS.plant.API.GLOCAL.ASK.r.n"] {
+            assert_eq!(write(&policy, &alice, name), Err(Deny::HomeOnly), "{name}");
+        }
+        for name in ["$JS.plant.API.GLOCAL.COPY.S", "$JS.API.GLOCAL.COPY.S", "$JS.FC.COPY.1"] {
+            assert_eq!(write(&policy, &alice, name), Err(Deny::HomeOnly), "{name}");
+            assert_eq!(policy.check_reply(&alice, acme, &Rule::Own, Class::Live, name.as_bytes()), Err(Deny::HomeOnly));
+        }
+    }
+    let guest = principal("beta", "r", "bob", Role::Tenant);
+    for name in ["T.acme.live.$JS.plant.API.INFO", "T.acme.live.$JS.plant.API.$KV.b.k"] {
+        assert_eq!(write(&policy, &guest, name), Err(Deny::CrossTenant), "{name}");
+    }
+}

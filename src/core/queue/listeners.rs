@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::mesh::routes::BrokerIndex;
 use crate::name::{QueueGroup, RawFilter};
 
 /// Subscriptions of a session with one deliver subject and queue group. The home sees them as one listener.
@@ -13,6 +14,8 @@ pub struct Listener {
     pub subject: RawFilter,
     /// Queue group.
     pub group: Option<QueueGroup>,
+    /// Broker of the site that has the consumer; `None` for the home.
+    pub site: Option<BrokerIndex>,
 }
 
 /// Message for the home about a listener.

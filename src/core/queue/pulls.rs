@@ -5,11 +5,13 @@
 //!
 //! The numbers may be too high, and then a client pulls once too often. If they were too low, it would wait for ever.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::limits::{CREDIT_BYTES_MAX, PULL_RESERVED_BYTES, SESSION_INBOXES_MAX};
+use crate::mesh::routes::BrokerIndex;
+use crate::name::SiteName;
 use crate::queue::listeners::SessionListeners;
 use crate::quota::memory::{Account, Reserved};
 use crate::time::Time;
@@ -55,6 +57,8 @@ pub struct Single {
 pub struct Expected {
     /// `<stream>.<consumer>` of the latest pull.
     pub consumer: Arc<str>,
+    /// Site of the latest pull; `None` for the home.
+    pub site: Option<SiteName>,
     /// Rest of all pulls.
     pub rest: Amount,
     /// Time by which the home must have ended all pulls, unless one has no expiry.
@@ -82,6 +86,8 @@ pub struct SessionPulls {
     memory_bytes: usize,
     /// Size of the deliveries that have arrived and are not credited.
     owed_bytes: u64,
+    /// Parts of `owed_bytes` in the order of their arrival, each with the broker that has sent it.
+    owed_to: VecDeque<(BrokerIndex, u64)>,
     /// Smallest credit that is worth a message.
     step_bytes: u64,
     /// True if the home has given pulls up since the last call of [`Self::take_given_up`].
@@ -99,6 +105,7 @@ impl SessionPulls {
             memory: Reserved::new(account),
             memory_bytes: 0,
             owed_bytes: 0,
+            owed_to: VecDeque::new(),
             step_bytes: CREDIT_BYTES_MAX,
             has_given_up: false,
             turn: 0,
@@ -114,6 +121,10 @@ impl SessionPulls {
             expected.overdue_at = expected.overdue_at.zip(pull.overdue_at).map(|(old, new)| old.max(new));
             expected.consumer = pull.consumer;
             expected.single = pull.single;
+            if expected.site != pull.site {
+                expected.site = pull.site;
+                expected.era = pull.era;
+            }
             return;
         }
         let memory_bytes = self.memory_bytes + PULL_RESERVED_BYTES + inbox.len();
@@ -134,9 +145,14 @@ impl SessionPulls {
         self.turn
     }
 
-    /// Notes a message of `bytes` bytes for an inbox.
-    pub fn served(&mut self, inbox: &str, bytes: u64) {
-        self.owed_bytes += crate::home::window_bytes(bytes);
+    /// Notes a message of `bytes` bytes for an inbox, from the store at the broker `from`.
+    pub fn served(&mut self, inbox: &str, from: BrokerIndex, bytes: u64) {
+        let window_bytes = crate::home::window_bytes(bytes);
+        self.owed_bytes += window_bytes;
+        match self.owed_to.back_mut() {
+            Some((broker, owed)) if *broker == from => *owed += window_bytes,
+            _ => self.owed_to.push_back((from, window_bytes)),
+        }
         if let Some(entry) = self.inboxes.get_mut(inbox) {
             entry.expected.single = None;
         }
@@ -194,9 +210,22 @@ impl SessionPulls {
         Some(self.owed_bytes.saturating_sub(queued_bytes)).filter(|bytes| *bytes >= self.step_bytes)
     }
 
-    /// Notes that credit is given.
-    pub const fn credited(&mut self, bytes: u64) {
+    /// Notes that credit is given. Returns the share of each broker: the oldest deliveries are those that have left the lane.
+    pub fn credited(&mut self, mut bytes: u64) -> BTreeMap<BrokerIndex, u64> {
         self.owed_bytes = self.owed_bytes.saturating_sub(bytes);
+        let mut shares = BTreeMap::new();
+        while bytes > 0
+            && let Some((broker, owed)) = self.owed_to.front_mut()
+        {
+            let part = bytes.min(*owed);
+            *shares.entry(*broker).or_default() += part;
+            bytes -= part;
+            *owed -= part;
+            if *owed == 0 {
+                self.owed_to.pop_front();
+            }
+        }
+        shares
     }
 }
 
@@ -213,7 +242,7 @@ mod tests {
 
     fn pull(messages: u64, bytes: Option<u64>) -> Expected {
         let rest = Amount { messages, bytes };
-        Expected { consumer: "S.C".into(), rest, overdue_at: None, era: Some(0), single: None }
+        Expected { consumer: "S.C".into(), site: None, rest, overdue_at: None, era: Some(0), single: None }
     }
 
     #[test]
@@ -221,7 +250,7 @@ mod tests {
         let (mut pulls, pool) = empty();
         pulls.add("a", pull(10, Some(1000)), 1 << 20);
         pulls.add("a", pull(5, Some(500)), 1 << 20);
-        pulls.served("a", 100);
+        pulls.served("a", BrokerIndex(0), 100);
         assert_eq!(pulls.rest("a"), Amount { messages: 14, bytes: Some(1400) });
         pulls.ended("a", None);
         assert_eq!(pulls.rest("a"), Amount { messages: 9, bytes: Some(900) });
@@ -244,11 +273,23 @@ mod tests {
     fn only_bytes_that_have_left_the_lane_are_credited() {
         let (mut pulls, _pool) = empty();
         pulls.add("a", pull(1, None), 40_000);
-        pulls.served("a", 30_000);
+        pulls.served("a", BrokerIndex(0), 30_000);
         let owed = crate::home::window_bytes(30_000);
         assert_eq!(pulls.credit(25_000), None);
         assert_eq!(pulls.credit(15_000), Some(owed - 15_000));
         pulls.credited(owed - 15_000);
         assert_eq!(pulls.credit(0), Some(15_000));
+    }
+
+    #[test]
+    fn each_store_gets_credit_for_its_own_deliveries_in_their_order() {
+        let (mut pulls, _pool) = empty();
+        let [home, site] = [0, 1].map(BrokerIndex);
+        for from in [home, site, home, home] {
+            pulls.served("a", from, 1000);
+        }
+        let one = crate::home::window_bytes(1000);
+        assert_eq!(pulls.credited(one + 5), BTreeMap::from([(home, one), (site, 5)]));
+        assert_eq!(pulls.credited(9 * one), BTreeMap::from([(home, 2 * one), (site, one - 5)]));
     }
 }

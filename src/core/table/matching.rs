@@ -96,6 +96,8 @@ pub struct Match {
     pub observers: Vec<BrokerIndex>,
     /// Brokers that want the name if they are the tenant's home. `None` is this broker.
     pub homes: Vec<(Option<BrokerIndex>, HomeGroup)>,
+    /// True if this broker has not read the subjects of its streams yet, so that [`Self::homes`] has it for every name.
+    pub is_unopened: bool,
     /// True if a stream at another broker has stored the name, as far as this broker remembers.
     pub is_stored_far: bool,
     /// Knowledge about the streams at another broker.
@@ -125,6 +127,14 @@ impl Match {
     #[must_use]
     pub fn may_be_stored_far(&self) -> bool {
         self.far_streams == FarStreams::Unknown && !self.routes.cuts().is_empty()
+    }
+
+    /// Removes the unreachable brokers that are only presumed to want the name.
+    pub fn forget_presumed(&mut self) {
+        if let Some(unreached) = &mut self.unreached {
+            unreached.copies -= std::mem::take(&mut unreached.presumed).len();
+        }
+        self.unreached.take_if(|unreached| unreached.copies == 0);
     }
 
     /// Returns the approximate number of entries in all lists.
@@ -462,6 +472,7 @@ impl<'t> Search<'t> {
             observers,
             far_responders: !responding.is_empty(),
             in_sync: table.in_sync,
+            is_unopened: table.is_unopened(),
             far_streams: table.far_streams,
             ..matched
         }
@@ -480,6 +491,7 @@ impl Match {
             unreached: None,
             observers: Vec::new(),
             homes: Vec::new(),
+            is_unopened: false,
             is_stored_far: false,
             far_streams: FarStreams::Unknown,
             responders: false,

@@ -6,6 +6,8 @@
 //! An answer goes to the session that sent the request, and to no other subscriber of the reply subject. So no agent can read
 //! the messages that another one pulls, or make the home write to others for it.
 //!
+//! A tenant's [sites](site) get their messages in the same way.
+//!
 //! An [inquiry](glocal_core::inquiry) and its answer travel in the same way, to and from the broker that its name has.
 
 use std::sync::Arc;
@@ -20,6 +22,7 @@ use glocal_core::name::{ADVISORY_TOKEN, Class, RawName};
 use glocal_core::queue::pulls::SessionPulls;
 use glocal_core::queue::session::{SessionHandle, Subscription};
 use glocal_core::seat::Seat;
+use glocal_core::site::Addressed;
 use glocal_core::table::{FarStreams, Match, Withholding};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
@@ -33,8 +36,10 @@ use crate::shared::Shared;
 use crate::shared::home_queues::token;
 
 pub(crate) mod pull;
+mod site;
 
 use pull::{Status, timeout};
+pub(crate) use site::enqueue;
 
 /// Copy for the home, which the messages of one name need.
 #[derive(Clone, Copy, Debug)]
@@ -46,11 +51,25 @@ pub(crate) struct HomeCopy {
     pub(crate) is_away: bool,
     /// True if the home is cut off, and the subjects of its streams are not known here.
     pub(crate) is_presumed: bool,
+    pub(crate) taker: Taker,
+}
+
+/// Store that gets a copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Taker {
+    /// The home, or the broker of an inquiry.
+    Home,
+    /// The site that the name addresses.
+    NamedSite,
+    /// The site at which the message enters.
+    OwnSite,
+    /// Not known before the site at which the message enters has read the subjects of its streams. The publisher must wait.
+    Undecided,
 }
 
 impl HomeCopy {
     const fn new(broker: BrokerIndex, group: HomeGroup, class: Class) -> Self {
-        Self { broker, group, class, is_away: false, is_presumed: false }
+        Self { broker, group, class, is_away: false, is_presumed: false, taker: Taker::Home }
     }
 
     /// Returns true if an edge that is down separates this broker from the tenant's home.
@@ -60,9 +79,17 @@ impl HomeCopy {
         seat.is_some_and(|seat| routes.cuts().edge(seat.broker).is_some())
     }
 
-    /// Returns the copy for a name with the subscribers `found`, or `None` if the home does not want the name.
+    /// Returns the copy for a name that is published at this broker and has the subscribers `found`. Returns `None` if no store
+    /// wants the name.
     #[inline]
     pub(crate) fn of(shared: &Shared, tenant: &Tenant, name: RawName<'_>, found: &Match) -> Option<Self> {
+        let own = if found.homes.is_empty() { None } else { Self::for_own_site(shared, tenant, name, found) };
+        own.or_else(|| Self::from_anywhere(shared, tenant, name, found))
+    }
+
+    /// Returns the copy for a message that no site stores because it has entered there.
+    #[inline]
+    pub(crate) fn from_anywhere(shared: &Shared, tenant: &Tenant, name: RawName<'_>, found: &Match) -> Option<Self> {
         let is_request = is_for_home(name.as_str());
         // A table is never in sync while a broker could refuse for a vacant seat.
         let is_unwanted = found.homes.is_empty() && found.in_sync && !found.is_stored_far && !found.may_be_stored_far();
@@ -74,6 +101,9 @@ impl HomeCopy {
             return Some(Self::new(broker, HomeGroup::Serves, Class::Ctrl));
         }
         let section = tenant.section();
+        if let Some(addressed) = Addressed::parse(name.as_str()) {
+            return Self::for_named_store(shared, &section, addressed, &found.routes);
+        }
         let home = &section.streams.as_ref()?.home;
         let seat = Seat::find(home, &shared.brokers(), &found.routes)?;
         let broker = seat.broker;
@@ -129,7 +159,7 @@ fn class_for_refusal(shared: &Shared, message: &Message<'_>, found: &Match) -> O
     (is_for_streams && !is_active && cell.contains(&shared.node)).then(|| message.destination.class())
 }
 
-/// Queues a message that another broker has sent to `group`. Returns false if this broker is not the home, or does not want it.
+/// Queues a message that another broker has sent to `group`. Returns false if this broker is not its store, or does not want it.
 ///
 /// # Errors
 /// [`Full`].
@@ -140,7 +170,7 @@ pub(crate) fn accept(
     group: HomeGroup,
     now: Time,
 ) -> Result<bool, Full> {
-    let wanted = HomeCopy::of(shared, message.tenant, message.destination.raw(), found);
+    let wanted = HomeCopy::from_anywhere(shared, message.tenant, message.destination.raw(), found);
     let class = wanted.filter(|copy| copy.broker == shared.own && copy.group <= group).map(|copy| copy.class);
     if is_inquiry(message.destination.raw().as_str()) {
         return Ok(class.is_some() && shared.inquiries.push(message));
@@ -150,7 +180,7 @@ pub(crate) fn accept(
         // Its origin has begun a new incarnation. The message may be stored already, and only its publisher can repeat it safely.
         message.tenant.counters().class(class).dropped(DropReason::Repeat, 1);
     } else {
-        shared.reliable.home.push(message, None, now)?;
+        enqueue(shared, message, None, now)?;
     }
     Ok(true)
 }
@@ -224,7 +254,7 @@ fn count_answer(session: &SessionHandle, message: &Message<'_>) {
     let inbox = message.destination.raw().as_str();
     if let Some(subject) = message.shown.filter(|subject| !subject.is_empty()) {
         let bytes = subject.len() + message.reply.len() + message.headers.len() + message.payload.len();
-        pulls.lock().served(inbox, bytes as u64);
+        pulls.lock().served(inbox, message.sender.origin(), bytes as u64);
         message.tenant.ingress().note_delivery();
     } else if let Some(Status::Ended(unfilled)) = Status::parse(message.headers) {
         pulls.lock().ended(inbox, unfilled);

@@ -26,7 +26,7 @@ use glocal_core::table::Match;
 use glocal_core::time::Time;
 
 use crate::deliver::batch::Batch;
-use crate::deliver::home::HomeCopy;
+use crate::deliver::home::{HomeCopy, enqueue};
 use crate::deliver::local::Uncollected;
 use crate::deliver::unreached::Missed;
 use crate::message::{Full, Message, encoder};
@@ -255,7 +255,8 @@ fn tell_missed(
         return;
     }
     let missed = if is_granted {
-        Missed::under_grant(shared, message.tenant, &found.routes)
+        let is_stored = home.is_some_and(HomeCopy::is_for_own_site);
+        Missed::under_grant(shared, message.tenant, &found.routes).filter(|_| !is_stored)
     } else {
         // A home that cannot read its streams gets the requests, and answers with its reason.
         let home = home.filter(|home| home.group == HomeGroup::Serves || message.reply.is_empty());
@@ -305,7 +306,7 @@ fn publish_to_home(
 
     if home.broker == publisher.shared.own {
         if !is_inquiry(destination.raw().as_str()) {
-            publisher.shared.reliable.home.push(&copy, Some(publisher.session), now)?;
+            enqueue(publisher.shared, &copy, Some(publisher.session), now)?;
         } else if !publisher.shared.inquiries.push(&copy) {
             return Ok(());
         }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use glocal_core::access::bundle::{Bundle, Grant};
 use glocal_core::access::identity::{Principal, Role};
 use glocal_core::deny::Deny;
-use glocal_core::home::{HomeGroup, is_for_home};
+use glocal_core::home::{HomeGroup, is_request};
 use glocal_core::inquiry::is_inquiry;
 use glocal_core::limits::TRACE_LISTED_MAX;
 use glocal_core::mesh::routes::BrokerIndex;
@@ -21,6 +21,7 @@ use glocal_core::name::{Class, Destination, NodeId, RawName};
 use glocal_core::policy::{Rule, Write};
 use glocal_core::queue::session::Subscription;
 use glocal_core::seat::Seat;
+use glocal_core::site::home_form;
 use glocal_core::table::Match;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::{Time, UnixTime};
@@ -29,7 +30,7 @@ use serde::{Deserialize, Serialize};
 use super::reach::{Edges, cuts};
 use super::usage::{session_name, shown_filter};
 use super::{Asker, Rank, agent_name};
-use crate::deliver::home::HomeCopy;
+use crate::deliver::home::{HomeCopy, Taker};
 use crate::session::nats::USER_INFO;
 use crate::shared::Shared;
 
@@ -45,6 +46,8 @@ pub struct Probe {
     pub agent: Option<String>,
     /// Target brokers, if the message arrives over an edge. `None` if it is published at this broker.
     pub targets: Option<Vec<String>>,
+    /// True if the first step has a [`Step::site`], so that the home gets no copy.
+    pub has_site: bool,
 }
 
 /// Result at one broker.
@@ -67,8 +70,11 @@ pub struct Step {
     pub observer_count: usize,
     /// The first subscribers that the asker may know.
     pub subscribers: Vec<Subscriber>,
-    /// Home of the tenant, if it takes the message.
+    /// Broker of the tenant's home or site, if it takes the message.
     pub home: Option<String>,
+    /// Name of the site, if that broker is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
     /// True if the home answers the message, and stores nothing.
     pub is_request: bool,
     /// True if the probe names an agent that has no session here.
@@ -234,16 +240,9 @@ impl Tracer<'_> {
             Err(reason) => return Err(reason),
         }
 
-        step.is_request = is_for_home(name.as_str());
+        step.is_request = is_request(name.as_str());
         let found = self.tenant.table().find(class, name, &self.tenant.section());
-        let home = HomeCopy::of(self.shared, self.tenant, name, &found);
-        // The copy of an inquiry would tell whether a broker of any name exists.
-        let home = home.filter(|home| home.group == HomeGroup::Serves && !is_inquiry(name.as_str()));
-        let is_vacant = home.is_some() && self.is_vacant(&found);
-        if is_vacant {
-            step.stop("no-home", "no broker of the tenant's cell is active, so no stream can store it".to_owned());
-        }
-        let home = home.filter(|_| !is_vacant);
+        let home = self.store_copy(name, &found, probe, step);
         let is_origin = probe.targets.is_none();
         let mut targets = probe.targets.as_ref().map_or_else(|| self.targets(&found), |names| self.indexes(names));
         let is_for_here = targets.remove(&self.shared.own) || is_origin;
@@ -253,6 +252,7 @@ impl Tracer<'_> {
             self.list_withheld(&found, name, step);
             let home = home.filter(|home| is_origin || home.broker == self.shared.own);
             step.home = home.map(|home| self.name(home.broker));
+            step.site = home.and_then(|home| self.site_at(home.broker));
         }
         if is_origin {
             targets.extend(home.map(|home| home.broker).filter(|home| *home != self.shared.own));
@@ -277,6 +277,34 @@ impl Tracer<'_> {
             self.explain_no_match(class, name, step);
         }
         Ok(())
+    }
+
+    /// Returns the copy for a store, if one can take the message.
+    fn store_copy(&self, name: RawName<'_>, found: &Match, probe: &Probe, step: &mut Step) -> Option<HomeCopy> {
+        let copy = if probe.targets.is_none() {
+            HomeCopy::of(self.shared, self.tenant, name, found)?
+        } else {
+            let copy = HomeCopy::from_anywhere(self.shared, self.tenant, name, found);
+            copy.filter(|copy| !probe.has_site || copy.taker != Taker::Home)?
+        };
+        // The copy of an inquiry would tell whether a broker of any name exists.
+        if copy.group != HomeGroup::Serves || is_inquiry(name.as_str()) {
+            return None;
+        }
+        let obstacle = match copy.taker {
+            Taker::Undecided => "this site has not read its streams yet, so the publisher waits",
+            Taker::Home if self.is_vacant(found) => {
+                "no broker of the tenant's cell is active, so no stream can store it"
+            }
+            Taker::Home | Taker::NamedSite | Taker::OwnSite => return Some(copy),
+        };
+        step.stop("no-home", obstacle.to_owned());
+        None
+    }
+
+    fn site_at(&self, broker: BrokerIndex) -> Option<String> {
+        let brokers = self.shared.brokers();
+        self.tenant.section().store_at(brokers.name(broker)?)?.site.map(ToString::to_string)
     }
 
     /// Returns true if the tenant's home is a cell without an active broker.
@@ -363,7 +391,12 @@ impl Tracer<'_> {
     /// Returns the text of a refusal by the tenant's rules. Only administrators may read the rule itself.
     fn explain_rule(&self, reason: Deny, principal: &Principal, write: bool, name: RawName<'_>) -> String {
         let section = self.tenant.section();
-        match section.denying_rule(principal, write, name).filter(|_| self.asker.rank >= Rank::Administrator) {
+        let at_home = home_form(name.as_str());
+        let mut forms = RawName::parse(at_home.as_bytes()).into_iter().chain([name]);
+        match forms
+            .find_map(|name| section.denying_rule(principal, write, name))
+            .filter(|_| self.asker.rank >= Rank::Administrator)
+        {
             Some(rule) => format!("denied by the tenant's rule '{rule}'"),
             None => reason.template().to_owned(),
         }

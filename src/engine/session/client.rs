@@ -10,7 +10,9 @@ use bytes::BytesMut;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::home::{HomeGroup, push_group};
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{RELIABLE_WAIT_MS_MAX, TURN_REPLIES_BYTES_MAX, WORK_OPERATION, WORK_PUBLISH};
+use glocal_core::limits::{
+    RELIABLE_WAIT_MS_MAX, SITE_OPENING_RETRY_MS, TURN_REPLIES_BYTES_MAX, WORK_OPERATION, WORK_PUBLISH,
+};
 use glocal_core::name::{Class, QueueGroup};
 use glocal_core::policy::{Read, Rule};
 use glocal_core::queue::inbox::Inbox;
@@ -22,6 +24,7 @@ use glocal_core::time::Time;
 use hashbrown::HashSet;
 
 use crate::deliver::batch::{Batch, Prepared};
+use crate::deliver::home::Taker;
 use crate::deliver::local::Uncollected;
 use crate::deliver::publish::{Progress, Publisher, Reached, publish};
 use crate::deliver::reliable;
@@ -493,6 +496,10 @@ impl Client {
                     }
                 }
                 check(identity, resolution, outgoing)?;
+                if resolution.home.is_some_and(|home| home.taker == Taker::Undecided) {
+                    shared.reliable.home.note_wanted(key);
+                    return Err(opening(&mut self.waiting, outgoing.name, now));
+                }
                 self.turn = self.turn.wrapping_add(1);
                 let seq = next_seq(&mut self.seqs, class);
                 Progress::new(seq, self.turn)
@@ -558,6 +565,15 @@ fn unfound(pause: Pause, now: Time, effects: &mut Effects) -> Unpublished<'stati
 fn full<'m>(waiting: &mut Option<Time>, name: &'m [u8], now: Time) -> Unpublished<'m> {
     let refused_at = waiting.get_or_insert(now).plus_millis(RELIABLE_WAIT_MS_MAX);
     if now < refused_at { Unpublished::Wait(None) } else { Unpublished::Denied(name, Deny::Congested) }
+}
+
+/// Returns the result of a publish at a site that has not read the subjects of its streams yet.
+#[cold]
+fn opening<'m>(waiting: &mut Option<Time>, name: &'m [u8], now: Time) -> Unpublished<'m> {
+    match full(waiting, name, now) {
+        Unpublished::Wait(_) => Unpublished::Wait(Some(now.plus_millis(SITE_OPENING_RETRY_MS))),
+        refused => refused,
+    }
 }
 
 fn published(outgoing: &Outgoing<'_>, resolution: &Resolution, reached: Reached) -> Published {

@@ -31,12 +31,20 @@ impl fmt::Display for ClientAddresses {
 impl Bundle {
     /// Returns addresses of other brokers that serve `tenant`, for a client that is connected to `here`. They are those that the
     /// tenant's edges reach, nearest first. At most [`OTHER_BROKERS_MAX`] brokers are considered.
+    ///
+    /// A site has no others, and is not among them: a client that failed over would store its messages elsewhere.
     pub fn addresses_elsewhere<'b>(
         &'b self,
         here: &'b NodeId,
         tenant: &str,
         address: impl Fn(&'b ClientAddresses) -> Option<&'b HostPort>,
     ) -> Vec<&'b HostPort> {
+        let section = self.section(tenant);
+        let is_site =
+            |node| section.and_then(|section| section.store_at(node)).is_some_and(|store| store.site.is_some());
+        if is_site(here) {
+            return Vec::new();
+        }
         let mut seen = BTreeSet::from([here]);
         let mut queue = VecDeque::from([here]);
         let mut found = Vec::new();
@@ -46,7 +54,7 @@ impl Bundle {
                 if seen.len() <= OTHER_BROKERS_MAX && seen.insert(other) {
                     queue.push_back(other);
                     // A broker that only relays a sealed tenant refuses its clients.
-                    if self.section(tenant).is_some_and(|section| section.is_sealed_against(other)) {
+                    if is_site(other) || section.is_some_and(|section| section.is_sealed_against(other)) {
                         continue;
                     }
                     if let Some(address) = self.node(other).and_then(|entry| address(&entry.clients)) {

@@ -339,6 +339,24 @@ fn clients_get_the_addresses_of_brokers_behind_their_tenants_edges() {
 }
 
 #[test]
+fn clients_fail_over_neither_to_a_site_nor_from_it() {
+    let mut wide = section("wide", &["g-ra", "g-rb"]);
+    wide.set_streams(Some(StreamTerms::new(node("rb/n"))));
+    wide.set_sites(vec![Site::new(crate::name::SiteName::parse("plant").unwrap(), node("g/n"))]);
+    let mut head = head();
+    head.list([(DIGEST, &wide)]);
+    for (entry, port) in head.nodes.iter_mut().zip([1, 2, 3]) {
+        entry.clients.nats = HostPort::new("localhost", port).ok();
+    }
+    let bundle = Bundle::assemble(head, vec![(DIGEST, wide)]).unwrap();
+    for (here, ports) in [("ra/n", vec![3]), ("g/n", vec![])] {
+        let here = node(here);
+        let told = bundle.addresses_elsewhere(&here, "wide", |clients| clients.nats.as_ref());
+        assert_eq!(told.iter().map(|address| address.port()).collect::<Vec<_>>(), ports);
+    }
+}
+
+#[test]
 fn a_grant_ends_on_its_date_and_the_rest_stay() {
     let ending = Grant { expires: Some(NOW), ..grant("ends", "beta", "any", "a.>") };
     let mut section = acme();

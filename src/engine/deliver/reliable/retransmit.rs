@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::reliable::outgoing::{AckError, Groups, Orphan, Receipt, ReceivedAck, Sending, Wanted, Way};
-use glocal_core::home::{HomeGroup, is_for_home};
+use glocal_core::home::{self, HomeGroup};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::QUALIFIED_BYTES_MAX;
 use glocal_core::mesh::routes::BrokerIndex;
@@ -418,7 +418,8 @@ impl StoredMessage {
     /// for what agents have published. A request to a home or an inquiry times out, and a home still has what it has sent.
     fn reason_of_loss(&self, tenant: &Arc<Tenant>, class: Class) -> DropReason {
         let is_from_home = self.shown.is_some();
-        let is_request = self.message(tenant, class, 0).is_some_and(|one| is_for_home(one.destination.raw().as_str()));
+        let is_request =
+            self.message(tenant, class, 0).is_some_and(|one| home::is_request(one.destination.raw().as_str()));
         if is_from_home || is_request { DropReason::Gone } else { DropReason::TargetGone }
     }
 

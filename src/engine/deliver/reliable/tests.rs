@@ -34,6 +34,7 @@ mod prepared;
 mod pulls;
 mod request;
 mod sealed;
+mod sites;
 
 /// Indexes of the brokers in the line. The global broker is in the middle.
 const G: usize = 0;

@@ -81,13 +81,17 @@ impl From<Deny> for Unresolved {
 }
 
 impl Resolution {
-    fn new(shared: &Shared, permit: &Permit<Write<'_>>, tenant: &Arc<Tenant>, found: Match) -> Self {
+    fn new(shared: &Shared, permit: &Permit<Write<'_>>, tenant: &Arc<Tenant>, mut found: Match) -> Self {
         let Write(destination) = permit.object();
         let rule = permit.rule().clone();
         let name = OwnedName::from(destination.raw());
         let tenant = Arc::clone(if matches!(rule, Rule::Grant(_)) { tenant.granted() } else { tenant });
         let home = HomeCopy::of(shared, &tenant, destination.raw(), &found);
         let home = home.filter(|home| home.group == HomeGroup::Serves || !(found.responders || found.far_responders));
+        if home.is_some_and(|home| home.is_for_own_site()) {
+            // The home counts as a broker with subscribers as soon as it has a stream. So each message of a cut would count as lost.
+            found.forget_presumed();
+        }
         Self {
             tenant,
             rule,

@@ -4,6 +4,8 @@ use glocal_core::access::naming::written_raw;
 use glocal_core::deny::Deny;
 use glocal_core::home::STREAMS_PREFIX;
 use glocal_core::limits::WORK_PULL_BYTE;
+use glocal_core::name::SiteName;
+use glocal_core::site::Addressed;
 use glocal_core::time::Time;
 
 use super::{Client, Effects, Identity, Outgoing, Published, Unpublished};
@@ -29,17 +31,22 @@ impl Client {
         now: Time,
         effects: &mut Effects,
     ) -> Result<Published, Unpublished<'m>> {
-        let has_home = self.quota.tenant.section().streams.is_some();
-        let pull = Pull::parse(written_raw(outgoing.name), outgoing.payload).filter(|_| has_home);
-        let (Some(pull), Ok(inbox)) = (pull, std::str::from_utf8(outgoing.reply)) else {
+        let raw = written_raw(outgoing.name);
+        let addressed = addressed(raw);
+        let store = addressed.map_or(SiteName::HOME, |name| name.store);
+        let site = self.quota.tenant.section().store_named(store).map(|store| store.site.cloned());
+        let at_home = addressed.map(|name| name.home_form());
+        let pull = Pull::parse(at_home.as_ref().map_or(raw, |name| name.as_bytes()), outgoing.payload);
+        let (Some(pull), Some(site), Ok(inbox)) = (pull, site, std::str::from_utf8(outgoing.reply)) else {
             return self.publish(identity, outgoing, true, now, effects);
         };
         effects.batch.work.add_many(outgoing.payload.len(), WORK_PULL_BYTE);
         let puller = self.open_puller(identity);
+        let era = puller.follow_store(site.as_ref(), now);
         let Some(headers) = with_window(outgoing.headers, puller.window_bytes()) else {
             return Err(Unpublished::Denied(outgoing.name, Deny::HeadersTooLarge));
         };
-        puller.expect(inbox, pull, now);
+        puller.expect(inbox, pull, site, era, now);
         let windowed = Outgoing { headers: &headers, ..*outgoing };
         self.publish(identity, &windowed, true, now, effects).map_err(|unpublished| {
             if let Some(puller) = &self.puller {
@@ -73,6 +80,12 @@ impl Client {
         effects.batch.work.begin();
         puller.tend(now, &mut effects.batch)
     }
+}
+
+/// Returns the store that a name addresses, before the name is checked.
+pub(super) fn addressed(raw: &[u8]) -> Option<Addressed<'_>> {
+    let name = raw.starts_with(STREAMS_PREFIX.as_bytes()).then(|| std::str::from_utf8(raw).ok())??;
+    Addressed::parse(name)
 }
 
 impl Unpublished<'_> {

@@ -13,6 +13,7 @@ use glocal_core::quota::rate::{Admission, Excess, LineLimit, Over, RateLimiter, 
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 
+use super::pulls::addressed;
 use super::{Client, Outgoing, Unpublished};
 
 /// Rate limiter of one session, with its tenant's counters.
@@ -76,7 +77,8 @@ impl Client {
 fn excess(tenant: &Tenant, outgoing: &Outgoing<'_>) -> Excess {
     // A lost answer to flow control would stall its consumer.
     let raw = written_raw(outgoing.name);
-    let is_ack = [ACK_PREFIX, FLOW_PREFIX].iter().any(|prefix| raw.starts_with(prefix.as_bytes()));
+    let is_ack = [ACK_PREFIX, FLOW_PREFIX].iter().any(|prefix| raw.starts_with(prefix.as_bytes()))
+        || addressed(raw).is_some_and(|name| name.starts_with(FLOW_PREFIX));
     if (!is_ack && outgoing.reply.is_empty()) || tenant.section().streams.is_none() {
         Excess::ByClass
     } else if is_ack {

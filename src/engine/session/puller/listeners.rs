@@ -3,7 +3,7 @@
 //! A listener is a pull that never ends. The broker repeats its notice, so the home can forget a listener that it does not hear of.
 //! Notices above the tenant's rate wait.
 
-use glocal_core::home::{CREDIT_SUBJECT, LEAVE_SUBJECT, LISTEN_SUBJECT};
+use glocal_core::home::{LEAVE_SUBJECT, LISTEN_SUBJECT};
 use glocal_core::limits::{LISTEN_REPEAT_MS, PULL_REVIEW_INBOXES_MAX, RELIABLE_TICK_MS, WORK_TABLE_NODE};
 use glocal_core::name::QueueGroup;
 use glocal_core::queue::listeners::Notice;
@@ -44,9 +44,10 @@ impl Puller {
 
         // Without credit, the home would forget the window, and send another one to a session that does not read.
         if self.session.inbox().with(|lanes| lanes.bulk_bytes()) > 0 {
-            let credit = Note { subject: CREDIT_SUBJECT, inbox: &self.inbox, payload: b"0", ..Note::default() };
-            // The home waits for several repetitions, so one may find no room.
-            let _ = self.tell_home(credit, now, batch);
+            for site in self.stores.keys() {
+                // The store waits for several repetitions, so one may find no room.
+                let _ = self.credit(site.as_ref(), 0, now, batch);
+            }
         }
     }
 
@@ -54,8 +55,11 @@ impl Puller {
         let (Notice::Listen(listener) | Notice::Leave(listener)) = notice;
         let inbox = listener.subject.as_str();
         let payload = listener.group.as_ref().map_or("", QueueGroup::as_str).as_bytes();
+        let site = listener.site.and_then(|broker| self.site_at(broker));
+        let site = site.as_ref();
+        self.follow_store(site, now);
         if matches!(notice, Notice::Leave(_)) {
-            return self.tell_home(Note { subject: LEAVE_SUBJECT, inbox, payload, ..Note::default() }, now, batch);
+            return self.tell_store(Note { site, subject: LEAVE_SUBJECT, inbox, headers: b"", payload }, now, batch);
         }
 
         let window_bytes = self.window_bytes();
@@ -63,6 +67,6 @@ impl Puller {
         inbox.clone_into(&mut self.inbox);
         self.repeats_at.get_or_insert(now.plus_millis(LISTEN_REPEAT_MS));
         let headers = with_window(b"", window_bytes).unwrap_or_default();
-        self.tell_home(Note { subject: LISTEN_SUBJECT, inbox, headers: &headers, payload }, now, batch)
+        self.tell_store(Note { site, subject: LISTEN_SUBJECT, inbox, headers: &headers, payload }, now, batch)
     }
 }

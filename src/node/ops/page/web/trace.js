@@ -17,7 +17,7 @@ export function way(step) {
     }),
     unnamed > 0 && branch("good", "subscriber", `and ${count(unnamed)} more`),
     step.observer_count > 0 && branch("neutral", "observer", `${counted(step.observer_count, "subscription")} of other tenants`),
-    step.home !== null && branch("good", "stream", `The home ${step.home} ${step.is_request ? "answers it" : "gets it for a stream"}.`),
+    step.home !== null && branch("good", "stream", `${step.site ? `The site ${step.site} on` : "The home"} ${step.home} ${step.is_request ? "answers it" : "gets it for a stream"}.`),
     ...step.onward.map(({ edge, to, is_relay, targets, queued_bytes }) => {
       const behind = targets.every((target) => target === to) ? "" : `, for ${targets.join(", ")}`;
       const queued = queued_bytes > 0 ? ` ${bytes(queued_bytes)} wait before it.` : "";

@@ -1,0 +1,95 @@
+//! Choice among the stores of a tenant with sites.
+//!
+//! One store takes each publish: the site at which it enters, if a stream there has the subject, and otherwise the home. Subjects of
+//! buckets always mean the home. A [name that addresses a store](glocal_core::site) goes to that store from every broker.
+
+use std::sync::Arc;
+
+use glocal_core::access::bundle::{Section, Store};
+use glocal_core::home::{API_PREFIX, HomeGroup, PULL_PREFIX, may_be_stored};
+use glocal_core::mesh::routes::Routes;
+use glocal_core::name::{ADVISORY_TOKEN, Class, Destination, RawName, SiteName};
+use glocal_core::queue::session::SessionHandle;
+use glocal_core::seat::Seat;
+use glocal_core::site::{Addressed, is_of_bucket};
+use glocal_core::table::Match;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+
+use super::{HomeCopy, Taker};
+use crate::message::{Full, Message};
+use crate::shared::Shared;
+
+/// Beginning of the names of direct gets.
+const DIRECT_PREFIX: &str = "$JS.API.DIRECT.";
+
+impl HomeCopy {
+    /// Returns the copy for this broker, if it is a site that wants a name which is published here.
+    pub(super) fn for_own_site(shared: &Shared, tenant: &Tenant, name: RawName<'_>, found: &Match) -> Option<Self> {
+        let group = found.homes.iter().filter(|(at, _)| at.is_none()).map(|(_, group)| *group).min()?;
+        tenant.section().store_at(&shared.node)?.site?;
+        // Advisories have no publisher that could wait.
+        let cannot_wait = found.is_unopened && name.tokens().next() == Some(ADVISORY_TOKEN);
+        if cannot_wait || !may_be_stored(name) || is_of_bucket(name.as_str()) {
+            return None;
+        }
+        // A site that cannot read its streams may have the same subjects as the home. It refuses them even if they have subscribers.
+        let group = if found.is_stored_far { HomeGroup::Serves } else { group };
+        let taker = if found.is_unopened { Taker::Undecided } else { Taker::OwnSite };
+        Some(Self { taker, ..Self::new(shared.own, group, Class::Bulk) })
+    }
+
+    /// Returns the copy for a name that addresses a store.
+    pub(super) fn for_named_store(
+        shared: &Shared,
+        section: &Section,
+        name: Addressed<'_>,
+        routes: &Routes,
+    ) -> Option<Self> {
+        let store = section.store_named(name.store).or_else(|| refuser(shared, section, name))?;
+        let broker = Seat::find(&store.terms.home, &shared.brokers(), routes)?.broker;
+        let class = if name.is_publish() { Class::Bulk } else { Class::Ctrl };
+        let is_away = broker != shared.own && routes.hop(broker).is_none();
+        let taker = if store.site.is_some() { Taker::NamedSite } else { Taker::Home };
+        Some(Self { is_away, taker, ..Self::new(broker, HomeGroup::Serves, class) })
+    }
+
+    /// Returns true if a stream of the site at which the message enters has its subject.
+    pub(crate) fn is_for_own_site(&self) -> bool {
+        self.taker == Taker::OwnSite && self.group == HomeGroup::Serves
+    }
+}
+
+/// Returns the nearest store, which answers that the tenant has no such site. Returns `None` if the client would take that error for a
+/// stored message, or expects none.
+fn refuser<'s>(shared: &Shared, section: &'s Section, name: Addressed<'_>) -> Option<Store<'s>> {
+    let asks_for_messages = name.starts_with(PULL_PREFIX) || name.starts_with(DIRECT_PREFIX);
+    if !name.is_publish() && (asks_for_messages || !name.starts_with(API_PREFIX)) {
+        return None;
+    }
+    let own_site = section.store_at(&shared.node).filter(|store| store.site.is_some());
+    own_site.or_else(|| section.store_named(SiteName::HOME))
+}
+
+/// Queues a message for the store on this broker. A name that addresses this store gets the home's form. One that addresses any
+/// other stays as it is, and the store refuses it.
+///
+/// # Errors
+/// [`Full`]. Then `waiter` is woken when there may be room.
+pub(crate) fn enqueue(
+    shared: &Shared,
+    message: &Message<'_>,
+    waiter: Option<&Arc<SessionHandle>>,
+    now: Time,
+) -> Result<(), Full> {
+    let Message { tenant, destination, .. } = *message;
+    let is_own = |name: &Addressed<'_>| {
+        tenant.section().store_named(name.store).is_some_and(|store| store.terms.home.contains(&shared.node))
+    };
+    let at_home = Addressed::parse(destination.raw().as_str()).filter(is_own).map(|name| name.home_form());
+    let Some(name) = at_home.as_ref().and_then(|name| RawName::parse(name.as_bytes()).ok()) else {
+        return shared.reliable.home.push(message, waiter, now);
+    };
+    let destination = Destination::of(tenant.id(), destination.class(), name);
+    shared.reliable.home.push(&Message { destination, ..*message }, waiter, now)
+}

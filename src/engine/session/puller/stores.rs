@@ -1,0 +1,139 @@
+//! Connections of a session to the stores at which it pulls or listens: the home, and sites. Each has its own window and credit.
+
+use glocal_core::home::{CREDIT_SUBJECT, HomeGroup};
+use glocal_core::limits::{WORK_KEPT, WORK_TABLE_NODE};
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::name::{Class, RawName, SiteName};
+use glocal_core::seat::Seat;
+use glocal_core::site::site_form;
+use glocal_core::time::Time;
+
+use super::{Note, Puller};
+use crate::deliver::batch::Batch;
+use crate::deliver::home::enqueue;
+use crate::deliver::publish::{TargetBroker, publish_to_broker};
+use crate::message::{Full, Message};
+
+/// Connection to a store. If any part changes, the store has lost the pulls or cannot answer them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Reach {
+    broker: BrokerIndex,
+    incarnation: u64,
+    term: u64,
+    own_incarnation: u64,
+}
+
+/// State of a session towards one store.
+#[derive(Debug)]
+pub(super) struct Link {
+    /// `None` while no route leads to the store, or no broker of its cell is active.
+    reach: Option<Reach>,
+    /// Number that changes with `reach`.
+    era: u64,
+    /// Credit that has found no room in the mesh yet.
+    credit_bytes: u64,
+}
+
+impl Link {
+    /// Returns the number of the connection, if there is one.
+    pub(super) fn era_in_reach(&self) -> Option<u64> {
+        self.reach.map(|_| self.era)
+    }
+}
+
+impl Puller {
+    /// Begins to use a store, or notes a change of the connection to it. Returns the number of the connection.
+    pub(crate) fn follow_store(&mut self, site: Option<&SiteName>, now: Time) -> u64 {
+        let reach = self.find_store(site);
+        if !self.stores.contains_key(&site.cloned()) {
+            self.review_at(now);
+        }
+        let link = self.stores.entry(site.cloned()).or_insert(Link { reach, era: self.era, credit_bytes: 0 });
+        if link.reach == reach {
+            return link.era;
+        }
+        self.era += 1;
+        link.reach = reach;
+        link.era = self.era;
+        self.repeats_at = Some(now);
+        self.review_at(now);
+        self.era
+    }
+
+    /// Notes the changes of all connections.
+    pub(super) fn follow_stores(&mut self, now: Time, batch: &mut Batch) {
+        batch.work.add_many(self.stores.len(), WORK_TABLE_NODE);
+        let changed = self.stores.iter().filter(|(site, link)| link.reach != self.find_store(site.as_ref()));
+        let changed: Vec<_> = changed.map(|(site, _)| site.clone()).collect();
+        for site in changed {
+            self.follow_store(site.as_ref(), now);
+        }
+    }
+
+    fn find_store(&self, site: Option<&SiteName>) -> Option<Reach> {
+        let table = self.tenant.table();
+        let routes = table.routes();
+        let section = self.tenant.section();
+        let store = section.store_named(SiteName::store_name(site))?;
+        let Seat { broker, term } = Seat::find(&store.terms.home, &self.shared.brokers(), routes)?;
+        let term = term?;
+        let is_reached = broker == self.shared.own || routes.hop(broker).is_some();
+        let own_incarnation = self.shared.incarnation();
+        is_reached.then(|| Reach { broker, incarnation: routes.incarnation(broker), term, own_incarnation })
+    }
+
+    /// Returns the site on a broker. Returns `None` for the home, and for a broker that is no store.
+    pub(super) fn site_at(&self, broker: BrokerIndex) -> Option<SiteName> {
+        let brokers = self.shared.brokers();
+        self.tenant.section().store_at(brokers.name(broker)?)?.site.cloned()
+    }
+
+    pub(super) fn owes_credit(&self) -> bool {
+        self.stores.values().any(|link| link.credit_bytes > 0)
+    }
+
+    pub(super) fn give_credit(&mut self, now: Time, batch: &mut Batch) {
+        if let Some(bytes) = self.session.credit() {
+            let shares = self.pulls.lock().credited(bytes);
+            for (broker, share) in shares {
+                let site = self.site_at(broker);
+                if let Some(link) = self.stores.get_mut(&site) {
+                    link.credit_bytes += share;
+                }
+            }
+        }
+        let owed = self.stores.iter().filter(|(_, link)| link.credit_bytes > 0);
+        let given = owed.filter(|(site, link)| self.credit(site.as_ref(), link.credit_bytes, now, batch).is_ok());
+        let given: Vec<_> = given.map(|(site, _)| site.clone()).collect();
+        for site in given {
+            self.stores.entry(site).and_modify(|link| link.credit_bytes = 0);
+        }
+    }
+
+    pub(super) fn credit(&self, site: Option<&SiteName>, bytes: u64, now: Time, batch: &mut Batch) -> Result<(), Full> {
+        let bytes = bytes.to_string();
+        let note = Note { site, subject: CREDIT_SUBJECT, inbox: &self.inbox, headers: b"", payload: bytes.as_bytes() };
+        self.tell_store(note, now, batch)
+    }
+
+    /// Sends a store a message in the session's name, without rules and rate limits. Sends nothing if the store is out
+    /// of reach, because the store then ends the pulls itself.
+    pub(super) fn tell_store(&self, note: Note<'_>, now: Time, batch: &mut Batch) -> Result<(), Full> {
+        let Note { site, subject, inbox, headers, payload } = note;
+        let at_site = site.map(|site| site_form(site.as_str(), subject));
+        let name = RawName::parse(at_site.as_deref().unwrap_or(subject).as_bytes());
+        let reach = self.stores.get(&site.cloned()).and_then(|link| link.reach);
+        let (Some(reach), Ok(name)) = (reach, name) else { return Ok(()) };
+
+        let shared = &*self.shared;
+        let pattern = self.pattern(Class::Ctrl, name);
+        let reply_token = Some(self.session.id());
+        let message = Message { reply: inbox.as_bytes(), headers, payload, reply_token, groups_only: true, ..pattern };
+        batch.work.add(WORK_KEPT);
+        if reach.broker == shared.own {
+            return enqueue(shared, &message, None, now);
+        }
+        let store = TargetBroker::home(reach.broker, HomeGroup::Serves);
+        publish_to_broker(shared, &self.session, self.tenant.table().routes(), store, &message, now, batch)
+    }
+}
