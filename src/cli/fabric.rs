@@ -19,6 +19,7 @@ use super::failure::{new_path, with_hint};
 use super::output::{self, Out};
 
 mod adopt;
+mod away;
 mod running;
 mod seal;
 mod show;
@@ -57,6 +58,8 @@ enum Command {
     Remove(running::RemoveArgs),
     /// Names the only brokers that may see a tenant's payloads. All others relay ciphertext.
     Seal(seal::Args),
+    /// Shows or sets for how many days a site may be cut off, and what that costs.
+    Away(away::Args),
     /// Lists the tenants of the running fabric, with the real names of opaque ids.
     #[command(after_help = "Examples:\n  glocal fabric tenants\n  glocal fabric tenants --json | jq .id")]
     Tenants(running::Common),
@@ -226,6 +229,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Add(add) => running::add(add),
         Command::Remove(args) => running::remove(&args),
         Command::Seal(args) => seal::run(&args),
+        Command::Away(args) => away::run(&args),
         Command::Tenants(common) => running::tenants(&common),
         Command::RenewCa(common) => running::renew_authorities(&common),
         Command::Adopt(args) => adopt::run(&args),
@@ -313,6 +317,9 @@ fn hit_lines(word: &str, revocation: &NewRevocation) -> Vec<String> {
 fn print_plan(out: &mut Out, plan: &Plan, applied: &Applied) -> anyhow::Result<()> {
     let splits = plan.splits();
     out.line(&format!("fabric '{}', operator '{}'", plan.fabric, plan.operator))?;
+    if plan.away.is_some() {
+        out.lines(plan.away_lines().map(|line| format!("  {line}")))?;
+    }
     for node in &plan.nodes {
         let ports = join(node.ports.of_broker().map(|(listener, port)| format!("{} {port}", listener.label())));
         out.line(&format!("  node   {}  {} on {} ({ports})", node.id, node.role.as_str(), node.listen))?;
@@ -383,6 +390,7 @@ fn run_apply(file: &Path, directory: &Path, options: Options, json: bool) -> any
     if !json {
         let expires = date(applied.bundle_expires);
         out.line(&format!("bundle version {} of '{}', expires {expires}", applied.bundle_version, plan.fabric))?;
+        out.lines(plan.away.iter().flat_map(|_| plan.away_lines()))?;
     }
     out.finish()
 }

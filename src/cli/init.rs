@@ -17,7 +17,7 @@ use glocal_enroll::api::Purpose;
 use glocal_fabric::Plan;
 use glocal_fabric::diff::join;
 use glocal_fabric::pki::{self, PublicKey};
-use glocal_fabric::plan::{ENROLL_PORT_DEFAULT, NodePlan, label_name, loopback, node_name, tenant_name};
+use glocal_fabric::plan::{Away, ENROLL_PORT_DEFAULT, NodePlan, label_name, loopback, node_name, tenant_name};
 use glocal_node::context::missing_streams;
 use serde_json::json;
 
@@ -34,6 +34,7 @@ Examples:
   glocal init --host hq.example --tenant acme      a fabric that other machines can join
   glocal init --dir state --port 4000 --nats-port 4222 --enroll-port 4020
   glocal init --host hq.example --single-port 443  for sites that may dial only port 443
+  glocal init --host hq.example --away-days 60     for sites that may be cut off for two months
   glocal init --host hq.example --enroll-address hq.example:443   port 443 is forwarded to this machine's 32020
 
 It makes the keys, a broker with streams and a NATS port, and a context for the agent 'admin' of the first tenant.
@@ -71,6 +72,9 @@ pub(crate) struct Args {
     /// Address that other machines dial instead of --single-port, if an ingress or a container forwards it.
     #[arg(long, value_name = "HOST:PORT", value_parser = address, requires = "single_port")]
     single_address: Option<HostPort>,
+    /// Days for which a site may be cut off, up to 240; 14 by default. No revocation reaches it meanwhile.
+    #[arg(long, value_name = "DAYS", value_parser = super::units::away)]
+    away_days: Option<Away>,
     #[command(flatten)]
     site: SiteArgs,
     /// Only writes the files.
@@ -185,12 +189,13 @@ fn create(args: &Args, control: &Control) -> anyhow::Result<Plan> {
         hosts.extend(args.public().first().map(|(_, address)| address.host().to_owned()));
     }
     let broker = NewBroker { id: args.name.clone(), hosts, port, nats_port, single_port };
-    let mut text = first_plan(&args.fabric, &broker, args.enroll_port, &tenants);
+    let first = first_plan(&args.fabric, &broker, args.enroll_port, &tenants);
+    let mut draft = Draft::new(&first, control.directory.parse(&first).map_err(advised)?)?;
     for (listener, address) in args.public() {
-        let mut draft = Draft::new(&text, control.directory.parse(&text).map_err(advised)?)?;
         draft.set_controller_address(listener, address);
-        text = draft.text();
     }
+    draft.set_away(args.away_days);
+    let text = draft.text();
 
     let plan = control.directory.parse(&text).map_err(advised)?;
     if !args.no_start {
@@ -260,6 +265,7 @@ fn resume(args: &Args, control: &Control) -> anyhow::Result<Plan> {
     let differences = [
         ("--host", args.hosts.iter().any(|host| !node.hosts.contains(host))),
         ("--tenant", args.tenants.iter().any(|tenant| plan.tenant(tenant.as_str()).is_none())),
+        ("--away-days", args.away_days.is_some() && args.away_days != plan.away),
         ("--enroll-address", is_moved(Listener::Enroll, &args.enroll_address)),
         ("--single-address", is_moved(Listener::Single, &args.single_address)),
         ("--single-port", args.ports.single_port.is_some_and(|port| Some(port) != node.ports.get(Listener::Single))),
@@ -350,6 +356,9 @@ fn next_steps(control: &Control, plan: &Plan, node: &NodePlan, context: Option<&
     );
     if let Some(address) = node.client_address(Listener::Single) {
         text += &format!("Brokers and native clients of other sites need only TCP to {address}.\n");
+    }
+    if plan.away.is_some() {
+        text += &format!("Long cuts: {}.\n", plan.away_lines().join(";\n"));
     }
     if let Some(stored) = context {
         text += &format!(

@@ -211,7 +211,7 @@ fn create_for_broker(control: &Control, id: &NodeId, args: &BrokerArgs, uses: u3
     let purpose = Purpose { broker: true, name: id.to_string() };
     Issuer::check_terms(&purpose, uses, args.ttl.as_secs())?;
     // A controller of 0.5.0 cannot read a plan that limits the tenants of a broker.
-    control.require_own_release()?;
+    control.require_new_keys()?;
     let PortArgs { port, nats_port, single_port } = args.ports;
     let broker = NewBroker { id: id.clone(), hosts: args.hosts.clone(), port, nats_port, single_port };
     let has_joined = glocal_controller::directory::reports::read(&control.directory, id).is_some();

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use glocal_core::limits::VALIDITY_DAYS_MAX;
+use glocal_fabric::plan::Away;
 use glocal_settings::units::{DAY, SECOND, parse_duration, parse_duration_in, parse_size, parse_time};
 use time::format_description::well_known::Rfc3339;
 
@@ -26,6 +27,12 @@ pub(crate) fn days(text: &str) -> Result<u32, String> {
     let needed = format!("from 1 to {VALIDITY_DAYS_MAX} days are needed, such as 30, 30d or '2 weeks'");
     let days = parse_duration_in(text, DAY).map_err(|error| error.reason_or(&needed))?;
     u32::try_from(days).ok().filter(|days| (1..=VALIDITY_DAYS_MAX).contains(days)).ok_or(needed)
+}
+
+/// Parses the length of the longest cut. A number alone means days.
+pub(crate) fn away(text: &str) -> Result<Away, String> {
+    let needed = || format!("from 1 to {} days are needed, such as 60, 60d or '8 weeks'", Away::LONGEST.days());
+    days(text).ok().and_then(Away::new).ok_or_else(needed)
 }
 
 /// Parses a number of bytes.

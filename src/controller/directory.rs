@@ -3,7 +3,7 @@
 //! Commands and the controller change it in the same way, so it does not matter whether the controller runs. A change is an apply
 //! above the controller's bundle in force. The controller then reads the result like any bundle file.
 
-pub(crate) mod agents;
+pub mod agents;
 pub(crate) mod removed;
 pub mod reports;
 mod restored;

@@ -7,8 +7,8 @@ use glocal_core::listener::{Listener, PORT_DEFAULT};
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_fabric::Plan;
 use glocal_fabric::diff::some;
-use glocal_fabric::plan::{NodeRole, TenantPlan, loopback};
-use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, value};
+use glocal_fabric::plan::{Away, NodeRole, TenantPlan, loopback};
+use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, Value, value};
 
 pub use self::config::controller_config;
 pub use self::own_cas::{CaFile, with_own_cas};
@@ -130,6 +130,14 @@ impl Draft {
     /// Returns the changed text.
     pub fn text(&self) -> String {
         self.document.to_string()
+    }
+
+    /// Sets or removes the longest cut that bundle and certificates outlast.
+    pub fn set_away(&mut self, away: Option<Away>) {
+        match away {
+            Some(away) => set_value(&mut self.document, "away_days", i64::from(away.days())),
+            None => drop(self.document.remove("away_days")),
+        }
     }
 
     /// Gives a listener of the controller a public address.
@@ -495,6 +503,16 @@ fn extend<'t>(table: &mut Table, key: &str, texts: impl IntoIterator<Item = &'t 
             list.push(text);
         }
     }
+}
+
+/// Sets a key, and keeps the comments around it.
+fn set_value(table: &mut Table, key: &str, new: impl Into<Value>) {
+    let mut new = new.into();
+    let item = table.entry(key).or_insert(Item::None);
+    if let Some(old) = item.as_value() {
+        new.decor_mut().clone_from(old.decor());
+    }
+    *item = Item::Value(new);
 }
 
 fn home_value(home: &Home) -> Item {

@@ -14,6 +14,7 @@ use glocal_enroll::api::{self, NodeFiles};
 use glocal_enroll::{Chain, Controller, EnrollError, replace_file, request_renewal, with_proxy};
 use glocal_fabric::FileError;
 use glocal_fabric::diff::join;
+use glocal_fabric::plan::Away;
 use glocal_node::config::{Config, RENEWED_CERTIFICATE};
 use glocal_node::context::Context;
 use glocal_node::trust::{BundleFileError, load_roots, read_bundle, read_bundle_file, unix_now};
@@ -171,12 +172,18 @@ async fn fetch(context: &Context, fetched: &mut Fetched) -> Result<(), EnrollErr
         if store_files(&config, &files, &bytes)? {
             context.reloader.reload(context).await;
         }
-        if lacks_host(context, &files.hosts) {
+        if lacks_host(context, &files.hosts) || is_short_lived(context, files.away_days) {
             renew(context).await?;
         }
     }
     *fetched = Fetched { tag: files.tag, version };
     Ok(())
+}
+
+/// Returns true if the certificate is from a time when the fabric allowed only shorter cuts.
+fn is_short_lived(context: &Context, away_days: Option<u32>) -> bool {
+    let Some((away, chain)) = away_days.and_then(Away::new).zip(own_chain(context)) else { return false };
+    away.outlasts(chain.name().not_before, chain.name().not_after)
 }
 
 fn lacks_host(context: &Context, hosts: &[String]) -> bool {

@@ -11,6 +11,7 @@ use glocal_core::listener::Listener;
 use glocal_core::time::{Time, UnixTime};
 use glocal_enroll::Chain;
 use glocal_fabric::issue::read_certificates;
+use glocal_fabric::pki::DAY_SECONDS;
 use glocal_fabric::{Plan, authorities};
 use glocal_node::config::Config;
 use glocal_node::trust::unix_now;
@@ -161,7 +162,9 @@ fn authority_warning(directory: &Directory, plan: &Plan, now: UnixTime) -> Optio
         Ok(all) => all.into_iter().min_by_key(|authority| authority.ends)?,
         Err(error) => return Some(error.to_string()),
     };
-    (first.ends.0 - now.0 < AUTHORITY_WARNING_SECONDS).then(|| {
+    // A holder gets the CA's next certificate only with its own renewal.
+    let notice = AUTHORITY_WARNING_SECONDS.max(i64::from(plan.leaf_days) * DAY_SECONDS);
+    (first.ends.0 - now.0 < notice).then(|| {
         let path = first.path.display();
         format!(
             "{path} expires at {}, and the fabric with it; run 'glocal fabric renew-ca' with the root key",

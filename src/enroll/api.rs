@@ -60,6 +60,9 @@ pub struct NodeFiles {
     pub tunnels: BTreeMap<String, String>,
     /// Hosts that its certificate should have.
     pub hosts: Vec<String>,
+    /// Longest cut that its certificate should outlast, in days, if the plan sets one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub away_days: Option<u32>,
     /// Settings for its first configuration.
     pub settings: NodeSettings,
 }

@@ -15,6 +15,7 @@ use glocal_core::quota::rate::RateLimits;
 use glocal_core::time::UnixTime;
 use glocal_settings::{ConfigErrors, Problem};
 
+mod away;
 mod ca;
 mod controller;
 mod gaps;
@@ -31,6 +32,7 @@ mod shared_port;
 mod splits;
 mod topology;
 
+pub use away::Away;
 pub use ca::CaPlan;
 pub(crate) use homes::in_plan;
 pub use names::{BadName, label_name, node_name, tenant_name};
@@ -63,6 +65,8 @@ pub struct Plan {
     pub leaf_days: u32,
     /// Validity of the bundle, in days.
     pub bundle_days: u32,
+    /// Longest cut that both must outlast, if the operator has chosen one.
+    pub away: Option<Away>,
     /// Broker that renews the bundle's signature by itself.
     pub resigner: Option<NodeId>,
     /// True if the plan has no key `resigner`.

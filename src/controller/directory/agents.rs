@@ -2,12 +2,15 @@
 //!
 //! A file has one leaf for each key. Revocations do not touch it: every lookup compares it with the bundle.
 
+use std::fs::DirEntry;
 use std::path::{Path, PathBuf};
 
+use glocal_core::access::identity::LeafName;
 use glocal_core::limits::{AGENT_KEYS_MAX, PEM_BYTES_MAX};
-use glocal_core::name::{NodeId, TenantId};
+use glocal_core::name::{Label, NodeId, TenantId};
+use glocal_core::time::UnixTime;
 use glocal_enroll::Chain;
-use glocal_fabric::{FileError, files, pki};
+use glocal_fabric::{FileError, Plan, files, pki};
 
 use super::{Directory, lock, write};
 
@@ -40,6 +43,37 @@ pub(crate) fn note(directory: &Directory, tenant: &TenantId, agent: &NodeId, new
     leaves.truncate(AGENT_KEYS_MAX - 1);
     let text: String = std::iter::once(new).chain(&leaves).map(Chain::leaf_to_pem).collect();
     write(&path, text.as_bytes())
+}
+
+/// Returns the agents with a certificate in use that is too short for the plan's `away_days`, as `<tenant>/<region>/<name>`.
+///
+/// # Errors
+/// [`FileError`] if the bundle or the file of an agent cannot be read.
+pub fn short_lived(directory: &Directory, plan: &Plan, now: UnixTime) -> Result<Vec<String>, FileError> {
+    let Some(away) = plan.away else { return Ok(Vec::new()) };
+    let bundle = directory.bundle()?;
+    let mut found = Vec::new();
+    for tenant in &plan.tenants {
+        for agent in tenant.regions.iter().flat_map(|region| noted(directory, &tenant.id, region)) {
+            let revoked_before = bundle.revoked_before(&tenant.id, agent.region(), agent.agent(), false);
+            let is_short = |leaf: &Chain| {
+                let LeafName { not_before, not_after, .. } = *leaf.name();
+                not_after > now && Some(not_before) >= revoked_before && away.outlasts(not_before, not_after)
+            };
+            if read(&path(directory, &tenant.id, &agent))?.iter().any(is_short) {
+                found.push(format!("{}/{agent}", tenant.id));
+            }
+        }
+    }
+    found.sort_unstable();
+    Ok(found)
+}
+
+/// Returns the agents of a region that have a file.
+fn noted(directory: &Directory, tenant: &TenantId, region: &Label) -> Vec<NodeId> {
+    let entries = std::fs::read_dir(directory.path(format!("{RECIPIENTS}/{tenant}/{region}")));
+    let agent = |entry: DirEntry| Label::parse(entry.file_name().to_str()?.strip_suffix(".pem")?).ok();
+    entries.into_iter().flatten().flatten().filter_map(agent).map(|name| NodeId::new(region.clone(), name)).collect()
 }
 
 fn path(directory: &Directory, tenant: &TenantId, agent: &NodeId) -> PathBuf {

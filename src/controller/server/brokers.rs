@@ -18,7 +18,7 @@ use glocal_core::text::hex;
 use glocal_enroll::api::{Brokers, NodeFiles};
 use glocal_fabric::Plan;
 use glocal_fabric::bundle::tenants_of;
-use glocal_fabric::plan::NodePlan;
+use glocal_fabric::plan::{Away, NodePlan};
 use glocal_node::trust::unix_now;
 use glocal_wire::bundle::Envelope;
 use hyper::StatusCode;
@@ -132,6 +132,7 @@ fn files_of(plan: &Plan, holding: &Holding, id: &NodeId, named: Option<&HostPort
         addresses: addresses_of(plan, id),
         tunnels: tunnels_of(plan, id, named),
         hosts: node.hosts.clone(),
+        away_days: plan.away.map(Away::days),
         settings: settings_of(node, plan.operator.as_str()),
     };
     files.tag = hex(&glocal_pki::sha256(&serde_json::to_vec(&files).unwrap_or_default()));

@@ -25,6 +25,7 @@ use crate::pki::{self, Ca, LeafKind, LeafRequest, PkiError};
 use crate::plan::{NodePlan, Plan};
 use crate::{former_defaults, issue, node_config};
 
+mod away;
 mod defaults;
 mod extensions;
 mod leaves;
@@ -188,6 +189,7 @@ impl Work<'_> {
         self.report_lifted(known, &current.bundle, &keys);
         self.warn_of_leaves();
         self.warn_of_extensions(known, &current.bundle);
+        self.warn_of_own_cas_in_cut(&current.bundle);
         let count = |action| self.items.iter().filter(|item| item.action() == action).count();
         let homes = plan.tenants.iter().filter_map(|tenant| Some((tenant.id.clone(), tenant.streams.clone()?.home)));
         Ok(Some(Applied {
@@ -217,11 +219,12 @@ impl Work<'_> {
 
     /// Warns from two thirds of the lifetime of a certificate that `--renew` does not cover.
     fn warn_of_age(&mut self, path: &Path, der: &CertificateDer<'_>, remedy: &str) -> Result<(), ApplyError> {
+        let certificate = inspect(der)?;
+        self.warn_of_end_in_cut(&path.display().to_string(), certificate.not_after);
         // A controller warns of these certificates in its status.
         if self.options.running.is_some() {
             return Ok(());
         }
-        let certificate = inspect(der)?;
         if is_ageing(certificate.not_before, certificate.not_after, self.now) {
             self.warnings.push(format!("{}: expires at {}; {remedy}", path.display(), date(certificate.not_after)));
         }

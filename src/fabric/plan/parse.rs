@@ -10,14 +10,15 @@ use glocal_core::access::bundle::{AgentRule, EdgeTerms, Grant, Home};
 use glocal_core::limits::{
     CLASS_WEIGHT_MAX, EDGE_CAP_BYTES_MIN, MAX_PAYLOAD_BYTES_CEILING, MAX_PAYLOAD_BYTES_DEFAULT, MEMORY_BYTES_MAX,
     NODES_MAX, PLAN_BYTES_MAX, RATE_BURST_MS_MAX, RATE_BYTES_MAX, RATE_MESSAGES_MAX, SERIAL_BYTES_MAX,
-    TENANT_MEMORY_BYTES_MIN, TENANT_WEIGHT_MAX, TENANTS_MAX, VALIDITY_DAYS_MAX,
+    TENANT_MEMORY_BYTES_MIN, TENANT_WEIGHT_MAX, TENANTS_MAX,
 };
 use glocal_core::name::{Class, Label, RawFilter, TenantId};
 use glocal_core::quota::rate::RateLimits;
 use glocal_core::text::parse_hex;
-use glocal_settings::units::{DAY, MILLISECOND};
+use glocal_settings::units::MILLISECOND;
 use glocal_settings::{At, ConfigErrors, Findings, Parsed, Place, Problem, Reader};
 
+use super::away::{Lifetimes, read_lifetimes};
 use super::ca::{check_own_cas, read_ca};
 use super::controller::{check_controller, check_tenant_names};
 use super::homes::{check_homes, read_home, read_streams};
@@ -27,7 +28,7 @@ use super::reach::warn_of_loopback;
 use super::sealed::{check_sealed, read_sealed_at};
 use super::served::read_served;
 use super::topology::{known_node, read_edges, read_nodes};
-use super::{AgentPlan, BUNDLE_DAYS_DEFAULT, LEAF_DAYS_DEFAULT, NodePlan, Plan, RevocationPlan, Revoked, TenantPlan};
+use super::{AgentPlan, NodePlan, Plan, RevocationPlan, Revoked, TenantPlan};
 use crate::bundle::sections_of;
 
 /// Minimum of `max_payload`, in bytes. Ordinary messages need this much.
@@ -82,15 +83,16 @@ fn read_root(root: &Reader<'_>) -> Option<Plan> {
         Some(text) => text.name(node_name).and_then(|at| known_node(&at, &nodes)),
     };
     let max_payload = u64::from(MAX_PAYLOAD_BYTES_MIN)..=u64::from(MAX_PAYLOAD_BYTES_CEILING);
-    let days = |key, default| root.duration(key, DAY, 1..=VALIDITY_DAYS_MAX).unwrap_or(default);
+    let Lifetimes { away, leaf_days, bundle_days } = read_lifetimes(root, resigner.is_some());
     let mut plan = Plan {
         superusers: distinct(&superusers, "superuser"),
         max_payload_bytes: root
             .size("max_payload", max_payload)
             .and_then(|bytes| u32::try_from(bytes).ok())
             .unwrap_or(MAX_PAYLOAD_BYTES_DEFAULT),
-        leaf_days: days("leaf_days", LEAF_DAYS_DEFAULT),
-        bundle_days: days("bundle_days", BUNDLE_DAYS_DEFAULT),
+        leaf_days,
+        bundle_days,
+        away,
         resigner: resigner.map(|node| node.id.clone()),
         resigner_is_default: root.value("resigner").is_none(),
         agents: read_agents(root, &regions, &known),

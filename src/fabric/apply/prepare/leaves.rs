@@ -47,6 +47,8 @@ pub(super) struct Leaves {
     due: BTreeSet<(UnixTime, PathBuf)>,
     /// Number of these that the plan does not name.
     due_unplanned: usize,
+    /// Certificates of the plan that are not due, but too short for its `away_days`.
+    short_lived: Vec<PathBuf>,
 }
 
 impl Work<'_> {
@@ -104,17 +106,29 @@ impl Work<'_> {
                     leaf.path.display()
                 ));
             }
-        } else if self.is_due(&leaf.name, bundle) || self.is_outdated(&leaf.name, &der, request) {
-            if self.options.renew == Renew::Nothing {
-                self.leaves.due.insert((leaf.name.not_after, leaf.path.clone()));
-            } else if let Some(write) = self.renewal(&leaf.name, &der, request, ca, bundle)?
-                && let Some(item) = self.items.last_mut()
-            {
-                item.write = Some(write);
-            }
+        } else if self.needs_renewal(&leaf, &der, request, bundle)
+            && let Some(write) = self.renewal(&leaf.name, &der, request, ca, bundle)?
+            && let Some(item) = self.items.last_mut()
+        {
+            item.write = Some(write);
         }
         self.leaves.all.push(leaf);
         Ok(())
+    }
+
+    /// Returns true if this apply renews a leaf of the plan. Notes it for a warning if only `--renew` is missing.
+    fn needs_renewal(&mut self, leaf: &Leaf, der: &CertificateDer<'_>, request: &LeafRequest, bundle: &Bundle) -> bool {
+        let is_due = self.is_due(&leaf.name, bundle) || self.is_outdated(&leaf.name, der, request);
+        let is_short_lived = self.is_short_lived(&leaf.name);
+        if self.options.renew != Renew::Nothing {
+            return is_due || is_short_lived;
+        }
+        if is_due {
+            self.leaves.due.insert((leaf.name.not_after, leaf.path.clone()));
+        } else if is_short_lived {
+            self.leaves.short_lived.push(leaf.path.clone());
+        }
+        false
     }
 
     /// Finds the certificates that the plan does not name, such as those of `glocal pki issue`.
@@ -229,9 +243,13 @@ impl Work<'_> {
         Ok(Some(Write { bytes, mode: PUBLIC, replace: true }))
     }
 
-    /// Adds one warning for all revoked certificates of the plan, and one for all that need a renewal.
+    /// Adds one warning for all revoked certificates of the plan, and one for each reason of a renewal.
     pub(super) fn warn_of_leaves(&mut self) {
-        let Leaves { revoked, due, due_unplanned, .. } = &self.leaves;
+        let Leaves { revoked, due, due_unplanned, short_lived, .. } = &self.leaves;
+        if !short_lived.is_empty() {
+            let files = some(short_lived.iter().map(|path| path.display()));
+            self.warnings.push(format!("certificates are too short for away_days ({files}); apply again with --renew"));
+        }
         if !revoked.is_empty() {
             self.warnings.push(format!(
                 "revoked, but still in the plan, and never renewed: {}. Remove the name from the plan; or move \

@@ -201,7 +201,7 @@ impl Work<'_> {
                 }
             };
             let is_fresh = bundle.state(self.now) == BundleState::Fresh && envelope.bundle_key_cert == *certificate;
-            if is_newest && !is_contested && is_fresh && contents.equals(head) {
+            if is_newest && !is_contested && is_fresh && self.has_planned_validity(head) && contents.equals(head) {
                 self.keep(path, format!("signed bundle, version {}", head.version));
                 return Ok(Some(envelope.clone()));
             }
