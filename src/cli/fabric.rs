@@ -23,11 +23,13 @@ mod away;
 mod running;
 mod seal;
 mod show;
+mod sites;
 
 const EXAMPLES: &str = "\
 Examples, on the machine where 'glocal init' has run:
   glocal fabric add tenant beta --regions hq,plant
   glocal fabric add edge plant/b1 lab/b2 --tenants beta
+  glocal fabric add site beta plant/b1 --stream-bytes 20GiB
   glocal fabric seal beta --at plant/b1,lab/b2
   glocal fabric remove broker lab/b2
 
@@ -50,10 +52,10 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Adds a tenant, a broker or an edge to the running fabric.
+    /// Adds a tenant, a broker, an edge or a site to the running fabric.
     #[command(subcommand)]
     Add(running::Add),
-    /// Removes a tenant, a broker or an edge from the running fabric.
+    /// Removes a tenant, a broker, an edge or a site from the running fabric.
     #[command(visible_alias = "rm")]
     Remove(running::RemoveArgs),
     /// Names the only brokers that may see a tenant's payloads. All others relay ciphertext.
@@ -340,6 +342,7 @@ fn print_plan(out: &mut Out, plan: &Plan, applied: &Applied) -> anyhow::Result<(
         let regions = join(tenant.regions.iter());
         let home = applied.homes.get(&tenant.id).map_or_else(String::new, |home| format!(", streams on {home}"));
         out.line(&format!("  tenant {}  weight {}, in {regions}{superuser}{home}", tenant.id, tenant.weight))?;
+        out.lines(tenant.sites.iter().map(|site| format!("         site {} {}", site.name, sites::describe(site))))?;
         if tenant.is_sealed() {
             out.line(&format!("         sealed at {}", join(tenant.sealed_at.iter())))?;
         }

@@ -2,7 +2,7 @@
 //!
 //! Each change names `home` and `resigner`. With their defaults, a second broker would end all streams.
 
-use glocal_core::access::bundle::{Bundle, Home};
+use glocal_core::access::bundle::{Bundle, Home, Site};
 use glocal_core::listener::{Listener, PORT_DEFAULT};
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_fabric::Plan;
@@ -13,12 +13,14 @@ use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, Value, value};
 pub use self::config::controller_config;
 pub use self::own_cas::{CaFile, with_own_cas};
 pub use self::removals::{dropped_cas, removals};
+pub use self::stores::NewSite;
 use crate::names::edge_name;
 
 mod config;
 mod own_cas;
 mod removals;
 mod sites;
+mod stores;
 
 /// Port that NATS clients expect.
 pub const NATS_PORT_DEFAULT: u16 = 4222;
@@ -279,7 +281,7 @@ impl Draft {
     /// Sets the members of a sealed tenant. Without members, the tenant is not sealed.
     ///
     /// # Errors
-    /// [`EditError`] for unknown brokers, and if the tenant's home is missing.
+    /// [`EditError`] for unknown brokers, and if the tenant's home or one of its sites is missing.
     pub fn seal(&mut self, tenant: &TenantId, members: &[NodeId]) -> Result<(), EditError> {
         members.iter().try_for_each(|member| self.known_broker(member))?;
         let homes = self.before.tenant(tenant.as_str()).map_or(&[][..], TenantPlan::home_brokers);
@@ -287,6 +289,14 @@ impl Draft {
             return Err(EditError(format!(
                 "{home} stores the streams of '{tenant}', so it must be a member; add it to --at, or first move the home to \
                  a member such as {first} (docs/STORAGE.md, 'Move a home')"
+            )));
+        }
+        let mut sites = self.before.tenant(tenant.as_str()).into_iter().flat_map(|planned| &planned.sites);
+        let is_left_out = |site: &&Site| !members.iter().any(|member| site.terms.home.contains(member));
+        if let Some(Site { name, terms }) = sites.find(is_left_out).filter(|_| !members.is_empty()) {
+            return Err(EditError(format!(
+                "{} is the site '{name}' of '{tenant}', so it must be a member; add it to --at, or first remove the site",
+                terms.home
             )));
         }
         let Some(table) = self.find("tenant", "id", tenant.as_str()) else { return Ok(()) };
@@ -336,7 +346,7 @@ impl Draft {
     /// Removes a broker with its edges.
     ///
     /// # Errors
-    /// [`EditError`] for the controller, a home of streams, a member of a sealed tenant, and an unknown broker.
+    /// [`EditError`] for the controller, a home or a site of streams, a member of a sealed tenant, and an unknown broker.
     pub fn remove_broker(&mut self, node: &NodeId) -> Result<(), EditError> {
         self.known_broker(node)?;
         if *node == self.controller()? {
@@ -349,6 +359,7 @@ impl Draft {
                 "{node} stores the streams of {at_home}; first give them another home in the plan, or home = \"off\""
             )));
         }
+        self.check_has_no_site(node)?;
         if let Some(sealed) = self.before.tenants.iter().find(|tenant| tenant.sealed_at.contains(node)) {
             let id = &sealed.id;
             return Err(EditError(format!(

@@ -6,6 +6,7 @@ mod lookups;
 mod rights;
 mod single_port;
 mod sites;
+mod stores;
 
 use glocal_core::access::bundle::Revocation;
 use glocal_core::name::{Label, NodeId, TenantId};

@@ -27,6 +27,7 @@ use crate::homes::Homes;
 use crate::own_ca::OwnCas;
 use crate::pki::{DAY_SECONDS, PkiError};
 use crate::plan::{Plan, RevocationPlan, Revoked, TenantPlan};
+use crate::stores::Stores;
 
 /// Epoch of the first bundle key.
 pub const EPOCH: u64 = 1;
@@ -69,7 +70,7 @@ impl Contents {
         root: KeyId,
         keys: &Issuers,
         salt: &[u8],
-        homes: &Homes,
+        (homes, stores): (&Homes, &Stores),
     ) -> Result<Self, BundleFileError> {
         let mut head = Head::empty(plan.fabric.clone(), UnixTime(0), UnixTime(1));
         head.epoch = EPOCH;
@@ -109,6 +110,12 @@ impl Contents {
             if let Some(terms) = &mut section.streams {
                 terms.generation = homes.generation(&tenant.id);
             }
+            let mut sites = tenant.sites.clone();
+            for site in &mut sites {
+                site.terms.generation = stores.generation(&tenant.id, &site.name);
+            }
+            section.set_sites(sites);
+            bind_id_to_critical_types(&mut section);
             section
         };
         let mut contents = Self { head, sections: Vec::new() };
@@ -342,7 +349,6 @@ fn section(plan: &Plan, tenant: &TenantPlan, edges: Option<&Vec<&Label>>, keys: 
     section.set_streams(tenant.streams.clone());
     // The section changes with this list, and so ends at a broker that may no longer hold it.
     section.set_excluded_brokers(&plan.excluded_brokers(tenant));
-    bind_id_to_critical_types(&mut section);
     section.edges = edges.into_iter().flatten().map(|name| (*name).clone()).collect();
     section.edges.sort_unstable();
     section.grants = of_tenant(id, &plan.grants);

@@ -109,6 +109,10 @@ fn extensions(lines: &mut Vec<String>, tenant: &str, before: &Section, after: &S
         own_ca::certificates(section).into_iter().map(text).collect()
     };
     set(lines, &format!("{tenant}: own CA"), &cas(before), &cas(after));
+    let sites = |section: &Section| -> BTreeMap<String, String> {
+        section.sites().iter().map(|site| (site.name.to_string(), site.terms.to_string())).collect()
+    };
+    map(lines, &format!("{tenant}: site"), &sites(before), &sites(after));
     changed(lines, &format!("{tenant}: sealed"), &sealing(before), &sealing(after));
     let excluded = |section: &Section| Vec::from_iter(section.excluded_brokers());
     set(lines, &format!("{tenant}: not served by"), &excluded(before), &excluded(after));

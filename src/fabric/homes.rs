@@ -6,10 +6,11 @@
 use std::collections::BTreeMap;
 
 use glocal_core::access::bundle::{Bundle, Home, StreamTerms};
-use glocal_core::name::{NodeId, TenantId};
+use glocal_core::name::TenantId;
 
 use crate::files::state_lines_up_to;
 use crate::plan::{Plan, in_plan};
+use crate::stores::{Stores, parse_home};
 
 /// Version of a file that names a cell.
 const WITH_CELLS: u64 = 2;
@@ -28,10 +29,7 @@ struct Last {
 fn parse_line(line: &str) -> Option<(TenantId, Last)> {
     let (tenant, rest) = line.split_once(' ')?;
     let (home, generation) = rest.rsplit_once(' ')?;
-    let home = match home.strip_prefix('[') {
-        Some(list) => Home::parse_cell(list.strip_suffix(']')?)?,
-        None => NodeId::parse(home).ok()?.into(),
-    };
+    let home = parse_home(home)?;
     Some((TenantId::parse(tenant).ok()?, Last { home, generation: generation.parse().ok()? }))
 }
 
@@ -70,7 +68,11 @@ impl Homes {
     }
 
     /// Takes the homes of a plan. Returns a note for each home that moves, and each home of `held` that the plan lacks.
-    pub(crate) fn follow(&mut self, plan: &Plan, held: Option<&Bundle>) -> Vec<String> {
+    /// Adds all homes to `stores`.
+    pub(crate) fn follow(&mut self, plan: &Plan, held: Option<&Bundle>, stores: &mut Stores) -> Vec<String> {
+        for (tenant, last) in &self.0 {
+            stores.of(tenant).add(None, &last.home, last.generation);
+        }
         let mut notes = Vec::new();
         for tenant in &plan.tenants {
             let id = &tenant.id;
@@ -84,9 +86,17 @@ impl Homes {
                         place(last),
                         place(home)
                     ));
-                    *generation = generation.saturating_add(1);
+                    let (former, site) = stores.of(id).last_at(home).unwrap_or_default();
+                    notes.extend(site.map(|site| {
+                        format!(
+                            "tenant '{id}': {home} may still have the streams of site '{site}'. The import then needs \
+                             --replace, which deletes them; first save them there with 'glocal stream export'"
+                        )
+                    }));
+                    *generation = former.max(*generation).saturating_add(1);
                 }
                 last.clone_from(home);
+                stores.of(id).add(None, home, *generation);
             } else if let Some(old) = held.and_then(|held| held.section(id.as_str())?.streams.as_ref()) {
                 let home = in_plan(&old.home);
                 notes.push(format!("tenant '{id}' no longer has streams; to keep them, set home = {home}"));

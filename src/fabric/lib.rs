@@ -20,6 +20,7 @@ pub mod own_ca;
 pub mod pki;
 pub mod plan;
 pub mod sign;
+mod stores;
 pub mod testing;
 
 pub use apply::{

@@ -28,6 +28,7 @@ pub const BACKDATE_SECONDS: i64 = 300;
 const ROOT_DAYS: u32 = 3653;
 /// Validity of region CAs and bundle key certificates, in days: five years.
 const CA_DAYS: u32 = 1826;
+/// Length of a day, in seconds.
 pub const DAY_SECONDS: i64 = 86_400;
 
 /// Error of making or reading a key or certificate.

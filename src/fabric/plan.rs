@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::Path;
 
-use glocal_core::access::bundle::{AgentRule, EdgeTerms, Grant, StreamTerms};
+use glocal_core::access::bundle::{AgentRule, EdgeTerms, Grant, Site, StreamTerms};
 use glocal_core::listener::{Listener, Ports};
 use glocal_core::name::{HostPort, Label, NodeId, TenantId};
 use glocal_core::quota::rate::RateLimits;
@@ -29,13 +29,14 @@ mod reach;
 mod sealed;
 mod served;
 mod shared_port;
+mod sites;
 mod splits;
 mod topology;
 
 pub use away::Away;
 pub use ca::CaPlan;
 pub(crate) use homes::in_plan;
-pub use names::{BadName, label_name, node_name, tenant_name};
+pub use names::{BadName, label_name, node_name, site_name, tenant_name};
 pub use omitted::Omitted;
 pub use part::{parse_part, render_part};
 pub use public::PublicAddresses;
@@ -195,6 +196,8 @@ pub struct TenantPlan {
     pub memory_bytes: Option<u64>,
     /// Home and quotas of its streams. The generation is 1; an apply counts the moves.
     pub streams: Option<StreamTerms>,
+    /// Further stores, in the order of their names. An apply counts their generations, too.
+    pub sites: Vec<Site>,
     /// Brokers that may see its payloads, in ascending order. Empty if the tenant is not sealed.
     pub sealed_at: Vec<NodeId>,
 }

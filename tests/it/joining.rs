@@ -1,6 +1,7 @@
 //! Joining and renewal with the real commands, on machines that are directories.
 
 mod answers;
+mod away;
 mod clocks;
 mod est;
 mod machine;

@@ -13,7 +13,7 @@ use glocal_fabric::diff::{join, some};
 use glocal_fabric::inspect::date;
 use glocal_fabric::issue::read_certificates;
 use glocal_fabric::pki::{self, Ca};
-use glocal_fabric::plan::{EdgePlan, TenantPlan, label_name, node_name, tenant_name};
+use glocal_fabric::plan::{BadName, EdgePlan, TenantPlan, label_name, node_name, site_name, tenant_name};
 use glocal_fabric::{Above, Options, Plan, authorities};
 use serde_json::{Value, json};
 
@@ -58,6 +58,8 @@ Examples:
         #[command(flatten)]
         common: Common,
     },
+    /// Lets a further broker store streams of a tenant, also while it is cut off; or changes the quotas of such a site.
+    Site(super::sites::Args),
     /// Adds a broker and prints its token, as 'glocal token create --broker' does.
     #[command(after_help = "Examples:\n  glocal fabric add broker plant/b1 --host b1.example --tenants acme")]
     Broker {
@@ -103,17 +105,18 @@ Examples:
   glocal fabric remove tenant beta
   glocal fabric remove broker plant/b1
   glocal fabric remove edge plant/b1 lab/b2              or by the name that 'glocal edges' shows
+  glocal fabric remove site beta plant                   first check in 'glocal stream info' that its copies have no lag
 
-The certificates of a tenant or a broker end for good, even if you add it again. Stored messages stay at their home.")]
+The certificates of a tenant or a broker end for good, even if you add it again. Stored messages stay at their home or site.")]
 pub(super) struct RemoveArgs {
     /// Kind of the thing to remove.
-    #[arg(value_parser = ["tenant", "broker", "edge"])]
+    #[arg(value_parser = ["tenant", "broker", "edge", "site"])]
     kind: String,
-    /// Its name. For an edge, also the first of its two brokers.
+    /// Its name. For an edge, also the first of its two brokers. For a site, its tenant.
     name: String,
-    /// The second broker of an edge.
-    #[arg(value_name = "BROKER", value_parser = node_name)]
-    peer: Option<NodeId>,
+    /// The second broker of an edge, or the name of a site.
+    #[arg(value_name = "BROKER|SITE")]
+    second: Option<String>,
     /// Does not ask on a terminal.
     #[arg(short, long)]
     yes: bool,
@@ -124,6 +127,7 @@ pub(super) struct RemoveArgs {
 pub(super) fn add(add: Add) -> anyhow::Result<ExitCode> {
     match add {
         Add::Tenant(args) => add_tenant(&args),
+        Add::Site(args) => super::sites::add(&args),
         Add::Broker { name, broker, common } => {
             crate::cli::token::add_broker(&name, &broker, &common.change, common.json)
         }
@@ -209,14 +213,24 @@ fn new_tenant(plan: &Plan, args: &TenantArgs) -> anyhow::Result<NewTenant> {
 }
 
 pub(super) fn remove(args: &RemoveArgs) -> anyhow::Result<ExitCode> {
+    let RemoveArgs { kind, name, second, .. } = args;
+    let wrong = |error: BadName| usage(error.to_string(), "'glocal fabric remove --help' has examples");
+    let (peer, site) = match (kind.as_str(), second) {
+        ("edge", Some(peer)) => (Some(node_name(peer).map_err(wrong)?), None),
+        ("site", Some(site)) => (None, Some(site_name(site).map_err(wrong)?)),
+        ("site", None) => {
+            return Err(usage("a site needs two names", "write 'glocal fabric remove site TENANT SITE'"));
+        }
+        (_, Some(_)) => {
+            return Err(usage(format!("only one {kind} can be removed at a time"), "run the command for each"));
+        }
+        (_, None) => (None, None),
+    };
     let control = args.common.change.control()?;
-    let RemoveArgs { kind, name, peer, .. } = args;
-    if peer.is_some() && kind != "edge" {
-        return Err(usage(format!("only one {kind} can be removed at a time"), "run the command for each"));
-    }
-    let edit = |draft: &mut Draft| match kind.as_str() {
-        "tenant" => tenant_id(draft.before(), name).map(|id| draft.remove_tenant(&id)),
-        "broker" => Ok(draft.remove_broker(&node_name(name)?)?),
+    let edit = |draft: &mut Draft| match (kind.as_str(), &site) {
+        (_, Some(site)) => Ok(draft.remove_site(&tenant_id(draft.before(), name)?, site)?),
+        ("tenant", _) => tenant_id(draft.before(), name).map(|id| draft.remove_tenant(&id)),
+        ("broker", _) => Ok(draft.remove_broker(&node_name(name)?)?),
         _ => Ok(draft.remove_edge(&edge_of(draft.before(), name, peer.as_ref())?)?),
     };
     control.site.as_owner(|| {
@@ -294,6 +308,9 @@ pub(super) fn apply(file: Option<&Path>, options: Options, yes: bool, common: &C
         directory.add_own_cas(&own_cas.unwrap_or_default())?;
         let text = given.map_or_else(|| directory.edited_text(), Ok)?;
         let new = directory.parse(&text).map_err(advised)?;
+        if new.away.is_some() || new.tenants.iter().any(TenantPlan::has_sites) {
+            control.require_new_keys()?;
+        }
         // A controller that has just started may be about to learn of changes that the directory has missed.
         drop(control.turn()?);
         let list_lost = || {
@@ -332,6 +349,7 @@ pub(super) fn tenants(common: &Common) -> anyhow::Result<ExitCode> {
     let plan = common.change.control()?.directory.applied()?;
     let mut out = Out::new();
     let mut rows = Vec::new();
+    let has_sites = plan.tenants.iter().any(TenantPlan::has_sites);
     for tenant in &plan.tenants {
         if common.json {
             out.json(&tenant_document(&plan, tenant))?;
@@ -339,16 +357,15 @@ pub(super) fn tenants(common: &Common) -> anyhow::Result<ExitCode> {
         }
         let name = tenant.name.clone().unwrap_or_else(|| tenant.id.to_string());
         let home = tenant.streams.as_ref().map_or_else(|| "-".to_owned(), |terms| terms.home.to_string());
-        rows.push(vec![
-            name,
-            tenant.id.to_string(),
-            join(tenant.regions.iter()),
-            home,
-            join(tenant.administrators.iter()),
-        ]);
+        let administrators = join(tenant.administrators.iter());
+        let mut row = vec![name, tenant.id.to_string(), join(tenant.regions.iter()), home, administrators];
+        row.extend(has_sites.then(|| join(tenant.sites.iter().map(|site| &site.name))));
+        rows.push(row);
     }
     if !common.json {
-        out.table(&["NAME", "ID", "REGIONS", "HOME", "ADMINISTRATORS"], &rows)?;
+        let mut titles = vec!["NAME", "ID", "REGIONS", "HOME", "ADMINISTRATORS"];
+        titles.extend(has_sites.then_some("SITES"));
+        out.table(&titles, &rows)?;
     }
     out.finish()
 }
@@ -360,6 +377,7 @@ fn tenant_document(plan: &Plan, tenant: &TenantPlan) -> Value {
         "regions": tenant.regions.iter().map(Label::as_str).collect::<Vec<_>>(),
         "home": tenant.streams.as_ref().map(|terms| terms.home.to_string()),
         "cell": tenant.streams.as_ref().and_then(|terms| super::show::cell(&terms.home)),
+        "sites": tenant.sites.iter().map(super::sites::document).collect::<Vec<_>>(),
         "administrators": tenant.administrators.iter().map(NodeId::to_string).collect::<Vec<_>>(),
         "brokers": brokers_of(plan, tenant),
         "edges": edges_of(plan, tenant),

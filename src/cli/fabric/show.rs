@@ -4,7 +4,9 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use glocal_core::access::bundle::{AgentRule, Bundle, BundleState, EdgeTerms, Grant, Home, KNOWN_EXTENSIONS, Section};
+use glocal_core::access::bundle::{
+    AgentRule, Bundle, BundleState, EdgeTerms, Grant, Home, KNOWN_EXTENSIONS, Section, Site,
+};
 use glocal_core::name::{Class, Label};
 use glocal_core::quota::rate::RateLimits;
 use glocal_core::text::hex;
@@ -102,6 +104,7 @@ fn tenant_lines(section: &Section, is_superuser: bool) -> Vec<String> {
         lines.push(format!("    memory  at most {bytes} bytes per node"));
     }
     lines.extend(section.streams.iter().map(|terms| format!("    streams {terms}")));
+    lines.extend(section.sites().iter().map(|site| format!("    site    {} {}", site.name, site.terms)));
     for issuer in &section.issuers {
         lines.push(format!("    issuer  {} in {}", short(&issuer.key), join(issuer.regions.iter())));
     }
@@ -214,6 +217,14 @@ fn ca_document(ca: &Certificate) -> Value {
     })
 }
 
+fn site_document(site: &Site) -> Value {
+    let mut document = super::sites::document(site);
+    if let Some(fields) = document.as_object_mut() {
+        fields.insert("generation".to_owned(), site.terms.generation.into());
+    }
+    document
+}
+
 fn section_document(section: &Section) -> Value {
     let issuers: Vec<Value> =
         section.issuers.iter().map(|i| json!({"key": i.key.to_string(), "regions": texts(&i.regions)})).collect();
@@ -254,6 +265,7 @@ fn section_document(section: &Section) -> Value {
             "home": terms.home.to_string(), "cell": cell(&terms.home), "generation": terms.generation, "stream_bytes": terms.stream_bytes,
             "streams_max": terms.streams_max, "consumers_max": terms.consumers_max,
         })),
+        "sites": section.sites().iter().map(site_document).collect::<Vec<_>>(),
         "edge_bytes_per_s": section.terms.bytes_per_s,
         "edge_class_bytes_per_s": by_class(section.terms.class_bytes_per_s),
         "revocations": section.revocations.len(),

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use glocal_core::access::bundle::{Bundle, CELL, Member, OWN_CAS, SEALED};
+use glocal_core::access::bundle::{Bundle, CELL, Member, OWN_CAS, SEALED, SITES};
 use glocal_core::access::identity::{certificate_facts, leaf_name};
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
@@ -150,10 +150,11 @@ pub(crate) fn lacks_tenant_key(directory: &Directory, plan: &Plan, bundle: &Bund
 
 /// Refuses a plan that gives a broker a section with an extension that it may not know. It would refuse its whole bundle file.
 pub(super) fn check_extensions(directory: &Directory, old: &Plan, new: &Plan) -> Result<(), ChangeError> {
-    let kinds: [(u16, HasExtension, _); 3] = [
+    let kinds: [(u16, HasExtension, _); 4] = [
         (OWN_CAS, TenantPlan::has_own_ca, "a tenant with its own CA"),
         (SEALED, TenantPlan::is_sealed, "a sealed tenant"),
         (CELL, TenantPlan::has_cell, "a tenant with streams in a cell"),
+        (SITES, TenantPlan::has_sites, "a tenant with sites"),
     ];
     for node in new.nodes.iter().filter(|node| !node.is_controller()) {
         let report = read(directory, &node.id);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use glocal_core::access::bundle::Bundle;
+use glocal_core::access::bundle::{Bundle, Site};
 use glocal_core::access::identity::KeyId;
 use glocal_fabric::diff::some;
 use glocal_fabric::issue::read_certificates;
@@ -33,6 +33,11 @@ pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
             && next.streams.as_ref().is_none_or(|next| !next.home.has_store_of(&terms.home))
         {
             lost.push(format!("home {} of tenant {id}", terms.home));
+        }
+        for Site { name, terms } in &tenant.sites {
+            if next.site(name).is_none_or(|next| next.terms.home != terms.home) {
+                lost.push(format!("site {name} of tenant {id} on {}", terms.home));
+            }
         }
         if tenant.is_sealed() && !next.is_sealed() {
             lost.push(format!("the sealing of tenant {id}: every broker on the way could read its payloads"));

@@ -16,11 +16,13 @@ use crate::testing::{Forge, Forged, Oddity};
 use crate::{bundle, inspect, pki};
 
 mod administrators;
+mod away;
 mod certificates;
 mod defaults;
 mod homes;
 mod own_ca;
 mod sealed;
+mod sites;
 mod versions;
 
 const PLAN: &str = include_str!("tests/two-region.toml");

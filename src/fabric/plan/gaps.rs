@@ -22,7 +22,7 @@ struct Gap<'p> {
 }
 
 /// The edges that carry one tenant, as the neighbours of each broker.
-type Neighbours<'p> = BTreeMap<&'p NodeId, Vec<&'p NodeId>>;
+pub(super) type Neighbours<'p> = BTreeMap<&'p NodeId, Vec<&'p NodeId>>;
 
 impl Plan {
     /// Returns a warning with a repair for each group of brokers that has no path to the rest of a tenant.
@@ -87,7 +87,8 @@ impl Plan {
     }
 }
 
-fn reachable<'p>(start: &'p NodeId, neighbours: &Neighbours<'p>) -> BTreeSet<&'p NodeId> {
+/// Returns the brokers to which a path leads from `start`, and `start` itself.
+pub(super) fn reachable<'p>(start: &'p NodeId, neighbours: &Neighbours<'p>) -> BTreeSet<&'p NodeId> {
     let mut reached = BTreeSet::new();
     let mut stack = vec![start];
     while let Some(broker) = stack.pop() {

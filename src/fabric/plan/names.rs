@@ -1,7 +1,7 @@
 //! Names in a plan. An invalid name is reported once and in words, however often the plan uses it.
 
 use glocal_core::limits::LABEL_BYTES_MAX;
-use glocal_core::name::{Label, NameError, NodeId, TenantId};
+use glocal_core::name::{Label, NameError, NodeId, SiteName, TenantId};
 use glocal_settings::At;
 
 /// Reason why a text is not a name.
@@ -51,6 +51,16 @@ pub fn label_name(text: &str) -> Result<Label, BadName> {
 /// [`BadName`] with the cause.
 pub fn tenant_name(text: &str) -> Result<TenantId, BadName> {
     TenantId::parse(text).map_err(|error| BadName::new(text, error))
+}
+
+/// Parses the name of a site.
+///
+/// # Errors
+/// [`BadName`] with the cause.
+pub fn site_name(text: &str) -> Result<SiteName, BadName> {
+    label_name(text)?;
+    let message = format!("'{text}' is reserved: no site is named home, API, ACK, FC or EVENT, in capitals or not");
+    SiteName::parse(text).map_err(|_| BadName { text: text.to_owned(), message })
 }
 
 /// Parses the id of a tenant, or that of the shared names.

@@ -12,7 +12,7 @@ use glocal_core::limits::{
     NODES_MAX, PLAN_BYTES_MAX, RATE_BURST_MS_MAX, RATE_BYTES_MAX, RATE_MESSAGES_MAX, SERIAL_BYTES_MAX,
     TENANT_MEMORY_BYTES_MIN, TENANT_WEIGHT_MAX, TENANTS_MAX,
 };
-use glocal_core::name::{Class, Label, RawFilter, TenantId};
+use glocal_core::name::{Class, Label, NodeId, RawFilter, TenantId};
 use glocal_core::quota::rate::RateLimits;
 use glocal_core::text::parse_hex;
 use glocal_settings::units::MILLISECOND;
@@ -27,6 +27,7 @@ use super::omitted::Omitted;
 use super::reach::warn_of_loopback;
 use super::sealed::{check_sealed, read_sealed_at};
 use super::served::read_served;
+use super::sites::{check_sites, read_sites};
 use super::topology::{known_node, read_edges, read_nodes};
 use super::{AgentPlan, NodePlan, Plan, RevocationPlan, Revoked, TenantPlan};
 use crate::bundle::sections_of;
@@ -70,7 +71,7 @@ fn read_root(root: &Reader<'_>) -> Option<Plan> {
     let names = each(root, "region", NODES_MAX, |table| table.required("name")?.declaration(label_name));
     let regions = distinct(&names, "region");
     let nodes = read_nodes(root, &regions);
-    let (tenants, homes): (Vec<_>, Vec<_>) =
+    let (tenants, (homes, sites)): (Vec<_>, (Vec<_>, Vec<_>)) =
         read_tenants(root, &regions, &nodes, operator.as_ref().map(|o| &o.value)).into_iter().unzip();
     let known: Tenants<'_> = tenants.iter().map(|t| (&t.id, t)).collect();
     let superusers = parsed(root.strings("superusers"), |text| text.name(tenant_name));
@@ -123,6 +124,7 @@ fn read_root(root: &Reader<'_>) -> Option<Plan> {
     check_controller(root, &plan);
     check_tenant_names(root, &plan);
     check_homes(&mut plan, &homes);
+    check_sites(&plan, &sites);
     check_own_cas(root, &plan);
     check_sealed(root, &plan);
     plan.omitted = Omitted::of(root, &plan);
@@ -226,13 +228,16 @@ fn known_tenant<'a>(at: &At<'_, TenantId>, known: &Tenants<'a>) -> Option<&'a Te
     found
 }
 
-/// Returns each tenant with its key `home`.
+/// The key `home` of a tenant, and the key `broker` of each of its sites.
+type StoreKeys<'a> = (Option<At<'a, Home>>, Vec<At<'a, NodeId>>);
+
+/// Returns each tenant with the keys that name its stores.
 fn read_tenants<'a>(
     root: &Reader<'a>,
     regions: &[Label],
     nodes: &[NodePlan],
     operator: Option<&TenantId>,
-) -> Vec<(TenantPlan, Option<At<'a, Home>>)> {
+) -> Vec<(TenantPlan, StoreKeys<'a>)> {
     let mut seen = BTreeSet::new();
     each(root, "tenant", TENANTS_MAX, |table| {
         let id = table.required("id").and_then(|id| id.declaration(namespace_name));
@@ -267,7 +272,9 @@ fn read_tenants<'a>(
             }
         }
         let home = read_home(table, nodes);
+        let (sites, brokers) = read_sites(table, nodes);
         let plan = TenantPlan {
+            sites,
             name: table.string("name").map(|name| name.value),
             streams: read_streams(table, home.as_ref(), nodes),
             administrators: distinct(&administrators, "administrator"),
@@ -282,7 +289,7 @@ fn read_tenants<'a>(
             memory_bytes: table.size("memory_bytes", TENANT_MEMORY_BYTES_MIN as u64..=MEMORY_BYTES_MAX as u64),
             id: id.as_ref()?.value.clone(),
         };
-        is_new(&id?, &mut seen, "tenant").then_some((plan, home))
+        is_new(&id?, &mut seen, "tenant").then_some((plan, (home, brokers)))
     })
 }
 

@@ -1,6 +1,6 @@
 //! Brokers whose loss splits a tenant: the cut vertices of its edges (Hopcroft and Tarjan, 1973).
 //!
-//! Only a tenant's *sites* count, which are the brokers of its regions and its home. A relay that is cut off harms nobody.
+//! Only a tenant's *sites* count, which here are the brokers of its regions and of its stores. A relay that is cut off harms nobody.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +25,9 @@ impl Plan {
             let Some(edges) = graphs.get(&tenant.id) else { continue };
             let is_site = |id: &NodeId| {
                 let is_local = nodes.get(id).is_some_and(|node| tenant.regions.is_empty() || node.is_site_of(tenant));
-                (is_local && tenant.is_open_at(id)) || tenant.home_brokers().contains(id)
+                (is_local && tenant.is_open_at(id))
+                    || tenant.home_brokers().contains(id)
+                    || tenant.site_at(id).is_some()
             };
             for broker in cut_vertices(edges, is_site) {
                 splits.entry(broker).or_default().push(&tenant.id);

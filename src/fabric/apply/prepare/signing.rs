@@ -19,12 +19,14 @@ use crate::files::{self, FileError};
 use crate::homes::Homes;
 use crate::inspect::date;
 use crate::pki::{self, BACKDATE_SECONDS};
+use crate::stores::Stores;
 
 /// Length of the salt for section nonces, in bytes.
 const SALT_BYTES: usize = 32;
 const SALT: &str = "bundle/salt";
 const BUNDLE: &str = "bundle/bundle.glocal";
 const HOMES: &str = "bundle/homes";
+const STORES: &str = "bundle/stores";
 
 /// Earlier bundles of the fabric, from the directory and from `--above`.
 pub(super) struct Known {
@@ -36,6 +38,8 @@ pub(super) struct Known {
     above: u64,
     pub(super) homes: Homes,
     homes_file: Option<Vec<u8>>,
+    stores: Stores,
+    stores_file: Option<Vec<u8>>,
 }
 
 struct Held {
@@ -97,6 +101,11 @@ impl Work<'_> {
             Ok(homes) => homes,
             Err(text) => return self.refuse(Path::new(HOMES), text),
         };
+        let stores_file = self.read(Path::new(STORES), BUNDLE_BYTES_MAX)?;
+        let stores = match Stores::parse(stores_file.as_deref().unwrap_or_default()) {
+            Ok(stores) => stores,
+            Err(text) => return self.refuse(Path::new(STORES), text),
+        };
         let mut held = None;
         if let Some(file) = self.read(Path::new(BUNDLE), BUNDLE_BYTES_MAX)? {
             let Some((envelope, bundle)) = self.envelope(Path::new(BUNDLE), &file, root)? else { return Ok(None) };
@@ -120,10 +129,10 @@ impl Work<'_> {
         if held.is_none() && self.found && self.out.join(SALT).exists() {
             above = above.max(1);
         }
-        Ok(Some(Known { held, given, above, homes, homes_file }))
+        Ok(Some(Known { held, given, above, homes, homes_file, stores, stores_file }))
     }
 
-    /// Keeps or signs the bundle, and records its homes.
+    /// Keeps or signs the bundle, and records its homes and sites.
     pub(super) fn bundle(
         &mut self,
         root: &Authority,
@@ -131,13 +140,23 @@ impl Work<'_> {
         known: &Known,
     ) -> Result<Option<Envelope>, ApplyError> {
         let mut homes = known.homes.clone();
-        self.notes.extend(homes.follow(self.plan, known.held()));
-        let envelope = self.signed(root, keys, known, &homes)?;
+        let mut stores = known.stores.clone();
+        for bundle in known.bundles() {
+            stores.add(bundle);
+        }
+        self.notes.extend(homes.follow(self.plan, known.held(), &mut stores));
+        self.notes.extend(stores.follow(self.plan, known.held()));
+        let envelope = self.signed(root, keys, known, (&homes, &stores))?;
         // The bundle is written first, so that a move counts only if it was signed.
         let text = homes.render();
         if !text.is_empty() {
             let what = "last home of each tenant's streams".to_owned();
             self.put(HOMES.into(), what, known.homes_file.clone(), text.into_bytes(), SECRET);
+        }
+        let text = stores.render();
+        if !text.is_empty() {
+            let what = "all homes and sites that tenants have had".to_owned();
+            self.put(STORES.into(), what, known.stores_file.clone(), text.into_bytes(), SECRET);
         }
         Ok(envelope)
     }
@@ -148,7 +167,7 @@ impl Work<'_> {
         root: &Authority,
         keys: &Issuers,
         known: &Known,
-        homes: &Homes,
+        generations: (&Homes, &Stores),
     ) -> Result<Option<Envelope>, ApplyError> {
         let files = ["bundle/bundle-key.pem", "bundle/bundle.key"].map(PathBuf::from);
         let Some(Pair { der: certificate, key }) = self.bundle_key(root, files, "private key that signs bundles")?
@@ -164,7 +183,7 @@ impl Work<'_> {
         if let Some(held) = known.held().filter(|held| held.head().version > known.highest()) {
             changed.note_removals(held);
         }
-        let mut contents = Contents::of(self.plan, pki::key_id(&root.der)?, keys, &salt, homes)?;
+        let mut contents = Contents::of(self.plan, pki::key_id(&root.der)?, keys, &salt, generations)?;
         for tenant in contents.keep_parts(&changed)? {
             self.notes.push(format!(
                 "tenant '{tenant}': its administrators have changed its rules; those in the plan have no effect"

@@ -20,13 +20,16 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["operator", "name", REQUIRED, "Organisation (`O=`) in the certificates of brokers."],
         ["superusers", "list of tenants", "`[]`", "Tenants whose clients may read and write for every tenant."],
         ["max_payload", NUMBER, "`\"1 MiB\"`", "Largest payload of a message."],
-        ["leaf_days", NUMBER, "`90`", "Validity of the certificates of brokers and clients."],
-        ["bundle_days", NUMBER, "`30`", "Validity of the bundle."],
+        ["leaf_days", NUMBER, "`90`", "Validity of the certificates of brokers and clients. `away_days` can raise the default."],
+        ["bundle_days", NUMBER, "`30`", "Validity of the bundle. `away_days` can raise the default."],
+        ["away_days", NUMBER, "none; the other defaults allow 14",
+         "[Longest cut](OPERATIONS.md#allow-long-cuts) that brokers and clients outlast. With one day added, `bundle_days` must be at \
+          least twice as long, and `leaf_days` 10/3 times. No revocation reaches a broker that is cut off."],
         ["resigner", "name of a `[[node]]`, or `\"off\"`", "the first broker of the highest role",
          "Broker that [renews the bundle](OPERATIONS.md#renew-the-bundle). It gets a key that can sign any rule. \
           A fabric that was made without one gets none by default."],
     ]),
-    ("region", "A site or group of sites with a CA of its own.", &[
+    ("region", "A place, or a group of places, with a CA of its own.", &[
         ["name", "name", REQUIRED, "`OU=` in the certificates of the region."],
     ]),
     ("node", "A broker. Port 0 lets the system choose. Brokers on one machine, or with the same single host, need different ports.", &[
@@ -107,6 +110,16 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["edge_bytes_per_s", NUMBER, "no limit", "Cap on each edge."],
         ["edge_class_bytes_per_s", "table of sizes by class", "`{}`", "Caps of single classes on each edge."],
     ]),
+    ("tenant.site", "A further store of the tenant above it, which keeps working while it is cut off. The tenant needs the key `home`.\n\
+                     [OPERATIONS.md](OPERATIONS.md#add-move-or-remove-a-site) says how to move or rename a site.", &[
+        ["name", "name", REQUIRED, "Name within the tenant, and JetStream domain. Not `home`, `API`, `ACK`, `FC` or `EVENT`, in capitals or not."],
+        ["broker", BROKER, REQUIRED,
+         "Broker that stores its streams. Edges must carry the tenant from there to the home. It is not the home, another site of the \
+          tenant, or in a cell. If the tenant is sealed, it must be in `sealed_at`."],
+        ["stream_bytes", NUMBER, "`\"1 GiB\"`", "Maximum size of all messages at the site. The tenant's own quotas count only at its home."],
+        ["streams_max", NUMBER, "`1000`", "Maximum number of its streams."],
+        ["consumers_max", NUMBER, "`10000`", "Maximum number of its consumers."],
+    ]),
     ("agent", "A program that gets a certificate and a key, `agents/<tenant>/<name>@<region>.pem` and `.key`.", &[
         ["name", "name", REQUIRED, "`CN=` in its certificate."],
         ["region", "region", REQUIRED, "One of the `regions` of its tenant."],
@@ -160,7 +173,11 @@ A *name* has up to 63 ASCII letters, digits, `_` and `-`, and begins with a lett
 
 /// Returns the errors of a plan that has only this line in one table.
 fn errors(table: &str, line: &str) -> String {
-    let header = if table.is_empty() { String::new() } else { format!("[[{table}]]\n") };
+    let header = match table.split_once('.') {
+        Some((parent, _)) => format!("[[{parent}]]\nid = 't'\nregions = []\nhome = 'r/n'\n[[{table}]]\n"),
+        None if table.is_empty() => String::new(),
+        None => format!("[[{table}]]\n"),
+    };
     Plan::parse(&(header + line), "p").unwrap_err().to_string()
 }
 
@@ -193,7 +210,8 @@ fn the_table_has_the_keys_of_the_parser() {
     for (table, _, keys) in TABLES {
         let errors = errors(table, "zzzzzzzzzzzz = 1");
         let mut names: Vec<_> = keys.iter().map(|key| key[0]).collect();
-        names.extend(TABLES[1..].iter().map(|table| table.0).filter(|_| table.is_empty()));
+        let paths = TABLES[1..].iter().map(|table| table.0.rsplit_once('.').unwrap_or(("", table.0)));
+        names.extend(paths.filter(|(parent, _)| parent == table).map(|(_, name)| name));
         names.sort_unstable();
         assert_eq!(between(&errors, "the keys here are: ", '\n'), names.join(", "));
         for [key, _, default, _] in *keys {
@@ -206,8 +224,14 @@ fn the_table_has_the_keys_of_the_parser() {
 fn the_table_has_the_defaults_of_the_parser() {
     let plan = "#.\nfabric = 'f'\noperator = 'o'\n[[region]]\nname = 'r'\n\
                 [[node]]\n#node.\nname = 'r/n'\nrole = 'region'\n[[tenant]]\n#tenant.\nid = 't'\nregions = ['r']";
+    let with_site = format!(
+        "{plan}\nhome = 'r/n'\n[[tenant.site]]\n#tenant.site.\nname = 's'\nbroker = 'r/s'\n\
+         [[node]]\nname = 'r/s'\nrole = 'region'\nhosts = ['s.example']\n\
+         [[edge]]\nname = 'e'\ndial = 'r/n'\naccept = 'r/s'\ntenants = ['t']"
+    );
     let parsed = |text: &str| format!("{:?}", Plan { omitted: Omitted::default(), ..Plan::parse(text, "p").unwrap() });
     for (table, _, keys) in TABLES {
+        let plan = if *table == "tenant.site" { &with_site } else { plan };
         for [key, _, default, _] in keys.iter().filter(|key| key[2].starts_with('`')) {
             let explicit = plan.replace(&format!("#{table}."), &format!("{key} = {}", default.trim_matches('`')));
             assert_ne!(explicit, plan);

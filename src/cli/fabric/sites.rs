@@ -1,0 +1,92 @@
+//! `glocal fabric add site`, and the sites of a tenant as text and as JSON.
+
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use glocal_controller::edit::NewSite;
+use glocal_core::access::bundle::Site;
+use glocal_core::name::{NodeId, SiteName};
+use glocal_fabric::plan::{TenantPlan, node_name, site_name};
+use serde_json::{Value, json};
+
+use super::running::Common;
+use crate::cli::control::tenant_id;
+use crate::cli::stream::units::show_size;
+use crate::cli::{units, usage};
+
+const EXAMPLES: &str = "\
+Examples:
+  glocal fabric add site acme plant/b1                         the site 'plant', after the broker's region
+  glocal fabric add site acme plant/b2 --as hall2 --stream-bytes 20GiB
+
+A site stores the messages that enter at its broker, also while it is cut off from the tenant's home.
+Run the command again to change its quotas. All brokers of the tenant need release 0.6.0 or later.";
+
+/// Arguments of `glocal fabric add site`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct Args {
+    /// Id or real name of the tenant.
+    tenant: String,
+    /// Broker that stores the site's streams.
+    #[arg(value_name = "REGION/NAME", value_parser = node_name)]
+    broker: NodeId,
+    /// Name of the site, which NATS clients use as their domain; the broker's region by default.
+    #[arg(long = "as", value_name = "NAME", value_parser = site_name)]
+    name: Option<SiteName>,
+    /// Maximum size of all messages that the site stores; 1GiB at first.
+    #[arg(long, value_name = "SIZE", value_parser = units::size)]
+    stream_bytes: Option<u64>,
+    /// Maximum number of its streams; 1000 at first.
+    #[arg(long, value_name = "COUNT")]
+    streams_max: Option<u32>,
+    /// Maximum number of its consumers; 10000 at first.
+    #[arg(long, value_name = "COUNT")]
+    consumers_max: Option<u32>,
+    #[command(flatten)]
+    common: Common,
+}
+
+pub(super) fn add(args: &Args) -> anyhow::Result<ExitCode> {
+    let control = args.common.change.control()?;
+    control.site.as_owner(|| {
+        control.require_new_keys()?;
+        let changed = control.edit(|draft| {
+            let id = tenant_id(draft.before(), &args.tenant)?;
+            let site = new_site(draft.before().tenant(id.as_str()), args)?;
+            Ok(draft.add_site(&id, &site)?)
+        })?;
+        let tenant = changed.plan.tenant(&args.tenant).context("the plan lacks the tenant")?;
+        let site = tenant.site_at(&args.broker).context("the plan lacks the new site")?;
+        let done = format!("site {} of {}: {}", site.name, tenant.id, describe(site));
+        let details = json!({"tenant": tenant.id.as_str(), "site": document(site)});
+        control.conclude(&changed, &[done], details, args.common.json)
+    })
+}
+
+fn new_site(tenant: Option<&TenantPlan>, args: &Args) -> anyhow::Result<NewSite> {
+    let Args { stream_bytes, streams_max, consumers_max, .. } = *args;
+    let known = tenant.and_then(|tenant| tenant.site_at(&args.broker)).map(|site| &site.name);
+    let name = match args.name.as_ref().or(known) {
+        Some(name) => name.clone(),
+        None => site_name(args.broker.region().as_str())
+            .map_err(|error| usage(error.to_string(), "give the site a name with --as"))?,
+    };
+    Ok(NewSite { name, broker: args.broker.clone(), stream_bytes, streams_max, consumers_max })
+}
+
+/// Returns the broker and the quotas of a site, in words.
+pub(super) fn describe(Site { terms, .. }: &Site) -> String {
+    let size = show_size(terms.stream_bytes);
+    format!("on {}, at most {size}, {} streams, {} consumers", terms.home, terms.streams_max, terms.consumers_max)
+}
+
+pub(super) fn document(Site { name, terms }: &Site) -> Value {
+    json!({
+        "name": name.as_str(),
+        "broker": terms.home.to_string(),
+        "stream_bytes": terms.stream_bytes,
+        "streams_max": terms.streams_max,
+        "consumers_max": terms.consumers_max,
+    })
+}

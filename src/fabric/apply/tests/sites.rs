@@ -1,0 +1,130 @@
+//! Sites in plans, and their generations in bundles.
+
+use glocal_core::access::bundle::{SITES, TenantPart};
+
+use super::*;
+
+/// Returns a plan in which edges carry `t` along `r/a`, `r/b`, `r/c` and `r/db`. `r/lone` has no edge, and `s/far` lacks the tenant.
+fn with(keys: &str, sites: &[(&str, &str)]) -> Result<Plan, String> {
+    let site = |(name, broker): &(&str, &str)| format!("[[tenant.site]]\nname = '{name}'\nbroker = '{broker}'\n");
+    let mut text = "fabric = 'f'\noperator = 'o'\nregion = [{ name = 'r' }, { name = 's' }]\n".to_owned();
+    text += &format!("[[tenant]]\nid = 't'\nregions = ['r']\n{keys}\n{}", sites.iter().map(site).collect::<String>());
+    for (number, name) in ["r/a", "r/b", "r/c", "r/lone", "s/far", "r/db"].iter().enumerate() {
+        text += &format!("[[node]]\nname = '{name}'\nrole = 'region'\nhosts = ['n{number}.example']\n");
+    }
+    text += "stream_store = 'postgresql://glocal@db/glocal'\n";
+    for (number, (dial, accept)) in [("r/a", "r/b"), ("r/b", "r/c"), ("r/c", "r/db")].iter().enumerate() {
+        text += &format!("[[edge]]\nname = 'e{number}'\ndial = '{dial}'\naccept = '{accept}'\ntenants = ['t']\n");
+    }
+    Plan::parse(&text, "p").map_err(|error| error.to_string())
+}
+
+fn fabric(home: &str) -> Fabric {
+    let fabric = Fabric { directory: tempfile::tempdir().unwrap(), plan: with(home, &[]).unwrap() };
+    fabric.apply(&fabric.plan).unwrap();
+    fabric
+}
+
+/// Applies a plan. Checks the generations of the home and the sites, and that each note has its part of `notes`.
+#[track_caller]
+fn step(fabric: &Fabric, home: &str, sites: &[(&str, &str)], generations: &[u32], notes: &[&str]) {
+    let plan = with(&format!("home = '{home}'"), sites).unwrap();
+    let told = fabric.apply(&plan).unwrap().0.notes;
+    assert!(told.len() == notes.len() && told.iter().zip(notes).all(|(told, part)| told.contains(part)), "{told:?}");
+    let again = fabric.apply(&plan).unwrap().0;
+    assert!(again.is_unchanged() && again.notes.is_empty(), "{again:?}");
+    let bundle = fabric.bundle("bundle/bundle.glocal");
+    let stores = bundle.section("t").unwrap().stores().map(|store| store.terms.generation);
+    assert_eq!(stores.collect::<Vec<_>>(), generations);
+}
+
+#[test]
+fn all_mistakes_of_sites_are_reported_with_their_lines() {
+    let sites = [
+        ("Home", "r/b"),
+        ("one", "r/a"),
+        ("one", "r/c"),
+        ("two", "r/c"),
+        ("three", "r/x"),
+        ("four", "r/lone"),
+        ("five", "s/far"),
+        ("six", "r/db"),
+    ];
+    let errors = with("home = 'r/a'", &sites).unwrap_err();
+    let expected = [
+        "p:9: tenant[0].site[0].name: 'Home' is reserved",
+        "p:13: tenant[0].site[1].broker: node 'r/a' is the home",
+        "p:15: tenant[0].site[2].name: site 'one' is declared twice",
+        "p:19: tenant[0].site[3].broker: node 'r/c' is already a site",
+        "p:22: tenant[0].site[4].broker: unknown node 'r/x'",
+        "p:25: tenant[0].site[5].broker: no path of edges carries tenant 't' from 'r/lone' to its home 'r/a'",
+        "p:28: tenant[0].site[6].broker: node 's/far' does not serve tenant 't'",
+        "p:31: tenant[0].site[7].broker: node 'r/db' is in a cell",
+    ];
+    let lines: Vec<_> = errors.lines().collect();
+    assert!(lines.len() == 8 && lines.iter().zip(expected).all(|(line, start)| line.starts_with(start)), "{errors}");
+    for (keys, text) in [
+        ("", "p:8: tenant[0].site[0]: a site needs a home"),
+        ("home = 'off'", "a site needs a home"),
+        ("home = 'r/a'\nsealed_at = ['r/a']", "add it to sealed_at"),
+        ("home = ['r/db', 'r/lone']", "to its home 'r/lone'"),
+    ] {
+        let error = with(keys, &[("plant", "r/c")]).unwrap_err();
+        assert!(error.contains(text), "{error}");
+    }
+    with("home = ['r/db']\nsealed_at = ['r/db', 'r/a']", &[("plant", "r/a")]).unwrap();
+}
+
+#[test]
+fn sites_are_signed_as_a_critical_extension_that_administrators_keep() {
+    let fabric = fabric("home = 'r/a'");
+    let before = fabric.bundle("bundle/bundle.glocal");
+    assert!(!fabric.out().join("bundle/stores").exists());
+    let quotas = "home = 'r/a'\nstreams_max = 5\n[[tenant.site]]\nname = 'z'\nbroker = 'r/b'\nstream_bytes = '2 KiB'";
+    let warnings = fabric.apply(&with(quotas, &[("plant", "r/c")]).unwrap()).unwrap().0.warnings;
+    assert!(warnings[0].starts_with("brokers of older releases refuse the new section of t"), "{warnings:?}");
+    let after = fabric.bundle("nodes/r-c/bundle.glocal");
+    let added = [
+        "+ tenant t: site plant: on r/c (generation 1), at most 1073741824 bytes, 1000 streams, 10000 consumers",
+        "+ tenant t: site z: on r/b (generation 1), at most 2048 bytes, 1000 streams, 10000 consumers",
+    ];
+    assert_eq!(crate::diff::diff(&before, &after)[1..], added);
+    let section = after.section("t").unwrap();
+    assert_eq!(section.critical_types(), [SITES]);
+    assert_ne!(section.id(), before.section("t").unwrap().id(), "an older broker must end the old section");
+    assert_eq!(section.with_part(TenantPart::default(), 1).sites(), section.sites());
+    crate::sign::resign(&fabric.out(), None, 0, now()).unwrap();
+    assert_eq!(fabric.bundle("nodes/r-c/bundle.glocal").section("t"), Some(section));
+}
+
+#[test]
+fn no_broker_serves_the_streams_of_one_store_as_those_of_another() {
+    let fabric = fabric("home = 'r/a'");
+    step(&fabric, "r/a", &[("plant", "r/b")], &[1, 1], &[]);
+    step(&fabric, "r/a", &[], &[1], &["site 'plant' ends"]);
+    step(&fabric, "r/a", &[("plant", "r/b")], &[1, 1], &[]);
+    step(&fabric, "r/a", &[("plant", "r/c")], &[1, 2], &["site 'plant' moves"]);
+    step(&fabric, "r/a", &[("plant", "r/b")], &[1, 3], &["site 'plant' moves", "r/b may still have"]);
+    step(
+        &fabric,
+        "r/a",
+        &[("hall", "r/b")],
+        &[1, 4],
+        &["'plant' ends", "streams of site 'plant', so site 'hall' waits"],
+    );
+    let swapped = ["its home moves", "r/b may still have the streams of site 'hall'", "'hall' ends", "of the home"];
+    step(&fabric, "r/b", &[("hq", "r/a")], &[5, 2], &swapped);
+
+    std::fs::write(fabric.out().join("bundle/stores"), "t home 4\n").unwrap();
+    assert!(fabric.conflicts(&fabric.plan)[0].starts_with("bundle/stores: line 1 is not"));
+}
+
+#[test]
+fn a_site_waits_on_any_broker_that_may_have_been_the_home() {
+    let fabric = fabric("home = 'r/a'");
+    step(&fabric, "r/b", &[], &[2], &["its home moves"]);
+    step(&fabric, "r/b", &[("lab", "r/c")], &[2, 1], &[]);
+    // Release 0.5.0 has not written this file.
+    std::fs::remove_file(fabric.out().join("bundle/stores")).unwrap();
+    step(&fabric, "r/b", &[("hq", "r/a"), ("lab", "r/c")], &[2, 2, 1], &["an earlier home"]);
+}

@@ -1,0 +1,114 @@
+//! The tables `[[tenant.site]]`: further stores of a tenant, each on one broker.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use glocal_core::access::bundle::Site;
+use glocal_core::limits::SITES_MAX;
+use glocal_core::name::{NodeId, SiteName};
+use glocal_settings::{At, Reader};
+
+use super::gaps::{Neighbours, reachable};
+use super::names::{ReadName as _, node_name, site_name};
+use super::omitted::Quotas;
+use super::parse::{OFF, each, is_new};
+use super::topology::known_node;
+use super::{NodePlan, Plan, TenantPlan};
+
+impl TenantPlan {
+    /// Returns true if it stores streams at further brokers than its home.
+    pub const fn has_sites(&self) -> bool {
+        !self.sites.is_empty()
+    }
+
+    /// Returns one of its sites.
+    pub fn site(&self, name: &SiteName) -> Option<&Site> {
+        self.sites.iter().find(|site| site.name == *name)
+    }
+
+    /// Returns its site on a broker.
+    pub fn site_at(&self, broker: &NodeId) -> Option<&Site> {
+        self.sites.iter().find(|site| site.terms.home.contains(broker))
+    }
+}
+
+/// Reads the sites of a tenant in the order of their names, and the key `broker` of each valid table.
+pub(super) fn read_sites<'a>(tenant: &Reader<'a>, nodes: &[NodePlan]) -> (Vec<Site>, Vec<At<'a, NodeId>>) {
+    // A default home depends on the directory, so the plan alone could not be checked against it.
+    let has_home = tenant.value("home").is_some_and(|at| at.value.text() != Some(OFF));
+    let mut names = BTreeSet::new();
+    let mut brokers = BTreeSet::new();
+    let read = each(tenant, "site", SITES_MAX, |table| {
+        let name = table.required("name").and_then(|text| text.parse(|text| site_name(text)));
+        let name = name.filter(|name| is_new(name, &mut names, "site"));
+        let broker = table.required("broker").and_then(|text| text.name(node_name));
+        let quotas = Quotas::read(table);
+        if !has_home {
+            table.at.report("a site needs a home; set home of its tenant to the node that stores the other streams");
+        }
+        let broker = broker.filter(|broker| known_node(broker, nodes).is_some())?;
+        if !brokers.insert(broker.value.clone()) {
+            broker.report(format!("node '{}' is already a site of this tenant; choose another node", broker.value));
+            return None;
+        }
+        let site = name.map(|name| Site { name: name.value, terms: quotas.at(broker.value.clone().into()) });
+        Some((site, broker))
+    });
+    let (sites, brokers): (Vec<_>, Vec<_>) = read.into_iter().unzip();
+    let mut sites: Vec<Site> = sites.into_iter().flatten().collect();
+    sites.sort_by(|x, y| x.name.cmp(&y.name));
+    (sites, brokers)
+}
+
+/// Reports the brokers that cannot be sites. `named` has those of each tenant.
+pub(super) fn check_sites(plan: &Plan, named: &[Vec<At<'_, NodeId>>]) {
+    for (tenant, brokers) in plan.tenants.iter().zip(named).filter(|(_, brokers)| !brokers.is_empty()) {
+        let mut neighbours = Neighbours::new();
+        for edge in plan.edges.iter().filter(|edge| edge.tenants.contains(&tenant.id)) {
+            neighbours.entry(&edge.dial).or_default().push(&edge.accept);
+            neighbours.entry(&edge.accept).or_default().push(&edge.dial);
+        }
+        // Each broker of a cell can become the active one.
+        let homes = tenant.home_brokers().iter();
+        let reached: BTreeMap<_, _> = homes.map(|home| (home, reachable(home, &neighbours))).collect();
+        for at in brokers {
+            let unreached = reached.iter().find(|(_, from)| !from.contains(&at.value)).map(|(home, _)| *home);
+            for text in mistakes(plan, tenant, &at.value, unreached) {
+                at.report_reference(text);
+            }
+        }
+    }
+}
+
+/// Returns the reasons why a broker cannot be a site. It has no path to the broker `unreached` of the home.
+fn mistakes(plan: &Plan, tenant: &TenantPlan, broker: &NodeId, unreached: Option<&NodeId>) -> Vec<String> {
+    let id = &tenant.id;
+    let Some(node) = plan.node(broker) else { return Vec::new() };
+    if tenant.home_brokers().contains(broker) {
+        return vec![format!(
+            "node '{broker}' is the home of tenant '{id}', and a broker has one store of a tenant; choose another node"
+        )];
+    }
+    let mut mistakes = Vec::new();
+    if plan.home_at(broker).is_cell() {
+        mistakes.push(format!("node '{broker}' is in a cell, but a site has the embedded store; choose another node"));
+    }
+    if !plan.serves(node, tenant) {
+        let repair = edge_repair(plan, tenant, broker, tenant.home_brokers().first().unwrap_or(broker));
+        mistakes.push(format!("node '{broker}' does not serve tenant '{id}'; {repair}"));
+    } else if let Some(home) = unreached {
+        let repair = edge_repair(plan, tenant, broker, home);
+        mistakes.push(format!("no path of edges carries tenant '{id}' from '{broker}' to its home '{home}'; {repair}"));
+    }
+    if !tenant.is_open_at(broker) {
+        mistakes.push(format!("node '{broker}' would store payloads of the sealed tenant '{id}'; add it to sealed_at"));
+    }
+    mistakes
+}
+
+fn edge_repair(plan: &Plan, tenant: &TenantPlan, broker: &NodeId, home: &NodeId) -> String {
+    if plan.controller().is_some() {
+        format!("'glocal fabric add edge {broker} {home} --tenants {}' connects it", tenant.id)
+    } else {
+        "add the tenant to the edges that lead from there to its home".to_owned()
+    }
+}

@@ -1,0 +1,160 @@
+//! All stores that each tenant has had, from which the generations of its sites follow.
+//!
+//! A broker keeps a tenant's streams when it ceases to be its home or site, and it serves them only in their own generation. So a
+//! store that comes to a broker gets a generation above all that the broker has had, and above its own last one. The broker then waits
+//! for an import or an erase. It never passes off the streams of one store as those of another, and a site that moves never starts empty.
+//!
+//! The file `bundle/stores` has a line for each: `<tenant> <site or "home"> <broker> <generation>`. It exists from the first move or site.
+
+use std::collections::BTreeMap;
+
+use glocal_core::access::bundle::{Bundle, Home, Site};
+use glocal_core::name::{NodeId, SiteName, TenantId};
+
+use crate::files::state_lines;
+use crate::plan::Plan;
+
+/// The stores of all tenants.
+#[derive(Clone, Default)]
+pub(crate) struct Stores(BTreeMap<TenantId, History>);
+
+/// The brokers of one tenant's stores, by generation and site. The home has no site.
+#[derive(Clone, Default)]
+pub(crate) struct History(BTreeMap<(u32, Option<SiteName>), Home>);
+
+/// Parses a broker, or a cell as `[<broker>, <broker>]`.
+pub(crate) fn parse_home(text: &str) -> Option<Home> {
+    match text.strip_prefix('[') {
+        Some(list) => Home::parse_cell(list.strip_suffix(']')?),
+        None => NodeId::parse(text).ok().map(Home::from),
+    }
+}
+
+impl Stores {
+    pub(crate) fn parse(file: &[u8]) -> Result<Self, String> {
+        let mut stores = Self::default();
+        for (number, line) in state_lines(file)? {
+            let wrong = || format!("line {number} is not '<tenant> <site> <broker> <generation>'; restore the file");
+            stores.add_line(&line).ok_or_else(wrong)?;
+        }
+        Ok(stores)
+    }
+
+    fn add_line(&mut self, line: &str) -> Option<()> {
+        let (tenant, rest) = line.split_once(' ')?;
+        let (site, rest) = rest.split_once(' ')?;
+        let (home, generation) = rest.rsplit_once(' ')?;
+        let site = SiteName::parse_store(site).ok()?;
+        self.of(&TenantId::parse(tenant).ok()?).add(site.as_ref(), &parse_home(home)?, generation.parse().ok()?);
+        Some(())
+    }
+
+    /// Returns the file. It is empty while `bundle/homes` says the same.
+    pub(crate) fn render(&self) -> String {
+        let mut lines = Vec::new();
+        for (tenant, History(stores)) in self.0.iter().filter(|(_, History(stores))| stores.len() > 1) {
+            for ((generation, site), home) in stores {
+                lines.push(format!("{tenant} {} {home} {generation}\n", SiteName::store_name(site.as_ref())));
+            }
+        }
+        lines.concat()
+    }
+
+    pub(crate) fn of(&mut self, tenant: &TenantId) -> &mut History {
+        self.0.entry(tenant.clone()).or_default()
+    }
+
+    /// Adds the stores of a bundle.
+    pub(crate) fn add(&mut self, bundle: &Bundle) {
+        for section in bundle.sections() {
+            for store in section.stores() {
+                self.of(&section.tenant).add(store.site, &store.terms.home, store.terms.generation);
+            }
+        }
+    }
+
+    /// Takes the sites of a plan. Returns a note for each site that needs the operator, and each site of `held` that the plan lacks.
+    pub(crate) fn follow(&mut self, plan: &Plan, held: Option<&Bundle>) -> Vec<String> {
+        let mut notes = Vec::new();
+        for section in held.into_iter().flat_map(Bundle::sections) {
+            let id = &section.tenant;
+            let planned = plan.tenants.iter().find(|tenant| tenant.id == *id);
+            let is_removed = |site: &&Site| planned.is_none_or(|tenant| tenant.site(&site.name).is_none());
+            for Site { name, terms } in section.sites().iter().filter(is_removed) {
+                notes.push(format!(
+                    "tenant '{id}': site '{name}' ends, and its messages are no longer copied. Its streams stay on {}, \
+                     and return with the site; 'glocal stream erase {id}' there deletes them",
+                    terms.home
+                ));
+            }
+        }
+        for tenant in &plan.tenants {
+            let id = &tenant.id;
+            for site in &tenant.sites {
+                notes.extend(self.of(id).place(id, site).iter().map(|note| format!("tenant '{id}': {note}")));
+            }
+        }
+        notes
+    }
+
+    pub(crate) fn generation(&self, tenant: &TenantId, site: &SiteName) -> u32 {
+        self.0.get(tenant).and_then(|history| history.last_of(site)).map_or(1, |(generation, _)| generation)
+    }
+}
+
+impl History {
+    pub(crate) fn add(&mut self, site: Option<&SiteName>, home: &Home, generation: u32) {
+        self.0.insert((generation, site.cloned()), home.clone());
+    }
+
+    /// Returns generation and site of the last store at a place.
+    pub(crate) fn last_at(&self, place: &Home) -> Option<(u32, Option<&SiteName>)> {
+        let ((generation, site), _) = self.0.iter().rfind(|(_, home)| *home == place)?;
+        Some((*generation, site.as_ref()))
+    }
+
+    fn last_of(&self, name: &SiteName) -> Option<(u32, &Home)> {
+        let ((generation, _), home) = self.0.iter().rfind(|((_, site), _)| site.as_ref() == Some(name))?;
+        Some((*generation, home))
+    }
+
+    /// Returns the last generation of the home whose broker is unknown, or 0. Release 0.5.0 forgets the broker at a move.
+    fn forgotten(&self) -> u32 {
+        self.0.keys().find(|(_, site)| site.is_none()).map_or(0, |(generation, _)| generation.saturating_sub(1))
+    }
+
+    /// Gives a site its generation. Returns the steps that its broker waits for.
+    fn place(&mut self, tenant: &TenantId, site: &Site) -> Vec<String> {
+        let name = &site.name;
+        let broker = &site.terms.home;
+        let last = self.last_of(name);
+        let found = self.last_at(broker);
+        if last.is_some_and(|(generation, _)| found == Some((generation, Some(name)))) {
+            return Vec::new();
+        }
+        let mut notes = Vec::new();
+        let moved_from = last.map(|(_, from)| from).filter(|from| *from != broker);
+        if let Some(from) = moved_from {
+            notes.push(format!(
+                "site '{name}' moves; run 'glocal stream export --close' on {from} before it gets this bundle, then \
+                 'glocal stream import' on {broker}. To start without streams, run 'glocal stream erase {tenant}' there"
+            ));
+        }
+        let former = match found {
+            Some((_, Some(other))) => Some(format!("site '{other}'")),
+            Some((_, None)) => Some("the home".to_owned()),
+            None => (moved_from.is_none() && self.forgotten() > 0).then(|| "an earlier home".to_owned()),
+        };
+        notes.extend(former.map(|former| {
+            format!(
+                "{broker} may still have the streams of {former}, so site '{name}' waits. There, 'glocal stream export' \
+                 saves them, 'glocal stream import --replace' gives the site those of an export, and 'glocal stream erase \
+                 {tenant}' starts it without streams"
+            )
+        }));
+        let at_broker = found.map_or_else(|| self.forgotten(), |(generation, _)| generation);
+        let generation = at_broker.max(last.map_or(0, |(generation, _)| generation));
+        self.add(Some(name), broker, generation.saturating_add(1));
+        notes
+    }
+}
