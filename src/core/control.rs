@@ -301,7 +301,6 @@ impl Control {
 
         // Drops changes for the previous bridge. They are part of the full lists.
         self.presence.interrupt(edge, None);
-        self.mesh.topology.set_tunnelled(edge, handle.is_tunnelled());
         self.mesh.topology.edge_up(edge);
         self.reroute();
         self.presence.announce_exclusions(&self.mesh, edge);

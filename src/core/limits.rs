@@ -556,6 +556,8 @@ pub const INCARNATION_AHEAD_MS_MAX: u64 = 2 * 3_600_000;
 pub const LINK_REVIEW_MS: u64 = 3_000;
 /// Least pause between two announcements of one edge's cost, in milliseconds: routes must not follow every jitter.
 pub const LINK_COST_HOLD_MS: u64 = 10_000;
+/// Least pause between two returns of routes to a silent bridge, in milliseconds. A tenant may have no other way, so no longer.
+pub const LINK_RETURN_HOLD_MS: u64 = MISSED_MS_MAX;
 /// Time for which a tenant has no subscriber on a broker before other brokers are informed, in milliseconds. Agents that
 /// reconnect, or subscribe for one answer at a time, then cost them nothing.
 pub const PRESENCE_END_MS: u64 = 1_000;
@@ -571,6 +573,8 @@ pub const LINK_RECORDS_AT_ONCE: usize = 64;
 pub const SILENT_MS_MIN: u64 = 1_000;
 /// The same in round trips.
 pub const SILENT_ROUND_TRIPS: u64 = 4;
+/// Least pause between two silences of one bridge that the log names, in milliseconds.
+pub const SILENCE_LOG_MS: u64 = 60_000;
 /// Shortest silence after which a bridge is dead, in milliseconds. Radio links stall for seconds, and so does TCP after a few
 /// lost packets in a row. [`DEAD_ROUND_TRIPS`] apply if they are longer.
 pub const DEAD_MS_MIN: u64 = 5_000;

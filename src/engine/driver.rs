@@ -73,6 +73,13 @@ pub enum Command {
         /// Session.
         session: u64,
     },
+    /// The transport of the next bridge of an edge is known.
+    Transport {
+        /// Edge.
+        edge: EdgeKey,
+        /// True if the bridge is in a tunnel.
+        is_tunnelled: bool,
+    },
     /// A bridge is up.
     EdgeUp {
         /// Edge.
@@ -312,6 +319,7 @@ impl Driver {
                     return Outcome::LinkRefused(error);
                 }
             }
+            Command::Transport { edge, is_tunnelled } => self.control.topology_mut().set_tunnelled(edge, is_tunnelled),
             Command::Rtt { edge, micros } => self.control.topology_mut().measured(edge, micros),
             Command::Silence { edge, is_silent } => self.control.topology_mut().set_silent(edge, is_silent),
             Command::Change(change) => self.change(change),

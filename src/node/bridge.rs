@@ -260,9 +260,9 @@ async fn serve_bridge(
     let effective = allowance.accepts();
     let allowed = effective.len();
     let tenants = tenants_of(context, status, &link, candidate, &introduction, &effective);
-    link.edge().set_tunnelled(candidate.carrier.tunnel.is_some());
+    let transport = Command::Transport { edge, is_tunnelled: candidate.carrier.tunnel.is_some() };
     let up = Command::EdgeUp { edge, effective, peer_incarnation: introduction.peer.incarnation };
-    let lists = match context.control.apply(vec![up]).await.first() {
+    let lists = match context.control.apply(vec![transport, up]).await.last() {
         Some(Outcome::Lists(lists)) => *lists,
         _ => return Ended::new(Failure::Closed, "the node is shutting down"),
     };

@@ -28,10 +28,11 @@ pub const RELIABLE_FLOWS_MAX: usize = 4_096;
 pub const RELIABLE_IDLE_MS: u64 = 600_000;
 /// Shortest retransmission time-out, in milliseconds.
 pub const RELIABLE_TIMEOUT_MS_MIN: u64 = 200;
-/// Longest retransmission time-out on a short way, in milliseconds.
-pub const RELIABLE_TIMEOUT_MS_MAX: u64 = 2_000;
-/// The same on a long way, whose bridges need several round trips to repair a lost packet.
-pub const RELIABLE_REPAIR_MS_MAX: u64 = 5_000;
+/// Longest retransmission time-out to which delays and earlier time-outs lead, in milliseconds.
+pub const RELIABLE_BACKOFF_MS_MAX: u64 = 2_000;
+/// Longest retransmission time-out, in milliseconds. Only a long way reaches it, whose bridges need several round trips to repair a
+/// lost packet.
+pub const RELIABLE_TIMEOUT_MS_MAX: u64 = 5_000;
 /// Retransmission time-out before any round trip was measured, in milliseconds (RFC 6298 section 2.1). A slow link must
 /// not be filled with repeats before its first answer.
 pub const RELIABLE_TIMEOUT_MS_FIRST: u64 = 1_000;

@@ -97,8 +97,6 @@ pub struct Edge {
     name: Label,
     peer: NodeId,
     metric: AtomicU32,
-    /// True if the current bridge is in a tunnel.
-    tunnelled: AtomicBool,
     /// True if each tenant has a connection of its own.
     dedicated: AtomicBool,
     effective: ArcSwap<TenantSet>,
@@ -125,7 +123,6 @@ impl Edge {
             name,
             peer,
             metric: AtomicU32::new(0),
-            tunnelled: AtomicBool::new(false),
             dedicated: AtomicBool::new(false),
             effective: ArcSwap::from_pointee(TenantSet::default()),
             accepted: ArcSwap::from_pointee(TenantSet::default()),
@@ -162,16 +159,6 @@ impl Edge {
     /// Sets the configured addition to the measured cost. The control half reads it when it takes the edge.
     pub fn set_metric(&self, metric: u32) {
         self.metric.store(metric, Ordering::Relaxed);
-    }
-
-    /// Returns true if the current or last bridge is in a tunnel.
-    pub fn is_tunnelled(&self) -> bool {
-        self.tunnelled.load(Ordering::Relaxed)
-    }
-
-    /// Notes the transport of the next bridge. The control half reads it when the edge comes up.
-    pub fn set_tunnelled(&self, is_tunnelled: bool) {
-        self.tunnelled.store(is_tunnelled, Ordering::Relaxed);
     }
 
     /// Returns true if this side's configuration gives each tenant its own connection. After a change, the bridge is closed and

@@ -366,11 +366,16 @@ pub fn behind(brokers: usize, own: BrokerIndex, links: &[Link]) -> Behind {
     let mut behind = Behind::default();
     for (peer, link) in around.of(own) {
         if let Some(edge) = &link.own {
-            behind.from.insert(edge.key(), reach(*peer, own, &around));
-            behind.without.insert(edge.key(), reach(own, *peer, &around));
+            behind.from.insert(edge.key(), reach(*peer, Some(own), &around));
+            behind.without.insert(edge.key(), reach(own, Some(*peer), &around));
         }
     }
     behind
+}
+
+/// Returns true if `links` have a path between two brokers.
+pub(crate) fn joins(brokers: usize, [from, to]: [BrokerIndex; 2], links: &[Link]) -> bool {
+    reach(from, None, &Around::new(brokers, links)).get(to.0 as usize) == Some(&true)
 }
 
 fn contains(sets: &BTreeMap<EdgeKey, Vec<bool>>, edge: EdgeKey, broker: BrokerIndex) -> bool {
@@ -379,12 +384,12 @@ fn contains(sets: &BTreeMap<EdgeKey, Vec<bool>>, edge: EdgeKey, broker: BrokerIn
 }
 
 /// Returns the brokers that `from` can reach without passing `without`, including itself.
-fn reach(from: BrokerIndex, without: BrokerIndex, around: &Around<'_>) -> Vec<bool> {
+fn reach(from: BrokerIndex, without: Option<BrokerIndex>, around: &Around<'_>) -> Vec<bool> {
     let mut seen = vec![false; around.0.len()];
     let mut stack = vec![from];
     while let Some(broker) = stack.pop() {
         match seen.get_mut(broker.0 as usize) {
-            Some(mark) if !*mark && broker != without => *mark = true,
+            Some(mark) if !*mark && Some(broker) != without => *mark = true,
             _ => continue,
         }
         stack.extend(around.of(broker).iter().map(|(to, _)| *to));

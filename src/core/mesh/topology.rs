@@ -108,6 +108,7 @@ struct OwnEdge {
     /// Index of this broker's end: 0 for the lesser one.
     end: usize,
     metric: u32,
+    /// True if the current or next bridge is in a tunnel.
     is_tunnelled: bool,
     peer_metric: u32,
     /// Epoch that both ends have agreed on, while the bridge is up.
@@ -120,6 +121,10 @@ struct OwnEdge {
     up: bool,
     /// True while the bridge is up, but the peer does not answer.
     is_silent: bool,
+    /// True if an edge has come up, or this one has fallen silent, since the last search for a way around it.
+    seeks_detour: bool,
+    /// Time at which routes last returned to this bridge after a silence.
+    returned: Option<Time>,
     /// True if the two ends had not agreed on the state of the edge at the last tick.
     disagrees: bool,
     /// Items that the neighbour must still receive.
@@ -202,6 +207,8 @@ pub struct Topology {
     unix_ms: u64,
     /// Time of the last [`Topology::review`] in a tick.
     reviewed: Time,
+    /// Time of the last tick.
+    ticked: Time,
 }
 
 impl Topology {
@@ -234,6 +241,7 @@ impl Topology {
             // An incarnation is at least the time at which it began.
             unix_ms: incarnation,
             reviewed: Time(0),
+            ticked: Time(0),
         }
     }
 
@@ -298,6 +306,8 @@ impl Topology {
             rtts: VecDeque::new(),
             up: false,
             is_silent: false,
+            seeks_detour: false,
+            returned: None,
             disagrees: false,
             dirty: BTreeSet::new(),
             messages: Vec::new(),
@@ -522,6 +532,9 @@ impl Topology {
 
     /// Adopts a verified or own state, and passes it on.
     fn adopt(&mut self, place: usize, state: LinkState, from: Option<EdgeKey>) {
+        if matches!(state, LinkState::Up { .. }) {
+            self.note_up(place);
+        }
         if let Some(edge) = self.edges.get_mut(place) {
             edge.state = Some(state);
             self.changes.edges = true;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{LIVENESS_CHECK_MS, PATH_ANSWERS_MAX};
+use glocal_core::limits::{LIVENESS_CHECK_MS, PATH_ANSWERS_MAX, SILENCE_LOG_MS};
 use glocal_core::time::Time;
 use glocal_engine::bridge::lane_writer::StreamWrite;
 use glocal_engine::bridge::liveness::{Liveness, PathProbes, Peer};
@@ -92,15 +92,24 @@ impl Path {
     }
 
     /// Tells the routes and the operator when the peer falls silent, and when it answers again. This is no part of
-    /// [`Self::watch`], which must not wait for the control task.
+    /// [`Self::watch`], which must not wait for the control task. The log has at most one silence in [`SILENCE_LOG_MS`].
     pub(super) async fn report_silence(&self, context: &Context, status: &EdgeStatus) -> Infallible {
         let edge = status.edge();
         let mut changes = self.is_silent.subscribe();
+        let mut next_line = Time(0);
+        let mut is_logged = false;
         while changes.changed().await.is_ok() {
             let is_silent = *changes.borrow_and_update();
             status.set_silent(is_silent);
-            let change = if is_silent { "is silent; the bridge waits" } else { "answers again" };
-            tracing::info!(edge = %edge.name(), peer = %edge.peer(), "the peer {change}");
+            let now = context.clock.now();
+            if is_silent && now >= next_line {
+                next_line = now.plus_millis(SILENCE_LOG_MS);
+                is_logged = true;
+                let silences = status.silences.value();
+                tracing::info!(edge = %edge.name(), peer = %edge.peer(), silences, "the peer is silent; the bridge waits");
+            } else if !is_silent && std::mem::take(&mut is_logged) {
+                tracing::info!(edge = %edge.name(), peer = %edge.peer(), "the peer answers again");
+            }
             context.control.apply(vec![Command::Silence { edge: edge.key(), is_silent }]).await;
         }
         std::future::pending().await

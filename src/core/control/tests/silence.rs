@@ -2,9 +2,16 @@
 
 use super::*;
 
+const B_C: u32 = 4;
+
 impl World {
     fn set_silent(&mut self, node: usize, edge: u32, is_silent: bool) {
         self.nodes[node].topology_mut().set_silent(EdgeKey(edge), is_silent);
+        self.run();
+    }
+
+    fn tick_topologies(&mut self, second: u64) {
+        self.nodes.iter_mut().for_each(|node| node.topology_mut().tick(Time::from_millis(second * 1_000), 1));
         self.run();
     }
 
@@ -15,7 +22,6 @@ impl World {
 
 #[test]
 fn either_end_leads_all_routes_around_a_silent_edge_until_it_answers() {
-    const B_C: u32 = 4;
     for end in [2, 3] {
         let mut world = World::ring();
         world.subscriber(2, "tenantA", "x");
@@ -25,12 +31,40 @@ fn either_end_leads_all_routes_around_a_silent_edge_until_it_answers() {
         assert_eq!(ways(&world), ["a-global", "a-c"], "only n{end} hears nothing");
         world.set_silent(end, B_C, false);
         // The new epoch needs a proposal of each end.
-        for seconds in [1, 2] {
-            world.nodes.iter_mut().for_each(|node| node.topology_mut().tick(Time::from_millis(seconds * 1_000), 1));
-            world.run();
-        }
+        (1..=2).for_each(|second| world.tick_topologies(second));
         assert_eq!(ways(&world), ["a-c", "b-c"]);
     }
+}
+
+#[test]
+fn routes_leave_a_stalling_edge_at_once_and_return_at_most_once_in_the_hold_time() {
+    let mut world = World::ring();
+    world.subscriber(2, "tenantA", "x");
+    let mut returns = Vec::new();
+    for second in 0..12 {
+        world.tick_topologies(second);
+        if world.next_edges(3, "tenantA") == ["b-c"] {
+            returns.push(second);
+        }
+        [2, 3].into_iter().for_each(|end| world.set_silent(end, B_C, true));
+        assert_eq!(world.next_edges(3, "tenantA"), ["a-c"]);
+        [2, 3].into_iter().for_each(|end| world.set_silent(end, B_C, false));
+    }
+    assert_eq!(returns, [0, 1, 5, 10]);
+}
+
+#[test]
+fn a_silent_edge_is_avoided_when_a_way_around_it_comes_up() {
+    const A_C: u32 = 3;
+    let mut world = World::ring();
+    world.subscriber(2, "tenantA", "x");
+    world.down(A_C as usize);
+    world.set_silent(3, B_C, true);
+    world.tick_topologies(1);
+    assert!(!world.nodes[3].topology_mut().is_avoided(EdgeKey(B_C)));
+    world.up(A_C as usize);
+    world.tick_topologies(2);
+    assert_eq!(world.next_edges(3, "tenantA"), ["a-c"]);
 }
 
 #[test]

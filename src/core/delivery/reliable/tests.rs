@@ -10,9 +10,9 @@ use super::Budget;
 use super::incoming::{Deliverer, Incoming, Position, Verdict};
 use super::outgoing::{AckError, Finished, Outgoing, Receipt, ReceivedAck, Sending, Step, Wanted, Way};
 use crate::limits::{
-    MEMORY_STEP_BYTES, RELIABLE_EARLY_BYTES_MAX, RELIABLE_EARLY_MESSAGES_MAX, RELIABLE_FLOWS_MAX, RELIABLE_GIVE_UP_MS,
-    RELIABLE_IDLE_MS, RELIABLE_KEPT_BYTES_MAX, RELIABLE_NODE_BYTES_MAX, RELIABLE_TICK_MS, RELIABLE_TIMEOUT_MS_FIRST,
-    RELIABLE_TIMEOUT_MS_MAX, RELIABLE_TIMEOUT_MS_MIN, RELIABLE_WINDOW_BYTES_FIRST,
+    MEMORY_STEP_BYTES, RELIABLE_BACKOFF_MS_MAX, RELIABLE_EARLY_BYTES_MAX, RELIABLE_EARLY_MESSAGES_MAX,
+    RELIABLE_FLOWS_MAX, RELIABLE_GIVE_UP_MS, RELIABLE_IDLE_MS, RELIABLE_KEPT_BYTES_MAX, RELIABLE_NODE_BYTES_MAX,
+    RELIABLE_TICK_MS, RELIABLE_TIMEOUT_MS_FIRST, RELIABLE_TIMEOUT_MS_MIN, RELIABLE_WINDOW_BYTES_FIRST,
 };
 use crate::mesh::edge::EdgeKey;
 use crate::mesh::routes::BrokerIndex;
@@ -517,7 +517,7 @@ fn late_copies_are_not_retransmitted_while_acknowledgements_arrive() {
     }
     // Then no more acknowledgements arrive.
     assert_eq!(sent(&mut outgoing, now.plus_millis(RELIABLE_TIMEOUT_MS_MIN - 10)), 0);
-    assert_eq!(sent(&mut outgoing, now.plus_millis(RELIABLE_TIMEOUT_MS_MAX)), 5, "what is missing");
+    assert_eq!(sent(&mut outgoing, now.plus_millis(RELIABLE_BACKOFF_MS_MAX)), 5, "what is missing");
 }
 
 #[test]
@@ -544,7 +544,7 @@ fn copies_still_in_a_local_lane_are_neither_late_nor_given_up() {
     assert_eq!(later(RELIABLE_TIMEOUT_MS_FIRST - 1, Some(now)), 0, "the wait begins when it leaves");
     assert_eq!(later(RELIABLE_TIMEOUT_MS_FIRST, Some(now)), 2);
     assert_eq!(later(2 * RELIABLE_TIMEOUT_MS_FIRST, None), 0);
-    assert_eq!(later(RELIABLE_TIMEOUT_MS_FIRST + RELIABLE_TIMEOUT_MS_MAX, None), 2);
+    assert_eq!(later(RELIABLE_TIMEOUT_MS_FIRST + RELIABLE_BACKOFF_MS_MAX, None), 2);
 }
 
 #[test]

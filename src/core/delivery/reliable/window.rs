@@ -5,7 +5,7 @@
 //! sizes and times are in [`crate::limits`].
 
 use crate::limits::{
-    RELIABLE_QUEUE_MS, RELIABLE_REPAIR_MS_MAX, RELIABLE_TIMEOUT_MS_FIRST, RELIABLE_TIMEOUT_MS_MAX,
+    RELIABLE_BACKOFF_MS_MAX, RELIABLE_QUEUE_MS, RELIABLE_TIMEOUT_MS_FIRST, RELIABLE_TIMEOUT_MS_MAX,
     RELIABLE_TIMEOUT_MS_MIN, RELIABLE_WINDOW_BYTES_FIRST, RELIABLE_WINDOW_BYTES_MAX, RELIABLE_WINDOW_BYTES_MIN,
     SLICE_BYTES_MAX,
 };
@@ -115,7 +115,7 @@ impl Window {
 
     /// Returns the time to wait for an acknowledgement before a retransmission, in microseconds.
     pub(crate) fn timeout_micros(&self) -> u64 {
-        let max = RELIABLE_TIMEOUT_MS_MAX * 1000;
+        let max = RELIABLE_BACKOFF_MS_MAX * 1000;
         let smoothed = self.smoothed_micros.unwrap_or(RELIABLE_TIMEOUT_MS_FIRST * 1000).min(max);
         let once = smoothed.saturating_add(4 * self.variance_micros.min(max)).max(RELIABLE_TIMEOUT_MS_MIN * 1000);
         once.saturating_mul(1 << self.backoff.min(8)).min(max).max(self.repair_micros())
@@ -125,7 +125,7 @@ impl Window {
     /// the window.
     fn repair_micros(&self) -> u64 {
         let micros = self.least_micros.checked_mul(LOSSY_ROUND_TRIPS + 2).unwrap_or(0);
-        micros.min(RELIABLE_REPAIR_MS_MAX * 1000)
+        micros.min(RELIABLE_TIMEOUT_MS_MAX * 1000)
     }
 }
 
@@ -198,10 +198,14 @@ mod tests {
         window.timed_out();
         assert_eq!(window.timeout_micros(), 2 * steady);
         (0..80).for_each(|_| window.timed_out());
-        assert_eq!(window.timeout_micros(), RELIABLE_TIMEOUT_MS_MAX * 1000);
+        assert_eq!(window.timeout_micros(), RELIABLE_BACKOFF_MS_MAX * 1000);
         window.rerouted();
         assert_eq!(window.timeout_micros(), steady);
+        window.measured(300_000);
         window.measured(u64::MAX / 16);
-        assert_eq!(window.timeout_micros(), RELIABLE_REPAIR_MS_MAX * 1000);
+        assert_eq!(window.timeout_micros(), RELIABLE_BACKOFF_MS_MAX * 1000, "a late answer makes no way long");
+        window.rerouted();
+        window.measured(u64::MAX / 16);
+        assert_eq!(window.timeout_micros(), RELIABLE_TIMEOUT_MS_MAX * 1000);
     }
 }

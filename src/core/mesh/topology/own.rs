@@ -11,7 +11,7 @@ use crate::time::Time;
 
 impl Topology {
     /// Notes the transport of an edge's next bridge.
-    pub(crate) fn set_tunnelled(&mut self, key: EdgeKey, is_tunnelled: bool) {
+    pub fn set_tunnelled(&mut self, key: EdgeKey, is_tunnelled: bool) {
         if let Some(own) = self.own_edges.get_mut(&key) {
             own.is_tunnelled = is_tunnelled;
         }
@@ -25,6 +25,7 @@ impl Topology {
         let Some(own) = self.own_edges.get_mut(&key) else { return };
         own.up = true;
         own.is_silent = false;
+        own.returned = None;
         own.first_epoch = None;
         own.disagrees = false;
         own.epoch = None;
@@ -65,6 +66,7 @@ impl Topology {
     /// with neighbours. Must be called about once a second. `unix_ms` is the wall clock in milliseconds since 1970.
     pub fn tick(&mut self, now: Time, unix_ms: u64) {
         self.unix_ms = unix_ms;
+        self.ticked = now;
         if now >= self.reviewed.plus_millis(LINK_REVIEW_MS) {
             self.reviewed = now;
             self.review();
@@ -217,7 +219,7 @@ impl Topology {
         let is_over =
             matches!(state, Some(LinkState::Down { epoch, .. }) if own.epoch.is_some_and(|own| *epoch >= own));
         let disagreed = std::mem::replace(&mut own.disagrees, !is_up);
-        if is_up || !(is_over || disagreed) {
+        if is_up || !(is_over || disagreed) || self.is_held(key) {
             return;
         }
         let Some(proposed) = self.next_epoch(key) else { return };

@@ -2,19 +2,19 @@
 //!
 //! A stalled link often returns within seconds, and keeps its queued messages if the bridge stays. So an end announces a
 //! silent edge as down only if its peer can be reached in another way. When the peer answers again, both ends agree on a
-//! new epoch, on the same bridge.
+//! new epoch, on the same bridge. They do so at most once in [`LINK_RETURN_HOLD_MS`], because each change floods the fabric.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use super::{LinkState, LinkStatement, Topology};
+use super::{LinkState, LinkStatement, OwnEdge, Topology};
+use crate::limits::LINK_RETURN_HOLD_MS;
 use crate::mesh::edge::EdgeKey;
-use crate::mesh::routes::BrokerIndex;
+use crate::mesh::routes::{self, Link};
 
 impl Topology {
     /// Notes that the peer of an edge of this broker has fallen silent, or answers again.
     pub fn set_silent(&mut self, key: EdgeKey, is_silent: bool) {
         let Some(own) = self.own_edges.get_mut(&key).filter(|own| own.up) else { return };
         own.is_silent = is_silent;
+        own.seeks_detour = true;
         self.avoid_if_silent(key);
         if !is_silent {
             self.propose_again(key);
@@ -25,13 +25,13 @@ impl Topology {
     #[must_use]
     pub fn is_avoided(&self, key: EdgeKey) -> bool {
         let Some(own) = self.own_edges.get(&key) else { return false };
-        let state = self.edges.get(own.place).and_then(|edge| edge.state.as_ref());
-        matches!(state, Some(LinkState::Down { epoch, .. }) if own.first_epoch.is_some_and(|first| *epoch >= first))
+        own.is_avoided(self.edges.get(own.place).and_then(|edge| edge.state.as_ref()))
     }
 
     /// Announces a silent edge as down, if there is a way around it.
     pub(super) fn avoid_if_silent(&mut self, key: EdgeKey) {
-        let Some(own) = self.own_edges.get(&key).filter(|own| own.is_silent) else { return };
+        let Some(own) = self.own_edges.get_mut(&key).filter(|own| own.is_silent && own.seeks_detour) else { return };
+        own.seeks_detour = false;
         let place = own.place;
         let by = own.end;
         let Some(&LinkState::Up { epoch, .. }) = self.edges.get(place).and_then(|edge| edge.state.as_ref()) else {
@@ -44,24 +44,36 @@ impl Topology {
         }
     }
 
+    /// Notes that an edge of the fabric is about to be known as up. It may be a detour, or an avoided edge that returns.
+    pub(super) fn note_up(&mut self, place: usize) {
+        let state = self.edges.get(place).and_then(|edge| edge.state.as_ref());
+        for own in self.own_edges.values_mut() {
+            own.seeks_detour = true;
+            if own.place == place && own.is_avoided(state) {
+                own.returned = Some(self.ticked);
+            }
+        }
+    }
+
+    /// Returns true if an avoided edge must not return yet, because its last return was too short a time ago.
+    pub(super) fn is_held(&self, key: EdgeKey) -> bool {
+        let returned = self.own_edges.get(&key).and_then(|own| own.returned);
+        self.is_avoided(key) && returned.is_some_and(|returned| self.ticked < returned.plus_millis(LINK_RETURN_HOLD_MS))
+    }
+
     /// Returns true if other edges that are up join the ends of this one.
     fn has_detour(&self, place: usize) -> bool {
-        let Some([from, to]) = self.edges.get(place).map(|edge| edge.ends) else { return false };
-        let mut neighbours: BTreeMap<BrokerIndex, Vec<BrokerIndex>> = BTreeMap::new();
-        for (other, edge) in self.edges.iter().enumerate() {
-            if other != place && matches!(edge.state, Some(LinkState::Up { .. })) {
-                let [a, b] = edge.ends;
-                neighbours.entry(a).or_default().push(b);
-                neighbours.entry(b).or_default().push(a);
-            }
-        }
-        let mut reached = BTreeSet::new();
-        let mut open = vec![from];
-        while let Some(broker) = open.pop() {
-            if reached.insert(broker) {
-                open.extend(neighbours.get(&broker).into_iter().flatten());
-            }
-        }
-        reached.contains(&to)
+        let Some(ends) = self.edges.get(place).map(|edge| edge.ends) else { return false };
+        let others = self.edges().enumerate().filter(|(other, _)| *other != place);
+        let links: Vec<Link> =
+            others.filter_map(|(_, (_, [a, b], cost))| Some(Link { a, b, cost: cost?, own: None })).collect();
+        routes::joins(self.brokers.len(), ends, &links)
+    }
+}
+
+impl OwnEdge {
+    /// Returns true if `state` says that the edge is down in an epoch of its present bridge.
+    fn is_avoided(&self, state: Option<&LinkState>) -> bool {
+        matches!(state, Some(LinkState::Down { epoch, .. }) if self.first_epoch.is_some_and(|first| *epoch >= first))
     }
 }

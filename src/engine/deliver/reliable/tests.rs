@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::{
-    RELIABLE_GIVE_UP_MS, RELIABLE_TICK_MS, RELIABLE_TIMEOUT_MS_FIRST, RELIABLE_TIMEOUT_MS_MAX, RELIABLE_WAIT_MS_MAX,
+    RELIABLE_BACKOFF_MS_MAX, RELIABLE_GIVE_UP_MS, RELIABLE_TICK_MS, RELIABLE_TIMEOUT_MS_FIRST, RELIABLE_WAIT_MS_MAX,
     RELIABLE_WINDOW_BYTES_FIRST,
 };
 use glocal_core::name::Class;
@@ -310,8 +310,8 @@ fn a_full_window_stops_its_publisher_alone_and_refuses_in_the_end() {
     line.cut = false;
     line.reconnect(0, [7, 7]);
     line.reconnect(1, [7, 7]);
-    line.pass(RELIABLE_TIMEOUT_MS_MAX);
-    line.pass(RELIABLE_TIMEOUT_MS_MAX);
+    line.pass(RELIABLE_BACKOFF_MS_MAX);
+    line.pass(RELIABLE_BACKOFF_MS_MAX);
     assert!(other.session.handle().unwrap().take_retry());
     other.feed_at(&mut line.nodes[A], b"", line.now).unwrap();
     assert!(!other.effects.waits);

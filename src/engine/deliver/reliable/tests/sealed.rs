@@ -277,7 +277,7 @@ fn no_changed_bit_changes_what_is_delivered() {
             line.send(&caught);
             line.carry();
             if !line.is_idle() {
-                line.pass(RELIABLE_TIMEOUT_MS_MAX);
+                line.pass(RELIABLE_BACKOFF_MS_MAX);
             }
             assert_eq!(far.read_bytes(), right, "{class:?}, bit {bit}: the true message, once");
         }
@@ -376,7 +376,7 @@ fn a_replay_is_not_delivered_before_or_after_a_restart() {
 fn a_retransmission_that_the_relay_holds_back_stays_a_repeat() {
     let (mut line, _keys, mut alice, mut far) = Line::sealed();
     let first = line.caught(&mut alice, Class::Ctrl);
-    line.now = line.now.plus_millis(RELIABLE_TIMEOUT_MS_MAX);
+    line.now = line.now.plus_millis(RELIABLE_BACKOFF_MS_MAX);
     let mut batch = Batch::default();
     tick(&line.nodes[A].shared, line.now, &mut batch);
     flush(&mut batch, &line.nodes[A].shared, line.now);
@@ -409,7 +409,7 @@ fn the_old_key_opens_for_a_short_time_and_a_late_bundle_loses_no_ctrl_message() 
     line.carry();
     assert_eq!(line.drops(B, Class::Ctrl, DropReason::NoKey), 1);
     keys.give_all(&line);
-    line.pass(RELIABLE_TIMEOUT_MS_MAX);
+    line.pass(RELIABLE_BACKOFF_MS_MAX);
     assert_eq!(messages(&far.read()), ["x.y=new"]);
     assert_eq!(acks(&alice.read()), [(1, 1)]);
 }
