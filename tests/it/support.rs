@@ -4,6 +4,7 @@
 pub(crate) mod bounds;
 pub(crate) mod bridge;
 pub(crate) mod fabric;
+pub(crate) mod faketime;
 pub(crate) mod initial;
 pub(crate) mod node;
 pub(crate) mod peer;

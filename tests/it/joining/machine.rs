@@ -4,21 +4,13 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::sync::LazyLock;
 
 use serde_json::Value;
 
-use crate::support::{eventually_blocking, node, reserved_address};
+use crate::support::{eventually_blocking, faketime, node, reserved_address};
 
 /// Settings of a broker that nobody dials.
 pub(super) const SITE_PORTS: [&str; 2] = ["broker_port=0", "bridge_port=0"];
-
-static FAKETIME: LazyLock<String> = LazyLock::new(|| {
-    let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/run/faketime.sh"))
-        .args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"])
-        .output();
-    text(&output.expect("faketime is needed: apt-get install faketime"))
-});
 
 /// Returns the standard output of a command that has succeeded.
 #[track_caller]
@@ -67,7 +59,7 @@ impl Machine {
     fn prepared(&self, mut command: Command, words: &[&str]) -> Command {
         command.args(words).env_clear().stdout(Stdio::piped()).stderr(Stdio::piped());
         command.env("GLOCAL_DIR", self.path("state")).env("GLOCAL_CONFIG_DIR", self.path("config"));
-        command.env("LD_PRELOAD", &*FAKETIME).env("FAKETIME_TIMESTAMP_FILE", self.path("clock"));
+        command.env("LD_PRELOAD", &*faketime::LIBRARY).env("FAKETIME_TIMESTAMP_FILE", self.path("clock"));
         command.envs(["FAKETIME_NO_CACHE", "FAKETIME_DONT_FAKE_MONOTONIC", "NO_FAKE_STAT"].map(|name| (name, "1")));
         command
     }

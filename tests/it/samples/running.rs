@@ -9,7 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde_json::Value;
 
 use super::Sample;
-use crate::support::eventually_blocking;
+use crate::support::{eventually_blocking, faketime};
 
 /// Directory in which the release has made its samples. Contexts and configurations name it.
 const ORIGIN: &str = "/tmp/glocal-sample";
@@ -19,7 +19,6 @@ pub(super) struct Running {
     brokers: Vec<Child>,
     /// Difference between the sample's clock and the real one, in seconds.
     pub(super) offset_s: i64,
-    library: String,
     pub(super) sample: Sample,
     /// Certificates and bundles name the ports of the brokers. So runs of one test take turns, by binding one more port.
     _turn: TcpListener,
@@ -29,12 +28,8 @@ impl Running {
     pub(super) fn new(sample: Sample, turn_port: u16) -> Self {
         let turn = eventually_blocking("the ports of the sample", || TcpListener::bind(("127.0.0.1", turn_port)).ok());
         move_paths(sample.dir(), sample.dir().to_str().unwrap());
-        let printed = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/run/faketime.sh"))
-            .args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"])
-            .output();
-        let library = String::from_utf8(printed.expect("faketime is installed").stdout).unwrap().trim().to_owned();
         let now_s = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()).unwrap();
-        Self { brokers: Vec::new(), offset_s: sample.now.0 - now_s, library, sample, _turn: turn }
+        Self { brokers: Vec::new(), offset_s: sample.now.0 - now_s, sample, _turn: turn }
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
@@ -42,7 +37,7 @@ impl Running {
         let mut command = Command::new(binary);
         command.args(arguments).current_dir(self.sample.dir()).stdin(Stdio::null()).env_clear();
         command.env("GLOCAL_CONFIG_DIR", self.sample.path("contexts")).env("GLOCAL_DIR", self.sample.path("hq"));
-        command.env("LD_PRELOAD", &self.library).env("FAKETIME", format!("{:+}", self.offset_s));
+        command.env("LD_PRELOAD", &*faketime::LIBRARY).env("FAKETIME", format!("{:+}", self.offset_s));
         command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("NO_FAKE_STAT", "1");
         command
     }
