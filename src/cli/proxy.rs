@@ -66,6 +66,7 @@ impl ProxyArgs {
 
     /// Returns the keys for `glocal context add`, which ignores the environment.
     pub(crate) fn keys(&self) -> anyhow::Result<ProxyKeys> {
+        self.check_exceptions()?;
         let keys = ProxyKeys {
             proxy: self.proxy.clone().filter(|url| !is_none(url)),
             proxy_password_file: self.proxy_password_file.as_deref().map(std::path::absolute).transpose()?,
@@ -91,6 +92,7 @@ impl ProxyArgs {
         controller: &HostPort,
         environment: Environment<'_>,
     ) -> anyhow::Result<Option<(&'static str, Proxy)>> {
+        self.check_exceptions()?;
         let inherited = variable(environment, ["no_proxy", "NO_PROXY"]).map(|(_, hosts)| hosts).unwrap_or_default();
         let exceptions = self.no_proxy.as_ref().unwrap_or(&inherited);
         let is_excepted = Proxy::is_exception(exceptions, controller.host(), controller.port());
@@ -119,6 +121,11 @@ impl ProxyArgs {
             proxy = LOOPBACK.split(',').filter(lacks).fold(proxy, Proxy::except);
         }
         Ok(Some((source, proxy)))
+    }
+
+    fn check_exceptions(&self) -> anyhow::Result<()> {
+        let checked = Proxy::check_exceptions(self.no_proxy.as_deref().unwrap_or_default());
+        checked.map_err(|error| usage(format!("--no-proxy: {error}"), "see docs/FIREWALLS.md"))
     }
 }
 
@@ -202,6 +209,17 @@ mod tests {
             error.starts_with("HTTPS_PROXY: ") && error.contains("socks5://") && !error.contains("secret"),
             "{error}"
         );
+    }
+
+    #[test]
+    fn only_the_flag_is_refused_for_an_entry_that_covers_no_host() {
+        assert!(chosen(Some("p:1"), "hq:1", &[("NO_PROXY", "<local>")]).is_ok());
+        let no_proxy = Some(".lan,http://a:secret@hq".to_owned());
+        let args = ProxyArgs { proxy: Some("p:1".to_owned()), no_proxy, ..ProxyArgs::default() };
+        let at_join = args.choose(&HostPort::parse("hq:1").unwrap(), &|_| None).unwrap_err();
+        for text in [at_join.to_string(), args.keys().unwrap_err().to_string()] {
+            assert!(text.starts_with("--no-proxy: ") && text.contains("@hq") && !text.contains("secret"), "{text}");
+        }
     }
 
     #[test]

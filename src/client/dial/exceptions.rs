@@ -3,14 +3,41 @@
 //! No standard defines them. These are the forms that curl and Go have in common, with Go's ports. Names are never resolved.
 
 use std::net::IpAddr;
+use std::num::NonZeroU16;
 
 /// Returns true if an entry of the list covers the host. Commas, semicolons or spaces separate the entries. One that cannot be read
 /// covers nothing, because other programs share the variable and have forms of their own.
 pub(super) fn cover(list: &str, host: &str, port: u16) -> bool {
     let host = host.trim_end_matches('.').to_ascii_lowercase();
     let list = list.to_ascii_lowercase();
-    let mut entries = list.split(|c: char| c == ',' || c == ';' || c.is_whitespace());
-    entries.any(|entry| covers(entry, &host, port))
+    entries(&list).any(|entry| covers(entry, &host, port))
+}
+
+/// Returns the first entry that can cover no host.
+pub(super) fn unreadable(list: &str) -> Option<&str> {
+    entries(list).find(|entry| !is_readable(entry))
+}
+
+fn entries(list: &str) -> impl Iterator<Item = &str> {
+    list.split(|c: char| c == ',' || c == ';' || c.is_whitespace()).filter(|entry| !entry.is_empty())
+}
+
+fn is_readable(entry: &str) -> bool {
+    let (pattern, port) = split_port(entry);
+    if port.is_some_and(|port| port.parse::<NonZeroU16>().is_err()) {
+        return false;
+    }
+    let network = pattern.replace(['[', ']'], "");
+    let first = network.split_once('/').map_or(network.as_str(), |(first, _)| first);
+    if let Ok(first) = first.parse() {
+        return contains(&network, first);
+    }
+    let domain = pattern.trim_start_matches('*').trim_matches('.');
+    let is_label =
+        |label: &str| !label.is_empty() && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_');
+    // Digits alone are a mistyped address.
+    let is_name = domain.contains(|c: char| !c.is_ascii_digit() && c != '.');
+    entry == "*" || (is_name && domain.split('.').all(is_label))
 }
 
 fn covers(entry: &str, host: &str, port: u16) -> bool {
@@ -75,5 +102,15 @@ mod tests {
         }
         assert!(cover("a,*", "10.0.0.1", 1));
         assert!(!cover("", "a", 1));
+    }
+
+    #[test]
+    fn entries_that_can_cover_no_host_are_found() {
+        let good = "*, HQ.example:443;.a_b. *.lan,,10.0.0.0/8,10.1.2.3:1,::1,[::1]:443,fd00::/8";
+        assert_eq!(unreadable(good), None);
+        for bad in "10.0.0.0/33 10.0.0.0/x 10.1.2.300 10.* <local> . a..b a/8 hq:0 hq:https http://hq *:443".split(' ')
+        {
+            assert_eq!(unreadable(&format!("{good},{bad},a")), Some(bad));
+        }
     }
 }

@@ -46,7 +46,7 @@ enum Password {
     File(PathBuf),
 }
 
-/// Reason why a text is no proxy. It never quotes the text, which may contain a password.
+/// Reason why a text is no proxy. It never quotes a URL, which may contain a password.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProxyError {
@@ -65,6 +65,9 @@ pub enum ProxyError {
     /// There is a password, but no user.
     #[error("the proxy has a password, but no user; write http://USER@HOST:PORT")]
     NoUser,
+    /// An entry of the exceptions can cover no host. Contains the entry, without a user and a password.
+    #[error("the entry {0:?} covers no host; write entries such as hq.example, .example, 10.0.0.0/8, b1:443 or *")]
+    Exception(String),
 }
 
 impl Proxy {
@@ -144,6 +147,16 @@ impl Proxy {
     #[must_use]
     pub fn is_exception(hosts: &str, host: &str, port: u16) -> bool {
         exceptions::cover(hosts, host, port)
+    }
+
+    /// Checks a list that was written for Glocal. [`Self::except`] ignores such mistakes, because other programs share `NO_PROXY`.
+    ///
+    /// # Errors
+    /// [`ProxyError::Exception`].
+    pub fn check_exceptions(hosts: &str) -> Result<(), ProxyError> {
+        let Some(entry) = exceptions::unreadable(hosts) else { return Ok(()) };
+        let shown = entry.rsplit_once('@').map_or_else(|| entry.to_owned(), |(_, host)| format!("…@{host}"));
+        Err(ProxyError::Exception(shown))
     }
 
     /// Returns the list of exceptions.

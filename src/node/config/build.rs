@@ -285,6 +285,10 @@ impl Rules<'_> {
             }
         }
         let exceptions: String = self.table.get("no_proxy").unwrap_or_default();
+        // This is no error, because `join` copies `NO_PROXY`, which may have forms of other programs.
+        if let Err(error) = Proxy::check_exceptions(&exceptions) {
+            self.warn("no_proxy", error.to_string());
+        }
         let proxy = self.table.get::<Proxy>("proxy")?.except(&exceptions);
         let Some(file) = self.table.get::<PathBuf>(PASSWORD) else { return Some(proxy) };
         let with_password = proxy.password_file(file).ok();
