@@ -13,12 +13,14 @@ use super::job::Scope;
 use super::messages::READ_AHEAD;
 use super::room::Allowance;
 use super::search::check_subject;
-use super::{ConsumerId, Keeper, Operation, Progress, StepError, done};
+use super::{ConsumerId, Keeper, Operation, Progress, StepError, StreamId, done};
 use crate::config::literal;
 use crate::rows::{Open, Phase, Stored};
 
 /// Header with the original subject of a dead letter.
 pub(super) const DEAD_SUBJECT: &str = "Glocal-Dead-Subject";
+/// Header with the stream that has given the message up.
+const DEAD_STREAM: &str = "Glocal-Dead-Stream";
 
 impl Keeper {
     /// Moves a message to the dead letters. If no stream takes it, it stays as a dead message, and an advisory says so.
@@ -48,7 +50,7 @@ impl Keeper {
         let message = self.message(id.stream, seq, 1)?;
         let facts = [
             (DEAD_SUBJECT, &*message.subject),
-            ("Glocal-Dead-Stream", &self.catalog.stream(id.stream)?.row.config.name),
+            (DEAD_STREAM, &self.catalog.stream(id.stream)?.row.config.name),
             ("Glocal-Dead-Consumer", &self.catalog.consumer(id)?.row.config.name),
             ("Glocal-Dead-Sequence", &seq.to_string()),
             ("Glocal-Dead-Deliveries", &open.deliveries.to_string()),
@@ -102,8 +104,10 @@ impl Keeper {
         };
 
         let letter = self.message(stream, seq, READ_AHEAD)?;
-        if let Some(subject) = Headers::decode(&letter.headers).value(DEAD_SUBJECT).and_then(literal)
-            && let Some(target) = self.stream_for(subject.as_str()).filter(|target| *target != stream)
+        let facts = Headers::decode(&letter.headers);
+        if let Some(subject) = facts.value(DEAD_SUBJECT).and_then(literal)
+            && let Some(target) = self.collector_of(&facts).or_else(|| self.stream_for(subject.as_str()))
+            && target != stream
         {
             check_subject(&*operation.rights, &letter.subject)?;
             if !operation.rights.may_write(subject) {
@@ -123,5 +127,12 @@ impl Keeper {
         }
         self.job().cursor = seq + 1;
         Ok(Progress::More)
+    }
+
+    /// Returns the stream of a dead letter, if it has sources. The subject of a collected message does not lead back to it.
+    fn collector_of(&self, letter: &Headers) -> Option<StreamId> {
+        let id = self.catalog.stream_id(letter.value(DEAD_STREAM)?).ok()?;
+        let config = &self.catalog.stream(id).ok()?.row.config;
+        (config.is_copy() && config.mirror.is_none()).then_some(id)
     }
 }
