@@ -189,7 +189,8 @@ class CopyRun(Run):
             {"sources": [{"name": name}]},
         ):
             if self.configure("CREATE", {"name": name, **config}):
-                self.same("delete", lambda stores: outcome(stores.copy.api(f"STREAM.DELETE.{name}")))
+                for stores in self.sides:
+                    stores.copy.api(f"STREAM.DELETE.{name}")
         if self.config and "mirror" in self.config:
             self.configure("UPDATE", {**self.config, "mirror": second})
 

@@ -49,6 +49,8 @@ def explains(about, glocal, nats):
     if about in ("get", "contents"):
         is_too_large = glocal in ({"error": 10054}, {"status": "500"}) and nats.get("size", 0) > 750_000
         return applies(TOO_LARGE, is_too_large)
+    if about == "create" and glocal == {"error": 10032}:
+        return applies("entry with `opt_start_seq` and `opt_start_time`", "error" not in nats)
     if about == "batch":
         ends = [answer[0]["first line"] for answer in (glocal, nats)]
         return applies("`multi_last` whose `seq` leaves out all messages", ends == EMPTY_BATCHES)

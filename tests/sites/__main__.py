@@ -24,10 +24,10 @@ def chosen_names(fabric, chance):
         parser.error(f"unknown faults: {', '.join(unknown)}")
     if not arguments.rounds:
         return arguments.only
-    # The programs run once. Each other fault comes once before any comes again.
-    names = known[:1]
+    # The first two run once. Each other fault comes once before any comes again.
+    names = known[:2]
     while len(names) < arguments.rounds:
-        names += chance.sample(known[1:], len(known) - 1)
+        names += chance.sample(known[2:], len(known) - 2)
     return names[: arguments.rounds]
 
 

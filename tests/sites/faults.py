@@ -3,8 +3,10 @@
 import asyncio
 import contextlib
 import functools
+import json
 
 import programs
+from api import origin
 from history import QUEUE, Allowance
 from mesh import require, until
 
@@ -44,6 +46,27 @@ async def clients(fabric, load, site):
         async with cut_off(site):
             await running.work_in_cut()
         await running.work_after_cut()
+
+
+async def mistakes(fabric, load, site):
+    """A wrong site gets an error. A missing origin and a loop get a state, with the cause."""
+    api = load.sites[site]
+    answer = json.loads((await api.connection.request("$JS.nowhere.API.STREAM.NAMES", b"", 60)).data)
+    require("nowhere" in answer.get("error", {}).get("description", ""), f"a wrong site gets {answer}")
+
+    async def await_state(state):
+        async def has_state():
+            (source,) = (await load.home.info("circle"))["sources"]
+            return source["state"] == state and source["error"]["description"]
+
+        await until(f"the source has the state '{state}'", has_state)
+
+    await load.home.create("circle", sources=[origin("circle", site.domain)])
+    await await_state("missing")
+    await api.create("circle", mirror=origin("circle", "home"))
+    await await_state("loop")
+    for store in (load.home, api):
+        await store.request("STREAM.DELETE.circle")
 
 
 async def kill(fabric, load, site, victims):
@@ -134,6 +157,7 @@ async def restore_home(fabric, load, site):
 
 ALL = {
     "clients": clients,
+    "mistakes": mistakes,
     "cut": cut,
     "flap": flap,
     "kill-site": functools.partial(kill, victims=["site"]),
