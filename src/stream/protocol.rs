@@ -71,7 +71,8 @@
 //! # Rights and the end
 //!
 //! Only a store of the tenant may ask. The request names the copy's `creator`, who must be allowed to read the filters, to create
-//! a consumer and to acknowledge. The origin checks that by its current rules, at each request and for each batch.
+//! a consumer and to acknowledge. The origin checks that by its current rules, at each request and for each batch. At each request
+//! it also checks that the creator may write the subjects that the copy stores.
 //!
 //! The first request creates a consumer at the origin. [`Want::End`] deletes it, and gets no answer. If that request is lost, the
 //! consumer stays until a client deletes it, or until a later stream of the same name and store asks.

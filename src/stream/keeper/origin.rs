@@ -68,7 +68,8 @@ impl Keeper {
         let Some(to) = &operation.reply else { return Ok(Progress::Done(())) };
         let stream = self.catalog.stream_id(origin).map_err(|_| self.missing_origin(origin))?;
         let filters = ConsumerConfig::parse_filters(&request.filters)?;
-        self.creator_rights(stream, &name, &filters, &request.creator, &*operation.rights)?;
+        let creator = self.creator_rights(stream, &name, &filters, &request.creator, &*operation.rights)?;
+        self.check_writer(stream, &filters, &request, &*creator)?;
         if existing.is_some_and(|id| !self.is_of_copy(id)) {
             return Err(ApiError::consumer_name_in_use().into());
         }
@@ -131,6 +132,25 @@ impl Keeper {
             }
         }
         Ok(rights)
+    }
+
+    /// Checks that the creator of a copy may still write the subjects that it stores. Rules are the same in all stores.
+    fn check_writer(
+        &mut self,
+        stream: StreamId,
+        filters: &[RawFilter],
+        request: &Request,
+        creator: &dyn Rights,
+    ) -> Result<(), ApiError> {
+        let renamed = request.renamed.iter().map(|text| RawFilter::parse(text.as_bytes()).map_err(|_| unreadable()));
+        let renamed = renamed.collect::<Result<Vec<_>, _>>()?;
+        let choices = [&renamed, filters, &self.catalog.stream(stream)?.filters];
+        let written = choices.into_iter().find(|filters| !filters.is_empty()).unwrap_or_default();
+        self.cache.visit(4 * written.len());
+        match written.iter().find(|filter| !creator.writes_all(filter)) {
+            Some(filter) => Err(forbidden(&request.creator, &format!("write '{filter}'"))),
+            None => Ok(()),
+        }
     }
 
     /// Takes a request as the confirmation of batches. Returns false if it belongs to no run.

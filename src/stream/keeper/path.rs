@@ -8,6 +8,7 @@ use glocal_core::home::{ACKS_HEADER, EXPECTED_SITE_HEADER, PATH_HEADER, SOURCE_H
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{COPY_PATH_MAX, HEADERS_BYTES_MAX};
 
+use super::advisory::reason_text;
 use super::answers::rewrite;
 use super::headers::raw_value;
 use super::publish::STALLED;
@@ -101,7 +102,7 @@ fn value_in<'l>(line: &'l [u8], name: &str) -> Option<&'l [u8]> {
 pub(super) fn check_expected_site(block: &[u8], own: &str) -> Result<(), ApiError> {
     let mut expected = block.split(|byte| *byte == b'\n').filter_map(|line| value_in(line, EXPECTED_SITE_HEADER));
     match expected.find(|site| !site.is_empty() && *site != own.as_bytes()) {
-        Some(other) => Err(ApiError::wrong_site(&super::advisory::reason_text(other), own)),
+        Some(other) => Err(ApiError::wrong_site(&reason_text(other), own)),
         None => Ok(()),
     }
 }

@@ -16,7 +16,7 @@ use glocal_core::time::Time;
 use super::room::Shape;
 use super::{CopyState, Keeper, Sites, SourceId, StreamId};
 use crate::config::{Origin, Transform};
-use crate::protocol::{Assembly, Batch, Mode};
+use crate::protocol::{Assembly, Batch, Message, Mode};
 use crate::rows::SourceRow;
 
 /// Estimated memory of a copy without its batches, in bytes.
@@ -145,7 +145,7 @@ impl Source {
 
 /// Returns the estimated memory of a batch in bytes.
 pub(super) fn batch_bytes(batch: &Batch) -> u64 {
-    let contents: usize = batch.messages.iter().map(crate::protocol::Message::bytes).sum();
+    let contents: usize = batch.messages.iter().map(Message::bytes).sum();
     let names: usize = batch.upstream.iter().map(String::len).sum();
     (contents + names) as u64 + SOURCE_BYTES + (batch.messages.len() + batch.deleted.len()) as u64 * ITEM_BYTES
 }

@@ -15,6 +15,12 @@ use crate::config::{Origin, StreamConfig};
 use crate::protocol::{Mode, Want, consumer_name};
 use crate::rows::{OriginKey, SourceRow};
 
+/// Entry of a configuration, with the keys of its rows.
+struct Wanted {
+    plan: Arc<Plan>,
+    keys: Vec<OriginKey>,
+}
+
 impl Keeper {
     /// Tells the keeper its own store and the tenant's sites. The sources for all sites follow in later steps.
     pub(crate) fn set_sites(&mut self, sites: Sites) {
@@ -145,7 +151,7 @@ impl Keeper {
         let mut old: BTreeMap<_, _> = self.sources.of(stream).map(|(id, one)| (one.row.origin.clone(), id)).collect();
         let mut placed = BTreeSet::new();
         let mut of_all_sites = BTreeSet::new();
-        for (plan, keys) in self.plans(stream)? {
+        for Wanted { plan, keys } in self.plans(stream)? {
             self.cache.visit(8 * keys.len());
             let first = keys.first().and_then(|key| old.get(key)).and_then(|id| self.sources.all.get(id));
             // If the row of an entry is missing, the origin refuses the copy until an update gives it a creator.
@@ -179,8 +185,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Returns the entries of a stream, each with the keys of its rows. A deleted stream has none.
-    fn plans(&self, stream: StreamId) -> Result<Vec<(Arc<Plan>, Vec<OriginKey>)>, ApiError> {
+    /// Returns the entries of a stream. A deleted stream has none.
+    fn plans(&self, stream: StreamId) -> Result<Vec<Wanted>, ApiError> {
         let row = &self.catalog.stream(stream)?.row;
         let plan = |(index, origin): (usize, &Origin)| {
             let mode = match row.config.mirror {
@@ -189,7 +195,7 @@ impl Keeper {
                 Some(_) => Mode::Mirror,
             };
             let plan = Plan { index, origin: origin.clone(), transforms: origin.transforms()?, mode };
-            Ok((Arc::new(plan), self.keys_of(&row.config, origin)))
+            Ok(Wanted { plan: Arc::new(plan), keys: self.keys_of(&row.config, origin) })
         };
         row.config.origins().filter(|_| !row.is_deleted).enumerate().map(plan).collect()
     }

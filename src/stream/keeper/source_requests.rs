@@ -12,9 +12,11 @@ use glocal_core::name::SiteName;
 use glocal_core::time::Time;
 
 use super::advisory::reason_text;
+use super::cache::READ_BYTES_PER_COST;
 use super::source::{Activity, Fault, Run, batch_bytes};
 use super::{Answer, CopyState, Keeper, Owner, Progress, SourceId, StepError, StreamId, Target};
-use crate::protocol::{Reply, Request, Want};
+use crate::config::Transform;
+use crate::protocol::{Assembly, Reply, Request, Want};
 
 /// Time without a message after which an origin counts as unreachable, in milliseconds.
 const SILENCE_MS: u64 = 2 * COPY_IDLE_MS;
@@ -48,7 +50,7 @@ impl Keeper {
         let Some(run) = source.run_mut().filter(|run| is_origin && run.number == number && !run.has_hole) else {
             return;
         };
-        self.cache.cost += payload.len() as u64 / super::cache::READ_BYTES_PER_COST;
+        self.cache.cost += payload.len() as u64 / READ_BYTES_PER_COST;
         run.has_news = true;
 
         // One batch always fits, however large it is.
@@ -182,7 +184,7 @@ impl Keeper {
         run.repeats_at = self.now.plus_millis(silent_ms.clamp(COPY_PAUSE_MS_MIN, SILENCE_MS));
         if silent_ms >= SILENCE_MS {
             // The rest of a batch in parts does not come any more.
-            run.assembly = crate::protocol::Assembly::default();
+            run.assembly = Assembly::default();
             let error = ApiError::new(ErrorKind::Unavailable, format!("'{store}' does not answer"));
             source.fault = Some(Fault { state: CopyState::Unreachable, error });
             self.sources.recount(id);
@@ -214,6 +216,9 @@ impl Keeper {
         if let Some(plan) = &source.plan {
             let filters = plan.transforms.iter().map(|transform| transform.from.as_str());
             request.filters = filters.filter(|filter| *filter != ">").map(str::to_owned).collect();
+            if plan.transforms.iter().any(Transform::renames) {
+                request.renamed = plan.transforms.iter().map(|transform| transform.to.to_string()).collect();
+            }
             request.mode = plan.mode;
             request.start = plan.origin.start();
         }

@@ -30,6 +30,8 @@ pub struct Request {
     pub mode: Mode,
     /// Subjects to copy, which must not overlap. An empty list means all.
     pub filters: Vec<String>,
+    /// Subjects that the messages get in the copy. An empty list means that they keep theirs.
+    pub renamed: Vec<String>,
     /// First message to copy.
     pub start: Start,
     /// Committed position, or `None` before the first batch.
@@ -84,9 +86,12 @@ impl Request {
         out.number(self.want as u64).bytes(self.store.as_bytes()).bytes(self.stream.as_bytes());
         out.number(self.created_ns).number(self.copy).number(self.number).number(self.window_bytes);
         out.bytes(self.creator.as_bytes());
-        out.number(self.mode as u64).number(start).number(from).number(self.filters.len() as u64);
-        for filter in &self.filters {
-            out.bytes(filter.as_bytes());
+        out.number(self.mode as u64).number(start).number(from);
+        for filters in [&self.filters, &self.renamed] {
+            out.number(filters.len() as u64);
+            for filter in filters {
+                out.bytes(filter.as_bytes());
+            }
         }
         write_position(&mut out, self.position.as_ref());
         out
@@ -113,6 +118,7 @@ impl Request {
                 _ => return None,
             },
             filters: list(&mut read, CONFIG_FILTERS_MAX, |read| text(read, RAW_BYTES_MAX))?,
+            renamed: list(&mut read, CONFIG_FILTERS_MAX, |read| text(read, RAW_BYTES_MAX))?,
             position: match read.bytes()? {
                 [] => None,
                 encoded => Some(Position::decode(encoded)?),

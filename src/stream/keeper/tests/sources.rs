@@ -162,6 +162,30 @@ fn filters_starts_and_transforms_select_and_rename() {
     let all = stores.ask(HOME, "CONSUMER.CREATE.C.all", &json!({ "config": {} }));
     let part = stores.ask(HOME, "CONSUMER.CREATE.C.part", &json!({ "config": { "filter_subject": "r.a.y" } }));
     assert_eq!([&all["error"]["code"], &part["num_pending"]], [403, 1]);
+
+    stores.peer.denies_x.store(true, Ordering::Relaxed);
+    stores.pass(6000);
+    let sources = stores.info(HOME, "C")["sources"].take();
+    assert_eq!([&sources[0]["state"], &sources[1]["state"]], ["current", "refused"], "a copy must be allowed to write");
+}
+
+#[test]
+fn two_backlogs_arrive_in_short_steps_and_in_parts_although_memory_is_short() {
+    let mut stores = Stores::new(false);
+    let words: Vec<_> = (0..1500).map(|number| format!("{number:0>300}")).collect();
+    for (at, subject) in [(PLANT, "r.plant"), (MILL, "r.mill")] {
+        stores.create(at, "R", json!({ "subjects": ["r.>"] }));
+        stores.publish(at, subject, &words.join(" "));
+        stores.homes[at].keeper.quota.payload_bytes = 20_000;
+    }
+    stores.homes[HOME].keeper.memory_bytes_max = 256 * 1024;
+    stores.create(HOME, "R", json!({ "sources": [origin("R", "*")] }));
+    stores.pass(3000);
+    for subject in ["r.plant", "r.mill"] {
+        let stored = stores.stored(HOME, "R").into_iter().filter(|(_, message)| &*message.subject == subject);
+        assert!(stored.map(|(_, message)| message.payload).eq(words.iter().cloned()), "{subject}");
+    }
+    assert!(stores.homes[HOME].largest_step < 20_000, "{}", stores.homes[HOME].largest_step);
 }
 
 #[test]

@@ -41,6 +41,8 @@ impl Rights for Agent {
 #[derive(Default)]
 pub(super) struct Peer {
     pub(super) has_revoked_alice: AtomicBool,
+    /// True if no agent has the names that begin with `x.`.
+    pub(super) denies_x: AtomicBool,
 }
 
 impl Rights for Peer {
@@ -54,7 +56,8 @@ impl Rights for Peer {
 
     fn of_agent(&self, creator: &str) -> Option<Arc<dyn Rights>> {
         let is_known = creator == "bob" || (creator == "alice" && !self.has_revoked_alice.load(Ordering::Relaxed));
-        is_known.then(|| Arc::new(All) as Arc<dyn Rights>)
+        let denied = if self.denies_x.load(Ordering::Relaxed) { "x." } else { " " };
+        is_known.then(|| Arc::new(Agent { name: "", denied }) as Arc<dyn Rights>)
     }
 
     fn may_read(&self, _: &RawFilter) -> bool {
