@@ -12,6 +12,7 @@ use super::output::{self, Out, escape};
 use super::socket::{Broker, DEADLINE, Received};
 use super::usage;
 
+mod outlook;
 mod revoked;
 
 pub(crate) const EXAMPLES: &str = "\
@@ -136,6 +137,9 @@ fn overview(status: &Status) -> Vec<String> {
         lines.push(format!("cell: {}", cell.summary));
         lines.extend(cell.problem.iter().map(|problem| format!("not ready: {problem}")));
     }
+    if let Some(outlook) = &status.outlook {
+        lines.extend(outlook::lines(outlook, glocal_node::trust::unix_now()));
+    }
     if status.disk_full {
         lines.push("the disk of the store is full, so streams refuse new messages".to_owned());
     }
@@ -149,6 +153,7 @@ fn troubles(status: &Status) -> Vec<String> {
     lines.extend_from_slice(&status.duplicates);
     lines.extend_from_slice(&status.enrolment);
     lines.extend_from_slice(&status.stream_warnings);
+    lines.extend(status.left_streams.iter().take(REFUSALS_SHOWN).cloned());
     lines.extend(stream_troubles(&status.refused_streams, status.store_failed));
     for refused in &status.bundle.refused {
         // A refused file that is tried again is in both lists.

@@ -1,4 +1,4 @@
-//! Task of the home: it serves the streams of all tenants whose section names this broker.
+//! Task of the home: it serves the streams of all tenants whose section names this broker, as their home or as a site.
 //!
 //! [`Home`] makes the decisions. This task gives it the messages from the mesh, carries out its actions on the store, and sends its
 //! answers. It waits for neither the store nor the control task: their work runs as jobs, whose results are further input.
@@ -51,8 +51,8 @@ struct Task {
     is_announcing_term: bool,
     /// Actions that wait until the lease is renewed.
     withheld: Vec<Action>,
-    /// Tenants whose home names this broker, but does not fit its store.
-    unfit: Vec<TenantKey>,
+    /// Tenants whose home or site names this broker, but does not fit its store, each with the reason.
+    unfit: Vec<(TenantKey, &'static str)>,
     /// List of brokers that names this one.
     cell: Option<bundle::Home>,
     /// Ports for the refusals of tenants that are not served here.
@@ -61,8 +61,8 @@ struct Task {
     served: BTreeMap<TenantKey, Box<Served>>,
     /// Tenants with messages in the queues of the mesh.
     backlog: BTreeSet<TenantKey>,
-    /// Tenants with pulls from other brokers.
-    pulled: BTreeSet<TenantKey>,
+    /// Tenants with pulls from other brokers, or with copies. They follow the routes.
+    routed: BTreeSet<TenantKey>,
     /// Tenants with answers that wait for room.
     congested: BTreeSet<TenantKey>,
     /// Time of the next attempt to send these answers.
@@ -156,7 +156,7 @@ impl Task {
             ledger: Ledger::default(),
             served: BTreeMap::new(),
             backlog: BTreeSet::new(),
-            pulled: BTreeSet::new(),
+            routed: BTreeSet::new(),
             congested: BTreeSet::new(),
             retry_at: Time::default(),
             opening: BTreeSet::new(),
@@ -255,6 +255,11 @@ impl Task {
             Request::Survey(mut survey, done) => {
                 self.home.survey(&mut survey, self.now());
                 _ = done.send(Some(survey));
+            }
+            Request::SiteBytes(done) => {
+                let sites = self.served.iter().filter(|(_, served)| served.site.is_some());
+                _ = done
+                    .send(Some(sites.map(|(key, _)| (*key, self.home.totals_of(*key).map(|of| of.bytes))).collect()));
             }
             Request::Refusals(done) => {
                 let of_tenant = |(tenant, reason): (TenantKey, &str)| {

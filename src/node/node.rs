@@ -25,7 +25,7 @@ use crate::context::streams::{self, Streams};
 use crate::context::turns::Turns;
 use crate::context::{Changes, Context, NodeCounters};
 use crate::home;
-use crate::ops::{admin, inquiry};
+use crate::ops::{admin, inquiry, outlook};
 use crate::os::descriptors::OwnDescriptors;
 use crate::os::live::Live;
 use crate::os::state::StateLock;
@@ -199,6 +199,7 @@ fn start_maintenance(context: &Context) {
     context.tasks.spawn(log_summary::run(context.clone()));
     context.tasks.spawn(log_summary::write_withheld(context.clone()));
     context.tasks.spawn(incarnation::watch(context.clone()));
+    context.tasks.spawn(outlook::watch(context.clone()));
 }
 
 /// Runs a task without which the node cannot work. If it panics, the node must end.

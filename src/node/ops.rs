@@ -4,6 +4,7 @@ pub mod admin;
 pub(crate) mod http;
 pub(crate) mod inquiry;
 pub(crate) mod metrics;
+pub(crate) mod outlook;
 mod page;
 pub mod protocol;
 mod reports;

@@ -258,6 +258,24 @@ pub(crate) fn is_nearly_full(path: &Path, reusable_bytes: u64) -> bool {
     needed.saturating_mul(100) > usable.saturating_mul(STORE_DISK_PERCENT_MAX)
 }
 
+/// Space of an embedded store on its disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskUse {
+    /// Bytes that its rows take, without those in the log.
+    pub used_bytes: u64,
+    /// Bytes by which they can grow before the disk counts as full.
+    pub room_bytes: u64,
+}
+
+/// Returns the bytes that can be added before [`is_nearly_full`] returns true, or `None` if the disk does not tell.
+pub(crate) fn room_bytes(path: &Path, reusable_bytes: u64) -> Option<u64> {
+    let disk = rustix::fs::statvfs(path).ok()?;
+    let used = disk.f_blocks.saturating_sub(disk.f_bfree);
+    let allowed = used.saturating_add(disk.f_bavail).saturating_mul(STORE_DISK_PERCENT_MAX) / 100;
+    let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
+    Some(bytes(allowed).saturating_sub(bytes(used).saturating_sub(reusable_bytes)))
+}
+
 /// Returns the free bytes on the disk of a file.
 pub(crate) fn available_bytes(path: &Path) -> u64 {
     rustix::fs::statvfs(path).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))

@@ -30,7 +30,7 @@ use redb::Database;
 
 use self::compaction::Compactor;
 use crate::StoreError;
-use crate::disk::{self, Disk};
+use crate::disk::{self, Disk, DiskUse};
 use crate::edit::{self, Edit, Edits};
 use crate::fences::Fences;
 use crate::heads::TenantHead;
@@ -177,6 +177,15 @@ impl Embedded {
 
     pub(crate) fn is_full(&self) -> bool {
         self.is_full.load(Ordering::Relaxed)
+    }
+
+    /// Measures the files and the disk. It waits for the running commit. Returns `None` while the store is not open.
+    pub(crate) fn disk_use(&self) -> Option<DiskUse> {
+        let in_segments = |files: &Files| files.ledger.segments().map(|(_, segment)| segment.used()).sum::<u64>();
+        let (sizes, segment_bytes) = self.files.lock().as_ref().map(|files| (files.sizes, in_segments(files)))?;
+        let reusable_bytes = self.reusable_bytes(sizes);
+        let used_bytes = self.allocated_bytes().saturating_sub(reusable_bytes) + segment_bytes;
+        Some(DiskUse { used_bytes, room_bytes: disk::room_bytes(&self.path, reusable_bytes)? })
     }
 
     pub(crate) fn has_failed(&self) -> bool {
@@ -371,9 +380,12 @@ impl Embedded {
 
     /// Estimates the free space inside the database.
     fn reusable_bytes(&self, Sizes { live, free }: Sizes) -> u64 {
-        // The length of a sparse file says nothing about the space that it takes.
-        let allocated_bytes = self.path.metadata().map_or(0, |file| file.blocks() * 512);
-        free.min(allocated_bytes.saturating_sub(live))
+        free.min(self.allocated_bytes().saturating_sub(live))
+    }
+
+    /// Returns the space that the database takes. The length of a sparse file says nothing about it.
+    fn allocated_bytes(&self) -> u64 {
+        self.path.metadata().map_or(0, |file| file.blocks() * 512)
     }
 
     /// Returns the state after the last commit. No page is reused and no segment deleted while it exists, so it must be short-lived.

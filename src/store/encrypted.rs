@@ -150,6 +150,12 @@ impl EncryptedStore {
         Ok(entries.into_iter().filter(|(_, entry)| entry.may_have_rows()).map(|(tenant, _)| tenant).collect())
     }
 
+    pub(crate) fn unclosed_tenants(&self) -> Result<Vec<TenantId>, StoreError> {
+        let entries = self.snapshot()?.entries()?.into_iter();
+        let heads = entries.filter_map(|(tenant, entry)| Some((tenant, entry.sound()?)));
+        Ok(heads.filter(|(_, head)| head.has_rows() && !head.is_closed).map(|(tenant, _)| tenant).collect())
+    }
+
     /// Returns true if a tenant certainly has no rows, without I/O.
     pub(crate) fn is_empty(&self, tenant: &TenantId) -> bool {
         !self.stands_by() && self.tenants.lock().is_empty(tenant)
@@ -391,7 +397,7 @@ impl EncryptedStore {
 }
 
 fn not_stored(tenant: &TenantId) -> StoreError {
-    StoreError::Command(format!("this broker stores no streams of '{tenant}'; ask its home"))
+    StoreError::Command(format!("this broker stores no streams of '{tenant}'; ask its home or a site"))
 }
 
 /// Checks that a home of this generation may serve a tenant. Returns the head if the tenant has rows.
@@ -405,15 +411,15 @@ fn admit(tenant: &TenantId, head: Option<TenantHead>, generation: u32) -> Result
     }
     Err(StoreError::Moved(match stored.cmp(&generation) {
         std::cmp::Ordering::Equal => {
-            format!("the streams of '{tenant}' were closed for a move; name the new home in the plan")
+            format!("the streams of '{tenant}' were closed for a move; name their new broker in the plan")
         }
         std::cmp::Ordering::Less if head.as_ref().is_some_and(TenantHead::has_rows) => format!(
-            "the home of '{tenant}' has moved back here (generation {generation}), and this broker still has its streams \
+            "a store of '{tenant}' has moved back here (generation {generation}), and this broker still has its streams \
              of generation {stored}; run 'glocal stream export' where the newest streams are, which may be here, and \
              then 'glocal stream import --replace' here"
         ),
         std::cmp::Ordering::Less => format!(
-            "the home of '{tenant}' has moved here (generation {generation}); run 'glocal stream import', \
+            "a store of '{tenant}' has moved here (generation {generation}); run 'glocal stream import', \
              or 'glocal stream erase' to start without streams"
         ),
         std::cmp::Ordering::Greater => format!(

@@ -14,7 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use crate::backend::Backend;
 use crate::embedded::Embedded;
 use crate::postgres::Postgres;
-use crate::{CellStatus, Database, EncryptedStore, Role, StoreError};
+use crate::{CellStatus, Database, DiskUse, EncryptedStore, Role, StoreError};
 
 /// This broker's encrypted store: in a directory of this machine, or in the database of its cell.
 ///
@@ -157,6 +157,21 @@ impl Local {
     /// The database does not open.
     pub async fn tenants(&self) -> Result<Vec<TenantId>, OwnError> {
         if self.encrypted.tables.is_absent() { Ok(Vec::new()) } else { Ok(self.run(EncryptedStore::tenants).await?) }
+    }
+
+    /// Returns the tenants that have rows in the embedded store, unless these were closed for a move.
+    ///
+    /// # Errors
+    /// The database does not open.
+    pub async fn unclosed_tenants(&self) -> Result<Vec<TenantId>, OwnError> {
+        let has_files = self.encrypted.tables.embedded().is_some_and(|files| !files.is_absent());
+        if has_files { Ok(self.run(EncryptedStore::unclosed_tenants).await?) } else { Ok(Vec::new()) }
+    }
+
+    /// Measures the space of the embedded store. Returns `None` for a cell, and while the store has no open files.
+    pub async fn disk_use(&self) -> Option<DiskUse> {
+        let encrypted = Arc::clone(&self.encrypted);
+        tokio::task::spawn_blocking(move || encrypted.tables.embedded()?.disk_use()).await.ok().flatten()
     }
 
     /// Runs work that blocks, such as an operator's command, on a thread of the runtime.

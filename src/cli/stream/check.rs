@@ -46,7 +46,7 @@ pub(super) fn run(Args { tenant, common }: Args) -> anyhow::Result<ExitCode> {
     output::print(common.json, &json, |out| {
         if !report.has_store {
             return out
-                .line("this broker has no store: it is no home, or no stream was created yet; nothing was checked");
+                .line("this broker has no store: it is neither home nor site, or no stream was created yet; nothing was checked");
         }
         out.lines(report.findings.iter().map(describe))?;
         out.line(&format!("checked {rows} of {tenants}: {verdict}"))

@@ -1,4 +1,4 @@
-//! `glocal stream rotate`, `erase`, `export` and `import`: commands of the operator of a home, over the operators' socket.
+//! `glocal stream rotate`, `erase`, `export` and `import`: commands of the operator of a home or a site, over the operators' socket.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -115,7 +115,7 @@ pub(super) struct Export {
     /// Encrypts with this key instead of the master key. A missing file is created.
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// Stops serving the tenant's streams at this broker first, to move them to another home.
+    /// Stops serving the tenant's streams at this broker first, to move the home or site to another broker.
     #[arg(long)]
     close: bool,
     #[command(flatten)]
@@ -170,7 +170,7 @@ Examples:
   glocal stream import acme acme.streams --state-dir state --key-file move.key
   glocal stream import acme acme.streams --state-dir state --key-file backup.key --replace
 
-The broker must be the tenant's home. If the file is incomplete or damaged, nothing changes.")]
+The broker must be the tenant's home, or one of its sites. If the file is incomplete or damaged, nothing changes.")]
 pub(super) struct Import {
     /// Tenant that was exported.
     #[arg(value_parser = TenantId::parse)]

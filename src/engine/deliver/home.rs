@@ -190,6 +190,9 @@ pub(crate) fn accept(
 /// # Errors
 /// [`Full`].
 pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: &mut Batch) -> Result<bool, Full> {
+    if let Some(key) = message.destination.raw().as_str().strip_prefix(glocal_core::site::COPY_INBOX_PREFIX) {
+        return shared.reliable.home.push_copied(shared, message, key).map(|()| true);
+    }
     let table = message.tenant.table();
     let section = message.tenant.section();
     let requester = token(message.reply_token.unwrap_or(0), shared.incarnation());

@@ -1,4 +1,5 @@
-//! Session of the home in one tenant: it subscribes to the subjects of streams, announces deliver subjects, and sends answers.
+//! Session of a store in one tenant: it subscribes to the subjects of streams, announces deliver subjects, sends answers, and asks
+//! for the messages of its copies. A site has the same port as a home.
 //!
 //! The home never waits for room. Answers without room wait in an outbox for their broker and class, so a slow broker delays no
 //! other.
@@ -15,7 +16,7 @@ use glocal_core::limits::{
     HEADERS_BYTES_MAX, HOME_HELD_BYTES_MAX, HOME_MESSAGE_OVERHEAD_BYTES, HOME_OUTBOX_BYTES_MAX, HOME_OUTBOX_MS_MAX,
 };
 use glocal_core::mesh::routes::BrokerIndex;
-use glocal_core::name::{Class, Destination, Filter, QueueGroup, RawFilter, RawName};
+use glocal_core::name::{Class, Destination, Filter, QueueGroup, RawFilter, RawName, SiteName};
 use glocal_core::policy::Read;
 use glocal_core::queue::inbox::Inbox;
 use glocal_core::queue::sched::SessionLanes;
@@ -32,6 +33,10 @@ use crate::driver::Command;
 use crate::message::sender::Sender;
 use crate::message::{Full, Message};
 use crate::shared::Shared;
+
+mod copies;
+
+pub use copies::CopyRequest;
 
 /// Message for one requester, as a port sends it. It is the form in which a home's answers and those to inquiries enter the mesh.
 #[derive(Clone, Debug)]
@@ -61,7 +66,7 @@ impl Response {
     }
 }
 
-/// Event that concerns the deliveries of consumers.
+/// Event that concerns the deliveries of consumers, or the requests of copies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Report {
     /// No session gets the delivery with this reply subject, which may be empty.
@@ -70,6 +75,8 @@ pub enum Report {
     Congested(BrokerIndex, bool),
     /// A broker has lost its route or has restarted. Its pulls must end.
     Lost(BrokerIndex),
+    /// A store that was asked is out of reach (false), or must be asked again (true). `None` is the home.
+    Reachable(Option<SiteName>, bool),
 }
 
 /// Session of the home in one tenant, with the role INTERNAL.
@@ -92,6 +99,8 @@ pub struct Port {
     held_bytes: usize,
     /// Other brokers from which pulls have come, each with its incarnation while a route leads to it.
     origins: BTreeMap<BrokerIndex, Option<u64>>,
+    /// Stores that copies have asked, each with its connection while there is one.
+    stores: BTreeMap<Option<SiteName>, Option<copies::Reach>>,
     reports: Vec<Report>,
 }
 
@@ -115,6 +124,7 @@ impl Port {
             held_bytes: 0,
             charge: Charge::new(Arc::clone(tenant.memory())),
             origins: BTreeMap::new(),
+            stores: BTreeMap::new(),
             reports: Vec::new(),
             tenant,
         }

@@ -3,15 +3,18 @@
 use std::sync::Arc;
 
 use glocal_core::access::bundle::Extent;
-use glocal_core::access::identity::Role;
+use glocal_core::access::identity::{Principal, Role};
 use glocal_core::deny::{Access, Deny, Escaped};
-use glocal_core::name::{Class, Destination, Filter, REPLY_TOKEN, RawFilter, RawName, TenantId};
+use glocal_core::name::{Class, Destination, Filter, Label, REPLY_TOKEN, RawFilter, RawName, TenantId};
 use glocal_core::policy::{DenyLine, Read, Rule, Write};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 
 use crate::message::sender::Sender;
 use crate::shared::Shared;
+
+/// Value of [`Principal::uid`] without a certificate.
+const NO_CERTIFICATE: &str = "-";
 
 /// Sender of a message for the home, as its own broker has identified it. All checks use the policy in force.
 #[derive(Clone, Debug)]
@@ -29,6 +32,35 @@ impl Caller {
     pub fn check_own(&self) -> Result<(), Deny> {
         let is_own = !self.tenant.key().is_granted() && self.sender.info.tenant == self.tenant.id().as_str();
         if is_own { Ok(()) } else { Err(Deny::CrossTenant) }
+    }
+
+    /// Checks that the sender is a store of the tenant: a session without a name and a certificate, at a broker that the bundle names
+    /// as home or site. That broker lets no client use the names of copies.
+    ///
+    /// # Errors
+    /// The reason for refusing.
+    pub fn check_store(&self, shared: &Shared) -> Result<(), Deny> {
+        self.check_own()?;
+        let info = &self.sender.info;
+        let is_internal = info.region.is_none() && info.agent.is_none() && info.uid == NO_CERTIFICATE;
+        let section = self.tenant.section();
+        let is_store = shared.brokers().name(self.sender.origin()).is_some_and(|node| section.store_at(node).is_some());
+        if is_internal && is_store { Ok(()) } else { Err(Deny::NotAStore) }
+    }
+
+    /// Returns the agent of the tenant for which [`Self::name`] has returned `name`, as a caller at the sender's broker.
+    #[must_use]
+    pub fn as_agent(&self, name: &str) -> Option<Self> {
+        let tenant = self.tenant.id();
+        let (region, agent) = match name.split_once('/') {
+            Some((region, agent)) => (Some(Label::parse(region).ok()?), Some(Label::parse(agent).ok()?)),
+            None if name == tenant.as_str() => (None, None),
+            None => return None,
+        };
+        let principal = Principal::announced(tenant.clone(), region, agent);
+        // It sends nothing, so it needs neither a handle nor a session.
+        let sender = Sender::local(0, self.sender.origin(), 0, &principal);
+        Some(Self { sender, tenant: Arc::clone(&self.tenant) })
     }
 
     /// Returns `<region>/<agent>` for an agent of the message's tenant. Returns the name of its tenant for any other sender.

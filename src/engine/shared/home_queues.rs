@@ -21,6 +21,7 @@ use glocal_core::time::Time;
 use glocal_wire::control::Undelivered;
 use hashbrown::HashMap;
 
+use super::Shared;
 use super::caller::Caller;
 use crate::message::{Full, Message};
 
@@ -53,6 +54,25 @@ pub struct Request {
     pub caller: Caller,
 }
 
+/// Answer of a store to the request of a copy.
+#[derive(Debug)]
+pub struct Copied {
+    /// Tenant.
+    pub tenant: TenantKey,
+    /// Key of the request.
+    pub key: Box<str>,
+    /// Header block, or empty.
+    pub headers: Bytes,
+    /// Payload.
+    pub payload: Bytes,
+    /// Class in which it has travelled.
+    pub class: Class,
+    /// Broker that has sent it.
+    pub(crate) origin: BrokerIndex,
+    /// Token of the session to which it is addressed.
+    pub(crate) token: u64,
+}
+
 /// Events since the home last looked.
 #[derive(Debug, Default)]
 pub struct News {
@@ -60,6 +80,8 @@ pub struct News {
     pub tenants: Vec<TenantKey>,
     /// True if routes have changed.
     pub is_rerouted: bool,
+    /// Answers for copies, in their order. They pass the queues of publishers, and take no room there.
+    pub copied: Vec<Copied>,
 }
 
 /// Arrivals of one tenant.
@@ -83,11 +105,13 @@ pub struct Queues(Inbox<Tenants>);
 struct Tenants {
     queues: HashMap<TenantKey, Queue>,
     news: News,
+    /// Size of each tenant's answers in [`News::copied`], and their charge.
+    copied_bytes: HashMap<TenantKey, (usize, Charge)>,
 }
 
 impl Lanes for Tenants {
     fn is_empty(&self) -> bool {
-        self.news.tenants.is_empty() && !self.news.is_rerouted
+        self.news.tenants.is_empty() && !self.news.is_rerouted && self.news.copied.is_empty()
     }
 }
 
@@ -134,7 +158,11 @@ impl Default for Queues {
 impl Queues {
     /// Waits for events.
     pub fn poll_news(&self, cx: &Context<'_>) -> Poll<News> {
-        self.0.poll_drain(cx, |tenants| Some(std::mem::take(&mut tenants.news))).map(Option::unwrap_or_default)
+        let take = |tenants: &mut Tenants| {
+            tenants.copied_bytes.clear();
+            Some(std::mem::take(&mut tenants.news))
+        };
+        self.0.poll_drain(cx, take).map(Option::unwrap_or_default)
     }
 
     /// Tells the home that routes have changed.
@@ -210,6 +238,42 @@ impl Queues {
         self.add(tenant, destination.class(), bytes, waiter, now, request)
     }
 
+    /// Queues an answer for the copy whose request had this key. Drops it unless a store of the tenant has sent it.
+    ///
+    /// # Errors
+    /// [`Full`]. The mesh then keeps the answer, and its origin waits.
+    pub(crate) fn push_copied(&self, shared: &Shared, message: &Message<'_>, key: &str) -> Result<(), Full> {
+        let Message { tenant, destination, headers, payload, sender, reply_token, .. } = *message;
+        let caller = Caller { sender: Arc::clone(sender), tenant: Arc::clone(tenant) };
+        if caller.check_store(shared).is_err() {
+            // The bundle may have changed while the answer was under way.
+            message.counters().dropped(DropReason::Gone, 1);
+            return Ok(());
+        }
+        let bytes = key.len() + headers.len() + payload.len() + HOME_MESSAGE_OVERHEAD_BYTES;
+        let answer = Copied {
+            tenant: tenant.key(),
+            key: key.into(),
+            headers: Bytes::copy_from_slice(headers),
+            payload: Bytes::copy_from_slice(payload),
+            class: destination.class(),
+            origin: sender.origin(),
+            token: reply_token.unwrap_or(0),
+        };
+        let added = self.0.push_batch(|Tenants { news, copied_bytes, .. }| {
+            let first = || (0, Charge::new(Arc::clone(tenant.memory())));
+            let (held, charge) = copied_bytes.entry(tenant.key()).or_insert_with(first);
+            if *held > 0 && *held + bytes > HOME_QUEUE_BYTES_MAX.min(tenant.memory().room()) {
+                return Err(Full);
+            }
+            *held += bytes;
+            charge.set_held(*held);
+            news.copied.push(answer);
+            Ok(())
+        });
+        added.unwrap_or(Ok(()))
+    }
+
     /// Queues the report of another broker. Without room it is dropped, and the lease expires.
     pub(crate) fn push_undelivered(&self, tenant: &Tenant, origin: BrokerIndex, body: Undelivered, now: Time) {
         let Undelivered { token, inbox, reply } = body;
@@ -229,7 +293,7 @@ impl Queues {
     ) -> Result<(), Full> {
         let key = tenant.key().own();
         let bytes = bytes + HOME_MESSAGE_OVERHEAD_BYTES;
-        let added = self.0.push_batch(|Tenants { queues, news }| {
+        let added = self.0.push_batch(|Tenants { queues, news, .. }| {
             let queue = queues.entry(key).or_insert_with(|| {
                 news.tenants.push(key);
                 Queue {

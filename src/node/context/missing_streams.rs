@@ -1,6 +1,6 @@
-//! Tenants whose streams may be lost, because this home has started without the store that it once had.
+//! Tenants whose streams may be lost, because this home or site has started without the store that it once had.
 //!
-//! Such a home serves an empty store, and nothing else would tell the operator. There are two signs: the broker is a controller whose
+//! Such a broker serves an empty store, and nothing else would tell the operator. There are two signs: the broker is a controller whose
 //! fabric is older than its `state_dir`, or the master key is still in `state_dir`. The file `missing-streams` then lists the tenants,
 //! one in each line, until the operator has imported, erased or confirmed each one. An empty file says that no streams are missing.
 //!
@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use glocal_core::access::bundle::Bundle;
+use glocal_core::access::bundle::{Bundle, Store};
 use glocal_core::format;
 use glocal_core::name::TenantId;
 use glocal_files::SECRET;
@@ -58,14 +58,13 @@ pub(crate) fn detect(config: &Config, bundle: &Bundle) -> io::Result<()> {
     if !is_restored && !has_orphaned_key {
         return Ok(());
     }
-    write(&file, &at_home(config, bundle).collect())?;
+    write(&file, &stored_here(config, bundle).collect())?;
     glocal_files::replace(&note, b"", SECRET)
 }
 
-fn at_home<'b>(config: &'b Config, bundle: &'b Bundle) -> impl Iterator<Item = TenantId> + 'b {
-    let here = bundle.sections().filter(|section| {
-        section.streams.as_ref().is_some_and(|streams| streams.home.is_served_by(&config.node, false))
-    });
+fn stored_here<'b>(config: &'b Config, bundle: &'b Bundle) -> impl Iterator<Item = TenantId> + 'b {
+    let is_embedded = |store: Store<'_>| !store.terms.home.is_cell();
+    let here = bundle.sections().filter(move |section| section.store_at(&config.node).is_some_and(is_embedded));
     here.map(|section| section.tenant.clone())
 }
 
@@ -116,7 +115,7 @@ impl MissingStreams {
         }
         (!shown.is_empty()).then(|| {
             format!(
-                "this home has started without its store, so earlier streams of {names} are missing; restore each tenant with \
+                "this broker has started without its store, so earlier streams of {names} are missing; restore each tenant with \
                  'glocal stream import --replace', or go on without them with 'glocal stream confirm'"
             )
         })

@@ -1,14 +1,16 @@
 //! Requests to the task of the home, which serves streams.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use glocal_core::access::bundle::{Section, Store};
 use glocal_core::count::Counter;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{ADMIN_REQUESTS_MAX, HOME_START_MS_MAX, STORE_CACHES};
-use glocal_core::name::TenantId;
+use glocal_core::name::{NodeId, TenantId};
 use glocal_core::quota::memory::Aside;
 use glocal_engine::shared::Shared;
 use glocal_store::{Database, Local};
@@ -18,6 +20,8 @@ use glocal_stream::store::report;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
+use super::growth::Growth;
+use super::left_streams::{LeftStreams, is_store_of};
 use super::missing_streams::MissingStreams;
 use crate::config::{Config, StreamStore, memory};
 use crate::trust::Trust;
@@ -29,6 +33,8 @@ use crate::trust::tls::database_client_config;
 pub struct Streams {
     store: Arc<Local>,
     pub(crate) missing: MissingStreams,
+    pub(crate) left: LeftStreams,
+    pub(crate) growth: Mutex<Growth>,
     cache_bytes: usize,
     requests: mpsc::Sender<Request>,
     /// Commits that have succeeded.
@@ -63,6 +69,9 @@ impl fmt::Display for HomeRefusal {
     }
 }
 
+/// Size of the stored messages of each open tenant whose site this broker is; `None` while its rows are not read.
+pub(crate) type SiteBytes = BTreeMap<TenantKey, Option<u64>>;
+
 #[derive(Debug)]
 pub(crate) enum Request {
     /// Answered when the subjects of all stored streams have their subscriptions.
@@ -71,6 +80,7 @@ pub(crate) enum Request {
     /// Answered when [`Streams::figures`] is up to date.
     Figures(oneshot::Sender<()>),
     Refusals(oneshot::Sender<Vec<HomeRefusal>>),
+    SiteBytes(oneshot::Sender<Option<SiteBytes>>),
     /// Answered after the next step of this survey.
     Survey(Survey, oneshot::Sender<Option<Survey>>),
 }
@@ -83,6 +93,8 @@ impl Streams {
         let streams = Self {
             store,
             missing: MissingStreams::load(&config.state_dir),
+            left: LeftStreams::default(),
+            growth: Mutex::default(),
             cache_bytes: memory::store_cache_bytes(config),
             requests,
             commits: Counter::default(),
@@ -99,11 +111,8 @@ impl Streams {
 
     /// Returns a line for each sign that stored messages are missing. With `only`, no line concerns another tenant.
     pub(crate) fn warnings(&self, trust: &Trust, only: Option<&TenantId>) -> Vec<String> {
-        let is_at_home = |tenant: &TenantId| {
-            let terms = trust.bundle().section(tenant.as_str()).and_then(|section| section.streams.as_ref());
-            terms.is_some_and(|terms| terms.home.contains(trust.node()))
-        };
-        let of_tenants = self.missing.warning(|tenant| only.is_none_or(|only| only == tenant) && is_at_home(tenant));
+        let of_tenants =
+            self.missing.warning(|tenant| only.is_none_or(|only| only == tenant) && is_store_of(trust, tenant));
         let of_store = if only.is_none() { self.store.warnings() } else { Vec::new() };
         of_tenants.into_iter().chain(of_store).collect()
     }
@@ -138,6 +147,11 @@ impl Streams {
     /// Returns the reasons why streams are not available.
     pub(crate) async fn refusals(&self) -> Vec<HomeRefusal> {
         self.ask(Request::Refusals).await
+    }
+
+    /// Returns the usage of the sites here, or `None` if the task does not answer in time.
+    pub(crate) async fn site_bytes(&self) -> Option<SiteBytes> {
+        self.ask(Request::SiteBytes).await
     }
 
     /// Returns the storage and the backlog of the open tenants, or `None` if the task does not answer in time.
@@ -193,13 +207,22 @@ pub(crate) fn database_tls(store: &StreamStore) -> Result<rustls::ClientConfig, 
     database_client_config(verifier, identity).map_err(|error| ("stream_store", report(&error)))
 }
 
-/// Returns the reason why a broker with or without a database does not serve a home that names it.
-pub(crate) const fn cell_mismatch(has_database: bool) -> &'static str {
-    if has_database {
+/// Returns the home or site of a tenant that a broker with or without a database serves.
+pub(crate) fn served_store<'s>(section: &'s Section, node: &NodeId, has_database: bool) -> Option<Store<'s>> {
+    section.store_at(node).filter(|store| store_mismatch(store, has_database).is_none())
+}
+
+/// Returns the reason if a broker with or without a database cannot serve a home or site that names it.
+pub(crate) fn store_mismatch(store: &Store<'_>, has_database: bool) -> Option<&'static str> {
+    let reason = if store.site.is_some() {
+        "the plan names this broker as a site, but it has stream_store, and a site needs the embedded store; name another \
+         broker, or remove the key and restart it"
+    } else if has_database {
         "the plan names this broker alone as the home, but it has stream_store and serves only a cell; write the home as a \
          list, or remove the key"
     } else {
         "the plan lists this broker in a cell, but it has no stream_store; set the key and restart it, or remove it from \
          the list"
-    }
+    };
+    (store.terms.home.is_cell() != has_database).then_some(reason)
 }

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use glocal_core::access::bundle::Extent;
+use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::keys::TenantKey;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{RawFilter, RawName};
-use glocal_engine::session::home_port::{Port, Report, Response};
+use glocal_engine::session::home_port::{CopyRequest, Port, Report, Response};
 use glocal_engine::shared::caller::Caller;
-use glocal_engine::shared::home_queues::{Arrival, News, Request, Taken};
+use glocal_engine::shared::home_queues::{Arrival, Copied, News, Request, Taken};
 use glocal_stream::keeper::{Answer, Author, Operation, Rights, Target};
 
 use super::{Done, Task};
@@ -23,14 +24,34 @@ impl Task {
 
     pub(super) fn on_news(&mut self, news: News) {
         self.backlog.extend(news.tenants);
-        if !news.is_rerouted {
-            return;
+        if news.is_rerouted {
+            self.follow_routes();
         }
-        for tenant in std::mem::take(&mut self.pulled) {
+        for answer in news.copied {
+            self.take_copied(answer);
+        }
+    }
+
+    /// Tells the home of the brokers with pulls, and of the origins of copies, that were lost or found.
+    pub(super) fn follow_routes(&mut self) {
+        for tenant in std::mem::take(&mut self.routed) {
             let Some(served) = self.served.get_mut(&tenant) else { continue };
             served.port.follow_routes();
-            self.pulled.insert(tenant);
+            served.port.follow_stores(&self.context.shared);
+            self.routed.insert(tenant);
             self.report(tenant);
+        }
+    }
+
+    /// Gives a copy the answer of its origin. The home needs no room for it, because its requests limit the answers.
+    fn take_copied(&mut self, answer: Copied) {
+        let shared = &self.context.shared;
+        if let Some(served) = self.served.get(&answer.tenant) {
+            if let Some(site) = served.port.store_of(shared, &answer) {
+                self.home.copied(answer.tenant, site.as_ref(), &answer.key, &answer.headers, answer.payload);
+            }
+        } else if let Some(tenant) = shared.tenants().by_key(answer.tenant) {
+            tenant.counters().class(answer.class).dropped(DropReason::Gone, 1);
         }
     }
 
@@ -70,7 +91,7 @@ impl Task {
                 }
                 if let Some(origin) = origin
                     && origin != self.context.shared.own
-                    && (operation.is_pull() || operation.is_listen())
+                    && (operation.is_pull() || operation.is_listen() || operation.is_copy())
                 {
                     self.watch(tenant, origin);
                 }
@@ -84,7 +105,7 @@ impl Task {
     fn watch(&mut self, tenant: TenantKey, origin: BrokerIndex) {
         let Some(served) = self.served.get_mut(&tenant) else { return };
         served.port.watch(origin);
-        self.pulled.insert(tenant);
+        self.routed.insert(tenant);
         self.report(tenant);
     }
 
@@ -100,6 +121,11 @@ impl Task {
                     if let Some(tenant) = shared.tenants().by_key(tenant) {
                         commands.extend(self.context.advisor.publish(tenant, &name, &payload, now));
                     }
+                }
+                Answer { target: Target::Store { site, stream }, reply, payload, .. } => {
+                    let request = CopyRequest { site: site.as_ref(), stream: &stream, key: &reply, payload: &payload };
+                    served.port.ask(shared, request, now, &mut self.batch);
+                    self.routed.insert(tenant);
                 }
                 answer => {
                     if let Some(response) = response(answer) {
@@ -157,7 +183,7 @@ impl Task {
         self.report(tenant);
     }
 
-    /// Tells the home about deliveries that wait or are lost.
+    /// Tells the home about deliveries that wait or are lost, and about the origins of copies.
     fn report(&mut self, tenant: TenantKey) {
         let Some(served) = self.served.get_mut(&tenant) else { return };
         if served.port.is_waiting() {
@@ -168,12 +194,13 @@ impl Task {
                 Report::Undelivered(to, reply) => self.home.undelivered(tenant, &to, &reply),
                 Report::Congested(origin, is_congested) => self.home.set_congested(tenant, origin, is_congested),
                 Report::Lost(origin) => self.home.lose_origin(tenant, origin),
+                Report::Reachable(site, is_reachable) => self.home.set_reachable(tenant, site.as_ref(), is_reachable),
             }
         }
     }
 }
 
-/// Returns the response that a port sends for an answer, or `None` for an advisory, which has no requester.
+/// Returns the response that a port sends for an answer, or `None` for an advisory or a request, which have no requester.
 fn response(Answer { target, reply, headers, payload, is_delivery, .. }: Answer) -> Option<Response> {
     let Target::Requester { to, shown } = target else { return None };
     Some(Response { to, shown, reply, headers, payload, is_delivery })
@@ -199,6 +226,15 @@ impl Checks {
 impl Rights for Checks {
     fn is_own(&self) -> bool {
         self.passes(Access::Write, &self.subject, self.caller.check_own())
+    }
+
+    fn is_store(&self) -> bool {
+        self.passes(Access::Write, &self.subject, self.caller.check_store(&self.context.shared))
+    }
+
+    fn of_agent(&self, creator: &str) -> Option<Arc<dyn Rights>> {
+        let caller = self.caller.as_agent(creator)?;
+        Some(Arc::new(Self { context: Arc::clone(&self.context), caller, subject: Arc::clone(&self.subject) }))
     }
 
     fn may_read(&self, filter: &RawFilter) -> bool {

@@ -15,7 +15,7 @@ use glocal_stream::Now;
 use glocal_stream::home::Action;
 
 use super::{Done, Task};
-use crate::context::streams::cell_mismatch;
+use crate::context::streams::store_mismatch;
 
 impl Task {
     /// Returns true if no other broker can have changed the rows that the home has read.
@@ -90,7 +90,7 @@ impl Task {
         });
     }
 
-    /// Compares the homes that name this broker with its kind of store.
+    /// Compares the homes and sites that name this broker with its kind of store.
     pub(super) fn review_homes(&mut self) {
         let shared = &self.context.shared;
         let has_database = self.role != Role::Embedded;
@@ -98,23 +98,20 @@ impl Task {
         let mut cell = None;
         for tenant in shared.tenants().iter() {
             let section = tenant.section();
-            let Some(terms) = section.streams.as_ref().filter(|terms| terms.home.contains(&shared.node)) else {
-                continue;
-            };
-            if cell.is_none() && terms.home.is_cell() {
-                cell = Some(terms.home.clone());
+            let Some(store) = section.store_at(&shared.node) else { continue };
+            if cell.is_none() && store.terms.home.is_cell() {
+                cell = Some(store.terms.home.clone());
             }
-            if !terms.home.is_served_by(&shared.node, has_database) {
-                unfit.push(tenant.key());
-            }
+            unfit.extend(store_mismatch(&store, has_database).map(|reason| (tenant.key(), reason)));
         }
         // A broker that no list names would hold the database, and get no messages.
         self.context.streams.store().set_candidate(cell.is_some());
         self.cell = cell;
         if unfit != self.unfit
-            && let Some(first) = unfit.first().and_then(|tenant| self.id(*tenant))
+            && let Some(&(tenant, reason)) = unfit.first()
+            && let Some(first) = self.id(tenant)
         {
-            tracing::warn!(tenants = unfit.len(), "streams of '{first}': {}", cell_mismatch(has_database));
+            tracing::warn!(tenants = unfit.len(), "streams of '{first}': {reason}");
         }
         self.unfit = unfit;
     }
@@ -129,8 +126,8 @@ impl Task {
         })
     }
 
-    /// Returns the tenants whose home names this broker but does not fit its store, with the reason.
+    /// Returns the tenants whose home or site names this broker but does not fit its store, with the reason.
     pub(super) fn mismatches(&self) -> impl Iterator<Item = (TenantKey, &str)> {
-        self.unfit.iter().map(|tenant| (*tenant, cell_mismatch(self.role != Role::Embedded)))
+        self.unfit.iter().map(|(tenant, reason)| (*tenant, *reason))
     }
 }

@@ -1,24 +1,27 @@
-//! Tenants of the home, as the bundle names them, and their subscriptions.
+//! Tenants whose home or site this broker is, as the bundle names them, and their subscriptions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use glocal_core::access::bundle::StreamTerms;
+use glocal_core::access::bundle::{Section, Store, StreamTerms};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::HOME_INTEREST_MS_MAX;
-use glocal_core::name::{RawFilter, TenantId};
+use glocal_core::name::{RawFilter, SiteName, TenantId};
 use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
 use glocal_engine::session::home_port::Port;
 use glocal_store::Role;
-use glocal_stream::keeper::{Answer, Quota};
+use glocal_stream::keeper::{Answer, Quota, Sites};
 
 use super::{Done, Task};
+use crate::context::streams::served_store;
 use crate::os::random::rand_u64;
 
 /// Tenant that the home has opened.
 pub(super) struct Served {
     pub(super) port: Port,
+    /// Name of this store; `None` for the home.
+    pub(super) site: Option<SiteName>,
     generation: u32,
     /// Value of [`glocal_core::tenant::State::returns`] when the port was opened.
     returns: u32,
@@ -46,16 +49,17 @@ impl Task {
         self.context.shared.policy().tenants().by_key(tenant).map(|tenant| tenant.id().clone())
     }
 
-    /// Returns a tenant of the bundle with its terms, if this broker is its home.
+    /// Returns a tenant of the bundle with the terms of its store here, if this broker is its home or one of its sites.
     pub(super) fn terms(&self, key: TenantKey) -> Option<(Arc<Tenant>, StreamTerms)> {
         let tenant = self.context.shared.tenant(self.id(key)?.as_str())?;
-        let terms = tenant.section().streams.clone().filter(|terms| self.serves(terms))?;
+        let terms = self.store_in(&tenant.section())?.terms.clone();
         Some((tenant, terms))
     }
 
-    /// Returns true if this broker stores the streams of these terms, and does not stand by.
-    fn serves(&self, terms: &StreamTerms) -> bool {
-        self.role != Role::Standby && terms.home.is_served_by(&self.context.shared.node, self.role != Role::Embedded)
+    /// Returns the store of a tenant that this broker serves. It serves none while it stands by.
+    fn store_in<'s>(&self, section: &'s Section) -> Option<Store<'s>> {
+        served_store(section, &self.context.shared.node, self.role != Role::Embedded)
+            .filter(|_| self.role != Role::Standby)
     }
 
     /// Adopts the bundle in force: closes tenants that have left, and opens those that have rows or need an import.
@@ -77,24 +81,36 @@ impl Task {
         self.close_ports(closings);
         self.refusing.retain(|_, port| port.is_waiting());
         self.review_homes();
+        self.follow_routes();
 
-        let is_served =
-            |tenant: &Arc<Tenant>| tenant.section().streams.as_ref().is_some_and(|terms| self.serves(terms));
-        let is_home = self.context.shared.tenants().iter().any(is_served);
-        if is_home {
+        let context = Arc::clone(&self.context);
+        self.jobs.spawn(async move {
+            context.streams.left.review(context.streams.store(), &context.trust).await;
+            Done::Nothing
+        });
+        let is_store = self.context.shared.tenants().iter().any(|tenant| self.store_in(&tenant.section()).is_some());
+        if is_store {
             let store = Arc::clone(self.context.streams.store());
             self.listings += 1;
             self.jobs.spawn(async move { Done::Listed(store.tenants().await) });
         }
     }
 
-    /// Returns true if an open tenant has left the bundle and come back since. This task can miss the bundle in between.
+    /// Returns true if an open tenant has left the bundle and come back since, or if its store here has got another name. This task
+    /// can miss the bundle in between.
     fn was_away(&self, key: TenantKey) -> bool {
         let Some((tenant, _)) = self.terms(key) else { return false };
-        self.served.get(&key).is_some_and(|served| served.returns != tenant.returns())
+        let site = self.sites(&tenant).own;
+        self.served.get(&key).is_some_and(|served| served.returns != tenant.returns() || served.site != site)
     }
 
-    /// Opens a tenant, or gives it its current terms. Returns false if this broker is not its home.
+    fn sites(&self, tenant: &Tenant) -> Sites {
+        let section = tenant.section();
+        let own = self.store_in(&section).and_then(|store| store.site.cloned());
+        Sites { own, all: section.sites().iter().map(|site| site.name.clone()).collect() }
+    }
+
+    /// Opens a tenant, or gives it its current terms. Returns false if this broker is none of its stores.
     pub(super) fn open(&mut self, key: TenantKey) -> bool {
         self.skip_unopened(key);
         let Some((tenant, terms)) = self.terms(key) else { return false };
@@ -111,12 +127,16 @@ impl Task {
         let secret = u128::from(rand_u64()) << 64 | u128::from(rand_u64());
         self.home.set(key, quota, tenant.section().weight, tenant.memory(), secret);
         self.home.set_rates(key, tenant.ingress().limits());
+        let sites = self.sites(&tenant);
+        let site = sites.own.clone();
+        self.home.set_sites(key, sites);
 
         let served = self.served.entry(key).or_insert_with(|| {
             self.opening.insert(key);
             Box::new(Served {
                 returns: tenant.returns(),
                 port: Port::open(shared, tenant),
+                site,
                 generation,
                 knows_subjects: false,
                 is_subscribing: false,

@@ -20,8 +20,10 @@ impl Task {
             Err(_) => tenants.iter().map(|tenant| tenant.key()).collect(),
         };
         // After a move, a tenant is opened even without rows, so that the log asks for the import.
-        let moved =
-            tenants.iter().filter(|tenant| tenant.section().streams.as_ref().is_some_and(|terms| terms.generation > 1));
+        let node = &self.context.shared.node;
+        let moved = tenants
+            .iter()
+            .filter(|tenant| tenant.section().store_at(node).is_some_and(|store| store.terms.generation > 1));
         stored.extend(moved.map(|tenant| tenant.key()));
         stored.sort_unstable();
         stored.dedup();

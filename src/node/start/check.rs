@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use glocal_client::dial::Proxy;
-use glocal_core::access::bundle::{Bundle, Home};
+use glocal_core::access::bundle::Bundle;
 use glocal_store::{Database, Keys};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 
@@ -43,13 +43,13 @@ pub fn check_files(config: &Config) -> Findings {
 
     let mut notes = Vec::new();
     let mut known = config.clone();
-    // Without a bundle, the broker may be a home, so problems of its store count as errors.
-    let mut is_home = true;
+    // Without a bundle, the broker may be a home or a site, so problems of its store count as errors.
+    let mut is_store = true;
     if let Some(roots) = roots
         && let Some(holding) = holding
     {
         let bundle = holding.bundle();
-        is_home = is_home_in(config, bundle);
+        is_store = is_store_in(config, bundle);
         notes.extend(cell_remark(config, bundle));
         let _ = kept(&mut errors, signer(config, &roots, bundle.head()));
         known = with_known_edges(known, bundle);
@@ -81,7 +81,7 @@ pub fn check_files(config: &Config) -> Findings {
         for (key, checked) in [("stream_key_file", check_stream_key(config)), ("state_dir", check_store(config))] {
             let Err(text) = checked else { continue };
             let what = Problem::new(Place::file(&config.file), key, text);
-            if is_home { errors.push(what) } else { notes.push(Note { warning: true, what }) }
+            if is_store { errors.push(what) } else { notes.push(Note { warning: true, what }) }
         }
     }
     if let Some(note) = key_remark(config) {
@@ -102,17 +102,17 @@ fn further_missing(config: &Config, known: &[StartError]) -> Vec<Problem> {
     further
 }
 
-fn is_home_in(config: &Config, bundle: &Bundle) -> bool {
-    bundle.sections().any(|section| section.streams.as_ref().is_some_and(|terms| terms.home.contains(&config.node)))
+fn is_store_in(config: &Config, bundle: &Bundle) -> bool {
+    bundle.sections().any(|section| section.store_at(&config.node).is_some())
 }
 
-/// Returns a warning for the first tenant whose home names this broker, but does not fit its store.
+/// Returns a warning for the first tenant whose home or site names this broker, but does not fit its store.
 fn cell_remark(config: &Config, bundle: &Bundle) -> Option<Note> {
     let has_database = config.stream_store.is_some();
-    let is_unfit = |home: &Home| home.contains(&config.node) && !home.is_served_by(&config.node, has_database);
-    let section =
-        bundle.sections().find(|section| section.streams.as_ref().is_some_and(|terms| is_unfit(&terms.home)))?;
-    let text = format!("streams of '{}': {}", section.tenant, streams::cell_mismatch(has_database));
+    let text = bundle.sections().find_map(|section| {
+        let reason = streams::store_mismatch(&section.store_at(&config.node)?, has_database)?;
+        Some(format!("streams of '{}': {reason}", section.tenant))
+    })?;
     Some(Note { warning: true, what: Problem::new(Place::file(&config.file), "stream_store", text) })
 }
 

@@ -13,6 +13,7 @@ use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
+use crate::context::streams::served_store;
 use crate::ops::protocol::streams::{
     Action, Checked, Command, Confirmed, Done, Exported, Finding, HandedOver, Interim, TenantCount,
 };
@@ -59,10 +60,9 @@ async fn run(context: &Context, command: Command, mut socket: Socket) -> Result<
     let tenant = TenantId::parse(&tenant.unwrap_or_default()).map_err(refused)?;
     let key = key.map(|text| Keys::parse(&text).ok_or_else(|| refused("the key is malformed"))).transpose()?;
     let trust = context.trust();
-    let terms = trust.bundle().section(tenant.as_str()).and_then(|section| section.streams.as_ref());
-    let generation = terms
-        .filter(|terms| terms.home.is_served_by(trust.node(), context.streams.has_database()))
-        .map(|terms| terms.generation);
+    let section = trust.bundle().section(tenant.as_str());
+    let served = section.and_then(|section| served_store(section, trust.node(), context.streams.has_database()));
+    let generation = served.map(|store| store.terms.generation);
     tracing::info!(%tenant, ?action, "an operator's command for streams begins");
     let subject = Subject { context, tenant };
     match action {
@@ -93,7 +93,8 @@ async fn run(context: &Context, command: Command, mut socket: Socket) -> Result<
             return Ok(encode(&checked(context, &subject.run(check).await?)));
         }
         Action::Import | Action::Replace => {
-            let elsewhere = format!("this broker is not the home of '{}'; name it in the plan first", subject.tenant);
+            let elsewhere =
+                format!("this broker is not the home of '{}', nor a site; name it in the plan first", subject.tenant);
             let generation = generation.ok_or_else(|| refused(elsewhere))?;
             let replaces = action == Action::Replace;
             let import = move |store: &EncryptedStore, tenant: &TenantId| {
@@ -168,6 +169,7 @@ impl Subject<'_> {
         {
             self.context.streams.reopen(tenant.key()).await;
         }
+        self.context.streams.left.review(self.context.streams.store(), &self.context.trust).await;
         result
     }
 }

@@ -53,6 +53,12 @@ pub struct Status {
     pub disk_full: bool,
     /// `null` unless the broker has `stream_store`.
     pub cell: Option<Cell>,
+    /// A line for each tenant whose streams are still here, although this broker is neither its home nor a site.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub left_streams: Vec<String>,
+    /// Absent unless the broker is a site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outlook: Option<Outlook>,
     /// Number of sessions.
     pub sessions: usize,
     /// Queued bytes that are charged. A report for one tenant contains only its own.
@@ -146,6 +152,44 @@ pub struct Cell {
     pub summary: String,
     /// Reason why this broker cannot serve the streams, or could not take them over.
     pub problem: Option<String>,
+}
+
+/// Time for which a site can go on without its link. The metrics and the operators' page show the same.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Outlook {
+    /// Time until which the broker takes new sessions unless something is renewed, in seconds since 1970.
+    pub new_sessions_until: i64,
+    /// `bundle` or `certificate`: the one that ends at that time.
+    pub limited_by: String,
+    /// Time until which open sessions can stay, in seconds since 1970.
+    pub open_sessions_until: i64,
+    /// Bytes that the store can add before its disk counts as full; `null` while it has no files.
+    pub disk_room_bytes: Option<u64>,
+    /// Seconds until then at the present growth of the store; `null` if it does not grow, or was not measured yet.
+    pub disk_lasts_s: Option<u64>,
+    /// True once the growth was measured for five minutes.
+    pub settled: bool,
+    /// The sites that this broker is, the one whose quota ends first at the top.
+    pub sites: Vec<SiteOutlook>,
+}
+
+/// Storage of one tenant's site.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SiteOutlook {
+    /// Tenant id.
+    pub tenant: String,
+    /// Name of the site.
+    pub site: String,
+    /// Size of the stored messages; `null` while the streams are not available.
+    pub stored_bytes: Option<u64>,
+    /// Limit of this size.
+    pub quota_bytes: u64,
+    /// Present growth of this size; `null` if it was not measured yet.
+    pub growth_bytes_per_hour: Option<u64>,
+    /// Seconds until the quota is used up at this growth; `null` without growth.
+    pub quota_lasts_s: Option<u64>,
+    /// True once the growth was measured for five minutes.
+    pub settled: bool,
 }
 
 /// One edge in short.

@@ -14,6 +14,7 @@ use glocal_store::{CellStatus, Role};
 
 use super::{bridge, names, permitted, planned};
 use crate::context::Context;
+use crate::ops::outlook::outlook;
 use crate::ops::protocol::edges::Bridge;
 use crate::ops::protocol::status::{
     BundleStatus, Cell, ClassCounts, EdgeSummary, RefusedBundle, Revoked, Scope, Status, TenantStatus,
@@ -28,7 +29,7 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
     let one = permit.tenant();
     let only = one.map(|tenant| tenant.id());
     let inspection = context.control.inspect().await;
-    let refused_streams = refused_streams(context, only).await;
+    let (refused_streams, outlook) = tokio::join!(refused_streams(context, only), outlook(context, only));
     let trust = context.trust();
     let tenants = permitted(context, permit);
     let memory = context.shared.tenants().memory().clone();
@@ -57,6 +58,8 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
         store_failed: store.has_failed(),
         disk_full: store.is_full(),
         cell: store.cell_status().as_ref().map(cell),
+        left_streams: context.streams.left.warnings(&trust, only),
+        outlook,
         sessions: context.counters.sessions.value(),
         memory_used_bytes: one.map_or_else(|| memory.used(), |tenant| tenant.memory().used()),
         memory_bytes_max: memory.bounds().node_bytes,

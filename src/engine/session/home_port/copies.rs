@@ -1,0 +1,139 @@
+//! Part of a port that serves the copies of its store: it asks other stores, or its own, and takes their answers.
+//!
+//! A request is never queued here, because its copy repeats it. An answer counts only if it comes from the broker that was asked
+//! last for its store, and is addressed to this port.
+
+use glocal_core::count::Drop as DropReason;
+use glocal_core::home::HomeGroup;
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::name::{Class, Destination, RawName, SiteName};
+use glocal_core::seat::Seat;
+use glocal_core::site::{COPY_INBOX_PREFIX, COPY_PREFIX, copy_subject};
+use glocal_core::time::Time;
+
+use super::{Port, Report};
+use crate::deliver::batch::Batch;
+use crate::deliver::publish::{TargetBroker, publish_to_broker};
+use crate::deliver::reliable;
+use crate::message::{Full, Message};
+use crate::shared::Shared;
+use crate::shared::home_queues::{Copied, token};
+
+/// Request of a copy to its origin.
+#[derive(Clone, Copy, Debug)]
+pub struct CopyRequest<'r> {
+    /// Store of the origin; `None` for the home.
+    pub site: Option<&'r SiteName>,
+    /// Stream at that store.
+    pub stream: &'r str,
+    /// One token, which the answers carry.
+    pub key: &'r str,
+    /// Payload.
+    pub payload: &'r [u8],
+}
+
+/// Connection to a store. If any part changes, the store has lost the requests or cannot answer them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Reach {
+    broker: BrokerIndex,
+    incarnation: u64,
+    term: u64,
+    own_incarnation: u64,
+}
+
+impl Port {
+    /// Sends the request of a copy. [`Self::follow_stores`] must then follow every change of the routes and of the bundle.
+    pub fn ask(&mut self, shared: &Shared, request: CopyRequest<'_>, now: Time, batch: &mut Batch) {
+        let site = request.site.cloned();
+        let reach = self.find_store(shared, request.site);
+        // A copy takes a store for reachable until it is told otherwise.
+        if reach.is_none() || self.stores.get(&site).is_some_and(|known| *known != reach) {
+            self.reports.push(Report::Reachable(site.clone(), reach.is_some()));
+        }
+        self.stores.insert(site, reach);
+
+        let lost = match reach {
+            Some(reach) => self.try_ask(shared, reach.broker, request, now, batch).unwrap_or(Some(DropReason::Unsaid)),
+            None => Some(DropReason::Unsaid),
+        };
+        if let Some(reason) = lost {
+            self.tenant.counters().class(Class::Ctrl).dropped(reason, 1);
+        }
+    }
+
+    /// Reports the stores that were asked, and that have been lost, found, restarted or taken over since.
+    pub fn follow_stores(&mut self, shared: &Shared) {
+        let mut stores = std::mem::take(&mut self.stores);
+        for (site, known) in &mut stores {
+            let reach = self.find_store(shared, site.as_ref());
+            if reach != *known {
+                *known = reach;
+                self.reports.push(Report::Reachable(site.clone(), reach.is_some()));
+            }
+        }
+        self.stores = stores;
+    }
+
+    /// Returns the store that has sent an answer, if this port has asked it. Counts any other answer as dropped.
+    pub fn store_of(&self, shared: &Shared, answer: &Copied) -> Option<&Option<SiteName>> {
+        let is_addressed = answer.token == token(self.session.id(), shared.incarnation());
+        let asked = self.stores.iter().find(|(_, reach)| reach.is_some_and(|reach| reach.broker == answer.origin));
+        let store = asked.filter(|_| is_addressed).map(|(site, _)| site);
+        if store.is_none() {
+            self.tenant.counters().class(answer.class).dropped(DropReason::Gone, 1);
+        }
+        store
+    }
+
+    /// Returns `None` if the bundle lacks the store, no route leads to it, or no broker of its cell is active.
+    fn find_store(&self, shared: &Shared, site: Option<&SiteName>) -> Option<Reach> {
+        let section = self.tenant.section();
+        let home = &section.store_named(SiteName::store_name(site))?.terms.home;
+        let own_incarnation = shared.incarnation();
+        // This broker serves the tenant, even if the mesh does not know its term yet.
+        if home.contains(&shared.node) {
+            return Some(Reach { broker: shared.own, incarnation: own_incarnation, term: 0, own_incarnation });
+        }
+        let table = self.tenant.table();
+        let routes = table.routes();
+        let Seat { broker, term } = Seat::find(home, &shared.brokers(), routes)?;
+        routes.hop(broker)?;
+        Some(Reach { broker, incarnation: routes.incarnation(broker), term: term?, own_incarnation })
+    }
+
+    /// Collects the copy of a request. Returns a reason if the request is lost instead.
+    fn try_ask(
+        &self,
+        shared: &Shared,
+        broker: BrokerIndex,
+        request: CopyRequest<'_>,
+        now: Time,
+        batch: &mut Batch,
+    ) -> Result<Option<DropReason>, Full> {
+        let CopyRequest { site, stream, key, payload } = request;
+        // The next broker would close the bridge, for all tenants.
+        if payload.len() > shared.max_payload_bytes as usize {
+            return Ok(Some(DropReason::TooLarge));
+        }
+        let is_own = broker == shared.own;
+        let subject =
+            if is_own { format!("{COPY_PREFIX}{stream}") } else { copy_subject(SiteName::store_name(site), stream) };
+        let inbox = format!("{COPY_INBOX_PREFIX}{key}");
+        let (Ok(name), Ok(_)) = (RawName::parse(subject.as_bytes()), RawName::parse(inbox.as_bytes())) else {
+            return Ok(Some(DropReason::Malformed));
+        };
+
+        let destination = Destination::of(self.tenant.id(), Class::Ctrl, name);
+        let pattern = Message::pattern(&self.tenant, destination, &self.sender, shared.incarnation());
+        let reply_token = Some(self.session.id());
+        let message = Message { reply: inbox.as_bytes(), payload, reply_token, groups_only: true, ..pattern };
+        reliable::relieve(batch, shared, now);
+        if is_own {
+            shared.reliable.home.push(&message, None, now)?;
+        } else {
+            let store = TargetBroker::home(broker, HomeGroup::Serves);
+            publish_to_broker(shared, &self.session, self.tenant.table().routes(), store, &message, now, batch)?;
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,76 @@
+//! Present growth of the stores of a site, from which follows how long its quotas and its disk will last.
+//!
+//! Only the store's own sizes count, so another program that fills the disk shortens the room, but is no growth.
+
+use std::collections::BTreeMap;
+
+use glocal_core::keys::TenantKey;
+use glocal_core::time::Time;
+
+/// Time after which a measurement becomes the base of later rates, in milliseconds. A rate spans one to two such periods.
+const PERIOD_MS: u64 = 5 * 60 * 1000;
+/// Shortest time from which a rate is taken, in milliseconds.
+const SPAN_MS_MIN: u64 = 5000;
+
+/// Recent sizes of the stores.
+#[derive(Debug, Default)]
+pub(crate) struct Growth {
+    pub(crate) tenants: BTreeMap<TenantKey, Trend>,
+    pub(crate) files: Trend,
+}
+
+/// Two earlier measurements of one size.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Trend(Option<[(Time, u64); 2]>);
+
+/// Growth of one size.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Rate {
+    /// Bytes that were added, or 0 if the size has fallen.
+    bytes: u64,
+    span_ms: u64,
+}
+
+impl Trend {
+    /// Notes a size. Returns its growth, or `None` if the first measurement was too recent.
+    pub(crate) fn note(&mut self, now: Time, bytes: u64) -> Option<Rate> {
+        let [older, newer] = self.0.get_or_insert([(now, bytes); 2]);
+        if now >= newer.0.plus_millis(PERIOD_MS) {
+            *older = std::mem::replace(newer, (now, bytes));
+        }
+        let span_ms = now.micros_since(older.0) / 1000;
+        (span_ms >= SPAN_MS_MIN).then(|| Rate { bytes: bytes.saturating_sub(older.1), span_ms })
+    }
+}
+
+impl Rate {
+    pub(crate) const fn bytes_per_hour(self) -> u64 {
+        self.bytes.saturating_mul(3_600_000).div_ceil(self.span_ms)
+    }
+
+    /// Returns true if the rate spans a whole period, so that one burst says little.
+    pub(crate) const fn is_settled(self) -> bool {
+        self.span_ms >= PERIOD_MS
+    }
+}
+
+/// Returns the seconds after which a growth has taken all the room, or `None` if nothing grows.
+pub(crate) const fn lasts_s(room_bytes: u64, bytes_per_hour: u64) -> Option<u64> {
+    room_bytes.saturating_mul(3600).checked_div(bytes_per_hour)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_forgets_a_burst_within_two_periods() {
+        let mut trend = Trend::default();
+        let mut at =
+            |seconds: u64, bytes| trend.note(Time::from_millis(seconds * 1000), bytes).map(Rate::bytes_per_hour);
+        assert_eq!([at(0, 500), at(4, 900)], [None, None]);
+        assert_eq!([at(100, 1500), at(300, 1500), at(599, 1500)], [Some(36_000), Some(12_000), Some(6011)]);
+        assert_eq!([at(600, 1500), at(660, 1510), at(700, 3)], [Some(0), Some(100), Some(0)]);
+        assert_eq!([lasts_s(1000, 100), lasts_s(0, 1), lasts_s(1000, 0)], [Some(36_000), Some(0), None]);
+    }
+}

@@ -1,0 +1,120 @@
+//! Outlook of a site: the time for which its quotas, its disk, its bundle and its certificate will last.
+
+use std::time::Duration;
+
+use glocal_core::limits::BUNDLE_GRACE_SECONDS;
+use glocal_core::name::TenantId;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+use glocal_store::DiskUse;
+
+use crate::context::Context;
+use crate::context::growth::{Growth, Rate, lasts_s};
+use crate::context::streams::SiteBytes;
+use crate::ops::protocol::status::{Outlook, SiteOutlook};
+
+/// Time between two measurements while nobody asks.
+const INTERVAL: Duration = Duration::from_secs(30);
+/// Time for which a report waits for a busy store. It is well below the deadline of the request.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Sizes of the store at one time.
+#[derive(Debug, Default)]
+struct Sizes {
+    /// `None` if the task of the home has not answered.
+    sites: Option<SiteBytes>,
+    disk: Option<DiskUse>,
+}
+
+/// Measures the open sites until the node ends, so that the first report has a growth.
+pub(crate) async fn watch(context: Context) {
+    let watching = async {
+        loop {
+            if context.streams.site_bytes().await.is_some_and(|sites| !sites.is_empty()) {
+                outlook(&context, None).await;
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    };
+    context.stop.run_until_cancelled(watching).await;
+}
+
+/// Returns the outlook for one tenant or for all, or `None` if this broker is no site of them.
+pub(super) async fn outlook(context: &Context, only: Option<&TenantId>) -> Option<Outlook> {
+    if context.streams.has_database() || !is_site(context, only) {
+        return None;
+    }
+    let sizes = measure(context).await;
+    let context = context.clone();
+    // The work grows with the number of tenants, so it stays outside the threads of sessions.
+    let mut outlook = tokio::task::spawn_blocking(move || report(&context, &sizes)).await.ok()?;
+    outlook.sites.retain(|site| only.is_none_or(|only| only.as_str() == site.tenant));
+    Some(outlook)
+}
+
+fn is_site(context: &Context, only: Option<&TenantId>) -> bool {
+    let trust = context.trust();
+    let mut shown = trust.bundle().sections().filter(|section| only.is_none_or(|only| *only == section.tenant));
+    shown.any(|section| section.store_at(trust.node()).is_some_and(|store| store.site.is_some()))
+}
+
+async fn measure(context: &Context) -> Sizes {
+    let sites = tokio::time::timeout(TIMEOUT, context.streams.site_bytes());
+    let disk = tokio::time::timeout(TIMEOUT, context.streams.store().disk_use());
+    let (sites, disk) = tokio::join!(sites, disk);
+    Sizes { sites: sites.ok().flatten(), disk: disk.ok().flatten() }
+}
+
+fn report(context: &Context, sizes: &Sizes) -> Outlook {
+    let mut growth = context.streams.growth.lock();
+    let now = context.clock.now();
+    if let Some(open) = &sizes.sites {
+        // Rows that are read again may be those of an import.
+        growth.tenants.retain(|tenant, _| open.get(tenant).is_some_and(Option::is_some));
+    }
+    let tenants = context.shared.tenants();
+    let mut sites: Vec<_> =
+        tenants.iter().filter_map(|tenant| site(context, tenant, sizes, &mut growth, now)).collect();
+    sites.sort_by_key(|site| site.quota_lasts_s.unwrap_or(u64::MAX));
+
+    // The files are larger than their messages, but show the newest ones only after a checkpoint.
+    let of_files = sizes.disk.and_then(|disk| growth.files.note(now, disk.used_bytes));
+    let of_messages = sites.iter().filter_map(|site| site.growth_bytes_per_hour).fold(0, u64::saturating_add);
+    let bytes_per_hour = of_files.map_or(0, Rate::bytes_per_hour).max(of_messages);
+
+    let trust = context.trust();
+    let bundle_ends = trust.bundle().head().expires.0;
+    let certificate_ends = trust.identity_ends().0;
+    Outlook {
+        new_sessions_until: bundle_ends.min(certificate_ends),
+        limited_by: if certificate_ends < bundle_ends { "certificate" } else { "bundle" }.to_owned(),
+        open_sessions_until: bundle_ends.saturating_add(BUNDLE_GRACE_SECONDS),
+        disk_room_bytes: sizes.disk.map(|disk| disk.room_bytes),
+        disk_lasts_s: sizes.disk.and_then(|disk| lasts_s(disk.room_bytes, bytes_per_hour)),
+        settled: of_files.is_some_and(Rate::is_settled),
+        sites,
+    }
+}
+
+/// Returns the outlook of a tenant's site here, if it has one, and notes its size.
+fn site(context: &Context, tenant: &Tenant, sizes: &Sizes, growth: &mut Growth, now: Time) -> Option<SiteOutlook> {
+    let section = tenant.section();
+    let store = section.store_at(&context.shared.node)?;
+    let name = store.site?;
+    let quota_bytes = store.terms.stream_bytes;
+    let open = sizes.sites.as_ref().map(|sites| sites.get(&tenant.key()).copied());
+    let rate =
+        open.flatten().flatten().and_then(|bytes| growth.tenants.entry(tenant.key()).or_default().note(now, bytes));
+    // A tenant with rows is opened at the start.
+    let stored_bytes = open.and_then(|open| open.unwrap_or(Some(0)));
+    let room_bytes = quota_bytes.saturating_sub(stored_bytes.unwrap_or(0));
+    Some(SiteOutlook {
+        tenant: tenant.id().to_string(),
+        site: name.to_string(),
+        stored_bytes,
+        quota_bytes,
+        growth_bytes_per_hour: rate.map(Rate::bytes_per_hour),
+        quota_lasts_s: rate.and_then(|rate| lasts_s(room_bytes, rate.bytes_per_hour())),
+        settled: rate.is_some_and(Rate::is_settled),
+    })
+}
