@@ -73,6 +73,7 @@ mod mesh_tunnels;
 mod mesh_versions;
 mod mesh_withheld;
 mod samples;
+mod sites;
 mod stream_store;
 mod support;
 mod tidy;
