@@ -49,7 +49,7 @@
 //!
 //! `lag` is the number of matching messages after a batch. `missed` is the number of matching messages that the origin has
 //! deleted before it could send them. The copy adds it up in the commit of the batch, so each such message counts once.
-//! If the origin has lost its count, `missed` has all gaps that it can see, also those of messages that would not have matched.
+//! If the origin has lost its count, `missed` is an upper bound: all sequences after the common one that have no message.
 //!
 //! # Restarts
 //!
@@ -66,7 +66,7 @@
 //! an age. When it has sent all messages, it reports the ranges of sequences there in which it has none, as `deleted`. The mirror
 //! deletes what it has in these ranges. So no value vanishes before its successor has arrived, and a cut of any length needs no
 //! restart. Such a mirror misses nothing, because it ends with the contents of its origin. If the origin cannot tell which
-//! deletions the mirror has, the mirror gets [`Restart::Deletions`].
+//! deletions the mirror has, or if a restore has undone one, the mirror gets [`Restart::Deletions`].
 //!
 //! # Rights and the end
 //!
@@ -91,7 +91,7 @@ mod tests;
 pub use batch::{Batch, Message, Restart};
 pub use parts::{Assembly, Reply};
 pub use position::Position;
-pub(crate) use position::{Life, Report, Tally};
+pub(crate) use position::{Erased, Life, Report, Tally};
 pub use request::{Mode, Request, Start, Want};
 
 /// First byte of requests, parts of batches, and stored positions. No JSON begins with it.

@@ -12,7 +12,7 @@ use crate::clock::Clock;
 use crate::codec::{Read, Write, unzigzag, zigzag};
 use crate::config::{ConsumerConfig, StreamConfig};
 use crate::key::Key;
-use crate::protocol::{Life, Mode};
+use crate::protocol::{Erased, Life, Mode};
 
 mod source;
 
@@ -167,6 +167,10 @@ pub(crate) struct Deletions {
     pub(crate) report: u64,
     /// Number of the last report that the mirror has confirmed.
     pub(crate) confirmed: u64,
+    /// Latest counts of deletions, oldest first. A position with any other count has seen deletions that a restore has undone.
+    pub(crate) erased: Vec<Erased>,
+    /// True if a position may name the last count.
+    pub(crate) is_served: bool,
 }
 
 numbers! {

@@ -35,6 +35,8 @@ pub(super) struct Consumer {
     pub(super) pulls: Pulls,
     /// Batches for the copy to which the consumer belongs, while that copy asks.
     pub(super) run: Option<Box<Run>>,
+    /// Time at which its rows were read, or 0 if it was created since.
+    pub(super) loaded_ns: u64,
     /// Time of the last pull, delivery or acknowledgement.
     pub(super) used_at: Time,
     /// Last delivery number before the consumer was created, moved or loaded. Names and sequences can repeat, but these
@@ -101,6 +103,7 @@ impl Consumer {
             phases: Phases::default(),
             pulls: Pulls::default(),
             run: None,
+            loaded_ns: 0,
             used_at,
             late_floor: 0,
             late_at: None,

@@ -4,9 +4,9 @@
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::name::SiteName;
-use glocal_core::site::{Addressed, site_form};
+use glocal_core::site::{Addressed, is_of_bucket, site_form};
 
-use super::{Keeper, Operation};
+use super::{Answer, Keeper, Operation};
 
 /// Place of a store among those of its tenant.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,6 +51,18 @@ impl Keeper {
     /// Returns true if a subject that a client has got from some store leads to this one.
     pub(super) fn is_own_form(&self, subject: &str) -> bool {
         Addressed::parse(subject).map_or(SiteName::HOME, |addressed| addressed.store) == self.store_name()
+    }
+
+    /// Answers a publish to a bucket that this store lacks. With sites, such a publish can name its store, and then has no
+    /// other responder.
+    pub(super) fn answer_without_bucket(&mut self, operation: &Operation) {
+        if self.sites.all.is_empty() || !is_of_bucket(&operation.subject) {
+            return;
+        }
+        match operation.reply.clone() {
+            Some(to) => self.output.answers.push(Answer::no_responders(to, &operation.subject)),
+            None => self.lost.refused += 1,
+        }
     }
 
     /// Refuses an operation that still names a site: its broker knows no such site. Returns false for any other operation.

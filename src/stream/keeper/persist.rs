@@ -173,6 +173,7 @@ impl Keeper {
         self.catalog.tenant.delivery = self.catalog.tenant.delivery.max(self.clock.ns / 1000);
         for consumer in self.catalog.consumers.values_mut() {
             consumer.late_floor = self.catalog.tenant.delivery;
+            consumer.loaded_ns = self.clock.ns;
             self.catalog.routes.inherit(consumer);
             consumer.forget_chosen();
         }

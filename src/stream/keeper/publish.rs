@@ -68,7 +68,10 @@ enum Rollup {
 impl Keeper {
     /// Stores a message, or refuses it. Messages that no stream stores get no answer: they may be requests for other subscribers.
     pub(super) fn publish(&mut self, operation: &Operation) -> Result<Progress, StepError> {
-        let Some(stream) = self.stream_for(&operation.subject) else { return Ok(Progress::Done(())) };
+        let Some(stream) = self.stream_for(&operation.subject) else {
+            self.answer_without_bucket(operation);
+            return Ok(Progress::Done(()));
+        };
         let progress = self.store(stream, operation)?;
         if progress == Progress::More {
             let job = self.job();

@@ -8,7 +8,7 @@ use glocal_core::limits::{COPY_BATCH_ITEMS_MAX, COPY_PATH_MAX, HEADERS_BYTES_MAX
 use glocal_core::name::RawName;
 
 use super::request::{choice, text};
-use super::{Life, Position, Tally, list, shared, write_position};
+use super::{Position, list, shared, write_position};
 use crate::codec::{Read, Write};
 
 /// Messages and deletions that a copy stores in one commit with its new position.
@@ -95,14 +95,13 @@ impl Batch {
     pub fn position_after(&self, count: usize) -> Option<Position> {
         let through = self.messages.get(count.checked_sub(1)?)?.seq;
         let rest = (self.messages.len() - count) as u64;
-        let Position { stream, lives, tally, report, .. } = &self.position;
-        let lives = lives.iter().map(|life| Life { end: life.end.min(through), ..*life }).collect();
-        let tally = Tally { messages: tally.messages.saturating_sub(rest), ..*tally };
-        Some(if rest == 0 {
-            self.position.clone()
-        } else {
-            Position { through, stream: *stream, lives, tally, report: *report }
-        })
+        let mut position = self.position.clone();
+        if rest > 0 {
+            position.through = through;
+            position.tally.messages = position.tally.messages.saturating_sub(rest);
+            position.lives.iter_mut().for_each(|life| life.end = life.end.min(through));
+        }
+        Some(position)
     }
 
     pub(super) fn write(&self, out: &mut Vec<u8>) {

@@ -17,6 +17,8 @@ pub struct Position {
     pub(crate) lives: Vec<Life>,
     pub(crate) tally: Tally,
     pub(crate) report: Report,
+    /// Number of the origin's deletions so far, for the mirror of a bucket. The position has passed over their messages.
+    pub(crate) erased: Erased,
 }
 
 /// History of a stream up to a sequence, as one run of its keeper has known it.
@@ -32,6 +34,14 @@ pub(crate) struct Tally {
     /// Number that tells the count from those of earlier consumers.
     pub(crate) id: u64,
     pub(crate) messages: u64,
+}
+
+/// Number of deletions that one run of a keeper has noted for a mirror.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Erased {
+    /// Time at which the keeper has read the consumer's rows, or 0 if it has created the consumer.
+    pub(crate) since_ns: u64,
+    pub(crate) count: u64,
 }
 
 /// Latest report of deletions of which a mirror has got a part.
@@ -53,7 +63,8 @@ impl Position {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![VERSION];
         out.number(self.through).number(self.stream).number(self.tally.id).number(self.tally.messages);
-        out.number(self.report.id).number(self.report.is_partial.into()).number(self.lives.len() as u64);
+        out.number(self.report.id).number(self.report.is_partial.into());
+        out.number(self.erased.since_ns).number(self.erased.count).number(self.lives.len() as u64);
         for life in &self.lives {
             out.number(life.id).number(life.end);
         }
@@ -69,8 +80,9 @@ impl Position {
         let stream = read.number()?;
         let tally = Tally { id: read.number()?, messages: read.number()? };
         let report = Report { id: read.number()?, is_partial: read.number()? != 0 };
+        let erased = Erased { since_ns: read.number()?, count: read.number()? };
         let lives = list(&mut read, RESUMPTIONS_MAX, |read| Some(Life { id: read.number()?, end: read.number()? }))?;
-        read.is_over().then_some(Self { through, stream, lives, tally, report })
+        read.is_over().then_some(Self { through, stream, lives, tally, report, erased })
     }
 
     /// Returns the number by which a batch names the position before it.

@@ -15,7 +15,6 @@ use crate::keeper::consumer::Consumer;
 use crate::keeper::walk::{Met, Walk};
 use crate::keeper::{Cache, ConsumerId, Keeper, Progress, StepError, done};
 use crate::key::Kind;
-use crate::protocol::Restart;
 use crate::rows::Pending;
 
 impl Consumer {
@@ -150,7 +149,7 @@ impl Keeper {
     pub(super) fn first_cursor(&self, id: ConsumerId, from: Continuation) -> Result<Cursor, ApiError> {
         let consumer = self.catalog.consumer(id)?;
         let cursor =
-            Cursor { through: consumer.position.looked, unsent: consumer.position.pending, accounted: 0, uncounted: 0 };
+            Cursor { through: consumer.position.looked, unsent: consumer.position.pending, ..Cursor::default() };
         let Some(position) = consumer.run.as_ref().and_then(|run| run.position.as_ref()) else {
             // A copy without a position has missed whatever its consumer has seen deleted.
             return Ok(cursor);
@@ -159,17 +158,30 @@ impl Keeper {
             return Ok(Cursor { accounted: position.tally.messages, ..cursor });
         }
 
-        // The count is lost, and deleted messages have left no subject. So all gaps that can be seen count as missed.
+        // The count is lost, and deleted messages have left no subject. So all gaps count as missed.
         let stream = self.catalog.stream(id.stream)?;
-        let state = stream.state;
-        let is_unplaced = from.is_new && from.restart == Some(Restart::Restored);
-        let had = if is_unplaced { from.after.max(position.through) } else { from.after };
-        let had = had.max(stream.row.config.first_seq.saturating_sub(1));
-        let uncounted = if consumer.filters.is_empty() && (had == from.after || had < state.first) {
-            state.last.saturating_sub(had).saturating_sub(cursor.unsent)
+        let last = stream.state.last;
+        let had = from.after.max(stream.row.config.first_seq.saturating_sub(1));
+        let uncounted = last.saturating_sub(had);
+        let cursor = Cursor { accounted: consumer.position.delivery, ..cursor };
+        Ok(if consumer.filters.is_empty() {
+            Cursor { uncounted: uncounted.saturating_sub(cursor.unsent), ..cursor }
         } else {
-            state.first.saturating_sub(had + 1)
-        };
-        Ok(Cursor { accounted: consumer.position.delivery, uncounted, ..cursor })
+            Cursor { uncounted, unsearched: Some((had + 1, last)), ..cursor }
+        })
+    }
+
+    /// Takes the messages that a stream still has out of the sequences that count as missed.
+    pub(super) fn count_gaps(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
+        let spans = self.spans(id.stream)?;
+        let Some(cursor) = self.catalog.consumer_mut(id)?.cursor_mut() else { return Ok(Progress::Done(())) };
+        let Some((next, last)) = &mut cursor.unsearched else { return Ok(Progress::Done(())) };
+        done!(Walk::new(spans, &[], *last).counting().run(&mut self.cache, next, |met| {
+            let count = if let Met::Span(count) = met { count } else { 1 };
+            cursor.uncounted = cursor.uncounted.saturating_sub(count);
+            true
+        })?);
+        cursor.unsearched = None;
+        Ok(Progress::Done(()))
     }
 }

@@ -3,25 +3,47 @@
 //! The consumer stores a few ranges that contain all deleted sequences, and may contain messages, too. A *report* takes these
 //! ranges, and names each gap that the index has in them. It can be sent any number of times. The next report begins when the
 //! mirror has confirmed this one.
+//!
+//! A mirror never gets a message that was deleted before its batch. A restore can bring that message back without the loss of any
+//! other one, so the lives of the stream do not show it. The consumer therefore counts its deletions, anew after each start, and
+//! a position names the count.
 
 use std::ops::RangeInclusive;
 
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{COPY_BATCH_ITEMS_MAX, COPY_DELETION_PAUSE_US, COPY_DELETION_RANGES_MAX};
+use glocal_core::limits::{COPY_BATCH_ITEMS_MAX, COPY_DELETION_PAUSE_US, COPY_DELETION_RANGES_MAX, RESUMPTIONS_MAX};
 use glocal_core::time::Time;
 
 use super::run::Reporting;
 use crate::keeper::consumer::Consumer;
 use crate::keeper::{Cache, ConsumerId, Keeper, Progress, StepError};
 use crate::key::Kind;
-use crate::protocol::{Mode, Report};
+use crate::protocol::{Erased, Mode, Position, Report};
 use crate::rows::{Deletions, Entry};
 
 impl Deletions {
-    /// Returns true if the deletions that a mirror with this report lacks are all among the stored ranges.
-    pub(super) fn knows(&self, report: Report) -> bool {
+    /// Returns true if the deletions that a mirror at this position lacks are all among the stored ranges, and if none that it
+    /// has seen was undone.
+    pub(super) fn knows(&self, position: &Position) -> bool {
+        let Position { report, erased, .. } = position;
+        let covers = |own: &Erased| own.since_ns == erased.since_ns && own.count >= erased.count;
         let is_open = !self.reported.is_empty() && report.id == self.report;
-        is_open || (report.id == self.confirmed && !report.is_partial)
+        let is_confirmed = report.id == self.confirmed && !report.is_partial;
+        (is_open || is_confirmed) && (erased.count == 0 || self.erased.iter().any(covers))
+    }
+
+    /// Counts a deletion of the keeper that has read the rows at `since_ns`.
+    fn count(&mut self, since_ns: u64) {
+        if let Some(last) = self.erased.last_mut().filter(|last| last.since_ns == since_ns) {
+            last.count += 1;
+            return;
+        }
+        // Starts during a cut must not push out the count that the mirror has.
+        if !std::mem::take(&mut self.is_served) {
+            self.erased.pop();
+        }
+        self.erased.push(Erased { since_ns, count: 1 });
+        self.erased.drain(..self.erased.len().saturating_sub(RESUMPTIONS_MAX));
     }
 
     /// Adds a range. If there are too many then, the two nearest ones become one.
@@ -52,8 +74,19 @@ impl Consumer {
         let Some(row) = self.row.copy.as_mut().filter(|row| row.mode == Mode::Bucket) else { return false };
         cache.visit(row.deletions.noted.len());
         row.deletions.note(range);
+        row.deletions.count(self.loaded_ns);
         self.touch(Kind::Consumer, 0, cache);
         true
+    }
+
+    /// Returns the count of deletions for a position. The commit of the note about that precedes the batch.
+    pub(super) fn serve_erased(&mut self, cache: &mut Cache) -> Erased {
+        let Some(deletions) = self.row.copy.as_mut().map(|row| &mut row.deletions) else { return Erased::default() };
+        let Some(&erased) = deletions.erased.last() else { return Erased::default() };
+        if !std::mem::replace(&mut deletions.is_served, true) {
+            self.touch(Kind::Consumer, 0, cache);
+        }
+        erased
     }
 
     /// Closes the open report, if the mirror has all of it.

@@ -56,7 +56,7 @@ impl Keeper {
                 life: Some(life),
             });
         }
-        let is_unsure = request.mode == Mode::Bucket && !row.is_some_and(|row| row.deletions.knows(position.report));
+        let is_unsure = request.mode == Mode::Bucket && !row.is_some_and(|row| row.deletions.knows(position));
         let restart = is_unsure.then_some(Restart::Deletions);
         Ok(Continuation { after: position.through, restart, is_new: false, life: Some(life) })
     }

@@ -41,7 +41,7 @@ pub(in crate::keeper) struct Run {
     pub(super) reporting: Reporting,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Cursor {
     /// Last sequence that was looked at.
     pub(super) through: u64,
@@ -51,6 +51,8 @@ pub(super) struct Cursor {
     pub(super) accounted: u64,
     /// Number of missed messages that the consumer has not counted.
     pub(super) uncounted: u64,
+    /// First and last of the sequences that `uncounted` includes even if they have a message.
+    pub(super) unsearched: Option<(u64, u64)>,
 }
 
 /// Contents of the next batch.

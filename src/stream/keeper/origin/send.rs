@@ -55,6 +55,7 @@ impl Keeper {
         if let (Some(from), None) = (from, cursor) {
             self.served_run(id)?.cursor = Some(self.first_cursor(id, from)?);
         }
+        done!(self.count_gaps(id)?);
 
         let has_room = self.served_run(id)?.window.has_room();
         let mut next = None;
@@ -184,7 +185,7 @@ impl Keeper {
         let is_bucket = self.catalog.consumer(id)?.row.copy.as_ref().is_some_and(|row| row.mode == Mode::Bucket);
         let cursor = self.cursor_mut(id)?;
         let Cursor { unsent, accounted, uncounted, .. } = *cursor;
-        *cursor = Cursor { through: position.through, unsent, accounted: position.tally.messages, uncounted: 0 };
+        *cursor = Cursor { through: position.through, unsent, accounted: position.tally.messages, ..Cursor::default() };
 
         let now = self.now;
         let run = self.served_run(id)?;
@@ -219,6 +220,7 @@ impl Keeper {
         let lives = self.lives(id.stream)?;
         self.serve_life(id, lives.last().map_or(0, |life| life.id))?;
         let lives = lives.into_iter().map(|life| Life { end: life.end.min(through), ..life }).collect();
+        let erased = self.catalog.consumer_mut(id)?.serve_erased(&mut self.cache);
 
         let consumer = self.catalog.consumer(id)?;
         let (Some(row), Some(run)) = (&consumer.row.copy, &consumer.run) else { return Err(ApiError::damaged()) };
@@ -230,7 +232,7 @@ impl Keeper {
             _ => Report { id: row.deletions.confirmed, is_partial: false },
         };
         let tally = Tally { id: row.tally, messages: consumer.matched().saturating_sub(unsent) };
-        Ok(Position { through, stream: self.stream_mark(id.stream)?, lives, tally, report })
+        Ok(Position { through, stream: self.stream_mark(id.stream)?, lives, tally, report, erased })
     }
 
     /// Answers a request while the window is full, with a batch that changes nothing.

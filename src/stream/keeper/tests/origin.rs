@@ -199,6 +199,33 @@ fn the_mirror_of_a_bucket_ends_with_the_messages_of_its_origin() {
 }
 
 #[test]
+fn the_mirror_of_a_bucket_gets_a_message_that_it_has_passed_over_when_a_restore_brings_it_back() {
+    let mut home = site(json!({}));
+    let mut mirror = Copier::new(Mode::Bucket, &[]);
+    mirror.catch_up(&mut home);
+    publish(&mut home, "a b c");
+    let backup = home.rows.clone();
+    home.ask("STREAM.MSG.DELETE.S", &json!({ "seq": 1 }));
+    let answers = mirror.ask(&mut home);
+    mirror.take(&answers[..1]);
+    assert_eq!(mirror.text(), "b c");
+
+    restore(&mut home, &backup);
+    home.ask("STREAM.MSG.DELETE.S", &json!({ "seq": 2 }));
+    mirror.catch_up(&mut home);
+    assert_eq!((mirror.text().as_str(), &*mirror.restarts), ("a c", &[Restart::Deletions][..]));
+
+    // Starts and deletions during a cut are no restore.
+    for seq in (4..).take(2 * RESUMPTIONS_MAX) {
+        restart(&mut home);
+        publish(&mut home, "x");
+        home.ask("STREAM.MSG.DELETE.S", &json!({ "seq": seq }));
+    }
+    mirror.catch_up(&mut home);
+    assert_eq!((mirror.text().as_str(), mirror.restarts.len()), ("a c", 1));
+}
+
+#[test]
 fn a_backlog_leaves_within_a_window_and_in_short_steps() {
     let mut home = Home { is_cold: false, ..site(json!({ "retention": "workqueue" })) };
     for _ in 0..2000 {
@@ -330,6 +357,8 @@ fn a_site_names_itself_and_takes_only_its_own_acknowledgements() {
     assert_eq!(home.publish_with("s.b", &format!("Glocal-Acks: {reply}"), "")["seq"], 2);
     assert_eq!(home.ask("CONSUMER.INFO.S.w", &json!({}))["num_ack_pending"], 0);
 
+    home.keeper.sites.all.extend(home.keeper.sites.own.clone());
+    assert!(home.send("$KV.none.k", "", "")[0].headers.starts_with(b"NATS/1.0 503"));
     let answer: Value = serde_json::from_slice(&home.send("$JS.mill.API.INFO", "", "")[0].payload).unwrap();
     assert_eq!(answer["error"]["err_code"], ErrorKind::UnknownSite.number());
 }
