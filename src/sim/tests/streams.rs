@@ -12,15 +12,17 @@ use glocal_core::quota::memory::{MemoryBounds, Pool};
 use glocal_core::time::Time;
 use glocal_stream::Now;
 use glocal_stream::home::{Action, Changes, Home};
-use glocal_stream::keeper::{Address, Answer, Operation, Quota, Rights, Target};
+use glocal_stream::keeper::{Address, Answer, Operation, Quota, Rights, Sites, Target};
 use glocal_stream::key::Key;
 use glocal_stream::store::{CommitError, KeyRange, OwnError, ReadError, Row, Rows, Source, Term};
 use serde_json::{Value, json};
 
 use crate::random::Random;
 
+mod copies;
 mod cycles;
 mod guarantees;
+mod stores;
 mod watchers;
 
 const QUOTA: Quota = Quota { bytes: 1 << 30, streams: 10, consumers: 10, payload_bytes: 1 << 20, is_replicated: false };
@@ -53,6 +55,8 @@ struct World {
     home: Home,
     pool: Arc<Pool>,
     tenants: u32,
+    quota: Quota,
+    sites: Sites,
     time: Time,
     start_ns: u64,
     rows: BTreeMap<(TenantKey, Key), Bytes>,
@@ -61,6 +65,8 @@ struct World {
     numbers: u64,
     commits: u64,
     received: Vec<Received>,
+    /// Requests of sources and mirrors to their origins.
+    requests: Vec<Answer>,
     /// Share of the store's actions that fail, in percent. With faults, all delays are random.
     faults: usize,
     commit_ms: u64,
@@ -74,6 +80,18 @@ struct Owner;
 
 impl Rights for Owner {
     fn is_own(&self) -> bool {
+        true
+    }
+
+    fn is_store(&self) -> bool {
+        true
+    }
+
+    fn of_agent(&self, _: &str) -> Option<Arc<dyn Rights>> {
+        Some(Arc::new(Self))
+    }
+
+    fn writes_all(&self, _: &RawFilter) -> bool {
         true
     }
 
@@ -103,6 +121,9 @@ impl World {
             terms,
             events,
             received,
+            quota: QUOTA,
+            sites: Sites::default(),
+            requests: Vec::new(),
             numbers: 0,
             commits: 0,
             faults: 0,
@@ -128,7 +149,9 @@ impl World {
         self.events.retain(|_, event| matches!(event, Event::Apply(_)));
         self.home = Home::default();
         (0..self.tenants).for_each(|tenant| {
-            self.home.set(TenantKey(tenant), QUOTA, 1, &self.pool.open(TenantKey(tenant)), self.random.bits().into());
+            let tenant = TenantKey(tenant);
+            self.home.set(tenant, self.quota, 1, &self.pool.open(tenant), self.random.bits().into());
+            self.home.set_sites(tenant, self.sites.clone());
         });
     }
 
@@ -222,8 +245,13 @@ impl World {
             }
             Action::Send(tenant, answers) => {
                 for answer in answers {
-                    let Target::Requester { to, .. } = &answer.target else { continue };
-                    self.received.push(Received { tenant, token: to.token, commits: self.commits, answer });
+                    match &answer.target {
+                        Target::Requester { to, .. } => {
+                            self.received.push(Received { tenant, token: to.token, commits: self.commits, answer });
+                        }
+                        Target::Store { .. } => self.requests.push(answer),
+                        Target::Subject(_) => {}
+                    }
                 }
             }
             Action::Subscribe(..) | Action::Announce(..) | Action::Report(..) => {}

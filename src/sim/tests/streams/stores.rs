@@ -1,0 +1,194 @@
+//! Three stores of one tenant, and a network that loses, delays and repeats the messages of their copies.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use glocal_core::name::SiteName;
+use glocal_core::site::COPY_PREFIX;
+
+use super::*;
+
+pub(super) const PLANT: usize = 0;
+pub(super) const HOME: usize = 1;
+pub(super) const MILL: usize = 2;
+const NAMES: [&str; 3] = ["plant", "home", "mill"];
+const TENANT: TenantKey = TenantKey(0);
+/// Token of the requests of copies. No client has it.
+const COPY_TOKEN: u64 = u64::MAX;
+/// Quota with a payload that makes batches travel in parts.
+const SMALL: Quota = Quota { payload_bytes: 20_000, ..QUOTA };
+
+/// Request of a copy, or an answer to it.
+#[derive(Clone)]
+struct Packet {
+    from: usize,
+    to: usize,
+    answer: Answer,
+}
+
+pub(super) struct Stores {
+    pub(super) worlds: [World; 3],
+    random: Random,
+    millis: u64,
+    /// Packets by their arrival and number.
+    packets: BTreeMap<(u64, u64), Packet>,
+    sent: u64,
+    /// Share of the packets that are lost, and of those that are late or repeated, in percent.
+    faults: usize,
+    is_cut: [bool; 3],
+}
+
+fn site(store: usize) -> Option<SiteName> {
+    SiteName::parse_store(NAMES[store]).unwrap()
+}
+
+impl Stores {
+    pub(super) fn new(seed: u64) -> Self {
+        let mut random = Random::new(seed);
+        let worlds = [PLANT, HOME, MILL].map(|store| {
+            let mut world = World::new(random.bits(), 1, &json!({}));
+            world.sites = Sites { own: site(store), all: [MILL, PLANT].into_iter().filter_map(site).collect() };
+            world.quota = SMALL;
+            world.crash();
+            world
+        });
+        Self { worlds, random, millis: 0, packets: BTreeMap::new(), sent: 0, faults: 0, is_cut: [false; 3] }
+    }
+
+    pub(super) fn set_faults(&mut self, percent: usize) {
+        self.faults = percent;
+        self.worlds.iter_mut().for_each(|world| world.faults = percent);
+    }
+
+    /// Ends all faults. No copy is told, so each must recover by itself.
+    pub(super) fn heal(&mut self) {
+        self.set_faults(0);
+        self.is_cut = [false; 3];
+        if self.worlds[HOME].quota != SMALL {
+            self.toggle_full(HOME);
+        }
+    }
+
+    /// Cuts a store off, or joins it again. The brokers notice only some of the cuts.
+    pub(super) fn toggle_cut(&mut self, store: usize) {
+        self.is_cut[store] = !self.is_cut[store] && self.random.chance(60);
+        if self.is_cut[store] || self.random.chance(30) {
+            return;
+        }
+        for other in (0..3).filter(|other| *other != store) {
+            for (at, of) in [(store, other), (other, store)] {
+                self.worlds[at].home.lose_origin(TENANT, broker(of));
+                self.worlds[at].home.set_reachable(TENANT, site(of).as_ref(), true);
+            }
+        }
+    }
+
+    /// Gives a store a quota that is soon reached, or its large one.
+    pub(super) fn toggle_full(&mut self, store: usize) {
+        let world = &mut self.worlds[store];
+        let used = world.home.totals().bytes;
+        world.quota = if world.quota == SMALL { Quota { bytes: used + 3000, ..SMALL } } else { SMALL };
+        world.home.set(TENANT, world.quota, 1, &world.pool.open(TENANT), 0);
+    }
+
+    /// Stops a store, and starts it with other rows. Its earlier messages may still arrive.
+    pub(super) fn restore(&mut self, store: usize, rows: BTreeMap<(TenantKey, Key), Bytes>) {
+        let world = &mut self.worlds[store];
+        world.events.clear();
+        world.rows = rows;
+        world.crash();
+    }
+
+    pub(super) fn send(&mut self, store: usize, subject: &str, header: &str, payload: &str) -> u64 {
+        self.worlds[store].send(TENANT, subject, header, payload)
+    }
+
+    pub(super) fn ask(&mut self, store: usize, request: &str, body: &Value) -> Value {
+        let token = self.send(store, &format!("$JS.API.{request}"), "", &body.to_string());
+        self.pass(100);
+        self.worlds[store].take(token).unwrap_or_else(|| panic!("no answer to {request}")).json()
+    }
+
+    pub(super) fn create(&mut self, store: usize, config: &Value) {
+        let answer = self.ask(store, &format!("STREAM.CREATE.{}", config["name"].as_str().unwrap()), config);
+        assert_eq!(answer["did_create"], true, "{answer}");
+    }
+
+    /// Returns the sequence of each message of a stream, and the number in its payload.
+    pub(super) fn messages(&mut self, store: usize, stream: &str) -> Vec<(u64, u64)> {
+        let state = self.ask(store, &format!("STREAM.INFO.{stream}"), &json!({}))["state"].take();
+        let [first, last] = ["first_seq", "last_seq"].map(|key| state[key].as_u64().unwrap());
+        let subject = format!("$JS.API.STREAM.MSG.GET.{stream}");
+        let gets: Vec<_> = (first.max(1)..=last)
+            .map(|seq| (seq, self.send(store, &subject, "", &format!(r#"{{"seq":{seq}}}"#))))
+            .collect();
+        self.pass(1000);
+        let found = gets.into_iter().filter_map(|(seq, token)| {
+            let answer = self.worlds[store].take(token).unwrap().json();
+            let payload = STANDARD.decode(answer["message"]["data"].as_str()?).unwrap();
+            Some((seq, std::str::from_utf8(&payload).unwrap().trim_end().parse().unwrap()))
+        });
+        let messages: Vec<_> = found.collect();
+        assert_eq!(state["messages"], messages.len());
+        messages
+    }
+
+    pub(super) fn pass(&mut self, millis: u64) {
+        let end = self.millis + millis;
+        while self.millis < end {
+            // Idle stores take long steps, so that minutes pass quickly.
+            let is_idle = self.packets.is_empty() && self.worlds.iter().all(|world| world.events.is_empty());
+            let step = if is_idle { 50 } else { 5 }.min(end - self.millis);
+            self.millis += step;
+            for store in 0..3 {
+                self.worlds[store].pass(step);
+                self.collect(store);
+            }
+            while let Some(first) = self.packets.first_entry().filter(|first| first.key().0 <= self.millis) {
+                let packet = first.remove();
+                self.deliver(packet);
+            }
+        }
+    }
+
+    /// Takes the requests and batches that a store has sent.
+    fn collect(&mut self, from: usize) {
+        let world = &mut self.worlds[from];
+        let batches = world.received.extract_if(.., |received| received.token == COPY_TOKEN);
+        let answers: Vec<_> = world.requests.drain(..).chain(batches.map(|received| received.answer)).collect();
+        for answer in answers {
+            let to = match &answer.target {
+                Target::Store { site: wanted, .. } => (0..3).find(|store| site(*store) == *wanted).unwrap(),
+                Target::Requester { to, .. } => (0..3).find(|store| broker(*store) == to.origin).unwrap(),
+                Target::Subject(_) => continue,
+            };
+            assert!(answer.payload.len() <= SMALL.payload_bytes as usize);
+            if self.is_cut[from] || self.is_cut[to] || self.random.chance(self.faults) {
+                continue;
+            }
+            for _ in 0..=usize::from(self.random.chance(self.faults)) {
+                let delay = if self.random.chance(self.faults) { self.random.below(8000) as u64 } else { 10 };
+                self.sent += 1;
+                self.packets.insert((self.millis + delay, self.sent), Packet { from, to, answer: answer.clone() });
+            }
+        }
+    }
+
+    fn deliver(&mut self, Packet { from, to, answer }: Packet) {
+        let home = &mut self.worlds[to].home;
+        let Answer { target, reply, headers, payload, .. } = answer;
+        match target {
+            Target::Store { stream, .. } => {
+                let subject = format!("{COPY_PREFIX}{stream}").into();
+                let reply = Some(Address { inbox: reply.into(), origin: broker(from), token: COPY_TOKEN });
+                home.offer(TENANT, Operation { subject, headers, payload, reply, rights: Arc::new(Owner) });
+            }
+            Target::Requester { to, .. } => home.copied(TENANT, site(from).as_ref(), &to.inbox, &headers, payload),
+            Target::Subject(_) => {}
+        }
+    }
+}
+
+/// Returns the broker of a store. The clients have broker 0.
+fn broker(store: usize) -> BrokerIndex {
+    BrokerIndex((store + 1).try_into().unwrap())
+}
