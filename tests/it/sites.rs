@@ -10,7 +10,10 @@ use crate::support::node::{GLOBAL, NATS_TLS_FIRST, Process, REGION_A, REGION_B, 
 use crate::support::proxy::UdpProxy;
 use crate::support::{PATIENCE, eventually};
 
+mod buckets;
+mod commands;
 mod routing;
+mod user;
 
 /// Settings of all brokers.
 const PORTS: [(&str, &str); 3] = [NATS_TLS_FIRST[0], NATS_TLS_FIRST[1], ("http_port", "0")];
