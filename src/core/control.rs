@@ -190,7 +190,8 @@ impl Control {
     /// Adds a subscription to one tenant's table and interest.
     fn reach(&mut self, tenant: TenantKey, record: &SubRecord) {
         if record.sub.queue() == Some(push_group()) {
-            let own = Announcer::of(&self.mesh, tenant, self.mesh.topology.own());
+            let broker = self.mesh.topology.own();
+            let own = Announcer::new(broker, may_be_site(&self.mesh, tenant, broker));
             self.mesh.tables.announce_deliver_subject(tenant, record.sub.raw(), own);
         } else if let Some(table) = self.mesh.tables.change(tenant) {
             table.add_local(record.sub.raw(), Arc::clone(&record.sub));

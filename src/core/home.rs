@@ -8,23 +8,12 @@
 use std::sync::LazyLock;
 
 use crate::limits::HOME_MESSAGE_OVERHEAD_BYTES;
+pub use crate::name::prefix::{ACK_PREFIX, API_PREFIX, FLOW_PREFIX, STREAMS_PREFIX};
 use crate::name::{INBOX_TOKEN, QueueGroup, REPLY_TOKEN, RawName};
 use crate::site::{Addressed, home_form};
 
-/// Beginning of all names of the JetStream protocol.
-pub const STREAMS_PREFIX: &str = "$JS.";
-
-/// Beginning of the names of requests.
-pub const API_PREFIX: &str = "$JS.API.";
-
-/// Beginning of the names to which clients send acknowledgements.
-pub const ACK_PREFIX: &str = "$JS.ACK.";
-
 /// Beginning of the names of pulls. `<stream>.<consumer>` follows.
 pub const PULL_PREFIX: &str = "$JS.API.CONSUMER.MSG.NEXT.";
-
-/// Beginning of the names under which a session's broker speaks to the home about the session's pulls.
-pub const FLOW_PREFIX: &str = "$JS.FC.";
 
 /// Name of a credit. Its payload is the number of bytes that have left the session's window.
 pub const CREDIT_SUBJECT: &str = "$JS.FC.CREDIT";

@@ -8,6 +8,7 @@ mod destination;
 mod filter;
 mod host;
 mod label;
+pub(crate) mod prefix;
 mod site;
 
 pub(crate) use destination::flat_inbox;

@@ -11,8 +11,8 @@
 
 use std::borrow::Cow;
 
-use crate::home::{ACK_PREFIX, API_PREFIX, FLOW_PREFIX, STREAMS_PREFIX};
 use crate::name::SiteName;
+use crate::name::prefix::{ACK_PREFIX, API_PREFIX, FLOW_PREFIX, STREAMS_PREFIX};
 
 /// Beginning of the requests of a copy to its origin, in the home's form. `<stream>` follows.
 pub const COPY_PREFIX: &str = "$JS.API.GLOCAL.COPY.";

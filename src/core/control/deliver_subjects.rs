@@ -7,8 +7,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::homes::may_be_site;
-use super::mesh::Mesh;
 use crate::count::Drop;
 use crate::keys::TenantKey;
 use crate::limits::SUBJECT_LISTENERS_MAX;
@@ -28,8 +26,8 @@ pub(super) struct Announcer {
 }
 
 impl Announcer {
-    pub(super) fn of(mesh: &Mesh, tenant: TenantKey, broker: BrokerIndex) -> Self {
-        Self { broker, site: may_be_site(mesh, tenant, broker).then_some(broker) }
+    pub(super) fn new(broker: BrokerIndex, may_be_site: bool) -> Self {
+        Self { broker, site: may_be_site.then_some(broker) }
     }
 }
 

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use super::RecordError;
 use super::deliver_subjects::Announcer;
-use super::homes::{awaits_takeover, is_cut_from_home, remote_homes, remote_sites, seat};
+use super::homes::{awaits_takeover, is_cut_from_home, may_be_site, remote_homes, remote_sites, seat};
 use super::mesh::Mesh;
 use super::presence::{Moved, Presences};
 use super::stream_subjects::StreamSubjects;
@@ -395,7 +395,7 @@ impl Interests {
         let is_complete = followed.pulled.is_complete();
         let Taken { changes, list: number, answer, overfull, .. } = taken;
         let changes_streams = changes.iter().any(Change::is_of_home);
-        let by = Announcer::of(mesh, tenant, origin);
+        let by = Announcer::new(origin, may_be_site(mesh, tenant, origin));
         mesh.tables.change_remote(ListId { tenant, origin, number }, by, changes);
         followed.replace_ended(&mut mesh.tables, tenant, origin);
         self.visits.wake(tenant, Time::IMMEDIATELY);
