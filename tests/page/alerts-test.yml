@@ -54,3 +54,77 @@ tests:
             exp_annotations:
               summary: Edge invited of hq is down, and was not seen up in the last day
               description: Has its peer joined? 'glocal edges' shows the cause.
+  # A cut of 20 minutes, after which the copy of acme catches up, and has missed messages. The copy of beta is full, and is deleted.
+  - interval: 1m
+    input_series:
+      - { series: 'glocal_stream_copies{instance="hq", tenant="acme", origin="plant", state="current"}', values: "1x4 stale _x19 1x60" }
+      - { series: 'glocal_stream_copies{instance="hq", tenant="acme", origin="plant", state="unreachable"}', values: "_x5 1x19 stale" }
+      - { series: 'glocal_stream_copy_silence_seconds{instance="hq", tenant="acme", origin="plant"}', values: "2x4 0+60x19 2x60" }
+      - { series: 'glocal_stream_copy_lag{instance="hq", tenant="acme", origin="plant"}', values: "0x24 900000-10000x60" }
+      - { series: 'glocal_stream_copy_missed{instance="hq", tenant="acme", origin="plant"}', values: "4x24 9x70" }
+      - { series: 'glocal_stream_copies{instance="hq", tenant="beta", origin="plant", state="full"}', values: "1x19 stale" }
+      - { series: 'glocal_stream_copy_silence_seconds{instance="hq", tenant="beta", origin="plant"}', values: "0+60x19 2x60" }
+      - { series: 'glocal_stream_copy_missed{instance="hq", tenant="beta", origin="plant"}', values: "8x19 3x60" }
+      - { series: 'glocal_stream_copy_restarts{instance="hq", tenant="beta", origin="plant"}', values: "0x9 1x9 0x60" }
+      - { series: 'glocal_stream_copy_lag{instance="hq", tenant="beta", origin="plant"}', values: "2000+100x80" }
+    alert_rule_test:
+      - { eval_time: 14m, alertname: GlocalCopyStalled, exp_alerts: [] }
+      - eval_time: 16m
+        alertname: GlocalCopyStalled
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: hq, tenant: acme, origin: plant }
+            exp_annotations:
+              summary: Copies of acme at hq hear nothing from plant
+              description: They catch up by themselves when the origin is back. 'glocal edges' and 'glocal routes' show the path.
+      - { eval_time: 26m, alertname: GlocalCopyStalled, exp_alerts: [] }
+      - eval_time: 16m
+        alertname: GlocalCopyStopped
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: hq, tenant: beta, origin: plant, state: full }
+            exp_annotations:
+              summary: Copies of beta from plant have stopped (full)
+              description: "'glocal page' at hq names the streams, with the cause."
+      - { eval_time: 24m, alertname: GlocalCopyMissedMessages, exp_alerts: [] }
+      - eval_time: 26m
+        alertname: GlocalCopyMissedMessages
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: hq, tenant: acme, origin: plant }
+            exp_annotations:
+              summary: plant has deleted messages of acme before hq had copied them
+              description: "'glocal page' names the streams. Raise their limits at the origin, so that they outlast a cut."
+      - { eval_time: 90m, alertname: GlocalCopyMissedMessages, exp_alerts: [] }
+      - eval_time: 11m
+        alertname: GlocalCopyRestarted
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: hq, tenant: beta, origin: plant }
+            exp_annotations:
+              summary: A copy of beta from plant has begun again
+              description: One end was restored, or the origin was made again. A stream at hq may have messages twice.
+      - eval_time: 70m
+        alertname: GlocalCopyFallsBehind
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: hq, tenant: beta, origin: plant }
+            exp_annotations:
+              summary: Copies of beta at hq fall further behind plant
+              description: The origin stores more than the path carries. 'glocal edges' shows the queues and caps.
+  # One site has a burst of ten minutes. The other one keeps growing.
+  - interval: 1m
+    input_series:
+      - { series: 'glocal_site_quota_lasts_seconds{instance="b1", tenant="acme", site="plant"}', values: "600x10 stale" }
+      - { series: 'glocal_site_quota_lasts_seconds{instance="b1", tenant="beta", site="plant"}', values: "7200x40" }
+      - { series: 'glocal_site_disk_lasts_seconds{instance="b1"}', values: "3600x40" }
+    alert_rule_test:
+      - eval_time: 31m
+        alertname: GlocalSiteQuotaEndsSoon
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: b1, tenant: beta, site: plant }
+            exp_annotations:
+              summary: The quota of beta at site plant lasts 2h 0m 0s
+              description: Limit or purge a stream, or raise the site's stream_bytes in the plan.
+      - eval_time: 31m
+        alertname: GlocalSiteDiskEndsSoon
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: b1 }
+            exp_annotations:
+              summary: The disk of b1 lasts 1h 0m 0s
+              description: Free some space, or limit a stream. 'glocal status' shows the growth of each site.

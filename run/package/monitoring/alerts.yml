@@ -219,6 +219,61 @@ groups:
           summary: "{{ $labels.instance }} has dropped messages for streams whose publishers await no answer ({{ $labels.reason }})"
           description: "Its log names the tenants."
 
+  - name: glocal-sites
+    rules:
+      - alert: GlocalCopyStalled
+        expr: >-
+          sum by (instance, tenant, origin) (glocal_stream_copies{state=~"connecting|unreachable"}) > 0
+          or sum by (instance, tenant, origin) (glocal_stream_copy_silence_seconds > 60
+            unless on (instance, tenant, origin) glocal_stream_copies{state!~"connecting|copying|current|unreachable"})
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Copies of {{ $labels.tenant }} at {{ $labels.instance }} hear nothing from {{ $labels.origin }}"
+          description: "They catch up by themselves when the origin is back. 'glocal edges' and 'glocal routes' show the path."
+      - alert: GlocalCopyStopped
+        expr: glocal_stream_copies{state!~"connecting|copying|current|unreachable"} > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Copies of {{ $labels.tenant }} from {{ $labels.origin }} have stopped ({{ $labels.state }})"
+          description: "'glocal page' at {{ $labels.instance }} names the streams, with the cause."
+      - alert: GlocalCopyFallsBehind
+        # A copy that catches up after a cut has a falling lag.
+        expr: min_over_time(glocal_stream_copy_lag[15m]) > 1000 and glocal_stream_copy_lag > glocal_stream_copy_lag offset 15m
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Copies of {{ $labels.tenant }} at {{ $labels.instance }} fall further behind {{ $labels.origin }}"
+          description: "The origin stores more than the path carries. 'glocal edges' shows the queues and caps."
+      # The next two sums fall when a copy is deleted, which increase() would take for a restart.
+      - alert: GlocalCopyMissedMessages
+        expr: glocal_stream_copy_missed > min_over_time(glocal_stream_copy_missed[1h])
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.origin }} has deleted messages of {{ $labels.tenant }} before {{ $labels.instance }} had copied them"
+          description: "'glocal page' names the streams. Raise their limits at the origin, so that they outlast a cut."
+      - alert: GlocalCopyRestarted
+        expr: glocal_stream_copy_restarts > min_over_time(glocal_stream_copy_restarts[1h])
+        labels: { severity: warning }
+        annotations:
+          summary: "A copy of {{ $labels.tenant }} from {{ $labels.origin }} has begun again"
+          description: "One end was restored, or the origin was made again. A stream at {{ $labels.instance }} may have messages twice."
+      - alert: GlocalSiteQuotaEndsSoon
+        expr: glocal_site_quota_lasts_seconds < 86400
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "The quota of {{ $labels.tenant }} at site {{ $labels.site }} lasts {{ $value | humanizeDuration }}"
+          description: "Limit or purge a stream, or raise the site's stream_bytes in the plan."
+      - alert: GlocalSiteDiskEndsSoon
+        expr: glocal_site_disk_lasts_seconds < 86400
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} lasts {{ $value | humanizeDuration }}"
+          description: "Free some space, or limit a stream. 'glocal status' shows the growth of each site."
+
   - name: glocal-cells
     rules:
       - alert: GlocalCellHasNoActiveBroker

@@ -78,6 +78,7 @@ impl Task {
             self.opening.remove(&tenant);
             closings.extend(self.served.remove(&tenant).map(|served| (tenant, served.port.close())));
         }
+        self.mark_sites();
         self.close_ports(closings);
         self.refusing.retain(|_, port| port.is_waiting());
         self.review_homes();

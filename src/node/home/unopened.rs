@@ -3,9 +3,12 @@
 //! The home opens them in the background, which takes about 20 s for 100,000. Meanwhile nobody knows the subjects of their streams.
 //! So their tables are marked: the home gets every message that a stream could store, and the first one opens its tenant.
 
+use std::sync::Arc;
+
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::HOME_OPENING_MAX;
 use glocal_core::name::TenantId;
+use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
 use glocal_stream::store::OwnError;
 
@@ -27,6 +30,24 @@ impl Task {
         stored.extend(moved.map(|tenant| tenant.key()));
         stored.sort_unstable();
         stored.dedup();
+        self.mark(stored);
+    }
+
+    /// Marks the tenants whose site this broker is, without waiting for the list of the store. Until then, their publishes would go
+    /// to the home.
+    pub(super) fn mark_sites(&mut self) {
+        let shared = &self.context.shared;
+        let is_site =
+            |tenant: &&Arc<Tenant>| tenant.section().store_at(&shared.node).is_some_and(|store| store.site.is_some());
+        let sites: Vec<_> = shared.tenants().iter().filter(is_site).map(|tenant| tenant.key()).collect();
+        if !sites.is_empty() {
+            self.listings += 1;
+            self.mark(sites);
+        }
+    }
+
+    /// Ends one listing: marks those of its tenants that are served here and not open.
+    fn mark(&mut self, mut stored: Vec<TenantKey>) {
         // A message may have begun to open a tenant meanwhile. Its subjects are just as unknown.
         let is_open = |key: &TenantKey| self.served.contains_key(key) && !self.opening.contains(key);
         stored.retain(|key| !is_open(key) && !self.unopened.contains(key));

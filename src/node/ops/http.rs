@@ -23,6 +23,7 @@ use tokio::sync::Semaphore;
 use crate::context::Context;
 use crate::context::accept::accepted;
 use crate::net::handshakes::Handshakes;
+use crate::ops::outlook::outlook;
 use crate::ops::{metrics, page};
 use crate::reload::awaited;
 use crate::trust::unix_now;
@@ -69,11 +70,11 @@ pub(crate) async fn serve(context: Context, listener: TcpListener) {
 async fn metrics_page(State(context): State<Context>) -> Response {
     static RENDERING: Semaphore = Semaphore::const_new(1);
     let permit = RENDERING.acquire().await;
-    let (figures, survey) = tokio::join!(context.streams.figures(), context.streams.survey());
+    let (figures, survey, outlook) =
+        tokio::join!(context.streams.figures(), context.streams.survey(), outlook(&context, None));
     // The job holds the permit, because it continues if the client disconnects.
-    match tokio::task::spawn_blocking(move || (metrics::render(&context, figures, survey.unwrap_or_default()), permit))
-        .await
-    {
+    let render = move || (metrics::render(&context, figures, survey.unwrap_or_default(), outlook), permit);
+    match tokio::task::spawn_blocking(render).await {
         Ok((Ok(text), _)) => ([(header::CONTENT_TYPE, OPENMETRICS)], text).into_response(),
         _ => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }

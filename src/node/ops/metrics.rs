@@ -24,16 +24,24 @@ use crate::context::attach::AttachRefusal;
 use crate::context::edge_status::{EdgeStatus, Failure};
 use crate::context::reloader::BundleRefusal;
 use crate::context::streams::Figures;
+use crate::ops::protocol::status::Outlook;
 use crate::ops::telemetry;
 use crate::reload::awaited;
+
+mod sites;
 
 /// Renders all metrics of the node.
 ///
 /// # Errors
 /// The formatter's error, which a string never causes.
-pub(crate) fn render(context: &Context, streams: Figures, survey: Survey) -> Result<String, fmt::Error> {
+pub(crate) fn render(
+    context: &Context,
+    streams: Figures,
+    survey: Survey,
+    outlook: Option<Outlook>,
+) -> Result<String, fmt::Error> {
     let mut registry = Registry::with_prefix("glocal");
-    registry.register_collector(Box::new(NodeCollector { context: context.clone(), streams, survey }));
+    registry.register_collector(Box::new(NodeCollector { context: context.clone(), streams, survey, outlook }));
     let mut out = String::new();
     text::encode(&mut out, &registry)?;
     Ok(out)
@@ -44,6 +52,7 @@ struct NodeCollector {
     context: Context,
     streams: Figures,
     survey: Survey,
+    outlook: Option<Outlook>,
 }
 
 type Labels = Vec<(&'static str, String)>;
@@ -76,6 +85,8 @@ impl Collector for NodeCollector {
         self.streams(&mut encoder)?;
         self.cell(&mut encoder)?;
         self.storage(&mut encoder)?;
+        self.copies(&mut encoder)?;
+        self.sites(&mut encoder)?;
         self.memory(&mut encoder)?;
         self.tenants(&mut encoder)
     }

@@ -20,6 +20,7 @@ mod queues;
 mod sampler;
 mod sessions;
 mod state;
+mod streams;
 mod table;
 mod tenants;
 

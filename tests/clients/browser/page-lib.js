@@ -7,7 +7,7 @@ const FLAGS = [
   ...["--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run"],
   ...["--disable-background-networking", "--disable-component-update", "--disable-sync"],
 ];
-export const VIEWS = ["overview", "fabric", "tenants", "sessions", "queues", "trace"];
+export const VIEWS = ["overview", "fabric", "tenants", "sessions", "queues", "trace", "streams", "copies"];
 // Enough for a busy machine.
 export const PATIENCE_S = 120;
 

@@ -4,6 +4,7 @@
 //! other cause.
 
 mod fabric;
+mod sites;
 mod storage;
 mod traffic;
 mod trust;
@@ -73,6 +74,7 @@ impl Attention {
         trust::find(&scene, &mut attention);
         fabric::find(&scene, reached, &mut attention);
         storage::find(&scene, &mut attention);
+        sites::find(&scene, &mut attention);
         traffic::find(&scene, &mut attention);
         attention.problems.sort_by_key(|problem| problem.level);
         attention

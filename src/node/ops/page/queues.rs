@@ -1,4 +1,4 @@
-//! Table of the consumers whose home this broker is.
+//! Table of the consumers on this broker.
 
 use glocal_core::tenant::Tenants;
 use glocal_stream::home::Survey;

@@ -17,6 +17,8 @@ use super::tenants::{self, Traffics, name};
 use crate::context::Context;
 use crate::context::control_queue::KnownEdge;
 use crate::context::streams::HomeRefusal;
+use crate::ops::outlook::outlook;
+use crate::ops::protocol::status::Outlook;
 
 /// Holder of the samples. Its lock also lets only one answer be made at a time.
 #[derive(Debug, Default)]
@@ -39,6 +41,8 @@ pub(super) struct Samples {
     pub(super) is_home_silent: bool,
     /// A line for each tenant whose streams are not available.
     pub(super) refused_streams: Vec<HomeRefusal>,
+    /// `None` unless this broker is a site.
+    pub(super) outlook: Option<Outlook>,
     pub(super) charts: Charts,
 }
 
@@ -77,12 +81,17 @@ impl Sampler {
         if samples.at.is_some_and(|at| context.clock.now() < at.plus_millis(samples.interval_ms)) {
             return Some(samples);
         }
-        let (survey, refused_streams, edges) =
-            tokio::join!(context.streams.survey(), context.streams.refusals(), context.control.edges());
+        let (survey, refused_streams, edges, outlook) = tokio::join!(
+            context.streams.survey(),
+            context.streams.refusals(),
+            context.control.edges(),
+            outlook(context, None)
+        );
         let context = context.clone();
         // The work grows with the number of tenants, so it stays outside the threads of sessions.
         let sampled = tokio::task::spawn_blocking(move || {
             samples.edges = edges;
+            samples.outlook = outlook;
             samples.refused_streams = refused_streams;
             samples.is_home_silent = survey.is_none();
             if let Some(survey) = survey {

@@ -5,8 +5,9 @@ use serde_json::{Value, json};
 use super::attention::Attention;
 use super::sampler::{Sampler, Samples};
 use super::table::Query;
-use super::{edges, queues, sessions, tenants};
+use super::{edges, queues, sessions, streams, tenants};
 use crate::context::Context;
+use crate::ops::protocol::status::Outlook;
 use crate::ops::reports;
 
 /// Returns the report.
@@ -39,7 +40,9 @@ fn table(context: &Context, samples: &Samples, query: &Query) -> Result<Value, S
         }
         "tenants" => tenants::table(&all, &samples.traffics, &samples.survey, query),
         "queues" => queues::table(&all, &samples.survey, query),
-        _ => Err("the tables are edges, tenants, sessions and queues".to_owned()),
+        "streams" => streams::table(&all, &context.shared.node, &samples.survey, query),
+        "copies" => streams::copies(&all, &samples.survey, query),
+        _ => Err("the tables are edges, tenants, sessions, queues, streams and copies".to_owned()),
     }
 }
 
@@ -73,6 +76,7 @@ fn assemble(context: &Context, samples: &Samples, table: Value, with_map: bool) 
             "memory_bytes": all.memory().taken(),
             "memory_bytes_max": all.memory().bounds().node_bytes,
             "stored_bytes": samples.survey.tenants.iter().map(|(_, storage)| storage.bytes).sum::<u64>(),
+            "outlook": samples.outlook.as_ref().map(with_first_site),
         },
         "attention": Attention::of(context, samples, &reached),
     });
@@ -92,4 +96,10 @@ fn assemble(context: &Context, samples: &Samples, table: Value, with_map: bool) 
         report.insert("table".into(), table);
     }
     report
+}
+
+/// Returns an outlook with only the site whose quota ends first.
+fn with_first_site(outlook: &Outlook) -> Outlook {
+    let sites = outlook.sites.iter().take(1).cloned().collect();
+    Outlook { sites, limited_by: outlook.limited_by.clone(), ..*outlook }
 }

@@ -1,9 +1,12 @@
 //! Problems of the store, of queues and of quotas for streams.
 
+use glocal_core::keys::TenantKey;
+use glocal_core::name::SiteName;
 use glocal_core::text::shell_word;
 use glocal_stream::keeper::{Queue, QueueState, Storage};
 
 use super::{Attention, Level, Problem, Scene, counted};
+use crate::ops::page::streams::own_site;
 use crate::ops::page::tenants::{name, used_part};
 
 /// Used part of a quota from which it needs attention.
@@ -11,30 +14,43 @@ pub(super) const NEARLY_FULL: f64 = 0.9;
 /// Used part of the quota for bytes from which messages are probably refused.
 const FULL: f64 = 0.99;
 
+/// Tenant of a stream, and the name of its store here.
+pub(super) struct Owner<'s> {
+    pub(super) tenant: &'s str,
+    /// `None` at the home.
+    pub(super) site: Option<SiteName>,
+}
+
+impl<'s> Owner<'s> {
+    pub(super) fn of(scene: &Scene<'s>, tenant: TenantKey) -> Self {
+        Self { tenant: name(scene.tenants, tenant), site: own_site(scene.tenants, tenant, &scene.context.shared.node) }
+    }
+}
+
 pub(super) fn find(scene: &Scene<'_>, attention: &mut Attention) {
     find_in_store(scene, attention);
 
     let survey = &scene.samples.survey;
     let stuck = survey.queues.iter().filter(|(_, queue)| queue.backlog.state.is_stuck());
-    attention.add_first(stuck, |(tenant, queue)| stuck_queue(name(scene.tenants, *tenant), queue));
+    attention.add_first(stuck, |(tenant, queue)| stuck_queue(&Owner::of(scene, *tenant), queue));
     let giving_up = survey.queues.iter().filter(|(_, queue)| queue.backlog.state == QueueState::GivingUp);
-    attention.add_first(giving_up, |(tenant, queue)| dying_queue(name(scene.tenants, *tenant), queue));
+    attention.add_first(giving_up, |(tenant, queue)| dying_queue(&Owner::of(scene, *tenant), queue));
 
     let full = survey.tenants.iter().filter(|(_, storage)| used_part(storage) >= NEARLY_FULL);
     attention.add_largest(full.map(|of| (percent(&of.1), of)), |(tenant, storage)| {
-        let tenant = name(scene.tenants, *tenant);
+        let owner = Owner::of(scene, *tenant);
         let level = if used_part(storage) >= FULL { Level::Critical } else { Level::Warning };
-        let title = format!("{tenant} has used {} % of its storage", percent(storage));
+        let title = format!("{} has used {} % of its storage", owner.tenant, percent(storage));
         let cause = "Its streams refuse the messages that do not fit. Purge or limit a stream, or raise stream_bytes in the plan.";
-        for_agent_of(tenant, level, title, cause, "list", None)
+        for_agent_of(&owner, level, title, cause, "list", None)
     });
 
     let at_limit = survey.tenants.iter().filter_map(|(tenant, storage)| Some((tenant, exhausted(storage)?)));
     attention.add_first(at_limit, |(tenant, things)| {
-        let tenant = name(scene.tenants, *tenant);
+        let owner = Owner::of(scene, *tenant);
         let cause = format!("New ones are refused. Delete some, or raise {things}_max in the plan.");
-        let title = format!("{tenant} has as many {things} as it may have");
-        for_agent_of(tenant, Level::Warning, title, cause, "usage", None)
+        let title = format!("{} has as many {things} as it may have", owner.tenant);
+        for_agent_of(&owner, Level::Warning, title, cause, "usage", None)
     });
 }
 
@@ -66,7 +82,8 @@ fn find_in_store(scene: &Scene<'_>, attention: &mut Attention) {
     });
 }
 
-fn stuck_queue(tenant: &str, queue: &Queue) -> Problem {
+fn stuck_queue(owner: &Owner<'_>, queue: &Queue) -> Problem {
+    let tenant = owner.tenant;
     let backlog = &queue.backlog;
     let waiting = counted(backlog.messages(), "message");
     let title = format!("Queue {}/{} of {tenant} is stuck with {waiting}", queue.stream, queue.consumer);
@@ -77,20 +94,21 @@ fn stuck_queue(tenant: &str, queue: &Queue) -> Problem {
         }
         _ => "Workers are connected, but acknowledge nothing. They may hang, or not read their connections.",
     };
-    for_agent_of(tenant, Level::Warning, title, cause, "metrics", None).since(backlog.waiting_ms / 1000)
+    for_agent_of(owner, Level::Warning, title, cause, "metrics", None).since(backlog.waiting_ms / 1000)
 }
 
-fn dying_queue(tenant: &str, queue: &Queue) -> Problem {
+fn dying_queue(owner: &Owner<'_>, queue: &Queue) -> Problem {
+    let tenant = owner.tenant;
     let dead = counted(queue.backlog.dead, "message");
     let title = format!("Queue {}/{} of {tenant} has given up {dead}", queue.stream, queue.consumer);
     let cause = "Workers have failed at them too often, or have terminated them. Repair the cause, and redrive them.";
-    for_agent_of(tenant, Level::Warning, title, cause, "dead", Some(&queue.stream))
+    for_agent_of(owner, Level::Warning, title, cause, "dead", Some(&queue.stream))
 }
 
 /// Returns a problem with a subcommand of `glocal stream`. The reader must fill in the context, because the current one may be that
 /// of another tenant.
-fn for_agent_of(
-    tenant: &str,
+pub(super) fn for_agent_of(
+    owner: &Owner<'_>,
     level: Level,
     title: String,
     cause: impl Into<String>,
@@ -99,8 +117,9 @@ fn for_agent_of(
 ) -> Problem {
     let separator = if stream.is_some_and(|stream| stream.starts_with('-')) { " --" } else { "" };
     let stream = stream.map(|stream| format!(" {}", shell_word(stream))).unwrap_or_default();
-    let command = format!("glocal stream {subcommand} --context CONTEXT{separator}{stream}");
-    Problem::new(level, title, cause, command).place(format!("with the context of an agent of {tenant}"))
+    let site = owner.site.as_ref().map(|site| format!(" --site {}", shell_word(site.as_str()))).unwrap_or_default();
+    let command = format!("glocal stream {subcommand} --context CONTEXT{site}{separator}{stream}");
+    Problem::new(level, title, cause, command).place(format!("with the context of an agent of {}", owner.tenant))
 }
 
 fn percent(storage: &Storage) -> u64 {
@@ -127,8 +146,9 @@ mod tests {
         let state = QueueState::NoWorker;
         let backlog = Backlog { pending: 2, unacknowledged: 1, dead: 0, pulls: 0, waiting_ms: 61_000, state };
         let queue = Queue { stream: "-x;$(id)".into(), consumer: "w".into(), backlog };
-        assert_eq!(dying_queue("acme", &queue).command, "glocal stream dead --context CONTEXT -- '-x;$(id)'");
-        let problem = stuck_queue("acme", &queue);
+        let owner = Owner { tenant: "acme", site: None };
+        assert_eq!(dying_queue(&owner, &queue).command, "glocal stream dead --context CONTEXT -- '-x;$(id)'");
+        let problem = stuck_queue(&owner, &queue);
         assert_eq!(problem.title, "Queue -x;$(id)/w of acme is stuck with 3 messages");
         assert_eq!(problem.since_s, Some(61));
     }

@@ -7,6 +7,7 @@ import { bytes, count, counted, duration } from "./format.js";
 const HISTORY_S = 15 * 60;
 /** Seconds after a start in which a stuck queue may not show yet. */
 const EARLY_S = 120;
+const YEAR_S = 365 * 86400;
 
 /**
  * @param {State["attention"]} attention
@@ -16,7 +17,7 @@ export function problemList({ problems, omitted }, uptime) {
   if (problems.length === 0) {
     const isEarly = uptime < EARLY_S;
     const span = uptime < HISTORY_S ? `since the broker's start ${duration(uptime)} ago. Earlier events are only in its log` : "in the last 15 minutes";
-    const state = isEarly ? "Stuck queues may not show yet." : "Edges, queues, quotas and certificates are in order.";
+    const state = isEarly ? "Stuck queues may not show yet." : "Edges, queues, copies, quotas and certificates are in order.";
     const checked = `${state} Nothing was dropped or refused ${span}.`;
     const title = isEarly ? "Nothing needs attention so far, but the broker has just started" : "✓ Nothing needs attention";
     return html("section", { id: "attention", class: "card calm" }, html("h2", {}, title), html("p", {}, checked));
@@ -60,7 +61,7 @@ export function commandLine(command, place) {
 /** @param {Broker} broker */
 export function figures(broker) {
   const left = (/** @type {number} */ end) => (end * 1000 > Date.now() ? duration(end - Date.now() / 1000) : "expired");
-  const { cell } = broker;
+  const { cell, outlook } = broker;
   return html(
     "dl",
     { class: "figures" },
@@ -73,7 +74,21 @@ export function figures(broker) {
     cell && figure("Cell", cell.role, cellRemark(cell), cell.problem !== null),
     figure("Certificate valid", left(broker.certificate_ends), ""),
     figure("Bundle valid", left(broker.bundle_ends), ""),
+    outlook && figure("Takes sessions in a cut", left(outlook.new_sessions_until), `by its ${outlook.limited_by}`),
+    ...(outlook ? roomFigures(outlook) : []),
   );
+}
+
+/** @param {Outlook} outlook */
+function roomFigures({ sites: [first], disk_room_bytes, disk_lasts_s }) {
+  const lasts = (/** @type {number | null} */ seconds) => {
+    if (seconds === null) return "no growth seen";
+    return seconds > YEAR_S ? "over a year" : duration(seconds);
+  };
+  return [
+    first && figure("Site's quota lasts", lasts(first.quota_lasts_s), first.quota_lasts_s === null ? "" : `for ${first.tenant}`),
+    disk_room_bytes !== null && figure("Disk lasts", lasts(disk_lasts_s), `${bytes(disk_room_bytes)} left`),
+  ];
 }
 
 /** @param {NonNullable<Broker["cell"]>} cell */

@@ -31,7 +31,7 @@ export function tableOf(table, columns, choice, things) {
   let summary = `${count(table.rows.length)} of ${count(table.found)} ${things}`;
   if (table.found === 0) summary = `No ${things}`;
   if (choice.find !== "") summary += ` that match, of ${count(table.total)} in all`;
-  if (table.omitted > 0) summary += `. ${count(table.omitted)} less urgent ones are not listed`;
+  if (table.omitted > 0) summary += `. ${count(table.omitted)} ${things === "streams" ? "smaller" : "less urgent"} ones are not listed`;
   const longer = LENGTHS.find((length) => length > choice.rows);
   const more = table.found > table.rows.length && longer !== undefined && html("button", { type: "button", "data-rows": longer }, "Show more");
   return [

@@ -28,6 +28,17 @@ interface Broker {
   memory_bytes: number;
   memory_bytes_max: number;
   stored_bytes: number;
+  /** Null unless the broker is a site. */
+  outlook: Outlook | null;
+}
+
+interface Outlook {
+  new_sessions_until: number;
+  limited_by: string;
+  disk_room_bytes: number | null;
+  disk_lasts_s: number | null;
+  /** The site whose quota ends first. */
+  sites: { tenant: string; site: string; quota_lasts_s: number | null }[];
 }
 
 interface Problem {

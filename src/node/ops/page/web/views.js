@@ -24,12 +24,17 @@ export const CHART_TITLES = {
 function badge(state) {
   /** @type {Record<string, string>} */
   const levels = { ok: "good", up: "good", paused: "neutral", unknown: "neutral", unused: "neutral", full: "warning", "giving-up": "warning" };
-  const level = levels[state] ?? "critical";
+  /** @type {Record<string, string>} */
+  const ofCopies = { current: "good", copying: "good", connecting: "neutral", unreachable: "warning" };
+  const level = levels[state] ?? ofCopies[state] ?? "critical";
   return html("span", { class: `badge ${level}` }, state);
 }
 
 /** @param {string} tenant */
 const sessionsOf = (tenant) => html("a", { href: `#${new URLSearchParams({ view: "sessions", find: tenant })}` }, tenant);
+
+/** @param {string} stream */
+const copiesOf = (stream) => html("a", { href: `#${new URLSearchParams({ view: "copies", find: stream })}` }, stream);
 
 /** @param {string} text */
 const code = (text) => html("code", {}, text);
@@ -122,7 +127,7 @@ export const VIEWS = [
     charts: ["queues"],
     table: {
       name: "queues",
-      title: "Queues whose home is this broker",
+      title: "Queues on this broker",
       hint: "Tenant, stream, consumer or state",
       sort: "urgency",
       columns: [
@@ -139,4 +144,48 @@ export const VIEWS = [
     },
   },
   { name: "trace", title: "Trace", charts: [] },
+  {
+    name: "streams",
+    title: "Streams",
+    charts: [],
+    table: {
+      name: "streams",
+      title: "Streams and buckets on this broker",
+      hint: "Tenant, name, kind or state",
+      sort: "bytes",
+      columns: [
+        { key: "tenant", title: "Tenant", text: sessionsOf },
+        { key: "store", title: "Store" },
+        { key: "stream", title: "Stream", text: copiesOf },
+        { key: "kind", title: "Kind" },
+        { key: "messages", title: "Messages", number: count },
+        { key: "bytes", title: "Size", number: bytes },
+        { key: "consumers", title: "Consumers", number: count },
+        { key: "copies", title: "Copies" },
+        { key: "state", title: "Worst copy", text: badge },
+      ],
+    },
+  },
+  {
+    name: "copies",
+    title: "Copies",
+    charts: [],
+    table: {
+      name: "copies",
+      title: "Sources and mirrors on this broker",
+      hint: "Tenant, stream, origin or state",
+      sort: "urgency",
+      columns: [
+        { key: "tenant", title: "Tenant", text: sessionsOf },
+        { key: "stream", title: "Stream" },
+        { key: "kind", title: "Kind" },
+        { key: "origin", title: "Origin" },
+        { key: "state", title: "State", text: badge },
+        { key: "lag", title: "Lag", number: count },
+        { key: "silence", title: "No contact for", number: duration },
+        { key: "missed", title: "Missed", number: count, isBad: isAny },
+        { key: "restarts", title: "Restarts", number: count },
+      ],
+    },
+  },
 ];
