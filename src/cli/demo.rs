@@ -23,6 +23,7 @@ mod mesh;
 mod plan;
 mod raw;
 mod sealed;
+mod site;
 mod story;
 mod streams;
 mod traffic;
@@ -162,6 +163,7 @@ async fn play(story: &mut Story, folder: &Folder, keep: bool) -> anyhow::Result<
     // count.
     streams::run(story, &mesh, &fabric, &cast).await?;
     sealed::run(story, &mesh, &fabric, &cast).await?;
+    site::run(story, &mesh, &fabric, &cast).await?;
     cast.leave().await;
     let good = story.finish(&totals)?;
     if keep && good {

@@ -63,6 +63,7 @@ pub(super) fn hand_over(story: &mut Story, mesh: &mut Mesh, fabric: &Fabric, fol
          glocal sub --context bob 'T.tenantA.>'              # DENY\n  \
          glocal sub --context admin 'T.*.>'                  # the superuser sees both\n  \
          glocal stream dead --context alice invoices         # the job that no worker completed\n  \
+         glocal stream info --context anna readings          # the copy of the site's stream, with its lag\n  \
          {curl} https://{http}/v1/streams\n  \
          glocal status --socket {socket}\n  \
          tail -f {dir}/*.log\n\

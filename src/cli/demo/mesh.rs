@@ -11,8 +11,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use glocal_node::ops::protocol::Request;
 use glocal_node::ops::protocol::status::{ClassCounts, EdgeSummary, Status};
+use glocal_node::ops::protocol::{ReloadReport, Request};
 use serde::Deserialize;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -26,7 +26,7 @@ const START: Duration = Duration::from_secs(15);
 /// Maximum wait for a condition in a running mesh.
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 /// Interval between checks of a condition.
-const LOOK: Duration = Duration::from_millis(5);
+pub(super) const LOOK: Duration = Duration::from_millis(5);
 
 /// Contents of a broker's ready file.
 #[derive(Clone, Debug, Deserialize)]
@@ -136,6 +136,15 @@ impl Mesh {
         let socket = self.ready(node)?.socket.clone();
         let answer = tokio::task::spawn_blocking(move || ask(&socket, &Request::Status(None))).await?;
         answer.with_context(|| format!("{node} does not answer on its operators' socket"))
+    }
+
+    /// Makes a broker apply its configuration file.
+    pub(super) async fn reload(&self, node: &str) -> anyhow::Result<()> {
+        let socket = self.ready(node)?.socket.clone();
+        let answer = tokio::task::spawn_blocking(move || ask::<ReloadReport>(&socket, &Request::Reload)).await?;
+        let refused = answer.with_context(|| format!("{node} does not answer on its operators' socket"))?.refused;
+        anyhow::ensure!(refused.is_empty(), "{node} refuses its configuration: {}", refused.join("; "));
+        Ok(())
     }
 
     /// Waits for a line in a broker's log that contains all `words`.

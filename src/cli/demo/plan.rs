@@ -15,6 +15,8 @@ pub(super) const REGION_A: &str = "region-a/broker-a";
 pub(super) const REGION_B: &str = "region-b/broker-b";
 /// Every broker, in the order of their start.
 pub(super) const NODES: [&str; 3] = [GLOBAL, REGION_A, REGION_B];
+/// Site of tenantA, on the broker of region-a.
+pub(super) const SITE: &str = "plant";
 /// Tenant with agents that may read all messages.
 pub(super) const SUPERUSER: &str = "cresco-system";
 /// Organisation in the certificates of brokers.
@@ -89,6 +91,9 @@ fn text() -> String {
         (SUPERUSER, "\"global\""),
     ] {
         text += &format!("\n[[tenant]]\nid = \"{tenant}\"\nregions = [{regions}]\nhome = \"{GLOBAL}\"\n");
+        if tenant == ALICE.tenant {
+            text += &format!("\n[[tenant.site]]\nname = \"{SITE}\"\nbroker = \"{REGION_A}\"\n");
+        }
     }
     text += &format!(
         "\n[[tenant]]\nid = \"{SEALED}\"\nregions = [\"region-a\", \"region-b\"]\nhome = \"{REGION_B}\"\n\
@@ -131,12 +136,23 @@ impl Fabric {
 
     /// Makes a broker dial this address. The port of the global broker is known only when that broker has bound it.
     pub(super) fn point(&self, node: &str, bridge: SocketAddr) -> anyhow::Result<()> {
-        let file = self.config(node);
-        let text = std::fs::read_to_string(&file).with_context(|| format!("cannot read '{}'", file.display()))?;
+        let text = self.read_config(node)?;
         let addresses = format!("addresses = [\"{bridge}\"]");
         let lines = text.lines().map(|line| if line.starts_with("addresses = ") { &addresses } else { line });
-        let text = lines.collect::<Vec<_>>().join("\n") + "\n";
-        std::fs::write(&file, text).with_context(|| format!("cannot write '{}'", file.display()))
+        self.write_config(node, &(lines.collect::<Vec<_>>().join("\n") + "\n"))
+    }
+
+    /// Returns the text of a broker's configuration.
+    pub(super) fn read_config(&self, node: &str) -> anyhow::Result<String> {
+        let file = self.config(node);
+        std::fs::read_to_string(&file).with_context(|| format!("cannot read '{}'", file.display()))
+    }
+
+    /// Replaces a broker's configuration. A running broker never sees a part of it.
+    pub(super) fn write_config(&self, node: &str, text: &str) -> anyhow::Result<()> {
+        let file = self.config(node);
+        let written = glocal_files::replace(&file, text.as_bytes(), glocal_files::PUBLIC);
+        written.with_context(|| format!("cannot write '{}'", file.display()))
     }
 
     /// Returns the configuration file of a broker.
