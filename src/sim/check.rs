@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
+use glocal_core::keys::TenantKey;
 use glocal_core::mesh::interest::Interest;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, ClassSet, QueueGroup, RawFilter, RawName};
 use glocal_core::queue::inbox::Lanes as _;
 use glocal_core::tenant::Tenant;
 use glocal_engine::driver::{Command, FOLLOW_MS};
+use glocal_engine::shared::link::Link;
 
 use crate::broker::{Broker, Todo};
 use crate::oracle::{Subscription, Violation, ensure};
@@ -314,8 +316,10 @@ impl World {
             for class in Class::ALL {
                 let mut made = 0;
                 let mut met = 0;
-                for counters in self.counters.iter().filter_map(|tenants| tenants.by_id(id.as_str())) {
-                    let counters = counters.counters().class(class);
+                for (tenants, links) in self.counters.iter().zip(&self.links) {
+                    let Some(held) = tenants.by_id(id.as_str()) else { continue };
+                    met += links.iter().map(|link| ended_with_bridges(link, held.key(), class)).sum::<u64>();
+                    let counters = held.counters().class(class);
                     made += counters.delivered.value() + counters.relayed_out.value();
                     met += counters.relayed_in.value();
                     met += [DropReason::LaneFull, DropReason::Aged, DropReason::Gone, DropReason::EdgeTenant]
@@ -333,6 +337,13 @@ impl World {
         }
         Ok(())
     }
+}
+
+/// Returns the number of frames that were still queued in a lane when one of its bridges ended.
+fn ended_with_bridges(link: &Link, tenant: TenantKey, class: Class) -> u64 {
+    let wanted = (tenant, class, DropReason::Gone.code());
+    let lost: Vec<_> = link.inbox().with(|lanes| lanes.lost().collect());
+    lost.into_iter().filter(|lost| (lost.0, lost.1, lost.2) == wanted).map(|(.., frames)| frames).sum()
 }
 
 /// Returns a subscription in the form that other brokers receive.

@@ -51,6 +51,8 @@ pub(crate) struct World {
     pub(crate) clients: BTreeMap<u32, Client>,
     /// Counters of every incarnation of every broker.
     pub(crate) counters: Vec<Arc<Tenants>>,
+    /// Links of the same incarnations, in the same order.
+    pub(crate) links: Vec<Vec<Arc<glocal_engine::shared::link::Link>>>,
     /// Messages that were lost with a broker, a bridge or a client.
     pub(crate) lost: Counts,
     /// Messages that clients received.
@@ -91,6 +93,7 @@ impl World {
             bridges: plan.edges.iter().map(|_| None).collect(),
             clients: BTreeMap::new(),
             counters: Vec::new(),
+            links: Vec::new(),
             lost: Counts::new(),
             received: Counts::new(),
             recorded: Vec::new(),
@@ -130,6 +133,7 @@ impl World {
         self.log_event(|| format!("node {node} starts as incarnation {incarnation}"));
         let broker = Broker::start(&self.plan, node, incarnation)?;
         self.counters.push(Arc::clone(&broker.tenants));
+        self.links.push(broker.shared.links().to_vec());
         if let Some(slot) = self.brokers.get_mut(node) {
             *slot = Some(broker);
         }

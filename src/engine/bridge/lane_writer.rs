@@ -4,7 +4,6 @@
 //! of small pieces cost several times as much as one more copy.
 
 use bytes::{Bytes, BytesMut};
-use glocal_core::count::Drop as DropReason;
 use glocal_core::hash::fnv1a;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{BRIDGE_STREAMS, LANE_IDLE_MS, PACKET_OVERHEAD_BYTES, SHARED_PAYLOAD_BYTES_MIN};
@@ -141,9 +140,7 @@ impl LaneWriter {
         writes: &mut Vec<StreamWrite>,
     ) {
         if let Some(tenant) = tenants.by_key(slice.tenant) {
-            let reason = link.edge().reason(DropReason::Gone);
-            tenant.counters().class(slice.class).dropped(reason, 1);
-            lanes.note_lost(slice.tenant, slice.class, reason, 1);
+            lanes.count_refused(link.edge(), tenant, slice.class, 1);
             // The peer may hold the beginning of a frame whose rest will never come.
             if let Some(reset) = self.reset_tenant(slice.tenant, tenant.id().as_str()) {
                 writes.push(reset);

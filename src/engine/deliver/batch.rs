@@ -304,10 +304,7 @@ impl Batch {
                             refused.push(first);
                         }
                     } else {
-                        // The origin counts the frame as lost, as it does when a bridge ends.
-                        let reason = link.edge().reason(DropReason::Gone);
-                        tenant.counters().class(class).dropped(reason, u64::from(frames));
-                        lanes.note_lost(tenant.key(), class, reason, u64::from(frames));
+                        lanes.count_refused(link.edge(), &tenant, class, u64::from(frames));
                     }
                 }
                 lanes.count_drops(&shared.tenants());

@@ -16,7 +16,7 @@ use glocal_core::mesh::routes::{BrokerIndex, Brokers};
 use glocal_core::name::Class;
 use glocal_core::queue::inbox::{Inbox, Lanes};
 use glocal_core::queue::sched::{DropRecord, Drops, Hdwrr, HdwrrConfig, Pushed, QueuedFrame};
-use glocal_core::tenant::Tenants;
+use glocal_core::tenant::{Tenant, Tenants};
 use glocal_core::time::Time;
 use glocal_wire::control::{AnnounceBroker, ForgetHandles};
 use hashbrown::{HashMap, HashSet};
@@ -257,7 +257,7 @@ impl EdgeLanes {
         }
     }
 
-    /// Empties all lanes after the loss of the bridge. Drops are counted as [`DropReason::Gone`].
+    /// Empties all lanes after the loss of the bridge. Only the edge counts the drops, as [`DropReason::Gone`].
     pub fn clear(&mut self, tenants: &Tenants) {
         let keys: HashSet<TenantKey> = self.announced.keys().map(|(tenant, _)| *tenant).collect();
         for tenant in keys {
@@ -327,6 +327,13 @@ impl EdgeLanes {
         note(&mut self.lost, tenant, class, reason, frames);
     }
 
+    /// Counts frames of a tenant that the edge does not carry now.
+    pub(crate) fn count_refused(&mut self, edge: &Edge, tenant: &Tenant, class: Class, frames: u64) {
+        let reason = edge.reason(DropReason::Gone);
+        count_for_tenant(tenant, class, reason, frames);
+        self.note_lost(tenant.key(), class, reason, frames);
+    }
+
     /// Returns the number of frames lost at this edge since the start, by tenant, class and reason, in no order.
     pub fn lost(&self) -> impl Iterator<Item = (TenantKey, Class, &'static str, u64)> + '_ {
         self.lost.iter().map(|((tenant, class, reason), frames)| (*tenant, *class, *reason, *frames))
@@ -346,9 +353,17 @@ fn note(lost: &mut Lost, tenant: TenantKey, class: Class, reason: DropReason, fr
 fn count(tenants: &Tenants, lost: &mut Lost, record: &DropRecord, reason: DropReason) {
     let Some(key) = record.tenant else { return };
     if let Some(tenant) = tenants.by_key(key) {
-        tenant.counters().class(record.class).dropped(reason, record.frames);
+        count_for_tenant(tenant, record.class, reason, record.frames);
     }
     note(lost, key, record.class, reason, record.frames);
+}
+
+/// Counts lost frames for the tenant, unless they have ended with their bridge. Those are like frames in flight: their origin
+/// sends them again, or counts them itself.
+fn count_for_tenant(tenant: &Tenant, class: Class, reason: DropReason, frames: u64) {
+    if reason != DropReason::Gone {
+        tenant.counters().class(class).dropped(reason, frames);
+    }
 }
 
 #[cfg(test)]

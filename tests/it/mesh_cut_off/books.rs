@@ -118,9 +118,9 @@ async fn publish_over_http(
     (subject, status == "204")
 }
 
-/// Returns the number of copies that a broker has counted as lost.
+/// Returns the number of copies that a broker has counted as lost. `gone` must add none.
 fn counted(broker: &Process) -> u64 {
-    let dropped = ["no-route", "target-gone"].map(|reason| sum(broker, "glocal_dropped_total", &[reason]));
+    let dropped = ["no-route", "target-gone", "\"gone\""].map(|reason| sum(broker, "glocal_dropped_total", &[reason]));
     dropped.iter().sum::<u64>() + sum(broker, "glocal_lost_total", &[])
 }
 
@@ -161,10 +161,12 @@ async fn in_a_cut_every_copy_is_delivered_or_counted_and_no_success_is_false() {
     eventually("presence", async || (has_subscribers(&pair.hub) && has_subscribers(&pair.site)).then_some(())).await;
     rounds(&mut ends, || false).await;
 
+    // Only these can both arrive and be counted, because the cut may swallow their acknowledgements.
+    let in_flight = ends[0].published;
     pair.link.rule(|_| false);
     let began = Instant::now();
     rounds(&mut ends, || [&pair.hub, &pair.site].iter().any(|broker| broker.edge_state(super::EDGE) == "up")).await;
-    let in_flight = ends[0].published;
+    let unnoticed = ends[0].published;
     rounds(&mut ends, || began.elapsed() < cut_length()).await;
     pair.mend().await;
     rounds(&mut ends, || false).await;
@@ -190,7 +192,7 @@ async fn in_a_cut_every_copy_is_delivered_or_counted_and_no_success_is_false() {
     })
     .await;
 
-    println!("{published} messages of each end, {in_flight} of them before the cut was noticed");
+    println!("{published} messages of each end, {in_flight} of them before the cut, {unnoticed} before it was noticed");
     println!("hub: {hub_copies} copies for the site, {} of them counted as lost", counted(&pair.hub));
     println!("site: {site_copies} copies for the hub and its stream, {} of them counted as lost", counted(&pair.site));
     assert!(hub_copies <= published + in_flight && site_copies <= 2 * (published + in_flight));

@@ -209,10 +209,8 @@ proptest! {
         if lossless {
             prop_assert_eq!(got.len(), bridge.sent.len());
         }
-        let gone: u64 = TENANTS
-            .iter()
-            .flat_map(|t| Class::ALL.map(|c| bridge.from.tenant(t).counters().class(c).drops(DropReason::Gone)))
-            .sum();
+        let lost: Vec<_> = bridge.from.link(0).inbox().with(|lanes| lanes.lost().collect());
+        let gone: u64 = lost.iter().filter(|lost| lost.2 == DropReason::Gone.code()).map(|lost| lost.3).sum();
         prop_assert!(got.len() as u64 + gone >= bridge.sent.len() as u64, "a loss that was not counted");
     }
 }

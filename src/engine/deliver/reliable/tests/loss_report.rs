@@ -71,6 +71,31 @@ fn copies_lost_with_a_remote_bridge_are_counted_at_their_origin() {
 }
 
 #[test]
+fn copies_that_wait_for_a_silent_bridge_are_counted_once_after_its_end() {
+    let (mut line, mut alice, mut far) = Line::subscribed();
+    let classes = [Class::Live, Class::Tele, Class::Ctrl];
+    for class in classes {
+        (0..3).for_each(|number| drop(line.publish(&mut alice, class, number, b"waits")));
+    }
+    line.reconnect(0, [7, 7]);
+    line.pass(RELIABLE_BACKOFF_MS_MAX);
+    line.ask(LOSS_REPORT_MS);
+    line.ask(LOSS_REPORT_AGAIN_MS);
+    assert_eq!(messages(&far.read()).len(), 3, "those of ctrl are sent again");
+
+    let tenant = line.nodes[A].tenant("tenantA");
+    let counted = |class| {
+        let drops = tenant.counters().class(class).drops_by_reason().filter(|(reason, _)| !reason.is_harmless());
+        line.lost(class) + drops.map(|(_, count)| count).sum::<u64>()
+    };
+    assert_eq!(classes.map(counted), [3, 3, 0]);
+    let at_edge = |lanes: &mut crate::shared::link::EdgeLanes| {
+        lanes.lost().filter(|(_, class, ..)| *class == Class::Live).map(|(.., frames)| frames).sum::<u64>()
+    };
+    assert_eq!(line.nodes[A].link(0).inbox().with(at_edge), 3);
+}
+
+#[test]
 fn messages_for_a_broker_that_never_answers_count_as_lost() {
     let mut line = Line::losing(0, 2);
     line.cut = true;
