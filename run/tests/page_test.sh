@@ -54,6 +54,7 @@ PAYLOAD=payload-that-the-page-must-not-show
 temporary_mesh page
 plan_with_free_ports "$REPO/mesh-configs/two-region/fabric.toml" | sed \
     -e 's/^bundle_days = .*/bundle_days = 90/' \
+    -e 's|^# memory_bytes = .*|[[tenant.site]]\nname = "plant"\nbroker = "region-a/broker-a"|' \
     -e 's/^id = "tenantB"/&\nstream_bytes = "10 KiB"\nsession_messages_per_s = 5/' >"$MESH_DIR/fabric.toml"
 # Certificates and bundle are in the last third of their validity.
 "$REPO/run/faketime.sh" -f -70d "$MESH_BIN" fabric apply "$MESH_DIR/fabric.toml" --out "$MESH_DIR" >"$MESH_DIR/apply.log" 2>&1 || die "$(cat "$MESH_DIR/apply.log")"
@@ -114,6 +115,9 @@ subscriber orders $ALICE $NEAR 'orders.>'
 
 client $ALICE $HOME_NODE stream create "$MARKUP" --queue --subject jobs >/dev/null
 client $ALICE $HOME_NODE stream put jobs $PAYLOAD >/dev/null
+wait_for 20 client $ALICE $NEAR stream create readings --site plant >/dev/null
+client $ALICE $NEAR stream put readings $PAYLOAD >/dev/null
+client $ALICE $HOME_NODE stream create "all$MARKUP" --source readings@plant --source absent@plant >/dev/null
 publish $ALICE $HOME_NODE orders.new $PAYLOAD --count 20
 client $BOB $HOME_NODE stream create files >/dev/null
 head -c 9500 /dev/zero | client $BOB $HOME_NODE stream put files >/dev/null
@@ -151,6 +155,10 @@ check "a tenant's backlog is a metric" metric_is $HOME_NODE 1 glocal_tenant_stre
 check 'so is its storage' metric_at_least $HOME_NODE 9500 glocal_tenant_stream_bytes tenant=tenantB
 check 'and its quota' metric_is $HOME_NODE 10240 glocal_tenant_stream_quota_bytes tenant=tenantB
 check "an edge's load is a metric" metric_at_least $HOME_NODE $((20 * ${#PAYLOAD})) glocal_edge_sent_bytes_total edge=global-region-a
+check 'copies are counted by state' metric_is $HOME_NODE 1 glocal_stream_copies tenant=tenantA origin=plant state=missing
+grows() { client $ALICE $NEAR stream put readings $PAYLOAD && metric_at_least $NEAR 1 glocal_site_growth_bytes_per_hour site=plant; }
+check "a site's growth is a metric" wait_for 30 grows
+http_get "$(node_key $NEAR ops_listen)" /metrics >"$MESH_DIR/site.metrics"
 http_get "$(node_key $HOME_NODE ops_listen)" /metrics >"$MESH_DIR/home.metrics"
 check 'they use only metrics and labels that brokers have' "$REPO/tests/page/monitoring.py" "$REPO/run/package/monitoring" "$MESH_DIR"/*.metrics
 check 'promtool accepts the rules' promtool test rules "$REPO/tests/page/alerts-test.yml"

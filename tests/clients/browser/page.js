@@ -172,6 +172,18 @@ await check("markup in names of agents, connections, subjects and streams stays 
   await assertNoInjection(page);
 });
 
+await check("it lists streams and copies, and the copy without an origin needs attention", async () => {
+  await visit(page, "streams");
+  await text(page, "#table tr", new RegExp(`all${markup}.*missing`));
+  await assertNoInjection(page);
+  await visit(page, "copies");
+  await text(page, "#table tr", /absent@plant.*missing/);
+  await text(page, "#table tr", /readings@plant.*current/);
+  await assertNoInjection(page);
+  await visit(page, "overview");
+  await text(page, "#attention", "finds no origin");
+});
+
 await check("the trace names the next edge, and suggests a subject for a typo", async () => {
   await trace(page, "tenantA", "orders.new", "global-region-a carries it to region-a/broker-a");
   await trace(page, "tenantA", "ordres.new", "no-subscriber");

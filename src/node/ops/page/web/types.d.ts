@@ -97,6 +97,7 @@ interface Step {
   observer_count: number;
   subscribers: { agent: string | null; session_name: string; filter: string; queue: string | null; backlog_bytes: number }[];
   home: string | null;
+  site?: string | null;
   is_request: boolean;
   onward: { edge: string; to: string; is_relay: boolean; targets: string[]; queued_bytes: number }[];
   stops: { cause: string; text: string }[];
