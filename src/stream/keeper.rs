@@ -23,7 +23,7 @@
 //! | storing a message | `publish`, `room`, `ids`, `duplicates`, `results`, `messages`, `subjects` |
 //! | delivering it | `routes`, `pending`, `pull`, `deliver`, `push`, `listeners`, `flow` |
 //! | finishing it | `acknowledge`, `dead`, `retention` |
-//! | sources and mirrors | `source`, `source_plan`, `source_requests`, `source_batches`, `source_report`, `mirror`, `path` |
+//! | sources and mirrors | `source`, `mirror`, `path` |
 //! | reading without a consumer | `get`, `batch`, `latest`, `held_gets` |
 //! | serving sources and mirrors; the name of a site | `origin`, `domain` |
 //! | searches | `walk`, `search`, `count`, `spans` |
@@ -95,10 +95,6 @@ mod schedule;
 mod schedule_list;
 mod search;
 mod source;
-mod source_batches;
-mod source_plan;
-mod source_report;
-mod source_requests;
 mod spans;
 mod streams;
 mod strict;
@@ -128,8 +124,8 @@ pub use operation::{Answer, Author, Operation, Rights, Target};
 use owner::{ConsumerId, Owner, SourceId, StreamId};
 use progress::{MissingRows, Progress, StepError, done};
 use source::Sources;
-pub use source_report::{CopyReport, CopyState, CopySums, StreamReport};
-pub use survey::{Backlog, Queue, QueueState, Storage};
+pub use source::{CopyReport, CopyState, CopySums};
+pub use survey::{Backlog, Queue, QueueState, Storage, StreamReport};
 pub use usage::{Lost, Totals};
 
 /// Cost of one step, and of one changed row, see [`Keeper::take_cost`].

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use glocal_core::jetstream::{ApiError, StatusLine};
-use glocal_core::limits::COPY_PATH_MAX;
+use glocal_core::limits::{COPY_PATH_MAX, COPY_PAUSE_MS_MIN};
 use glocal_core::name::RawFilter;
 
 use super::catalog::Stream;
@@ -12,9 +12,8 @@ use super::consumer::Consumer;
 use super::headers::raw_value;
 use super::path::without_requests;
 use super::room::{Allowance, Shape};
-use super::source::Activity;
-use super::source_batches::{Outcome, ttl_of};
-use super::{ConsumerId, Keeper, Owner, Progress, SourceId, StepError, StreamId};
+use super::source::{Outcome, ttl_of};
+use super::{ConsumerId, Keeper, Progress, SourceId, StepError, StreamId};
 use crate::protocol::Message;
 use crate::rows::{Entry, Pending, StateRow, Stored, StreamRow};
 
@@ -33,7 +32,7 @@ impl Keeper {
         let ns = message.ns.max(1);
         let stored = Stored { subject, ns, headers: without_requests(&message.headers), payload: message.payload };
         let ttl = ttl_of(&stored, config);
-        let shape = Shape::of(&stored);
+        let shape = Shape::of_copied(&stored, message.headers);
         let allowance = Allowance { is_rollup: replaces_subject || replaces_all, ..Allowance::default() };
         if let Some(error) = self.lack_of_room(stream, &shape, allowance)? {
             return Ok(Outcome::Full(shape, error));
@@ -106,10 +105,10 @@ impl Keeper {
 
         let id = SourceId { stream, ..id };
         source.row.position = None;
-        source.activity = Activity::Paused(self.now);
         self.sources.all.insert(id, source);
         self.cache.touch(id.key());
-        self.agenda.wake(Owner::Source(id), self.now);
+        // Each beginning leaves a stream to sweep, so an origin must not cause them as fast as it can answer.
+        self.pause_source(id, self.now.plus_millis(COPY_PAUSE_MS_MIN));
         Ok(id)
     }
 

@@ -262,7 +262,7 @@ impl Keeper {
         if old.is_none() && self.catalog.consumers.len() >= self.quota.consumers as usize {
             return Err(ApiError::too_many_consumers().into());
         }
-        done!(self.check_siblings(stream, old, asked.filters)?);
+        done!(self.check_siblings(stream, old, asked.filters).map_err(|error| self.name_rival(asked, old, error))?);
         let config = asked.config()?;
         // A full disk is no reason to refuse: the copy may be the only way to empty it.
         self.check_memory(config_bytes(&config))?;
@@ -282,6 +282,20 @@ impl Keeper {
             }
         }
         Ok(Progress::Done(id))
+    }
+
+    /// Adds the cause and the remedy to the refusal of a work queue whose jobs have another consumer.
+    fn name_rival(&self, asked: &Asked<'_>, own: Option<ConsumerId>, error: StepError) -> StepError {
+        let StepError::Refused(refusal) = &error else { return error };
+        let is_taken = refusal.is(ErrorKind::QueueNotUnique) || refusal.is(ErrorKind::QueueFilterNotUnique);
+        let mut others = self.catalog.consumers_of(asked.stream).filter(|other| is_taken && Some(other.id) != own);
+        let Some(first) = others.next() else { return error };
+        let more = if others.next().is_some() { " and others" } else { "" };
+        let description = format!(
+            "each job has one consumer, and this work queue has '{}'{more}: delete the consumer that takes these jobs",
+            first.row.config.name
+        );
+        ApiError { description, ..*refusal }.into()
     }
 
     fn insert_copy(&mut self, id: ConsumerId, asked: &Asked<'_>, config: ConsumerConfig, looked: u64, new: Pending) {

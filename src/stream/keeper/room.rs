@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
 use glocal_core::name::RawName;
 
+use super::path::without_reserved;
 use super::{Keeper, Rights, StepError, StreamId};
 use crate::config::{Discard, limit};
 use crate::rows::Stored;
@@ -40,6 +42,13 @@ impl Shape {
     pub(super) fn of(message: &Stored) -> Self {
         let content_bytes = (message.headers.len() + message.payload.len()) as u64;
         Self { subject: Arc::clone(&message.subject), bytes: message.size(), content_bytes }
+    }
+
+    /// Returns the shape of a copied message that had the headers `original` at its origin. The headers that sources add do not
+    /// count towards the largest message, or a copy would stop at one that the first stream has taken.
+    pub(super) fn of_copied(message: &Stored, original: Bytes) -> Self {
+        let content_bytes = (without_reserved(original).len() + message.payload.len()) as u64;
+        Self { content_bytes, ..Self::of(message) }
     }
 }
 

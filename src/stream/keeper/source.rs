@@ -1,9 +1,14 @@
 //! State of the *copies* of a tenant: one for a mirror, and one for each source and each site that it stands for.
 //!
-//! A copy asks its origin by the [protocol](crate::protocol). `source_plan` makes copies from configurations, `source_requests`
-//! asks and takes the answers, `source_batches` and `mirror` store them, and `source_report` shows the result.
+//! A copy asks its origin by the [protocol](crate::protocol). Only the row of a copy is stored. After a restart each copy asks
+//! again from its position, without any client.
 //!
-//! Only the row of a copy is stored. After a restart each copy asks again from its position, without any client.
+//! | file | job |
+//! | --- | --- |
+//! | `plan` | makes and ends copies as the configurations say |
+//! | `requests` | asks, and takes the answers |
+//! | `batches` | stores the messages, those of a mirror through [`super::mirror`] |
+//! | `report` | shows the states |
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -14,10 +19,18 @@ use glocal_core::site::ALL_SITES;
 use glocal_core::time::Time;
 
 use super::room::Shape;
-use super::{CopyState, Keeper, Sites, SourceId, StreamId};
+use super::{Keeper, Sites, SourceId, StreamId};
 use crate::config::{Origin, Transform};
 use crate::protocol::{Assembly, Batch, Message, Mode};
 use crate::rows::SourceRow;
+
+mod batches;
+mod plan;
+mod report;
+mod requests;
+
+pub(super) use batches::{Outcome, ttl_of};
+pub use report::{CopyReport, CopyState, CopySums};
 
 /// Estimated memory of a copy without its batches, in bytes.
 pub(super) const SOURCE_BYTES: u64 = 1536;
@@ -73,6 +86,8 @@ pub(super) struct Run {
     pub(super) refusal: Option<ApiError>,
     /// True if an answer was lost, dropped or a refusal. The run ends after the batches before it.
     pub(super) has_hole: bool,
+    /// True if an answer was dropped for lack of memory.
+    pub(super) has_overflowed: bool,
     /// True if a batch has followed the position.
     pub(super) has_followed: bool,
 }
@@ -86,6 +101,8 @@ pub(super) struct Source {
     pub(super) fault: Option<Fault>,
     /// Number of refusals since the last batch.
     pub(super) refusals: u32,
+    /// Number of runs since the last batch whose answers were unreadable, or did not follow the position.
+    pub(super) fruitless_runs: u32,
     /// Time of the last answer that was no refusal.
     pub(super) heard_at: Option<Time>,
     /// Time at which the copy was made or loaded.
@@ -106,6 +123,7 @@ impl Source {
             activity: Activity::Paused(now),
             fault: None,
             refusals: 0,
+            fruitless_runs: 0,
             heard_at: None,
             since: now,
             lag: 0,

@@ -119,7 +119,42 @@ impl QueueState {
     }
 }
 
+/// Size of one stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StreamReport {
+    /// Name. That of a bucket begins with `KV_`, and that of an object store with `OBJ_`.
+    pub name: String,
+    /// Number of messages.
+    pub messages: u64,
+    /// Size of the messages in bytes.
+    pub bytes: u64,
+    /// Number of consumers.
+    pub consumers: u64,
+    /// Number of origins of its sources. It is 0 for a mirror.
+    pub sources: u64,
+    /// True for a mirror.
+    pub is_mirror: bool,
+}
+
 impl Keeper {
+    /// Returns the `max` largest streams.
+    pub(crate) fn survey_streams(&self, max: usize) -> Vec<StreamReport> {
+        let mut streams: Vec<_> = self.catalog.streams.iter().filter(|(_, stream)| !stream.row.is_deleted).collect();
+        streams.sort_by_key(|(_, stream)| Reverse(stream.state.bytes));
+        let reports = streams.into_iter().take(max).map(|(id, stream)| {
+            let is_mirror = stream.row.config.mirror.is_some();
+            StreamReport {
+                name: stream.row.config.name.clone(),
+                messages: stream.state.messages,
+                bytes: stream.state.bytes,
+                consumers: self.catalog.consumers_of(*id).count() as u64,
+                sources: if is_mirror { 0 } else { self.origin_count(*id) as u64 },
+                is_mirror,
+            }
+        });
+        reports.collect()
+    }
+
     /// Returns the tenant's figures, and its [`SURVEY_TENANT_QUEUES_MAX`] most urgent consumers.
     pub(crate) fn survey(&mut self, now: Now) -> (Storage, Vec<Queue>) {
         let clock_ns = self.clock.ns_at(now.time).max(now.unix_ns);

@@ -148,7 +148,8 @@ impl Keeper {
             },
             "api": { "level": API_LEVEL, "total": self.requests.total, "errors": self.requests.refused },
         });
-        merged(info, json!({ "domain": self.site() }))
+        let has_sites = self.site().is_some() || !self.sites.all.is_empty();
+        merged(info, json!({ "domain": has_sites.then(|| self.store_name()) }))
     }
 
     pub(super) fn usage(&self) -> Value {

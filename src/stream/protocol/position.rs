@@ -75,10 +75,11 @@ impl Position {
     #[must_use]
     pub fn decode(encoded: &[u8]) -> Option<Self> {
         let mut read = open(encoded)?;
-        // The bound keeps sums of sequences from overflowing.
-        let through = read.number().filter(|seq| *seq < 1 << 62)?;
+        // The bound keeps sums of sequences and of counts from overflowing.
+        let is_small = |number: &u64| *number < 1 << 62;
+        let through = read.number().filter(is_small)?;
         let stream = read.number()?;
-        let tally = Tally { id: read.number()?, messages: read.number()? };
+        let tally = Tally { id: read.number()?, messages: read.number().filter(is_small)? };
         let report = Report { id: read.number()?, is_partial: read.number()? != 0 };
         let erased = Erased { since_ns: read.number()?, count: read.number()? };
         let lives = list(&mut read, RESUMPTIONS_MAX, |read| Some(Life { id: read.number()?, end: read.number()? }))?;

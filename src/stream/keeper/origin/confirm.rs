@@ -137,7 +137,9 @@ impl Keeper {
             return Ok(Progress::More);
         }
 
-        let is_deleted = self.prepare_finish(id, next)?;
+        // A schedule runs only at its origin, and its deletion would cancel it.
+        let entry = self.entry(id.stream, next)?.ok_or_else(ApiError::damaged)?;
+        let is_deleted = !self.is_schedule(id.stream, entry)? && self.prepare_finish(id, next)?;
         self.catalog.consumer_mut(id)?.pass(next, 1, &mut self.cache);
         if is_deleted {
             self.remove(id.stream, next)?;

@@ -122,6 +122,20 @@ fn a_mirror_begins_again_with_a_restored_origin_and_its_readers_learn_it() {
 }
 
 #[test]
+fn the_start_sequence_of_a_mirror_skips_nothing_of_an_origin_that_was_made_again() {
+    let mut stores = Stores::new(false);
+    stores.create(HOME, "S", json!({ "subjects": ["s"] }));
+    stores.create(PLANT, "S", json!({ "mirror": { "name": "S", "domain": "home", "opt_start_seq": 3 } }));
+    stores.publish(HOME, "s", "a b c");
+    assert_eq!(stores.words(PLANT, "S"), "c");
+    stores.ask(HOME, "STREAM.DELETE.S", &json!({}));
+    stores.create(HOME, "S", json!({ "subjects": ["s"] }));
+    stores.publish(HOME, "s", "d e");
+    stores.pass(6000);
+    assert_eq!((stores.words(PLANT, "S"), stores.shown(PLANT, "S", "restarts")), ("d e".into(), json!(1)));
+}
+
+#[test]
 fn a_loop_through_a_mirror_is_named_and_copies_nothing_back() {
     let mut stores = Stores::new(false);
     stores.create(HOME, "S", json!({ "subjects": ["s"], "sources": [origin("S", "plant")] }));

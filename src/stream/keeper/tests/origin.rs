@@ -64,6 +64,28 @@ fn a_message_is_deleted_only_after_its_copy_has_confirmed_it() {
 }
 
 #[test]
+fn a_work_queue_names_the_consumer_in_the_way_of_a_copy_and_keeps_its_schedules() {
+    let mut home = site(json!({ "retention": "workqueue", "allow_msg_schedules": true }));
+    home.ask(
+        "CONSUMER.CREATE.S.workers",
+        &json!({ "config": { "durable_name": "workers", "ack_policy": "explicit" } }),
+    );
+    let mut copier = Copier::new(Mode::Source, &[]);
+    copier.catch_up(&mut home);
+    let refusal = copier.refusal.take().unwrap();
+    assert!(refusal.is(ErrorKind::QueueNotUnique) && refusal.description.contains("has 'workers':"), "{refusal}");
+    home.ask("CONSUMER.DELETE.S.workers", &json!({}));
+
+    home.publish_with("s.later", "Nats-Schedule: @every 60s\r\nNats-Schedule-Target: s.a", "tick");
+    publish(&mut home, "a");
+    copier.catch_up(&mut home);
+    assert_eq!((copier.text().as_str(), home.count("S")), ("tick a", 1));
+    home.pass(60_000);
+    copier.catch_up(&mut home);
+    assert_eq!((copier.text().as_str(), home.count("S"), copier.missed), ("tick a tick", 1, 0));
+}
+
+#[test]
 fn a_restored_origin_repeats_but_never_skips_and_a_start_does_neither() {
     let mut home = site(json!({}));
     let mut source = Copier::new(Mode::Source, &[]);
@@ -361,4 +383,9 @@ fn a_site_names_itself_and_takes_only_its_own_acknowledgements() {
     assert!(home.send("$KV.none.k", "", "")[0].headers.starts_with(b"NATS/1.0 503"));
     let answer: Value = serde_json::from_slice(&home.send("$JS.mill.API.INFO", "", "")[0].payload).unwrap();
     assert_eq!(answer["error"]["err_code"], ErrorKind::UnknownSite.number());
+
+    home.keeper.sites.own = None;
+    assert_eq!(home.ask("INFO", &json!({}))["domain"], "home");
+    home.keeper.sites.all.clear();
+    assert_eq!(home.ask("INFO", &json!({})).get("domain"), None);
 }

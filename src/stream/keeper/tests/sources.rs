@@ -135,6 +135,10 @@ fn a_source_ignores_what_its_messages_ask_for_and_stamps_them() {
     let stored = stores.stored(HOME, "R");
     assert!(stored[2].1.headers.ends_with(b"R@plant\r\nGlocal-Headers-Dropped: true\r\n\r\n"));
     assert_eq!(stored[3].1.payload.len(), 1 << 20);
+    stores.create(MILL, "M", json!({ "mirror": origin("R", "home") }));
+    stores.create(MILL, "C", json!({ "sources": [{ "name": "M" }] }));
+    stores.pass(100);
+    assert_eq!(["M", "C"].map(|name| stores.stored(MILL, name).len()), [4, 4], "also in copies of the copy");
 }
 
 #[test]
@@ -309,6 +313,36 @@ fn a_hostile_origin_stores_nothing_outside_the_filter_and_holds_bounded_memory()
     assert_eq!(answer(&mut stores, PLANT, "r.*", 1), (0, json!("failed")));
     assert_eq!(answer(&mut stores, PLANT, "r.a", 1000).0, 1, "a repeated batch does not follow");
     assert_eq!(stores.homes[HOME].keeper.sources.held_bytes, 0);
+}
+
+#[test]
+fn a_copy_that_cannot_go_on_says_why() {
+    let transforms = json!([{ "src": "r.>", "dest": ">" }]);
+    let renaming = answers::merged(origin("R", "plant"), json!({ "subject_transforms": transforms }));
+    let mut stores = Stores::new(false);
+    stores.create(PLANT, "R", json!({ "subjects": ["r.>"] }));
+    stores.create(HOME, "R", json!({ "sources": [renaming] }));
+    let problem = |stores: &mut Stores| {
+        assert_eq!(stores.shown(HOME, "R", "state"), "failed");
+        stores.shown(HOME, "R", "error")["description"].as_str().unwrap().to_owned()
+    };
+    stores.publish(PLANT, "r._INBOX.a", "1");
+    stores.publish(PLANT, "r.a", "2");
+    assert!(problem(&mut stores).contains("message 1 of 'R' would be too long or reserved"));
+    stores.ask(PLANT, "STREAM.MSG.DELETE.R", &json!({ "seq": 1 }));
+    stores.pass(1000);
+    assert_eq!((stores.words(HOME, "R"), stores.shown(HOME, "R", "missed")), ("2".into(), json!(1)));
+
+    stores.cut = Some(PLANT);
+    for _ in 0..12 {
+        let key = stores.request.clone().unwrap().reply;
+        stores.homes[HOME].keeper.copied(site(PLANT).as_ref(), &key, b"", Bytes::from_static(b"garbled"));
+        stores.pass(300);
+    }
+    assert!(problem(&mut stores).contains("'R@plant' answers, but sends no usable batch"));
+    stores.cut = None;
+    stores.pass(6000);
+    assert_eq!(stores.shown(HOME, "R", "state"), "current");
 }
 
 #[test]

@@ -11,15 +11,17 @@ use glocal_core::limits::{
 use glocal_core::name::SiteName;
 use glocal_core::time::Time;
 
-use super::advisory::reason_text;
-use super::cache::READ_BYTES_PER_COST;
-use super::source::{Activity, Fault, Run, batch_bytes};
-use super::{Answer, CopyState, Keeper, Owner, Progress, SourceId, StepError, StreamId, Target};
+use super::{Activity, Fault, Run, batch_bytes};
 use crate::config::Transform;
-use crate::protocol::{Assembly, Reply, Request, Want};
+use crate::keeper::advisory::reason_text;
+use crate::keeper::cache::READ_BYTES_PER_COST;
+use crate::keeper::{Answer, CopyState, Keeper, Owner, Progress, SourceId, StepError, StreamId, Target};
+use crate::protocol::{Assembly, Reply, Request, Start, Want};
 
 /// Time without a message after which an origin counts as unreachable, in milliseconds.
 const SILENCE_MS: u64 = 2 * COPY_IDLE_MS;
+/// Number of fruitless runs in a row at which a copy counts as failed. A bad link causes a few; an origin that cannot commit, any number.
+const FRUITLESS_RUNS_TOLERATED: u32 = 8;
 
 impl Keeper {
     /// Notes if a route leads to a store. With a new route, its copies ask at once.
@@ -61,6 +63,7 @@ impl Keeper {
         } else if fits {
             run.assembly.take(&payload)
         } else {
+            run.has_overflowed = true;
             Reply::Unreadable
         };
         match reply {
@@ -92,7 +95,14 @@ impl Keeper {
         let Some(error) = run.refusal.take() else {
             // An origin whose answers never fit must not keep both ends busy.
             let until = run.began.plus_millis(COPY_PAUSE_MS_MIN);
-            return self.pause_source(id, until);
+            let is_fruitless = !run.has_followed && !run.has_overflowed;
+            source.fruitless_runs = source.fruitless_runs.saturating_add(is_fruitless.into());
+            if source.fruitless_runs < FRUITLESS_RUNS_TOLERATED {
+                return self.pause_source(id, until);
+            }
+            let reason = format!("'{origin}' answers, but sends no usable batch: see the log of its broker");
+            let error = ApiError::new(ErrorKind::Unavailable, reason);
+            return self.fail_source(id, Fault { state: CopyState::Failed, error });
         };
         let state = match ErrorKind::of(error.code, error.err_code) {
             Some(ErrorKind::StreamNotFound | ErrorKind::UnknownSite) => CopyState::Missing,
@@ -115,7 +125,7 @@ impl Keeper {
     }
 
     /// Drops the run of a copy with all its batches. The copy asks again at this time.
-    pub(super) fn pause_source(&mut self, id: SourceId, until: Time) {
+    pub(in crate::keeper) fn pause_source(&mut self, id: SourceId, until: Time) {
         if let Ok(source) = self.sources.source_mut(id) {
             source.activity = Activity::Paused(until);
         }
@@ -124,7 +134,7 @@ impl Keeper {
     }
 
     /// Makes one step of a copy. When it must wait, returns the time of its next work.
-    pub(super) fn maintain_source(&mut self, id: SourceId) -> Result<Progress<Option<Time>>, StepError> {
+    pub(in crate::keeper) fn maintain_source(&mut self, id: SourceId) -> Result<Progress<Option<Time>>, StepError> {
         if id == SourceId::planner(id.stream) && self.catalog.streams.contains_key(&id.stream) {
             self.plan_sources(id.stream, None)?;
         }
@@ -220,7 +230,11 @@ impl Keeper {
                 request.renamed = plan.transforms.iter().map(|transform| transform.to.to_string()).collect();
             }
             request.mode = plan.mode;
-            request.start = plan.origin.start();
+            request.start = match plan.origin.start() {
+                // A mirror asks without a position after a restart, but this sequence was one of the lost history.
+                Start::Sequence(_) if source.row.restarts > 0 => Start::First,
+                start => start,
+            };
         }
         let payload = request.encode();
         self.cache.cost += payload.len() as u64;

@@ -12,20 +12,20 @@ use glocal_core::name::RawName;
 use glocal_core::time::Time;
 use serde_json::json;
 
-use super::expiry::{TTL, Ttl};
-use super::headers::raw_value;
-use super::path::{Passage, Path};
-use super::room::{Allowance, Shape};
-use super::source::{Activity, Fault, Plan, Source, batch_bytes};
-use super::{Answer, CopyState, Keeper, Progress, SourceId, StepError, StreamId, Target, done};
+use super::{Activity, Fault, Plan, Source, batch_bytes};
 use crate::clock::text_of;
 use crate::config::{Discard, StreamConfig, Transform};
+use crate::keeper::expiry::{TTL, Ttl};
+use crate::keeper::headers::raw_value;
+use crate::keeper::path::{Passage, Path};
+use crate::keeper::room::{Allowance, Shape};
+use crate::keeper::{Answer, CopyState, Keeper, Progress, SourceId, StepError, StreamId, Target, done};
 use crate::protocol::{Batch, Message, Mode, Restart, Want};
 use crate::rows::{Entry, Stored};
 
 /// Result of the attempt to store a message.
 #[derive(Debug)]
-pub(super) enum Outcome {
+pub(in crate::keeper) enum Outcome {
     Stored,
     /// It has come from the copy's own stream.
     Looped,
@@ -111,7 +111,7 @@ impl Keeper {
     }
 
     fn store_copied(&mut self, id: SourceId, plan: &Plan, message: Message) -> Result<Progress<Outcome>, StepError> {
-        let (transform, subject) = select(plan, &message.subject)?;
+        let (transform, subject) = select(plan, &message)?;
         let config = &self.catalog.stream(id.stream)?.row.config;
         if config.discard == Discard::New && config.max_msgs_per_subject > 0 {
             // The room in a subject depends on its row, so that must be complete.
@@ -134,14 +134,12 @@ impl Keeper {
         };
         let destination = if transform.renames() { transform.to.as_str() } else { ">" };
         let place = format!("{name} {} {} {destination} {}", message.seq, transform.from, message.subject);
-        let content_bytes = (message.headers.len() + message.payload.len()) as u64;
         let headers = path.stamp(&message.headers, &place);
         let mut stored = Stored { subject, ns: self.clock.ns, headers, payload: message.payload };
         let config = &self.catalog.stream(id.stream)?.row.config;
         let ttl = ttl_of(&stored, config).map(|ttl| ttl.fit(config, &mut stored));
 
-        // The new headers do not count towards the largest message, or the copy would stop at one that its origin has taken.
-        let shape = Shape { content_bytes, ..Shape::of(&stored) };
+        let shape = Shape::of_copied(&stored, message.headers);
         if let Some(error) = self.lack_of_room(id.stream, &shape, Allowance::default())? {
             return Ok(Progress::Done(Outcome::Full(shape, error)));
         }
@@ -151,7 +149,7 @@ impl Keeper {
     }
 
     /// Returns the limit that refuses a message, if there is one.
-    pub(super) fn lack_of_room(
+    pub(in crate::keeper) fn lack_of_room(
         &self,
         stream: StreamId,
         shape: &Shape,
@@ -210,6 +208,7 @@ impl Keeper {
         let source = self.sources.source_mut(id)?;
         source.fault = None;
         source.refusals = 0;
+        source.fruitless_runs = 0;
         let run = source.run_mut().ok_or_else(ApiError::bad_request)?;
         run.has_followed = true;
         run.blocked_since = None;
@@ -267,17 +266,22 @@ impl Keeper {
 }
 
 /// Returns the rule for a subject of the origin, and the subject in the copy. The origin is not trusted to have filtered.
-fn select<'p>(plan: &'p Plan, subject: &Arc<str>) -> Result<(&'p Transform, Arc<str>), ApiError> {
-    let name = RawName::parse(subject.as_bytes()).ok();
-    let transform = name.and_then(|name| plan.transforms.iter().find(|transform| transform.from.matches(name)));
-    transform.and_then(|transform| Some((transform, transform.apply(subject)?))).ok_or_else(|| {
+fn select<'p>(plan: &'p Plan, message: &Message) -> Result<(&'p Transform, Arc<str>), ApiError> {
+    let failure = |problem: &str| {
         let kind = if plan.mode == Mode::Source { ErrorKind::SourceSetupFailed } else { ErrorKind::MirrorSetupFailed };
-        ApiError::new(kind, "the origin has sent a subject that is outside the filter, or that no stream can store")
-    })
+        ApiError::new(kind, format!("the subject of message {} of '{}' {problem}", message.seq, plan.origin.name))
+    };
+    let name = RawName::parse(message.subject.as_bytes()).ok();
+    let transform = name.and_then(|name| plan.transforms.iter().find(|transform| transform.from.matches(name)));
+    let transform = transform.ok_or_else(|| failure("is outside the filter: check the origin's broker"))?;
+    let subject = transform.apply(&message.subject);
+    let subject =
+        subject.ok_or_else(|| failure("would be too long or reserved here: delete it at the origin to go on"))?;
+    Ok((transform, subject))
 }
 
 /// Returns the time to live of a copied message. In a stream that allows none, the message stays.
-pub(super) fn ttl_of(message: &Stored, config: &StreamConfig) -> Option<Ttl> {
+pub(in crate::keeper) fn ttl_of(message: &Stored, config: &StreamConfig) -> Option<Ttl> {
     raw_value(&message.headers, TTL).filter(|_| config.allow_msg_ttl)?;
     Ttl::read(&Headers::decode(&message.headers), TTL, config).ok().flatten()
 }

@@ -1,4 +1,4 @@
-//! State of copies and streams for clients and operators. It reads no rows.
+//! State of copies for clients and operators. It reads no rows.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -10,10 +10,10 @@ use glocal_core::site::api_prefix;
 use glocal_core::time::Time;
 use serde_json::{Value, json};
 
-use super::answers::{error_json, merged};
-use super::source::{Fault, Plan, Source};
-use super::{Keeper, StreamId};
+use super::{Fault, Plan, Source};
 use crate::config::External;
+use crate::keeper::answers::{error_json, merged};
+use crate::keeper::{Keeper, StreamId};
 use crate::protocol::Mode;
 
 /// State of a source or mirror.
@@ -35,7 +35,7 @@ pub enum CopyState {
     Refused,
     /// The origin is a mirror of the copy's own stream.
     Loop,
-    /// A row is damaged, or the origin has sent a message that must not be stored.
+    /// A row is damaged, or the origin sends no usable batch, or a message that must not be stored.
     Failed,
 }
 
@@ -146,23 +146,6 @@ impl CopySums {
     }
 }
 
-/// Size of one stream.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StreamReport {
-    /// Name. That of a bucket begins with `KV_`, and that of an object store with `OBJ_`.
-    pub name: String,
-    /// Number of messages.
-    pub messages: u64,
-    /// Size of the messages in bytes.
-    pub bytes: u64,
-    /// Number of consumers.
-    pub consumers: u64,
-    /// Number of origins of its sources. It is 0 for a mirror.
-    pub sources: u64,
-    /// True for a mirror.
-    pub is_mirror: bool,
-}
-
 /// Result of [`Keeper::survey_copies`].
 #[derive(Debug, Default)]
 pub(crate) struct CopySurvey {
@@ -172,7 +155,7 @@ pub(crate) struct CopySurvey {
 
 impl Keeper {
     /// Returns the keys `sources` and `mirror` for the information about a stream.
-    pub(super) fn copies_info(&self, stream: StreamId) -> Value {
+    pub(in crate::keeper) fn copies_info(&self, stream: StreamId) -> Value {
         let mut shown: Vec<_> = self.sources.of(stream).filter_map(|(_, source)| shown(source)).collect();
         shown.sort_by_key(|(source, plan)| (plan.index, &source.row.origin.store));
         match shown.as_slice() {
@@ -259,22 +242,9 @@ impl Keeper {
         self.sources.all.len()
     }
 
-    /// Returns the `max` largest streams.
-    pub(crate) fn survey_streams(&self, max: usize) -> Vec<StreamReport> {
-        let mut streams: Vec<_> = self.catalog.streams.iter().filter(|(_, stream)| !stream.row.is_deleted).collect();
-        streams.sort_by_key(|(_, stream)| Reverse(stream.state.bytes));
-        let reports = streams.into_iter().take(max).map(|(id, stream)| {
-            let is_mirror = stream.row.config.mirror.is_some();
-            StreamReport {
-                name: stream.row.config.name.clone(),
-                messages: stream.state.messages,
-                bytes: stream.state.bytes,
-                consumers: self.catalog.consumers_of(*id).count() as u64,
-                sources: self.sources.of(*id).filter(|(_, one)| !is_mirror && shown(one).is_some()).count() as u64,
-                is_mirror,
-            }
-        });
-        reports.collect()
+    /// Returns the number of origins that the information about a stream shows.
+    pub(in crate::keeper) fn origin_count(&self, stream: StreamId) -> usize {
+        self.sources.of(stream).filter_map(|(_, source)| shown(source)).count()
     }
 }
 

@@ -9,9 +9,9 @@ use glocal_core::limits::STREAM_SOURCES_MAX;
 use glocal_core::name::RawName;
 use glocal_core::site::ALL_SITES;
 
-use super::source::{Fault, Plan, SOURCE_BYTES, Source};
-use super::{Author, CopyState, Keeper, Owner, Rights, Sites, SourceId, StreamId};
+use super::{Fault, Plan, SOURCE_BYTES, Source};
 use crate::config::{Origin, StreamConfig};
+use crate::keeper::{Author, CopyState, Keeper, Owner, Rights, Sites, SourceId, StreamId};
 use crate::protocol::{Mode, Want, consumer_name};
 use crate::rows::{OriginKey, SourceRow};
 
@@ -34,14 +34,14 @@ impl Keeper {
     }
 
     /// Returns the streams that have sources or are mirrors.
-    pub(super) fn copying_streams(&self) -> Vec<StreamId> {
+    pub(in crate::keeper) fn copying_streams(&self) -> Vec<StreamId> {
         let streams = self.catalog.streams.iter().filter(|(_, stream)| !stream.row.is_deleted);
         streams.filter(|(_, stream)| stream.row.config.is_copy()).map(|(id, _)| *id).collect()
     }
 
     /// Checks the origins in a request against the tenant's stores and streams, and against the rights of the sender. `old` is the
     /// stream that the request updates.
-    pub(super) fn check_origins(
+    pub(in crate::keeper) fn check_origins(
         &mut self,
         config: &StreamConfig,
         old: Option<StreamId>,
@@ -147,7 +147,11 @@ impl Keeper {
 
     /// Gives a stream the copies that its configuration asks for, and ends all others. `creator` is the sender of the request that
     /// has changed the configuration.
-    pub(super) fn plan_sources(&mut self, stream: StreamId, creator: Option<&dyn Rights>) -> Result<(), ApiError> {
+    pub(in crate::keeper) fn plan_sources(
+        &mut self,
+        stream: StreamId,
+        creator: Option<&dyn Rights>,
+    ) -> Result<(), ApiError> {
         let mut old: BTreeMap<_, _> = self.sources.of(stream).map(|(id, one)| (one.row.origin.clone(), id)).collect();
         let mut placed = BTreeSet::new();
         let mut of_all_sites = BTreeSet::new();
@@ -239,7 +243,7 @@ impl Keeper {
 
     /// Makes the sender of an update the creator of the refused copies of a stream, as far as it has the rights. Other copies keep
     /// their creator, so that an update by a short-lived agent does not end them later.
-    pub(super) fn adopt_refused(&mut self, stream: StreamId, rights: &dyn Rights) -> Result<(), ApiError> {
+    pub(in crate::keeper) fn adopt_refused(&mut self, stream: StreamId, rights: &dyn Rights) -> Result<(), ApiError> {
         let config = &self.catalog.stream(stream)?.row.config;
         let is_refused = |source: &Source| source.fault.as_ref().is_some_and(|fault| fault.state == CopyState::Refused);
         let refused = self.sources.of(stream).filter(|(_, source)| is_refused(source));
