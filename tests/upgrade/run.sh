@@ -91,8 +91,9 @@ for release in "${RELEASES[@]}"; do
     verify "brokers of $release are upgraded under traffic" python3 -u tests/upgrade/rolling.py "$release" "$CACHE/glocal-$release" "$TODAY"
     verify "the saved program of $release compiles" build --example "program-$release"
 done
-# The third release is 0.5.0, the last one without tunnels.
+# The third release is 0.5.0, the last one without tunnels and sites.
 verify 'brokers without tunnels work beside them' env "MESH_BIN=$TODAY" tests/upgrade/tunnels.sh "$CACHE/glocal-${RELEASES[2]}"
+verify 'an upgraded fabric gets a site' env "MESH_BIN=$TODAY" tests/upgrade/sites.sh "$CACHE/glocal-${RELEASES[2]}"
 verify 'no flag, key, field or metric is missing' python3 -u tests/upgrade/names.py check "$TODAY" --all
 
 describe_api today
