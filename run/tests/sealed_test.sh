@@ -51,9 +51,20 @@ exchange() {
     timeout "$CLIENT_SECONDS_MAX" "$PYTHON" "$REPO/tests/join/nats_across.py" "$1" "${arguments[@]}"
 }
 
+has_stored() { same "$(on anna stream get readings "$1")" "$1 readings.new $2"; }
+
+# copy SEQUENCE CANARY: the site stores a message, and the home copies it across hq.
+copy() { on press stream put readings.new "$2" --site plant && eventually 20 has_stored "$@"; }
+
+check 'a relay cannot be a site' fails_with 'add it to sealed_at' on hq fabric add site acme hq/broker
+must 'a member can' on hq fabric add site acme plant/b1 --wait
+must 'the site gets a stream' eventually 20 on press stream create readings --site plant
+must 'the home gets its source' eventually 20 on anna stream create readings --source readings@plant
+check 'a batch crosses hq' copy 1 "$SEALED"
 check 'nats-py publishes, requests and pulls across hq' exchange "$SEALED"
 check 'the key is replaced' on hq fabric seal acme --rotate
 check 'nats-py does the same with the new key' exchange "$SEALED"
+check 'so does the copy' copy 2 "$SEALED"
 check 'the memory of hq has the subject' memory_has across.event
 check 'the memory of hq lacks payloads and headers' memory_lacks "$SEALED"
 check 'the files of hq lack them' files_lack "$SEALED"
@@ -61,6 +72,8 @@ check 'hq refuses a client of the tenant' fails_with 'only relays' on eve pub ac
 check 'an administrator reaches the controller' on press tenant show
 
 must 'sealing is switched off' on hq fabric seal acme --off
+check 'the copy goes on in clear' copy 3 "$CLEAR-batch"
+check 'now the memory of hq has a batch' memory_has "$CLEAR-batch"
 check 'nats-py does the same in clear' exchange "$CLEAR"
 check 'now the memory of hq has the canary' memory_has "$CLEAR"
 
