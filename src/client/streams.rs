@@ -12,7 +12,7 @@ use glocal_core::site::{api_prefix, is_of_bucket};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::error::StreamError;
+use crate::error::{RequestError, StreamError};
 use crate::{Client, Message, Publish, Replies};
 
 /// Defines methods that set the fields of the same names, for a builder.
@@ -385,6 +385,11 @@ pub(crate) fn nanos(duration: Duration) -> i64 {
 
 /// Returns the JSON of an answer, or the error in it.
 fn parse(message: &Message) -> Result<Value, StreamError> {
+    // A broker sends each publish to a bucket on to the named store, so only this store can say that it lacks the bucket.
+    if let Some((503, _)) = message.status() {
+        let subject = message.headers().value("Nats-Subject").unwrap_or_default().to_owned();
+        return Err(RequestError::NoResponders(subject).into());
+    }
     let answer: Value = serde_json::from_slice(message.payload()).map_err(|_| StreamError::Malformed)?;
     let Some(error) = answer.get("error") else { return Ok(answer) };
     let err_code = error.get("err_code").and_then(Value::as_u64).ok_or(StreamError::Malformed)?;
