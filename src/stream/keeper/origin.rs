@@ -119,14 +119,15 @@ impl Keeper {
     ) -> Result<Arc<dyn Rights>, ApiError> {
         let stream = self.catalog.stream(stream)?;
         let origin = &stream.row.config.name;
+        // In the form of a site, the name also meets the rules that keep an agent from this site.
+        let creation = self.own_form(format!("$JS.API.CONSUMER.CREATE.{origin}.{name}"));
         let filters = if filters.is_empty() { &*stream.filters } else { filters };
         self.cache.visit(4 * (2 + filters.len()));
         let rights = sender.of_agent(creator).ok_or_else(|| forbidden(creator, "use this tenant"))?;
         check_filters(&*rights, filters).map_err(|_| forbidden(creator, "read all subjects that it copies"))?;
-        for (action, subject) in [
-            ("create a consumer", format!("$JS.API.CONSUMER.CREATE.{origin}.{name}")),
-            ("acknowledge messages", format!("$JS.ACK.{origin}.{name}.1.1.1.1.0")),
-        ] {
+        for (action, subject) in
+            [("create a consumer", creation), ("acknowledge messages", format!("$JS.ACK.{origin}.{name}.1.1.1.1.0"))]
+        {
             if !literal(&subject).is_some_and(|subject| rights.may_write(subject)) {
                 return Err(forbidden(creator, &format!("{action} of the stream '{origin}'")));
             }

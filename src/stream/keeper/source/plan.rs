@@ -7,7 +7,7 @@ use glocal_core::home::ACK_PREFIX;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::STREAM_SOURCES_MAX;
 use glocal_core::name::RawName;
-use glocal_core::site::ALL_SITES;
+use glocal_core::site::{ALL_SITES, site_form};
 
 use super::{Fault, Plan, SOURCE_BYTES, Source};
 use crate::config::{Origin, StreamConfig};
@@ -95,7 +95,10 @@ impl Keeper {
         let consumer = consumer_name(self.sites.own_name(), &config.name, origin.selection());
         let creation = format!("$JS.API.CONSUMER.CREATE.{}.{consumer}", origin.name);
         let acknowledgement = format!("{ACK_PREFIX}{}.{consumer}.1.1.1.1.0", origin.name);
-        for subject in [creation, acknowledgement] {
+        // A rule can keep an agent from one site. With all sites, only this site refuses its copy.
+        let store = origin.store().or_else(|| self.site()).filter(|store| *store != ALL_SITES);
+        let at_store = store.map(|store| site_form(store, &creation));
+        for subject in [creation, acknowledgement].into_iter().chain(at_store) {
             if !RawName::parse(subject.as_bytes()).is_ok_and(|name| rights.may_write(name)) {
                 return refusal(format!("write '{subject}'"));
             }
