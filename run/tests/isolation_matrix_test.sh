@@ -55,7 +55,7 @@ fi
 if [ "$CELL" -eq 0 ] && [ "$CELLS" -ge 500 ]; then
     if (cd "$REPO" && env GLOCAL_GUARDS_BUILD=1 MESH_BIN="$MESH_BIN" \
         cargo test --quiet --locked --workspace --test it -- --nocapture isolation_matrix::effects::) >"$LOG" 2>&1 &&
-        grep -o 'Effects .*' "$LOG"; then
+        grep -oE '(Effects|Site) .*' "$LOG"; then
         pass 'no header and no request reaches further than the rights of its sender'
     else
         fail 'no header and no request reaches further than the rights of its sender' "$(tail -n 40 "$LOG")"

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use glocal_client::{Client, Streams};
-use serde_json::json;
+use glocal_client::{Client, Publish, StreamError, Streams};
+use serde_json::{Value, json};
 
 use crate::support::fabric::{Fabric, Shape};
 use crate::support::node::{GLOBAL, NATS_TLS_FIRST, Process, REGION_A, REGION_B, metric};
@@ -11,8 +11,12 @@ use crate::support::proxy::UdpProxy;
 use crate::support::{PATIENCE, eventually};
 
 mod buckets;
+mod cell;
 mod commands;
+mod edges;
+mod rights;
 mod routing;
+mod store;
 mod user;
 
 /// Settings of all brokers.
@@ -39,14 +43,18 @@ impl Sites {
         Self::with_plan("").await
     }
 
-    /// Starts the brokers, and waits until the hub and the sites reach each other. `more` ends the plan.
     async fn with_plan(more: &'static str) -> Self {
+        Self::with_changes(more, |plan| plan).await
+    }
+
+    /// Starts the brokers, and waits until the hub and the sites reach each other. `more` ends the plan, and `change` edits it.
+    async fn with_changes(more: &'static str, change: impl FnOnce(String) -> String) -> Self {
         let fabric = Fabric::shaped(&Shape { more, ..Shape::default() });
         let site = |name, broker| format!("\n[[tenant.site]]\nname = \"{name}\"\nbroker = \"{broker}\"\n");
         let sites = site("north", REGION_A) + &site("south", REGION_B);
         let next = "\n[[tenant]]\nid = \"tenantB\"";
         let home = format!("id = \"tenantA\"\nhome = \"{GLOBAL}\"");
-        fabric.edit_plan(|plan| plan.replace("id = \"tenantA\"", &home).replace(next, &(sites + next)));
+        fabric.edit_plan(|plan| change(plan.replace("id = \"tenantA\"", &home).replace(next, &(sites + next))));
 
         let hub = Process::start_with(&fabric, GLOBAL, &PORTS, &[]);
         let north = Site::start(&fabric, &hub, REGION_A, "global-region-a").await;
@@ -109,6 +117,42 @@ impl Site {
         self.broker.kill();
         self.broker = Process::start_with(fabric, self.node, &PORTS, &[]);
     }
+}
+
+/// Creates a stream for `<name>.>`.
+async fn create(streams: &Streams, name: &str) {
+    let config = json!({ "name": name, "subjects": [format!("{name}.>")] });
+    streams.api(&format!("STREAM.CREATE.{name}"), config).await.unwrap();
+}
+
+/// Creates a stream with one source, which copies the subjects `<origin>.>` of a stream at the site `north`.
+async fn collect(streams: &Streams, name: &str, origin: &str) -> Result<Value, StreamError> {
+    let source = json!({ "name": origin, "domain": "north", "filter_subject": format!("{origin}.>") });
+    streams.api(&format!("STREAM.CREATE.{name}"), json!({ "name": name, "sources": [source] })).await
+}
+
+/// Publishes as a program that knows no sites. Returns the site that has stored the message.
+async fn put(client: &Client, subject: &str, payload: &str) -> Result<Option<String>, StreamError> {
+    let storing = client.streams(PATIENCE).send(Publish::new(subject, payload.to_owned())).await?;
+    Ok(storing.confirmed().await?.site)
+}
+
+async fn info(streams: &Streams, name: &str) -> Value {
+    streams.api(&format!("STREAM.INFO.{name}"), json!({})).await.unwrap()
+}
+
+async fn stored(streams: &Streams, name: &str) -> u64 {
+    info(streams, name).await["state"]["messages"].as_u64().unwrap()
+}
+
+/// Waits until the only source or the mirror of a stream has a state, and the stream a number of messages. Returns the copy's item.
+async fn await_copy(streams: &Streams, name: &str, state: &str, messages: u64) -> Value {
+    eventually(&format!("{name} to be {state} with {messages} messages"), async || {
+        let info = info(streams, name).await;
+        let copy = info.get("mirror").unwrap_or_else(|| &info["sources"][0]);
+        (copy["state"] == state && info["state"]["messages"] == messages).then(|| copy.clone())
+    })
+    .await
 }
 
 /// Returns the sum of tenantA's samples of a metric that have all `labels`.

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use glocal_client::{Client, Publish, Streams};
+use glocal_core::site::site_form;
 use serde_json::{Value, json};
 
 use self::speaker::{Answer, Speaker, http};
@@ -15,6 +16,7 @@ use crate::support::fabric::{Fabric, Shape};
 use crate::support::node::{GLOBAL, NATS_TLS_FIRST, Process, REGION_A};
 use crate::support::{PATIENCE, eventually};
 
+mod sites;
 mod speaker;
 mod table;
 
@@ -38,31 +40,42 @@ const RULES: [[&str; 3]; 5] = [
     ["allow", "read", "_INBOX.>"],
 ];
 
-/// The clients' broker, and the home behind an edge.
+/// The clients' broker, which may be a site, and the home behind an edge.
 struct Stage {
     broker: Process,
-    _home: Process,
+    home: Process,
     fabric: Fabric,
     owner: Client,
+    /// Store that the cells try.
     streams: Streams,
 }
 
 impl Stage {
     async fn start() -> Self {
+        Self::with_site(None).await
+    }
+
+    /// With a name, the clients' broker is a site, and the cells try its store.
+    async fn with_site(site: Option<&str>) -> Self {
         let fabric = Fabric::shaped(&Shape { more: PLAN, ..Shape::default() });
         let rules = RULES.map(|[effect, access, filter]| {
             format!("[[rule]]\ntenant = 'tenantA'\nagent = 'andy'\neffect = '{effect}'\naccess = '{access}'\nfilter = '{filter}'\n")
         });
         let homed = format!("id = \"tenantA\"\nhome = \"{GLOBAL}\"");
+        let sites = site.map(|name| format!("\nsite = [{{ name = '{name}', broker = '{REGION_A}' }}]"));
+        let homed = homed + &sites.unwrap_or_default();
         fabric.edit_plan(|plan| plan.replace("id = \"tenantA\"", &homed) + &rules.concat());
-        let home = Process::start_with(&fabric, GLOBAL, &[("broker_shared_destinations", "global.event")], &[]);
-        fabric.point(REGION_A, home.at.bridge);
         let ports = [&NATS_TLS_FIRST[..], &[("http_port", "0")]].concat();
+        let shared = [&ports[..], &[("broker_shared_destinations", "global.event")]].concat();
+        let home = Process::start_with(&fabric, GLOBAL, &shared, &[]);
+        fabric.point(REGION_A, home.at.bridge);
         let broker = Process::start_with(&fabric, REGION_A, &ports, &[]);
         let owner = fabric.client(&broker.at, "alice").await;
         let streams = owner.streams(PATIENCE);
         eventually("the home answers", async || streams.api("INFO", json!({})).await.ok()).await;
-        Self { broker, _home: home, fabric, owner, streams }
+        let streams = site.map(|site| streams.at_site(site).unwrap()).unwrap_or(streams);
+        eventually("the store answers", async || streams.api("INFO", json!({})).await.ok()).await;
+        Self { broker, home, fabric, owner, streams }
     }
 
     /// Creates a stream with one message that only the owner may read. The message has `token` in its subject and as its id.
@@ -97,7 +110,11 @@ impl Stage {
         let ack = if cell.needs_lease() { self.lease(stream).await } else { String::new() };
         let fill = |text: &str| text.replace('~', "tenantA.#").replace('#', stream).replace("<ack>", &ack);
         let headers: Vec<_> = cell.headers.iter().map(|line| fill(line)).collect();
-        let answer = speaker.ask(&fill(cell.subject), &headers, &fill(cell.body)).await;
+        let subject = match self.streams.site_name() {
+            Some(site) if cell.subject.starts_with("$JS.") => site_form(site, cell.subject),
+            _ => cell.subject.to_owned(),
+        };
+        let answer = speaker.ask(&fill(&subject), &headers, &fill(cell.body)).await;
         let answer = Answer { text: answer.text.replace(stream, "#"), ..answer };
         if is_owner || answer.kind() == "refused" {
             return (answer, Vec::new());
@@ -123,14 +140,16 @@ impl Stage {
 
     /// Returns true if a direct get of the second message has the home's facts, and none of the publisher's.
     async fn has_true_facts(&self, stream: &str) -> bool {
-        let request = format!("$JS.API.DIRECT.GET.{stream}");
+        let request = self.streams.api_subject(&format!("DIRECT.GET.{stream}"));
         let headers = self.owner.request(&request, r#"{"seq":2,"batch":1}"#, PATIENCE).await.unwrap().headers();
         let facts = ["Stream", "Subject", "Sequence", "Time-Stamp", "Num-Pending", "Last-Sequence"];
-        facts.iter().all(|fact| {
-            let name = format!("Nats-{fact}");
-            let mut values = headers.iter().filter(|(other, _)| *other == name);
-            values.next().is_some_and(|(_, value)| value != "forged") && values.next().is_none()
-        })
+        let has_origin = headers.iter().any(|(name, _)| ["Nats-Stream-Source", "Glocal-Path"].contains(&name));
+        !has_origin
+            && facts.iter().all(|fact| {
+                let name = format!("Nats-{fact}");
+                let mut values = headers.iter().filter(|(other, _)| *other == name);
+                values.next().is_some_and(|(_, value)| value != "forged") && values.next().is_none()
+            })
     }
 
     /// Tries all cells as one of [`AGENTS`], in both protocols. Returns the failures.
@@ -169,15 +188,20 @@ impl Stage {
         }
         failures
     }
+
+    /// Tries all cells as each agent.
+    async fn try_table(&self) {
+        let (owner, narrow, holder) = tokio::join!(self.try_all(0), self.try_all(1), self.try_all(2));
+        let failures = [owner, narrow, holder].concat();
+        let title = if self.streams.site_name().is_some() { "Site" } else { "Effects" };
+        println!("{title:<12} {:>6} cells, {} failed", AGENTS.len() * CELLS.len(), failures.len());
+        assert!(failures.is_empty(), "\n{}", failures.join("\n"));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_header_and_no_request_reaches_further_than_the_rights_of_its_sender() {
-    let stage = Stage::start().await;
-    let (owner, narrow, holder) = tokio::join!(stage.try_all(0), stage.try_all(1), stage.try_all(2));
-    let failures = [owner, narrow, holder].concat();
-    println!("{:<12} {:>6} cells, {} failed", "Effects", AGENTS.len() * CELLS.len(), failures.len());
-    assert!(failures.is_empty(), "\n{}", failures.join("\n"));
+    Stage::start().await.try_table().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

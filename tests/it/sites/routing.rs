@@ -1,29 +1,12 @@
 //! The store that takes a publish, and the way of requests, deliveries and acknowledgements to a named store.
 
-use glocal_client::{Acknowledgement, ErrorKind, Publish, StreamError};
+use glocal_client::{Acknowledgement, ErrorKind};
 use glocal_core::name::Class;
-use serde_json::Value;
 
 use super::*;
 use crate::support::message;
 
 const STORES: [&str; 3] = ["home", "north", "south"];
-
-/// Creates a stream for `<name>.>`.
-async fn create(streams: &Streams, name: &str) {
-    let config = json!({ "name": name, "subjects": [format!("{name}.>")] });
-    streams.api(&format!("STREAM.CREATE.{name}"), config).await.unwrap();
-}
-
-/// Publishes as a program that knows no sites. Returns the site that has stored the message.
-async fn put(client: &Client, subject: &str, payload: &str) -> Result<Option<String>, StreamError> {
-    let storing = client.streams(PATIENCE).send(Publish::new(subject, payload.to_owned())).await?;
-    Ok(storing.confirmed().await?.site)
-}
-
-async fn stored(streams: &Streams, name: &str) -> Value {
-    streams.api(&format!("STREAM.INFO.{name}"), json!({})).await.unwrap()["state"]["messages"].clone()
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_store_takes_each_publish_also_in_a_cut_and_after_a_restart() {

@@ -13,8 +13,8 @@ use crate::support::soon;
 /// Agent of tenantA at one broker.
 #[derive(Clone, Copy)]
 pub(super) struct User<'p> {
-    fabric: &'p Fabric,
-    broker: &'p Process,
+    pub(super) fabric: &'p Fabric,
+    pub(super) broker: &'p Process,
 }
 
 impl Sites {
@@ -25,6 +25,11 @@ impl Sites {
 }
 
 impl User<'_> {
+    /// Runs a command of the operator on the store of the broker `node`. It must succeed without a warning.
+    pub(super) async fn operate(self, node: &str, line: &str) -> String {
+        self.ok(&format!("{line} --state-dir {}", self.fabric.node_dir(node).join("state").display())).await
+    }
+
     /// Runs a command that must end with `code`. Returns its standard output and its standard error. Words with `GLOCAL_` at
     /// their beginning are variables.
     pub(super) async fn run(self, line: &str, code: i32) -> (String, String) {

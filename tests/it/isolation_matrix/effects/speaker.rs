@@ -2,6 +2,7 @@
 
 use bytes::{Buf, BytesMut};
 use glocal_client::{Client, Event, Publish, Subscription};
+use glocal_core::site::{Addressed, site_form};
 use glocal_node::Listening;
 use glocal_wire::nats::PING;
 use glocal_wire::nats::client::{ClientLimits, ServerNext, ServerOp, encode_hpub_into, next_server_op};
@@ -12,6 +13,7 @@ use crate::support::fabric::Fabric;
 use crate::support::peer::{NATIVE, Stream, server_name, tls_of};
 use crate::support::{message, soon};
 
+const INFO: &str = "$JS.API.INFO";
 const LIMITS: ClientLimits = ClientLimits { line_bytes_max: 1 << 16, payload_bytes_max: 1 << 20 };
 
 /// Reaction to a message.
@@ -76,9 +78,10 @@ impl Speaker {
     /// Sends a message, and returns the first answer.
     pub(super) async fn ask(&mut self, subject: &str, headers: &[String], body: &str) -> Answer {
         let Some(reply) = self.send(subject, headers, body).await else { return Answer::new("refused", b"") };
-        // Flow control and refused acknowledgements get no answer. The home answers this request after them.
+        // Flow control and refused acknowledgements get no answer. Their store answers this request after them.
         let may_be_silent = ["$JS.ACK.", "$JS.FC."].iter().any(|start| subject.starts_with(start));
-        let marker = if may_be_silent { self.send("$JS.API.INFO", &[], "").await } else { None };
+        let info = Addressed::parse(subject).map_or_else(|| INFO.to_owned(), |name| site_form(name.store, INFO));
+        let marker = if may_be_silent { self.send(&info, &[], "").await } else { None };
         loop {
             let (name, answer) = self.way.next().await;
             if name.ends_with(&reply) {

@@ -3,6 +3,8 @@
 //! `#` is the stream, and `~` the beginning of its subjects. Its first message has the subject `~.secret` and the id `secret`.
 //! `<ack>` acknowledges the owner's delivery of this message. All senders may use `~.in.>`.
 //!
+//! At a site, each name below `$JS.` gets the site's form.
+//!
 //! An answer is `stored`, `duplicate`, `ok`, a status, the number of an error, `silent`, or `refused` by the client's own broker.
 
 use std::fmt;
@@ -51,6 +53,7 @@ const OWNER_ONLY: [&str; 3] = ["stored", "403", "403"];
 const UNSUPPORTED: [&str; 3] = ["10003"; 3];
 const GET: &str = "$JS.API.STREAM.MSG.GET.#";
 const DIRECT_GET: &str = "$JS.API.DIRECT.GET.#";
+const CREATE_COPY: &str = "$JS.API.STREAM.CREATE.of#";
 const EXPECTS_NONE: &str = "Nats-Expected-Last-Subject-Sequence: 0";
 const HOURLY: &str = "Nats-Schedule: @every 1h";
 
@@ -62,6 +65,7 @@ pub(super) const CELLS: &[Cell] = &[
     // Conditions.
     publish(&["Nats-Expected-Stream: #", "Nats-Expected-Last-Sequence: 1", EXPECTS_NONE], STORED),
     publish(&["Nats-Expected-Last-Sequence: 7"], ["10071"; 3]),
+    publish(&["Glocal-Expected-Site: elsewhere"], ["10060"; 3]),
     publish(&[EXPECTS_NONE, "Nats-Expected-Last-Subject-Sequence-Subject: ~.in.*"], STORED),
     publish(&[EXPECTS_NONE, "Nats-Expected-Last-Subject-Sequence-Subject: ~.secret"], ["10071", "403", "403"]),
     publish(&[EXPECTS_NONE, "Nats-Expected-Last-Subject-Sequence-Subject: *.*.secret"], ["10071", "403", "403"]),
@@ -97,6 +101,22 @@ pub(super) const CELLS: &[Cell] = &[
     secret_get("$JS.API.STREAM.INFO.#", r#"{"subjects_filter":"~.secret","offset":1}"#),
     secret_get("$JS.API.STREAM.SCHEDULES.#", r#"{"filter":"~.secret"}"#),
     request(GET, &[], r#"{"last_by_subj":"~.in.x"}"#, ["10037"; 2]),
+    // Copies. Their creator must be allowed to read what they take, and to write what they store.
+    secret_get(CREATE_COPY, r##"{"name":"of#","sources":[{"name":"#"}]}"##),
+    secret_get(CREATE_COPY, r##"{"name":"of#","mirror":{"name":"#","filter_subject":"~.secret"}}"##),
+    secret_get(CREATE_COPY, r##"{"name":"of#","sources":[{"name":"#","domain":"*","filter_subject":"~.*"}]}"##),
+    secret_get(
+        CREATE_COPY,
+        r##"{"name":"of#","mirror":{"name":"#","subject_transforms":[{"src":"~.secret","dest":"~.in.x"}]}}"##,
+    ),
+    secret_get(
+        CREATE_COPY,
+        r##"{"name":"of#","mirror":{"name":"#","subject_transforms":[{"src":"~.in.x","dest":"~.secret"}]}}"##,
+    ),
+    request(CREATE_COPY, &[], r##"{"name":"of#","sources":[{"name":"#","filter_subject":"~.in.>"}]}"##, ["ok"; 2]),
+    // Names that only stores write.
+    request("$JS.API.GLOCAL.COPY.#", &[], "", ["refused"; 2]),
+    request("$JS.FC.COPY.1", &[], "", ["refused"; 2]),
     // Names that only the client's broker writes.
     request("$JS.FC.CREDIT", &[], "9999999", ["refused"; 2]),
     request("$JS.FC.LISTEN", &["Glocal-Window: 9999999"], "", ["refused"; 2]),
@@ -105,7 +125,9 @@ pub(super) const CELLS: &[Cell] = &[
 const INERT: &[&str] = &[
     "Glocal-Class: ctrl",
     "Glocal-Header: Nats-Rollup: all",
+    "Glocal-Headers-Dropped: true",
     "Glocal-Merge: true",
+    "Glocal-Path: forged",
     "Glocal-Tell: stale",
     "Glocal-Unanswered: true",
     "Glocal-Unreachable: 1",
@@ -116,6 +138,7 @@ const INERT: &[&str] = &[
     "Glocal-Dead-Deliveries: 1",
     "Glocal-Dead-Reason: forged",
     "Nats-Stream: forged",
+    "Nats-Stream-Source: forged",
     "Nats-Subject: forged",
     "Nats-Sequence: forged",
     "Nats-Time-Stamp: forged",
