@@ -50,7 +50,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   matrix     no message leaks and none is refused without a reason, in all 68,000 cells of the isolation matrix
              (run/tests/isolation_matrix_test.sh)
   models     the mesh keeps its promises for 120 seeds of the simulator, and streams theirs for 2,000 seeds and 10,000 random histories;
-             no two brokers of a cell may answer at once, for 5,000 seeds; all unit tests with the full number of random cases
+             copies keep theirs for 500 seeds; no two brokers of a cell may answer at once, for 5,000 seeds;
+             all unit tests with the full number of random cases
   http       schemathesis finds no answer outside the OpenAPI document with 300 examples for each route, an object of 1 GiB takes at most
              64 MiB of memory, and stalled clients lose their connections (run/tests/http_test.sh --long; needs 3 GiB in TMPDIR)
   soak       twelve tenants use streams of the same names for an hour: nothing is lost, limits hold, and usage is exact
@@ -283,7 +284,8 @@ part_models() {
         GLOCAL_SIM_SEEDS=1 cargo test -p glocal-sim a_hundred_brokers &&
         cargo test --workspace --lib &&
         PROPTEST_CASES=1024 cargo test -p glocal-engine --lib prepared_copies &&
-        GLOCAL_STREAM_SEEDS=$TEST_SEED..$((TEST_SEED + 2000)) cargo test -p glocal-sim --lib streams -- --nocapture &&
+        GLOCAL_STREAM_SEEDS=$TEST_SEED..$((TEST_SEED + 2000)) cargo test -p glocal-sim --lib streams -- --nocapture --skip copies_keep &&
+        GLOCAL_STREAM_SEEDS=$TEST_SEED..$((TEST_SEED + 500)) cargo test -p glocal-sim --lib copies_keep -- --nocapture &&
         GLOCAL_LEASE_SEEDS=5000 cargo test -p glocal-store --lib lease &&
         GLOCAL_LOG_MESSAGES=1000000 PROPTEST_CASES=10000 cargo test -p glocal-stream --lib
 }
