@@ -3,6 +3,7 @@
 import { jetstreamManager } from "@nats-io/jetstream";
 import { nanos } from "@nats-io/nats-core";
 import * as buckets from "./buckets.js";
+import * as copies from "./copies.js";
 import { parse, runScenario, SLACK, watchdog } from "./harness.js";
 
 const BURST = 4000;
@@ -68,7 +69,7 @@ const options = parse();
 watchdog(options.watchdog);
 let fine = true;
 // The work queue counts the streams of the account, so it comes first.
-for (const [name, body] of Object.entries({ work_queue: workQueue, ...buckets.SCENARIOS })) {
+for (const [name, body] of Object.entries({ work_queue: workQueue, ...buckets.SCENARIOS, ...copies.SCENARIOS })) {
   if (options.scenario !== "all" && !options.scenario.split(",").includes(name)) continue;
   fine = (await runScenario(options, name, body, 2 * timeout * SLACK)) && fine;
 }

@@ -8,6 +8,7 @@ from nats.js.api import ConsumerConfig, RetentionPolicy
 from nats.js.errors import NotFoundError
 
 import buckets
+import copies
 import pushes
 from harness import SLACK, arguments, run_scenario, watchdog
 
@@ -60,7 +61,7 @@ async def work_queue(s):
 
 async def run(options):
     # The work queue counts the streams of the account, so it comes first.
-    scenarios = [work_queue, *pushes.SCENARIOS, *buckets.SCENARIOS]
+    scenarios = [work_queue, *pushes.SCENARIOS, *buckets.SCENARIOS, *copies.SCENARIOS]
     chosen = [one for one in scenarios if options.scenario == "all" or one.__name__ in options.scenario.split(",")]
     return all([await run_scenario(options, one.__name__, one, 2 * WAIT_S * SLACK) for one in chosen])
 
