@@ -73,9 +73,9 @@ impl Keeper {
             return Ok(Progress::Done([next, sends_at, Some(ends_at)].into_iter().flatten().min()));
         }
         if has_room {
-            self.send_draft(id)?
+            self.send_draft(id)?;
         } else {
-            self.send_sign_of_life(id)?
+            self.send_sign_of_life(id)?;
         }
         Ok(Progress::More)
     }
