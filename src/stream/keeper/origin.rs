@@ -69,7 +69,7 @@ impl Keeper {
         let stream = self.catalog.stream_id(origin).map_err(|_| self.missing_origin(origin))?;
         let filters = ConsumerConfig::parse_filters(&request.filters)?;
         let creator = self.creator_rights(stream, &name, &filters, &request.creator, &*operation.rights)?;
-        self.check_writer(stream, &filters, &request, &*creator)?;
+        self.check_writer(stream, &filters, &request.renamed, &request.creator, &*creator)?;
         if existing.is_some_and(|id| !self.is_of_copy(id)) {
             return Err(ApiError::consumer_name_in_use().into());
         }
@@ -140,16 +140,17 @@ impl Keeper {
         &mut self,
         stream: StreamId,
         filters: &[RawFilter],
-        request: &Request,
-        creator: &dyn Rights,
+        renamed: &[String],
+        creator: &str,
+        rights: &dyn Rights,
     ) -> Result<(), ApiError> {
-        let renamed = request.renamed.iter().map(|text| RawFilter::parse(text.as_bytes()).map_err(|_| unreadable()));
+        let renamed = renamed.iter().map(|text| RawFilter::parse(text.as_bytes()).map_err(|_| unreadable()));
         let renamed = renamed.collect::<Result<Vec<_>, _>>()?;
         let choices = [&renamed, filters, &self.catalog.stream(stream)?.filters];
         let written = choices.into_iter().find(|filters| !filters.is_empty()).unwrap_or_default();
         self.cache.visit(4 * written.len());
-        match written.iter().find(|filter| !creator.writes_all(filter)) {
-            Some(filter) => Err(forbidden(&request.creator, &format!("write '{filter}'"))),
+        match written.iter().find(|filter| !rights.writes_all(filter)) {
+            Some(filter) => Err(forbidden(creator, &format!("write '{filter}'"))),
             None => Ok(()),
         }
     }

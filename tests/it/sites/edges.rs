@@ -22,6 +22,12 @@ async fn start() -> Sites {
         plan.replace("id = \"tenantA\"", &capped).replace("id = \"tenantB\"", &stores)
     })
     .await;
+    // A broker's own file restricts its edges, too. Here only the plan shall.
+    for file in [REGION_A, REGION_B].map(|node| sites.fabric.config(node)) {
+        let text = std::fs::read_to_string(&file).unwrap();
+        std::fs::write(&file, text.replace("tenants = [\"tenantB\"]", "tenants = [\"*\"]")).unwrap();
+    }
+    sites.north.restart(&sites.fabric);
     let file = sites.fabric.config(REGION_B);
     let text = std::fs::read_to_string(&file).unwrap();
     let (before, side) = text.split_at(text.find("name = \"side\"").unwrap());
@@ -29,6 +35,7 @@ async fn start() -> Sites {
     std::fs::write(&file, before.to_owned() + &side.replacen(&hub, &north, 1)).unwrap();
     sites.south.restart(&sites.fabric);
     eventually("the edge", async || (sites.north.broker.edge_state("side") == "up").then_some(())).await;
+    sites.await_routes().await;
     sites
 }
 

@@ -23,6 +23,8 @@ pub(in crate::keeper) struct Run {
     /// Rights of the store that has sent the latest request.
     pub(super) sender: Arc<dyn Rights>,
     pub(super) creator: String,
+    /// Subjects under which the copy stores the messages, if it renames them.
+    pub(super) renamed: Vec<String>,
     /// Beginning of the run, until the first batch has left.
     pub(super) from: Option<Continuation>,
     /// Position after the last batch, or that of the first request.
@@ -108,6 +110,7 @@ impl Run {
             to,
             sender,
             creator: request.creator.clone(),
+            renamed: request.renamed.clone(),
             from: Some(from),
             position: request.position.clone(),
             confirmed: from.after,
@@ -135,6 +138,7 @@ impl Run {
         self.window.asked_bytes = asked_bytes(request);
         self.sender = Arc::clone(sender);
         self.creator.clone_from(&request.creator);
+        self.renamed.clone_from(&request.renamed);
         self.answers_at.get_or_insert(now.plus_millis(COPY_IDLE_MS));
         self.ends_at = now.plus_millis(COPY_RUN_MS);
         true

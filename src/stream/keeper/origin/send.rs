@@ -168,6 +168,7 @@ impl Keeper {
         }
         let sender = Arc::clone(&run.sender);
         let creator = run.creator.clone();
+        let renamed = run.renamed.clone();
         if !sender.is_store() {
             return Err(ApiError::not_permitted());
         }
@@ -175,6 +176,7 @@ impl Keeper {
         let name = consumer.row.config.name.clone();
         let filters = Arc::clone(&consumer.filters);
         let rights = self.creator_rights(id.stream, &name, &filters, &creator, &*sender)?;
+        self.check_writer(id.stream, &filters, &renamed, &creator, &*rights)?;
         self.served_run(id)?.draft.rights = Some(Arc::clone(&rights));
         Ok(rights)
     }

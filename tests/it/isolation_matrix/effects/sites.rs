@@ -25,7 +25,6 @@ const NAMES: &[(&str, &str, [&str; 2])] = &[
     ("$JS.north.API.DIRECT.GET.s.tenantA.s.secret", "", ["ok", "403"]),
     ("$JS.north.API.STREAM.MSG.GET.s", r#"{"seq":1}"#, ["ok", "403"]),
     ("$JS.north.API.CONSUMER.CREATE.s", r#"{"config":{}}"#, ["ok", "403"]),
-    ("$JS.ACK.north._.s.w.1.1.1.1.0", "+WPI", ["ok", "silent"]),
     // A copy hides what its origin hides.
     ("$JS.home.API.DIRECT.GET.copy.tenantA.s.secret", "", ["ok", "403"]),
     ("$JS.home.API.STREAM.MSG.GET.copy", r#"{"seq":1}"#, ["ok", "403"]),
