@@ -99,8 +99,8 @@ def create_stream(d):
         "rollup without purge": {"allow_rollup_hdrs": True, "deny_purge": True},
         "memory": {"storage": "memory"},
         "accepted": {"compression": "s2", "description": "d", "metadata": {"a": "b"}, "allow_msg_ttl": True},
-        "mirror": {"subjects": None, "mirror": {"name": "§"}},
-        "sources": {"sources": [{"name": "§"}]},
+        "mirror": {"subjects": None, "mirror": {"name": "§", "filter_subject": "§.a"}},
+        "sources": {"sources": [{"name": "§", "filter_subject": "§.a"}]},
         "republish": {"republish": {"src": ">", "dest": "§y.>"}},
         "transform": {"subject_transform": {"src": ">", "dest": "§z.>"}},
     }
