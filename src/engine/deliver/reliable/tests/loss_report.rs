@@ -92,7 +92,7 @@ fn copies_that_wait_for_a_silent_bridge_are_counted_once_after_its_end() {
     let at_edge = |lanes: &mut crate::shared::link::EdgeLanes| {
         lanes.lost().filter(|(_, class, ..)| *class == Class::Live).map(|(.., frames)| frames).sum::<u64>()
     };
-    assert_eq!(line.nodes[A].link(0).inbox().with(at_edge), 3);
+    assert_eq!(line.nodes[A].link(0).inbox().with(at_edge), 3 + 1, "with the announcement of their sender");
 }
 
 #[test]
