@@ -201,7 +201,7 @@ impl Stage {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_header_and_no_request_reaches_further_than_the_rights_of_its_sender() {
-    Stage::start().await.try_table().await;
+    Box::pin(Stage::start().await.try_table()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

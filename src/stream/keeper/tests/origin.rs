@@ -316,7 +316,7 @@ fn only_a_store_may_copy_and_only_while_the_creator_may() {
         assert!(is_refused(copier) && consumers(&mut home).is_empty());
     }
 
-    for denied in ["s.>", "s.a", "$JS.ACK.S.", "$JS.API.CONSUMER.CREATE.S."] {
+    for denied in ["s.>", "s.a", "$JS.ACK.S.", "$JS.plant.API.CONSUMER.CREATE.S."] {
         let store = Store { denied, ..Store::default() };
         let mut copier = Copier { rights: Arc::new(store.clone()), ..Copier::new(Mode::Source, &[]) };
         copier.catch_up(&mut home);

@@ -52,7 +52,7 @@ const FILTERS: [&str; 7] = [
 #[tokio::test(flavor = "multi_thread")]
 async fn a_site_has_the_same_limits_in_every_form_of_its_names() {
     let stage = Stage::with_site(Some("north")).await;
-    stage.try_table().await;
+    Box::pin(stage.try_table()).await;
 
     stage.fabric.edit_plan(|plan| plan.replace("filter = \"tenantA.*.in.>\"", "filter = \">\""));
     let brokers = [&stage.broker, &stage.home];
