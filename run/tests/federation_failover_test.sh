@@ -211,13 +211,20 @@ percentile() { sort -n | awk -v p="$1" '{ v[NR] = $1 } END { i = int((NR * p + 9
 detoured() { metric "$(node_of d)" glocal_relayed_out_total tenant=tenantA class=live; }
 detoured_more_than() { [ "$(detoured)" -gt "$1" ]; }
 
+takes_the_short_way() {
+    local before
+    before=$(detoured)
+    sleep 0.5
+    ! detoured_more_than "$before"
+}
+
 for kind in "${KINDS[@]}"; do
     gaps=$MESH_DIR/gaps.$kind
     [ "$kind" != freeze ] || begin_beside_freeze
     for ((cycle = 1; cycle <= CYCLES; cycle++)); do
-        # The way over b must be in use again, or its loss would cost nothing.
+        # The way over b must be in use again, or its loss would cost nothing. Routes avoid an edge that was silent for some seconds more.
         wait_for 20 all_bridged || die "the ring does not close again before $kind $cycle"
-        sleep 0.5
+        wait_for 20 takes_the_short_way || die "traffic does not return to the short way before $kind $cycle"
         gap >/dev/null
         before=$(detoured)
         fault "$kind"
