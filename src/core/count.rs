@@ -81,6 +81,14 @@ drops! {
     Replayed = "replayed";
     /// Its tenant is sealed, and its target is not a member.
     SealedElsewhere = "sealed-elsewhere";
+    /// Its subscriber speaks MQTT, and its name is no topic.
+    NoTopic = "no-topic";
+    /// It was delivered but not retained, or retained messages could not be read: the tenant's home is missing or has refused.
+    NotRetained = "not-retained";
+    /// It has QoS 0, and its subscriber is a parked MQTT session.
+    Parked = "parked";
+    /// Its subscriber is a parked MQTT session whose queue is full.
+    ParkedFull = "parked-full";
 }
 
 impl Drop {

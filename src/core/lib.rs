@@ -12,7 +12,7 @@
 //! | modules | contents |
 //! | --- | --- |
 //! | [`limits`], [`time`], [`guard`], [`hash`], [`text`], [`mod@format`], [`listener`] | constants, and values without dependencies |
-//! | [`name`], [`headers`], [`home`], [`site`], [`inquiry`], [`jetstream`], [`keys`], [`deny`], [`count`] | vocabulary: names, keys, reasons and counters |
+//! | [`name`], [`headers`], [`home`], [`site`], [`mqtt`], [`inquiry`], [`jetstream`], [`keys`], [`deny`], [`count`] | vocabulary: names, keys, reasons and counters |
 //! | [`quota`] | shares of rate, memory and processor time |
 //! | [`access`] | principals, the signed bundle, and rules about names |
 //! | [`seal`] | keys and replay windows of a sealed tenant |
@@ -41,6 +41,7 @@ pub mod keys;
 pub mod limits;
 pub mod listener;
 pub mod mesh;
+pub mod mqtt;
 pub mod name;
 pub mod policy;
 pub mod queue;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 
-use crate::access::bundle::Section;
+use crate::access::bundle::{Section, ruled};
 use crate::access::identity::{Principal, Role};
 use crate::access::naming::{Naming, Translated};
 use crate::access::sink::Sink;
@@ -20,6 +20,7 @@ use crate::home::{is_for_home, is_of_broker};
 use crate::inquiry::is_inquiry;
 use crate::limits::SINK_BYTES_PER_WORK;
 use crate::mesh::edge::Edge;
+use crate::mqtt::{RETAINED_PREFIX, is_session_name, ruled_filter};
 use crate::name::{
     Class, ClassSet, Destination, Filter, NameForm, REPLY_TOKEN, RawFilter, RawName, TenantId, TenantPattern,
     flat_inbox, qualified_rest,
@@ -309,13 +310,13 @@ impl Policy {
             }
             Rule::Own => {
                 let at_home = home_form(reply.as_str());
-                let name = RawName::parse(at_home.as_bytes())?;
+                let name = ruled(RawName::parse(at_home.as_bytes())?)?;
                 self.naming.check_flat(principal, Access::Write, name.as_str())?;
                 section.check_rules(principal, true, |f| f.matches(name))?;
                 check_site_form(&section, principal, reply)
             }
             // No grant covers these names, however wide its filter is. The responder's answer would be a request to its home.
-            Rule::Grant(_) if is_for_home(reply.as_str()) => Err(Deny::CrossTenant),
+            Rule::Grant(_) if is_only_own(reply) => Err(Deny::CrossTenant),
             Rule::Grant(_) => {
                 let granted = self.granted(principal, tenant.id().as_str(), Names::Write(class, reply));
                 granted.map(|_| ()).ok_or(Deny::CrossTenant)
@@ -346,6 +347,12 @@ impl Policy {
             // In its own tenant a superuser is an ordinary agent, and may answer requests.
             Role::Superuser | Role::Unchecked if own => Rule::Own,
             Role::Superuser => Rule::Superuser,
+            Role::Tenant if own && names.are_of_session() => {
+                if let Names::Read(_, filter) = names {
+                    tenant?.section().check_owners(principal, filter)?;
+                }
+                Rule::Own
+            }
             Role::Tenant if own => {
                 let section = tenant?.section();
                 if !is_named {
@@ -415,6 +422,11 @@ impl<'n> Names<'n> {
         matches!(self, Self::Write(..))
     }
 
+    /// Returns true if an MQTT session subscribes to its own name.
+    fn are_of_session(self) -> bool {
+        matches!(self, Self::Read(_, filter) if is_session_name(filter.as_str()))
+    }
+
     fn raw(self) -> &'n str {
         match self {
             Self::Write(_, name) => name.as_str(),
@@ -465,7 +477,7 @@ impl Operation for Write<'_> {
             return Err(if own { Deny::AdvisoryWrite } else { Deny::CrossTenant });
         }
         let may_inquire = principal.role() == Role::Superuser && is_inquiry(destination.raw().as_str());
-        if !own && is_for_home(destination.raw().as_str()) && !may_inquire {
+        if !own && is_only_own(destination.raw()) && !may_inquire {
             return Err(Deny::CrossTenant);
         }
         let raw = destination.raw();
@@ -478,7 +490,7 @@ impl Operation for Write<'_> {
         if at_home.is_some() && is_inquiry(name.as_str()) {
             return Err(Deny::HomeOnly);
         }
-        let names = Names::Write(class, name);
+        let names = Names::Write(class, ruled(name)?);
         let decision = policy.decide(principal, destination.tenant(), destination.is_qualified(), names)?;
         let (scope, rule) = &decision;
         if let (Scope::One(tenant), Role::Tenant, Some(_)) = (scope, principal.role(), at_home) {
@@ -487,6 +499,11 @@ impl Operation for Write<'_> {
         let may_delay = *rule == Rule::Shared && class.is_reliable();
         if may_delay { Err(Deny::SharedClass) } else { Ok(decision) }
     }
+}
+
+/// Returns true if no grant covers a name: those for the tenant's home, and retained messages.
+fn is_only_own(name: RawName<'_>) -> bool {
+    is_for_home(name.as_str()) || name.as_str().starts_with(RETAINED_PREFIX)
 }
 
 /// Checks the deny rules for a name as it addresses a store. They can keep an agent from one site.
@@ -512,7 +529,10 @@ impl Operation for Read {
         if is_for_home(filter.raw().as_str()) {
             return Err(Deny::HomeOnly);
         }
-        policy.decide(principal, id.as_str(), filter.form().has_tenant(), Names::Read(filter.classes(), filter.raw()))
+        let ruled = ruled_filter(filter.raw());
+        // A grant on a name gives no right on its retained message.
+        let raw = if id == principal.tenant() { &*ruled } else { filter.raw() };
+        policy.decide(principal, id.as_str(), filter.form().has_tenant(), Names::Read(filter.classes(), raw))
     }
 }
 

@@ -4,6 +4,7 @@ pub mod claims;
 pub mod inbox;
 pub mod listeners;
 pub mod meter;
+pub mod notes;
 pub mod pulls;
 pub mod sched;
 pub mod session;

@@ -42,6 +42,7 @@ pub use home::{Cell, Home};
 pub use older::NotInForce;
 pub use resign::{Resign, ResignHold, SignerState, amendment, resign, resign_pause_ms, successor};
 pub use rules::Extent;
+pub(crate) use rules::ruled;
 pub use sealing::{KeyCopy, Member, Sealing, TenantKeyId};
 pub use sites::{Site, Store};
 pub use streams::StreamTerms;

@@ -80,6 +80,17 @@ impl<L: Lanes> Inbox<L> {
         Poll::Pending
     }
 
+    /// Waits until `is_ready` returns true, for a drainer that takes from some lanes only. Every batch wakes it.
+    pub fn poll_until(&self, cx: &Context<'_>, is_ready: impl FnOnce(&L) -> bool) -> Poll<()> {
+        let mut inner = self.inner.lock();
+        if is_ready(&inner.lanes) {
+            return Poll::Ready(());
+        }
+        inner.paced = false;
+        inner.waker = Some(cx.waker().clone());
+        Poll::Pending
+    }
+
     /// Refuses further batches and wakes the drainer. Queued frames can still be drained.
     pub fn close(&self) {
         let mut inner = self.inner.lock();

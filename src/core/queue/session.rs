@@ -12,6 +12,7 @@ use crate::limits::SUBSCRIPTION_RESERVED_BYTES;
 use crate::name::{Class, ClassSet, Filter, NameForm, QueueGroup, RawFilter, TenantPattern};
 use crate::queue::inbox::Inbox;
 use crate::queue::meter::Meter;
+use crate::queue::notes::{Note, Notes};
 use crate::queue::pulls::SessionPulls;
 use crate::queue::sched::SessionLanes;
 use crate::quota::memory::Account;
@@ -27,6 +28,8 @@ pub enum Dialect {
         /// True if the client reads header blocks.
         headers: bool,
     },
+    /// MQTT. The lanes hold records, which the session's machine turns into packets.
+    Mqtt,
 }
 
 /// Connected client: its principal and its outgoing queue.
@@ -36,7 +39,7 @@ pub struct SessionHandle {
     principal: Arc<Principal>,
     echo: bool,
     dialect: Dialect,
-    remote: Option<SocketAddr>,
+    remote: Mutex<Option<SocketAddr>>,
     inbox: Inbox<SessionLanes>,
     /// Account of its tenant, which pays for its subscriptions.
     account: Option<Arc<Account>>,
@@ -46,6 +49,7 @@ pub struct SessionHandle {
     /// Subscriptions that the broker has ended, and that the session has yet to remove.
     ended: Mutex<Vec<Arc<Subscription>>>,
     has_ended: AtomicBool,
+    notes: Mutex<Notes>,
     /// Set by its first pull or listener.
     pulls: OnceLock<Arc<Mutex<SessionPulls>>>,
     /// Shared with the session's turns, which must not hold the session itself.
@@ -66,13 +70,14 @@ impl SessionHandle {
             principal,
             echo,
             dialect: Dialect::Native,
-            remote: None,
+            remote: Mutex::new(None),
             inbox,
             account: None,
             waits: AtomicBool::new(false),
             retries: AtomicBool::new(false),
             ended: Mutex::default(),
             has_ended: AtomicBool::new(false),
+            notes: Mutex::default(),
             pulls: OnceLock::new(),
             meter: Arc::default(),
             is_disconnected: AtomicBool::new(false),
@@ -97,7 +102,12 @@ impl SessionHandle {
     /// Sets the client's address.
     #[must_use]
     pub fn connected_from(self, remote: Option<SocketAddr>) -> Self {
-        Self { remote, ..self }
+        Self { remote: Mutex::new(remote), ..self }
+    }
+
+    /// Sets the address of a client that has resumed the session.
+    pub fn reconnect_from(&self, remote: Option<SocketAddr>) {
+        *self.remote.lock() = remote;
     }
 
     /// Notes that the session's native frames are translated from and to HTTP.
@@ -121,12 +131,13 @@ impl SessionHandle {
             Dialect::Native if self.is_http.load(Ordering::Relaxed) => "http",
             Dialect::Native => "native",
             Dialect::Nats { .. } => "nats",
+            Dialect::Mqtt => "mqtt",
         }
     }
 
     /// Returns the client's address, for log lines.
-    pub const fn remote(&self) -> Option<SocketAddr> {
-        self.remote
+    pub fn remote(&self) -> Option<SocketAddr> {
+        *self.remote.lock()
     }
 
     /// Returns the format of frames.
@@ -149,9 +160,9 @@ impl SessionHandle {
         self.echo
     }
 
-    /// Records that a subscription was refused or has reached its maximum. Native clients find this out themselves.
+    /// Records that a subscription was refused or has reached its maximum. Sessions of other protocols than NATS get an answer.
     pub(crate) fn end(&self, sub: Arc<Subscription>) {
-        if self.dialect != Dialect::Native {
+        if matches!(self.dialect, Dialect::Nats { .. }) {
             self.ended.lock().push(sub);
             self.has_ended.store(true, Ordering::Release);
         }
@@ -162,6 +173,23 @@ impl SessionHandle {
     pub fn take_ended(&self) -> Vec<Arc<Subscription>> {
         let has_ended = self.has_ended.load(Ordering::Acquire) && self.has_ended.swap(false, Ordering::AcqRel);
         if has_ended { std::mem::take(&mut *self.ended.lock()) } else { Vec::new() }
+    }
+
+    /// Leaves a note for the session's machine, and wakes its task.
+    pub fn note(&self, note: Note) {
+        self.notes.lock().push(note);
+        self.inbox.wake();
+    }
+
+    /// Returns true if [`Self::take_notes`] has any.
+    pub fn has_notes(&self) -> bool {
+        !self.notes.lock().is_empty()
+    }
+
+    /// Returns the notes since the last call, in order.
+    #[must_use]
+    pub fn take_notes(&self) -> Vec<Note> {
+        self.notes.lock().take()
     }
 
     /// Records that the session waits for room to publish. Returns false if it was waiting already.

@@ -56,7 +56,7 @@ pub(crate) trait Encoder {
 /// Returns the encoder for a session.
 pub(crate) fn of(session: &SessionHandle) -> &'static dyn Encoder {
     match session.dialect() {
-        Dialect::Native => &native::Native,
+        Dialect::Native | Dialect::Mqtt => &native::Native,
         Dialect::Nats { headers: true } => &nats::Nats { headers: true },
         Dialect::Nats { headers: false } => &nats::Nats { headers: false },
     }

@@ -5,6 +5,7 @@ use std::fmt;
 use super::{AgentRule, Grant, Section};
 use crate::access::identity::{Principal, Role};
 use crate::deny::Deny;
+use crate::mqtt::{is_session_name, ruled_filter, ruled_name};
 use crate::name::{Label, REPLY_TOKEN, RawFilter, RawName, TenantId};
 use crate::time::UnixTime;
 
@@ -106,6 +107,7 @@ impl Section {
     /// # Errors
     /// The reason for refusing.
     pub fn check_stored(&self, principal: &Principal, filter: &RawFilter) -> Result<(), Deny> {
+        let filter = &*ruled_filter(filter);
         if self
             .rules
             .iter()
@@ -119,6 +121,7 @@ impl Section {
     /// Returns the part of a filter's names that the tenant's rules let one of its agents write or read.
     #[must_use]
     pub fn extent(&self, principal: &Principal, write: bool, filter: &RawFilter) -> Extent {
+        let filter = &*ruled_filter(filter);
         let rules = |deny: bool| {
             self.rules.iter().filter(move |rule| rule.deny == deny && rule.write == write && applies(rule, principal))
         };
@@ -181,12 +184,22 @@ impl Section {
         if !is_checked {
             return Ok(());
         }
-        if raw.inbox_owner().is_some_and(|owner| !self.is_owner(principal, owner)) {
-            return Err(Deny::InboxOwner);
+        let raw = ruled(raw)?;
+        match raw.inbox_owner() {
+            Some(owner) if !self.is_owner(principal, owner) => return Err(Deny::InboxOwner),
+            Some(_) if is_session_name(raw.as_str()) => return Ok(()),
+            _ => {}
         }
         self.check_reply_owner(principal, raw.tokens())?;
         if is_own { self.check_rules(principal, false, |f| f.matches(raw)) } else { Ok(()) }
     }
+}
+
+/// Returns the name that rules see.
+#[inline]
+pub(crate) fn ruled(name: RawName<'_>) -> Result<RawName<'_>, Deny> {
+    let ruled = ruled_name(name.as_str());
+    if ruled.len() == name.as_str().len() { Ok(name) } else { Ok(RawName::parse(ruled.as_bytes())?) }
 }
 
 fn applies(rule: &AgentRule, principal: &Principal) -> bool {

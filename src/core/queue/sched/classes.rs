@@ -270,6 +270,17 @@ impl ClassQueue {
         None
     }
 
+    /// Removes the first frame of a lane, out of turn. Adds expired frames to `drops`.
+    pub(super) fn pop_frame(&mut self, class: Class, now: Time, drops: &mut Drops) -> Option<QueuedFrame> {
+        let mut aged = Lost::default();
+        let frame = self.lane_mut(class).pop(class == Class::Live, now, &mut aged);
+        drops.add(None, class, DropReason::Aged, aged);
+        if self.is_empty() {
+            self.ring = Ring::default();
+        }
+        frame
+    }
+
     /// Charges a slice. Unused credit ends with the backlog. A lane in debt keeps its place in the ring until later
     /// rounds have paid the debt. Otherwise it could get any share by sending one large frame at a time.
     fn spend(&mut self, class: Class, bytes: usize, emptied: bool) {

@@ -180,6 +180,17 @@ impl Lane {
         (taken, messages)
     }
 
+    /// Removes the first frame as a whole. If `ages`, expired frames are added to `aged` instead.
+    pub(super) fn pop(&mut self, ages: bool, now: Time, aged: &mut Lost) -> Option<QueuedFrame> {
+        let frame = self.next_frame(true, ages, now, aged);
+        self.bytes -= frame.as_ref().map_or(0, QueuedFrame::len);
+        if self.bytes == 0 {
+            self.give_back();
+        }
+        frame
+    }
+
+    #[inline]
     fn next_frame(&mut self, begin: bool, ages: bool, now: Time, aged: &mut Lost) -> Option<QueuedFrame> {
         if let Some(frame) = self.partial.take() {
             return Some(frame);

@@ -390,6 +390,25 @@ impl SessionLanes {
         self.classes.pop_slice(&self.config, max_bytes, None, now, out, drops).map(|slice| (None, slice))
     }
 
+    /// Returns the time at which the first frame in a lane of the session's own tenant was queued, or `None` if the lane is empty.
+    pub fn since(&self, class: Class) -> Option<Time> {
+        self.classes.lane(class).since()
+    }
+
+    /// Removes the first frame of such a lane, for a machine that translates frames and so chooses among the lanes itself. The
+    /// caller must then call [`Self::charge_memory`].
+    pub fn pop_frame(&mut self, class: Class, now: Time, drops: &mut Drops) -> Option<QueuedFrame> {
+        let frame = self.classes.pop_frame(class, now, drops)?;
+        self.sent_messages += u64::from(frame.frames);
+        self.sent_bytes += frame.len() as u64;
+        match class {
+            Class::Live => self.patience.read(self.classes.lane(Class::Live).held(), self.live_max(), now),
+            Class::Tele => {}
+            Class::Ctrl | Class::Bulk => self.full_since = None,
+        }
+        Some(frame)
+    }
+
     /// Returns the bytes that remain of the frame in which the last write ended; zero between frames.
     pub fn unfinished_bytes(&self) -> usize {
         let control = self.control.front().filter(|_| self.control_split).map_or(0, Bytes::len);

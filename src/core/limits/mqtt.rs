@@ -1,0 +1,38 @@
+//! Limits of MQTT sessions.
+
+/// Largest packet other than `PUBLISH`, in bytes: room for a will with the largest payload that MQTT allows.
+pub const MQTT_CONTROL_BYTES_MAX: usize = 128 * 1024;
+/// Longest client id, in bytes. The broker keeps it for the whole session.
+pub const MQTT_CLIENT_ID_BYTES_MAX: usize = 256;
+/// Maximum number of filters in one `SUBSCRIBE` or `UNSUBSCRIBE`. One turn handles the whole packet.
+pub const MQTT_FILTERS_MAX: usize = 1024;
+/// Maximum number of topic aliases of a client, as in Mosquitto. Each keeps a name in memory.
+pub const MQTT_TOPIC_ALIASES_MAX: u16 = 10;
+/// Maximum number of a client's publishes that wait for their answer. It is the broker's Receive Maximum.
+pub const MQTT_RECEIVE_MAX: u16 = 1024;
+/// Maximum number of deliveries that a client has not acknowledged, unless its own Receive Maximum is lower.
+pub const MQTT_UNANSWERED_MAX: u16 = 1024;
+/// Size of the unacknowledged deliveries of a persistent session from which it gets no further one, in bytes. They stay in memory.
+pub const MQTT_UNANSWERED_BYTES_MAX: usize = 1024 * 1024;
+/// Longest wait for the answer of a stream, in milliseconds. The publish is then refused.
+pub const MQTT_COMMIT_MS_MAX: u64 = 30_000;
+/// Longest wait for the home to store a retained message, in milliseconds. The publish is then acknowledged without that.
+pub const MQTT_RETAIN_MS_MAX: u64 = 5_000;
+/// Time for which a home that knows no retained messages is not asked again, in milliseconds.
+pub const MQTT_RETAIN_AGAIN_MS: u64 = 60_000;
+/// Size of a page of retained messages from which no further one is added, in bytes. A session holds one page at a time.
+pub const MQTT_PAGE_BYTES: usize = 64 * 1024;
+/// Maximum number of topics with live messages that a session remembers while it reads retained ones.
+pub const MQTT_LIVE_TOPICS_MAX: usize = 16_384;
+/// Longest wait of a new session for an older one at another broker, in milliseconds.
+pub const MQTT_TAKEOVER_MS_MAX: u64 = 1_000;
+/// Interval at which a new connection looks whether the older one has given up its session, in milliseconds.
+pub const MQTT_TAKEOVER_LOOK_MS: u64 = 5;
+/// Maximum number of queued messages of a parked session, as in Mosquitto.
+pub const MQTT_PARKED_MESSAGES_MAX: usize = 1_000;
+/// Maximum size of the queued messages of a parked session, in bytes. An empty queue takes one message of any size.
+pub const MQTT_PARKED_BYTES_MAX: usize = 1024 * 1024;
+/// Longest time for which a session stays parked, in seconds.
+pub const MQTT_PARKED_SECONDS_MAX: u32 = 86_400;
+/// Maximum size of the notes that wait for one session, in bytes: the largest page of retained messages, twice.
+pub const SESSION_NOTES_BYTES_MAX: usize = 16 * 1024 * 1024;

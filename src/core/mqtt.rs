@@ -1,0 +1,235 @@
+//! Names that MQTT sessions use beside their topics, and the form in which they exchange retained messages with the home.
+//!
+//! The retained message of the name `a.b` is stored as `$MQTT.retained.a.b`. A tenant's rules see such a name without the prefix, in
+//! every protocol. Otherwise a denied name could be read or forged through the stream.
+
+use std::borrow::Cow;
+use std::sync::LazyLock;
+
+use bytes::{Buf as _, BufMut as _};
+
+use crate::hash::fnv1a;
+use crate::name::{INBOX_TOKEN, Label, QueueGroup, RawFilter};
+
+/// Name of the stream with a tenant's retained messages.
+pub const RETAINED_STREAM: &str = "MQTT_retained";
+
+/// Beginning of the subjects in [`RETAINED_STREAM`].
+pub const RETAINED_PREFIX: &str = "$MQTT.retained.";
+
+/// Request that stores or deletes a retained message. Its payload is one [`Retained`].
+pub const RETAIN_REQUEST: &str = "$JS.API.GLOCAL.MQTT.RETAIN";
+
+/// Request for a [`Page`]. Its payload is a [`PageRequest`].
+pub const PAGE_REQUEST: &str = "$JS.API.GLOCAL.MQTT.PAGE";
+
+/// Beginning of the reply subjects on which a store answers an MQTT session. They need no subscription.
+pub const ANSWER_PREFIX: &str = "$MQTT.answer.";
+
+/// Header of a retained message with the name of its response topic. Streams do not store reply subjects.
+pub const RESPONSE_HEADER: &str = "Glocal-Mqtt-Response";
+
+/// First token of all these names, and the token below an agent's inbox that has its sessions.
+const TOKEN: &str = "$MQTT";
+
+/// Returns the name that rules see.
+#[inline]
+#[must_use]
+pub fn ruled_name(name: &str) -> &str {
+    name.strip_prefix(RETAINED_PREFIX).unwrap_or(name)
+}
+
+/// Returns the filter that rules see.
+#[must_use]
+pub fn ruled_filter(filter: &RawFilter) -> Cow<'_, RawFilter> {
+    let retained = (filter.tokens().next() == Some(TOKEN)).then(|| retained_names(filter)).flatten();
+    retained.map_or(Cow::Borrowed(filter), Cow::Owned)
+}
+
+/// Returns a filter for all names whose retained messages `filter` matches, or `None` if it matches none.
+#[must_use]
+pub fn retained_names(filter: &RawFilter) -> Option<RawFilter> {
+    let mut tokens = filter.as_str().splitn(3, '.');
+    let rest = match (tokens.next()?, tokens.next(), tokens.next()) {
+        (">", ..) | (TOKEN | "*", Some(">"), _) => ">",
+        (TOKEN | "*", Some("retained" | "*"), Some(rest)) => rest,
+        _ => return None,
+    };
+    // A rest that begins with the token `T` is no filter. Its reader then needs the right on everything.
+    RawFilter::parse(rest.as_bytes()).or_else(|_| RawFilter::parse(b">")).ok()
+}
+
+/// Returns the name on which the sessions of one agent and client id find each other across brokers.
+#[must_use]
+pub fn session_name(region: &Label, agent: &Label, client_id: &str) -> String {
+    format!("{INBOX_TOKEN}.{region}.{agent}.{TOKEN}.{:016x}", fnv1a(client_id.bytes()))
+}
+
+/// Returns true for a [`session_name`]. Its owner may read it whatever the tenant's rules say.
+#[must_use]
+pub fn is_session_name(name: &str) -> bool {
+    let mut tokens = name.split('.');
+    let is_literal = |token: Option<&str>| token.is_some_and(|token| token != "*" && token != ">");
+    tokens.next() == Some(INBOX_TOKEN)
+        && is_literal(tokens.next())
+        && is_literal(tokens.next())
+        && tokens.next() == Some(TOKEN)
+        && is_literal(tokens.next())
+        && tokens.next().is_none()
+}
+
+/// Returns the queue group in which a session subscribes to its [`session_name`]. Clients cannot join it.
+pub fn session_group() -> &'static QueueGroup {
+    static GROUP: LazyLock<QueueGroup> = LazyLock::new(|| QueueGroup::reserved("$MQTT.SESSION"));
+    &GROUP
+}
+
+/// Retained message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Retained<'m> {
+    /// Name without [`RETAINED_PREFIX`].
+    pub name: &'m str,
+    /// Header block, or empty.
+    pub headers: &'m [u8],
+    /// Payload. An empty one deletes the message.
+    pub payload: &'m [u8],
+    /// Seconds since it was stored.
+    pub age_seconds: u32,
+}
+
+impl<'m> Retained<'m> {
+    /// Returns the size of a [`Page`] with only this message, in bytes.
+    pub const fn page_bytes(&self) -> usize {
+        1 + 2 * size_of::<u64>() + 4 * size_of::<u32>() + self.name.len() + self.headers.len() + self.payload.len()
+    }
+
+    /// Appends the age, and each of the three parts after its length.
+    pub fn encode_into(&self, out: &mut Vec<u8>) {
+        out.put_u32(self.age_seconds);
+        for part in [self.name.as_bytes(), self.headers, self.payload] {
+            out.put_u32(u32::try_from(part.len()).unwrap_or(u32::MAX));
+            out.put_slice(part);
+        }
+    }
+
+    /// Takes a message from the front of `rest`. Returns `None` if there is no complete one.
+    pub fn take(rest: &mut &'m [u8]) -> Option<Self> {
+        let age_seconds = rest.try_get_u32().ok()?;
+        let mut part = || {
+            let length = rest.try_get_u32().ok()?;
+            rest.split_off(..length as usize)
+        };
+        Some(Self { name: std::str::from_utf8(part()?).ok()?, headers: part()?, payload: part()?, age_seconds })
+    }
+}
+
+/// Range of sequences in [`RETAINED_STREAM`] that a reader has yet to see.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Unread {
+    /// First sequence.
+    pub first: u64,
+    /// Last sequence. Later messages reach the reader's subscription.
+    pub last: u64,
+}
+
+impl Unread {
+    /// Range of the first request.
+    pub const ALL: Self = Self { first: 1, last: u64::MAX };
+
+    /// Returns true if nothing is left.
+    pub const fn is_empty(self) -> bool {
+        self.first > self.last
+    }
+
+    /// First byte of requests and pages. An error of the home is JSON, and so begins with another one.
+    const VERSION: u8 = 1;
+
+    fn encode(self, rest: &[u8]) -> Vec<u8> {
+        [&[Self::VERSION][..], &self.first.to_be_bytes(), &self.last.to_be_bytes(), rest].concat()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
+        let mut rest = bytes.strip_prefix(&[Self::VERSION])?;
+        let unread = Self { first: rest.try_get_u64().ok()?, last: rest.try_get_u64().ok()? };
+        Some((unread, rest))
+    }
+}
+
+/// Request for the next retained messages of a subscription.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PageRequest<'r> {
+    /// Sequences to look at.
+    pub unread: Unread,
+    /// One or two filters without [`RETAINED_PREFIX`], separated by a space.
+    pub filters: &'r str,
+}
+
+impl<'r> PageRequest<'r> {
+    /// Returns the payload of the request.
+    pub fn encode(&self) -> Vec<u8> {
+        self.unread.encode(self.filters.as_bytes())
+    }
+
+    /// Reads the payload of a request.
+    #[must_use]
+    pub fn decode(payload: &'r [u8]) -> Option<Self> {
+        let (unread, filters) = Unread::decode(payload)?;
+        Some(Self { unread, filters: std::str::from_utf8(filters).ok()? })
+    }
+}
+
+/// Answer to a [`PageRequest`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Page<'p> {
+    /// Range for the next request.
+    pub unread: Unread,
+    /// Messages in a row, see [`Retained::take`].
+    pub messages: &'p [u8],
+}
+
+impl<'p> Page<'p> {
+    /// Returns the payload of the answer.
+    pub fn encode(&self) -> Vec<u8> {
+        self.unread.encode(self.messages)
+    }
+
+    /// Reads the payload of an answer. Returns `None` for an error.
+    #[must_use]
+    pub fn decode(payload: &'p [u8]) -> Option<Self> {
+        Unread::decode(payload).map(|(unread, messages)| Self { unread, messages })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::name::RawName;
+
+    proptest! {
+        #[test]
+        fn a_filter_reaches_a_retained_message_only_if_rules_see_its_name(
+            filter in r"((\$MQTT|retained|a|\*)\.){0,3}(retained|a|b|\*|>)",
+            name in r"([ab]\.){0,2}[ab]",
+        ) {
+            let filter = RawFilter::parse(filter.as_bytes()).unwrap();
+            let stored = format!("{RETAINED_PREFIX}{name}");
+            let [name, stored] = [&name, &stored].map(|text| RawName::parse(text.as_bytes()).unwrap());
+            prop_assert_eq!(retained_names(&filter).is_some_and(|seen| seen.matches(name)), filter.matches(stored));
+        }
+    }
+
+    #[test]
+    fn a_page_returns_unchanged_and_a_cut_one_has_no_message() {
+        let message = Retained { name: "a.b", headers: b"h", payload: b"42", age_seconds: 7 };
+        let mut messages = Vec::new();
+        message.encode_into(&mut messages);
+        let page = Page { unread: Unread { first: 3, last: 9 }, messages: &messages };
+        assert_eq!(page.encode().len(), message.page_bytes());
+        assert_eq!(Page::decode(&page.encode()), Some(page));
+        assert_eq!(Retained::take(&mut &messages[..]), Some(message));
+        assert!((0..messages.len()).all(|end| Retained::take(&mut &messages[..end]).is_none()));
+        assert_eq!(Page::decode(br#"{"error":{"code":400}}"#), None);
+    }
+}
