@@ -92,6 +92,14 @@ pub(super) struct Run {
     pub(super) has_followed: bool,
 }
 
+impl Run {
+    /// Returns the number of messages that are not stored yet, as the latest batch knows it.
+    fn lag(&self) -> u64 {
+        let held: usize = self.batches.iter().map(|batch| batch.messages.len()).sum();
+        self.batches.back().map_or(0, |batch| batch.lag).saturating_add(held.saturating_sub(self.done) as u64)
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Source {
     pub(super) row: SourceRow,
@@ -118,6 +126,7 @@ pub(super) struct Source {
 impl Source {
     pub(super) fn new(row: SourceRow, now: Time) -> Self {
         Self {
+            lag: row.lag,
             row,
             plan: None,
             activity: Activity::Paused(now),
@@ -126,7 +135,6 @@ impl Source {
             fruitless_runs: 0,
             heard_at: None,
             since: now,
-            lag: 0,
             upstream: Vec::new(),
             counted_bytes: 0,
         }
@@ -232,6 +240,14 @@ impl Keeper {
     pub(super) fn source_row_mut(&mut self, id: SourceId) -> Result<&mut SourceRow, ApiError> {
         self.cache.touch(id.key());
         Ok(&mut self.sources.source_mut(id)?.row)
+    }
+
+    /// Stores the lag of a copy, so that it still knows of missing messages after a restart in a cut.
+    fn save_lag(&mut self, id: SourceId) {
+        if let Some(source) = self.sources.all.get_mut(&id).filter(|source| source.row.lag != source.lag) {
+            source.row.lag = source.lag;
+            self.cache.touch(id.key());
+        }
     }
 
     /// Returns a stream of this store as `stream@site`.

@@ -30,6 +30,8 @@ pub(crate) struct SourceRow {
     pub(crate) looped: u64,
     /// Number of times that the origin did not continue the history that the copy had.
     pub(crate) restarts: u64,
+    /// Number of messages that the copy is known to lack. It is encoded only if it is not 0.
+    pub(crate) lag: u64,
 }
 
 impl SourceRow {
@@ -38,6 +40,9 @@ impl SourceRow {
         out.bytes(self.origin.stream.as_bytes()).number(self.origin.selection).bytes(self.origin.store.as_bytes());
         out.bytes(self.creator.as_bytes()).bytes(&self.position.as_ref().map(Position::encode).unwrap_or_default());
         out.number(self.copied).number(self.missed).number(self.looped).number(self.restarts);
+        if self.lag > 0 {
+            out.number(self.lag);
+        }
         out
     }
 
@@ -54,6 +59,7 @@ impl SourceRow {
             missed: read.number()?,
             looped: read.number()?,
             restarts: read.number()?,
+            lag: if read.is_over() { 0 } else { read.number()? },
         };
         read.is_over().then_some(row)
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use glocal_core::headers::Headers;
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::{COPY_FULL_MS, COPY_IDLE_MS, COPY_ROOM_MS};
+use glocal_core::limits::{COPY_BATCH_BYTES, COPY_FULL_MS, COPY_IDLE_MS, COPY_ROOM_MS};
 use glocal_core::name::RawName;
 use glocal_core::time::Time;
 use serde_json::json;
@@ -177,11 +177,17 @@ impl Keeper {
         source.fault = Some(Fault { state: CopyState::Full, error: ApiError { description, ..*error } });
 
         let run = source.run_mut().ok_or_else(ApiError::bad_request)?;
+        self.cache.visit(run.batches.len());
+        let lag = run.lag();
         if was_full || run.blocked_since.get_or_insert(self.now).plus_millis(COPY_IDLE_MS) <= self.now {
-            // A rare request keeps the lag true, and finds out if the origin has deleted the message.
-            source.activity = Activity::Full(shape, self.now.plus_millis(COPY_FULL_MS));
-            self.sources.recount(id);
+            // A request keeps the lag true, and finds out if the origin has deleted the message. It brings the batches again, so
+            // large ones make it rare.
+            let pause_ms = (COPY_FULL_MS * run.batch_bytes / COPY_BATCH_BYTES as u64).clamp(COPY_IDLE_MS, COPY_FULL_MS);
+            source.activity = Activity::Full(shape, self.now.plus_millis(pause_ms));
         }
+        source.lag = lag;
+        self.save_lag(id);
+        self.sources.recount(id);
         Ok(Progress::Done(Some(self.now.plus_millis(COPY_ROOM_MS))))
     }
 
@@ -193,6 +199,7 @@ impl Keeper {
         let (batch, index) = source.current()?;
         source.row.position = batch.position_after(index + 1);
         source.lag = source.lag.saturating_sub(1);
+        source.row.lag = source.lag;
         let count = match outcome {
             Outcome::Looped => &mut source.row.looped,
             Outcome::Missed => &mut source.row.missed,
@@ -236,6 +243,7 @@ impl Keeper {
         if source.row.position.as_ref() != Some(&batch.position) {
             self.source_row_mut(id)?.position = Some(batch.position);
         }
+        self.save_lag(id);
         self.sources.recount(id);
         self.send_request(id, Want::Messages)
     }

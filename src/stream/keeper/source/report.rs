@@ -14,7 +14,7 @@ use super::{Fault, Plan, Source};
 use crate::config::External;
 use crate::keeper::answers::{error_json, merged};
 use crate::keeper::{Keeper, StreamId};
-use crate::protocol::Mode;
+use crate::protocol::{Mode, consumer_name};
 
 /// State of a source or mirror.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -160,21 +160,29 @@ impl Keeper {
         shown.sort_by_key(|(source, plan)| (plan.index, &source.row.origin.store));
         match shown.as_slice() {
             [] => Value::Null,
-            [(source, plan)] if plan.mode != Mode::Source => json!({ "mirror": self.copy_info(source, plan) }),
+            [(source, plan)] if plan.mode != Mode::Source => json!({ "mirror": self.copy_info(stream, source, plan) }),
             all => {
-                json!({ "sources": all.iter().map(|(source, plan)| self.copy_info(source, plan)).collect::<Value>() })
+                json!({ "sources": all.iter().map(|(source, plan)| self.copy_info(stream, source, plan)).collect::<Value>() })
             }
         }
     }
 
-    fn copy_info(&self, source: &Source, plan: &Plan) -> Value {
+    fn copy_info(&self, stream: StreamId, source: &Source, plan: &Plan) -> Value {
         let (origin, store) = (&plan.origin, source.store(&self.sites));
         let (state, fault) = self.copy_state(source);
-        let silent_ns = source.heard_at.map(|time| self.now.micros_since(time).saturating_mul(1000));
+        let ns_since = |time| i64::try_from(self.now.micros_since(time).saturating_mul(1000)).unwrap_or(i64::MAX);
+        // An idle copy writes nothing, so the time of its last contact ends with the process.
+        let has_earlier_contact =
+            source.heard_at.is_none() && (source.row.position.is_some() || source.row.restarts > 0);
+        let consumer =
+            self.catalog.stream(stream).ok().filter(|_| !source.is_template()).map(|stream| {
+                consumer_name(self.sites.own_name(), &stream.row.config.name, source.row.origin.selection)
+            });
         let always = json!({
             "name": origin.name,
             "lag": source.lag,
-            "active": silent_ns.and_then(|ns| i64::try_from(ns).ok()).unwrap_or(-1),
+            "active": source.heard_at.map_or(-1, ns_since),
+            "complete": source.row.position.is_some() && source.lag == 0,
             "site": store,
             "state": state.code(),
             "copied": source.row.copied,
@@ -183,6 +191,8 @@ impl Keeper {
             "restarts": source.row.restarts,
         });
         let more = json!({
+            "active_before": has_earlier_contact.then(|| ns_since(source.since)),
+            "consumer": consumer,
             "external": origin.external.clone().map(|external| External { api: api_prefix(store), ..external }),
             "filter_subject": Some(&origin.filter_subject).filter(|filter| !filter.is_empty()),
             "subject_transforms": Some(&origin.subject_transforms).filter(|transforms| !transforms.is_empty()),

@@ -121,6 +121,7 @@ impl Keeper {
         let pause_ms = (COPY_PAUSE_MS_MIN << source.refusals.min(8)).min(longest_ms);
         source.refusals = source.refusals.saturating_add(1);
         source.fault = Some(fault);
+        self.save_lag(id);
         self.pause_source(id, self.now.plus_millis(pause_ms));
     }
 
@@ -141,7 +142,9 @@ impl Keeper {
         self.note_news(id);
         let source = self.sources.source(id).ok().filter(|source| source.plan.is_some() && !source.is_template());
         let Some(source) = source else { return Ok(Progress::Done(None)) };
+        let has_site = self.sites.has(source.store(&self.sites));
         match &source.activity {
+            Activity::Running(_) | Activity::Full(..) if !has_site => self.begin_run(id)?,
             Activity::Paused(until) if *until > self.now => return Ok(Progress::Done(Some(*until))),
             Activity::Full(shape, until) if *until > self.now && !self.has_room_for(id.stream, shape)? => {
                 return Ok(Progress::Done(Some(self.now.plus_millis(COPY_ROOM_MS))));

@@ -247,6 +247,47 @@ fn a_full_source_stops_says_why_and_goes_on_when_there_is_room() {
 }
 
 #[test]
+fn a_copy_says_what_it_lacks_also_after_a_restart_and_misses_a_site_that_has_left() {
+    let mut stores = Stores::new(false);
+    let shown =
+        |stores: &mut Stores| Value::from_iter(["state", "lag", "complete"].map(|key| stores.shown(HOME, "R", key)));
+    stores.create(PLANT, "R", json!({ "subjects": ["r.>"] }));
+    stores.cut = Some(PLANT);
+    stores.create(HOME, "R", json!({ "sources": [origin("R", "plant")], "max_msgs": 1, "discard": "new" }));
+    assert_eq!(
+        (shown(&mut stores), stores.shown(HOME, "R", "active_before")),
+        (json!(["connecting", 0, false]), Value::Null)
+    );
+    stores.cut = None;
+    stores.publish(PLANT, "r.a", "1");
+    stores.pass(1000);
+    assert_eq!(shown(&mut stores), json!(["current", 0, true]));
+    let consumer = stores.shown(HOME, "R", "consumer");
+    assert_eq!(stores.ask(PLANT, "CONSUMER.NAMES.R", &json!({}))["consumers"], json!([consumer]));
+
+    stores.set_sites(&[MILL]);
+    stores.pass(10);
+    assert_eq!(shown(&mut stores), json!(["missing", 0, true]));
+    stores.set_sites(&[PLANT, MILL]);
+    stores.pass(6000);
+
+    // The lag follows while the copy keeps its batches, and after it has dropped them.
+    for (words, ms, lag) in [("2", 300, 1), ("3 4", 300, 3), ("5", 6000, 4), ("6", 6000, 5)] {
+        stores.publish(PLANT, "r.a", words);
+        stores.pass(ms);
+        assert_eq!(shown(&mut stores), json!(["full", lag, false]));
+    }
+    stores.cut = Some(PLANT);
+    stores.restart(HOME, None);
+    stores.pass(17_000);
+    assert_eq!((shown(&mut stores), stores.shown(HOME, "R", "active")), (json!(["unreachable", 5, false]), json!(-1)));
+    assert!(stores.shown(HOME, "R", "active_before").as_u64() >= Some(17_000_000_000));
+    stores.set_sites(&[MILL]);
+    stores.pass(10);
+    assert_eq!(stores.shown(HOME, "R", "state"), "missing");
+}
+
+#[test]
 fn a_restored_origin_is_counted_and_announced_and_nothing_is_skipped() {
     let mut stores = collecting(false, json!({}), json!({}));
     stores.publish(PLANT, "r.a", "1");
