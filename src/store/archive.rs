@@ -3,13 +3,14 @@
 //! ```text
 //! file     "glocal-streams-2" · random id 16 · record …
 //! record   length u32 · encrypted value; its associated data is the first 32 bytes and the number of the record
-//! first    generation u32 · tenant
+//! first    generation u32 · tenant · from version 3, unless the store is the home: " " · its name
 //! middle   an edit, see `crate::edit`
 //! last     empty
 //! ```
 //!
 //! So a reader detects records that are changed, missing, reordered or taken from another export. Version 1 has the same layout,
-//! but fewer kinds of rows. Version 3 adds the rows of sources and mirrors, and is written only for a tenant that has some.
+//! but fewer kinds of rows. Version 3 adds the rows of sources and mirrors, and the name of the store. It is written only
+//! if it is needed.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use glocal_core::format::{self, UPGRADE_HINT};
 use glocal_core::limits::EXPORT_RECORD_BYTES_MAX;
-use glocal_core::name::TenantId;
+use glocal_core::name::{SiteName, TenantId};
 
 use crate::edit::Edit;
 use crate::{Keys, StoreError, keys};
@@ -29,6 +30,9 @@ const FIRST_MAGIC: [u8; 16] = *b"glocal-streams-1";
 /// [`MAGIC`] without its version.
 const MAGIC_PREFIX: &[u8] = b"glocal-streams-";
 
+/// Name of the store in the export of streams that their broker no longer serves. No site can have it.
+pub(crate) const FORMER_STORE: &str = "?";
+
 /// Writer or reader of an export.
 pub(crate) struct Archive<'a, F> {
     file: F,
@@ -36,6 +40,25 @@ pub(crate) struct Archive<'a, F> {
     magic: [u8; 16],
     id: [u8; 16],
     records: u64,
+}
+
+/// Store that takes an export.
+#[derive(Clone, Copy, Debug)]
+pub struct Place<'a> {
+    /// Name of its site, or `home`.
+    pub store: &'a str,
+    /// Its generation in the bundle.
+    pub generation: u32,
+    /// True if the export may come from another store of the tenant.
+    pub takes_other_store: bool,
+}
+
+impl Place<'_> {
+    /// Returns the home of a generation, which takes only exports of a home.
+    #[must_use]
+    pub const fn home(generation: u32) -> Self {
+        Self { store: SiteName::HOME, generation, takes_other_store: false }
+    }
 }
 
 impl<F> Archive<'_, F> {
@@ -50,13 +73,16 @@ impl<'a, F: Write> Archive<'a, F> {
         file: F,
         key: &'a Keys,
         tenant: &TenantId,
+        store: &str,
         generation: u32,
         has_sources: bool,
     ) -> Result<Self, StoreError> {
-        let magic = if has_sources { SOURCES_MAGIC } else { MAGIC };
+        let is_home = store == SiteName::HOME;
+        let owner = if is_home { tenant.to_string() } else { format!("{tenant} {store}") };
+        let magic = if has_sources || !is_home { SOURCES_MAGIC } else { MAGIC };
         let mut archive = Self { file, key, magic, id: keys::random()?, records: 0 };
         archive.file.write_all(&[archive.magic, archive.id].concat()).map_err(interrupted)?;
-        archive.write_record(&[&generation.to_be_bytes(), tenant.as_str().as_bytes()].concat())?;
+        archive.write_record(&[&generation.to_be_bytes(), owner.as_bytes()].concat())?;
         Ok(archive)
     }
 
@@ -82,8 +108,9 @@ impl<'a, F: Write> Archive<'a, F> {
 }
 
 impl<'a, F: Read> Archive<'a, F> {
-    /// Opens an export of this tenant, of this generation or an earlier one.
-    pub(crate) fn open(mut file: F, key: &'a Keys, tenant: &TenantId, generation: u32) -> Result<Self, StoreError> {
+    /// Opens an export of this tenant, of this generation or an earlier one. Each store counts its own generations.
+    pub(crate) fn open(mut file: F, key: &'a Keys, tenant: &TenantId, place: Place<'_>) -> Result<Self, StoreError> {
+        let Place { store, generation, takes_other_store } = place;
         let magic = read_array(&mut file)?;
         format::check_magic(&magic, MAGIC_PREFIX, VERSION)
             .map_err(|newer| refused(&format!("{newer}; {UPGRADE_HINT}")))?;
@@ -94,10 +121,20 @@ impl<'a, F: Read> Archive<'a, F> {
         let mut archive = Self { id: read_array(&mut file)?, file, key, magic, records: 0 };
         let mut first = archive.read_record()?;
         let exported = first.try_get_u32().map_err(|_| damaged())?;
-        if first != tenant.as_str() {
-            return Err(refused(&format!("belongs to '{}', not to '{tenant}'", first.escape_ascii())));
+        let first = first.escape_ascii().to_string();
+        let (owner, source) = first.split_once(' ').unwrap_or((&first, SiteName::HOME));
+        if owner != tenant.as_str() {
+            return Err(refused(&format!("belongs to '{owner}', not to '{tenant}'")));
         }
-        if exported > generation {
+        if source != store && !takes_other_store {
+            return Err(refused(&format!(
+                "comes from {}, but this broker is {}. A copy that collects both would get the messages twice. If the store was \
+                 renamed or moved, add --other-store",
+                title(source),
+                title(store)
+            )));
+        }
+        if source == store && exported > generation {
             let reason = format!("has generation {exported}, but the bundle has {generation}; load the newest bundle");
             return Err(refused(&reason));
         }
@@ -126,6 +163,14 @@ impl<'a, F: Read> Archive<'a, F> {
             return Err(refused("is encrypted with another key; name its key file with --key-file"));
         }
         self.key.open(&self.next_associated_data(), &sealed).map(Bytes::from).ok_or_else(damaged)
+    }
+}
+
+fn title(store: &str) -> String {
+    match store {
+        SiteName::HOME => "the home".to_owned(),
+        FORMER_STORE => "a former home or site of its broker".to_owned(),
+        site => format!("the site '{site}'"),
     }
 }
 

@@ -47,6 +47,7 @@ mod stamp;
 mod tests;
 mod version;
 
+pub use archive::Place;
 pub use disk::DiskUse;
 pub use embedded::NO_STORE_FILE;
 pub use encrypted::{EncryptedStore, Import, Inspection};

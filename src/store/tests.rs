@@ -34,12 +34,12 @@ use crate::backend::Backend;
 use crate::embedded::Embedded;
 use crate::limits::Limits;
 use crate::segment::{self, Pointer};
-use crate::{EncryptedStore, Import};
+use crate::{EncryptedStore, Import, Place};
 
 /// Rows of one tenant.
 type Model = BTreeMap<Key, Bytes>;
 
-const REPLACE: Import = Import { generation: 1, replaces: true, key: None };
+const REPLACE: Import = Import { place: Place::home(1), replaces: true, key: None };
 
 /// Limits with which a few commits fill the log, a segment, and the allowance for dead bytes.
 const SMALL: Limits = Limits {

@@ -169,6 +169,7 @@ fn draw_key(path: &Path) -> anyhow::Result<Keys> {
 Examples:
   glocal stream import acme acme.streams --state-dir state --key-file move.key
   glocal stream import acme acme.streams --state-dir state --key-file backup.key --replace
+  glocal stream import acme acme.streams --state-dir state --replace --other-store    after the rename of a site
 
 The broker must be the tenant's home, or one of its sites. If the file is incomplete or damaged, nothing changes.")]
 pub(super) struct Import {
@@ -183,16 +184,22 @@ pub(super) struct Import {
     /// Replaces all streams that the tenant has at this broker.
     #[arg(long)]
     replace: bool,
+    /// Takes the export of another site of the tenant, or that of the home at a site, or the reverse.
+    #[arg(long)]
+    other_store: bool,
     #[command(flatten)]
     common: Common,
 }
 
 /// Runs `glocal stream import`.
-pub(super) fn import(Import { tenant, file, key_file, replace, common }: Import) -> anyhow::Result<ExitCode> {
+pub(super) fn import(
+    Import { tenant, file, key_file, replace, other_store, common }: Import,
+) -> anyhow::Result<ExitCode> {
     let read = |path: PathBuf| Keys::read(&path)?.with_context(|| format!("the key file {} is missing", name(&path)));
     let key = key_file.map(read).transpose()?;
     let mut input = File::open(&file).with_context(|| name(&file))?;
-    let mut socket = send(common.broker, if replace { Action::Replace } else { Action::Import }, Some(&tenant), key)?;
+    let action = if replace { Action::Replace } else { Action::Import };
+    let mut socket = send_command(common.broker, Command { other_store, ..command(action, Some(&tenant), key) })?;
     // A broker that refuses the file stops reading. Its answer tells the reason.
     let closed = [io::ErrorKind::BrokenPipe, io::ErrorKind::ConnectionReset];
     if let Err(error) = io::copy(&mut input, &mut socket)
@@ -221,12 +228,19 @@ pub(super) fn send(
     tenant: Option<&TenantId>,
     key: Option<Keys>,
 ) -> anyhow::Result<UnixStream> {
+    send_command(broker, command(action, tenant, key))
+}
+
+fn command(action: Action, tenant: Option<&TenantId>, key: Option<Keys>) -> Command {
+    let key = key.map(|key| key.text().to_string());
+    Command { action, tenant: tenant.map(ToString::to_string), key, other_store: false }
+}
+
+fn send_command(broker: Broker, command: Command) -> anyhow::Result<UnixStream> {
     let path = broker.socket()?;
     let connected = UnixStream::connect(&path).map_err(|error| anyhow!("{}: {error}", name(&path)));
     let mut socket = connected.hint(crate::cli::socket::NOT_RUNNING_HINT)?;
-    let tenant = tenant.map(ToString::to_string);
-    let key = key.map(|key| key.text().to_string());
-    socket::send(&mut socket, &Request::Stream(Command { action, tenant, key }))?;
+    socket::send(&mut socket, &Request::Stream(command))?;
     Ok(socket)
 }
 

@@ -9,12 +9,12 @@ use std::io::{Read, Write};
 
 use bytes::Bytes;
 use glocal_core::limits::{EXPORT_BACKLOG_BYTES_MAX, STORE_STEP_BYTES};
-use glocal_core::name::TenantId;
+use glocal_core::name::{SiteName, TenantId};
 use glocal_stream::check::{Checker, Outline, UNREADABLE};
 use glocal_stream::store::{KeyRange, Row, TenantChanges};
 
 use super::{Chore, EncryptedStore, Inspection, Space, Writer, admit, open_row, seal_rows, with_keys};
-use crate::archive::Archive;
+use crate::archive::{Archive, FORMER_STORE, Place};
 use crate::backend::Snapshot;
 use crate::edit::Edit;
 use crate::heads::{Entry, TenantHead};
@@ -23,8 +23,8 @@ use crate::{Keys, StoreError};
 /// Settings of an import.
 #[derive(Clone, Copy, Debug)]
 pub struct Import<'a> {
-    /// Generation of the tenant's home in the bundle.
-    pub generation: u32,
+    /// Store of the tenant at this broker.
+    pub place: Place<'a>,
     /// True if stored rows of the tenant may be replaced.
     pub replaces: bool,
     /// Key of the export, or `None` for the master key.
@@ -117,8 +117,24 @@ impl EncryptedStore {
     /// # Errors
     /// As for [`Self::close`]; the catalog is damaged or incomplete; `out` fails or is too slow. No import accepts the bytes written so far.
     pub fn export(&self, tenant: &TenantId, key: Option<&Keys>, out: &mut dyn Write) -> Result<Inspection, StoreError> {
+        self.export_of(tenant, |_| Some(SiteName::HOME), key, out)
+    }
+
+    /// Works as [`Self::export`], which is for a home. `store_of` gets the generation of the rows, and returns the name of their
+    /// store, if that is known.
+    ///
+    /// # Errors
+    /// As for [`Self::export`].
+    pub fn export_of<'n>(
+        &self,
+        tenant: &TenantId,
+        store_of: impl FnOnce(u32) -> Option<&'n str>,
+        key: Option<&Keys>,
+        out: &mut dyn Write,
+    ) -> Result<Inspection, StoreError> {
         let mut writer = self.writer()?;
         let head = self.stored(tenant)?;
+        let store = store_of(head.generation).unwrap_or(FORMER_STORE);
         let master = self.master.durable(&self.tables)?;
         if writer.exports.contains_key(&head.space) {
             return Err(StoreError::Command(format!("another export of '{tenant}' is running; wait for its end")));
@@ -128,7 +144,7 @@ impl EncryptedStore {
         drop(writer);
 
         // The home commits meanwhile. The backlog must be removed after a failure, too.
-        let archive = Archive::create(out, key.unwrap_or(&master), tenant, head.generation, has_sources);
+        let archive = Archive::create(out, key.unwrap_or(&master), tenant, store, head.generation, has_sources);
         let result = archive.and_then(|archive| self.copy_out(tenant, head.space, archive));
         self.writer.lock().exports.remove(&head.space);
         result
@@ -184,7 +200,7 @@ impl EncryptedStore {
     /// Stores all rows of an export under a new data key, or none, and ends the tenant's term.
     ///
     /// # Errors
-    /// The export is incomplete, damaged, or belongs to another tenant, key or a later generation; the tenant has rows; the master
+    /// The export is incomplete, damaged, or belongs to another tenant, store, key or a later generation; the tenant has rows; the master
     /// key or the database is not usable.
     pub fn import(&self, tenant: &TenantId, import: Import, input: &mut dyn Read) -> Result<(), StoreError> {
         let mut writer = self.writer()?;
@@ -193,7 +209,7 @@ impl EncryptedStore {
         let space = writer.new_space();
         writer.imports.insert(space);
         drop(writer);
-        let archive = Archive::open(input, import.key.unwrap_or(&master), tenant, import.generation);
+        let archive = Archive::open(input, import.key.unwrap_or(&master), tenant, import.place);
         let filled = archive.and_then(|archive| self.copy_in(tenant, space, archive));
         // From here on the lock is held. If the last commit fails, opening the database decides which space is garbage.
         let mut writer = self.writer.lock();
@@ -203,7 +219,7 @@ impl EncryptedStore {
         let result = filled.and_then(|keys| {
             // The tenant may have got rows while the lock was free.
             let old = self.replaced(&writer, tenant, import)?;
-            let head = TenantHead { space, generation: import.generation, ..TenantHead::default() };
+            let head = TenantHead { space, generation: import.place.generation, ..TenantHead::default() };
             let head = with_keys(head, tenant, &keys, &*self.master.durable(&self.tables)?)?;
             self.depose(&mut writer, tenant, head).map(|()| old)
         });
@@ -223,7 +239,7 @@ impl EncryptedStore {
         if import.replaces {
             return Ok(head.space);
         }
-        let obstacle = if head.is_closed && head.generation >= import.generation {
+        let obstacle = if head.is_closed && head.generation >= import.place.generation {
             "has closed the"
         } else if head.has_rows() || is_damaged {
             "already stores"

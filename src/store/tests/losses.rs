@@ -81,7 +81,7 @@ fn a_catalog_that_lacks_a_row_is_neither_exported_nor_imported() {
 
         let master = site.store.master.durable(&site.store.tables).unwrap();
         let mut file = Vec::new();
-        let mut archive = Archive::create(&mut file as &mut dyn std::io::Write, &master, &a, 1, false).unwrap();
+        let mut archive = Archive::create(&mut file as &mut dyn std::io::Write, &master, &a, "home", 1, false).unwrap();
         archive.write(&Edit { deleted: Vec::new(), written: catalog.clone() }).unwrap();
         archive.write(&Edit { deleted: vec![only(*key)], written: Vec::new() }).unwrap();
         archive.finish().unwrap();

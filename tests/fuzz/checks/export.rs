@@ -7,7 +7,7 @@ use glocal_core::name::TenantId;
 use glocal_stream::check::{Checker, Outline};
 
 use super::{Model, apply, home, parts};
-use crate::archive::Archive;
+use crate::archive::{Archive, Place};
 use crate::edit::Edit;
 use crate::{Keys, StoreError};
 
@@ -44,7 +44,7 @@ fn tenant() -> TenantId {
 
 fn write(edits: &[Edit], key: &Keys) -> Vec<u8> {
     let mut file = Vec::new();
-    let mut archive = Archive::create(&mut file, key, &tenant(), 1, true).unwrap();
+    let mut archive = Archive::create(&mut file, key, &tenant(), "home", 1, true).unwrap();
     for edit in edits {
         archive.write(edit).unwrap();
     }
@@ -53,7 +53,7 @@ fn write(edits: &[Edit], key: &Keys) -> Vec<u8> {
 }
 
 fn read(file: &[u8], key: &Keys) -> Result<Vec<Edit>, StoreError> {
-    let mut archive = Archive::open(file, key, &tenant(), 1)?;
+    let mut archive = Archive::open(file, key, &tenant(), Place::home(1))?;
     std::iter::from_fn(|| archive.read().transpose()).collect()
 }
 

@@ -13,7 +13,7 @@ use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{RawFilter, RawName, TenantId};
 use glocal_core::quota::memory::{MemoryBounds, Pool};
 use glocal_core::time::Time;
-use glocal_store::{Import, Keys, Local};
+use glocal_store::{Import, Keys, Local, Place};
 use glocal_stream::Now;
 use glocal_stream::home::{Action, Changes, Home};
 use glocal_stream::keeper::{Address, Answer, Operation, Quota, Rights, Target};
@@ -74,7 +74,11 @@ impl Site {
         let key = Keys::read(&site.sample.path("export.key")).unwrap();
         let mut export = File::open(saved(release, "acme.streams")).unwrap();
         let imported = site.store.run(move |store| {
-            store.import(&tenant("acme"), Import { generation: 1, replaces: false, key: key.as_ref() }, &mut export)
+            store.import(
+                &tenant("acme"),
+                Import { place: Place::home(1), replaces: false, key: key.as_ref() },
+                &mut export,
+            )
         });
         imported.await.unwrap();
         site

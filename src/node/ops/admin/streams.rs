@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use glocal_core::limits::EXPORT_STALL_MS_MAX;
-use glocal_core::name::TenantId;
-use glocal_store::{EncryptedStore, Import, Inspection, Keys, StoreError};
+use glocal_core::name::{SiteName, TenantId};
+use glocal_store::{EncryptedStore, Import, Inspection, Keys, Place, StoreError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::sync::Mutex;
@@ -34,7 +34,7 @@ pub(super) async fn answer(context: &Context, command: Command, stream: BufReade
 async fn run(context: &Context, command: Command, mut socket: Socket) -> Result<String, StoreError> {
     // The tenant need not be in the bundle: the rows of a removed tenant can still be exported and erased.
     super::permit(context, None).map_err(refused)?;
-    let Command { action, tenant, key } = command;
+    let Command { action, tenant, key, other_store } = command;
     let store = context.streams.store();
     if action == Action::Handover {
         tracing::info!("an operator has asked for a handover");
@@ -63,6 +63,8 @@ async fn run(context: &Context, command: Command, mut socket: Socket) -> Result<
     let section = trust.bundle().section(tenant.as_str());
     let served = section.and_then(|section| served_store(section, trust.node(), context.streams.has_database()));
     let generation = served.map(|store| store.terms.generation);
+    let name = SiteName::store_name(served.and_then(|store| store.site)).to_owned();
+    let has_sites = section.is_some_and(|section| !section.sites().is_empty());
     tracing::info!(%tenant, ?action, "an operator's command for streams begins");
     let subject = Subject { context, tenant };
     match action {
@@ -80,8 +82,11 @@ async fn run(context: &Context, command: Command, mut socket: Socket) -> Result<
             if action == Action::Close {
                 subject.depose(move |store, tenant| store.close(tenant, generation)).await?;
             }
-            let export =
-                move |store: &EncryptedStore, tenant: &TenantId| store.export(tenant, key.as_ref(), &mut socket);
+            let export = move |store: &EncryptedStore, tenant: &TenantId| {
+                // Rows of another generation are those of an earlier store. Without sites, that counts as the home.
+                let store_of = |stored| (generation == Some(stored) || !has_sites).then_some(name.as_str());
+                store.export_of(tenant, store_of, key.as_ref(), &mut socket)
+            };
             let inspection = subject.run(export).await?;
             let findings = findings(&inspection);
             return Ok(encode(&Exported { tenant: subject.tenant.to_string(), damaged: inspection.damaged, findings }));
@@ -98,7 +103,8 @@ async fn run(context: &Context, command: Command, mut socket: Socket) -> Result<
             let generation = generation.ok_or_else(|| refused(elsewhere))?;
             let replaces = action == Action::Replace;
             let import = move |store: &EncryptedStore, tenant: &TenantId| {
-                store.import(tenant, Import { generation, replaces, key: key.as_ref() }, &mut socket)
+                let place = Place { store: &name, generation, takes_other_store: other_store };
+                store.import(tenant, Import { place, replaces, key: key.as_ref() }, &mut socket)
             };
             subject.depose(import).await?;
         }

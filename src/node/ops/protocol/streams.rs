@@ -18,6 +18,9 @@ pub struct Command {
     pub tenant: Option<String>,
     /// Content of the key file for an export or import, or `None` for the master key.
     pub key: Option<String>,
+    /// True if an import takes the export of another store of the tenant.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub other_store: bool,
 }
 
 /// Leaves out the key, which is a secret.

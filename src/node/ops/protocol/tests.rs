@@ -33,7 +33,8 @@ fn edge(more: &Value) -> Value {
 #[test]
 fn each_request_has_one_line() {
     let acme = || Some("acme".to_owned());
-    let command = Command { action: Action::DeleteOrphans, tenant: None, key: Some("a\nb".to_owned()) };
+    let command =
+        Command { action: Action::DeleteOrphans, tenant: None, key: Some("a\nb".to_owned()), other_store: false };
     let disconnect = Question::Disconnect { session: 7, run: None };
     for (line, request) in [
         ("status", Request::Status(None)),
@@ -65,7 +66,7 @@ fn an_unknown_request_is_refused_with_a_code() {
 
 #[test]
 fn the_debug_output_of_a_request_has_no_key() {
-    let command = Command { action: Action::Export, tenant: None, key: Some("secret".to_owned()) };
+    let command = Command { action: Action::Export, tenant: None, key: Some("secret".to_owned()), other_store: false };
     assert!(!format!("{:?}", Request::Stream(command)).contains("secret"));
 }
 
