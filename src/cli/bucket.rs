@@ -115,6 +115,15 @@ impl Buckets<'_> {
         if mirror.is_some() {
             copies::warn_of_origins(self.home, &info.stream).await;
         }
+        if info.lacks_origin_settings && config.ttl.is_none() {
+            let history = info.config.history.map(|most| format!("keeps up to {most} revisions of a key, and "));
+            let warning = format!(
+                "the origin has not told its settings, so the mirror {}has no time to live. It repeats the origin's deletions, but \
+                 nothing expires in a cut; --update changes the settings",
+                history.unwrap_or_default()
+            );
+            output::complain("warning", &warning);
+        }
         Ok(code)
     }
 
@@ -168,7 +177,10 @@ impl Buckets<'_> {
     /// Deletes a bucket. On a terminal, it asks first.
     pub(super) async fn delete(self, bucket: &str, is_confirmed: bool) -> anyhow::Result<ExitCode> {
         confirm(self.home, &format!("bucket {bucket} with all its contents"), is_confirmed)?;
+        let mirror =
+            self.home.streams.bucket_info(self.kind, bucket).await.map_err(|error| self.advised(bucket, error))?.mirror;
         self.home.streams.delete_bucket(self.kind, bucket).await.map_err(|error| self.advised(bucket, error))?;
+        copies::warn_of_consumers(&mirror);
         self.home.say(&json!({ "bucket": bucket }), &format!("deleted bucket {}", self.home.placed(bucket)))
     }
 
@@ -210,6 +222,7 @@ impl Buckets<'_> {
                 "nothing is changed, and the mirror still answers reads; repeat the change when the link is up"
                     .to_owned()
             }
+            BucketError::Incomplete { .. } => format!("'{command} info {bucket}' shows how far the mirror is"),
             BucketError::Replaced(_) | BucketError::Changed(_) => "run the command again".to_owned(),
             BucketError::NoObject(_) | BucketError::Link { .. } => {
                 format!("'{command} list {bucket}' shows its objects")

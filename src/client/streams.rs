@@ -386,7 +386,7 @@ pub(crate) fn nanos(duration: Duration) -> i64 {
 /// Returns the JSON of an answer, or the error in it.
 fn parse(message: &Message) -> Result<Value, StreamError> {
     // A broker sends each publish to a bucket on to the named store, so only this store can say that it lacks the bucket.
-    if let Some((503, _)) = message.status() {
+    if message.status().is_some_and(|(code, _)| refusal::is_unserved(code)) {
         let subject = message.headers().value("Nats-Subject").unwrap_or_default().to_owned();
         return Err(RequestError::NoResponders(subject).into());
     }

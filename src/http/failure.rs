@@ -233,7 +233,7 @@ impl From<BucketError> for Failure {
             BucketError::Invalid(_) => Self::invalid(text),
             BucketError::NoBucket(_) => Self::of_kind(ErrorKind::StreamNotFound, text),
             BucketError::NoObject(_) | BucketError::Link { .. } => Self::of_kind(ErrorKind::NoMessage, text),
-            BucketError::OriginAway(_) => Self::new(503, text),
+            BucketError::OriginAway(_) | BucketError::Incomplete { .. } => Self::new(503, text),
             BucketError::Changed(_) | BucketError::Replaced(_) => Self::new(409, text),
             BucketError::Conflict(_) | BucketError::Unexpected(_) => Self::new(412, text),
             _ => Self::new(500, text),

@@ -29,7 +29,10 @@ const ERRORS: [(u16, &str); 18] = [
     (500, "Stored data is damaged."),
     (501, "`Transfer-Encoding` is not only `chunked`."),
     (502, "The answer does not come from a stream."),
-    (503, "The home, the site or the service is out of reach. Repeat the request after `Retry-After`."),
+    (
+        503,
+        "The home, the site or the service is out of reach, or a mirror is incomplete. Repeat the request after `Retry-After`.",
+    ),
     (504, "No answer has come, so the outcome is unknown."),
     (507, "A quota, the stream or the disk is full."),
 ];

@@ -203,6 +203,27 @@ pub(crate) struct Bucket {
     bytes: u64,
     /// Revision of the latest change.
     revision: u64,
+    /// State of the mirror, if the bucket is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    mirror: Option<Mirror>,
+}
+
+/// State of a bucket that is a mirror.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct Mirror {
+    /// Such as `current`, `copying` or `unreachable`.
+    state: String,
+    /// Reason why nothing is copied.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    cause: Option<String>,
+    /// Number of messages that waited at the origin at the last contact.
+    lag: u64,
+    /// False before the first contact, and while the mirror is known to lack contents.
+    complete: bool,
+    /// True if the mirror is new, and the origin has not told its history and its time to live.
+    lacks_origin_settings: bool,
 }
 
 /// Result of a change of a key.
@@ -306,7 +327,14 @@ impl From<BucketInfo> for Bucket {
         let marker_ttl_ms = millis(marker_ttl);
         let mirror = info.origin.map(|origin| origin.to_string());
         let config = BucketSettings { description, ttl_ms, max_bytes, history, max_value_bytes, marker_ttl_ms, mirror };
-        Self { name: info.name, stream: info.stream, config, bytes: info.bytes, revision: info.revision }
+        let mirror = info.mirror.map(|copy| Mirror {
+            state: copy.state,
+            cause: copy.cause,
+            lag: copy.lag,
+            complete: copy.is_complete,
+            lacks_origin_settings: info.lacks_origin_settings,
+        });
+        Self { name: info.name, stream: info.stream, config, bytes: info.bytes, revision: info.revision, mirror }
     }
 }
 

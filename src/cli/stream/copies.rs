@@ -1,9 +1,11 @@
 //! Sources and mirrors on the command line: their flags, and their state.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use glocal_client::{CopyInfo, Source, StreamInfo};
+use glocal_client::{CopyInfo, ErrorKind, Source, StreamInfo};
 use glocal_core::name::RawFilter;
+use glocal_core::text::shell_word;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -19,6 +21,10 @@ const LOOK: Duration = Duration::from_millis(25);
 /// Parses `NAME[@SITE][=FILTER]`.
 pub(super) fn origin(text: &str) -> Result<Source, String> {
     let (origin, filter) = text.split_once('=').map_or((text, None), |(origin, filter)| (origin, Some(filter)));
+    // A list would pass for one odd name, or for one odd filter.
+    if origin.contains(',') || text.split_once(',').is_some_and(|(_, rest)| rest.contains('@')) {
+        return Err("this is one origin, not a list; repeat --source for each".to_owned());
+    }
     let source = origin.parse::<Source>().map_err(|error| error.to_string())?;
     let Some(filter) = filter else { return Ok(source) };
     RawFilter::parse(filter.as_bytes()).map_err(|error| format!("the filter after '=' is malformed: {error}"))?;
@@ -58,6 +64,13 @@ pub(crate) async fn warn_of_origins(home: &Home, stream: &str) {
                 "warning",
                 &format!("{origin} is not being copied ({}): {cause}; the copy keeps trying", copy.state),
             );
+            if matches!(copy.cause_kind, Some(ErrorKind::QueueNotUnique | ErrorKind::QueueFilterNotUnique)) {
+                let hint = format!(
+                    "'{}' frees the jobs; 'glocal stream create --queue --no-consumer' makes a queue without 'workers'",
+                    consumer_deletion(copy, "NAME")
+                );
+                complain("hint", &hint);
+            }
         } else if is_undecided(copy) {
             complain("warning", &format!("{origin} has not answered yet; the copy keeps trying"));
         }
@@ -65,6 +78,41 @@ pub(crate) async fn warn_of_origins(home: &Home, stream: &str) {
     if info.copies().next().is_none() {
         complain("warning", "there is nothing to copy yet: the tenant has no other site");
     }
+}
+
+/// Warns of the consumers that ended copies may have left at origins that are out of reach.
+pub(crate) fn warn_of_consumers<'c>(ended: impl IntoIterator<Item = &'c CopyInfo>) {
+    let is_away = |copy: &&CopyInfo| matches!(copy.cause_kind, Some(ErrorKind::Unavailable | ErrorKind::NotEnabled));
+    for copy in ended.into_iter().filter(is_away) {
+        let Some(consumer) = &copy.consumer else { continue };
+        let warning = format!(
+            "{} is out of reach, so the copy's consumer may stay there, and keep the messages of a work queue; when the link is \
+             up, run: {}",
+            copy.origin(),
+            consumer_deletion(copy, consumer)
+        );
+        complain("warning", &warning);
+    }
+}
+
+/// Warns of the consequences of an update for the sources that it has ended.
+pub(super) fn warn_of_ended(old: &StreamInfo, new: &StreamInfo) {
+    let consumers: BTreeSet<_> = new.sources.iter().map(|copy| (copy.origin(), &copy.consumer)).collect();
+    let ended: Vec<_> =
+        old.sources.iter().filter(|copy| !consumers.contains(&(copy.origin(), &copy.consumer))).collect();
+    warn_of_consumers(ended.iter().copied());
+
+    let known: BTreeSet<_> = old.sources.iter().map(|copy| (copy.origin(), &copy.consumer)).collect();
+    let changed: BTreeSet<_> = consumers.difference(&known).map(|(origin, _)| origin).collect();
+    for origin in ended.iter().map(|copy| copy.origin()).filter(|origin| changed.contains(origin)) {
+        complain("warning", &format!("{origin} has another filter, so it is copied from its first message again"));
+    }
+}
+
+/// Returns the command that deletes a consumer at the origin of a copy.
+fn consumer_deletion(copy: &CopyInfo, consumer: &str) -> String {
+    let site = copy.site.as_ref().map(|site| format!(" --site {}", shell_word(site))).unwrap_or_default();
+    format!("glocal stream delete {} --consumer {}{site}", shell_word(&copy.name), shell_word(consumer))
 }
 
 /// Prints a table with the copies of one stream or bucket, if it has any.
@@ -82,14 +130,17 @@ pub(super) fn print_all(out: &mut Out, streams: &[StreamInfo]) -> anyhow::Result
 
 /// Returns a copy as a JSON object, with the names that the information about a stream has.
 pub(crate) fn members(copy: &CopyInfo) -> Value {
-    let active = copy.last_contact.map_or(-1, |since| i64::try_from(since.as_nanos()).unwrap_or(i64::MAX));
+    let nanos = |since: Duration| i64::try_from(since.as_nanos()).unwrap_or(i64::MAX);
     crate::cli::bucket::without_nulls(json!({
         "name": copy.name,
         "site": copy.site,
         "state": copy.state,
         "error": copy.cause.as_ref().map(|cause| json!({ "description": cause })),
         "lag": copy.lag,
-        "active": active,
+        "active": copy.last_contact.map_or(-1, nanos),
+        "active_before": copy.last_contact_before.map(nanos),
+        "complete": copy.is_complete,
+        "consumer": copy.consumer,
         "missed": copy.missed,
         "restarts": copy.restarts,
     }))
@@ -98,11 +149,16 @@ pub(crate) fn members(copy: &CopyInfo) -> Value {
 const HEADER: [&str; 7] = ["ORIGIN", "STATE", "LAG", "CONTACT", "MISSED", "RESTARTS", "CAUSE"];
 
 fn row(copy: &CopyInfo) -> Vec<String> {
+    let contact = match (copy.last_contact, copy.last_contact_before) {
+        (Some(since), _) => format!("{} ago", show_period(since)),
+        (None, Some(since)) => format!("over {} ago", show_period(since)),
+        (None, None) => "never".to_owned(),
+    };
     vec![
         escape(copy.origin().as_bytes()),
         escape(copy.state.as_bytes()),
         copy.lag.to_string(),
-        copy.last_contact.map_or_else(|| "never".to_owned(), |since| format!("{} ago", show_period(since))),
+        contact,
         copy.missed.to_string(),
         copy.restarts.to_string(),
         copy.cause.as_ref().map_or_else(|| "-".to_owned(), |cause| escape(cause.as_bytes())),
@@ -115,10 +171,10 @@ mod tests {
 
     #[test]
     fn an_origin_is_shown_as_it_is_written() {
-        for text in ["a", "a@plant", "a@*", "a@home=a.*.b", "a=k=v.>"] {
+        for text in ["a", "a@plant", "a@*", "a@home=a.*.b", "a=k=v.>", "a@x=f,g"] {
             assert_eq!(show_origin(&origin(text).unwrap()), text);
         }
-        for text in ["a@", "a@plant=", "=a", "a@plant=a..b", "a.>"] {
+        for text in ["a@", "a@plant=", "=a", "a@plant=a..b", "a.>", "a@x,b@y", "a,b", "a@x=f,b@y"] {
             assert!(origin(text).is_err(), "{text}");
         }
     }

@@ -12,7 +12,7 @@ use glocal_core::limits::{DUPLICATE_WINDOW_NS_MAX, DUPLICATE_WINDOW_NS_MIN};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::copies::{kept, origin, warn_of_origins};
+use super::copies::{kept, origin, warn_of_ended, warn_of_origins};
 use super::home::{Home, name};
 use super::put::schedules_of;
 use super::report::{origins, subjects};
@@ -31,6 +31,7 @@ Examples:
   glocal stream create readings --source readings@plant   collects it at the home
   glocal stream create readings --source 'readings@*'     collects it from every site
   glocal stream create hot --source 'readings@plant=readings.oven.>'
+  glocal stream create jobs --queue --no-consumer --site plant    a queue for a source to collect
   glocal stream create plans --site plant --mirror plans@home
 
 A work queue deletes acknowledged messages, and refuses new ones when it is full. It comes with the
@@ -50,6 +51,9 @@ pub(super) struct Args {
     /// Makes a work queue instead of a log.
     #[arg(short, long)]
     queue: bool,
+    /// With --queue: makes no consumer. A source can collect only the jobs that no consumer takes.
+    #[arg(long, requires = "queue", conflicts_with_all = ["consumer", "filter", "lease", "deliveries", "ordered"])]
+    no_consumer: bool,
     /// Changes the given settings if the stream or consumer exists.
     #[arg(long)]
     update: bool,
@@ -193,7 +197,7 @@ async fn make(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result
         is_queue: args.queue,
         limits: Limits::default(),
     };
-    let has_consumer = args.queue || *reader != Reader::default();
+    let has_consumer = *reader != Reader::default() || needs_workers(home, args).await;
     // A lower limit deletes messages, which cannot be taken back. So an existing stream gets its limits last.
     let defers_limits = args.update && has_consumer;
     if defers_limits {
@@ -214,6 +218,23 @@ async fn make(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result
         }
     }
     Ok(())
+}
+
+/// Returns true if a work queue gets its consumer without any flag for it. That consumer would keep a source from the jobs.
+async fn needs_workers(home: &Home, args: &Args) -> bool {
+    if !args.queue || args.no_consumer {
+        return false;
+    }
+    if home.info_if_told(&args.stream).await.is_none() {
+        return true;
+    }
+    // The source of a site's queue may not have asked yet.
+    if args.update && home.site().is_some() {
+        return false;
+    }
+    let consumers = home.streams.list(&format!("CONSUMER.LIST.{}", args.stream), "consumers").await;
+    let is_of_copy = |consumer: &Value| consumer.pointer("/config/metadata/glocal.copy").is_some();
+    !consumers.is_ok_and(|consumers| consumers.iter().any(is_of_copy))
 }
 
 /// Makes the consumer of the stream with this configuration, and the stream for its dead letters.
@@ -265,6 +286,9 @@ async fn ensure_stream(
             "warning",
             "consumers keep their filters; give them new subjects with --consumer, --filter and --update",
         );
+    }
+    if let Some(old) = &old {
+        warn_of_ended(old, &info);
     }
     warn_of_ignored(&about, &info.config.metadata);
     let line = format!("{action} {} {}", home.placed(&about), inputs(&info.config));

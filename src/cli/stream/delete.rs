@@ -2,9 +2,10 @@
 
 use std::process::ExitCode;
 
-use glocal_client::Purge as Selection;
+use glocal_client::{Purge as Selection, StreamInfo};
 use serde_json::{Value, json};
 
+use super::copies::warn_of_consumers;
 use super::home::{Home, name};
 use crate::cli::input::{agrees, is_interactive};
 use crate::cli::output::counted;
@@ -86,7 +87,12 @@ pub(super) async fn delete(home: &Home, args: Delete) -> anyhow::Result<ExitCode
         _ => (format!("stream {stream}"), format!("STREAM.DELETE.{stream}")),
     };
     confirm(home, &about, args.yes)?;
+    let mut info = None;
+    if args.consumer.is_none() && args.message.is_none() {
+        info = home.info_if_told(stream).await;
+    }
     let answer = home.ask(&about, &request, args.message.map_or(Value::Null, |seq| json!({ "seq": seq }))).await?;
+    warn_of_consumers(info.iter().flat_map(StreamInfo::copies));
     home.say(&answer, &format!("deleted {}", home.placed(&about)))
 }
 

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use glocal_client::{Client, ErrorKind, RequestError, StreamError, Streams};
+use glocal_client::{Client, ErrorKind, RequestError, StreamError, StreamInfo, Streams};
 use glocal_core::name::SiteName;
 use serde_json::Value;
 
@@ -23,6 +23,9 @@ pub(super) const NO_HOME: &str = "the tenant's table in the plan needs home = \"
 
 /// Hint for a request that no site answers.
 pub(super) const NO_SITE: &str = "the broker of the site must be up, and the edges to it must allow the tenant; 'glocal fabric tenants' lists the sites";
+
+/// Longest wait for an answer that only improves a warning.
+const GLANCE: Duration = Duration::from_secs(2);
 
 /// Arguments of one command, and the flags of all commands that talk to the home.
 #[derive(Debug, clap::Args)]
@@ -191,6 +194,21 @@ impl Home {
         }
     }
 
+    /// Returns the information about a stream for a warning. The command must work without it, also for an agent that may not ask.
+    pub(super) async fn info_if_told(&self, stream: &str) -> Option<StreamInfo> {
+        let info = tokio::time::timeout(GLANCE, self.streams.stream_info(stream)).await;
+        info.ok()?.ok()
+    }
+
+    /// Returns the same connection for the site of its broker. Returns `None` if the user has named a store, or the broker is no site.
+    pub(super) async fn at_own_site(&self) -> Option<Self> {
+        if self.streams.site_name().is_some() {
+            return None;
+        }
+        let streams = self.streams.at_site(&site_of_broker(&self.client).await?).ok()?;
+        Some(Self { client: self.client.clone(), streams, json: self.json, outage: None, is_in_vain: Cell::new(false) })
+    }
+
     /// Returns the name of the stream that stores a subject.
     pub(super) async fn stream_of(&self, subject: &str) -> anyhow::Result<Option<String>> {
         self.repeat(subject, || self.streams.stream_of(subject)).await
@@ -284,7 +302,8 @@ const fn advice_for(kind: ErrorKind) -> Option<&'static str> {
             "the stream is full; process its messages, or raise its limit with 'glocal stream create --update'"
         }
         K::QueueNotUnique | K::QueueFilterNotUnique => {
-            "workers share one consumer; several consumers of a work queue each need their own --filter"
+            "workers share one consumer; several consumers of a work queue each need their own --filter, and a source that \
+             collects the queue is one of them; 'glocal stream info' shows them"
         }
         K::UnknownSite => "check --site and GLOCAL_SITE; the operator lists the sites with 'glocal fabric tenants'",
         K::WrongSite => {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow};
-use glocal_client::{Publish, RequestError, Storing, StreamError};
+use glocal_client::{ErrorKind, Publish, RequestError, Storing, StreamError};
 use glocal_core::limits::COMMAND_BATCH_MAX;
 use glocal_core::text::shell_word;
 use serde_json::json;
@@ -82,6 +82,8 @@ pub(super) fn schedules_of(stream: &str) -> String {
 
 /// Runs the command. After the first error it reads no more input, but still reports all messages that are stored.
 pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
+    let own_site = scheduling_site(home, &args).await?;
+    let home = own_site.as_ref().unwrap_or(home);
     let (sender, mut sent) = mpsc::channel(COMMAND_BATCH_MAX);
     let failed = Notify::new();
     let sending = async {
@@ -130,6 +132,21 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     confirmed?;
     read?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the site of the command's broker, if it takes a scheduled message. A schedule belongs to the store that would take its
+/// message now.
+async fn scheduling_site(home: &Home, args: &Args) -> anyhow::Result<Option<Home>> {
+    if args.delay.or(args.every).is_none() && args.at.is_none() {
+        return Ok(None);
+    }
+    let Some(site) = home.at_own_site().await else { return Ok(None) };
+    match site.streams.stream_of(&args.subject).await {
+        Ok(stream) => Ok(stream.map(|_| site)),
+        // The rules can keep an agent from the requests of a site.
+        Err(StreamError::Request(RequestError::Denied(_))) => Ok(None),
+        Err(error) => Err(site.advised(&args.subject, error)),
+    }
 }
 
 /// Message that waits for the answer of the home.
@@ -191,10 +208,19 @@ async fn stream_of(home: &Home, subject: &str) -> anyhow::Result<String> {
 }
 
 async fn advised(home: &Home, args: &Args, about: &str, subject: &str, error: StreamError) -> anyhow::Error {
+    let is_unanswered = matches!(error, StreamError::Request(RequestError::NoResponders(_)));
+    // Without --site, the error does not tell which store has failed.
+    if (is_unanswered || error.kind() == Some(ErrorKind::Unavailable))
+        && let Some(site) = home.at_own_site().await
+        && let Err(refusal) = site.streams.stream_of(subject).await
+        && refusal.kind() == Some(ErrorKind::Unavailable)
+    {
+        return site.advised(about, refusal);
+    }
     match error {
-        StreamError::Request(RequestError::NoResponders(_)) => match stream_of(home, &args.subject).await {
+        _ if is_unanswered => match stream_of(home, &args.subject).await {
             Err(missing) => missing,
-            Ok(stream) if subject != args.subject => {
+            Ok(stream) if subject != args.subject && matches!(home.stream_of(subject).await, Ok(None)) => {
                 let error = anyhow!("stream {stream} does not store the subject '{subject}' of the schedule");
                 with_hint(error, "name a subject of this stream with --schedule")
             }

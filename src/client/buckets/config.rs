@@ -59,6 +59,8 @@ pub struct BucketInfo {
     pub origin: Option<Source>,
     /// State of the mirror, if the bucket is one. It names the origin by its stream.
     pub mirror: Option<CopyInfo>,
+    /// True if [`crate::Streams::create_bucket_mirror`] has just made the mirror, and the origin has not told its settings.
+    pub lacks_origin_settings: bool,
 }
 
 impl BucketKind {
@@ -152,6 +154,11 @@ impl BucketConfig {
 }
 
 impl BucketInfo {
+    /// Returns the state of a mirror that is known to lack contents.
+    pub(super) fn incomplete_mirror(&self) -> Option<&CopyInfo> {
+        self.mirror.as_ref().filter(|mirror| !mirror.is_complete)
+    }
+
     /// Reads the home's description of a stream. Returns `None` if the stream is not a bucket of this kind.
     pub(super) fn of_stream(kind: BucketKind, info: &Value) -> Option<Self> {
         let StreamInfo { config: stream, state, created, mirror, .. } = StreamInfo::deserialize(info).ok()?;
@@ -183,6 +190,7 @@ impl BucketInfo {
             is_sealed: stream.sealed,
             origin,
             mirror,
+            lacks_origin_settings: false,
         })
     }
 }

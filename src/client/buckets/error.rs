@@ -20,6 +20,15 @@ pub enum BucketError {
     /// The bucket is a mirror, and this origin, which takes its changes, is out of reach.
     #[error("a mirror is changed at its origin, and {0} is out of reach")]
     OriginAway(String),
+    /// The bucket is a mirror that is known to lack contents of its origin. So it cannot tell that a key or an object is absent, and
+    /// cannot list them.
+    #[error("the mirror {mirror} is incomplete, so it cannot tell what its origin has: {reason}")]
+    Incomplete {
+        /// Name of the mirror, as `NAME@SITE` if the caller has named a site.
+        mirror: String,
+        /// Its backlog, its state, and the cause.
+        reason: String,
+    },
     /// The bucket was created again or restored from a backup during a watch or a read, or a mirror has begun again.
     #[error("the bucket '{0}' was replaced, so its revisions have another meaning")]
     Replaced(String),

@@ -24,7 +24,8 @@ const OPERATION: &str = "KV-Operation";
 /// An open key-value bucket; see [`crate::Streams::key_value`]. A change returns its revision when it is on disk, and
 /// is never repeated silently.
 ///
-/// A mirror answers reads and watches itself. It sends changes to its origin, and shows them a moment later.
+/// A mirror answers reads and watches itself. It sends changes to its origin, and shows them a moment later. While it is known to
+/// lack contents, lists and reads that find nothing fail with [`BucketError::Incomplete`].
 ///
 /// ```no_run
 /// # async fn example(streams: glocal_client::Streams) -> Result<(), glocal_client::BucketError> {
@@ -108,7 +109,7 @@ pub struct Watch {
 pub enum Watched {
     /// A revision. Each one is higher than the one before.
     Entry(Entry),
-    /// The watch has returned all that was stored before. It comes once.
+    /// The watch has returned all that was stored before. It comes once. A mirror sends it only when it is complete.
     CaughtUp,
     /// An attempt to reach the home has failed. The watch tries again, and continues where it was.
     Interrupted(StreamError),
@@ -159,9 +160,10 @@ impl KeyValue {
     /// Returns the value of a key, or `None` if it has none.
     ///
     /// # Errors
-    /// [`BucketError::Invalid`] for a malformed key, or the error of the request.
+    /// [`BucketError::Invalid`] for a malformed key, [`BucketError::Incomplete`], or the error of the request.
     pub async fn get(&self, key: &str) -> Result<Option<Entry>, BucketError> {
-        Ok(self.latest(&self.bucket, key).await?.filter(|entry| entry.change == Change::Put))
+        let read = || async { Ok(self.latest(&self.bucket, key).await?.filter(|entry| entry.change == Change::Put)) };
+        self.bucket.find(read).await
     }
 
     /// Returns one revision of a key, which may be a marker. Returns `None` if the key does not have it.
@@ -173,7 +175,7 @@ impl KeyValue {
         if revision == 0 {
             return Ok(None);
         }
-        let message = self.bucket.message(json!({ "seq": revision })).await?;
+        let message = self.bucket.find(|| self.bucket.message(json!({ "seq": revision }))).await?;
         Ok(message.filter(|message| message.subject == subject).map(|message| Entry::new(message, &self.prefix)))
     }
 
@@ -277,7 +279,7 @@ impl KeyValue {
     /// [`BucketError::Invalid`] for a malformed filter, or the error of a request.
     pub async fn keys(&self, filter: &str) -> Result<Vec<String>, BucketError> {
         let selection = Selection { headers_only: true, ..self.selection(filter, WatchFrom::Latest)? };
-        let mut reader = Reader::new(&self.bucket, selection);
+        let mut reader = Reader::of_list(&self.bucket, selection);
         let mut keys = BTreeSet::new();
         // A key that changes meanwhile comes again.
         while let Some(message) = reader.next_stored().await? {
@@ -298,7 +300,7 @@ impl KeyValue {
     pub fn names(&self, filter: &str) -> Result<Names, BucketError> {
         let selection = Selection { headers_only: true, ..self.selection(filter, WatchFrom::Latest)? };
         let source = Source::Keys { prefix: self.prefix.clone() };
-        Ok(Names { reader: Reader::new(&self.bucket, selection), source })
+        Ok(Names { reader: Reader::of_list(&self.bucket, selection), source })
     }
 
     /// Returns the revisions that the bucket has of a key, oldest first.
@@ -307,7 +309,7 @@ impl KeyValue {
     /// As [`Self::get`].
     pub async fn history(&self, key: &str) -> Result<Vec<Entry>, BucketError> {
         self.subject(key)?;
-        let mut reader = Reader::new(&self.bucket, self.selection(key, WatchFrom::Revision(1))?);
+        let mut reader = Reader::of_list(&self.bucket, self.selection(key, WatchFrom::Revision(1))?);
         let mut entries = Vec::new();
         while let Some(message) = reader.next_stored().await? {
             entries.push(Entry::new(message, &self.prefix));

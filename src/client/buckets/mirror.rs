@@ -1,19 +1,29 @@
 //! Mirrors of buckets. A mirror answers reads from its own store, also while its origin is out of reach. Changes go to the origin.
+//!
+//! A value that a mirror has was once the origin's. An absence or a list is true only if the mirror is complete.
 
 use std::time::Duration;
 
+use glocal_core::limits::BUCKET_HISTORY_MAX;
 use glocal_core::site::ALL_SITES;
+use tokio::time::{Instant, sleep};
 
 use super::{Bucket, BucketConfig, BucketError, BucketInfo, BucketKind};
 use crate::streams::{Source, Streams, site};
 
 /// Longest wait for the settings of an origin. A mirror can be created without them.
 const ORIGIN_WAIT: Duration = Duration::from_secs(2);
+/// Longest wait for a mirror that is catching up. A busy one is behind for a moment again and again.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
+/// Time between two looks at such a mirror.
+const LOOK: Duration = Duration::from_millis(50);
 
 impl Streams {
     /// Creates a bucket that mirrors the bucket `origin`, such as `config@home`. Changes nothing if it exists with these settings.
     ///
     /// The origin need not exist or be in reach. If it answers, its history and its time to live are the defaults of the mirror.
+    /// Otherwise the mirror gets the longest history and no time to live, so that only the origin's deletions remove anything, and the
+    /// result has [`BucketInfo::lacks_origin_settings`]. The call waits up to 2 s for the contents.
     ///
     /// # Errors
     /// As [`Self::create_bucket`].
@@ -27,16 +37,22 @@ impl Streams {
         let bucket = Bucket::new(self, kind, name)?;
         let original = bucket.at(origin)?;
         let model = match bucket.info().await {
-            Ok(existing) => existing.config,
+            Ok(existing) => Some(existing.config),
             Err(BucketError::NoBucket(_)) => original.settings_for_mirror().await?,
             Err(error) => return Err(error),
         };
+        let lacks_origin_settings = model.is_none();
+        let longest = (kind == BucketKind::KeyValue).then_some(BUCKET_HISTORY_MAX);
+        let model = model.unwrap_or_else(|| BucketConfig { history: longest, ..BucketConfig::default() });
         let config =
             BucketConfig { history: config.history.or(model.history), ttl: config.ttl.or(model.ttl), ..config.clone() };
         let mut stream = origin.clone();
         stream.name = original.stream;
         let settings = config.over(kind, kind.mirror_settings(name, &stream))?;
-        bucket.describe(&bucket.api("STREAM.CREATE", settings).await?)
+        let created = bucket.describe(&bucket.api("STREAM.CREATE", settings).await?)?;
+        // The mirror is made, so a failure of this look is none of the call.
+        let info = bucket.info_after_catch_up().await.unwrap_or(created);
+        Ok(BucketInfo { lacks_origin_settings, ..info })
     }
 }
 
@@ -58,6 +74,48 @@ impl Bucket {
                 "the origin {} is a mirror itself; make the change in {first}",
                 origin.title()
             ))),
+        }
+    }
+
+    /// Runs a read that may find nothing. A mirror must be complete for that result.
+    pub(super) async fn find<T, F>(&self, read: impl Fn() -> F) -> Result<Option<T>, BucketError>
+    where
+        F: Future<Output = Result<Option<T>, BucketError>>,
+    {
+        let found = read().await?;
+        if found.is_some() || self.origin.is_none() {
+            return Ok(found);
+        }
+        self.require_complete().await?;
+        // The mirror may have become complete only after the first read.
+        read().await
+    }
+
+    /// Fails for a mirror that is known to lack contents of its origin.
+    pub(super) async fn require_complete(&self) -> Result<(), BucketError> {
+        let Some(origin) = &self.origin else { return Ok(()) };
+        let info = self.info_after_catch_up().await?;
+        let Some(mirror) = info.incomplete_mirror() else { return Ok(()) };
+        let origin = origin.title();
+        let lack = match mirror.lag {
+            0 => format!("it has got nothing from {origin} yet"),
+            1 => format!("it lacks 1 message of {origin}"),
+            lag => format!("it lacks {lag} messages of {origin}"),
+        };
+        let cause = mirror.cause.as_ref().map(|cause| format!(": {cause}")).unwrap_or_default();
+        Err(BucketError::Incomplete { mirror: self.title(), reason: format!("{lack} ({}{cause})", mirror.state) })
+    }
+
+    /// Returns the state of the bucket. Waits a moment for an incomplete mirror, unless something holds it up.
+    async fn info_after_catch_up(&self) -> Result<BucketInfo, BucketError> {
+        // A caller with a deadline of its own needs the answer before that.
+        let ends_at = Instant::now() + CATCH_UP_WAIT.min(self.streams.timeout / 2);
+        loop {
+            let info = self.info().await?;
+            if info.incomplete_mirror().is_none_or(|mirror| mirror.cause.is_some()) || Instant::now() >= ends_at {
+                return Ok(info);
+            }
+            sleep(LOOK).await;
         }
     }
 
@@ -86,10 +144,12 @@ impl Bucket {
         Ok(Self { is_origin: true, ..Self::new(&streams, self.kind, &origin.name)? })
     }
 
-    /// Returns the settings of an origin, or the defaults if it does not tell them.
-    async fn settings_for_mirror(&self) -> Result<BucketConfig, BucketError> {
+    /// Returns the settings of an origin, or `None` if it does not tell them.
+    async fn settings_for_mirror(&self) -> Result<Option<BucketConfig>, BucketError> {
         let Ok(Ok(info)) = tokio::time::timeout(ORIGIN_WAIT, self.info()).await else {
-            return Ok(BucketConfig::default());
+            // The cut is no error here, and must not explain a later one.
+            let _ = self.streams.client.take_cut_of_last_request();
+            return Ok(None);
         };
         match info.origin {
             // Readers derive the subjects from the name of the origin.
@@ -97,7 +157,7 @@ impl Bucket {
                 "{} has the keys of {first} under another name; mirror {first} instead",
                 self.title()
             ))),
-            _ => Ok(info.config),
+            _ => Ok(Some(info.config)),
         }
     }
 }

@@ -33,6 +33,7 @@ use crate::stored::StoredMessage;
 use crate::streams::Streams;
 
 /// An open bucket of objects; see [`crate::Streams::object_store`]. A mirror answers reads itself, and sends changes to its origin.
+/// While it is known to lack contents, lists and reads that find nothing fail with [`BucketError::Incomplete`].
 ///
 /// ```no_run
 /// # async fn example(streams: glocal_client::Streams) -> Result<(), Box<dyn std::error::Error>> {
@@ -150,9 +151,11 @@ impl ObjectStore {
     /// # Errors
     /// [`BucketError::NoObject`], or [`BucketError::Damaged`] for a malformed description.
     pub async fn info(&self, name: &str) -> Result<ObjectInfo, BucketError> {
-        let missing = || BucketError::NoObject(name.to_owned());
-        let message = self.description(name).await?.ok_or_else(missing)?;
-        ObjectInfo::read(&self.bucket.name, &message)?.ok_or_else(missing)
+        let read = || async {
+            let Some(message) = self.description(name).await? else { return Ok(None) };
+            ObjectInfo::read(&self.bucket.name, &message)
+        };
+        self.bucket.find(read).await?.ok_or_else(|| BucketError::NoObject(name.to_owned()))
     }
 
     /// Returns all objects and links, sorted by name. Logs a warning for each malformed description.
@@ -276,7 +279,7 @@ impl ObjectStore {
         // Each description deletes the one before, so all messages are the latest ones.
         let selection =
             Selection { filter, from: WatchFrom::Revision(1), headers_only: false, batch: BUCKET_BATCH_MAX };
-        Reader::new(&self.bucket, selection)
+        Reader::of_list(&self.bucket, selection)
     }
 
     /// Reads the descriptions of all objects that are not deleted.
@@ -342,7 +345,7 @@ impl ObjectStore {
         let name = info.meta.name.clone();
         match self.info(&name).await {
             Ok(current) if current.id != info.id => BucketError::Changed(name),
-            Err(BucketError::NoObject(_)) => BucketError::Changed(name),
+            Err(BucketError::NoObject(_) | BucketError::Incomplete { .. }) => BucketError::Changed(name),
             _ => BucketError::Damaged { name, reason },
         }
     }

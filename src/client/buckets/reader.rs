@@ -67,6 +67,18 @@ pub(super) struct Reader {
     opens_at: Instant,
     is_caught_up: bool,
     is_interrupted: bool,
+    completeness: Completeness,
+}
+
+/// Treatment of a mirror that lacks contents of its origin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Completeness {
+    /// It does not matter, or the bucket was complete.
+    Settled,
+    /// The reader fails before its first message.
+    Required,
+    /// The reader has not caught up before the mirror has.
+    Awaited,
 }
 
 #[derive(Debug)]
@@ -99,9 +111,15 @@ enum Advance {
 impl Reader {
     /// Makes a reader and its first consumer, which fixes the start.
     pub(super) async fn open(bucket: &Bucket, selection: Selection) -> Result<Self, BucketError> {
-        let mut reader = Self::new(bucket, selection);
+        let completeness = if selection.from == WatchFrom::Now { Completeness::Settled } else { Completeness::Awaited };
+        let mut reader = Self { completeness, ..Self::new(bucket, selection) };
         reader.open_consumer().await?;
         Ok(reader)
+    }
+
+    /// Works as [`Self::new`] for a caller that takes the messages for all that the bucket has.
+    pub(super) fn of_list(bucket: &Bucket, selection: Selection) -> Self {
+        Self { completeness: Completeness::Required, ..Self::new(bucket, selection) }
     }
 
     /// Makes a reader that sends nothing before its first step.
@@ -115,6 +133,7 @@ impl Reader {
             opens_at: Instant::now(),
             is_caught_up: false,
             is_interrupted: false,
+            completeness: Completeness::Settled,
         }
     }
 
@@ -145,9 +164,16 @@ impl Reader {
                     None => continue,
                 }
             };
-            if consumer.pending == 0 && !self.is_caught_up {
+            let is_at_end = consumer.pending == 0 && !self.is_caught_up;
+            if is_at_end && self.completeness == Completeness::Settled {
                 self.is_caught_up = true;
                 return Ok(Step::CaughtUp);
+            }
+            if is_at_end && self.bucket.info().await.is_ok_and(|info| info.incomplete_mirror().is_none()) {
+                // A new consumer counts the messages that the mirror has got meanwhile.
+                self.completeness = Completeness::Settled;
+                self.close().await;
+                continue;
             }
             match consumer.advance(&self.bucket, self.selection.batch).await {
                 Ok(Advance::Message(message)) if message.seq >= self.next_seq => {
@@ -195,6 +221,10 @@ impl Reader {
 
     async fn open_consumer(&mut self) -> Result<(), BucketError> {
         self.opens_at = Instant::now() + Duration::from_millis(BUCKET_RETRY_MS);
+        if self.completeness == Completeness::Required {
+            self.bucket.require_complete().await?;
+            self.completeness = Completeness::Settled;
+        }
         let answer = self.bucket.api("STREAM.INFO", json!({ "glocal_resumed": true })).await?;
         let info = self.bucket.describe(&answer)?;
         let life = Life::of(&info, &answer);
@@ -204,6 +234,9 @@ impl Reader {
             _ => {}
         }
         self.known = Some(life);
+        if info.incomplete_mirror().is_none() {
+            self.completeness = Completeness::Settled;
+        }
 
         // Until the caller has all latest revisions, a start at a sequence would mix older ones among them.
         let wants_latest = self.selection.from == WatchFrom::Latest && !self.is_caught_up;
@@ -276,7 +309,7 @@ impl Consumer {
 /// Returns true if the consumer has expired, was deleted, or has not survived a restart.
 fn is_consumer_lost(error: &BucketError) -> bool {
     let BucketError::Stream(error) = error else { return false };
-    matches!(error, StreamError::Status { code: 503, .. })
+    error.is_unserved()
         || error.status_line() == Some(StatusLine::ConsumerDeleted)
         || error.kind() == Some(ErrorKind::ConsumerNotFound)
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
-use glocal_core::jetstream::is_name;
+use glocal_core::jetstream::{ErrorKind, is_name};
 use glocal_core::site::{ALL_SITES, api_prefix, store_of_api};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -66,10 +66,18 @@ pub struct CopyInfo {
     pub state: String,
     /// Reason why nothing is copied.
     pub cause: Option<String>,
+    /// Kind of this reason.
+    pub cause_kind: Option<ErrorKind>,
+    /// False before the first contact, and while the copy is known to lack messages. In a cut, the origin may have newer ones.
+    pub is_complete: bool,
+    /// Name of the copy's consumer at the origin.
+    pub consumer: Option<String>,
     /// Number of messages that waited at the origin at the last contact.
     pub lag: u64,
     /// Time since the last answer of the origin; `None` if there was none since the store has opened.
     pub last_contact: Option<Duration>,
+    /// Time since the store has opened, if the last contact was before that.
+    pub last_contact_before: Option<Duration>,
     /// Number of messages that the origin deleted before they were copied.
     pub missed: u64,
     /// Number of times that the copy has begun again, because its origin was restored or replaced.
@@ -88,6 +96,9 @@ struct Reported {
     lag: u64,
     /// Nanoseconds, or -1.
     active: Option<i64>,
+    active_before: Option<u64>,
+    complete: Option<bool>,
+    consumer: Option<String>,
     missed: u64,
     restarts: u64,
 }
@@ -95,6 +106,8 @@ struct Reported {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Cause {
+    code: u16,
+    err_code: u64,
     description: String,
 }
 
@@ -182,7 +195,11 @@ impl From<Reported> for CopyInfo {
             name: copy.name,
             site: copy.site.filter(|site| !site.is_empty()).or(external),
             state: copy.state,
+            cause_kind: copy.error.as_ref().and_then(|cause| ErrorKind::of(cause.code, cause.err_code)),
             cause: copy.error.map(|cause| cause.description),
+            is_complete: copy.complete.unwrap_or(copy.lag == 0),
+            consumer: copy.consumer,
+            last_contact_before: copy.active_before.map(Duration::from_nanos),
             lag: copy.lag,
             last_contact: copy.active.and_then(|ns| ns.try_into().ok()).map(Duration::from_nanos),
             missed: copy.missed,

@@ -38,6 +38,12 @@ impl StreamError {
         }
     }
 
+    /// Returns true for the [`Self::Status`] of a request that nothing serves, such as a pull from a missing consumer.
+    #[must_use]
+    pub const fn is_unserved(&self) -> bool {
+        matches!(self, Self::Status { code, .. } if is_unserved(*code))
+    }
+
     /// Returns the error for a refusal in an answer.
     pub(super) fn refused(ApiError { code, err_code, description }: ApiError) -> Self {
         match ErrorKind::of(code, err_code) {
@@ -48,6 +54,11 @@ impl StreamError {
             _ => Self::Refused { err_code, description },
         }
     }
+}
+
+/// Returns true for the code of a status that says that nothing serves a request. It has no fixed text.
+pub(super) const fn is_unserved(code: u16) -> bool {
+    code == ErrorKind::Unavailable.code()
 }
 
 /// Returns the kind that [`StreamError::refused`] has recorded.

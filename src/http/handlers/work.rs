@@ -97,8 +97,8 @@ async fn explain_silence(call: &Call, stream: &str, consumer: &str) -> Outcome {
 /// Returns true for the errors of a pull from a missing consumer. An absent home causes some of them, too.
 fn may_be_missing(error: &StreamError) -> bool {
     match error {
-        StreamError::Status { code: 503, .. } | StreamError::Request(RequestError::NoResponders(_)) => true,
-        error => error.status_line() == Some(StatusLine::ConsumerDeleted),
+        StreamError::Request(RequestError::NoResponders(_)) => true,
+        error => error.is_unserved() || error.status_line() == Some(StatusLine::ConsumerDeleted),
     }
 }
 

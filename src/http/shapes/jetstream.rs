@@ -58,8 +58,14 @@ pub(crate) struct CopyInfo {
     error: Option<()>,
     /// Number of messages that waited at the origin at the last contact.
     lag: u64,
-    /// Nanoseconds since the last contact, or -1 if there was none.
+    /// Nanoseconds since the last contact, or -1 if there was none since the store has opened.
     active: i64,
+    /// Nanoseconds since the store has opened, if the last contact was before that.
+    active_before: Option<u64>,
+    /// False before the first contact, and while the copy is known to lack messages.
+    complete: bool,
+    /// Name of the copy's consumer at the origin.
+    consumer: Option<String>,
     /// Number of messages that the origin deleted before they were copied.
     missed: u64,
     /// Number of times that the copy has begun again.
