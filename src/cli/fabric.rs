@@ -20,6 +20,7 @@ use super::output::{self, Out};
 
 mod adopt;
 mod away;
+mod caution;
 mod running;
 mod seal;
 mod show;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use glocal_core::time::UnixTime;
 use glocal_node::ops::protocol::Request;
-use glocal_node::ops::protocol::status::{AwaitedSection, ClassCounts, EdgeSummary, Status, TenantStatus};
+use glocal_node::ops::protocol::status::{AwaitedSection, ClassCounts, EdgeSummary, Status, TenantStatus, WaitingCopy};
 use serde::de::DeserializeOwned;
 
 use super::output::{self, Out, escape};
@@ -155,6 +155,7 @@ fn troubles(status: &Status) -> Vec<String> {
     lines.extend_from_slice(&status.stream_warnings);
     lines.extend(status.left_streams.iter().take(REFUSALS_SHOWN).cloned());
     lines.extend(stream_troubles(&status.refused_streams, status.store_failed));
+    lines.extend(stopped_copies(status.waiting_copies.as_deref().unwrap_or_default()));
     for refused in &status.bundle.refused {
         // A refused file that is tried again is in both lists.
         if !status.pending.contains(&refused.to_string()) {
@@ -178,6 +179,19 @@ fn stream_troubles(refusals: &[String], has_store_failed: bool) -> Vec<String> {
     // Errors of the database may have no advice. The other reasons name their next step.
     if has_store_failed && !refusals.is_empty() {
         lines.push(STORE_ADVICE.to_owned());
+    }
+    lines
+}
+
+/// Returns the lines about sources and mirrors that have stopped.
+fn stopped_copies(copies: &[WaitingCopy]) -> Vec<String> {
+    let line = |WaitingCopy { tenant, stream, origin, site, state, cause, .. }: &WaitingCopy| {
+        Some(format!("not copied: {origin}@{site} into {stream} of {tenant} ({state}): {}", cause.as_ref()?))
+    };
+    let mut lines: Vec<_> = copies.iter().filter_map(line).collect();
+    if lines.len() > REFUSALS_SHOWN {
+        let more = lines.drain(REFUSALS_SHOWN..).count();
+        lines.push(format!("not copied: {more} more; --json lists them"));
     }
     lines
 }

@@ -31,6 +31,7 @@ use glocal_node::config::Config;
 use glocal_node::context::Context;
 
 pub use directory::{Directory, settings_of};
+pub use upkeep::single_port_warning;
 
 /// Reason why a broker cannot start its part of enrolment.
 #[derive(Debug, thiserror::Error)]

@@ -144,8 +144,10 @@ fn plan_warning(directory: &Directory) -> Option<String> {
         .then(|| format!("{} has changes that are not applied; run 'glocal fabric apply'", plan.display()))
 }
 
-/// No apply changes the controller's configuration, so tokens could name a port that is closed.
-fn single_port_warning(plan: &Plan, config: &Config) -> Option<String> {
+/// Returns a warning if only the plan has the controller's single port. No apply changes the controller's configuration, so tokens
+/// would name a port that is closed.
+#[must_use]
+pub fn single_port_warning(plan: &Plan, config: &Config) -> Option<String> {
     let planned = plan.controller()?.ports.get(Listener::Single)?;
     config.ports.get(Listener::Single).is_none().then(|| {
         format!(

@@ -91,6 +91,17 @@ impl Stores {
         for tenant in &plan.tenants {
             let id = &tenant.id;
             for site in &tenant.sites {
+                let is_added = held.is_some_and(|held| {
+                    held.section(id.as_str()).is_none_or(|section| section.store_named(site.name.as_str()).is_none())
+                });
+                if is_added && self.of(id).has_in_place(site) {
+                    let terms = &site.terms;
+                    notes.push(format!(
+                        "tenant '{id}': site '{}' returns with its streams, but its earlier quotas are forgotten. It now has \
+                         stream_bytes = {}, streams_max = {} and consumers_max = {}",
+                        site.name, terms.stream_bytes, terms.streams_max, terms.consumers_max
+                    ));
+                }
                 notes.extend(self.of(id).place(id, site).iter().map(|note| format!("tenant '{id}': {note}")));
             }
         }
@@ -123,13 +134,19 @@ impl History {
         self.0.keys().find(|(_, site)| site.is_none()).map_or(0, |(generation, _)| generation.saturating_sub(1))
     }
 
+    /// Returns true if a site was last at its broker, and was the last store there.
+    fn has_in_place(&self, site: &Site) -> bool {
+        let found = self.last_at(&site.terms.home);
+        self.last_of(&site.name).is_some_and(|(generation, _)| found == Some((generation, Some(&site.name))))
+    }
+
     /// Gives a site its generation. Returns the steps that its broker waits for.
     fn place(&mut self, tenant: &TenantId, site: &Site) -> Vec<String> {
         let name = &site.name;
         let broker = &site.terms.home;
         let last = self.last_of(name);
         let found = self.last_at(broker);
-        if last.is_some_and(|(generation, _)| found == Some((generation, Some(name)))) {
+        if self.has_in_place(site) {
             return Vec::new();
         }
         let mut notes = Vec::new();

@@ -6,6 +6,7 @@ mod clocks;
 mod est;
 mod machine;
 mod protocols;
+mod sites;
 
 use std::net::UdpSocket;
 use std::os::unix::fs::PermissionsExt;
@@ -132,12 +133,14 @@ fn dropped_udp_is_named_by_join_status_and_the_page() {
 }
 
 #[test]
-fn a_single_port_that_only_the_plan_has_is_named_by_status() {
+fn a_single_port_that_only_the_plan_has_is_named_before_the_apply_and_by_status() {
     let hub = Hub::start(&[]);
     let plan = hub.machine.path("state/fabric/plan.toml");
     let with_port = std::fs::read_to_string(&plan).unwrap().replace("enroll_port", "single_port = 443\nenroll_port");
     std::fs::write(&plan, with_port).unwrap();
-    hub.machine.ok(&["fabric", "apply"]);
+    let output = hub.machine.command(&["fabric", "apply"]).output().unwrap();
+    let remarks = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && remarks.starts_with("warning: with this plan, tokens and edges"), "{output:?}");
     eventually_blocking("the warning", || {
         hub.broker.ask("status")["enrolment"].to_string().contains("add single_port = 443").then_some(())
     });

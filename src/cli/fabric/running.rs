@@ -17,6 +17,7 @@ use glocal_fabric::plan::{BadName, EdgePlan, TenantPlan, label_name, node_name, 
 use glocal_fabric::{Above, Options, Plan, authorities};
 use serde_json::{Value, json};
 
+use super::caution::{warn_of_backlogs, warn_of_single_port};
 use crate::cli::control::{ChangeArgs, Control, advised, tenant_id, tenant_ids};
 use crate::cli::failure::with_hint;
 use crate::cli::input::{agrees, is_interactive};
@@ -105,7 +106,7 @@ Examples:
   glocal fabric remove tenant beta
   glocal fabric remove broker plant/b1
   glocal fabric remove edge plant/b1 lab/b2              or by the name that 'glocal edges' shows
-  glocal fabric remove site beta plant                   first check in 'glocal stream info' that its copies have no lag
+  glocal fabric remove site beta plant                   warns of messages that the home has not copied
 
 The certificates of a tenant or a broker end for good, even if you add it again. Stored messages stay at their home or site.")]
 pub(super) struct RemoveArgs {
@@ -237,7 +238,9 @@ pub(super) fn remove(args: &RemoveArgs) -> anyhow::Result<ExitCode> {
         // The question is asked without the lock, which would stop the controller's renewals.
         let mut draft = control.turn()?.draft().map_err(advised)?;
         edit(&mut draft)?;
-        let lost = removals(draft.before(), &control.directory.parse(&draft.text()).map_err(advised)?);
+        let new = control.directory.parse(&draft.text()).map_err(advised)?;
+        let lost = removals(draft.before(), &new);
+        warn_of_backlogs(&control, draft.before(), &new);
         if !args.yes && is_interactive() {
             confirm(&lost)?;
         }
@@ -328,7 +331,11 @@ pub(super) fn apply(file: Option<&Path>, options: Options, yes: bool, common: &C
         for difference in missed.iter().flat_map(|missed| &missed.differences) {
             note(&format!("since this directory's last apply: {difference}"));
         }
-        if (!lost.is_empty() || missed.is_some()) && !yes {
+        let old = directory.applied()?;
+        warn_of_backlogs(&control, &old, &new);
+        // A script may change the configuration after the plan, so only a terminal asks about the port.
+        let asks_about_port = warn_of_single_port(&control, &old, &new) && is_interactive();
+        if (!lost.is_empty() || missed.is_some() || asks_about_port) && !yes {
             let undone = missed.as_ref().map(|missed| missed.undone_by(&new)).unwrap_or_default();
             confirm(&[lost.clone(), undone].concat())?;
         }

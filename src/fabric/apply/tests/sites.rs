@@ -102,7 +102,7 @@ fn no_broker_serves_the_streams_of_one_store_as_those_of_another() {
     let fabric = fabric("home = 'r/a'");
     step(&fabric, "r/a", &[("plant", "r/b")], &[1, 1], &[]);
     step(&fabric, "r/a", &[], &[1], &["site 'plant' ends"]);
-    step(&fabric, "r/a", &[("plant", "r/b")], &[1, 1], &[]);
+    step(&fabric, "r/a", &[("plant", "r/b")], &[1, 1], &["earlier quotas are forgotten"]);
     step(&fabric, "r/a", &[("plant", "r/c")], &[1, 2], &["site 'plant' moves"]);
     step(&fabric, "r/a", &[("plant", "r/b")], &[1, 3], &["site 'plant' moves", "r/b may still have"]);
     step(

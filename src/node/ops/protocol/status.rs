@@ -56,6 +56,9 @@ pub struct Status {
     /// A line for each tenant whose streams are still here, although this broker is neither its home nor a site.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_streams: Vec<String>,
+    /// The most urgent sources and mirrors here that are not `current`. Absent if the store has not answered in time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waiting_copies: Option<Vec<WaitingCopy>>,
     /// Absent unless the broker is a site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outlook: Option<Outlook>,
@@ -152,6 +155,25 @@ pub struct Cell {
     pub summary: String,
     /// Reason why this broker cannot serve the streams, or could not take them over.
     pub problem: Option<String>,
+}
+
+/// Source or mirror that is stopped, or behind its origin.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WaitingCopy {
+    /// Tenant id.
+    pub tenant: String,
+    /// Name of the stream that copies.
+    pub stream: String,
+    /// Name of the origin.
+    pub origin: String,
+    /// Site of the origin, or `home`.
+    pub site: String,
+    /// Word for the state, such as `copying` or `full`.
+    pub state: String,
+    /// Reason why it is stopped; `null` while it is connecting or copying.
+    pub cause: Option<String>,
+    /// Messages that the origin had left for it at the last contact.
+    pub lag: u64,
 }
 
 /// Time for which a site can go on without its link. The metrics and the operators' page show the same.

@@ -6,18 +6,19 @@ use std::time::Duration;
 use glocal_core::access::bundle::{Bundle, BundleState, Revocation};
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
-use glocal_core::name::{Class, TenantId};
+use glocal_core::name::{Class, SiteName, TenantId};
 use glocal_core::policy::{Administer, Permit};
 use glocal_core::tenant::Tenant;
 use glocal_core::text::hex;
 use glocal_store::{CellStatus, Role};
+use glocal_stream::keeper::CopyState;
 
 use super::{bridge, names, permitted, planned};
 use crate::context::Context;
 use crate::ops::outlook::outlook;
 use crate::ops::protocol::edges::Bridge;
 use crate::ops::protocol::status::{
-    BundleStatus, Cell, ClassCounts, EdgeSummary, RefusedBundle, Revoked, Scope, Status, TenantStatus,
+    BundleStatus, Cell, ClassCounts, EdgeSummary, RefusedBundle, Revoked, Scope, Status, TenantStatus, WaitingCopy,
 };
 use crate::reload::awaited;
 use crate::trust::unix_now;
@@ -29,7 +30,8 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
     let one = permit.tenant();
     let only = one.map(|tenant| tenant.id());
     let inspection = context.control.inspect().await;
-    let (refused_streams, outlook) = tokio::join!(refused_streams(context, only), outlook(context, only));
+    let (refused_streams, outlook, waiting_copies) =
+        tokio::join!(refused_streams(context, only), outlook(context, only), waiting_copies(context, only));
     let trust = context.trust();
     let tenants = permitted(context, permit);
     let memory = context.shared.tenants().memory().clone();
@@ -59,6 +61,7 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
         disk_full: store.is_full(),
         cell: store.cell_status().as_ref().map(cell),
         left_streams: context.streams.left.warnings(&trust, only),
+        waiting_copies,
         outlook,
         sessions: context.counters.sessions.value(),
         memory_used_bytes: one.map_or_else(|| memory.used(), |tenant| tenant.memory().used()),
@@ -82,6 +85,25 @@ pub(in crate::ops) fn cell(status: &CellStatus) -> Cell {
         summary: status.to_string(),
         problem: status.problem.clone(),
     }
+}
+
+async fn waiting_copies(context: &Context, only: Option<&TenantId>) -> Option<Vec<WaitingCopy>> {
+    let survey = tokio::time::timeout(HOME_TIMEOUT, context.streams.survey()).await.ok()??;
+    let tenants = context.shared.tenants();
+    let waiting = survey.copies.into_iter().filter(|(_, copy)| copy.state != CopyState::Current);
+    let shown = waiting.filter_map(|(key, copy)| {
+        let tenant = tenants.by_key(key).filter(|tenant| only.is_none_or(|only| only == tenant.id()))?;
+        Some(WaitingCopy {
+            tenant: tenant.id().to_string(),
+            stream: copy.stream,
+            origin: copy.origin,
+            site: SiteName::store_name(copy.site.as_ref()).to_owned(),
+            state: copy.state.code().to_owned(),
+            cause: copy.error,
+            lag: copy.lag,
+        })
+    });
+    Some(shown.collect())
 }
 
 async fn refused_streams(context: &Context, only: Option<&TenantId>) -> Vec<String> {

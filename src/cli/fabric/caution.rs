@@ -1,0 +1,64 @@
+//! Warnings before a change of a running fabric, about effects that the plan alone does not show.
+
+use glocal_controller::single_port_warning;
+use glocal_core::listener::Listener;
+use glocal_fabric::Plan;
+use glocal_fabric::plan::TenantPlan;
+use glocal_node::config::Config;
+use glocal_node::ops::protocol::Request;
+use glocal_node::ops::protocol::status::{Status, WaitingCopy};
+
+use crate::cli::control::Control;
+use crate::cli::output::{complain, counted};
+use crate::cli::socket;
+
+/// Warns if the controller's configuration lacks the single port that the `new` plan adds. Returns true if it has warned.
+pub(super) fn warn_of_single_port(control: &Control, old: &Plan, new: &Plan) -> bool {
+    // From then on the controller warns itself. It also knows the flags and variables of its start.
+    if old.controller().is_some_and(|node| node.ports.get(Listener::Single).is_some()) {
+        return false;
+    }
+    // A configuration that cannot be read has its own reports.
+    let Ok(loaded) = Config::load(&control.site.config(), &[], []) else { return false };
+    let Some(warning) = single_port_warning(new, &loaded.config) else { return false };
+    complain("warning", &format!("with this plan, {warning}"));
+    true
+}
+
+/// Warns of the messages that may be left at each site that the `new` plan lacks.
+pub(super) fn warn_of_backlogs(control: &Control, old: &Plan, new: &Plan) {
+    for tenant in &old.tenants {
+        let Some(next) = new.tenant(tenant.id.as_str()) else { continue };
+        for site in tenant.sites.iter().filter(|site| next.site(&site.name).is_none()) {
+            let title = format!("site {} of {}", site.name, tenant.id);
+            let Some(copies) = copies_at_home(control, tenant) else {
+                complain(
+                    "note",
+                    &format!("only the home knows if {title} has a backlog; 'glocal stream list' shows it"),
+                );
+                continue;
+            };
+            for copy in copies.iter().filter(|copy| copy.site == site.name.as_str()) {
+                warn_of_backlog(&title, copy);
+            }
+        }
+    }
+}
+
+/// Returns the copies of a tenant's home that are not current, if this broker is the home and tells them.
+fn copies_at_home(control: &Control, tenant: &TenantPlan) -> Option<Vec<WaitingCopy>> {
+    let status: Status = socket::ask(&control.site.socket(), &Request::Status(Some(tenant.id.to_string()))).ok()?;
+    let is_home = tenant.streams.as_ref()?.home.brokers().iter().any(|broker| broker.to_string() == status.node);
+    let is_serving = status.refused_streams.is_empty() && status.cell.is_none_or(|cell| cell.answers);
+    status.waiting_copies.filter(|_| is_home && is_serving)
+}
+
+fn warn_of_backlog(site: &str, WaitingCopy { stream, origin, state, lag, .. }: &WaitingCopy) {
+    let backlog = match lag {
+        // A source for all sites also waits for those without its origin.
+        0 if state == "missing" => return,
+        0 => "may have messages".to_owned(),
+        lag => format!("has at least {}", counted(*lag, "message")),
+    };
+    complain("warning", &format!("{site} {backlog} in {origin} that the home's {stream} has not copied ({state})"));
+}

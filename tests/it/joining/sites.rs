@@ -1,0 +1,76 @@
+//! An operator removes a site, adds it again and renames it.
+
+use serde_json::Value;
+
+use super::machine::{Hub, Machine};
+use crate::support::eventually_blocking;
+
+/// Runs a command that must end with `code`, and returns all that it has said.
+#[track_caller]
+fn said(machine: &Machine, line: &str, code: i32) -> String {
+    let output = machine.command(&line.split(' ').collect::<Vec<_>>()).output().unwrap();
+    assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
+    String::from_utf8([output.stderr, output.stdout].concat()).unwrap()
+}
+
+#[track_caller]
+fn says(machine: &Machine, line: &str, code: i32, words: &str) {
+    let text = said(machine, line, code);
+    assert!(text.contains(words), "{line}: {text}");
+}
+
+fn soon_says(machine: &Machine, line: &str, words: &str) {
+    eventually_blocking(&format!("'{words}' from {line}"), || {
+        let output = machine.command(&line.split(' ').collect::<Vec<_>>()).output().unwrap();
+        String::from_utf8([output.stderr, output.stdout].concat()).unwrap().contains(words).then_some(())
+    });
+}
+
+#[test]
+fn each_change_of_a_site_says_what_becomes_of_its_messages() {
+    let hub = Hub::start(&[]);
+    let (hq, site, device) = (&hub.machine, Machine::new(), Machine::new());
+    site.ok(&["join", &hub.broker_token("plant/b1", 4000), "--no-start"]);
+    let broker = site.run_site();
+    broker.shows("status", "/edges/0/state", "up");
+    device.ok(&["join", &hq.ok(&["token", "create", "--agent", "acme/plant/press"])]);
+    let ready: Value = serde_json::from_slice(&std::fs::read(site.path("ready")).unwrap()).unwrap();
+    let put = format!("stream put log.a x --server tls://{}", ready["native_tcp"].as_str().unwrap());
+
+    said(hq, "fabric add site acme plant/b1 --stream-bytes 50MiB --wait", 0);
+    soon_says(hq, "stream create log --site plant", "stream log at site plant");
+    said(hq, "stream create log --queue --max-messages 1 --source log@plant", 0);
+    for _ in 0..3 {
+        says(&device, &put, 0, "at site plant");
+    }
+    soon_says(hq, "status --json", r#""lag":2"#);
+    says(hq, "status", 0, "not copied: log@plant into log of acme (full): no room for message 2");
+    says(hq, "fabric remove site acme plant --wait", 0, "site plant of acme has at least 2 messages in log that");
+    soon_says(hq, "stream info log", "the tenant has no site 'plant'");
+    says(hq, "fabric add site acme plant/b1 --wait", 0, "quotas are forgotten. It now has stream_bytes = 1073741824");
+
+    // No store takes the export of another one unasked, also if its broker no longer knows whose streams it has.
+    let key = format!("--key-file {}", hq.path("key").display());
+    let [of_home, before, after] =
+        ["home", "before", "after"].map(|name| format!("acme {} {key}", hq.path(name).display()));
+    said(hq, &format!("stream export {of_home}"), 0);
+    said(&site, &format!("stream export {before}"), 0);
+    says(&site, &format!("stream import {of_home} --replace"), 1, "from the home, but this broker is the site 'plant'");
+    says(hq, &format!("stream import {before} --replace"), 1, "from the site 'plant', but this broker is the home");
+    let plan = hq.path("state/fabric/plan.toml");
+    let text = std::fs::read_to_string(&plan).unwrap();
+    let (others, table) = text.split_once("[[tenant.site]]").unwrap();
+    std::fs::write(&plan, format!("{others}[[tenant.site]]{}", table.replacen("\"plant\"", "\"hall\"", 1))).unwrap();
+    says(hq, "fabric apply --yes --wait", 0, "site plant of acme has at least 2 messages");
+    soon_says(&site, "status", "not available");
+    for line in [put.clone(), format!("{put} --in 1h")] {
+        let text = said(&device, &line, 1);
+        assert!(text.contains("of the site hall") && !text.contains("home"), "{text}");
+    }
+    said(&site, &format!("stream export {after}"), 0);
+    says(hq, &format!("stream import {after} --replace"), 1, "from a former home or site");
+    says(&site, &format!("stream import {before} --replace"), 1, "add --other-store");
+    said(&site, &format!("stream import {before} --replace --other-store"), 0);
+    says(&device, &put, 0, "at site hall as message 4");
+    assert_eq!(hq.json(&["stream", "info", "log", "--json"])["sources"][0]["state"], "missing");
+}
