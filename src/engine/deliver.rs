@@ -3,6 +3,7 @@
 //! `publish` is the path of a message from a session of this broker, and the best place to begin reading.
 
 pub mod batch;
+pub(crate) mod device;
 pub(crate) mod forward;
 pub(crate) mod home;
 pub(crate) mod local;

@@ -1,8 +1,10 @@
 //! Messages that pass through this broker.
 
+pub(crate) mod asked;
 pub(crate) mod cache;
 pub(crate) mod encoder;
 pub(crate) mod matches;
+pub(crate) mod record;
 pub(crate) mod seal;
 pub(crate) mod sender;
 

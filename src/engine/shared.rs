@@ -1,6 +1,7 @@
 //! State that all sessions and bridges of one node share: policy, brokers, links and counters.
 
 pub mod caller;
+pub(crate) mod devices;
 pub mod flows;
 pub mod home_queues;
 pub mod inquiries;
@@ -25,6 +26,7 @@ use glocal_core::tenant::{Tenant, Tenants};
 use parking_lot::Mutex;
 
 use crate::message::sender::DeliveredSenders;
+use crate::shared::devices::Devices;
 use crate::shared::flows::Reliable;
 use crate::shared::inquiries::Inquiries;
 use crate::shared::link::Link;
@@ -58,6 +60,8 @@ pub struct Shared {
     pub reliable: Reliable,
     /// Sessions of clients, for reports.
     pub roster: Roster,
+    /// MQTT sessions.
+    pub(crate) devices: Devices,
     /// Requests that this broker answers itself.
     pub inquiries: Inquiries,
     /// Tenants with copies that are not known to have arrived or to be lost.
@@ -94,6 +98,7 @@ impl Shared {
             delivered: DeliveredSenders::default(),
             numbers: Numbers::default(),
             roster: Roster::default(),
+            devices: Devices::default(),
             inquiries: Inquiries::default(),
             open_loss_reports: Mutex::default(),
         }

@@ -13,7 +13,7 @@
 //! - [`data::DataFrame`] is the borrowed view of a data frame, [`data::DataHead`] its encoder, [`ext`] its extensions.
 //! - [`slice::SliceReader`] decodes a bridge stream, [`slice::LaneBuffer`] reassembles the frames of a lane.
 //! - [`bundle`] is the file format of the signed bundle.
-//! - [`nats`] is the text protocol of NATS clients.
+//! - [`nats`] is the text protocol of NATS clients, and [`mqtt`] has the packets of MQTT.
 
 pub mod bundle;
 pub mod control;
@@ -21,6 +21,7 @@ pub mod data;
 mod error;
 pub mod ext;
 pub mod frame;
+pub mod mqtt;
 pub mod nats;
 pub mod slice;
 

@@ -193,10 +193,13 @@ pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: 
     if let Some(key) = message.destination.raw().as_str().strip_prefix(glocal_core::site::COPY_INBOX_PREFIX) {
         return shared.reliable.home.push_copied(shared, message, key).map(|()| true);
     }
-    let table = message.tenant.table();
-    let section = message.tenant.section();
     let requester = token(message.reply_token.unwrap_or(0), shared.incarnation());
     let inbox = message.destination.raw();
+    if shared.devices.answer(requester, message.tenant, inbox.as_str(), message.payload) {
+        return Ok(true);
+    }
+    let table = message.tenant.table();
+    let section = message.tenant.section();
     let class = message.destination.class();
     let (subs, nodes) = table.subscriptions_of(requester, class, inbox);
     batch.work.add(nodes.saturating_mul(WORK_TABLE_NODE));

@@ -21,7 +21,7 @@ use glocal_core::inquiry::is_inquiry;
 use glocal_core::limits::{TARGET_GROUPS_MAX, WORK_KEPT};
 use glocal_core::mesh::routes::{BrokerIndex, Routes};
 use glocal_core::name::{Class, Destination};
-use glocal_core::queue::session::SessionHandle;
+use glocal_core::queue::session::{Dialect, SessionHandle};
 use glocal_core::table::Match;
 use glocal_core::time::Time;
 
@@ -29,6 +29,7 @@ use crate::deliver::batch::Batch;
 use crate::deliver::home::{HomeCopy, enqueue};
 use crate::deliver::local::Uncollected;
 use crate::deliver::unreached::Missed;
+use crate::message::asked::Asked;
 use crate::message::{Full, Message, encoder};
 use crate::shared::Shared;
 use crate::shared::flows::LocalDelivery;
@@ -105,6 +106,11 @@ impl Progress {
             reached: Reached::default(),
             awaited: Awaited::default(),
         }
+    }
+
+    /// Returns true if the home or a site was given a copy.
+    pub(crate) const fn is_at_home(&self) -> bool {
+        self.is_at_home
     }
 
     /// Returns true if a target was given the message.
@@ -265,6 +271,8 @@ fn tell_missed(
     };
     match (missed, number) {
         (Some(missed), Some(number)) => encoder::answer(session, &missed.notice(shared, &found.routes, number).into()),
+        // MQTT has no notice for a publish without an acknowledgement.
+        _ if session.dialect() == Dialect::Mqtt => {}
         _ => progress.reached.missed = missed,
     }
 }
@@ -295,13 +303,16 @@ fn publish_to_home(
     now: Time,
     batch: &mut Batch,
 ) -> Result<(), Full> {
-    let is_request = !message.reply.is_empty();
-    if !is_request && home.group != HomeGroup::Serves {
+    // The response topic of an MQTT client is for subscribers. The store answers its machine, if that waits for the commit.
+    let is_mqtt = publisher.session.dialect() == Dialect::Mqtt;
+    let commit = publisher.number.filter(|_| is_mqtt).map(|number| Asked::Commit(number).reply_subject());
+    let reply = if is_mqtt { commit.as_deref().unwrap_or_default().as_bytes() } else { message.reply };
+    if reply.is_empty() && home.group != HomeGroup::Serves {
         progress.has_missed_home = home.is_away;
         return Ok(());
     }
     let destination = Destination::of(message.tenant.id(), home.class, message.destination.raw());
-    let copy = Message { destination, ttl_ms: None, groups_only: true, ..*message };
+    let copy = Message { destination, reply, ttl_ms: None, groups_only: true, ..*message };
     batch.work.add(WORK_KEPT);
 
     if home.broker == publisher.shared.own {

@@ -14,8 +14,10 @@ use glocal_wire::data::{DataHead, DataKind, DataTemplate, TailLengths};
 use glocal_wire::ext::ExtBuilder;
 use glocal_wire::nats::MsgTemplate;
 
+use crate::message::record::RecordTemplate;
 use crate::message::{Body, Message, Plain, TargetGroups};
 
+mod mqtt;
 mod native;
 mod nats;
 
@@ -45,8 +47,8 @@ pub(crate) trait Encoder {
     /// Encodes the parts that all plain messages like this one have in common. Returns `None` if they cannot be encoded.
     fn template(&self, delivery: &Delivery<'_, '_>) -> Option<Template>;
 
-    /// Appends the answer to an operation of the client. Nothing is appended if the protocol has no such answer.
-    fn answer_into(&self, out: &mut BytesMut, answer: &Control);
+    /// Passes the answer to an operation of the client to its session, if the protocol has such an answer.
+    fn answer(&self, session: &SessionHandle, answer: &Control);
 
     /// Returns the header block of the message that tells a requester that there are no responders. Returns `None` if
     /// the client gets an answer instead.
@@ -56,7 +58,8 @@ pub(crate) trait Encoder {
 /// Returns the encoder for a session.
 pub(crate) fn of(session: &SessionHandle) -> &'static dyn Encoder {
     match session.dialect() {
-        Dialect::Native | Dialect::Mqtt => &native::Native,
+        Dialect::Native => &native::Native,
+        Dialect::Mqtt => &mqtt::Mqtt,
         Dialect::Nats { headers: true } => &nats::Nats { headers: true },
         Dialect::Nats { headers: false } => &nats::Nats { headers: false },
     }
@@ -64,11 +67,14 @@ pub(crate) fn of(session: &SessionHandle) -> &'static dyn Encoder {
 
 /// Sends an answer to a session, ahead of its messages. The session's own task closes it if too many answers wait.
 pub(crate) fn answer(session: &SessionHandle, answer: &Control) {
+    of(session).answer(session, answer);
+}
+
+/// Queues the frame that `write` makes ahead of a session's messages.
+fn push_answer(session: &SessionHandle, write: impl FnOnce(&mut BytesMut)) {
     let mut frame = BytesMut::new();
-    of(session).answer_into(&mut frame, answer);
-    if !frame.is_empty() {
-        let _ = session.inbox().push_batch(|lanes| lanes.push_control(frame.freeze()));
-    }
+    write(&mut frame);
+    let _ = session.inbox().push_batch(|lanes| lanes.push_control(frame.freeze()));
 }
 
 /// Appends a control frame of this broker. The limits of the fields ensure that it can be encoded.
@@ -83,6 +89,7 @@ pub(crate) enum Template {
     Data(DataTemplate),
     /// Message of the NATS protocol. The flag is true if the client reads headers.
     Msg(MsgTemplate, bool),
+    Record(RecordTemplate),
 }
 
 impl Template {
@@ -94,6 +101,7 @@ impl Template {
             Self::Data(template) => template.write_into(out, message.seq, headers, payload),
             Self::Msg(template, _) if !nats_tail.is_empty() => template.write_tail_into(out, nats_tail),
             Self::Msg(template, reads) => template.write_into(out, if *reads { headers } else { b"" }, payload),
+            Self::Record(template) => template.write_into(out, headers, payload),
         }
     }
 }

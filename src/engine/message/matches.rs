@@ -11,7 +11,7 @@ use glocal_core::keys::TenantKey;
 use glocal_core::limits::{LIST_PARTS, WORK_DECISION};
 use glocal_core::name::{Class, OwnedName, RawName};
 use glocal_core::queue::claims::{Claim, Claims};
-use glocal_core::queue::session::SessionHandle;
+use glocal_core::queue::session::{Dialect, SessionHandle};
 use glocal_core::quota::memory::Account;
 use glocal_core::quota::work::Work;
 use glocal_core::table::{Found, Match, Table};
@@ -58,6 +58,11 @@ impl<V: Value> MatchCache<V> {
             list: None,
             is_unfinished: false,
         }
+    }
+
+    /// Returns true if the cache belongs to an MQTT session.
+    pub(crate) fn is_of_mqtt(&self) -> bool {
+        self.waiter.as_ref().is_some_and(|session| session.dialect() == Dialect::Mqtt)
     }
 
     /// Returns the entry under a key, even if it is outdated.

@@ -85,6 +85,7 @@ pub(crate) struct Sender {
     /// Announcement of this sender with its handle on this node.
     pub(crate) info: AnnounceSender,
     text: String,
+    is_local: bool,
     /// Created for the first check by a home.
     principal: OnceLock<Option<Arc<Principal>>>,
 }
@@ -100,13 +101,13 @@ impl Sender {
             agent: principal.agent().map(ToString::to_string),
             uid: principal.uid(),
         };
-        Arc::new(Self { origin: own, text: text(&info), info, principal: OnceLock::new() })
+        Arc::new(Self { origin: own, text: text(&info), info, is_local: true, principal: OnceLock::new() })
     }
 
     /// Creates the sender of a remote session from its announcement, with a handle of this node.
     pub(crate) fn remote(handle: u32, origin: BrokerIndex, info: AnnounceSender) -> Arc<Self> {
         let info = AnnounceSender { handle, ..info };
-        Arc::new(Self { origin, text: text(&info), info, principal: OnceLock::new() })
+        Arc::new(Self { origin, text: text(&info), info, is_local: false, principal: OnceLock::new() })
     }
 
     /// Returns the principal for checks by a home.
@@ -124,6 +125,11 @@ impl Sender {
     /// Returns the sender's handle on this node. It is the same in every outgoing lane.
     pub(crate) const fn handle(&self) -> u32 {
         self.info.handle
+    }
+
+    /// Returns true if the sender is the session of this broker with this number.
+    pub(crate) const fn is_session(&self, session: u64) -> bool {
+        self.is_local && self.info.session == session
     }
 
     /// Returns the broker at which the sender's messages enter.

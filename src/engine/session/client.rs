@@ -13,7 +13,8 @@ use glocal_core::keys::TenantKey;
 use glocal_core::limits::{
     RELIABLE_WAIT_MS_MAX, SITE_OPENING_RETRY_MS, TURN_REPLIES_BYTES_MAX, WORK_OPERATION, WORK_PUBLISH,
 };
-use glocal_core::name::{Class, QueueGroup};
+use glocal_core::mqtt::session_group;
+use glocal_core::name::{Class, Filter, QueueGroup};
 use glocal_core::policy::{Read, Rule};
 use glocal_core::queue::inbox::Inbox;
 use glocal_core::queue::sched::SessionLanes;
@@ -38,6 +39,7 @@ use crate::shared::Shared;
 
 mod accepted;
 mod cache;
+mod device;
 mod identity;
 mod pulls;
 mod quota;
@@ -180,6 +182,8 @@ pub(crate) struct Published {
     pub(crate) no_responders: bool,
     /// True if the acknowledgement comes later.
     pub(crate) pending: bool,
+    /// True if the tenant's home or a site was given a copy.
+    pub(crate) is_at_home: bool,
 }
 
 /// Session that may subscribe and publish.
@@ -279,9 +283,16 @@ impl Client {
         let policy = identity.shared.policy();
         let principal = &identity.principal;
         effects.batch.work.add(policy.sink_work(text.len()));
-        let filter = policy.translate(principal, None, text)?.filter(principal.tenant())?;
+        let filter = match self.session.dialect() {
+            // A topic is a raw name in every mode of naming.
+            Dialect::Mqtt => Filter::qualify(principal.tenant(), text)?,
+            _ => policy.translate(principal, None, text)?.filter(principal.tenant())?,
+        };
         let queue = queue.map(QueueGroup::parse).transpose()?;
-        if queue.as_ref().is_some_and(|group| HomeGroup::of(group).is_some() || group == push_group()) {
+        if queue
+            .as_ref()
+            .is_some_and(|group| HomeGroup::of(group).is_some() || [push_group(), session_group()].contains(&group))
+        {
             return Err(Deny::HomeOnly);
         }
         let permit = policy.authorize(principal, Read(filter))?;
@@ -537,7 +548,7 @@ impl Client {
             untold.write_due(now, &mut effects.replies);
         }
         effects.end_finished();
-        let published = published(outgoing, resolution, reached);
+        let published = published(outgoing, resolution, reached, begun.is_at_home());
         reliable::relieve(&mut effects.batch, shared, now);
         Ok(published)
     }
@@ -576,16 +587,23 @@ fn opening<'m>(waiting: &mut Option<Time>, name: &'m [u8], now: Time) -> Unpubli
     }
 }
 
-fn published(outgoing: &Outgoing<'_>, resolution: &Resolution, reached: Reached) -> Published {
+fn published(outgoing: &Outgoing<'_>, resolution: &Resolution, reached: Reached, is_at_home: bool) -> Published {
     if matches!(resolution.rule, Rule::Grant(_)) {
         // The sender must not learn how many subscribers another tenant has.
-        return Published { class: resolution.class, targets: 1, no_responders: false, pending: reached.pending };
+        return Published {
+            class: resolution.class,
+            targets: 1,
+            no_responders: false,
+            pending: reached.pending,
+            is_at_home,
+        };
     }
     Published {
         class: resolution.class,
         targets: u32::try_from(reached.targets).unwrap_or(u32::MAX),
         no_responders: !outgoing.reply.is_empty() && !reached.responders && resolution.found.in_sync,
         pending: reached.pending,
+        is_at_home,
     }
 }
 

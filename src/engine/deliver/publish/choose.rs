@@ -6,6 +6,7 @@ use glocal_core::delivery::replies::ReplyRoute;
 use glocal_core::home::HomeGroup;
 use glocal_core::limits::{MEMBERS_PER_WORK, TARGET_GROUPS_MAX, WORK_GROUP};
 use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::name::QueueGroup;
 use glocal_core::queue::session::{SessionHandle, Subscription};
 use glocal_core::quota::work::Work;
 use glocal_core::table::{self, Match, SessionTarget};
@@ -85,7 +86,12 @@ impl TargetBroker<'_> {
 
     /// Returns a broker that gets the message only as the tenant's home.
     pub(crate) fn home(broker: BrokerIndex, group: HomeGroup) -> Self {
-        let target = TargetGroups { groups: SmallVec::from_buf([group.name()]), ..TargetGroups::plain(broker) };
+        Self::member(broker, group.name())
+    }
+
+    /// Returns a broker that gets the message only for a member of a reserved queue group.
+    pub(crate) fn member(broker: BrokerIndex, group: &'static QueueGroup) -> Self {
+        let target = TargetGroups { groups: SmallVec::from_buf([group]), ..TargetGroups::plain(broker) };
         Self { target, plain: false, observes: false, is_counted: false }
     }
 

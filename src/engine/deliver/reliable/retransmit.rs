@@ -178,6 +178,10 @@ impl Retransmitter<'_> {
         match orphan {
             Some(Orphan { message, receipt, .. }) if HomeGroup::of(&group).is_some() => {
                 // The home has certainly not stored the message.
+                if let Some(Message { sender, reply, .. }) = message.message(self.tenant, flow.class, 0) {
+                    let inbox = std::str::from_utf8(reply).unwrap_or_default();
+                    self.shared.devices.answer(sender.info.session, self.tenant, inbox, b"");
+                }
                 message.lose_answers(self.tenant, flow.class, 1, self.batch);
                 flow.outgoing.lock().missed(receipt);
                 let finished = flow.outgoing.lock().release(receipt);

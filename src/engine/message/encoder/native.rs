@@ -10,7 +10,7 @@ use glocal_wire::control::Control;
 use glocal_wire::data::{DataHead, DataKind, DataTemplate};
 use glocal_wire::ext::ExtBuilder;
 
-use super::{Delivery, Encoded, Encoder, Scratch, Template, append};
+use super::{Delivery, Encoded, Encoder, Scratch, Template, append, push_answer};
 use crate::message::Message;
 
 pub(super) struct Native;
@@ -41,8 +41,8 @@ impl Encoder for Native {
         DataTemplate::new(head(delivery.message), ext.bytes().ok()?, name.as_bytes()).ok().map(Template::Data)
     }
 
-    fn answer_into(&self, out: &mut BytesMut, answer: &Control) {
-        append(out, answer);
+    fn answer(&self, session: &SessionHandle, answer: &Control) {
+        push_answer(session, |out| append(out, answer));
     }
 
     fn no_responders(&self, _subject: &[u8]) -> Option<BytesMut> {

@@ -5,10 +5,11 @@ use std::borrow::Cow;
 use bytes::BytesMut;
 use glocal_core::limits::{NATS_COPIES_MAX, SHARED_PAYLOAD_BYTES_MIN};
 use glocal_core::name::{Class, NameForm};
+use glocal_core::queue::session::SessionHandle;
 use glocal_wire::control::Control;
 use glocal_wire::nats::{MsgTemplate, Refusal, encode_msg_into, encode_msg_prefix_into, no_responders_headers_into};
 
-use super::{Delivery, Encoded, Encoder, Scratch, Template, joined};
+use super::{Delivery, Encoded, Encoder, Scratch, Template, joined, push_answer};
 
 pub(super) struct Nats {
     /// True if the client reads header blocks.
@@ -49,11 +50,12 @@ impl Encoder for Nats {
         Some(Template::Msg(template.ok()?, self.headers))
     }
 
-    /// Appends only refusals. The session itself has sent `+OK`, if its client wants that.
-    fn answer_into(&self, out: &mut BytesMut, answer: &Control) {
+    /// Sends only refusals. The session itself has sent `+OK`, if its client wants that.
+    fn answer(&self, session: &SessionHandle, answer: &Control) {
         if let Control::Denied(denied) = answer {
             let subject = denied.subject.as_bytes();
-            Refusal::Subscription { subject, queue: b"", reason: &denied.text }.encode_into(out);
+            let refusal = Refusal::Subscription { subject, queue: b"", reason: &denied.text };
+            push_answer(session, |out| refusal.encode_into(out));
         }
     }
 

@@ -163,6 +163,8 @@ impl MatchCache<Resolution> {
         text: &[u8],
         work: &mut Work,
     ) -> Result<(&Resolution, bool), Unresolved> {
+        // A topic is a raw name in every mode of naming.
+        let is_raw = self.is_of_mqtt();
         self.find(
             key(class, text),
             |resolution| resolution.holds(shared),
@@ -170,8 +172,9 @@ impl MatchCache<Resolution> {
             |search, work| {
                 let policy = shared.policy();
                 work.add(policy.sink_work(text.len()));
-                let translated = policy.translate(principal, Some(class), text)?;
-                let destination = Destination::qualify(principal.tenant(), class, &translated.text);
+                let translated =
+                    if is_raw { text.into() } else { policy.translate(principal, Some(class), text)?.text };
+                let destination = Destination::qualify(principal.tenant(), class, &translated);
                 let permit = policy.authorize(principal, Write(destination.map_err(Deny::from)?))?;
                 let Write(destination) = permit.object();
                 let Scope::One(tenant) = permit.scope() else { return Err(Deny::AllTenants.into()) };

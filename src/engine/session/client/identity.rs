@@ -14,7 +14,7 @@ use crate::session::event::Event;
 use crate::shared::Shared;
 
 /// Principal and connection of a session.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Identity {
     /// Shared state of the node.
     pub(crate) shared: Arc<Shared>,

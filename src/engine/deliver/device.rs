@@ -1,0 +1,91 @@
+//! Messages that a broker sends for an MQTT session: requests to the home, and words to the session's rivals at other brokers.
+//!
+//! They have the session as their true sender, and reach no subscriber. The client chooses neither their names nor their targets,
+//! so it needs no right for them. The home checks its rights on the retained messages themselves.
+
+use std::sync::Arc;
+
+use glocal_core::home::HomeGroup;
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::mqtt::session_group;
+use glocal_core::name::{Class, Destination, RawName};
+use glocal_core::queue::session::SessionHandle;
+use glocal_core::seat::Seat;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+
+use crate::deliver::batch::Batch;
+use crate::deliver::publish::{TargetBroker, publish_to_broker};
+use crate::message::sender::Sender;
+use crate::message::{Full, Message};
+use crate::shared::Shared;
+
+/// Session for which the broker sends.
+#[derive(Clone, Copy)]
+pub(crate) struct Device<'d> {
+    pub(crate) shared: &'d Shared,
+    pub(crate) tenant: &'d Arc<Tenant>,
+    pub(crate) session: &'d Arc<SessionHandle>,
+    pub(crate) sender: &'d Arc<Sender>,
+}
+
+impl<'d> Device<'d> {
+    /// Sends a request to the tenant's home. Returns false if there is none in reach.
+    ///
+    /// # Errors
+    /// [`Full`]. Then the session is woken when there may be room.
+    pub(crate) fn ask_home(
+        self,
+        name: &str,
+        reply: &str,
+        payload: &[u8],
+        now: Time,
+        batch: &mut Batch,
+    ) -> Result<bool, Full> {
+        let Self { shared, tenant, session, .. } = self;
+        let table = tenant.table();
+        let section = tenant.section();
+        let seat =
+            section.streams.as_ref().and_then(|terms| Seat::find(&terms.home, &shared.brokers(), table.routes()));
+        let (Some(Seat { broker, .. }), Ok(name)) = (seat, RawName::parse(name.as_bytes())) else { return Ok(false) };
+        let message =
+            Message { reply: reply.as_bytes(), reply_token: Some(session.id()), ..self.message(name, payload) };
+        if broker == shared.own {
+            shared.reliable.home.push(&message, Some(session), now)?;
+        } else if table.routes().hop(broker).is_some() {
+            let home = TargetBroker::home(broker, HomeGroup::Serves);
+            publish_to_broker(shared, session, table.routes(), home, &message, now, batch)?;
+        } else {
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    /// Returns the other brokers in reach at which a session has subscribed to a session's name.
+    pub(crate) fn rivals(self, name: RawName<'_>) -> Vec<BrokerIndex> {
+        let found = self.tenant.table().find(Class::Ctrl, name, &self.tenant.section());
+        found.group(session_group()).iter().flat_map(|group| &group.remotes).map(|remote| remote.broker).collect()
+    }
+
+    /// Sends a word to the session with this name at another broker. Returns false if there is no route or no room.
+    pub(crate) fn tell(
+        self,
+        broker: BrokerIndex,
+        name: RawName<'_>,
+        word: &[u8],
+        now: Time,
+        batch: &mut Batch,
+    ) -> bool {
+        let table = self.tenant.table();
+        let rival = TargetBroker::member(broker, session_group());
+        let message = self.message(name, word);
+        table.routes().hop(broker).is_some()
+            && publish_to_broker(self.shared, self.session, table.routes(), rival, &message, now, batch).is_ok()
+    }
+
+    fn message(self, name: RawName<'d>, payload: &'d [u8]) -> Message<'d> {
+        let destination = Destination::of(self.tenant.id(), Class::Ctrl, name);
+        let pattern = Message::pattern(self.tenant, destination, self.sender, self.shared.incarnation());
+        Message { payload, groups_only: true, ..pattern }
+    }
+}

@@ -1,0 +1,37 @@
+//! Reply subjects on which stores answer an MQTT session.
+
+use glocal_core::mqtt::ANSWER_PREFIX;
+
+/// Question of an MQTT session to a store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Asked {
+    /// The publish with this number waits for its commit.
+    Commit(u64),
+    /// The publish with this number is retained. With 0, no publish waits for that.
+    Retain(u64),
+    /// The request with this number asks for retained messages.
+    Page(u64),
+}
+
+impl Asked {
+    pub(crate) fn reply_subject(self) -> String {
+        let (kind, number) = match self {
+            Self::Commit(number) => ('c', number),
+            Self::Retain(number) => ('r', number),
+            Self::Page(number) => ('p', number),
+        };
+        format!("{ANSWER_PREFIX}{kind}{number}")
+    }
+
+    /// Reads the rest of a reply subject after [`ANSWER_PREFIX`].
+    pub(crate) fn parse(key: &str) -> Option<Self> {
+        let (kind, number) = key.split_at_checked(1)?;
+        let number = number.parse().ok()?;
+        match kind {
+            "c" => Some(Self::Commit(number)),
+            "r" => Some(Self::Retain(number)),
+            "p" => Some(Self::Page(number)),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! MQTT: one [record](crate::message::record) for all matching subscriptions of a session. Answers become notes for its machine.
+
+use bytes::{Bytes, BytesMut};
+use glocal_core::deny::Deny;
+use glocal_core::limits::{DELIVERY_SUBS_MAX, MQTT_CLIENT_ID_BYTES_MAX, SHARED_PAYLOAD_BYTES_MIN};
+use glocal_core::queue::notes::Note;
+use glocal_core::queue::session::SessionHandle;
+use glocal_wire::control::Control;
+use glocal_wire::mqtt::headers::Facts;
+use glocal_wire::mqtt::{Qos, names};
+use smallvec::SmallVec;
+
+use super::{Delivery, Encoded, Encoder, Scratch, Template};
+use crate::message::record::{Record, RecordTemplate, Retain, Tag};
+
+pub(super) struct Mqtt;
+
+type Ids = SmallVec<[u8; 16]>;
+
+impl Encoder for Mqtt {
+    fn frame_subs_max(&self) -> usize {
+        DELIVERY_SUBS_MAX
+    }
+
+    fn turn_subs_max(&self) -> usize {
+        DELIVERY_SUBS_MAX
+    }
+
+    fn encode(&self, delivery: &Delivery<'_, '_>, chunk: &mut BytesMut, scratch: &mut Scratch) -> Option<Encoded> {
+        let mut ids = Ids::new();
+        let Some(record) = record(delivery, &mut ids) else {
+            note_rival(delivery);
+            return Some((0, None));
+        };
+        if record.payload.len() < SHARED_PAYLOAD_BYTES_MIN {
+            chunk.reserve(record.bytes());
+            record.encode_into(chunk);
+            return Some((record.bytes(), None));
+        }
+        let start = chunk.len();
+        record.encode_head_into(chunk);
+        Some((chunk.len() - start, Some(scratch.tail(delivery.message).0)))
+    }
+
+    fn template(&self, delivery: &Delivery<'_, '_>) -> Option<Template> {
+        record(delivery, &mut Ids::new()).map(|record| Template::Record(RecordTemplate::new(&record)))
+    }
+
+    fn answer(&self, session: &SessionHandle, answer: &Control) {
+        session.note(match answer {
+            Control::Ack(ack) => Note::Delivered(ack.seq),
+            Control::Unreached(notice) if notice.stream => Note::MissedStream(notice.seq),
+            Control::Denied(denied) => {
+                let is_limit = [Deny::Limit, Deny::Memory].iter().any(|reason| reason.code() == denied.code);
+                Note::Refused { sid: u32::try_from(denied.id).unwrap_or(u32::MAX), is_limit }
+            }
+            _ => return,
+        });
+    }
+
+    fn no_responders(&self, _subject: &[u8]) -> Option<BytesMut> {
+        None
+    }
+}
+
+/// Returns the record of a delivery, or `None` if no subscription takes the message. `ids` gets the subscription identifiers.
+fn record<'r>(delivery: &Delivery<'r, 'r>, ids: &'r mut Ids) -> Option<Record<'r>> {
+    let Delivery { session, subs, message, .. } = *delivery;
+    let name = message.destination.raw().as_str().as_bytes();
+    if names::is_reserved(name) {
+        return None;
+    }
+    let is_own = message.sender.is_session(session.id());
+    let mut granted = None;
+    let mut retain = Retain::Never;
+    for Tag { options, id } in subs.iter().filter_map(|sub| Tag::decode(sub.tag())) {
+        if options.no_local && is_own {
+            continue;
+        }
+        granted = granted.max(Some(options.qos));
+        if options.retain_as_published {
+            retain = Retain::AsPublished;
+        }
+        if id != 0 {
+            ids.extend(id.to_be_bytes());
+        }
+    }
+    let qos = match granted? {
+        _ if !message.destination.class().is_reliable() => Qos::Zero,
+        Qos::Two if Facts::read(message.headers).qos != Some(Qos::Two) => Qos::One,
+        granted => granted,
+    };
+    Some(Record { qos, retain, ids, name, reply: message.reply, headers: message.headers, payload: message.payload })
+}
+
+/// Passes a message for the session's own name to its machine, if the true sender is the same agent.
+fn note_rival(delivery: &Delivery<'_, '_>) {
+    let Delivery { session, subs, message, .. } = *delivery;
+    if !subs.iter().any(|sub| sub.tag().is_empty()) || message.payload.len() > 2 * MQTT_CLIENT_ID_BYTES_MAX {
+        return;
+    }
+    let own = session.principal();
+    if message.sender.principal().is_ok_and(|sender| sender.tenant() == own.tenant() && sender.named() == own.named()) {
+        session.note(Note::Rival { broker: message.sender.origin(), payload: Bytes::copy_from_slice(message.payload) });
+    }
+}

@@ -1,0 +1,134 @@
+//! Records: messages in the lanes of an MQTT session.
+//!
+//! A packet depends on the moment at which it is sent: on a free packet id, on the time that the message has waited, and on the
+//! connection that has resumed the session. So publishers write records, and the session's own machine turns them into packets.
+
+use bytes::{Buf as _, BufMut, BytesMut};
+use glocal_wire::mqtt::{Options, Qos};
+
+/// Options and identifier of a subscription, as its tag. The subscription to a session's own name has an empty tag.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Tag {
+    pub(crate) options: Options,
+    /// Subscription identifier, or 0.
+    pub(crate) id: u32,
+}
+
+impl Tag {
+    pub(crate) const fn encode(self) -> [u8; 5] {
+        let [a, b, c, d] = self.id.to_be_bytes();
+        [self.options.to_byte(), a, b, c, d]
+    }
+
+    pub(crate) fn decode(tag: &[u8]) -> Option<Self> {
+        let (options, id) = tag.split_first()?;
+        Some(Self { options: Options::from_byte(*options)?, id: u32::from_be_bytes(id.try_into().ok()?) })
+    }
+}
+
+/// Retain flag of a delivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub(crate) enum Retain {
+    Never = 0,
+    AsPublished = 1,
+    Always = 2,
+}
+
+/// Message for all matching subscriptions of one session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Record<'r> {
+    /// Quality of the delivery.
+    pub(crate) qos: Qos,
+    pub(crate) retain: Retain,
+    /// Subscription identifiers, four bytes each.
+    pub(crate) ids: &'r [u8],
+    pub(crate) name: &'r [u8],
+    pub(crate) reply: &'r [u8],
+    pub(crate) headers: &'r [u8],
+    pub(crate) payload: &'r [u8],
+}
+
+/// Size of the lengths of reply subject, headers and payload. A [`RecordTemplate`] has what follows them.
+const VARYING_BYTES: usize = 8;
+
+impl<'r> Record<'r> {
+    /// Returns the size of the whole record in bytes.
+    pub(crate) const fn bytes(&self) -> usize {
+        VARYING_BYTES
+            + 6
+            + self.ids.len()
+            + self.name.len()
+            + self.reply.len()
+            + self.headers.len()
+            + self.payload.len()
+    }
+
+    /// Appends all that precedes name, reply subject, headers and payload.
+    pub(crate) fn encode_head_into(&self, out: &mut impl BufMut) {
+        put_varying(out, self.reply, self.headers, self.payload);
+        out.put_u16(short(self.name));
+        out.put_u16(short(self.ids));
+        out.put_slice(&[self.qos as u8, self.retain as u8]);
+        out.put_slice(self.ids);
+    }
+
+    pub(crate) fn encode_into(&self, out: &mut impl BufMut) {
+        self.encode_head_into(out);
+        for part in [self.name, self.reply, self.headers, self.payload] {
+            out.put_slice(part);
+        }
+    }
+
+    /// Takes a record from the front of `rest`. If `tail` is not empty, `rest` has only the head, and `tail` the other parts.
+    #[inline]
+    pub(crate) fn take(rest: &mut &'r [u8], mut tail: &'r [u8]) -> Option<Self> {
+        let mut fixed = rest.split_off(..VARYING_BYTES + 6)?;
+        let payload_bytes = fixed.get_u32() as usize;
+        let [reply_bytes, header_bytes, name_bytes, id_bytes] = [(); 4].map(|()| usize::from(fixed.get_u16()));
+        let qos = Qos::from_bits(fixed.get_u8())?;
+        let retain = *[Retain::Never, Retain::AsPublished, Retain::Always].get(usize::from(fixed.get_u8()))?;
+        let ids = rest.split_off(..id_bytes)?;
+        let body = if tail.is_empty() { rest } else { &mut tail };
+        let name = body.split_off(..name_bytes)?;
+        let reply = body.split_off(..reply_bytes)?;
+        let headers = body.split_off(..header_bytes)?;
+        Some(Self { qos, retain, ids, name, reply, headers, payload: body.split_off(..payload_bytes)? })
+    }
+}
+
+/// Record without headers and payload, for messages without a reply subject.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct RecordTemplate(Box<[u8]>);
+
+impl RecordTemplate {
+    pub(crate) fn new(record: &Record<'_>) -> Self {
+        let mut bytes = Vec::new();
+        Record { reply: b"", headers: b"", payload: b"", ..*record }.encode_into(&mut bytes);
+        Self(bytes.get(VARYING_BYTES..).unwrap_or_default().into())
+    }
+
+    /// Appends a record and returns its size in bytes. Not inlined, so that it costs the other protocols nothing.
+    #[inline(never)]
+    pub(crate) fn write_into(&self, out: &mut BytesMut, headers: &[u8], payload: &[u8]) -> usize {
+        let bytes = VARYING_BYTES + self.0.len() + headers.len() + payload.len();
+        out.reserve(bytes);
+        put_varying(out, b"", headers, payload);
+        for part in [&self.0, headers, payload] {
+            out.extend_from_slice(part);
+        }
+        bytes
+    }
+}
+
+#[inline]
+fn put_varying(out: &mut impl BufMut, reply: &[u8], headers: &[u8], payload: &[u8]) {
+    let payload_bytes = u32::try_from(payload.len()).unwrap_or(u32::MAX);
+    out.put_u64(u64::from(payload_bytes) << 32 | u64::from(short(reply)) << 16 | u64::from(short(headers)));
+}
+
+/// Returns the length of a part whose limit is below 64 KiB.
+#[inline]
+fn short(part: &[u8]) -> u16 {
+    u16::try_from(part.len()).unwrap_or(u16::MAX)
+}

@@ -1,0 +1,83 @@
+//! Parts of a client that only MQTT sessions use.
+
+use std::sync::Arc;
+
+use glocal_core::deny::Deny;
+use glocal_core::mqtt::session_group;
+use glocal_core::name::{Class, Destination, Filter};
+use glocal_core::policy::{Read, Write};
+use glocal_core::tenant::Tenant;
+
+use super::{Client, Effects, Identity, Outgoing};
+use crate::deliver::device::Device;
+use crate::driver::Command;
+use crate::message::sender::Sender;
+
+impl Client {
+    /// Returns the session's own tenant.
+    pub(crate) const fn tenant(&self) -> &Arc<Tenant> {
+        &self.quota.tenant
+    }
+
+    /// Returns the session as the sender of the broker's own messages.
+    pub(crate) fn device<'d>(&'d self, identity: &'d Identity) -> Device<'d> {
+        Device { shared: &identity.shared, tenant: self.tenant(), session: &self.session, sender: &self.sender }
+    }
+
+    /// Goes on with the session on a new connection of the same agent. `identity` gets the session's number.
+    pub(crate) fn resume(&mut self, identity: &mut Identity) {
+        let Identity { shared, principal, id, remote } = identity;
+        *id = self.session.id();
+        self.session.reconnect_from(*remote);
+        if self.sender.info.uid != principal.uid() {
+            self.sender = Sender::local(shared.numbers.sender(), shared.own, *id, principal);
+            // Prepared copies have the old sender.
+            while self.cache.clear(&mut Default::default()) {}
+        }
+    }
+
+    /// Adds the command after which this broker knows the interest of other brokers, as before a first publish.
+    pub(crate) fn announce(&mut self, effects: &mut Effects) {
+        let tenant = self.tenant().key();
+        if self.announced.insert(tenant) {
+            effects.commands.push(Command::PublishFrom { session: self.session.id(), tenant });
+        }
+    }
+
+    /// Adds the command that subscribes the session to its own name, with the number 0.
+    ///
+    /// # Errors
+    /// The reason for the refusal.
+    pub(crate) fn subscribe_own(&self, identity: &Identity, name: &str, effects: &mut Effects) -> Result<(), Deny> {
+        let filter = Filter::qualify(identity.principal.tenant(), name.as_bytes())?;
+        let permit = identity.shared.policy().authorize(&identity.principal, Read(filter))?;
+        let session = Arc::clone(&self.session);
+        let queue = Some(session_group().clone());
+        effects.commands.push(Command::Subscribe {
+            session,
+            sid: 0,
+            tag: Box::default(),
+            permit,
+            queue,
+            local_only: false,
+        });
+        Ok(())
+    }
+}
+
+impl Identity {
+    /// Checks that policy would let the session publish a message with a raw name now.
+    ///
+    /// # Errors
+    /// The reason for the refusal, which is not counted or logged yet.
+    pub(crate) fn check_publish(&self, outgoing: &Outgoing<'_>) -> Result<(), Deny> {
+        let policy = self.shared.policy();
+        let class = outgoing.class.unwrap_or(Class::Live);
+        let destination = Destination::qualify(self.principal.tenant(), class, outgoing.name)?;
+        let permit = policy.authorize(&self.principal, Write(destination))?;
+        match permit.tenant().filter(|_| !outgoing.reply.is_empty()) {
+            Some(tenant) => policy.check_reply(&self.principal, tenant, permit.rule(), class, outgoing.reply),
+            None => Ok(()),
+        }
+    }
+}

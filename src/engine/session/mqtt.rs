@@ -1,0 +1,248 @@
+//! Protocol machine of one MQTT connection, for versions 3.1.1 and 5. It uses the same client core as the other protocols.
+//!
+//! The tenant comes from the certificate. User names and passwords grant nothing. Topics are raw names of that tenant.
+//!
+//! The machine differs from the others in two ways:
+//!
+//! - It reads its own lanes, which hold records and not packets. All its output is in [`Effects::replies`]. The caller waits for
+//!   [`MqttSession::poll_work`] and [`MqttSession::wakes_at`], and then calls [`MqttSession::work`].
+//! - It outlives its connection. After [`MqttSession::part`], the caller goes on with those three until [`MqttSession::is_over`].
+//!   Meanwhile the will is published, and a persistent session is parked. A new connection takes the parked state away.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `state`, `peer`, `end` | state of a session; wishes of its client; reasons for an end |
+//! | `connect`, `rival` | `CONNECT`, and the takeover at this and at other brokers |
+//! | `input`, `subscribe` | the other packets |
+//! | `message`, `publish`, `answers`, `verdict` | a publish, and its acknowledgement |
+//! | `output`, `outbox`, `reading` | deliveries, with retained messages |
+//! | `notes`, `away` | events from other tasks; the time without a connection |
+
+use core::net::SocketAddr;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::BytesMut;
+use glocal_core::access::identity::Principal;
+use glocal_core::count::Drop as DropReason;
+use glocal_core::deny::{Access, Deny};
+use glocal_core::name::Class;
+use glocal_core::queue::session::SessionHandle;
+use glocal_core::quota::work::Work;
+use glocal_core::time::Time;
+use glocal_wire::mqtt::{Code, MqttError, Version, encode, version_of};
+use parking_lot::Mutex;
+
+use crate::session::client::{Effects, Identity};
+use crate::session::machine::{CloseReason, Machine};
+use crate::shared::Shared;
+
+mod answers;
+mod away;
+mod connect;
+mod end;
+mod input;
+mod message;
+mod notes;
+mod outbox;
+mod output;
+mod peer;
+mod publish;
+mod reading;
+mod rival;
+mod state;
+mod subscribe;
+mod verdict;
+
+pub use end::{MqttEnd, Parting, Refusal};
+
+use peer::Peer;
+use state::{Phase, State};
+
+/// Place of a session without a connection. Its old machine works on it there, until a new one takes it.
+type Berth = Mutex<Option<Box<State>>>;
+
+/// One MQTT connection, and its session for as long as no other connection has it.
+#[derive(Debug)]
+pub struct MqttSession {
+    identity: Identity,
+    /// Source of the client id for a client without one.
+    random: u64,
+    /// The client, as far as its `CONNECT` was read.
+    peer: Peer,
+    handle: Option<Arc<SessionHandle>>,
+    /// The session while it has this connection, and again when it has ended.
+    state: Option<Box<State>>,
+    berth: Arc<Berth>,
+    has_parted: bool,
+}
+
+impl MqttSession {
+    /// Creates the machine for a connection of `principal` from `remote` that has not sent `CONNECT`. `random` is 64 random bits.
+    #[must_use]
+    pub fn new(shared: Arc<Shared>, principal: Arc<Principal>, random: u64, remote: Option<SocketAddr>) -> Self {
+        Self {
+            identity: Identity::new(shared, principal, remote),
+            random,
+            peer: Peer::unknown(Version::V3),
+            handle: None,
+            state: None,
+            berth: Arc::default(),
+            has_parted: false,
+        }
+    }
+
+    /// Reads the version from the first bytes of a client that is refused, so that the refusal has its form.
+    pub fn learn_level(&mut self, first_bytes: &[u8]) {
+        if let Some(version) = version_of(first_bytes) {
+            self.peer.version = version;
+        }
+    }
+
+    /// Returns true from the `CONNACK` that accepts the client until [`Self::part`].
+    pub fn is_connected(&self) -> bool {
+        self.state.as_ref().is_some_and(|state| matches!(state.phase, Phase::Connected))
+    }
+
+    /// Returns the time without a packet after which the client is given up, in milliseconds; `None` if it wants no limit.
+    pub fn silence_ms(&self) -> Option<u64> {
+        (self.peer.keep_alive > 0).then(|| u64::from(self.peer.keep_alive) * 1_500)
+    }
+
+    /// Waits until [`Self::work`] has something to do, or until input that waits may be passed again. `has_room` is true if the
+    /// connection can take more output.
+    pub fn poll_work(&self, cx: &Context<'_>, has_room: bool) -> Poll<()> {
+        if !self.has_parted {
+            return self.state.as_ref().map_or(Poll::Pending, |state| state.poll_work(cx, has_room));
+        }
+        // Under the lock, so that the waker of this task cannot replace that of a connection which has taken the session.
+        self.berth.lock().as_ref().map_or(Poll::Ready(()), |state| state.poll_work(cx, false))
+    }
+
+    /// Returns the time at which [`Self::work`] must be called even without an event.
+    pub fn wakes_at(&self) -> Option<Time> {
+        if self.has_parted { self.berth.lock().as_ref()?.wakes_at() } else { self.state.as_ref()?.wakes_at() }
+    }
+
+    /// Does one turn of work: appends acknowledgements, and about `room_bytes` of messages, to the replies.
+    ///
+    /// # Errors
+    /// The reason to end the connection. There is none after [`Self::part`].
+    pub fn work(&mut self, room_bytes: usize, now: Time, effects: &mut Effects) -> Result<(), MqttEnd> {
+        effects.batch.work.begin();
+        if !self.has_parted {
+            return self.state.as_mut().map_or(Ok(()), |state| state.work(room_bytes, now, effects));
+        }
+        let mut berth = self.berth.lock();
+        if let Some(ended) = berth.take_if(|state| state.work_away(now, effects)) {
+            self.state = Some(ended);
+        }
+        Ok(())
+    }
+
+    /// Tells the machine that its connection has ended. A later call can end a parked session.
+    pub fn part(&mut self, parting: Parting, now: Time) {
+        let mut berth = self.berth.lock();
+        if !std::mem::replace(&mut self.has_parted, true) {
+            *berth = self.state.take();
+        }
+        if let Some(state) = berth.as_mut() {
+            state.part(parting, now);
+        }
+    }
+
+    /// Returns true if the session waits for its client to return.
+    pub fn is_parked(&self) -> bool {
+        self.berth.lock().as_ref().is_some_and(|state| state.is_kept())
+    }
+
+    /// Returns true if nothing is left to do after [`Self::part`]: the session has ended, or another connection has it.
+    pub fn is_over(&self) -> bool {
+        self.has_parted && self.berth.lock().is_none()
+    }
+
+    fn take(&mut self, buffer: &[u8], now: Time, effects: &mut Effects) -> Result<usize, MqttEnd> {
+        let used = if self.state.is_none() { self.take_connect(buffer, now, effects)? } else { 0 };
+        let Some(state) = &mut self.state else { return Ok(0) };
+        let taken = state.take(buffer.get(used..).unwrap_or_default(), now, effects);
+        state.client.finish_input(effects);
+        Ok(used + taken?)
+    }
+
+    /// Appends the last packet of a connection.
+    fn write_last(&self, code: Code, text: &str, out: &mut BytesMut) {
+        let reason = self.peer.reason(text, 0);
+        if self.is_connected() {
+            encode::disconnect(out, self.peer.version, code, reason.bytes());
+        } else {
+            encode::connack(out, self.peer.version, false, end::for_connack(code), reason.bytes());
+        }
+    }
+}
+
+impl Machine for MqttSession {
+    type End = MqttEnd;
+
+    fn id(&self) -> u64 {
+        self.identity.id
+    }
+
+    fn principal(&self) -> &Arc<Principal> {
+        &self.identity.principal
+    }
+
+    fn handle(&self) -> Option<&Arc<SessionHandle>> {
+        self.handle.as_ref()
+    }
+
+    fn on_bytes(&mut self, buffer: &[u8], now: Time, effects: &mut Effects) -> Result<usize, MqttEnd> {
+        effects.begin(buffer.len());
+        let used = self.take(buffer, now, effects);
+        if let Err(MqttEnd::Packet(MqttError::TooLarge { .. })) = used
+            && let Some(tenant) = self.identity.tenant()
+        {
+            tenant.counters().deny(Access::Write, Deny::PayloadTooLarge);
+            tenant.counters().class(Class::Live).dropped(DropReason::TooLarge, 1);
+        }
+        used
+    }
+
+    /// A device has no pulls.
+    fn tend(&mut self, _now: Time, _effects: &mut Effects) -> Option<Time> {
+        None
+    }
+
+    fn forget(&mut self, work: &mut Work) -> bool {
+        self.state.as_mut().is_some_and(|state| state.client.forget(work))
+    }
+
+    /// Only clients send probes.
+    fn probe(&self, _number: u64, _out: &mut BytesMut) {}
+
+    /// MQTT has no such announcement.
+    fn write_shutdown(&self, _grace_ms: u32, _out: &mut BytesMut) {}
+
+    fn write_error(&self, end: &MqttEnd, out: &mut BytesMut) {
+        if let Some(code) = end.code() {
+            self.write_last(code, &end.to_string(), out);
+        }
+    }
+
+    fn write_close(&self, reason: CloseReason, out: &mut BytesMut) {
+        match reason {
+            CloseReason::Deny(reason) => {
+                self.write_last(end::code_of(reason), &reason.text(self.principal().tenant().as_str()), out);
+            }
+            CloseReason::Silent => self.write_last(Code::KeepAliveTimeout, "silent for too long", out),
+            CloseReason::Late => {}
+        }
+    }
+}
+
+impl Drop for MqttSession {
+    /// Frees the seat of a parked session whose task has failed. The seat holds the berth, so nothing else would.
+    fn drop(&mut self) {
+        let parked = self.berth.lock().take();
+        drop(parked);
+    }
+}

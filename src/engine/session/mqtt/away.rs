@@ -1,0 +1,152 @@
+//! Session without a connection: its will, its queue while it is parked, and its end.
+//!
+//! A parked session empties its lanes at once, so it never makes a publisher wait. It keeps the messages of QoS 1 and 2 that fit
+//! into its queue, and counts all others as dropped.
+
+use glocal_core::count::Drop as DropReason;
+use glocal_core::limits::{MQTT_PARKED_BYTES_MAX, MQTT_PARKED_MESSAGES_MAX, RELIABLE_TICK_MS, WORK_SESSION_COPY};
+use glocal_core::queue::sched::Drops;
+use glocal_core::time::Time;
+use glocal_wire::mqtt::Qos;
+
+use super::end::Parting;
+use super::outbox::Outbox;
+use super::output::{next_lane, records};
+use super::publish::Attempt;
+use super::state::{Phase, State};
+use crate::driver::Command;
+use crate::message::record::Record;
+use crate::session::client::Effects;
+
+impl State {
+    pub(super) fn part(&mut self, parting: Parting, now: Time) {
+        let since = if let Phase::Away { since, .. } = self.phase { Some(since) } else { None };
+        if since.is_none() {
+            self.abandon_publish();
+            self.answers.orphan();
+            self.outbox.rewind();
+            self.aliases.clear();
+            self.paid_filters = 0;
+            self.looks_at = None;
+        }
+        if parting == Parting::Banned && self.will.take().is_some() {
+            self.abandon_publish();
+        }
+        // A client that was never accepted would not know that its session is new.
+        let is_unknown = matches!(&self.phase, Phase::Greeting(greeting) if !greeting.is_present);
+        self.is_discarded |= parting != Parting::Lost || is_unknown;
+        self.phase = Phase::Away { since: since.unwrap_or(now), retries_at: Some(Time::IMMEDIATELY) };
+    }
+
+    fn abandon_publish(&mut self) {
+        self.client.abandon();
+        self.client.done();
+        self.is_retained = false;
+    }
+
+    /// Returns true if the session outlives its connection.
+    pub(super) const fn is_kept(&self) -> bool {
+        self.peer.is_persistent() && !self.is_discarded
+    }
+
+    /// Returns true if a new connection may take the session now.
+    pub(super) fn may_resume(&self, now: Time) -> bool {
+        // Until its first turn, the session may have unread refusals, or an answer for the old connection.
+        matches!(self.phase, Phase::Away { since, retries_at: None } if self.is_kept() && now < self.next_deadline(since))
+    }
+
+    /// Returns the time of the will, or else that of the session's end.
+    pub(super) fn next_deadline(&self, since: Time) -> Time {
+        let seconds = self.will.as_ref().map_or(u32::MAX, |will| will.delay_seconds).min(self.peer.expiry_seconds);
+        since.plus_millis(u64::from(seconds) * 1_000)
+    }
+
+    /// Does one turn of work. Returns true if the session has ended.
+    pub(super) fn work_away(&mut self, now: Time, effects: &mut Effects) -> bool {
+        let Phase::Away { since, .. } = self.phase else { return false };
+        // There is no connection left to end. A reason that ends the session has set `is_discarded`.
+        let _ = self.settle(now, effects);
+        self.deferred = None;
+        self.queue(now, effects);
+
+        let is_due = |state: &Self| state.is_discarded || now >= state.next_deadline(since);
+        let retries_at = if is_due(self) { self.publish_will(now, effects) } else { None };
+        self.phase = Phase::Away { since, retries_at };
+        let has_ended = retries_at.is_none() && is_due(self);
+        if has_ended {
+            self.bid_farewell(now, effects);
+        }
+        // The will must be in all lanes before another connection can have the seat.
+        effects.flush(&self.identity.shared, now);
+        if has_ended {
+            self.finish(effects);
+        }
+        self.charge_memory();
+        has_ended
+    }
+
+    /// Publishes the will, with the rights and the rate of this moment. Returns the time of the next attempt if it must wait.
+    fn publish_will(&mut self, now: Time, effects: &mut Effects) -> Option<Time> {
+        let will = self.will.take()?;
+        effects.batch.work.begin();
+        let attempt = self.attempt(&will.message(), None, now, effects);
+        self.client.finish_input(effects);
+        effects.more = false;
+        let retries_at = match attempt {
+            Attempt::Published(_) | Attempt::Refused(_) => return None,
+            Attempt::Waits(until) => until.unwrap_or(now.plus_millis(RELIABLE_TICK_MS)),
+            Attempt::Later => Time::IMMEDIATELY,
+        };
+        self.will = Some(will);
+        Some(retries_at)
+    }
+
+    /// Moves the messages from the lanes to the queue.
+    fn queue(&mut self, now: Time, effects: &mut Effects) {
+        while !effects.batch.work.is_spent()
+            && let Ok((frame, arrival)) = self.pop_frame(|lanes| next_lane(lanes, true), now)
+        {
+            for record in records(&frame) {
+                effects.batch.work.add(WORK_SESSION_COPY);
+                effects.batch.work.add_bytes(record.bytes());
+                match self.check_room(&record) {
+                    Ok(()) => self.outbox.hold(&record, arrival),
+                    Err(reason) => self.count_lost(arrival.class, reason, 1),
+                }
+            }
+            self.charge_memory();
+        }
+    }
+
+    fn check_room(&self, record: &Record<'_>) -> Result<(), DropReason> {
+        let (messages, bytes) = self.outbox.backlog();
+        let memory = self.client.tenant().memory();
+        if !self.is_kept() {
+            Err(DropReason::Gone)
+        } else if record.qos == Qos::Zero {
+            Err(DropReason::Parked)
+        } else if messages >= MQTT_PARKED_MESSAGES_MAX
+            || (messages > 0 && bytes + record.bytes() > MQTT_PARKED_BYTES_MAX)
+        {
+            Err(DropReason::ParkedFull)
+        } else if memory.used() + record.bytes() > memory.messages_max() / 2 {
+            // Queues of parked sessions cannot shrink, so they leave half of the memory to the sessions that read.
+            Err(DropReason::Memory)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn finish(&mut self, effects: &mut Effects) {
+        let mut drops = Drops::new();
+        self.handle().inbox().close();
+        self.handle().inbox().with(|lanes| lanes.clear_classes(&mut drops));
+        self.count_drops(&mut drops);
+        while let Some(held) = self.outbox.take_held() {
+            self.count_lost(held.arrival.class, DropReason::Gone, 1);
+        }
+        self.outbox = Outbox::default();
+        self.seat = None;
+        effects.commands.push(Command::CloseSession { session: self.identity.id });
+    }
+}

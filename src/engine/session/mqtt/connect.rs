@@ -1,0 +1,161 @@
+//! `CONNECT`: its checks, the seat of the session, and `CONNACK`.
+
+use std::sync::Arc;
+
+use glocal_core::deny::{Access, Deny};
+use glocal_core::limits::{
+    MQTT_CLIENT_ID_BYTES_MAX, MQTT_RECEIVE_MAX, MQTT_TAKEOVER_LOOK_MS, MQTT_TOPIC_ALIASES_MAX, WORK_SUBSCRIPTION,
+};
+use glocal_core::name::Class;
+use glocal_core::queue::session::Dialect;
+use glocal_core::quota::memory::Reserved;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+use glocal_wire::mqtt::{Code, Connect, Limits, Next, Packet, PropertyWriter, Publish, Version, id, next_packet};
+
+use super::end::{MqttEnd, code_of};
+use super::message::{Untranslated, Will};
+use super::peer::Peer;
+use super::state::{Greeting, Phase, Rivals, Seat, State};
+use super::{Berth, MqttSession};
+use crate::session::client::{Client, Effects};
+use crate::shared::devices::{self, Claim, SeatKey};
+
+impl MqttSession {
+    /// Processes the `CONNECT` at the front of `buffer`. Returns its length, or 0 if it must be passed again.
+    pub(super) fn take_connect(&mut self, buffer: &[u8], now: Time, effects: &mut Effects) -> Result<usize, MqttEnd> {
+        self.learn_level(buffer);
+        match next_packet(buffer, &self.limits())? {
+            Next::Packet { packet: Packet::Connect(connect), bytes } => {
+                effects.batch.work.add(WORK_SUBSCRIPTION);
+                effects.batch.work.add_bytes(bytes);
+                Ok(if self.on_connect(&connect, now, effects)? { bytes } else { 0 })
+            }
+            Next::Need(bytes) | Next::Packet { bytes, .. } => {
+                effects.needs = bytes;
+                Ok(0)
+            }
+        }
+    }
+
+    fn limits(&self) -> Limits {
+        Limits { version: None, payload_bytes_max: self.identity.shared.max_payload_bytes }
+    }
+
+    /// Returns false while another connection has the session.
+    fn on_connect(&mut self, connect: &Connect<'_>, now: Time, effects: &mut Effects) -> Result<bool, MqttEnd> {
+        self.peer = Peer::of(connect);
+        let tenant = self.identity.tenant().ok_or_else(|| self.refusal(Deny::UnknownTenant))?;
+        check(connect)?;
+        let retains = self.identity.shared.devices.retains(&tenant, now);
+        if connect.version == Version::V5 && !retains && connect.will.is_some_and(|will| will.retain) {
+            return Err(MqttEnd::refused(Code::RetainNotSupported, super::publish::NO_RETAINING));
+        }
+        let will = connect.will.map(|will| self.check_will(&will, &tenant, now, effects)).transpose()?;
+
+        let assigned = connect.client_id.is_empty().then(|| format!("auto-{:016x}", self.random));
+        let client_id = assigned.as_deref().unwrap_or(connect.client_id);
+        let Some((mut state, is_present)) = self.take_seat(client_id, connect.is_clean, tenant, now) else {
+            effects.wait(Some(now.plus_millis(MQTT_TAKEOVER_LOOK_MS)));
+            return Ok(false);
+        };
+        state.peer = self.peer;
+        // In MQTT 3.1.1, the client never learns an id that the broker has chosen, so it cannot return with it.
+        let can_return = assigned.is_none() || connect.version == Version::V5;
+        let listens = if can_return && !is_present { state.listen_for_rivals(effects) } else { Ok(()) };
+        let rivals = if assigned.is_none() && state.look_for_rivals(effects) { Rivals::Unasked } else { Rivals::Gone };
+        let properties = self.announcements(connect, assigned.as_deref(), retains);
+        state.phase = Phase::Greeting(Box::new(Greeting { is_present, properties, will, rivals }));
+        state.is_discarded = listens.is_err();
+        self.handle = Some(Arc::clone(state.handle()));
+        self.state = Some(state);
+        listens.map(|()| true).map_err(|reason| self.refusal(reason))
+    }
+
+    fn refusal(&self, reason: Deny) -> MqttEnd {
+        MqttEnd::refused(code_of(reason), reason.text(self.identity.principal.tenant().as_str()))
+    }
+
+    /// Returns a will that the client could publish now.
+    fn check_will(
+        &self,
+        publish: &Publish<'_>,
+        tenant: &Tenant,
+        now: Time,
+        effects: &mut Effects,
+    ) -> Result<Box<Will>, MqttEnd> {
+        let reason = match Will::new(publish, Reserved::new(Arc::clone(tenant.memory()))) {
+            Ok(will) => match self.identity.check_publish(&will.message().outgoing(None)) {
+                Ok(()) => return Ok(Box::new(will)),
+                Err(reason) => reason,
+            },
+            Err(Untranslated::Denied(reason)) => reason,
+            Err(Untranslated::Broken(error)) => return Err(error.into()),
+        };
+        let text = self.identity.refuse(Access::Write, publish.topic.as_bytes(), reason, now, effects);
+        Err(MqttEnd::refused(code_of(reason), format!("the will is refused: {text}")))
+    }
+
+    /// Returns a new session, or the parked one and true. Returns `None` while the session with this client id is neither over nor
+    /// ready to be resumed. So its will always precedes the messages of this connection.
+    fn take_seat(
+        &mut self,
+        client_id: &str,
+        is_clean: bool,
+        tenant: Arc<Tenant>,
+        now: Time,
+    ) -> Option<(Box<State>, bool)> {
+        let shared = Arc::clone(&self.identity.shared);
+        let key = SeatKey::new(&self.identity.principal, client_id);
+        let own_berth = || Arc::clone(&self.berth) as devices::Berth;
+        let client = Client::open(&self.identity, tenant, Dialect::Mqtt, Class::Live, true, now);
+        client.handle().tell_of_cuts();
+        let claim = if is_clean { Claim::Clean } else { Claim::Resume };
+        let Err(berth) = shared.devices.enter(&key, claim, client.handle(), own_berth()) else {
+            let state = State::new(self.identity.clone(), client, client_id, Seat { shared, key }, self.peer);
+            return Some((Box::new(state), false));
+        };
+
+        let mut state = berth.downcast_ref::<Berth>()?.lock().take_if(|state| !is_clean && state.may_resume(now))?;
+        shared.devices.resume(&key, own_berth());
+        // The old machine learns that it is over.
+        state.handle().inbox().wake();
+        state.client.resume(&mut self.identity);
+        state.identity = self.identity.clone();
+        state.will = None;
+        state.end = None;
+        Some((state, true))
+    }
+
+    /// Returns the properties of `CONNACK`.
+    fn announcements(&self, connect: &Connect<'_>, assigned: Option<&str>, retains: bool) -> PropertyWriter {
+        let mut properties = PropertyWriter::default();
+        properties.u16(id::RECEIVE_MAXIMUM, MQTT_RECEIVE_MAX);
+        properties.u16(id::TOPIC_ALIAS_MAXIMUM, MQTT_TOPIC_ALIASES_MAX);
+        properties.u32(id::MAXIMUM_PACKET_SIZE, u32::try_from(self.limits().publish_bytes_max()).unwrap_or(u32::MAX));
+        if !retains {
+            properties.u8(id::RETAIN_AVAILABLE, 0);
+        }
+        if connect.properties.number(id::SESSION_EXPIRY) > Some(self.peer.expiry_seconds) {
+            properties.u32(id::SESSION_EXPIRY, self.peer.expiry_seconds);
+        }
+        if let Some(assigned) = assigned {
+            properties.binary(id::ASSIGNED_CLIENT_ID, assigned.as_bytes());
+        }
+        properties
+    }
+}
+
+fn check(connect: &Connect<'_>) -> Result<(), MqttEnd> {
+    if connect.properties.text(id::AUTHENTICATION_METHOD).is_some() {
+        return Err(MqttEnd::refused(Code::BadAuthenticationMethod, "only the certificate authenticates a client"));
+    }
+    if connect.client_id.len() > MQTT_CLIENT_ID_BYTES_MAX {
+        let text = format!("the client id is longer than {MQTT_CLIENT_ID_BYTES_MAX} bytes");
+        return Err(MqttEnd::refused(Code::ClientIdNotValid, text));
+    }
+    if connect.client_id.is_empty() && !connect.is_clean && connect.version == Version::V3 {
+        return Err(MqttEnd::refused(Code::ClientIdNotValid, "a persistent session needs a client id"));
+    }
+    Ok(())
+}

@@ -1,0 +1,101 @@
+//! Reasons for the end of a connection, and for the refusal of an operation.
+
+use glocal_core::deny::Deny;
+use glocal_wire::mqtt::{Code, MqttError};
+
+/// Reason why the machine ends its connection.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MqttEnd {
+    /// The client broke the protocol.
+    #[error("{0}")]
+    Packet(#[from] MqttError),
+    /// The broker has refused the connection, or something that it cannot refuse in another way.
+    #[error("{}", .0.text)]
+    Refused(Refusal),
+    /// The client has sent `DISCONNECT`.
+    #[error("closed by the client")]
+    Disconnected,
+    /// Another connection of the same agent has the client id.
+    #[error("taken over by another connection with the same client id")]
+    TakenOver,
+    /// The client has neither read nor acknowledged its messages for too long.
+    #[error("the client does not read or acknowledge its messages")]
+    NotReading,
+}
+
+impl MqttEnd {
+    /// Returns true if the client broke the protocol.
+    pub const fn is_fault(&self) -> bool {
+        matches!(self, Self::Packet(_))
+    }
+
+    pub(super) fn refused(code: Code, text: impl Into<String>) -> Self {
+        Self::Refused(Refusal { code, text: text.into() })
+    }
+
+    /// Returns the reason code for the client, if it gets one.
+    pub(super) const fn code(&self) -> Option<Code> {
+        match self {
+            Self::Packet(error) => Some(error.code()),
+            Self::Refused(refusal) => Some(refusal.code),
+            Self::Disconnected => None,
+            Self::TakenOver => Some(Code::SessionTakenOver),
+            Self::NotReading => Some(Code::QuotaExceeded),
+        }
+    }
+}
+
+/// Reason code and text of a refusal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    pub(super) code: Code,
+    pub(super) text: String,
+}
+
+/// Effect of the end of a connection on its session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Parting {
+    /// The session follows the wishes of its client: it is parked if it is persistent, and a will is published in its time.
+    Lost,
+    /// The broker cannot keep the session. A will is published at once.
+    Shutdown,
+    /// The agent is no longer admitted. The session ends without its will.
+    Banned,
+}
+
+/// Returns the reason code for a catalogued reason.
+pub(super) const fn code_of(reason: Deny) -> Code {
+    match reason {
+        Deny::NoDestination | Deny::MalformedName => Code::TopicNameInvalid,
+        Deny::Limit | Deny::Rate | Deny::Memory | Deny::Congested => Code::QuotaExceeded,
+        Deny::HeadersTooLarge | Deny::PayloadTooLarge | Deny::ReservedProperty => Code::ImplementationSpecific,
+        Deny::Unreachable | Deny::NoKey => Code::Unspecified,
+        Deny::ShuttingDown => Code::ShuttingDown,
+        Deny::Disconnected => Code::AdministrativeAction,
+        Deny::SealedElsewhere => Code::UseAnotherServer,
+        _ => Code::NotAuthorized,
+    }
+}
+
+/// Returns a code that `CONNACK` may have.
+pub(super) const fn for_connack(code: Code) -> Code {
+    match code {
+        Code::ShuttingDown | Code::KeepAliveTimeout | Code::SessionTakenOver | Code::AdministrativeAction => {
+            Code::ServerUnavailable
+        }
+        code => code,
+    }
+}
+
+/// Returns a code that `PUBACK` and `PUBREC` may have.
+pub(super) const fn for_publish(code: Code) -> Code {
+    match code {
+        Code::NotAuthorized | Code::TopicNameInvalid | Code::QuotaExceeded | Code::ImplementationSpecific => code,
+        _ => Code::Unspecified,
+    }
+}
+
+/// Returns a code that `SUBACK` may have.
+pub(super) const fn for_subscribe(code: Code) -> Code {
+    if matches!(code, Code::TopicNameInvalid) { Code::TopicFilterInvalid } else { for_publish(code) }
+}

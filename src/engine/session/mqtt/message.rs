@@ -1,0 +1,106 @@
+//! Messages of a client in the form of the mesh: a `PUBLISH`, or a will.
+
+use glocal_core::deny::Deny;
+use glocal_core::limits::HEADERS_BYTES_MAX;
+use glocal_core::name::Class;
+use glocal_core::quota::memory::Reserved;
+use glocal_wire::mqtt::names::{TopicError, name_into};
+use glocal_wire::mqtt::{MqttError, Publish, Qos, headers, id};
+
+use crate::session::client::Outgoing;
+
+/// Message that is ready to be published.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Message<'m> {
+    pub(super) name: &'m [u8],
+    pub(super) extras: &'m Extras,
+    pub(super) payload: &'m [u8],
+    pub(super) qos: Qos,
+    pub(super) retain: bool,
+}
+
+impl<'m> Message<'m> {
+    /// Returns the message for the client core. With a `number`, its result is reported in notes.
+    pub(super) fn outgoing(&self, number: Option<u64>) -> Outgoing<'m> {
+        let Extras { reply, headers } = self.extras;
+        let class = Some(if self.qos == Qos::Zero { Class::Live } else { Class::Ctrl });
+        Outgoing { name: self.name, reply, headers, payload: self.payload, class, ttl_ms: None, number }
+    }
+}
+
+/// Reply subject and header block of a message. Most have neither.
+#[derive(Debug, Default)]
+pub(super) struct Extras {
+    pub(super) reply: Vec<u8>,
+    pub(super) headers: Vec<u8>,
+}
+
+/// Reason why a message has no form in the mesh.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Untranslated {
+    /// The connection must end.
+    Broken(MqttError),
+    /// Only this message is refused.
+    Denied(Deny),
+}
+
+impl From<TopicError> for Untranslated {
+    fn from(error: TopicError) -> Self {
+        match error {
+            TopicError::Invalid => Self::Broken(MqttError::Violation("a topic is empty, or a wildcard is misplaced")),
+            TopicError::Reserved => Self::Denied(Deny::ReservedTopic),
+            TopicError::TooLong => Self::Denied(Deny::MalformedName),
+        }
+    }
+}
+
+/// Writes the name of a message to `name`, and returns its other parts.
+///
+/// # Errors
+/// [`Untranslated`].
+pub(super) fn translate(publish: &Publish<'_>, name: &mut Vec<u8>) -> Result<Extras, Untranslated> {
+    name_into(publish.topic, name)?;
+    let mut reply = Vec::new();
+    if let Some(topic) = publish.properties.text(id::RESPONSE_TOPIC) {
+        name_into(topic, &mut reply)?;
+    }
+    let headers = headers::of_publish(publish).map_err(|_| Untranslated::Denied(Deny::ReservedProperty))?;
+    if headers.len() > HEADERS_BYTES_MAX {
+        return Err(Untranslated::Denied(Deny::HeadersTooLarge));
+    }
+    Ok(Extras { reply, headers })
+}
+
+/// Will of a session.
+#[derive(Debug)]
+pub(super) struct Will {
+    name: Vec<u8>,
+    extras: Extras,
+    payload: Box<[u8]>,
+    qos: Qos,
+    retain: bool,
+    pub(super) delay_seconds: u32,
+    _memory: Reserved,
+}
+
+impl Will {
+    /// Copies a will, and reserves its size in `memory`.
+    ///
+    /// # Errors
+    /// [`Untranslated`].
+    pub(super) fn new(will: &Publish<'_>, mut memory: Reserved) -> Result<Self, Untranslated> {
+        let mut name = Vec::new();
+        let extras = translate(will, &mut name)?;
+        let bytes = name.capacity() + extras.reply.capacity() + extras.headers.capacity() + will.payload.len();
+        if !memory.resize(bytes) {
+            return Err(Untranslated::Denied(Deny::Memory));
+        }
+        let Publish { qos, retain, payload, properties, .. } = *will;
+        let delay_seconds = properties.number(id::WILL_DELAY).unwrap_or(0);
+        Ok(Self { name, extras, payload: payload.into(), qos, retain, delay_seconds, _memory: memory })
+    }
+
+    pub(super) fn message(&self) -> Message<'_> {
+        Message { name: &self.name, extras: &self.extras, payload: &self.payload, qos: self.qos, retain: self.retain }
+    }
+}

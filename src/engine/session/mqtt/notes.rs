@@ -1,0 +1,99 @@
+//! Events from other tasks: results of publishes, refusals, and takeovers.
+
+use bytes::Bytes;
+use glocal_core::deny::{Access, Deny};
+use glocal_core::jetstream::ErrorKind;
+use glocal_core::limits::WORK_OPERATION;
+use glocal_core::queue::notes::Note;
+use glocal_core::time::Time;
+use glocal_wire::mqtt::Code;
+
+use super::end::{MqttEnd, Refusal};
+use super::state::State;
+use super::verdict::Verdict;
+use crate::message::asked::Asked;
+use crate::session::client::Effects;
+use crate::shared::devices::Claim;
+
+impl State {
+    /// Handles the notes and the time, and appends the answers that are due.
+    pub(super) fn settle(&mut self, now: Time, effects: &mut Effects) -> Result<(), MqttEnd> {
+        self.take_notes(now, effects);
+        if self.answers.expire(now) {
+            self.count_not_retained(1);
+        }
+        if self.handle().is_disconnected() {
+            self.discard(MqttEnd::refused(Code::AdministrativeAction, Deny::Disconnected.template()));
+        }
+        self.write_answers(effects)
+    }
+
+    /// Appends the answers that are due. Returns the reason to end the connection, if there is one.
+    pub(super) fn write_answers(&mut self, effects: &mut Effects) -> Result<(), MqttEnd> {
+        if let Err(Refusal { code, text }) = self.answers.write(&self.peer, &mut effects.replies) {
+            return Err(MqttEnd::refused(code, format!("MQTT 3.1.1 cannot refuse a publish in another way: {text}")));
+        }
+        self.end.take().map_or(Ok(()), Err)
+    }
+
+    pub(super) fn take_notes(&mut self, now: Time, effects: &mut Effects) {
+        for note in self.handle().take_notes() {
+            effects.batch.work.add(WORK_OPERATION);
+            match note {
+                Note::Delivered(number) => self.answers.on_delivered(number),
+                Note::MissedStream(number) => {
+                    self.client.tenant().counters().deny(Access::Write, Deny::Unreachable);
+                    let text = "the stream for this topic is out of reach: publish the message again later".to_owned();
+                    self.answers.refuse(number, Refusal { code: Code::Unspecified, text });
+                }
+                Note::Refused { sid, is_limit } => self.on_refused(sid, is_limit, effects),
+                Note::Answer { key, payload } => match Asked::parse(&key) {
+                    Some(Asked::Commit(number)) => self.on_commit(number, &payload),
+                    Some(Asked::Retain(number)) => self.on_retained(number, &payload, now),
+                    Some(Asked::Page(number)) => self.on_page(number, &payload, now),
+                    None => {}
+                },
+                Note::Rival { broker, payload } => self.on_rival(broker, &payload),
+                Note::Claimed => match self.seat.as_ref().and_then(|seat| seat.shared.devices.claim(&seat.key)) {
+                    Some(Claim::Clean) => self.discard(MqttEnd::TakenOver),
+                    Some(Claim::Resume) => self.end = Some(MqttEnd::TakenOver),
+                    None => {}
+                },
+            }
+        }
+    }
+
+    fn on_commit(&mut self, number: u64, payload: &[u8]) {
+        match Verdict::read(payload) {
+            Verdict::Committed => self.answers.on_stored(number, true),
+            Verdict::NoStream => self.answers.on_stored(number, false),
+            Verdict::Refused(_, refusal) => self.answers.refuse(number, refusal),
+        }
+    }
+
+    fn on_retained(&mut self, number: u64, payload: &[u8], now: Time) {
+        // A wait that has ended is counted already.
+        let is_uncounted = self.answers.end_retaining(number) || number == 0;
+        match Verdict::read(payload) {
+            Verdict::Committed => return,
+            verdict if verdict.is_of_old_home() => self.note_old_home(now),
+            // A home that cannot work is like one out of reach.
+            Verdict::NoStream | Verdict::Refused(Some(ErrorKind::Unavailable | ErrorKind::NotEnabled), _) => {}
+            Verdict::Refused(_, refusal) => self.answers.refuse(number, refusal),
+        }
+        self.count_not_retained(usize::from(is_uncounted));
+    }
+
+    fn on_page(&mut self, number: u64, payload: &Bytes, now: Time) {
+        if !self.reading.on_answer(number, payload) {
+            self.count_not_retained(1);
+            if Verdict::read(payload).is_of_old_home() {
+                self.note_old_home(now);
+            }
+        }
+    }
+
+    fn note_old_home(&self, now: Time) {
+        self.identity.shared.devices.note_old_home(self.client.tenant(), now);
+    }
+}

@@ -1,0 +1,283 @@
+//! Deliveries of a session: packets for records, those that the client has not acknowledged, and those that wait.
+
+use std::collections::VecDeque;
+
+use bytes::BytesMut;
+use glocal_core::count::Drop as DropReason;
+use glocal_core::limits::{MEMBERS_PER_WORK, MQTT_UNANSWERED_BYTES_MAX, QUEUED_FRAME_OVERHEAD_BYTES};
+use glocal_core::name::Class;
+use glocal_core::quota::work::Work;
+use glocal_core::time::Time;
+use glocal_wire::mqtt::headers::{Facts, properties_into};
+use glocal_wire::mqtt::names::topic_into;
+use glocal_wire::mqtt::{Code, PropertyWriter, Qos, Step, Version, encode, id};
+
+use super::peer::Peer;
+use crate::message::record::{Record, Retain};
+
+/// Number of entries for which an empty queue keeps memory.
+const KEEP_ENTRIES: usize = 4;
+
+/// Class and age of a message.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Arrival {
+    pub(super) class: Class,
+    /// Time at which it has reached the session.
+    pub(super) at: Time,
+    /// Time that it has spent in a stream before.
+    pub(super) age_seconds: u32,
+}
+
+/// Record with its own memory.
+#[derive(Debug)]
+pub(super) struct Held {
+    bytes: Box<[u8]>,
+    pub(super) arrival: Arrival,
+}
+
+impl Held {
+    fn new(record: &Record<'_>, arrival: Arrival) -> Self {
+        let mut bytes = Vec::with_capacity(record.bytes());
+        record.encode_into(&mut bytes);
+        Self { bytes: bytes.into(), arrival }
+    }
+
+    pub(super) fn record(&self) -> Option<Record<'_>> {
+        Record::take(&mut &*self.bytes, &[])
+    }
+
+    fn held_bytes(&self) -> usize {
+        self.bytes.len() + QUEUED_FRAME_OVERHEAD_BYTES
+    }
+}
+
+/// Delivery of QoS 1 or 2 that is not complete.
+#[derive(Debug)]
+struct Unanswered {
+    id: u16,
+    /// Packet that the client must send next.
+    awaits: Step,
+    /// The message, while a persistent session may have to send it again.
+    held: Option<Held>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Outbox {
+    /// Messages that have left the lanes, and wait for a packet id or for a connection.
+    backlog: VecDeque<Held>,
+    backlog_bytes: usize,
+    /// Deliveries in the order of their packet ids.
+    unanswered: VecDeque<Unanswered>,
+    unanswered_bytes: usize,
+    /// Number of the last entries of `unanswered` that the current connection has not got.
+    unsent: usize,
+    /// Memory that the tenant grants one holder, as of the last look. `None` if there is no shortage.
+    room_bytes: Option<usize>,
+    last_id: u16,
+    topic: Vec<u8>,
+}
+
+impl Outbox {
+    pub(super) const fn set_room(&mut self, bytes: usize) {
+        self.room_bytes = Some(bytes);
+    }
+
+    /// Returns true if a new delivery of QoS 1 or 2 may be sent.
+    #[inline]
+    pub(super) fn is_open(&self, peer: &Peer) -> bool {
+        let Some(oldest) = self.unanswered.front() else { return true };
+        self.unsent == 0
+            && self.unanswered.len() < peer.unanswered_max
+            && self.unanswered_bytes < self.room_bytes.unwrap_or(usize::MAX).min(MQTT_UNANSWERED_BYTES_MAX)
+            && oldest.id != self.next_id()
+    }
+
+    fn next_id(&self) -> u16 {
+        self.last_id.wrapping_add(1).max(1)
+    }
+
+    /// Appends the packet of a record. For QoS 1 and 2, the outbox must be open.
+    ///
+    /// # Errors
+    /// The reason why the client does not get the message.
+    #[inline]
+    pub(super) fn send(
+        &mut self,
+        record: &Record<'_>,
+        arrival: Arrival,
+        peer: &Peer,
+        now: Time,
+        out: &mut BytesMut,
+    ) -> Result<(), DropReason> {
+        let id = self.next_id();
+        let packet = Packet { record, arrival, id, is_duplicate: false };
+        packet.write(peer, now, &mut self.topic, out)?;
+        if record.qos != Qos::Zero {
+            let held = peer.is_persistent().then(|| Held::new(record, arrival));
+            self.unanswered_bytes += held.as_ref().map_or(0, Held::held_bytes);
+            let awaits = if record.qos == Qos::One { Step::Ack } else { Step::Received };
+            self.unanswered.push_back(Unanswered { id, awaits, held });
+            self.last_id = id;
+        }
+        Ok(())
+    }
+
+    /// Handles `PUBREC`. Returns false if no delivery of QoS 2 has the id.
+    pub(super) fn receive(&mut self, id: u16, work: &mut Work) -> bool {
+        let found = self.position(id, work).and_then(|position| self.unanswered.get_mut(position));
+        let Some(delivery) = found.filter(|delivery| delivery.awaits != Step::Ack) else { return false };
+        delivery.awaits = Step::Complete;
+        self.unanswered_bytes -= delivery.held.take().as_ref().map_or(0, Held::held_bytes);
+        true
+    }
+
+    /// Handles a packet that ends a delivery. Ignores one that no delivery waits for.
+    #[inline]
+    pub(super) fn finish(&mut self, id: u16, step: Step, work: &mut Work) {
+        let is_awaited = |position: &usize| self.unanswered.get(*position).is_some_and(|found| found.awaits == step);
+        if let Some(position) = self.position(id, work).filter(is_awaited) {
+            self.remove(position);
+        }
+    }
+
+    fn position(&self, id: u16, work: &mut Work) -> Option<usize> {
+        let position = self.unanswered.iter().position(|delivery| delivery.id == id);
+        work.add_many(position.unwrap_or(self.unanswered.len()) / MEMBERS_PER_WORK, 1);
+        position
+    }
+
+    fn remove(&mut self, position: usize) {
+        self.unsent -= usize::from(position + self.unsent >= self.unanswered.len());
+        let held = self.unanswered.remove(position).and_then(|delivery| delivery.held);
+        self.unanswered_bytes -= held.as_ref().map_or(0, Held::held_bytes);
+        if self.unanswered.is_empty() {
+            self.unanswered.shrink_to(KEEP_ENTRIES);
+        }
+    }
+
+    /// Records the end of the connection. The next one gets all unanswered deliveries again.
+    pub(super) fn rewind(&mut self) {
+        self.unsent = self.unanswered.len();
+    }
+
+    pub(super) fn may_resend(&self, peer: &Peer) -> bool {
+        self.unsent > 0 && self.unanswered.len() - self.unsent < peer.unanswered_max
+    }
+
+    /// Appends the next packet that an earlier connection has left unanswered, if [`Self::may_resend`]. Gives the delivery up if
+    /// `may_read` refuses its name, and returns the reason if the client cannot take it.
+    pub(super) fn resend(
+        &mut self,
+        peer: &Peer,
+        now: Time,
+        out: &mut BytesMut,
+        may_read: impl FnOnce(&[u8]) -> bool,
+    ) -> Option<(Class, DropReason)> {
+        let position = self.unanswered.len() - self.unsent;
+        let Unanswered { id, held, .. } = self.unanswered.get(position)?;
+        let written = match held.as_ref().and_then(|held| Some((held.record()?, held.arrival))) {
+            Some((record, _)) if !may_read(record.name) => Err(None),
+            Some((record, arrival)) => {
+                let packet = Packet { record: &record, arrival, id: *id, is_duplicate: true };
+                packet.write(peer, now, &mut self.topic, out).map_err(|reason| Some((arrival.class, reason)))
+            }
+            None => {
+                encode::step(out, peer.version, Step::Release, *id, Code::Success, &[]);
+                Ok(())
+            }
+        };
+        match written {
+            Ok(()) => self.unsent -= 1,
+            Err(_) => self.remove(position),
+        }
+        written.err()?
+    }
+
+    /// Returns the number of waiting messages, and their size in bytes.
+    pub(super) fn backlog(&self) -> (usize, usize) {
+        (self.backlog.len(), self.backlog_bytes)
+    }
+
+    pub(super) fn has_backlog(&self) -> bool {
+        !self.backlog.is_empty()
+    }
+
+    /// Appends a message to those that wait.
+    pub(super) fn hold(&mut self, record: &Record<'_>, arrival: Arrival) {
+        let held = Held::new(record, arrival);
+        self.backlog_bytes += held.held_bytes();
+        self.backlog.push_back(held);
+    }
+
+    /// Removes the first waiting message.
+    pub(super) fn take_held(&mut self) -> Option<Held> {
+        let held = self.backlog.pop_front()?;
+        self.backlog_bytes -= held.held_bytes();
+        if self.backlog.is_empty() {
+            self.backlog.shrink_to(KEEP_ENTRIES);
+        }
+        Some(held)
+    }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        self.backlog_bytes + self.unanswered_bytes + self.unanswered.capacity() * size_of::<Unanswered>()
+    }
+}
+
+/// `PUBLISH` for a record.
+struct Packet<'p> {
+    record: &'p Record<'p>,
+    arrival: Arrival,
+    id: u16,
+    is_duplicate: bool,
+}
+
+impl Packet<'_> {
+    #[inline]
+    fn write(&self, peer: &Peer, now: Time, topic: &mut Vec<u8>, out: &mut BytesMut) -> Result<(), DropReason> {
+        let Self { record, id, is_duplicate, .. } = *self;
+        let facts = if record.headers.is_empty() { Facts::default() } else { Facts::read(record.headers) };
+        let expiry = facts.expiry.map(|seconds| self.seconds_left(seconds, now)).transpose()?;
+        let mut properties = PropertyWriter::default();
+        if peer.version == Version::V5 {
+            self.write_properties(expiry, topic, &mut properties);
+        }
+        if !topic_into(record.name, topic) {
+            return Err(DropReason::NoTopic);
+        }
+        let retain = record.retain == Retain::Always || (record.retain == Retain::AsPublished && facts.retain);
+        let Record { qos, payload, .. } = *record;
+        let properties = properties.bytes();
+        let delivery =
+            encode::Delivery { version: peer.version, topic, qos, retain, is_duplicate, id, properties, payload };
+        if delivery.bytes() > peer.packet_bytes_max {
+            return Err(DropReason::TooLarge);
+        }
+        delivery.encode_into(out);
+        Ok(())
+    }
+
+    /// Returns the rest of a Message Expiry Interval. A delivery that has begun does not expire.
+    fn seconds_left(&self, seconds: u32, now: Time) -> Result<u32, DropReason> {
+        let here = u32::try_from(now.micros_since(self.arrival.at) / 1_000_000).unwrap_or(u32::MAX);
+        let waited = here.saturating_add(self.arrival.age_seconds);
+        let has_expired = waited >= seconds.max(1) && !self.is_duplicate;
+        if has_expired { Err(DropReason::Aged) } else { Ok(seconds.saturating_sub(waited)) }
+    }
+
+    fn write_properties(&self, expiry: Option<u32>, topic: &mut Vec<u8>, properties: &mut PropertyWriter) {
+        let Record { ids, reply, headers, .. } = *self.record;
+        if let Some(seconds) = expiry {
+            properties.u32(id::MESSAGE_EXPIRY, seconds);
+        }
+        if !reply.is_empty() && topic_into(reply, topic) {
+            properties.binary(id::RESPONSE_TOPIC, topic);
+        }
+        for id in ids.as_chunks().0 {
+            properties.subscription_id(u32::from_be_bytes(*id));
+        }
+        if !headers.is_empty() {
+            properties_into(headers, properties);
+        }
+    }
+}

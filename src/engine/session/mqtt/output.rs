@@ -1,0 +1,273 @@
+//! Work of a session beside its input: it turns records and retained messages into packets.
+//!
+//! Messages of `ctrl` and `bulk` stay in their lanes while the client's Receive Maximum is used up. So they slow their publishers, like
+//! those for any slow subscriber. Messages of the other classes pass them.
+
+use std::task::{Context, Poll};
+
+use glocal_core::count::Drop as DropReason;
+use glocal_core::limits::{WORK_KEPT, WORK_SESSION_COPY};
+use glocal_core::mqtt::{PAGE_REQUEST, RESPONSE_HEADER, Retained};
+use glocal_core::name::{Class, RawName};
+use glocal_core::queue::inbox::Lanes as _;
+use glocal_core::queue::sched::{Drops, QueuedFrame, SessionLanes};
+use glocal_core::time::Time;
+use glocal_wire::mqtt::headers::Facts;
+use glocal_wire::mqtt::{Qos, names};
+use glocal_wire::nats::header_value;
+
+use super::end::MqttEnd;
+use super::outbox::Arrival;
+use super::state::{Phase, State};
+use crate::message::asked::Asked;
+use crate::message::record::{Record, Retain};
+use crate::session::client::{Effects, Identity};
+
+/// Interval between looks at lanes that the client does not empty, in milliseconds.
+const LOOK_MS: u64 = 1_000;
+
+/// Output of one turn.
+struct Turn<'t> {
+    effects: &'t mut Effects,
+    /// Length of the replies at which the turn ends.
+    end: usize,
+    now: Time,
+    /// Number of written messages by class.
+    written: [u64; 4],
+}
+
+impl Turn<'_> {
+    fn has_room(&self) -> bool {
+        self.effects.replies.len() < self.end && !self.effects.batch.work.is_spent()
+    }
+}
+
+impl State {
+    pub(super) fn poll_work(&self, cx: &Context<'_>, has_room: bool) -> Poll<()> {
+        let handle = self.handle();
+        // Flags and notes are read under the lock of the inbox, so that the wake-up after a change is never missed.
+        handle.inbox().poll_until(cx, |lanes| {
+            let is_due = match self.phase {
+                Phase::Greeting(_) => false,
+                Phase::Away { retries_at, .. } => retries_at == Some(Time::IMMEDIATELY) || !lanes.is_empty(),
+                Phase::Connected => {
+                    (self.looks_at.is_none() && !lanes.is_empty())
+                        || (self.deferred.is_none() && self.reading.is_due())
+                        || (has_room && self.has_output(lanes))
+                }
+            };
+            handle.take_retry() || is_due || handle.has_notes()
+        })
+    }
+
+    fn has_output(&self, lanes: &SessionLanes) -> bool {
+        let is_open = self.outbox.is_open(&self.peer);
+        self.outbox.may_resend(&self.peer)
+            || (is_open && (self.outbox.has_backlog() || self.reading.has_page()))
+            || next_lane(lanes, is_open).is_some()
+    }
+
+    pub(super) fn wakes_at(&self) -> Option<Time> {
+        let own = match self.phase {
+            Phase::Greeting(_) => [None, None],
+            Phase::Connected => [self.looks_at, self.reading.wakes_at()],
+            Phase::Away { since, retries_at } => [retries_at.or_else(|| Some(self.next_deadline(since))), None],
+        };
+        own.into_iter().chain([self.answers.wakes_at()]).flatten().min()
+    }
+
+    /// Does one turn of work for a session with a connection.
+    pub(super) fn work(&mut self, room_bytes: usize, now: Time, effects: &mut Effects) -> Result<(), MqttEnd> {
+        self.settle(now, effects)?;
+        if !matches!(self.phase, Phase::Connected) {
+            return Ok(());
+        }
+        self.outbox.set_room(self.client.tenant().memory().room());
+        let mut turn = Turn { end: effects.replies.len() + room_bytes, effects, now, written: [0; 4] };
+        self.send_held(&mut turn);
+        let is_left = self.send_lanes(&mut turn);
+        self.send_page(&mut turn);
+        for (class, written) in Class::ALL.into_iter().zip(turn.written).filter(|(_, written)| *written > 0) {
+            self.client.tenant().counters().class(class).written.add(written);
+        }
+        self.ask_for_page(now, effects);
+        self.charge_memory();
+        self.look(is_left, now)
+    }
+
+    /// Sends what an earlier connection has left unanswered, and then the messages that have waited. The rules may have changed since.
+    fn send_held(&mut self, turn: &mut Turn<'_>) {
+        while turn.has_room() && self.outbox.may_resend(&self.peer) {
+            turn.effects.batch.work.add(WORK_SESSION_COPY);
+            let may_read = |name: &[u8]| may_read(&self.identity, name);
+            if let Some((class, reason)) = self.outbox.resend(&self.peer, turn.now, &mut turn.effects.replies, may_read)
+            {
+                self.count_lost(class, reason, 1);
+            }
+        }
+        while turn.has_room()
+            && self.outbox.is_open(&self.peer)
+            && let Some(held) = self.outbox.take_held()
+        {
+            turn.effects.batch.work.add(WORK_SESSION_COPY);
+            if let Some(record) = held.record().filter(|record| may_read(&self.identity, record.name)) {
+                self.send_live(&record, held.arrival, turn);
+            }
+        }
+    }
+
+    /// Sends the messages in the lanes, oldest first. Returns true if some are left.
+    fn send_lanes(&mut self, turn: &mut Turn<'_>) -> bool {
+        loop {
+            let takes_reliable = self.outbox.is_open(&self.peer) && !self.outbox.has_backlog();
+            let choose = |lanes: &SessionLanes| next_lane(lanes, takes_reliable).filter(|_| turn.has_room());
+            let (frame, arrival) = match self.pop_frame(choose, turn.now) {
+                Ok(popped) => popped,
+                Err(is_left) => return is_left,
+            };
+            for record in records(&frame) {
+                let is_behind = arrival.class.is_reliable() && self.outbox.has_backlog();
+                if is_behind || (record.qos != Qos::Zero && !self.outbox.is_open(&self.peer)) {
+                    self.outbox.hold(&record, arrival);
+                } else {
+                    self.send_live(&record, arrival, turn);
+                }
+            }
+        }
+    }
+
+    /// Removes the first frame of the lane that `choose` returns.
+    ///
+    /// # Errors
+    /// If there is none: true if other frames are left.
+    pub(super) fn pop_frame(
+        &self,
+        choose: impl Fn(&SessionLanes) -> Option<Class>,
+        now: Time,
+    ) -> Result<(QueuedFrame, Arrival), bool> {
+        let mut drops = Drops::new();
+        let popped = self.handle().inbox().with(|lanes| {
+            // A lane has no frame if all of them have expired.
+            let mut chosen =
+                std::iter::from_fn(|| choose(lanes).map(|class| (class, lanes.pop_frame(class, now, &mut drops))));
+            let popped = chosen.find_map(|(class, frame)| Some((class, frame?)));
+            lanes.charge_memory();
+            popped.ok_or_else(|| !lanes.is_empty())
+        });
+        self.count_drops(&mut drops);
+        let (class, frame) = popped?;
+        let arrival = Arrival { class, at: frame.queued, age_seconds: 0 };
+        Ok((frame, arrival))
+    }
+
+    #[inline]
+    fn send_live(&mut self, record: &Record<'_>, arrival: Arrival, turn: &mut Turn<'_>) {
+        self.reading.note_live(record.name, arrival.at);
+        self.send(record, arrival, turn);
+    }
+
+    #[inline]
+    fn send(&mut self, record: &Record<'_>, arrival: Arrival, turn: &mut Turn<'_>) {
+        turn.effects.batch.work.add(WORK_SESSION_COPY);
+        turn.effects.batch.work.add_bytes(record.bytes());
+        match self.outbox.send(record, arrival, &self.peer, turn.now, &mut turn.effects.replies) {
+            Ok(()) => *arrival.class.of_mut(&mut turn.written) += 1,
+            Err(reason) => self.count_lost(arrival.class, reason, 1),
+        }
+    }
+
+    /// Sends the retained messages that the home has answered.
+    fn send_page(&mut self, turn: &mut Turn<'_>) {
+        let Some((page, tag)) = self.reading.page(&self.subscriptions) else { return };
+        let id = tag.id.to_be_bytes();
+        let mut rest = &page[..];
+        while !rest.is_empty() && turn.has_room() && self.outbox.is_open(&self.peer) && !self.outbox.has_backlog() {
+            turn.effects.batch.work.add(WORK_SESSION_COPY);
+            let Some(Retained { name, headers, payload, age_seconds }) = Retained::take(&mut rest) else {
+                rest = &[];
+                break;
+            };
+            // The home has checked the reader, too, but it may have an older bundle.
+            let is_skipped = self.reading.is_superseded(name) || names::is_reserved(name.as_bytes());
+            if is_skipped || !may_read(&self.identity, name.as_bytes()) {
+                continue;
+            }
+            let record = Record {
+                qos: tag.options.qos.min(Facts::read(headers).qos.unwrap_or(Qos::One)),
+                retain: Retain::Always,
+                ids: if tag.id == 0 { &[] } else { &id },
+                name: name.as_bytes(),
+                reply: header_value(headers, RESPONSE_HEADER.as_bytes()).unwrap_or_default(),
+                headers,
+                payload,
+            };
+            self.client.tenant().counters().class(Class::Bulk).delivered.add(1);
+            self.send(&record, Arrival { class: Class::Bulk, at: turn.now, age_seconds }, turn);
+        }
+        self.reading.set_page(page.slice_ref(rest));
+    }
+
+    /// Asks the home for the next retained messages. A subscription that is not answered yet may still be refused.
+    fn ask_for_page(&mut self, now: Time, effects: &mut Effects) {
+        if self.reading.expire(now) {
+            self.count_not_retained(1);
+        }
+        while self.deferred.is_none()
+            && !effects.batch.work.is_spent()
+            && let Some((number, request)) = self.reading.request(&self.subscriptions, now)
+        {
+            effects.batch.work.add(WORK_KEPT);
+            let device = self.client.device(&self.identity);
+            match device.ask_home(PAGE_REQUEST, &Asked::Page(number).reply_subject(), &request, now, &mut effects.batch)
+            {
+                Ok(true) => {}
+                Ok(false) => {
+                    self.reading.end_job();
+                    self.count_not_retained(1);
+                }
+                Err(_) => self.reading.pause(now),
+            }
+        }
+    }
+
+    /// Frees the memory of lanes that the client does not empty, and gives the client up after a while.
+    fn look(&mut self, is_left: bool, now: Time) -> Result<(), MqttEnd> {
+        if self.looks_at.take_if(|time| *time <= now).is_some() {
+            let mut drops = Drops::new();
+            let is_stuck = self.handle().inbox().with(|lanes| {
+                lanes.shed(now, &mut drops);
+                lanes.is_stuck(now)
+            });
+            self.count_drops(&mut drops);
+            if is_stuck {
+                return Err(MqttEnd::NotReading);
+            }
+        }
+        if is_left {
+            self.looks_at.get_or_insert(now.plus_millis(LOOK_MS));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the lane with the oldest frame.
+pub(super) fn next_lane(lanes: &SessionLanes, takes_reliable: bool) -> Option<Class> {
+    let classes = Class::ALL.into_iter().filter(|class| takes_reliable || !class.is_reliable());
+    classes.filter_map(|class| Some((lanes.since(class)?, class))).min().map(|(_, class)| class)
+}
+
+pub(super) fn records(frame: &QueuedFrame) -> impl Iterator<Item = Record<'_>> {
+    let mut rest = &frame.bytes[..];
+    std::iter::from_fn(move || Record::take(&mut rest, frame.tail.as_deref().unwrap_or_default()))
+}
+
+/// Returns true if the rules in force let the client read a name. Otherwise the message is counted as withheld.
+fn may_read(identity: &Identity, name: &[u8]) -> bool {
+    let Some(tenant) = identity.tenant() else { return false };
+    let Ok(name) = RawName::parse(name) else {
+        tenant.counters().class(Class::Bulk).dropped(DropReason::Malformed, 1);
+        return false;
+    };
+    let checked = tenant.section().check_delivery(&identity.principal, name);
+    checked.inspect_err(|reason| tenant.counters().withhold(*reason, 1)).is_ok()
+}

@@ -1,0 +1,110 @@
+//! Takeover across brokers.
+//!
+//! Each session subscribes to a name below its agent's inbox, made from its client id. A new session sends a claim to each broker with
+//! such a subscription. The older session there publishes its will, ends, and answers. The new one gets its `CONNACK` after all
+//! answers, or after [`MQTT_TAKEOVER_MS_MAX`]. During a cut, both sessions can live.
+
+use glocal_core::deny::Deny;
+use glocal_core::limits::{MQTT_TAKEOVER_MS_MAX, WORK_DECISION};
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::mqtt::session_name;
+use glocal_core::name::RawName;
+use glocal_core::time::Time;
+use glocal_wire::mqtt::{Code, encode};
+
+use super::end::MqttEnd;
+use super::state::{Phase, Rivals, State};
+use crate::session::client::Effects;
+
+/// First byte of a word. The client id follows.
+const CLAIM: u8 = b'c';
+const GONE: u8 = b'g';
+
+impl State {
+    /// Returns the session's name, if its certificate names an agent.
+    fn own_name(&self) -> Option<String> {
+        self.identity.principal.named().map(|(region, agent)| session_name(region, agent, &self.client_id))
+    }
+
+    /// Subscribes a new session to its name.
+    pub(super) fn listen_for_rivals(&self, effects: &mut Effects) -> Result<(), Deny> {
+        self.own_name().map_or(Ok(()), |name| self.client.subscribe_own(&self.identity, &name, effects))
+    }
+
+    /// Asks for the subscriptions of other brokers. Returns false if there can be no rival.
+    pub(super) fn look_for_rivals(&mut self, effects: &mut Effects) -> bool {
+        let may_have = self.identity.principal.named().is_some() && !self.identity.shared.links().is_empty();
+        if may_have {
+            self.client.announce(effects);
+        }
+        may_have
+    }
+
+    /// Sends `CONNACK` when the rivals are gone. Returns false until then.
+    pub(super) fn greet(&mut self, now: Time, effects: &mut Effects) -> bool {
+        let is_unasked = matches!(&self.phase, Phase::Greeting(greeting) if matches!(greeting.rivals, Rivals::Unasked));
+        let asked = is_unasked.then(|| self.claim(now, effects));
+        let Phase::Greeting(greeting) = &mut self.phase else { return true };
+        if let Some(brokers) = asked {
+            greeting.rivals = Rivals::Asked { brokers, until: now.plus_millis(MQTT_TAKEOVER_MS_MAX) };
+        }
+        if let Rivals::Asked { brokers, until } = &greeting.rivals
+            && !brokers.is_empty()
+            && now < *until
+        {
+            effects.wait(Some(*until));
+            return false;
+        }
+        let properties = greeting.properties.bytes();
+        encode::connack(&mut effects.replies, self.peer.version, greeting.is_present, Code::Success, properties);
+        self.will = greeting.will.take();
+        self.phase = Phase::Connected;
+        true
+    }
+
+    /// Sends the claim. Returns the brokers that have been asked.
+    fn claim(&self, now: Time, effects: &mut Effects) -> Vec<BrokerIndex> {
+        effects.batch.work.add(WORK_DECISION);
+        let name = self.own_name().unwrap_or_default();
+        let Ok(name) = RawName::parse(name.as_bytes()) else { return Vec::new() };
+        let device = self.client.device(&self.identity);
+        let mut brokers = device.rivals(name);
+        brokers.retain(|broker| device.tell(*broker, name, &self.word(CLAIM), now, &mut effects.batch));
+        brokers
+    }
+
+    /// Tells the session that has taken this one over that it may begin.
+    pub(super) fn bid_farewell(&self, now: Time, effects: &mut Effects) {
+        if let (Some(broker), Some(name)) = (self.successor, self.own_name())
+            && let Ok(name) = RawName::parse(name.as_bytes())
+        {
+            // Without this word, the successor only waits longer.
+            let _ = self.client.device(&self.identity).tell(broker, name, &self.word(GONE), now, &mut effects.batch);
+        }
+    }
+
+    fn word(&self, kind: u8) -> Vec<u8> {
+        [&[kind][..], self.client_id.as_bytes()].concat()
+    }
+
+    /// Handles a word of the same agent.
+    pub(super) fn on_rival(&mut self, broker: BrokerIndex, word: &[u8]) {
+        let Some((kind, client_id)) = word.split_first() else { return };
+        // Two client ids may have one hash. And a claim returns to its sender if the rival has left meanwhile.
+        if client_id != self.client_id.as_bytes() || broker == self.identity.shared.own {
+            return;
+        }
+        match (*kind, &mut self.phase) {
+            (CLAIM, _) => {
+                self.successor = Some(broker);
+                self.discard(MqttEnd::TakenOver);
+            }
+            (GONE, Phase::Greeting(greeting)) => {
+                if let Rivals::Asked { brokers, .. } = &mut greeting.rivals {
+                    brokers.retain(|asked| *asked != broker);
+                }
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! State of one session. It passes from connection to connection.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use glocal_core::count::Drop as DropReason;
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::name::Class;
+use glocal_core::queue::sched::Drops;
+use glocal_core::queue::session::SessionHandle;
+use glocal_core::quota::memory::Charge;
+use glocal_core::time::Time;
+use glocal_wire::mqtt::PropertyWriter;
+
+use super::answers::Answers;
+use super::end::MqttEnd;
+use super::message::Will;
+use super::outbox::Outbox;
+use super::peer::Peer;
+use super::reading::Reading;
+use crate::session::client::{Client, Identity};
+use crate::shared::Shared;
+use crate::shared::devices::SeatKey;
+
+#[derive(Debug)]
+pub(super) struct State {
+    pub(super) identity: Identity,
+    pub(super) client: Client,
+    pub(super) client_id: Box<str>,
+    /// `None` when the session has ended.
+    pub(super) seat: Option<Seat>,
+    pub(super) peer: Peer,
+    pub(super) phase: Phase,
+    /// Reason to end the connection at the next opportunity.
+    pub(super) end: Option<MqttEnd>,
+    /// True if the session ends with its connection, whatever the client has asked for.
+    pub(super) is_discarded: bool,
+    /// Broker of the session that has taken this one over, and waits for its end.
+    pub(super) successor: Option<BrokerIndex>,
+    pub(super) will: Option<Box<Will>>,
+
+    /// Name of the current publish.
+    pub(super) name: Vec<u8>,
+    /// Topics by their aliases.
+    pub(super) aliases: BTreeMap<u32, Box<str>>,
+    /// True if the current publish has been sent to the home for retaining.
+    pub(super) is_retained: bool,
+    pub(super) answers: Answers,
+
+    /// Filters, each with the first of its two subscription numbers.
+    pub(super) subscriptions: BTreeMap<Box<str>, u32>,
+    pub(super) last_sid: u32,
+    /// Number of filters of the current packet that have been charged to the rate limit.
+    pub(super) paid_filters: usize,
+    /// Answer that waits until its commands have taken effect.
+    pub(super) deferred: Option<Box<Deferred>>,
+
+    pub(super) outbox: Outbox,
+    pub(super) reading: Reading,
+    /// Time of the next look at lanes that the client does not empty.
+    pub(super) looks_at: Option<Time>,
+    /// Memory of the three parts above that hold messages.
+    charge: Charge,
+}
+
+#[derive(Debug)]
+pub(super) enum Phase {
+    /// `CONNECT` is accepted, and `CONNACK` not sent yet.
+    Greeting(Box<Greeting>),
+    Connected,
+    /// The session has no connection.
+    Away {
+        since: Time,
+        /// Time of the next attempt for a will that waits. With [`Time::IMMEDIATELY`], there is work now.
+        retries_at: Option<Time>,
+    },
+}
+
+#[derive(Debug)]
+pub(super) struct Greeting {
+    pub(super) is_present: bool,
+    pub(super) properties: PropertyWriter,
+    pub(super) will: Option<Box<Will>>,
+    pub(super) rivals: Rivals,
+}
+
+/// Older sessions of the same client at other brokers.
+#[derive(Debug)]
+pub(super) enum Rivals {
+    Unasked,
+    /// These brokers have not answered yet.
+    Asked {
+        brokers: Vec<BrokerIndex>,
+        until: Time,
+    },
+    Gone,
+}
+
+/// `SUBACK` or `UNSUBACK`.
+#[derive(Debug, Default)]
+pub(super) struct Deferred {
+    pub(super) is_subscribe: bool,
+    pub(super) id: u16,
+    pub(super) codes: Vec<u8>,
+    /// Text of the first refusal.
+    pub(super) problem: String,
+    /// New subscriptions by their first number, each with the position of its code and its filter.
+    pub(super) added: BTreeMap<u32, (usize, Box<str>)>,
+}
+
+/// Seat of a session. It is free again when this is dropped.
+#[derive(Debug)]
+pub(super) struct Seat {
+    pub(super) shared: Arc<Shared>,
+    pub(super) key: SeatKey,
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        self.shared.devices.leave(&self.key);
+    }
+}
+
+impl State {
+    pub(super) fn new(identity: Identity, client: Client, client_id: &str, seat: Seat, peer: Peer) -> Self {
+        Self {
+            charge: Charge::new(Arc::clone(client.tenant().memory())),
+            identity,
+            client,
+            client_id: client_id.into(),
+            seat: Some(seat),
+            peer,
+            phase: Phase::Connected,
+            end: None,
+            is_discarded: false,
+            successor: None,
+            will: None,
+            name: Vec::new(),
+            aliases: BTreeMap::new(),
+            is_retained: false,
+            answers: Answers::default(),
+            subscriptions: BTreeMap::new(),
+            last_sid: 0,
+            paid_filters: 0,
+            deferred: None,
+            outbox: Outbox::default(),
+            reading: Reading::default(),
+            looks_at: None,
+        }
+    }
+
+    pub(super) const fn handle(&self) -> &Arc<SessionHandle> {
+        self.client.handle()
+    }
+
+    /// Ends the session together with its connection.
+    pub(super) fn discard(&mut self, end: MqttEnd) {
+        self.is_discarded = true;
+        self.end.get_or_insert(end);
+    }
+
+    /// Charges the memory that the session holds beside its lanes.
+    pub(super) fn charge_memory(&mut self) {
+        self.charge.set_held(self.outbox.held_bytes() + self.reading.held_bytes() + self.answers.held_bytes());
+    }
+
+    /// Counts messages that the client will not get.
+    pub(super) fn count_lost(&self, class: Class, reason: DropReason, messages: u64) {
+        self.client.tenant().counters().class(class).dropped(reason, messages);
+        match reason {
+            // The tenant is told of these, like of messages that a full lane refuses.
+            DropReason::Memory | DropReason::ParkedFull => self.handle().lost.add(messages),
+            _ => self.handle().meter().expired.add(messages),
+        }
+    }
+
+    pub(super) fn count_drops(&self, drops: &mut Drops) {
+        for record in drops.drain() {
+            self.count_lost(record.class, record.reason, record.frames);
+        }
+    }
+
+    /// Counts messages that were not retained, or subscriptions that have not got their retained messages.
+    pub(super) fn count_not_retained(&self, count: usize) {
+        self.client.tenant().counters().class(Class::Ctrl).dropped(DropReason::NotRetained, count as u64);
+    }
+}

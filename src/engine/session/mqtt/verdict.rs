@@ -1,0 +1,57 @@
+//! Answers of a store to a publish, or to a request about retained messages.
+
+use glocal_core::jetstream::ErrorKind;
+use glocal_core::limits::TEXT_BYTES_MAX;
+use glocal_wire::control::clip;
+use glocal_wire::mqtt::Code;
+use serde::Deserialize;
+
+use super::end::Refusal;
+
+#[derive(Debug)]
+pub(super) enum Verdict {
+    Committed,
+    /// No stream has the name, or the broker is not the store.
+    NoStream,
+    /// The kind is `None` if it is unknown, or if the answer cannot be read.
+    Refused(Option<ErrorKind>, Refusal),
+}
+
+#[derive(Deserialize)]
+struct Answer {
+    seq: Option<u64>,
+    error: Option<Error>,
+}
+
+#[derive(Deserialize)]
+struct Error {
+    code: u16,
+    err_code: u64,
+    description: String,
+}
+
+impl Verdict {
+    pub(super) fn read(payload: &[u8]) -> Self {
+        if payload.is_empty() {
+            return Self::NoStream;
+        }
+        let (kind, description) = match serde_json::from_slice(payload) {
+            Ok(Answer { seq: Some(_), error: None }) => return Self::Committed,
+            Ok(Answer { error: Some(error), .. }) => (ErrorKind::of(error.code, error.err_code), error.description),
+            _ => (None, "its answer cannot be read".to_owned()),
+        };
+        let code = match kind {
+            Some(ErrorKind::NotPermitted) => Code::NotAuthorized,
+            Some(ErrorKind::ResourceLimits | ErrorKind::StreamFull | ErrorKind::MessageTooLarge) => Code::QuotaExceeded,
+            Some(ErrorKind::NoStorage | ErrorKind::NoMemory | ErrorKind::TooManyStreams) => Code::QuotaExceeded,
+            _ => Code::Unspecified,
+        };
+        let text = format!("the stream has refused the message: {}", clip(description.as_bytes(), TEXT_BYTES_MAX));
+        Self::Refused(kind, Refusal { code, text })
+    }
+
+    /// Returns true if a home has not understood a request about retained messages, as one of an earlier release does.
+    pub(super) const fn is_of_old_home(&self) -> bool {
+        matches!(self, Self::Refused(Some(ErrorKind::BadRequest | ErrorKind::InvalidJson), _))
+    }
+}

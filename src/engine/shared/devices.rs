@@ -1,0 +1,136 @@
+//! MQTT sessions of this broker, connected or parked.
+//!
+//! A session has a *seat*, under its tenant, agent and client id. So no agent can take over the session of another one. A new
+//! connection that finds the seat taken claims it, and looks again until the session is parked or has ended.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use glocal_core::access::identity::Principal;
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::MQTT_RETAIN_AGAIN_MS;
+use glocal_core::mqtt::ANSWER_PREFIX;
+use glocal_core::queue::notes::Note;
+use glocal_core::queue::session::SessionHandle;
+use glocal_core::quota::memory::Trim as _;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+
+/// Key of a seat.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct SeatKey(Arc<str>);
+
+impl SeatKey {
+    /// Returns the key of a client id. A certificate without region and agent is an agent of its own.
+    pub(crate) fn new(principal: &Principal, client_id: &str) -> Self {
+        let tenant = principal.tenant();
+        Self(Arc::from(match principal.named() {
+            Some((region, agent)) => format!("{tenant}/{region}/{agent} {client_id}"),
+            None => format!("{tenant}/{} {client_id}", principal.uid()),
+        }))
+    }
+}
+
+/// Wish of a new connection for a seat that is taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Claim {
+    /// It wants to go on with the session.
+    Resume,
+    /// It wants the session to end.
+    Clean,
+}
+
+/// Place of a session's state while it has no connection. Only the machines know its type.
+pub(crate) type Berth = Arc<dyn Any + Send + Sync>;
+
+/// Table of the seats.
+#[derive(Debug, Default)]
+pub(crate) struct Devices(Mutex<Table>);
+
+#[derive(Debug, Default)]
+struct Table {
+    seats: HashMap<SeatKey, Seat>,
+    /// Sessions by their numbers, for the answers of stores.
+    sessions: HashMap<u64, Arc<SessionHandle>>,
+    /// Tenants whose home knows no retained messages, each with the time at which it is asked again.
+    old_homes: HashMap<TenantKey, Time>,
+}
+
+#[derive(Debug)]
+struct Seat {
+    session: Arc<SessionHandle>,
+    berth: Berth,
+    claim: Option<Claim>,
+}
+
+impl Devices {
+    /// Gives a free seat to `session`.
+    ///
+    /// # Errors
+    /// The berth of the session that has the seat. That session is told of the claim.
+    pub(crate) fn enter(
+        &self,
+        key: &SeatKey,
+        claim: Claim,
+        session: &Arc<SessionHandle>,
+        berth: Berth,
+    ) -> Result<(), Berth> {
+        let mut table = self.0.lock();
+        if let Some(seat) = table.seats.get_mut(key) {
+            if seat.claim < Some(claim) {
+                seat.claim = Some(claim);
+                seat.session.note(Note::Claimed);
+            }
+            return Err(Arc::clone(&seat.berth));
+        }
+        table.sessions.insert(session.id(), Arc::clone(session));
+        table.seats.insert(key.clone(), Seat { session: Arc::clone(session), berth, claim: None });
+        Ok(())
+    }
+
+    /// Returns the claim on a seat. A note may be older than the connection that has resumed the session, so only this counts.
+    pub(crate) fn claim(&self, key: &SeatKey) -> Option<Claim> {
+        self.0.lock().seats.get(key)?.claim
+    }
+
+    /// Records that a connection has resumed the session of a seat, and will park it in `berth`.
+    pub(crate) fn resume(&self, key: &SeatKey, berth: Berth) {
+        if let Some(seat) = self.0.lock().seats.get_mut(key) {
+            seat.berth = berth;
+            seat.claim = None;
+        }
+    }
+
+    /// Frees a seat.
+    pub(crate) fn leave(&self, key: &SeatKey) {
+        let mut table = self.0.lock();
+        let Some(seat) = table.seats.remove(key) else { return };
+        table.sessions.remove(&seat.session.id());
+        table.seats.trim();
+        table.sessions.trim();
+    }
+
+    /// Passes the answer of a store to its MQTT session. Returns false if `inbox` is not of that kind, or the session has ended.
+    #[inline]
+    pub(crate) fn answer(&self, session: u64, tenant: &Tenant, inbox: &str, payload: &[u8]) -> bool {
+        let Some(key) = inbox.strip_prefix(ANSWER_PREFIX) else { return false };
+        let session = self.0.lock().sessions.get(&session).cloned();
+        let Some(session) = session.filter(|session| session.principal().tenant() == tenant.id()) else { return false };
+        session.note(Note::Answer { key: key.into(), payload: Bytes::copy_from_slice(payload) });
+        true
+    }
+
+    /// Returns true if a tenant has a home that is not known to lack retained messages.
+    pub(crate) fn retains(&self, tenant: &Tenant, now: Time) -> bool {
+        tenant.section().streams.is_some()
+            && self.0.lock().old_homes.get(&tenant.key()).is_none_or(|again| now >= *again)
+    }
+
+    /// Records that the home of a tenant has not understood a request about retained messages.
+    pub(crate) fn note_old_home(&self, tenant: &Tenant, now: Time) {
+        self.0.lock().old_homes.insert(tenant.key(), now.plus_millis(MQTT_RETAIN_AGAIN_MS));
+    }
+}

@@ -1,0 +1,170 @@
+//! Decoders of the bodies of packets.
+
+use glocal_core::limits::MQTT_FILTERS_MAX;
+
+use super::Limits;
+use super::error::MqttError;
+use super::packet::{Connect, Filters, Packet, Publish, Qos, Step, Version, kind};
+use super::properties::{Properties, id};
+use super::reader::Reader;
+
+const OF_CONNECT: &[u8] = &[
+    id::SESSION_EXPIRY,
+    id::RECEIVE_MAXIMUM,
+    id::MAXIMUM_PACKET_SIZE,
+    id::TOPIC_ALIAS_MAXIMUM,
+    id::REQUEST_RESPONSE_INFORMATION,
+    id::REQUEST_PROBLEM_INFORMATION,
+    id::AUTHENTICATION_METHOD,
+    id::AUTHENTICATION_DATA,
+];
+const OF_WILL: &[u8] = &[
+    id::WILL_DELAY,
+    id::PAYLOAD_FORMAT,
+    id::MESSAGE_EXPIRY,
+    id::CONTENT_TYPE,
+    id::RESPONSE_TOPIC,
+    id::CORRELATION_DATA,
+];
+const OF_PUBLISH: &[u8] = &[
+    id::TOPIC_ALIAS,
+    id::PAYLOAD_FORMAT,
+    id::MESSAGE_EXPIRY,
+    id::CONTENT_TYPE,
+    id::RESPONSE_TOPIC,
+    id::CORRELATION_DATA,
+];
+const OF_DISCONNECT: &[u8] = &[id::SESSION_EXPIRY, id::REASON_STRING, id::SERVER_REFERENCE];
+
+/// Decodes a packet from its first byte and its complete body.
+#[inline]
+pub(super) fn packet<'b>(first: u8, body: Reader<'b>, limits: &Limits) -> Result<Packet<'b>, MqttError> {
+    let flags = first & 0x0f;
+    match (first >> 4, flags, limits.version) {
+        (kind::PUBLISH, _, Some(version)) => publish(flags, body, version, limits).map(Packet::Publish),
+        (kind::CONNECT, 0, _) => connect(body, limits).map(Packet::Connect),
+        (kind::PUBACK, 0, Some(version)) => step(Step::Ack, body, version),
+        (kind::PUBREC, 0, Some(version)) => step(Step::Received, body, version),
+        (kind::PUBREL, 2, Some(version)) => step(Step::Release, body, version),
+        (kind::PUBCOMP, 0, Some(version)) => step(Step::Complete, body, version),
+        (kind::SUBSCRIBE, 2, Some(version)) => subscribe(body, version),
+        (kind::UNSUBSCRIBE, 2, Some(version)) => unsubscribe(body, version),
+        (kind::PINGREQ, 0, _) => body.end().map(|()| Packet::Ping),
+        (kind::DISCONNECT, 0, Some(version)) => {
+            let (code, properties) = reason(body, version, OF_DISCONNECT)?;
+            Ok(Packet::Disconnect { code, session_expiry: properties.number(id::SESSION_EXPIRY) })
+        }
+        _ => Err(MqttError::Malformed("no packet of a client has this kind with these flags")),
+    }
+}
+
+#[inline]
+fn properties<'b>(body: &mut Reader<'b>, version: Version, allowed: &[u8]) -> Result<Properties<'b>, MqttError> {
+    match version {
+        Version::V3 => Ok(Properties::default()),
+        Version::V5 => Properties::read(body, allowed),
+    }
+}
+
+#[inline]
+fn publish<'b>(flags: u8, mut body: Reader<'b>, version: Version, limits: &Limits) -> Result<Publish<'b>, MqttError> {
+    let qos = Qos::from_bits(flags >> 1).ok_or(MqttError::Malformed("QoS 3"))?;
+    if qos == Qos::Zero && flags & 8 != 0 {
+        return Err(MqttError::Malformed("QoS 0 with the flag DUP"));
+    }
+    let topic = body.text()?;
+    let id = if qos == Qos::Zero { 0 } else { body.packet_id()? };
+    let properties = properties(&mut body, version, OF_PUBLISH)?;
+    Ok(Publish { topic, qos, retain: flags & 1 != 0, id, properties, payload: within_limit(body.0, limits)? })
+}
+
+#[inline]
+const fn within_limit<'b>(payload: &'b [u8], limits: &Limits) -> Result<&'b [u8], MqttError> {
+    let max = limits.payload_bytes_max as usize;
+    if payload.len() > max { Err(MqttError::TooLarge { bytes: payload.len(), max }) } else { Ok(payload) }
+}
+
+/// Reads the name and level of the protocol. Returns the version, and true for a bridge.
+pub(super) fn protocol(body: &mut Reader<'_>) -> Result<(Version, bool), MqttError> {
+    match (body.binary()?, body.u8()?) {
+        (b"MQTT", 4) => Ok((Version::V3, false)),
+        (b"MQTT", 0x84) => Ok((Version::V3, true)),
+        (b"MQTT", 5) => Ok((Version::V5, false)),
+        (b"MQTT" | b"MQIsdp", _) => Err(MqttError::Version),
+        _ => Err(MqttError::Malformed("the protocol's name is not MQTT")),
+    }
+}
+
+fn connect<'b>(mut body: Reader<'b>, limits: &Limits) -> Result<Connect<'b>, MqttError> {
+    let (version, is_bridge) = protocol(&mut body)?;
+    let flags = body.u8()?;
+    let [is_reserved, is_clean, has_will, retain, has_password, has_user] =
+        [0x01, 0x02, 0x04, 0x20, 0x40, 0x80].map(|bit| flags & bit != 0);
+    let qos = Qos::from_bits(flags >> 3).ok_or(MqttError::Malformed("a will has QoS 3"))?;
+    let lacks_will = !has_will && (retain || qos != Qos::Zero);
+    let lacks_user = version == Version::V3 && has_password && !has_user;
+    if is_reserved || lacks_will || lacks_user {
+        return Err(MqttError::Malformed("the flags of CONNECT contradict each other"));
+    }
+
+    let keep_alive = body.u16()?;
+    let own = properties(&mut body, version, OF_CONNECT)?;
+    let client_id = body.text()?;
+    let mut will = None;
+    if has_will {
+        let properties = properties(&mut body, version, OF_WILL)?;
+        let topic = body.text()?;
+        will = Some(Publish { topic, qos, retain, id: 0, properties, payload: within_limit(body.binary()?, limits)? });
+    }
+    if has_user {
+        body.text()?;
+    }
+    if has_password {
+        body.binary()?;
+    }
+    body.end()?;
+    Ok(Connect { version, is_bridge, is_clean, keep_alive, client_id, properties: own, will })
+}
+
+#[inline]
+fn step(step: Step, mut body: Reader<'_>, version: Version) -> Result<Packet<'_>, MqttError> {
+    let id = body.packet_id()?;
+    let (code, _) = reason(body, version, &[id::REASON_STRING])?;
+    Ok(Packet::Step { step, id, code })
+}
+
+/// Reads the end of a packet in which MQTT 5 may have a reason code, and properties after it.
+#[inline]
+fn reason<'b>(mut body: Reader<'b>, version: Version, allowed: &[u8]) -> Result<(u8, Properties<'b>), MqttError> {
+    let has_more = |body: &Reader<'_>| version == Version::V5 && !body.0.is_empty();
+    let code = if has_more(&body) { body.u8()? } else { 0 };
+    let properties = if has_more(&body) { Properties::read(&mut body, allowed)? } else { Properties::default() };
+    body.end()?;
+    Ok((code, properties))
+}
+
+fn subscribe(mut body: Reader<'_>, version: Version) -> Result<Packet<'_>, MqttError> {
+    let id = body.packet_id()?;
+    let subscription_id = properties(&mut body, version, &[id::SUBSCRIPTION_ID])?.number(id::SUBSCRIPTION_ID);
+    let option_bits = Some(if version == Version::V5 { 0x3f } else { 0x03 });
+    Ok(Packet::Subscribe { id, subscription_id, filters: checked(Filters { rest: body, option_bits })? })
+}
+
+fn unsubscribe(mut body: Reader<'_>, version: Version) -> Result<Packet<'_>, MqttError> {
+    let id = body.packet_id()?;
+    properties(&mut body, version, &[])?;
+    Ok(Packet::Unsubscribe { id, filters: checked(Filters { rest: body, option_bits: None })? })
+}
+
+fn checked(filters: Filters<'_>) -> Result<Filters<'_>, MqttError> {
+    let mut unread = filters;
+    for _ in 0..MQTT_FILTERS_MAX {
+        unread.read()?;
+        if unread.rest.0.is_empty() {
+            return Ok(filters);
+        }
+    }
+    Err(MqttError::Violation("one packet has more than 1024 filters"))
+}
+
+const _: () = assert!(MQTT_FILTERS_MAX == 1024, "the error names the limit");

@@ -1,0 +1,84 @@
+//! Errors of a client's packets, and the reason codes of MQTT 5.
+
+/// Reason to end the connection of a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MqttError {
+    /// The bytes are no packet.
+    #[error("malformed packet: {0}")]
+    Malformed(&'static str),
+    /// The packet is not allowed here, or has a forbidden value.
+    #[error("protocol error: {0}")]
+    Violation(&'static str),
+    /// The client speaks another version.
+    #[error("unsupported protocol version: use MQTT 3.1.1 or 5")]
+    Version,
+    /// A packet or its payload is above the limit.
+    #[error("packet too large: {bytes} bytes, at most {max} are allowed")]
+    TooLarge {
+        /// Its size in bytes.
+        bytes: usize,
+        /// The limit.
+        max: usize,
+    },
+}
+
+impl MqttError {
+    /// Returns the reason code for the client.
+    pub const fn code(&self) -> Code {
+        match self {
+            Self::Malformed(_) => Code::MalformedPacket,
+            Self::Violation(_) => Code::ProtocolError,
+            Self::Version => Code::UnsupportedVersion,
+            Self::TooLarge { .. } => Code::PacketTooLarge,
+        }
+    }
+}
+
+/// Reason code that this server sends (MQTT 5, section 2.4).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+#[expect(missing_docs, reason = "the names are those of the specification")]
+pub enum Code {
+    Success = 0x00,
+    NoSubscriptionExisted = 0x11,
+    Unspecified = 0x80,
+    MalformedPacket = 0x81,
+    ProtocolError = 0x82,
+    ImplementationSpecific = 0x83,
+    UnsupportedVersion = 0x84,
+    ClientIdNotValid = 0x85,
+    NotAuthorized = 0x87,
+    ServerUnavailable = 0x88,
+    ServerBusy = 0x89,
+    ShuttingDown = 0x8b,
+    BadAuthenticationMethod = 0x8c,
+    KeepAliveTimeout = 0x8d,
+    SessionTakenOver = 0x8e,
+    TopicFilterInvalid = 0x8f,
+    TopicNameInvalid = 0x90,
+    PacketIdNotFound = 0x92,
+    ReceiveMaximumExceeded = 0x93,
+    TopicAliasInvalid = 0x94,
+    PacketTooLarge = 0x95,
+    QuotaExceeded = 0x97,
+    AdministrativeAction = 0x98,
+    RetainNotSupported = 0x9a,
+    UseAnotherServer = 0x9c,
+}
+
+impl Code {
+    /// Lowest code of a failure.
+    pub const FAILURE: u8 = 0x80;
+
+    /// Returns the return code of a `CONNACK` in MQTT 3.1.1. That version answers a broken packet with none.
+    pub(super) const fn of_connack_v3(self) -> Option<u8> {
+        match self {
+            Self::Success => Some(0),
+            Self::UnsupportedVersion => Some(1),
+            Self::ClientIdNotValid => Some(2),
+            Self::MalformedPacket | Self::ProtocolError | Self::PacketTooLarge => None,
+            Self::NotAuthorized | Self::TopicNameInvalid => Some(5),
+            _ => Some(3),
+        }
+    }
+}

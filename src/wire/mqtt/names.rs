@@ -1,0 +1,300 @@
+//! Topics as raw names, and back.
+//!
+//! | topic | name |
+//! | --- | --- |
+//! | `a/b` | `a.b` |
+//! | `spBv1.0/x`, `/a` | `spBv1//0.x`, `/.a`, as in nats-server |
+//! | `a b/50%`, `*/>`, `T/x` | `a%20b.50%25`, `%2A.%3E`, `%54.x` |
+//!
+//! So a topic never becomes a wildcard or a qualified name. Each topic has one name, and a name has a topic only if it is the name
+//! of that topic. The caller still parses the names, which checks their length.
+
+use glocal_core::limits::RAW_BYTES_MAX;
+use glocal_core::name::REPLY_TOKEN;
+
+const SHARE_PREFIX: &str = "$share/";
+
+/// Reason why a topic or filter has no name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TopicError {
+    /// MQTT does not allow it: it is empty, or has a misplaced wildcard.
+    Invalid,
+    /// Its first level belongs to the broker.
+    Reserved,
+    /// It is longer than any name.
+    TooLong,
+}
+
+/// Replaces `name` by the name of a topic. A topic may begin with `_INBOX`, so that a device can answer requests.
+///
+/// # Errors
+/// [`TopicError`].
+#[inline]
+pub fn name_into(topic: &str, name: &mut Vec<u8>) -> Result<(), TopicError> {
+    name.clear();
+    let bytes = topic.as_bytes();
+    if is_plain(bytes, b'/') && !matches!(bytes, [b'$', ..] | [b'T'] | [b'T', b'/', ..]) {
+        name.extend(bytes.iter().map(|byte| if *byte == b'/' { b'.' } else { *byte }));
+        return Ok(());
+    }
+    if topic.contains(['+', '#']) {
+        return Err(TopicError::Invalid);
+    }
+    check(topic)?;
+    put_levels(topic, name);
+    Ok(())
+}
+
+/// Replaces `topic` by the topic of a name. Returns false if the name has none.
+#[inline]
+#[must_use]
+pub fn topic_into(name: &[u8], topic: &mut Vec<u8>) -> bool {
+    topic.clear();
+    if is_plain(name, b'.') {
+        topic.extend(name.iter().map(|byte| if *byte == b'.' { b'/' } else { *byte }));
+        return !name.starts_with(b"$");
+    }
+    for token in name.split(|byte| *byte == b'.') {
+        put_token(token, topic);
+        topic.push(b'/');
+    }
+    topic.pop();
+    let mut again = Vec::new();
+    let text = super::reader::as_text(topic);
+    text.is_some_and(|topic| name_into(topic, &mut again).is_ok()) && again == name
+}
+
+/// Returns true if no subscription gets the messages of a name, not even through a wildcard.
+#[inline]
+#[must_use]
+pub fn is_reserved(name: &[u8]) -> bool {
+    name.starts_with(b"$")
+        || name.strip_prefix(REPLY_TOKEN.as_bytes()).is_some_and(|rest| matches!(rest, [] | [b'.', ..]))
+}
+
+/// Filter of a client, as the filters of names that match the same topics.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Mapped<'f> {
+    /// Name of a shared subscription.
+    pub group: Option<&'f str>,
+    /// One filter, or two that do not overlap: `a/#` also matches `a`.
+    pub filters: Vec<Vec<u8>>,
+}
+
+/// Maps a filter.
+///
+/// # Errors
+/// [`TopicError`].
+pub fn map_filter(text: &str) -> Result<Mapped<'_>, TopicError> {
+    let (group, text) = match text.strip_prefix(SHARE_PREFIX) {
+        Some(rest) => rest.split_once('/').map(|(group, text)| (Some(group), text)).ok_or(TopicError::Invalid)?,
+        None => (None, text),
+    };
+    let parent = text.strip_suffix("/#");
+    let levels = if text == "#" { "" } else { parent.unwrap_or(text) };
+    let is_misplaced = levels.split('/').any(|level| level != "+" && level.contains(['+', '#']));
+    if is_misplaced || group.is_some_and(|group| group.is_empty() || group.contains(['+', '#'])) {
+        return Err(TopicError::Invalid);
+    }
+    check(text)?;
+
+    let mut filter = Vec::new();
+    put_levels(text, &mut filter);
+    if is_reserved(&filter) {
+        return Err(TopicError::Reserved);
+    }
+    // The parent of `/#` would be the empty topic.
+    let above = parent.filter(|parent| !parent.is_empty()).and(filter.strip_suffix(b".>")).map(<[u8]>::to_vec);
+    Ok(Mapped { group, filters: above.into_iter().chain([filter]).collect() })
+}
+
+fn check(text: &str) -> Result<(), TopicError> {
+    match text.as_bytes() {
+        [] => Err(TopicError::Invalid),
+        [b'$', ..] => Err(TopicError::Reserved),
+        _ if text.len() > RAW_BYTES_MAX => Err(TopicError::TooLong),
+        _ => Ok(()),
+    }
+}
+
+/// Returns true if a topic and its name differ only in their `separator`.
+#[inline]
+fn is_plain(text: &[u8], separator: u8) -> bool {
+    /// True for each byte that means the same in topics and names.
+    #[expect(clippy::indexing_slicing, reason = "evaluated by the compiler")]
+    const IS_PLAIN: [bool; 256] = {
+        let mut table = [false; 256];
+        let mut byte = b'!';
+        while byte <= b'~' {
+            table[byte as usize] = !matches!(byte, b'/' | b'.' | b'%' | b'+' | b'#' | b'*' | b'>');
+            byte += 1;
+        }
+        table
+    };
+    let mut previous = separator;
+    for &byte in text {
+        let is_fine =
+            if byte == separator { previous != separator } else { IS_PLAIN.get(usize::from(byte)) == Some(&true) };
+        if !is_fine {
+            return false;
+        }
+        previous = byte;
+    }
+    previous != separator && text.len() <= RAW_BYTES_MAX
+}
+
+/// Appends the tokens for the levels of a checked topic or filter.
+fn put_levels(text: &str, name: &mut Vec<u8>) {
+    for (index, level) in text.split('/').enumerate() {
+        if index > 0 {
+            name.push(b'.');
+        }
+        match level {
+            "" => name.push(b'/'),
+            "+" => name.push(b'*'),
+            "#" => name.push(b'>'),
+            "*" | ">" => put_escaped(level.as_bytes(), name),
+            "T" if index == 0 => put_escaped(level.as_bytes(), name),
+            _ => level.chars().for_each(|character| put_character(character, name)),
+        }
+    }
+}
+
+fn put_character(character: char, name: &mut Vec<u8>) {
+    let mut buffer = [0; 4];
+    let bytes = character.encode_utf8(&mut buffer).as_bytes();
+    match character {
+        '.' => name.extend_from_slice(b"//"),
+        _ if character == '%' || character.is_control() || character.is_whitespace() => put_escaped(bytes, name),
+        _ => name.extend_from_slice(bytes),
+    }
+}
+
+/// Appends the level of a token. The caller must check that this level has the same token.
+fn put_token(mut token: &[u8], topic: &mut Vec<u8>) {
+    while token != b"/" {
+        let (byte, length) = match (token, unescaped(token)) {
+            ([], _) => return,
+            (_, Some(byte)) => (byte, 3),
+            ([b'/', b'/', ..], _) => (b'.', 2),
+            ([byte, ..], _) => (*byte, 1),
+        };
+        topic.push(byte);
+        token = token.get(length..).unwrap_or_default();
+    }
+}
+
+/// Appends `%XX` for each byte.
+pub(super) fn put_escaped(bytes: &[u8], out: &mut Vec<u8>) {
+    let digit = |value: u8| if value < 10 { b'0' + value } else { b'A' + value - 10 };
+    for byte in bytes {
+        out.extend([b'%', digit(byte >> 4), digit(byte & 0x0f)]);
+    }
+}
+
+/// Returns the byte for the `%XX` at the front of `text`.
+pub(super) fn unescaped(text: &[u8]) -> Option<u8> {
+    let value = |digit: u8| match digit {
+        b'0'..=b'9' => Some(digit - b'0'),
+        b'A'..=b'F' => Some(digit - b'A' + 10),
+        _ => None,
+    };
+    let [b'%', high, low, ..] = *text else { return None };
+    Some(value(high)? << 4 | value(low)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use glocal_core::name::{RawFilter, RawName};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn name(topic: &str) -> Result<String, TopicError> {
+        let mut name = Vec::new();
+        name_into(topic, &mut name).map(|()| String::from_utf8(name).unwrap())
+    }
+
+    fn topic(name: &str) -> Option<String> {
+        let mut topic = Vec::new();
+        topic_into(name.as_bytes(), &mut topic).then(|| String::from_utf8(topic).unwrap())
+    }
+
+    /// Matching as MQTT 5 defines it in section 4.7.
+    fn matches_in_mqtt(filter: &str, topic: &str) -> bool {
+        let mut levels = topic.split('/');
+        for wanted in filter.split('/') {
+            match (wanted, levels.next()) {
+                ("#", _) => return true,
+                (_, Some(level)) if wanted == "+" || wanted == level => {}
+                _ => return false,
+            }
+        }
+        levels.next().is_none()
+    }
+
+    #[test]
+    fn topics_have_the_documented_names() {
+        for (text, wanted) in [
+            ("a/b", "a.b"),
+            ("spBv1.0/x", "spBv1//0.x"),
+            ("/a//b/", "/.a./.b./"),
+            ("a b/50%", "a%20b.50%25"),
+            ("*/>/a*", "%2A.%3E.a*"),
+            ("T/other/live/x", "%54.other.live.x"),
+            ("T.other.live.x", "T//other//live//x"),
+            ("a/T/$b/ü\u{a0}", "a.T.$b.ü%C2%A0"),
+        ] {
+            assert_eq!(name(text).as_deref(), Ok(wanted));
+        }
+        let refused = ["", "a/+", "a#", "$JS/API/INFO", "$", &"a".repeat(1025)].map(|text| name(text).unwrap_err());
+        use TopicError::{Invalid, Reserved, TooLong};
+        assert_eq!(refused, [Invalid, Invalid, Invalid, Reserved, Reserved, TooLong]);
+        for text in ["a/b", "a+", "a.#", "50%", "%41", "%2f", "%00", "a.*", "/", "$KV.b.k", "%24a", "a.%54"] {
+            assert_eq!(topic(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn filters_are_checked_and_may_be_shared() {
+        let filters = vec![b"a.*".to_vec(), b"a.*.>".to_vec()];
+        assert_eq!(map_filter("$share/g/a/+/#"), Ok(Mapped { group: Some("g"), filters }));
+        for text in ["", "a/#/b", "a+", "a#", "#/#", "$share/g", "$share//a", "$share/+/a", "$share/g/"] {
+            assert_eq!(map_filter(text), Err(TopicError::Invalid), "{text}");
+        }
+        for text in ["$SYS/#", "_INBOX/#", "_INBOX", "$share/g/$JS/#"] {
+            assert_eq!(map_filter(text), Err(TopicError::Reserved), "{text}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn every_topic_returns_unchanged_and_is_a_literal_raw_name(text in r"[T/.%*>a2E $\x01\u{a0}ü]{1,8}|[^+#\x00]{1,40}") {
+            prop_assume!(!text.starts_with('$'));
+            let name = name(&text).unwrap();
+            let raw = RawName::parse(name.as_bytes()).unwrap();
+            prop_assert!(raw.tokens().all(|token| token != "*" && token != ">") && !name.starts_with('$'));
+            prop_assert_eq!(topic(&name), Some(text));
+        }
+
+        #[test]
+        fn no_two_names_have_the_same_topic(text in r"[/.%*>a25E0+$]{1,8}") {
+            if let Some(topic) = topic(&text) {
+                prop_assert_eq!(name(&topic), Ok(text));
+            }
+        }
+
+        #[test]
+        fn a_filter_matches_the_same_topics_as_in_mqtt_and_each_once(
+            filter in r"((a|T|\*|\.|\+|\+|)/){0,3}(a|T|>|\+|#|#|)",
+            text in r"((a|T|\*|\.|)/){0,3}(a|T|>|)",
+        ) {
+            prop_assume!(!filter.is_empty() && !text.is_empty());
+            let name = name(&text).unwrap();
+            let name = RawName::parse(name.as_bytes()).unwrap();
+            let filters = map_filter(&filter).unwrap().filters;
+            let matching = filters.iter().filter(|filter| RawFilter::parse(filter).unwrap().matches(name));
+            prop_assert_eq!(matching.count(), usize::from(matches_in_mqtt(&filter, &text)));
+        }
+    }
+}

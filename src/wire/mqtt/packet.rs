@@ -1,0 +1,204 @@
+//! Packets of a client.
+
+use super::error::MqttError;
+use super::properties::Properties;
+use super::reader::Reader;
+
+/// Kinds of packets: the high four bits of their first byte.
+pub(super) mod kind {
+    pub(in crate::mqtt) const CONNECT: u8 = 1;
+    pub(in crate::mqtt) const CONNACK: u8 = 2;
+    pub(in crate::mqtt) const PUBLISH: u8 = 3;
+    pub(in crate::mqtt) const PUBACK: u8 = 4;
+    pub(in crate::mqtt) const PUBREC: u8 = 5;
+    pub(in crate::mqtt) const PUBREL: u8 = 6;
+    pub(in crate::mqtt) const PUBCOMP: u8 = 7;
+    pub(in crate::mqtt) const SUBSCRIBE: u8 = 8;
+    pub(in crate::mqtt) const SUBACK: u8 = 9;
+    pub(in crate::mqtt) const UNSUBSCRIBE: u8 = 10;
+    pub(in crate::mqtt) const UNSUBACK: u8 = 11;
+    pub(in crate::mqtt) const PINGREQ: u8 = 12;
+    pub(in crate::mqtt) const PINGRESP: u8 = 13;
+    pub(in crate::mqtt) const DISCONNECT: u8 = 14;
+}
+
+/// Version of the protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Version {
+    /// MQTT 3.1.1.
+    V3,
+    /// MQTT 5.
+    V5,
+}
+
+/// Quality of service.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(u8)]
+pub enum Qos {
+    /// At most once.
+    #[default]
+    Zero = 0,
+    /// At least once.
+    One = 1,
+    /// Exactly once.
+    Two = 2,
+}
+
+impl Qos {
+    /// Returns the quality in the two lowest bits, or `None` if both are set.
+    #[must_use]
+    pub const fn from_bits(bits: u8) -> Option<Self> {
+        match bits & 3 {
+            0 => Some(Self::Zero),
+            1 => Some(Self::One),
+            2 => Some(Self::Two),
+            _ => None,
+        }
+    }
+}
+
+/// Packet that answers a `PUBLISH`, or an earlier step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// `PUBACK`.
+    Ack,
+    /// `PUBREC`.
+    Received,
+    /// `PUBREL`.
+    Release,
+    /// `PUBCOMP`.
+    Complete,
+}
+
+/// Packet of a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Packet<'b> {
+    /// `CONNECT`.
+    Connect(Connect<'b>),
+    /// `PUBLISH`.
+    Publish(Publish<'b>),
+    /// Step of a delivery with QoS 1 or 2.
+    Step {
+        /// Kind of the packet.
+        step: Step,
+        /// Packet id.
+        id: u16,
+        /// Reason code.
+        code: u8,
+    },
+    /// `SUBSCRIBE`.
+    Subscribe {
+        /// Packet id.
+        id: u16,
+        /// Subscription identifier.
+        subscription_id: Option<u32>,
+        /// Filters.
+        filters: Filters<'b>,
+    },
+    /// `UNSUBSCRIBE`.
+    Unsubscribe {
+        /// Packet id.
+        id: u16,
+        /// Filters, with default options.
+        filters: Filters<'b>,
+    },
+    /// `PINGREQ`.
+    Ping,
+    /// `DISCONNECT`.
+    Disconnect {
+        /// Reason code. Only 0 withdraws the will.
+        code: u8,
+        /// New Session Expiry Interval, in seconds.
+        session_expiry: Option<u32>,
+    },
+}
+
+/// `CONNECT`. User name and password are checked for their form, and have no effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Connect<'b> {
+    /// Version.
+    pub version: Version,
+    /// True for a bridge of Mosquitto, which sets the high bit of the version. It wants no echo, and the publishers' retain flags.
+    pub is_bridge: bool,
+    /// Clean Session, or Clean Start in MQTT 5.
+    pub is_clean: bool,
+    /// Keep Alive in seconds; 0 for none.
+    pub keep_alive: u16,
+    /// Client id, which may be empty.
+    pub client_id: &'b str,
+    /// Properties.
+    pub properties: Properties<'b>,
+    /// Will.
+    pub will: Option<Publish<'b>>,
+}
+
+/// `PUBLISH`, or a will.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Publish<'b> {
+    /// Topic, which is not checked yet. It may be empty beside an alias.
+    pub topic: &'b str,
+    /// Quality of service.
+    pub qos: Qos,
+    /// Retain flag.
+    pub retain: bool,
+    /// Packet id; 0 with QoS 0 and in a will.
+    pub id: u16,
+    /// Properties.
+    pub properties: Properties<'b>,
+    /// Payload.
+    pub payload: &'b [u8],
+}
+
+/// Options of a subscription (MQTT 5, section 3.8.3.1).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Options {
+    /// Highest quality of its deliveries.
+    pub qos: Qos,
+    /// True if it gets no messages of its own session.
+    pub no_local: bool,
+    /// True if live messages keep their retain flag.
+    pub retain_as_published: bool,
+    /// Retain Handling: retained messages are sent always (0), only to a new subscription (1), or never (2).
+    pub retain_handling: u8,
+}
+
+impl Options {
+    /// Reads the byte of options. Returns `None` if it has a reserved value.
+    #[must_use]
+    pub fn from_byte(byte: u8) -> Option<Self> {
+        let retain_handling = Some(byte >> 4).filter(|handling| *handling <= 2)?;
+        let qos = Qos::from_bits(byte)?;
+        Some(Self { qos, no_local: byte & 4 != 0, retain_as_published: byte & 8 != 0, retain_handling })
+    }
+
+    /// Returns the byte of options.
+    pub const fn to_byte(self) -> u8 {
+        self.qos as u8 | (self.no_local as u8) << 2 | (self.retain_as_published as u8) << 3 | self.retain_handling << 4
+    }
+}
+
+/// Filters of one packet. There is at least one. Their grammar is not checked yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Filters<'b> {
+    pub(super) rest: Reader<'b>,
+    /// Bits that options may have; `None` if the filters have no options.
+    pub(super) option_bits: Option<u8>,
+}
+
+impl<'b> Filters<'b> {
+    pub(super) fn read(&mut self) -> Result<(&'b str, Options), MqttError> {
+        let filter = self.rest.text()?;
+        let Some(bits) = self.option_bits else { return Ok((filter, Options::default())) };
+        let byte = self.rest.u8()?;
+        let options = Options::from_byte(byte).filter(|_| byte & !bits == 0);
+        Ok((filter, options.ok_or(MqttError::Malformed("the options of a subscription have a reserved value"))?))
+    }
+}
+
+impl<'b> Iterator for Filters<'b> {
+    type Item = (&'b str, Options);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.read().ok()
+    }
+}
