@@ -194,7 +194,7 @@ python_with_aioquic() {
 # plan_with_free_ports PLAN: the plan with other ports for every broker, on standard output.
 plan_with_free_ports() {
     local ports
-    ports=$(free_ports "$((7 * $(grep -c '^\[\[node\]\]' "$1")))" | tr '\n' ' ')
+    ports=$(free_ports "$((8 * $(grep -c '^\[\[node\]\]' "$1")))" | tr '\n' ' ')
     awk -v ports="$ports" '
         BEGIN { split(ports, port, " "); next_port = 1 }
         /^\[/ { in_node = ($0 ~ /^\[\[node\]\]/) }
@@ -206,15 +206,17 @@ plan_with_free_ports() {
             nats = port[next_port + 4]
             nats_ws = port[next_port + 5]
             http = port[next_port + 6]
-            next_port += 7
+            mqtt = port[next_port + 7]
+            next_port += 8
             next
         }
         in_node && /^bridge_port *=/ { split($0, a, "[ =#]+"); moved[a[2]] = bridge; next }
         in_node && /^(broker_port|quic_port|ops_listen) *=/ { next }
-        # Listeners of NATS and HTTP are only where the plan has them.
+        # Listeners of NATS, HTTP and MQTT are only where the plan has them.
         in_node && /^nats_port *=/ { printf "nats_port = %d\n", nats; next }
         in_node && /^nats_ws_port *=/ { printf "nats_ws_port = %d\n", nats_ws; next }
         in_node && /^http_port *=/ { printf "http_port = %d\n", http; next }
+        in_node && /^mqtt_port *=/ { printf "mqtt_port = %d\n", mqtt; next }
         !in_node && /^address *= *"/ {
             for (old in moved) { if (sub(":" old "\"", ":" moved[old] "\"")) break }
         }

@@ -33,6 +33,7 @@ Examples:
   glocal init                                      a fabric on this machine only, to try things
   glocal init --host hq.example --tenant acme      a fabric that other machines can join
   glocal init --dir state --port 4000 --nats-port 4222 --enroll-port 4020
+  glocal init --host hq.example --mqtt-port 8883   for devices that speak MQTT
   glocal init --host hq.example --single-port 443  for sites that may dial only port 443
   glocal init --host hq.example --away-days 60     for sites that may be cut off for two months
   glocal init --host hq.example --enroll-address hq.example:443   port 443 is forwarded to this machine's 32020
@@ -97,9 +98,53 @@ pub(crate) struct PortArgs {
     /// TCP port of NATS clients; 4222 by default.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) nats_port: Option<u16>,
+    /// TCP port of NATS clients over WebSocket; none by default.
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) nats_ws_port: Option<u16>,
+    /// TCP port of HTTP clients, such as 8443; none by default.
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) http_port: Option<u16>,
+    /// TCP port of MQTT clients, which expect 8883; none by default.
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) mqtt_port: Option<u16>,
     /// One more TCP port, such as 443, that serves other brokers, native clients and, on the controller, machines that join.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) single_port: Option<u16>,
+}
+
+impl PortArgs {
+    /// Returns a broker with these ports.
+    pub(crate) fn broker(self, id: NodeId, hosts: Vec<String>) -> NewBroker {
+        let Self { port, nats_port, nats_ws_port, http_port, mqtt_port, single_port } = self;
+        NewBroker { id, hosts, port, nats_port, nats_ws_port, http_port, mqtt_port, single_port }
+    }
+
+    /// Returns the flags that name another port than the broker has.
+    fn differing(self, node: &NodePlan) -> impl Iterator<Item = &'static str> {
+        let given = [
+            (Listener::Single, self.single_port),
+            (Listener::Native, self.port),
+            (Listener::Nats, self.nats_port),
+            (Listener::NatsWs, self.nats_ws_port),
+            (Listener::Http, self.http_port),
+            (Listener::Mqtt, self.mqtt_port),
+        ];
+        let differs = |(listener, port): &(Listener, Option<u16>)| port.is_some() && *port != node.ports.get(*listener);
+        given.into_iter().filter(differs).map(|(listener, _)| flag_of(listener))
+    }
+}
+
+/// Returns the flag that sets the port of a listener.
+const fn flag_of(listener: Listener) -> &'static str {
+    match listener {
+        Listener::Native | Listener::Quic | Listener::Bridge => "--port",
+        Listener::Nats => "--nats-port",
+        Listener::NatsWs => "--nats-ws-port",
+        Listener::Http => "--http-port",
+        Listener::Mqtt => "--mqtt-port",
+        Listener::Enroll => "--enroll-port",
+        Listener::Single => "--single-port",
+    }
 }
 
 impl Args {
@@ -182,13 +227,12 @@ fn create(args: &Args, control: &Control) -> anyhow::Result<Plan> {
     if let Some(first) = tenants.first_mut() {
         first.administrators.push(NodeId::new(region.clone(), label_name(ADMINISTRATOR)?));
     }
-    let PortArgs { port, nats_port, single_port } = args.ports;
     warn_of_foreign_addresses(&args.hosts);
     let mut hosts = args.hosts.clone();
     if hosts.is_empty() {
         hosts.extend(args.public().first().map(|(_, address)| address.host().to_owned()));
     }
-    let broker = NewBroker { id: args.name.clone(), hosts, port, nats_port, single_port };
+    let broker = args.ports.broker(args.name.clone(), hosts);
     let first = first_plan(&args.fabric, &broker, args.enroll_port, &tenants);
     let mut draft = Draft::new(&first, control.directory.parse(&first).map_err(advised)?)?;
     for (listener, address) in args.public() {
@@ -227,16 +271,8 @@ fn warn_of_foreign_addresses(hosts: &[String]) {
 /// Refuses ports that are in use, before they are in a plan and in certificates.
 fn check_ports(node: &NodePlan) -> anyhow::Result<()> {
     let Some((listener, port)) = taken_port(node.listen, node.ports) else { return Ok(()) };
-    let flag = match listener {
-        Listener::Native | Listener::Quic | Listener::Bridge => Some("--port"),
-        Listener::Nats => Some("--nats-port"),
-        Listener::Enroll => Some("--enroll-port"),
-        Listener::Single => Some("--single-port"),
-        Listener::NatsWs | Listener::Http => None,
-    };
-    let other = flag.map(|flag| format!(", or pass another {flag}")).unwrap_or_default();
     let error = anyhow::anyhow!("another program uses port {port}, which would be this broker's {}", listener.key());
-    Err(with_hint(error, format!("nothing was written; stop that program{other}")))
+    Err(with_hint(error, format!("nothing was written; stop that program, or pass another {}", flag_of(listener))))
 }
 
 /// Refuses a single port that this user may not open. Most systems keep the ports below 1024 for root.
@@ -268,11 +304,9 @@ fn resume(args: &Args, control: &Control) -> anyhow::Result<Plan> {
         ("--away-days", args.away_days.is_some() && args.away_days != plan.away),
         ("--enroll-address", is_moved(Listener::Enroll, &args.enroll_address)),
         ("--single-address", is_moved(Listener::Single, &args.single_address)),
-        ("--single-port", args.ports.single_port.is_some_and(|port| Some(port) != node.ports.get(Listener::Single))),
-        ("--port", args.ports.port.is_some_and(|port| port != node.ports.number(Listener::Native))),
-        ("--nats-port", args.ports.nats_port.is_some_and(|port| Some(port) != node.ports.get(Listener::Nats))),
     ];
-    for (flag, _) in differences.iter().filter(|(_, differs)| *differs) {
+    let differing = differences.into_iter().filter_map(|(flag, differs)| differs.then_some(flag));
+    for flag in differing.chain(args.ports.differing(node)) {
         let dir = control.site.dir.display();
         complain(
             "warning",
@@ -336,6 +370,7 @@ fn first_context(control: &Control, keys: &Keys, plan: &Plan, node: &NodePlan) -
     let brokers = glocal_enroll::api::Brokers {
         servers: vec![address(node.ports.number(Listener::Native))?],
         nats: node.ports.get(Listener::Nats).map(address).transpose()?.into_iter().collect(),
+        mqtt: node.ports.get(Listener::Mqtt).map(address).transpose()?.into_iter().collect(),
     };
     keys.store(&origin, None, &root, &chain, &Way { brokers, proxy: None }).map(Some)
 }
@@ -345,13 +380,14 @@ fn next_steps(control: &Control, plan: &Plan, node: &NodePlan, context: Option<&
     let region = node.id.region();
     let tenant = plan.tenants.first().map_or("TENANT", |tenant| tenant.id.as_str());
     let mut text = format!(
-        "Fabric '{}' is in {}, with the broker {} at {}.\nPorts: {} for clients, {} for NATS clients, {} to join.\n",
+        "Fabric '{}' is in {}, with the broker {} at {}.\nPorts: {} for clients, {} for NATS clients, {}{} to join.\n",
         plan.fabric,
         control.site.dir.display(),
         node.id,
         join(node.hosts.iter()),
         node.ports.number(Listener::Native),
         node.ports.get(Listener::Nats).map_or_else(|| "none".to_owned(), |port| port.to_string()),
+        further_ports(node),
         node.ports.number(Listener::Enroll),
     );
     if let Some(address) = node.client_address(Listener::Single) {
@@ -383,4 +419,11 @@ fn next_steps(control: &Control, plan: &Plan, node: &NodePlan, context: Option<&
         );
     }
     text
+}
+
+/// Names the ports of clients that a broker has only on request, each with a comma after it.
+fn further_ports(node: &NodePlan) -> String {
+    let kinds = [(Listener::NatsWs, "NATS over WebSocket"), (Listener::Http, "HTTP"), (Listener::Mqtt, "MQTT")];
+    let named = |(listener, kind)| Some(format!("{} for {kind}, ", node.ports.get(listener)?));
+    kinds.into_iter().filter_map(named).collect()
 }

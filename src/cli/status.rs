@@ -127,11 +127,14 @@ fn show(out: &mut Out, status: &Status) -> anyhow::Result<()> {
 
 fn overview(status: &Status) -> Vec<String> {
     let Status { node, role, fabric, version, uptime_s, sessions, subscriptions, bundle, .. } = status;
+    let parked = status.sessions_parked.map(|count| format!(" and {count} parked")).unwrap_or_default();
     let leaving = if status.lame_duck { ", LEAVING" } else { "" };
     let bundle = format!("{}.{} {}", bundle.epoch, bundle.version, bundle.state);
     let mut lines = vec![
         format!("{node} ({role}) of fabric {fabric}, glocal {version}"),
-        format!("up {uptime_s} s, {sessions} sessions, {subscriptions} subscriptions, bundle {bundle}{leaving}"),
+        format!(
+            "up {uptime_s} s, {sessions} sessions{parked}, {subscriptions} subscriptions, bundle {bundle}{leaving}"
+        ),
     ];
     if let Some(cell) = &status.cell {
         lines.push(format!("cell: {}", cell.summary));

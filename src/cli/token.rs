@@ -5,7 +5,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use glocal_controller::edit::NewBroker;
 use glocal_controller::issuer::Issuer;
 use glocal_core::limits::TOKEN_SECONDS_MAX;
 use glocal_core::name::NodeId;
@@ -73,7 +72,7 @@ enum Command {
 #[command(group = clap::ArgGroup::new("holder").required(true))]
 struct CreateArgs {
     /// Name of the agent. A final '*' becomes random letters.
-    #[arg(long, value_name = "TENANT/REGION/NAME", group = "holder", conflicts_with_all = ["hosts", "tenants", "via", "port", "nats_port", "single_port"])]
+    #[arg(long, value_name = "TENANT/REGION/NAME", group = "holder", conflicts_with_all = ["hosts", "tenants", "via", "port", "nats_port", "nats_ws_port", "http_port", "mqtt_port", "single_port"])]
     agent: Option<String>,
     /// Name of the broker. A new region is added.
     #[arg(long, value_name = "REGION/NAME", group = "holder", value_parser = node_name)]
@@ -212,8 +211,7 @@ fn create_for_broker(control: &Control, id: &NodeId, args: &BrokerArgs, uses: u3
     Issuer::check_terms(&purpose, uses, args.ttl.as_secs())?;
     // A controller of 0.5.0 cannot read a plan that limits the tenants of a broker.
     control.require_new_keys()?;
-    let PortArgs { port, nats_port, single_port } = args.ports;
-    let broker = NewBroker { id: id.clone(), hosts: args.hosts.clone(), port, nats_port, single_port };
+    let broker = args.ports.broker(id.clone(), args.hosts.clone());
     let has_joined = glocal_controller::directory::reports::read(&control.directory, id).is_some();
     let before = control.directory.applied()?;
     let changed = control.edit(|draft| {

@@ -49,6 +49,12 @@ pub struct NewBroker {
     pub port: Option<u16>,
     /// Port of NATS clients.
     pub nats_port: Option<u16>,
+    /// Port of NATS clients over WebSocket.
+    pub nats_ws_port: Option<u16>,
+    /// Port of HTTP clients.
+    pub http_port: Option<u16>,
+    /// Port of MQTT clients.
+    pub mqtt_port: Option<u16>,
     /// TCP port of tunnels, native clients and enrolment together.
     pub single_port: Option<u16>,
 }
@@ -60,8 +66,11 @@ impl NewBroker {
             Listener::Native | Listener::Bridge => self.port.map(i64::from),
             Listener::Quic => self.port.map(|port| i64::from(port) + 1),
             Listener::Nats => self.nats_port.map(i64::from),
+            Listener::NatsWs => self.nats_ws_port.map(i64::from),
+            Listener::Http => self.http_port.map(i64::from),
+            Listener::Mqtt => self.mqtt_port.map(i64::from),
             Listener::Single => self.single_port.map(i64::from),
-            Listener::NatsWs | Listener::Http | Listener::Enroll => None,
+            Listener::Enroll => None,
         }
     }
 }

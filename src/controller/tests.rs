@@ -57,7 +57,16 @@ fn tenant(name: &str, regions: &[&str]) -> NewTenant {
 }
 
 fn broker(name: &str, host: &str) -> NewBroker {
-    NewBroker { id: node(name), hosts: vec![host.to_owned()], port: None, nats_port: None, single_port: None }
+    NewBroker {
+        id: node(name),
+        hosts: vec![host.to_owned()],
+        port: None,
+        nats_port: None,
+        nats_ws_port: None,
+        http_port: None,
+        mqtt_port: None,
+        single_port: None,
+    }
 }
 
 fn key() -> PublicKey {

@@ -61,6 +61,8 @@ listeners! {
     NatsWs: "nats_ws_port", Tcp, Opened::IfSet, "nats ws", Some("nats_ws_address");
     /// HTTP clients.
     Http: "http_port", Tcp, Opened::IfSet, "http", None;
+    /// MQTT clients over TLS.
+    Mqtt: "mqtt_port", Tcp, Opened::IfSet, "mqtt", Some("mqtt_address");
     /// Tunnels, native sessions and, on the controller, machines that join or renew. The ALPN chooses.
     Single: "single_port", Tcp, Opened::IfSet, "single", Some("single_address");
     /// Machines that join or renew.

@@ -90,6 +90,9 @@ pub struct Brokers {
     pub servers: Vec<String>,
     /// Addresses for NATS clients.
     pub nats: Vec<String>,
+    /// Addresses for MQTT clients. The field is left out if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub mqtt: Vec<String>,
 }
 
 /// Answer of [`AGENTS`].

@@ -90,6 +90,8 @@ pub struct Config {
     pub nats_ws_allowed_origins: Vec<String>,
     /// `http_allowed_origins`: origins of web pages that may use `http_port`.
     pub http_allowed_origins: Vec<String>,
+    /// `mqtt_tls12`: true if `mqtt_port` also accepts TLS 1.2.
+    pub mqtt_tls12: bool,
     /// `ops_listen`: metrics and health over HTTP; `None` if `off`.
     pub ops_listen: Option<SocketAddr>,
     /// `state_dir`: directory of the operators' socket and of the incarnation.

@@ -13,6 +13,7 @@ pub mod later_incarnation;
 pub(crate) mod left_streams;
 pub mod missing_streams;
 pub mod page_keys;
+pub mod parking;
 pub(crate) mod polling;
 pub(crate) mod quic_port;
 pub mod reloader;
@@ -142,6 +143,8 @@ pub struct NodeCounters {
     pub sessions_opened: Counter,
     /// Sessions that are open now.
     pub sessions: Gauge,
+    /// MQTT sessions without a connection.
+    pub parking: parking::Parking,
     /// Handshakes that failed or timed out.
     pub handshakes_failed: Counter,
     /// Connections refused because of a limit.

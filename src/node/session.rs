@@ -3,10 +3,12 @@
 //! One task per session reads and writes, so a client that does not read delays only itself. The task continues to read
 //! while a write waits. Messages for the client wait in the session's bounded lanes.
 
+mod device;
 pub(crate) mod listener;
 mod presence;
 mod pump;
 mod read_buffer;
+mod standing;
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -16,11 +18,9 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use glocal_core::deny::{Access, Deny, Escaped};
-use glocal_core::limits::{
-    BUNDLE_GRACE_SECONDS, RELIABLE_TICK_MS, SESSION_PING_MS, SESSION_PINGS_MAX, SESSION_RESERVED_BYTES, TURN_WORK,
-};
+use glocal_core::limits::{RELIABLE_TICK_MS, SESSION_PING_MS, SESSION_PINGS_MAX, SESSION_RESERVED_BYTES, TURN_WORK};
 use glocal_core::queue::sched::{DropReason, Drops};
-use glocal_core::queue::session::SessionHandle;
+use glocal_core::queue::session::{Dialect, SessionHandle};
 use glocal_core::quota::memory::{Reading, Room};
 use glocal_core::quota::rate::Rest;
 use glocal_core::quota::work::Work;
@@ -38,7 +38,7 @@ use crate::net::handshakes::Place;
 use crate::net::read_ahead::Transport;
 use crate::trust::PeerChain;
 
-use presence::Presence;
+use presence::{Listing, Presence};
 use pump::{Doing, Event, Pump};
 use read_buffer::ReadBuffer;
 
@@ -82,26 +82,7 @@ where
     S: Transport,
     M: Machine,
 {
-    let session = Box::new(Session {
-        pump: Pump::new(stream, Arc::clone(&context.busy_polls)),
-        machine,
-        effects: Effects::default(),
-        buffer: ReadBuffer::default(),
-        reading: None,
-        last_input: context.clock.now(),
-        pings: 0,
-        looks_at: began,
-        shutdown_at: None,
-        waits: None,
-        tends_at: None,
-        spent: 0,
-        rest: Rest::default(),
-        chain,
-        reported_losses: None,
-        presence_bytes: 0,
-        remote: place.remote(),
-        context,
-    });
+    let session = Session::new(context, stream, machine, chain, place.remote(), began);
     carry(session, place, began, SESSION_RESERVED_BYTES + transport_bytes)
 }
 
@@ -110,62 +91,30 @@ where
     S: Transport,
     M: Machine,
 {
-    let principal = Arc::clone(session.machine.principal());
-    let id = session.machine.id();
-    let remote = session.remote;
-    session.context.counters.sessions_opened.add(1);
-    let presence = Presence::new(&session.context, id, &principal, bytes);
-    if session.context.logs_connection(&principal) {
-        tracing::info!(session = id, %remote, tenant = %principal.tenant(), role = %principal.role(),
-            "mTLS identity bound from certificate: {principal}");
-    }
-    let mut greeting = BytesMut::new();
-    session.machine.greet(&mut greeting);
-    session.pump.write(greeting.freeze());
-    let mut dropped = None;
-    let end = match presence {
-        Ok(ref presence) => {
-            // The session now has a place of its own, so another handshake may begin.
-            drop(place);
-            turns::pay_as(&presence.tenant);
-            session.presence_bytes = bytes;
-            session.reading = Some(Reading::new(Arc::clone(presence.tenant.memory())));
-            let account = Account::new(Arc::clone(&session.context.shared), Arc::clone(&presence.tenant));
-            session.pump.count_in(account, Arc::clone(presence.tenant.memory()));
-            let end = session.serve(began).await;
-            // The queue of a client that reads is short, and not worth a word in the log.
-            let was_blocked = session.pump.is_blocked();
-            dropped = session.dropped();
-            session.close(&end).await;
-            dropped = if was_blocked { session.dropped() } else { dropped };
-            while session.machine.forget(&mut Work::default()) {
-                turns::pause().await;
-            }
-            end
-        }
-        Err(reason) => {
-            session.context.counters.connections_refused.add(1);
-            let end = End::Ours(reason);
-            // The session holds a file descriptor until it is closed, so it still counts as a handshake.
-            let refuse = async {
-                session.pump.await_client().await;
-                session.close(&end).await;
-            };
-            let _ = place.step(CLOSING, refuse).await;
-            end
-        }
+    let presence = match session.admit(bytes) {
+        Ok(presence) => presence,
+        Err(reason) => return session.refuse(&place, reason, |_, _| ()).await,
     };
-    drop(presence);
-    if session.context.logs_connection(&principal) {
-        let (why, agent) = (end.to_string(), principal.agent().map(tracing::field::display));
-        let why = Escaped(why.as_bytes());
-        tracing::info!(session = id, %remote, tenant = %principal.tenant(), agent, dropped, "session ended: {why}");
+    // The session now has a place of its own, so another handshake may begin.
+    drop(place);
+    let listing = Listing::new(&session.context, presence.tenant.key(), session.machine.id());
+    let end = session.serve(began).await;
+    // The queue of a client that reads is short, and not worth a word in the log.
+    let was_blocked = session.pump.is_blocked();
+    let dropped = session.dropped();
+    session.close(&end).await;
+    let dropped = if was_blocked { session.dropped() } else { dropped };
+    while session.machine.forget(&mut Work::default()) {
+        turns::pause().await;
     }
+    drop((listing, presence));
+    session.log_end(&end, dropped);
 }
 
 /// Queues a frame for the client ahead of its messages.
 fn reply<S: Transport>(handle: Option<&Arc<SessionHandle>>, pump: &mut Pump<S>, frame: Bytes) {
     match handle {
+        Some(handle) if handle.dialect() == Dialect::Mqtt => pump.write_packets(frame),
         // The session's loop notices an overflow.
         Some(handle) => drop(handle.inbox().push_batch(|lanes| lanes.push_control(frame))),
         None => pump.write(frame),
@@ -206,6 +155,74 @@ where
     S: Transport,
     M: Machine,
 {
+    fn new(context: Context, stream: S, machine: M, chain: PeerChain, remote: SocketAddr, began: Time) -> Box<Self> {
+        Box::new(Self {
+            pump: Pump::new(stream, Arc::clone(&context.busy_polls)),
+            machine,
+            effects: Effects::default(),
+            buffer: ReadBuffer::default(),
+            reading: None,
+            last_input: context.clock.now(),
+            pings: 0,
+            looks_at: began,
+            shutdown_at: None,
+            waits: None,
+            tends_at: None,
+            spent: 0,
+            rest: Rest::default(),
+            chain,
+            reported_losses: None,
+            presence_bytes: 0,
+            remote,
+            context,
+        })
+    }
+
+    /// Greets the client, and takes a place with `bytes` of memory. From then on, the tenant pays for the connection.
+    fn admit(&mut self, bytes: usize) -> Result<Presence, Deny> {
+        let principal = self.machine.principal();
+        self.context.counters.sessions_opened.add(1);
+        let presence = Presence::new(&self.context, principal, bytes);
+        if self.context.logs_connection(principal) {
+            tracing::info!(session = self.machine.id(), remote = %self.remote, tenant = %principal.tenant(),
+                role = %principal.role(), "mTLS identity bound from certificate: {principal}");
+        }
+        let mut greeting = BytesMut::new();
+        self.machine.greet(&mut greeting);
+        self.pump.write(greeting.freeze());
+
+        let presence = presence?;
+        turns::pay_as(&presence.tenant);
+        self.presence_bytes = bytes;
+        self.reading = Some(Reading::new(Arc::clone(presence.tenant.memory())));
+        let account = Account::new(Arc::clone(&self.context.shared), Arc::clone(&presence.tenant));
+        self.pump.count_in(account, Arc::clone(presence.tenant.memory()));
+        Ok(presence)
+    }
+
+    /// Tells a client why it gets no session. Before that, `learn` shows the client's first bytes to the machine.
+    async fn refuse(&mut self, place: &Place, reason: Deny, learn: fn(&mut M, &[u8])) {
+        self.context.counters.connections_refused.add(1);
+        let end = End::Ours(reason);
+        // The session holds a file descriptor until it is closed, so it still counts as a handshake.
+        let refuse = async {
+            self.pump.await_client(|first| learn(&mut self.machine, first)).await;
+            self.close(&end).await;
+        };
+        let _ = place.step(CLOSING, refuse).await;
+        self.log_end(&end, None);
+    }
+
+    fn log_end(&self, end: &End<M::End>, dropped: Option<u64>) {
+        let principal = self.machine.principal();
+        if self.context.logs_connection(principal) {
+            let (why, agent) = (end.to_string(), principal.agent().map(tracing::field::display));
+            let why = Escaped(why.as_bytes());
+            tracing::info!(session = self.machine.id(), remote = %self.remote, tenant = %principal.tenant(), agent,
+                dropped, "session ended: {why}");
+        }
+    }
+
     async fn serve(&mut self, began: Time) -> End<M::End> {
         let mut changes = self.context.changes.subscribe();
         // The bundle may have changed since the handshake, or the shutdown may have begun.
@@ -471,26 +488,12 @@ where
         Ok(())
     }
 
-    /// Checks that the current bundle still admits the client at this node, with the same principal.
     fn retain(&self) -> Result<(), End<M::End>> {
-        let kept = self.context.trust().retain_client(self.chain.certificates(), crate::trust::unix_now());
-        match kept {
-            Ok(principal) if principal.is_same_but_for_expiry(self.machine.principal()) => {
-                let tenant = self.context.shared.tenant(principal.tenant().as_str());
-                tenant.map_or(Ok(()), |tenant| tenant.seal().check_read()).map_err(End::Ours)
-            }
-            Ok(_) => Err(End::Ours(Deny::CertRevoked)),
-            Err(reason) => Err(End::Ours(reason)),
-        }
+        standing::check(&self.context, &self.chain, self.machine.principal()).map_err(End::Ours)
     }
 
     fn next_look(&self, now: Time) -> Time {
-        let probe = now.plus_millis(SESSION_PING_MS);
-        let dead = self.context.trust().bundle().head().expires.0.saturating_add(BUNDLE_GRACE_SECONDS);
-        let end = self.machine.principal().not_after().map_or(dead, |not_after| not_after.0.min(dead));
-        let left = end.saturating_sub(crate::trust::unix_now().0).max(0).unsigned_abs();
-        // Expiries have whole seconds, so one more second ensures that the check finds them over.
-        probe.min(now.plus_millis(left.saturating_mul(1000).saturating_add(1000)))
+        now.plus_millis(SESSION_PING_MS).min(standing::ends_at(&self.context, self.machine.principal(), now))
     }
 
     /// Tells the home that the session's pulls have ended.
@@ -503,7 +506,8 @@ where
         }
     }
 
-    async fn close(&mut self, end: &End<M::End>) {
+    /// Returns the frame that tells the client about the end, and counts a failure.
+    fn last_frame(&self, end: &End<M::End>) -> Bytes {
         let mut last = BytesMut::new();
         match end {
             End::Protocol(end) => {
@@ -522,6 +526,11 @@ where
             }
             End::Closed | End::Io(_) | End::NotReading => {}
         }
+        last.freeze()
+    }
+
+    async fn close(&mut self, end: &End<M::End>) {
+        let last = self.last_frame(end);
         let handle = self.machine.handle().map(Arc::clone);
         if let Some(handle) = &handle {
             let close = Command::CloseSession { session: handle.id() };
@@ -529,7 +538,7 @@ where
             handle.inbox().close();
             self.end_pulls().await;
         }
-        self.pump.finish(handle.as_deref(), last.freeze(), self.context.clock).await;
+        self.pump.finish(handle.as_deref(), last, self.context.clock).await;
         if let Some(handle) = &handle {
             // Messages that were still queued for the client are lost.
             handle.inbox().with(|lanes| lanes.clear_classes(self.pump.drops()));

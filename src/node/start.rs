@@ -354,6 +354,8 @@ pub struct Listening {
     pub nats_ws: Option<SocketAddr>,
     /// Address for HTTP clients.
     pub http: Option<SocketAddr>,
+    /// Address for MQTT clients.
+    pub mqtt: Option<SocketAddr>,
     /// Address for tunnels, native sessions and enrolment.
     pub single: Option<SocketAddr>,
     /// Address for other brokers.
@@ -374,6 +376,7 @@ impl Listening {
             Listener::Nats => self.nats,
             Listener::NatsWs => self.nats_ws,
             Listener::Http => self.http,
+            Listener::Mqtt => self.mqtt,
             Listener::Single => self.single,
             Listener::Enroll => None,
         }

@@ -2,7 +2,7 @@
 //! 0 to 3 hops. Each cell has a message that must arrive or must not.
 //!
 //! `run/tests/isolation_matrix_test.sh` starts it with other cells. [`oracle`] has the expected results. [`effects`] has the cells
-//! for headers and stored messages.
+//! for headers and stored messages, and [`devices`] those for MQTT.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +14,7 @@ use crate::support::node::Mode;
 
 mod actor;
 mod cells;
+mod devices;
 mod effects;
 pub(crate) mod entry;
 mod oracle;

@@ -297,12 +297,25 @@ async fn operators(node: &Local) {
 /// Returns the client listeners of a broker. A new listener does not compile until it is named here, and then
 /// [`as_one_tenant_no_entry_point_leads_to_another`] must cover it.
 fn listeners(at: &Listening) -> Vec<std::net::SocketAddr> {
-    let Listening { node: _, pid: _, native_tcp, native_quic, nats, nats_ws, http, single, bridge, ops, socket: _ } =
-        at;
+    let Listening {
+        node: _,
+        pid: _,
+        native_tcp,
+        native_quic,
+        nats,
+        nats_ws,
+        http,
+        mqtt,
+        single,
+        bridge,
+        ops,
+        socket: _,
+    } = at;
     // WebSocket uses the same machine as TCP. `lanes` tests the bridge port, and the operators' port is not for tenants.
     // HTTP is a client of the native machine, and run/tests/http_test.sh tries each of its routes.
+    // `isolation_matrix/devices.rs` and run/tests/mqtt_test.sh try the packets of MQTT.
     // The single port passes native sessions to the same listener, and `mesh_single_port.rs` tries each of its protocols.
-    let others = [*nats_ws, *http, *single, Some(*bridge), *ops];
+    let others = [*nats_ws, *http, *mqtt, *single, Some(*bridge), *ops];
     assert!(others.iter().flatten().all(|other| other != native_tcp));
     [Some(*native_tcp), Some(*native_quic), *nats].into_iter().flatten().collect()
 }

@@ -1,9 +1,10 @@
-//! The join of an agent: a context, and the lines for NATS libraries.
+//! The join of an agent: a context, and the lines for clients of NATS and MQTT.
 
 use std::path::Path;
 use std::process::ExitCode;
 
 use glocal_client::dial::Proxy;
+use glocal_core::name::HostPort;
 use glocal_enroll::Applicant;
 use glocal_fabric::inspect::date;
 use serde_json::json;
@@ -64,6 +65,7 @@ fn show(stored: &Stored, json: bool, warnings: &[String]) -> anyhow::Result<Exit
         "key": stored.key,
         "servers": urls(&stored.brokers.servers),
         "nats": nats,
+        "mqtt": stored.brokers.mqtt.iter().map(|address| format!("mqtts://{address}")).collect::<Vec<_>>(),
         "proxy": stored.proxy.proxy,
         "warnings": warnings,
     });
@@ -79,6 +81,9 @@ fn show(stored: &Stored, json: bool, warnings: &[String]) -> anyhow::Result<Exit
         if let Some(url) = nats.first() {
             out.line(&nats_lines(stored, url))?;
         }
+        if let Some(address) = stored.brokers.mqtt.iter().find_map(|address| HostPort::parse(address).ok()) {
+            out.line(&mqtt_lines(stored, &address))?;
+        }
         out.line(&format!(
             "\nThe certificate lasts until {}. Commands renew it by themselves.\n\
              For other programs, run 'glocal renew' daily, or keep 'glocal renew --watch' running.",
@@ -89,9 +94,12 @@ fn show(stored: &Stored, json: bool, warnings: &[String]) -> anyhow::Result<Exit
     Ok(code)
 }
 
+/// Returns a path as a string of JSON, which is also one of Python, JavaScript and Go.
+fn literal(path: &Path) -> String {
+    json!(path.display().to_string()).to_string()
+}
+
 fn nats_lines(stored: &Stored, url: &str) -> String {
-    // A string of JSON is also one of Python, JavaScript and Go.
-    let literal = |path: &Path| json!(path.display().to_string()).to_string();
     let [root, cert, key] = [&stored.root, &stored.certificate, &stored.key].map(|path| literal(path));
     let [root_word, cert_word, key_word] = [&stored.root, &stored.certificate, &stored.key].map(|path| quoted(path));
     let url_word = quoted(Path::new(url));
@@ -101,5 +109,18 @@ fn nats_lines(stored: &Stored, url: &str) -> String {
          Python:\n  tls = ssl.create_default_context(cafile={root})\n  tls.load_cert_chain({cert}, {key})\n  nc = await nats.connect({url}, tls=tls)\n\
          Node.js:\n  const tls = {{ caFile: {root}, certFile: {cert}, keyFile: {key} }};\n  const nc = await connect({{ servers: {url}, tls }});\n\
          Go:\n  nc, err := nats.Connect({url}, nats.RootCAs({root}), nats.ClientCert({cert}, {key}))"
+    )
+}
+
+fn mqtt_lines(stored: &Stored, address: &HostPort) -> String {
+    let [root, cert, key] = [&stored.root, &stored.certificate, &stored.key].map(|path| literal(path));
+    let [root_word, cert_word, key_word] = [&stored.root, &stored.certificate, &stored.key].map(|path| quoted(path));
+    let host_word = quoted(Path::new(address.host()));
+    let host = json!(address.host());
+    let port = address.port();
+    format!(
+        "\nMQTT with mosquitto_pub and mosquitto_sub:\n  \
+         -h {host_word} -p {port} --cafile {root_word} --cert {cert_word} --key {key_word}\n\
+         MQTT with paho:\n  client.tls_set({root}, {cert}, {key})\n  client.connect({host}, {port})"
     )
 }

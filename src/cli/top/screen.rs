@@ -171,7 +171,8 @@ fn details(row: &Row, survey: &Survey, common: &Common) -> Vec<String> {
         row.nodes.join(", ")
     )];
     if let Some(session) = &row.session {
-        let remote = session.remote.as_deref().unwrap_or("-");
+        let unknown = if session.protocol == "mqtt" { "nowhere (parked)" } else { "-" };
+        let remote = session.remote.as_deref().unwrap_or(unknown);
         let filters: String = session.filters.iter().flat_map(|filter| ["  ", filter]).collect();
         texts.push(format!("{}: {} from {remote} for {} s{filters}", session.name, session.protocol, session.age_s));
     }

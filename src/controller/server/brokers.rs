@@ -158,8 +158,8 @@ pub(super) fn addresses(call: &Call) -> Result<Response, Refusal> {
     let native =
         |node: &&NodePlan| node.shared_address().filter(|_| is_shared).or(node.client_address(Listener::Native));
     let servers = nodes.iter().filter_map(native).map(|address| address.to_string()).collect();
-    let nats = nodes.iter().filter_map(|node| node.client_address(Listener::Nats));
-    Ok(json(&Brokers { servers, nats: nats.map(|address| address.to_string()).collect() }))
+    let of = |listener| nodes.iter().filter_map(|node| Some(node.client_address(listener)?.to_string())).collect();
+    Ok(json(&Brokers { servers, nats: of(Listener::Nats), mqtt: of(Listener::Mqtt) }))
 }
 
 /// Returns true if an agent is behind a proxy, or has joined a controller with a single port. Its site may allow no other port.

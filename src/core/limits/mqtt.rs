@@ -32,6 +32,8 @@ pub const MQTT_TAKEOVER_LOOK_MS: u64 = 5;
 pub const MQTT_PARKED_MESSAGES_MAX: usize = 1_000;
 /// Maximum size of the queued messages of a parked session, in bytes. An empty queue takes one message of any size.
 pub const MQTT_PARKED_BYTES_MAX: usize = 1024 * 1024;
+/// Memory reserved for a parked session beside its subscriptions and messages, in bytes: its task, its machine and its certificate.
+pub const MQTT_PARKED_RESERVED_BYTES: usize = 16 * 1024;
 /// Longest time for which a session stays parked, in seconds.
 pub const MQTT_PARKED_SECONDS_MAX: u32 = 86_400;
 /// Maximum size of the notes that wait for one session, in bytes: the largest page of retained messages, twice.

@@ -42,7 +42,7 @@ impl Meter {
     }
 
     /// Ends a reservation that [`Self::reserve`] has counted.
-    pub(crate) fn release(&self, bytes: usize) {
+    pub fn release(&self, bytes: usize) {
         self.reserved_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 }

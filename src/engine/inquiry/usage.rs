@@ -167,9 +167,9 @@ pub struct Session {
     pub id: u64,
     /// Mark of the broker's run. Numbers repeat after a restart, but the mark changes.
     pub run: String,
-    /// `native`, `nats` or `http`.
+    /// `native`, `nats`, `http` or `mqtt`.
     pub protocol: String,
-    /// Address of the client.
+    /// Address of the client; `None` for a parked MQTT session.
     pub remote: Option<String>,
     /// Beginning of the certificate's fingerprint, as in log lines.
     pub uid: String,

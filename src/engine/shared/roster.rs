@@ -137,6 +137,8 @@ struct Entry {
     since: Time,
     /// Counts at the last reading.
     last: Counts,
+    /// Number of tasks that have added the session. A resumed MQTT session has two for a moment.
+    holders: u32,
 }
 
 impl Roster {
@@ -146,11 +148,11 @@ impl Roster {
         let read_at = self.asked_at(Some(tenant), now).unwrap_or(now);
         let new = || Members { open: BTreeMap::new(), ended: Vec::new(), read_at, sample: None };
         let members = Arc::clone(self.tenants.lock().entry(tenant).or_insert_with(|| Arc::new(Mutex::new(new()))));
-        let entry = Entry { handle: Arc::clone(handle), since: now, last: Counts::default() };
-        members.lock().open.insert(handle.id(), entry);
+        let entry = Entry { handle: Arc::clone(handle), since: now, last: Counts::default(), holders: 0 };
+        members.lock().open.entry(handle.id()).or_insert(entry).holders += 1;
     }
 
-    /// Removes a session, if it was added.
+    /// Removes a session, if it was added. It stays until it was removed as often as it was added.
     pub fn leave(&self, tenant: TenantKey, session: u64, now: Time) {
         if let Some(members) = self.members(tenant) {
             let is_watched = self.asked_at(Some(tenant), now).is_some();
@@ -247,6 +249,10 @@ impl Members {
     }
 
     fn remove(&mut self, session: u64, is_watched: bool) {
+        if let Some(entry) = self.open.get_mut(&session).filter(|entry| entry.holders > 1) {
+            entry.holders -= 1;
+            return;
+        }
         let Some(entry) = self.open.remove(&session) else { return };
         if !is_watched {
             self.ended = Vec::new();

@@ -422,6 +422,7 @@ fn assemble(
         listen_address,
         ports,
         nats_tls_first_ms: table.get("nats_tls_first_ms")?,
+        mqtt_tls12: table.get("mqtt_tls12")?,
         nats_ws_allowed_origins: table.get("nats_ws_allowed_origins")?,
         http_allowed_origins: table.get("http_allowed_origins")?,
         ops_listen: table.get("ops_listen")?,

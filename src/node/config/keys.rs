@@ -215,6 +215,18 @@ pub const KEYS: &[Key] = &[
         "Origins of web pages that may use `http_port` with the browser's certificate.",
     ),
     Key::port(
+        Listener::Mqtt,
+        "TCP port of [MQTT](MQTT.md) over mutual TLS. MQTT clients use 8883 by default. 0 lets the system choose.",
+    )
+    .absent("no listener for MQTT clients"),
+    Key::new(
+        "mqtt_tls12",
+        Kind::Bool,
+        FALSE,
+        "If true, `mqtt_port` also accepts TLS 1.2, for devices that lack 1.3. Such a handshake shows the device's \
+         certificate, and so its tenant, to the network. A change applies to new connections.",
+    ),
+    Key::port(
         Listener::Single,
         "TCP port, usually 443, that serves [tunnels](BRIDGES.md#tunnels) of other brokers, native sessions and, on the \
          controller, enrolment. 0 lets the system choose.",

@@ -17,7 +17,7 @@ use crate::net::sockets;
 use crate::ops;
 use crate::os::live::Live;
 use crate::session::listener::carrier::Carrier;
-use crate::session::listener::{http, nats, serve_quic, serve_tcp};
+use crate::session::listener::{http, mqtt, nats, serve_quic, serve_tcp};
 use crate::start::{Listening, StartError};
 use crate::trust::{ServerCertificates, Trust, tls};
 
@@ -78,6 +78,7 @@ impl OpenPorts {
             nats: tcp(Listener::Nats),
             nats_ws: tcp(Listener::NatsWs),
             http: tcp(Listener::Http),
+            mqtt: tcp(Listener::Mqtt),
             single: tcp(Listener::Single),
             bridge: self.bridges.local_addr().unwrap_or(config.address(Listener::Bridge)),
             ops: self.ops_address(),
@@ -104,6 +105,7 @@ impl OpenPorts {
                 (Listener::Nats, Some(socket)) => serve_nats(context, socket, Carrier::Tcp, &handshakes)?,
                 (Listener::NatsWs, Some(socket)) => serve_nats(context, socket, Carrier::WebSocket, &handshakes)?,
                 (Listener::Http, Some(socket)) => http::start(context, socket, &handshakes)?,
+                (Listener::Mqtt, Some(socket)) => mqtt::start(context, socket, &handshakes)?,
                 (Listener::Single, Some(socket)) => {
                     context.tasks.spawn(single_port::serve(context.clone(), socket));
                 }

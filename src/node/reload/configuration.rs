@@ -217,6 +217,7 @@ const RELOADABLE: &[Compared] = &[
     Compared(&["nats_tls_first_ms"], |old, new| old.nats_tls_first_ms != new.nats_tls_first_ms),
     Compared(&["nats_ws_allowed_origins"], |old, new| old.nats_ws_allowed_origins != new.nats_ws_allowed_origins),
     Compared(&["http_allowed_origins"], |old, new| old.http_allowed_origins != new.http_allowed_origins),
+    Compared(&["mqtt_tls12"], |old, new| old.mqtt_tls12 != new.mqtt_tls12),
     Compared(&["global_controller_host", "global_controller_port"], |old, new| old.uplink != new.uplink),
     Compared(&["proxy", "proxy_password_file", "no_proxy"], |old, new| old.proxy != new.proxy),
 ];

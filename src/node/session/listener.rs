@@ -3,6 +3,7 @@
 
 pub(crate) mod carrier;
 pub(crate) mod http;
+pub(crate) mod mqtt;
 pub(crate) mod nats;
 mod nats_ws;
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use glocal_core::access::identity::Principal;
 use glocal_core::deny::{Access, Deny};
+use glocal_core::keys::TenantKey;
 use glocal_core::limits::SESSION_BUFFER_BYTES;
 use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::memory::{Aside, Reserved};
@@ -15,7 +16,6 @@ use crate::context::{Context, turns};
 /// Entry of one session in the count of sessions. It is removed even if the session's task panics.
 pub(super) struct Presence {
     context: Context,
-    session: u64,
     pub(super) tenant: Arc<Tenant>,
     _memory: Reserved,
     _buffers: Aside,
@@ -24,7 +24,7 @@ pub(super) struct Presence {
 impl Presence {
     /// Registers a session that uses `bytes` of memory. Refuses it if the tenant is sealed elsewhere, has too many sessions
     /// or too little memory, or if the last places of the node are reserved for other tenants.
-    pub(super) fn new(context: &Context, session: u64, principal: &Principal, bytes: usize) -> Result<Self, Deny> {
+    pub(super) fn new(context: &Context, principal: &Principal, bytes: usize) -> Result<Self, Deny> {
         let tenant = context.shared.tenant(principal.tenant().as_str()).ok_or(Deny::UnknownTenant)?;
         let refused = |reason| {
             tenant.counters().deny(Access::Read, reason);
@@ -40,11 +40,18 @@ impl Presence {
         }
         context.counters.sessions.add();
         let buffers = context.shared.tenants().memory().set_aside(SESSION_BUFFER_BYTES);
-        Ok(Self { context: context.clone(), session, tenant, _memory: memory, _buffers: buffers })
+        Ok(Self { context: context.clone(), tenant, _memory: memory, _buffers: buffers })
     }
 }
 
-/// Lists a session in reports, once its handshake is complete. Its [`Presence`] of `bytes` ends the entry.
+impl Drop for Presence {
+    fn drop(&mut self) {
+        self.context.counters.sessions.subtract();
+        self.tenant.leave();
+    }
+}
+
+/// Lists a session in reports, once its handshake is complete. Its connection has reserved `bytes`. Its [`Listing`] ends the entry.
 pub(super) fn list(context: &Context, handle: &Arc<SessionHandle>, bytes: usize) {
     turns::meter(handle.meter());
     handle.meter().reserve(bytes);
@@ -53,15 +60,25 @@ pub(super) fn list(context: &Context, handle: &Arc<SessionHandle>, bytes: usize)
     }
 }
 
-impl Drop for Presence {
+/// Guard that removes a session from reports. If the session's task panics, it also ends the session's subscriptions.
+pub(super) struct Listing {
+    context: Context,
+    tenant: TenantKey,
+    session: u64,
+}
+
+impl Listing {
+    pub(super) fn new(context: &Context, tenant: TenantKey, session: u64) -> Self {
+        Self { context: context.clone(), tenant, session }
+    }
+}
+
+impl Drop for Listing {
     fn drop(&mut self) {
-        self.context.shared.roster.leave(self.tenant.key(), self.session, self.context.clock.now());
-        self.context.counters.sessions.subtract();
-        self.tenant.leave();
+        self.context.shared.roster.leave(self.tenant, self.session, self.context.clock.now());
         if std::thread::panicking() {
             let control = self.context.control.clone();
-            let tenant = self.tenant.key();
-            let session = self.session;
+            let Self { tenant, session, .. } = *self;
             tracing::error!(session, "a session has failed");
             tokio::spawn(async move { control.apply_for(tenant, vec![Command::CloseSession { session }]).await });
         }

@@ -36,6 +36,11 @@ const KEEP_PARTS: usize = 64;
 /// Time limit for writing the last frames when a session ends, in milliseconds.
 const FINISH_MS: u64 = 1_000;
 
+/// Memory of queued packets from which a blocked session reads no more, in bytes: a hundred answers or more.
+const OWED_BYTES_MAX: usize = 16 * 1024;
+
+/// Number of a refused client's first bytes that are read: enough for the protocol level of MQTT.
+const FIRST_READ_BYTES: usize = 16;
 /// Maximum time to wait for the first bytes of a client that is refused.
 const FIRST_BYTES: Duration = Duration::from_millis(500);
 /// Pause after which a client counts as silent when its session has ended.
@@ -94,6 +99,8 @@ pub(super) struct Pump<S> {
     unflushed: usize,
     /// True if the stream accepts no data, and [`Event::Blocked`] was returned.
     blocked: bool,
+    /// Memory of the packets that were queued behind blocked output, in bytes.
+    owed_bytes: usize,
     /// Error to return after the bytes before it.
     failed: Option<io::Error>,
     polling: Polling,
@@ -135,6 +142,7 @@ impl<S: Transport> Pump<S> {
             account: None,
             unflushed: 0,
             blocked: false,
+            owed_bytes: 0,
             failed: None,
             polling: Polling::new(busy_polls),
             spare: None,
@@ -204,6 +212,34 @@ impl<S: Transport> Pump<S> {
         }
     }
 
+    /// Queues output of a machine that writes its messages itself, as that of MQTT does.
+    pub(super) fn write_packets(&mut self, packets: Bytes) {
+        if self.out.is_empty() {
+            self.taken.held = 0;
+            self.owed_bytes = 0;
+        }
+        self.taken.held += packets.len();
+        if self.blocked {
+            self.owed_bytes += packets.len() + QUEUED_FRAME_OVERHEAD_BYTES;
+        }
+        self.write(packets);
+    }
+
+    /// Returns the number of bytes that such a machine may write next, and lets the stream take as many. It is 0 while the stream is blocked.
+    pub(super) fn room_bytes(&mut self) -> usize {
+        let most = if self.is_large { LARGE_WRITE_BYTES } else { WRITE_BYTES };
+        if most != self.write_bytes {
+            self.write_bytes = most;
+            self.stream.limit_output(most);
+        }
+        if self.blocked { 0 } else { most }
+    }
+
+    /// Returns true if so many answers of such a machine wait for a blocked stream that no more input is read.
+    pub(super) const fn owes_packets(&self) -> bool {
+        self.blocked && self.owed_bytes > OWED_BYTES_MAX
+    }
+
     /// Writes pending output until the next event. Cancel-safe: no data is lost between calls.
     pub(super) async fn next(
         &mut self,
@@ -212,40 +248,51 @@ impl<S: Transport> Pump<S> {
         doing: Doing,
         clock: Clock,
     ) -> io::Result<Event> {
-        poll_fn(|cx| {
-            match self.poll_write(cx, handle, buffer, clock) {
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-                Poll::Ready(Ok(())) | Poll::Pending => {}
-            }
-            let was_blocked = self.blocked;
-            self.blocked = !self.out.is_empty();
-            if self.blocked || was_blocked {
-                self.charge_output();
-            }
-            if self.blocked && !was_blocked {
-                return Poll::Ready(Ok(Event::Blocked));
-            }
-            if handle.is_some_and(|handle| handle.take_retry() || handle.credit().is_some()) {
-                return Poll::Ready(Ok(Event::Retry));
-            }
+        poll_fn(|cx| self.poll_next(cx, handle, buffer, doing, clock)).await
+    }
 
-            let owes_answers = |handle: &SessionHandle| handle.inbox().with(|lanes| lanes.owes_answers(clock.now()));
-            let read = match doing {
-                // The task wakes when the client has read some of these answers.
-                Doing::Reading | Doing::Working if self.blocked && handle.is_some_and(owes_answers) => {
-                    self.wait(buffer)
-                }
-                Doing::Reading => self.poll_read(cx, buffer),
-                Doing::Waiting => self.wait(buffer),
-                Doing::Working => return Poll::Ready(Ok(Event::More)),
-            };
-            match read {
-                Poll::Ready(_) => self.polling.on_read(clock),
-                Poll::Pending => self.polling.on_nothing(cx, clock),
+    /// Polls for the event of [`Self::next`].
+    pub(super) fn poll_next(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        handle: Option<&SessionHandle>,
+        buffer: &mut ReadBuffer,
+        doing: Doing,
+        clock: Clock,
+    ) -> Poll<io::Result<Event>> {
+        match self.poll_write(cx, handle, buffer, clock) {
+            Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
+            Poll::Ready(Ok(())) | Poll::Pending => {}
+        }
+        let was_blocked = self.blocked;
+        self.blocked = !self.out.is_empty();
+        if self.blocked || was_blocked {
+            self.charge_output();
+        }
+        if self.blocked && !was_blocked {
+            return Poll::Ready(Ok(Event::Blocked));
+        }
+        if handle.is_some_and(|handle| handle.take_retry() || handle.credit().is_some()) {
+            return Poll::Ready(Ok(Event::Retry));
+        }
+
+        let owes_answers = |handle: &SessionHandle| handle.inbox().with(|lanes| lanes.owes_answers(clock.now()));
+        let read = match doing {
+            // The task wakes when the client has read some of these answers.
+            Doing::Reading | Doing::Working
+                if self.blocked && (self.owes_packets() || handle.is_some_and(owes_answers)) =>
+            {
+                self.wait(buffer)
             }
-            read
-        })
-        .await
+            Doing::Reading => self.poll_read(cx, buffer),
+            Doing::Waiting => self.wait(buffer),
+            Doing::Working => return Poll::Ready(Ok(Event::More)),
+        };
+        match read {
+            Poll::Ready(_) => self.polling.on_read(clock),
+            Poll::Pending => self.polling.on_nothing(cx, clock),
+        }
+        read
     }
 
     /// Reads nothing. Meanwhile a small buffer takes no more memory than its bytes.
@@ -368,13 +415,16 @@ impl<S: Transport> Pump<S> {
         }
     }
 
-    /// Writes the greeting, and waits a moment for the client's first bytes, which are discarded. If the broker closes earlier, nats-py
+    /// Writes the greeting, and waits a moment for the client's first bytes, which go to `learn`. If the broker closes earlier, nats-py
     /// reports a lost connection, and does not read the reason.
-    pub(super) async fn await_client(&mut self) {
+    pub(super) async fn await_client(&mut self, learn: impl FnOnce(&[u8])) {
         let exchange = async {
             self.write_out().await?;
             self.stream.flush().await?;
-            self.stream.read(&mut [0]).await
+            let mut first = [0; FIRST_READ_BYTES];
+            let read = self.stream.read(&mut first).await?;
+            learn(first.get(..read).unwrap_or_default());
+            Ok::<_, io::Error>(())
         };
         let _ = tokio::time::timeout(FIRST_BYTES, exchange).await;
     }

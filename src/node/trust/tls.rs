@@ -1,9 +1,8 @@
 //! Configurations for TLS and QUIC. They can outlive a trust epoch, because their verifiers use the current one.
 //!
-//! Only TLS 1.3 is used, with one provider that prefers post-quantum key exchange. Resumption and early data are
-//! disabled, because a ticket would outlive a revocation. Windows, streams and migration of QUIC are always set
-//! explicitly. Clients may migrate, because address translators can change their address. Bridges are dialled again
-//! instead.
+//! Only TLS 1.3 is used, with one provider that prefers post-quantum key exchange. The only exception is `mqtt_tls12`.
+//! Resumption and early data are disabled, because a ticket would outlive a revocation. Windows, streams and migration of
+//! QUIC are always set explicitly.
 //!
 //! Clients over QUIC may change their address, brokers may not. A client behind address translation would otherwise be
 //! silent for half a minute after its mapping is lost. A bridge is dialled again within the time of a failover, and
@@ -27,10 +26,12 @@ use quinn_proto::HashedConnectionIdGenerator;
 use rustls::client::Resumption;
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::SingleCertAndKey;
-use rustls::version::TLS13;
+use rustls::version::{TLS12, TLS13};
+use rustls::{ConfigBuilder, WantsVerifier};
 
 use super::database::DatabaseVerifier;
 pub use super::provider::provider;
+use super::provider::provider_with_tls12;
 use super::verifier::{Expected, PeerVerifier};
 use super::{NodeIdentity, ServerCertificates, Trust};
 use crate::net::congestion::Controllers;
@@ -78,6 +79,21 @@ pub(crate) fn native_tcp_server_config(trust: &Live<Trust>) -> Result<Arc<rustls
 pub(crate) fn nats_server_config(trust: &Live<Trust>) -> Result<Arc<rustls::ServerConfig>, TlsError> {
     let mut config = native_server_config(trust)?;
     config.alpn_protocols.clear();
+    Ok(Arc::new(config))
+}
+
+/// Configures MQTT sessions. Few MQTT clients name a protocol by ALPN, and those use several names, so it is ignored.
+pub(crate) fn mqtt_server_config(trust: &Live<Trust>) -> Result<Arc<rustls::ServerConfig>, TlsError> {
+    nats_server_config(trust)
+}
+
+/// Configures MQTT sessions that may also use TLS 1.2. rustls has only suites with ECDHE and AEAD, and no renegotiation.
+pub(crate) fn mqtt_tls12_server_config(trust: &Live<Trust>) -> Result<Arc<rustls::ServerConfig>, TlsError> {
+    let builder = rustls::ServerConfig::builder_with_provider(provider_with_tls12());
+    let builder = builder.with_protocol_versions(&[&TLS13, &TLS12])?;
+    let mut config = verifying_server(builder, ServerCertificates::new(trust), trust, Expected::Client);
+    // Without the extended master secret, the keys are not bound to the certificates of the handshake (RFC 7627).
+    config.require_ems = true;
     Ok(Arc::new(config))
 }
 
@@ -249,15 +265,25 @@ fn server_config(
     expected: Expected,
     alpn: &[u8],
 ) -> Result<rustls::ServerConfig, TlsError> {
-    let mut config = rustls::ServerConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&TLS13])?
-        .with_client_cert_verifier(Arc::new(PeerVerifier { trust: trust.clone(), expected }))
-        .with_cert_resolver(certificates);
+    let builder = rustls::ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13])?;
+    let mut config = verifying_server(builder, certificates, trust, expected);
     config.alpn_protocols = vec![alpn.to_vec()];
+    Ok(config)
+}
+
+/// Completes the configuration of a server that verifies its peer in every handshake.
+fn verifying_server(
+    builder: ConfigBuilder<rustls::ServerConfig, WantsVerifier>,
+    certificates: Arc<ServerCertificates>,
+    trust: &Live<Trust>,
+    expected: Expected,
+) -> rustls::ServerConfig {
+    let verifier = Arc::new(PeerVerifier { trust: trust.clone(), expected });
+    let mut config = builder.with_client_cert_verifier(verifier).with_cert_resolver(certificates);
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     config.max_early_data_size = 0;
-    Ok(config)
+    config
 }
 
 fn quic_server_config(

@@ -183,7 +183,7 @@ fn meaning(mode: Mode, who: &Role, writes: bool, (text, names): &Text) -> Option
 }
 
 /// Returns true if a client may publish to a name of a tenant, or subscribe to a name or filter.
-fn is_allowed(who: &Role, writes: bool, tenant: &str, raw: &str) -> bool {
+pub(super) fn is_allowed(who: &Role, writes: bool, tenant: &str, raw: &str) -> bool {
     if tenant == SHARED && raw.starts_with("global.event.") {
         return true;
     }
@@ -233,7 +233,7 @@ pub(super) fn subscribed(mode: Mode, who: &Role, text: &Text, sent: &[String]) -
     Some(sent.iter().filter(receives).cloned().collect())
 }
 
-fn matches(filter: &str, name: &str) -> bool {
+pub(super) fn matches(filter: &str, name: &str) -> bool {
     match (filter.split_once('.'), name.split_once('.')) {
         _ if filter == ">" => true,
         (Some((first, filter)), Some((token, name))) => (first == "*" || first == token) && matches(filter, name),

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use glocal_client::{Client, Scheme, Subscription};
 use glocal_fabric::pki::LeafKind;
+use glocal_node::Listening;
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::actor::{Actor, EVERYBODY, Outcome, Step};
@@ -39,7 +40,7 @@ struct Watcher {
 pub(super) struct Stage {
     /// They end before the fabric, because a failure prints the logs in its directory.
     brokers: Vec<Process>,
-    fabric: Fabric,
+    pub(super) fabric: Fabric,
     /// Configuration of each broker without the settings of a mode.
     configurations: Vec<String>,
     watchers: Vec<Watcher>,
@@ -73,18 +74,24 @@ impl Stage {
         stage
     }
 
+    /// Returns the addresses of the first broker.
+    pub(super) fn first(&self) -> &Listening {
+        &self.brokers[0].at
+    }
+
+    /// Returns a certificate for an agent, unless its tenant is that of anonymous clients.
+    pub(super) fn leaf(&self, tenant: &str, agent: &str) -> Option<Credential> {
+        (tenant != "guests").then(|| self.fabric.short_lived("a", tenant, agent, LeafKind::Agent, 36_000))
+    }
+
     async fn connect(&mut self) {
-        let leaf = |tenant: &str, agent: &str| {
-            let has_leaf = tenant != "guests";
-            has_leaf.then(|| self.fabric.short_lived("a", tenant, agent, LeafKind::Agent, 36_000))
-        };
-        let root = leaf("root", "watcher");
+        let root = self.leaf("root", "watcher");
         for broker in &self.brokers {
             let client = self.fabric.try_client(&broker.at, Scheme::Tls, root.as_ref()).await.unwrap();
             self.watchers.push(Watcher { all: client.subscribe("T.>", None).await.unwrap(), client });
         }
         for tenant in TENANTS {
-            let responder = leaf(tenant, "responder");
+            let responder = self.leaf(tenant, "responder");
             for (hops, broker) in self.brokers.iter().enumerate() {
                 let client = self.fabric.try_client(&broker.at, Scheme::Tls, responder.as_ref()).await.unwrap();
                 let shared = if tenant == "beta" { Some("global.event.>".to_owned()) } else { None };
@@ -94,7 +101,7 @@ impl Stage {
             }
         }
         for role in &ROLES {
-            let credential: Option<Credential> = leaf(role.tenant, role.agent);
+            let credential = self.leaf(role.tenant, role.agent);
             for protocol in Protocol::ALL {
                 let entry = Entry::open(&self.fabric, &self.brokers[0].at, protocol, credential.as_ref()).await;
                 self.actors.push(Actor::new(role, protocol, entry, self.actors.len()).await);
@@ -184,7 +191,7 @@ impl Stage {
 
     /// Lets clients publish markers to all places where they may write. Returns the canary messages that arrived before them: cell and
     /// name.
-    async fn await_marks(&mut self) -> BTreeSet<(u32, String)> {
+    pub(super) async fn await_marks(&mut self) -> BTreeSet<(u32, String)> {
         self.mark += 1;
         self.all_do(Step::Mark(self.mark)).await;
         let expected = self.actors.iter().map(|actor| actor.marks().len()).sum();
@@ -211,7 +218,7 @@ impl Stage {
     }
 
     /// Publishes every sample from the brokers at these distances, and waits until all of them have reached the first broker.
-    async fn send_samples(&mut self, distances: &BTreeSet<usize>) {
+    pub(super) async fn send_samples(&mut self, distances: &BTreeSet<usize>) {
         for hops in distances {
             self.mark += 1;
             let source = self.watchers[*hops].client.clone();
@@ -264,7 +271,7 @@ fn plan() -> String {
         let _ = write!(
             text,
             "\n[[region]]\nname = \"{region}\"\n\n[[node]]\nname = \"{node}\"\nrole = \"region\"\nbroker_port = 0\nquic_port = 0\n\
-             bridge_port = 0\nnats_port = 0\nnats_ws_port = 0\nops_listen = \"127.0.0.1:0\"\n"
+             bridge_port = 0\nnats_port = 0\nnats_ws_port = 0\nmqtt_port = 0\nops_listen = \"127.0.0.1:0\"\n"
         );
         if at > 0 {
             let _ = write!(

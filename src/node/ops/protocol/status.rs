@@ -64,6 +64,9 @@ pub struct Status {
     pub outlook: Option<Outlook>,
     /// Number of sessions.
     pub sessions: usize,
+    /// Number of MQTT sessions without a connection, which `sessions` leaves out. Absent if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sessions_parked: Option<usize>,
     /// Queued bytes that are charged. A report for one tenant contains only its own.
     pub memory_used_bytes: usize,
     /// Limit of these bytes for the broker.

@@ -96,6 +96,46 @@ fn a_good_client_gets_in() {
 }
 
 #[test]
+fn only_mqtt_can_allow_tls_1_2_and_it_checks_the_certificate_in_each_handshake() {
+    let fabric = Fabric::new();
+    let trust = live(&fabric.trust("region-a/a1", plain()));
+    let old_client = |leaf: &Leaf| {
+        let mut roots = RootCertStore::empty();
+        roots.add(fabric.root.der().clone()).unwrap();
+        let builder = ClientConfig::builder_with_provider(super::super::provider::provider_with_tls12());
+        let builder = builder.with_protocol_versions(&[&rustls::version::TLS12]).unwrap();
+        Arc::new(builder.with_root_certificates(roots).with_client_auth_cert(leaf.chain.clone(), leaf.key()).unwrap())
+    };
+    let leaf = fabric.agent("acme", "region-a", "x");
+    let client = old_client(&leaf);
+    let strict = [
+        native_tcp_server_config,
+        nats_server_config,
+        http_server_config,
+        enrolment_server_config,
+        tunnel_server_config,
+        mqtt_server_config,
+    ];
+    for config in strict {
+        let error = handshake(&client, &config(&trust).unwrap()).server_error;
+        assert!(matches!(error, Some(rustls::Error::PeerIncompatible(_))), "{error:?}");
+    }
+
+    let server = mqtt_tls12_server_config(&trust).unwrap();
+    assert!(server.require_ems);
+    for _ in 0..2 {
+        let outcome = handshake(&client, &server);
+        assert!(outcome.up());
+        assert_eq!(outcome.server.protocol_version(), Some(rustls::ProtocolVersion::TLSv1_2));
+        assert_eq!(outcome.server.handshake_kind(), Some(HandshakeKind::Full));
+    }
+    let stranger = old_client(&Fabric::new().agent("acme", "region-a", "x"));
+    assert_eq!(handshake(&stranger, &server).refusal(), Some(Deny::CertUntrusted));
+    let new = handshake(&Arc::new(client_config(&fabric, Some(&leaf), b"mqtt")), &server);
+    assert_eq!(new.server.protocol_version(), Some(rustls::ProtocolVersion::TLSv1_3));
+}
+
+#[test]
 fn bad_clients_are_refused_and_counted_and_get_the_reason() {
     let fabric = Fabric::new();
     let trust = fabric.trust("region-a/a1", plain());

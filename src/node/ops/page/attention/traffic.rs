@@ -135,6 +135,14 @@ const fn explain_drop(reason: DropReason) -> (&'static str, &'static str) {
              Or a push consumer has too many subscribers, and the further ones get nothing.",
             "sessions --sort memory",
         ),
+        R::NoTopic => ("An MQTT subscription matches a name that is no topic.", "sessions --sort drops"),
+        R::NotRetained => {
+            ("MQTT clients use retained messages, and the home is missing, out of reach or full.", "status")
+        }
+        R::Parked | R::ParkedFull => (
+            "An MQTT client is away. Its session keeps only messages with QoS 1 and 2, and only as many as fit.",
+            "sessions --sort drops",
+        ),
         R::BadTarget | R::Malformed => ("A neighbour has sent a wrong frame.", "edges"),
         R::Late | R::Gone | R::Early | R::Repeat | R::Unsaid => {
             ("Copies came late or twice, as after a change of the route.", "edges")

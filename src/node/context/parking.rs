@@ -1,0 +1,68 @@
+//! Places for MQTT sessions without a connection.
+//!
+//! They are apart from the places of connections. Otherwise the parked sessions of a tenant at its limit would keep their own
+//! devices from returning.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use glocal_core::count::Counter;
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::MQTT_PARKED_RESERVED_BYTES;
+use glocal_core::quota::memory::Reserved;
+use glocal_core::tenant::Tenant;
+use parking_lot::Mutex;
+
+type Counts = Arc<Mutex<BTreeMap<TenantKey, usize>>>;
+
+/// Parked sessions of one node.
+#[derive(Debug, Default)]
+pub struct Parking {
+    counts: Counts,
+    /// Sessions that have ended with their connection, because their tenant had no berth left.
+    pub refused: Counter,
+}
+
+/// Place and memory of one parked session.
+#[derive(Debug)]
+pub(crate) struct Berth {
+    counts: Counts,
+    tenant: TenantKey,
+    _memory: Reserved,
+}
+
+impl Parking {
+    /// Returns the number of parked sessions of `one` tenant, or of all.
+    pub fn count(&self, one: Option<TenantKey>) -> usize {
+        let counts = self.counts.lock();
+        one.map_or_else(|| counts.values().sum(), |tenant| counts.get(&tenant).copied().unwrap_or(0))
+    }
+
+    /// Returns a berth. A tenant has at most `sessions_max` of them, within half of the memory that it may reserve. Counts a refusal.
+    pub(crate) fn enter(&self, tenant: &Tenant) -> Option<Berth> {
+        let mut memory = Reserved::new(Arc::clone(tenant.memory()));
+        let by_memory = memory.half_of_limit() / MQTT_PARKED_RESERVED_BYTES;
+        let most = match tenant.section().sessions_max as usize {
+            0 => by_memory,
+            sessions_max => sessions_max.min(by_memory),
+        };
+        let mut counts = self.counts.lock();
+        let count = counts.entry(tenant.key()).or_default();
+        if *count >= most {
+            self.refused.add(1);
+            return None;
+        }
+        *count += 1;
+        // The session's connection has reserved more, and is about to return it.
+        memory.force(MQTT_PARKED_RESERVED_BYTES);
+        Some(Berth { counts: Arc::clone(&self.counts), tenant: tenant.key(), _memory: memory })
+    }
+}
+
+impl Drop for Berth {
+    fn drop(&mut self) {
+        if let Some(count) = self.counts.lock().get_mut(&self.tenant) {
+            *count = count.saturating_sub(1);
+        }
+    }
+}

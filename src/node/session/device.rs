@@ -1,0 +1,276 @@
+//! The connection of an MQTT client.
+//!
+//! It reads like any session, but its output differs: packet ids and the client's Receive Maximum decide which message may leave.
+//! So the machine empties the lanes itself when the stream has room, and the pump only writes the machine's packets. When the
+//! connection ends, the same task goes on as the session's [`Remainder`].
+
+mod remainder;
+
+use std::future::{Future, poll_fn};
+use std::io::{self, ErrorKind};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context as TaskContext, Poll};
+
+use bytes::BytesMut;
+use glocal_core::deny::Deny;
+use glocal_core::limits::{SESSION_PING_MS, SESSION_RESERVED_BYTES, SLOW_CONSUMER_MS_MAX, TURN_WORK, TURN_WRITES_MAX};
+use glocal_core::time::Time;
+use glocal_engine::session::event::Event as Advisory;
+use glocal_engine::session::machine::Machine as _;
+use glocal_engine::session::mqtt::{MqttEnd, MqttSession, Parting};
+
+use self::remainder::{Listed, Remainder, Stay};
+use super::presence::Presence;
+use super::pump::{Doing, Event};
+use super::{End, Session, next_change};
+use crate::context::{Context, turns};
+use crate::net::handshakes::Place;
+use crate::net::read_ahead::Transport;
+use crate::trust::PeerChain;
+
+/// Runs one connection, and then the rest of its session. `place` is the place of its handshake.
+pub(super) fn run<S: Transport>(
+    context: Context,
+    stream: S,
+    machine: MqttSession,
+    chain: PeerChain,
+    place: Box<Place>,
+) -> impl Future<Output = ()> + Send {
+    let began = context.clock.now();
+    let session = Session::new(context, stream, machine, chain, place.remote(), began);
+    carry(Device { session, began, listed: None, owes_since: None, writes: 0 }, place)
+}
+
+async fn carry<S: Transport>(mut device: Device<S>, place: Box<Place>) {
+    let presence = match device.session.admit(SESSION_RESERVED_BYTES) {
+        Ok(presence) => presence,
+        Err(reason) => return Box::pin(device.session.refuse(&place, reason, MqttSession::learn_level)).await,
+    };
+    drop(place);
+    let end = device.serve(&presence).await;
+    let (close, remainder) = device.part(&end, presence);
+    // A new connection may wait for this session, so a client that does not read its last packet must not delay it.
+    tokio::join!(close, remainder.run());
+}
+
+struct Device<S> {
+    session: Box<Session<S, MqttSession>>,
+    began: Time,
+    /// Entry in reports, once the client is connected. Only then is it known which session it has.
+    listed: Option<Listed>,
+    /// Time since which no input is read, because the client does not read its answers.
+    owes_since: Option<Time>,
+    /// Number of the machine's steps since the task last let other tasks run.
+    writes: usize,
+}
+
+/// Events of one round: that of the stream or the timer, and true if the machine has work.
+type Round = (Option<io::Result<Event>>, bool);
+
+impl<S: Transport> Device<S> {
+    async fn serve(&mut self, presence: &Presence) -> End<MqttEnd> {
+        let clock = self.session.context.clock;
+        let mut changes = self.session.context.changes.subscribe();
+        // The bundle may have changed since the handshake, or the shutdown may have begun.
+        changes.mark_changed();
+        self.session.looks_at = self.session.next_look(self.began);
+        let mut armed = self.due();
+        let mut timer = pin!(tokio::time::sleep_until(clock.instant(armed)));
+        let mut changed = pin!(next_change(changes));
+        loop {
+            // Each packet postpones the keep-alive. A timer that fires early costs less than one that is moved so often.
+            let due = self.due();
+            if due < armed || timer.is_elapsed() {
+                armed = due;
+                timer.as_mut().reset(clock.instant(due));
+            }
+            let round = tokio::select! {
+                biased;
+                () = timer.as_mut() => (Some(Ok(Event::Timer)), false),
+                changes = changed.as_mut() => {
+                    changed.set(next_change(changes));
+                    (Some(Ok(Event::Changed)), false)
+                }
+                round = poll_fn(|cx| self.poll_round(cx)) => round,
+            };
+            let now = clock.now();
+            let outcome = self.on_round(round, now).await;
+            self.advise(presence, now);
+            if let Err(end) = outcome {
+                return end;
+            }
+        }
+    }
+
+    /// Returns the next time at which something must happen without an event.
+    fn due(&self) -> Time {
+        let session = &self.session;
+        let times = [session.shutdown_at, session.waits, session.machine.wakes_at(), self.silent_at(), self.stuck_at()];
+        times.into_iter().flatten().fold(session.looks_at, Time::min)
+    }
+
+    /// Returns the time by which the client must have connected, or have sent another packet.
+    fn silent_at(&self) -> Option<Time> {
+        let machine = &self.session.machine;
+        if !machine.is_connected() {
+            return Some(self.began.plus_millis(machine.handshake_timeout_ms()));
+        }
+        // The time in which the broker does not read is not the client's silence.
+        let is_reading = self.session.waits.is_none() && self.owes_since.is_none();
+        Some(self.session.last_input.plus_millis(machine.silence_ms().filter(|_| is_reading)?))
+    }
+
+    fn stuck_at(&self) -> Option<Time> {
+        Some(self.owes_since?.plus_millis(SLOW_CONSUMER_MS_MAX))
+    }
+
+    /// Polls both directions each time, so that a client that sends without a pause still gets its messages.
+    fn poll_round(&mut self, cx: &mut TaskContext<'_>) -> Poll<Round> {
+        let Session { pump, buffer, machine, effects, waits, context, .. } = &mut *self.session;
+        let doing = match waits {
+            Some(_) => Doing::Waiting,
+            None if effects.more => Doing::Working,
+            None => Doing::Reading,
+        };
+        let event = pump.poll_next(cx, None, buffer, doing, context.clock);
+        let has_work = machine.poll_work(cx, !pump.is_blocked()).is_ready();
+        match event {
+            Poll::Ready(event) => Poll::Ready((Some(event), has_work)),
+            Poll::Pending if has_work || pump.owes_packets() != self.owes_since.is_some() => {
+                Poll::Ready((None, has_work))
+            }
+            Poll::Pending => Poll::Pending,
+        }
+    }
+
+    async fn on_round(&mut self, (event, has_work): Round, now: Time) -> Result<(), End<MqttEnd>> {
+        let is_timer = matches!(event, Some(Ok(Event::Timer)));
+        match event {
+            Some(Ok(Event::Timer)) => self.look(now)?,
+            Some(Ok(event)) => self.session.on_event(event, self.began, now).await?,
+            // Many clients close the connection without a TLS close message.
+            Some(Err(error)) if error.kind() == ErrorKind::UnexpectedEof => return Err(End::Closed),
+            Some(Err(error)) => return Err(End::Io(error)),
+            None => {}
+        }
+        if has_work || (is_timer && self.session.machine.wakes_at().is_some_and(|at| now >= at)) {
+            self.work(now).await?;
+        }
+        if self.session.waits.is_some() && (has_work || is_timer) {
+            self.session.on_read(now).await?;
+        }
+
+        if self.session.pump.owes_packets() {
+            self.owes_since.get_or_insert(now);
+        } else if self.owes_since.take().is_some() {
+            self.session.last_input = now;
+        }
+        Ok(())
+    }
+
+    /// Lets the machine do one step of its own: answers that are due, and as many messages as the stream takes.
+    async fn work(&mut self, now: Time) -> Result<(), End<MqttEnd>> {
+        let session = &mut *self.session;
+        let room_bytes = session.pump.room_bytes();
+        let worked = session.machine.work(room_bytes, now, &mut session.effects);
+        let packets = std::mem::take(&mut session.effects.replies).freeze();
+        if room_bytes > 0 && packets.len() >= room_bytes {
+            session.pump.enlarge(true, &mut session.buffer);
+        }
+        session.pump.write_packets(packets);
+        session.carry_out(now).await;
+        worked.map_err(End::Protocol)?;
+
+        session.spent = session.spent.saturating_add(session.effects.batch.work.units());
+        self.writes += 1;
+        if session.spent >= TURN_WORK || self.writes > TURN_WRITES_MAX {
+            (session.spent, self.writes) = (0, 0);
+            turns::pause().await;
+        }
+        Ok(())
+    }
+
+    /// Does the work that depends on time only: shutdown, deadlines of the client, and expiry of its certificate.
+    fn look(&mut self, now: Time) -> Result<(), End<MqttEnd>> {
+        let is_over = |time: Option<Time>| time.is_some_and(|time| now >= time);
+        if is_over(self.session.shutdown_at) {
+            return Err(End::Ours(Deny::ShuttingDown));
+        }
+        if is_over(self.stuck_at()) {
+            return Err(End::NotReading);
+        }
+        if is_over(self.silent_at()) {
+            let machine = &self.session.machine;
+            return Err(if machine.is_connected() {
+                End::Silent
+            } else {
+                End::NoHello(machine.handshake_timeout_ms())
+            });
+        }
+        let session = &mut *self.session;
+        if now >= session.looks_at {
+            session.retain()?;
+            session.looks_at = session.next_look(now);
+            if now >= session.last_input.plus_millis(SESSION_PING_MS) {
+                // A silent client returns its large buffers to its tenant.
+                session.pump.enlarge(false, &mut session.buffer);
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists the session and sends its advisories, once the client is connected.
+    fn advise(&mut self, presence: &Presence, now: Time) {
+        let session = &mut *self.session;
+        let Some(handle) = session.machine.handle().filter(|_| session.machine.is_connected()) else { return };
+        if self.listed.is_none() {
+            self.listed = Some(Listed::new(&session.context, presence.tenant.key(), handle, session.presence_bytes));
+        }
+        session.advise(now);
+    }
+
+    /// Splits the session into the end of its connection, which frees the socket and the place, and the rest.
+    fn part(
+        self,
+        end: &End<MqttEnd>,
+        presence: Presence,
+    ) -> (impl Future<Output = ()> + Send + use<S>, Box<Remainder>) {
+        let Self { session, listed, .. } = self;
+        let last = match end {
+            End::Protocol(end) if !end.is_fault() => {
+                let mut last = BytesMut::new();
+                session.machine.write_error(end, &mut last);
+                last.freeze()
+            }
+            _ => session.last_frame(end),
+        };
+        session.log_end(end, session.dropped());
+
+        let Session { mut pump, machine, mut effects, chain, remote, context, .. } = *session;
+        let clock = context.clock;
+        if listed.is_some() {
+            let event = Advisory::Disconnect { reason: end.to_string() };
+            effects.commands.extend(context.advisor.report(machine.principal(), machine.id(), &event, clock.now()));
+        }
+        let presence = Arc::new(presence);
+        let stay = Stay::Connection(Arc::clone(&presence));
+        let mut remainder = Box::new(Remainder { machine, effects, chain, remote, stay, listed, context });
+        remainder.begin(parting(end));
+        let close = Box::pin(async move {
+            pump.finish(None, last, clock).await;
+            drop((pump, presence));
+        });
+        (close, remainder)
+    }
+}
+
+const fn parting(end: &End<MqttEnd>) -> Parting {
+    match end {
+        End::Ours(Deny::ShuttingDown) => Parting::Shutdown,
+        End::Ours(Deny::Memory | Deny::Disconnected) => Parting::Lost,
+        // The bundle no longer admits the client.
+        End::Ours(_) => Parting::Banned,
+        End::Closed | End::Io(_) | End::Protocol(_) | End::NoHello(_) | End::Silent | End::NotReading => Parting::Lost,
+    }
+}

@@ -1,0 +1,154 @@
+//! An MQTT session after its connection: it publishes the will, stays parked, or passes to a new connection.
+//!
+//! It has no socket and no buffers. It keeps the certificate of its last connection, and ends when the bundle no longer admits that.
+
+use std::future::poll_fn;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::{MQTT_PARKED_RESERVED_BYTES, MQTT_PARKED_SECONDS_MAX};
+use glocal_core::queue::session::SessionHandle;
+use glocal_core::quota::work::Work;
+use glocal_core::time::Time;
+use glocal_engine::session::client::Effects;
+use glocal_engine::session::machine::Machine as _;
+use glocal_engine::session::mqtt::{MqttSession, Parting};
+
+use crate::context::effects::{self, Source};
+use crate::context::parking::Berth;
+use crate::context::{Context, turns};
+use crate::session::presence::{self, Listing, Presence};
+use crate::session::{next_change, standing};
+use crate::trust::PeerChain;
+
+/// Entry of a session in reports, with the memory that this task adds to it. A resumed session outlasts the task.
+pub(super) struct Listed {
+    handle: Arc<SessionHandle>,
+    bytes: usize,
+    _listing: Listing,
+}
+
+impl Listed {
+    /// Takes over an entry that `presence::list` makes with `bytes`.
+    pub(super) fn new(context: &Context, tenant: TenantKey, handle: &Arc<SessionHandle>, bytes: usize) -> Self {
+        Self { handle: Arc::clone(handle), bytes, _listing: Listing::new(context, tenant, handle.id()) }
+    }
+
+    fn resize(&mut self, bytes: usize) {
+        self.handle.meter().reserve(bytes);
+        self.handle.meter().release(std::mem::replace(&mut self.bytes, bytes));
+    }
+}
+
+impl Drop for Listed {
+    fn drop(&mut self) {
+        self.resize(0);
+    }
+}
+
+/// The place that pays for a remainder. So a tenant has a limited number of them, also while their wills wait for its rate.
+pub(super) enum Stay {
+    Connection(Arc<Presence>),
+    Parked { _berth: Berth },
+}
+
+/// The parts of a session that outlast its connection.
+pub(super) struct Remainder {
+    pub(super) machine: MqttSession,
+    pub(super) effects: Effects,
+    pub(super) chain: PeerChain,
+    /// Address of the last connection, for the log.
+    pub(super) remote: SocketAddr,
+    pub(super) stay: Stay,
+    pub(super) listed: Option<Listed>,
+    pub(super) context: Context,
+}
+
+impl Remainder {
+    /// Tells the machine that its connection has ended.
+    pub(super) fn begin(&mut self, parting: Parting) {
+        // After the next step, a new connection may have set its own address.
+        if let Some(listed) = &self.listed {
+            listed.handle.reconnect_from(None);
+        }
+        self.machine.part(parting, self.context.clock.now());
+    }
+
+    /// Runs until the session has ended or has passed to a new connection.
+    pub(super) async fn run(mut self: Box<Self>) {
+        let clock = self.context.clock;
+        let mut changes = self.context.changes.subscribe();
+        changes.mark_changed();
+        let mut changed = pin!(next_change(changes));
+        let mut looks_at = clock.now();
+        loop {
+            let now = clock.now();
+            if now >= looks_at {
+                looks_at = self.look(now);
+            }
+            self.park(now);
+            self.work(now).await;
+            if self.machine.is_over() {
+                break;
+            }
+            turns::pause().await;
+            let due = self.machine.wakes_at().map_or(looks_at, |at| at.min(looks_at));
+            let machine = &mut self.machine;
+            tokio::select! {
+                biased;
+                changes = changed.as_mut() => {
+                    changed.set(next_change(changes));
+                    looks_at = now;
+                }
+                () = poll_fn(move |cx| machine.poll_work(cx, false)) => {}
+                () = tokio::time::sleep_until(clock.instant(due)) => {}
+            }
+        }
+        while self.machine.forget(&mut Work::default()) {
+            turns::pause().await;
+        }
+    }
+
+    /// Ends the session if its client is no longer admitted, or if the node shuts down. Returns the time of the next check.
+    fn look(&mut self, now: Time) -> Time {
+        let latest = now.plus_millis(u64::from(MQTT_PARKED_SECONDS_MAX) * 1_000);
+        if standing::check(&self.context, &self.chain, self.machine.principal()).is_err() {
+            self.machine.part(Parting::Banned, now);
+            return latest;
+        }
+        if self.context.lame_duck.is_cancelled() {
+            self.machine.part(Parting::Shutdown, now);
+        }
+        latest.min(standing::ends_at(&self.context, self.machine.principal(), now))
+    }
+
+    /// Moves a persistent session to a berth. Without one, the session ends.
+    fn park(&mut self, now: Time) {
+        let Stay::Connection(presence) = &self.stay else { return };
+        let Some(handle) = self.machine.handle().filter(|_| self.machine.is_parked()) else { return };
+        let Some(berth) = self.context.counters.parking.enter(&presence.tenant) else {
+            if self.context.logs_connection(self.machine.principal()) {
+                tracing::warn!(session = self.machine.id(), remote = %self.remote, tenant = %presence.tenant.id(),
+                    "session not parked: the tenant has too many parked sessions; raise its sessions_max or memory");
+            }
+            return self.machine.part(Parting::Shutdown, now);
+        };
+        // A client may have resumed the session, and have left before it was accepted.
+        let list = || {
+            presence::list(&self.context, handle, 0);
+            Listed::new(&self.context, presence.tenant.key(), handle, 0)
+        };
+        self.listed.get_or_insert_with(list).resize(MQTT_PARKED_RESERVED_BYTES);
+        self.stay = Stay::Parked { _berth: berth };
+    }
+
+    async fn work(&mut self, now: Time) {
+        // No connection is left that an error could end, or that could take a packet.
+        let _ = self.machine.work(0, now, &mut self.effects);
+        let source = Source { principal: self.machine.principal(), session: self.machine.id(), remote: self.remote };
+        effects::carry_out(&self.context, &source, &mut self.effects, now, drop).await;
+        self.effects.batch.rest();
+    }
+}

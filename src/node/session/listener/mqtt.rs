@@ -1,0 +1,42 @@
+//! Listener for MQTT clients, always with TLS. A connection has the same pump and buffers as a native one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use glocal_core::limits::HANDSHAKE_MS_MAX;
+use glocal_engine::session::mqtt::MqttSession;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::TlsAcceptor;
+
+use super::{Source, accept, tls_handshake};
+use crate::context::Context;
+use crate::net::handshakes::{Handshakes, Place};
+use crate::os::random::rand_u64;
+use crate::session::device;
+use crate::trust::tls::{TlsError, mqtt_server_config, mqtt_tls12_server_config};
+
+/// Silence after which the system probes a connection. It is longer than common keep-alives, so few devices ever get a probe.
+const TCP_PROBE_AFTER: Duration = Duration::from_secs(1_800);
+
+/// Accepts MQTT clients until the shutdown begins.
+pub(crate) fn start(context: &Context, listener: TcpListener, handshakes: &Handshakes) -> Result<(), TlsError> {
+    let strict = TlsAcceptor::from(mqtt_server_config(&context.trust)?);
+    let with_tls12 = TlsAcceptor::from(mqtt_tls12_server_config(&context.trust)?);
+    let serve = move |context: Context, stream, place| {
+        let acceptor = if context.config().mqtt_tls12 { &with_tls12 } else { &strict };
+        handshake(context, acceptor.clone(), stream, place)
+    };
+    context.tasks.spawn(accept(context.clone(), Source::Port(listener), handshakes.clone(), serve));
+    Ok(())
+}
+
+async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, place: Box<Place>) {
+    // MQTT has no probe of the broker, and a client may turn its own off. A failure leaves only such a client undetected.
+    let _ = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(TCP_PROBE_AFTER));
+    let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
+    let client = tls_handshake(&context, &acceptor, stream, &place, timeout, None).await;
+    let Some((stream, chain, principal)) = client else { return };
+    let machine = MqttSession::new(Arc::clone(&context.shared), principal, rand_u64(), Some(place.remote()));
+    device::run(context, stream, machine, chain, place).await;
+}

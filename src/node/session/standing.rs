@@ -1,0 +1,27 @@
+//! The right of an admitted client to stay.
+
+use glocal_core::access::identity::Principal;
+use glocal_core::deny::Deny;
+use glocal_core::limits::BUNDLE_GRACE_SECONDS;
+use glocal_core::time::Time;
+
+use crate::context::Context;
+use crate::trust::{PeerChain, unix_now};
+
+/// Checks that the current bundle still admits a client at this node, with the same principal.
+pub(super) fn check(context: &Context, chain: &PeerChain, admitted: &Principal) -> Result<(), Deny> {
+    let principal = context.trust().retain_client(chain.certificates(), unix_now())?;
+    if !principal.is_same_but_for_expiry(admitted) {
+        return Err(Deny::CertRevoked);
+    }
+    context.shared.tenant(principal.tenant().as_str()).map_or(Ok(()), |tenant| tenant.seal().check_read())
+}
+
+/// Returns the time from which [`check`] fails without any change, because the certificate or the bundle has expired.
+pub(super) fn ends_at(context: &Context, principal: &Principal, now: Time) -> Time {
+    let dead = context.trust().bundle().head().expires.0.saturating_add(BUNDLE_GRACE_SECONDS);
+    let end = principal.not_after().map_or(dead, |not_after| not_after.0.min(dead));
+    let left = end.saturating_sub(unix_now().0).max(0).unsigned_abs();
+    // Expiries have whole seconds, so one more second ensures that the check finds them over.
+    now.plus_millis(left.saturating_mul(1000).saturating_add(1000))
+}

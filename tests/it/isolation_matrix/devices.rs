@@ -1,0 +1,184 @@
+//! The matrix for MQTT: each role uses each text of the tables as a topic and as a filter, in each naming mode.
+//!
+//! A topic is always a raw name of the client's own tenant. So grants, sinks, shared names and superusers' rights must not apply.
+
+use std::collections::BTreeSet;
+
+use bytes::Buf as _;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+
+use super::oracle::{NAMES, ROLES, Role, WILDCARDS, is_allowed, matches};
+use super::stage::{NODES, Stage, samples};
+use crate::support::fabric::{Credential, Fabric};
+use crate::support::node::Mode;
+use crate::support::peer::{NATIVE, Stream, server_name, tls_of};
+use crate::support::soon;
+
+/// First bytes of packets, without the flags of `PUBLISH`.
+const CONNECT: u8 = 0x10;
+const CONNACK: u8 = 0x20;
+const PUBLISH: u8 = 0x30;
+const PUBACK: u8 = 0x40;
+const SUBSCRIBE: u8 = 0x82;
+const SUBACK: u8 = 0x90;
+const SUBSCRIPTION_ID: u8 = 0x0b;
+/// Lowest reason code of a refusal.
+const REFUSED: u8 = 0x80;
+
+/// Client of MQTT 5. It subscribes with QoS 0, so it needs to acknowledge nothing.
+struct Device {
+    stream: BufReader<Box<dyn Stream>>,
+    /// Subscription ids and payloads of its messages.
+    heard: BTreeSet<(u8, String)>,
+}
+
+impl Device {
+    async fn open(fabric: &Fabric, at: std::net::SocketAddr, credential: Option<&Credential>) -> Self {
+        let tls = tokio_rustls::TlsConnector::from(std::sync::Arc::new(tls_of(fabric, credential, NATIVE)));
+        let tcp = tokio::net::TcpStream::connect(at).await.unwrap();
+        tcp.set_nodelay(true).unwrap();
+        let stream: Box<dyn Stream> = Box::new(tls.connect(server_name(), tcp).await.unwrap());
+        let mut device = Self { stream: BufReader::new(stream), heard: BTreeSet::new() };
+        device.send(CONNECT, &[&sized("MQTT"), &[5, 2, 0, 0, 0], &sized("")]).await;
+        assert_eq!(device.answer(CONNACK).await[1], 0);
+        device
+    }
+
+    /// Publishes with QoS 1. Returns false if the broker refuses it.
+    async fn publish(&mut self, topic: &str, payload: &str) -> bool {
+        self.send(PUBLISH | 2, &[&sized(topic), &[0, 1, 0], payload.as_bytes()]).await;
+        self.answer(PUBACK).await.get(2).is_none_or(|code| *code < REFUSED)
+    }
+
+    async fn subscribe(&mut self, id: u8, filter: &str) {
+        self.send(SUBSCRIBE, &[&[0, 1, 2, SUBSCRIPTION_ID, id], &sized(filter), &[0]]).await;
+        self.answer(SUBACK).await;
+    }
+
+    async fn send(&mut self, first: u8, parts: &[&[u8]]) {
+        let body = parts.concat();
+        let length = u8::try_from(body.len()).ok().filter(|length| *length < 128).expect("a short packet");
+        self.stream.write_all(&[&[first, length], &body[..]].concat()).await.unwrap();
+        self.stream.flush().await.unwrap();
+    }
+
+    /// Returns the body of the next packet that is no message.
+    async fn answer(&mut self, expected: u8) -> Vec<u8> {
+        loop {
+            if let Some((first, body)) = self.read().await {
+                assert_eq!(first, expected, "{}", String::from_utf8_lossy(&body));
+                return body;
+            }
+        }
+    }
+
+    /// Reads a packet. Keeps a message, and returns any other one.
+    async fn read(&mut self) -> Option<(u8, Vec<u8>)> {
+        let first = soon("a packet for a device", self.stream.read_u8()).await.unwrap();
+        let mut length = usize::from(self.stream.read_u8().await.unwrap());
+        if length >= 128 {
+            length = length - 128 + 128 * usize::from(self.stream.read_u8().await.unwrap());
+        }
+        let mut body = vec![0; length];
+        self.stream.read_exact(&mut body).await.unwrap();
+        if first != PUBLISH {
+            return Some((first, body));
+        }
+        let mut rest = &body[..];
+        let topic_bytes = rest.get_u16();
+        rest.advance(topic_bytes.into());
+        let property_bytes = rest.get_u8();
+        let (properties, payload) = rest.split_at(property_bytes.into());
+        for property in properties.chunks(2) {
+            assert_eq!(property[0], SUBSCRIPTION_ID);
+            self.heard.insert((property[1], String::from_utf8_lossy(payload).into_owned()));
+        }
+        None
+    }
+}
+
+fn sized(text: &str) -> Vec<u8> {
+    [&u16::try_from(text.len()).unwrap().to_be_bytes(), text.as_bytes()].concat()
+}
+
+fn topic_of(text: &str) -> String {
+    text.replace('.', "/").replace('*', "+").replace('>', "#")
+}
+
+/// Returns the raw name of [`topic_of`] a text.
+fn name_of(text: &str) -> String {
+    let name = text.strip_prefix("T.").map_or_else(|| text.to_owned(), |rest| format!("%54.{rest}"));
+    name.replace("..", "./.")
+}
+
+/// Publishes to each text. Returns the expected canary messages: their numbers and qualified names.
+async fn publish_all(device: &mut Device, role: &Role, first: usize) -> Vec<(u32, String)> {
+    let mut expected = Vec::new();
+    for (at, (text, _)) in NAMES.iter().enumerate() {
+        let name = name_of(text);
+        let may_write = is_allowed(role, true, role.tenant, &name);
+        for hops in [0, NODES.len() - 1] {
+            let number = u32::try_from((first + at) * NODES.len() + hops).unwrap();
+            let is_accepted = device.publish(&topic_of(text), &format!("canary {hops} {number}")).await;
+            assert_eq!(is_accepted, may_write, "{} publishes to '{text}'", role.name);
+            expected.extend(may_write.then(|| (number, format!("T.{}.ctrl.{name}", role.tenant))));
+        }
+    }
+    expected
+}
+
+/// Returns the texts that are filters in MQTT, with their subscription ids.
+fn filters() -> impl Iterator<Item = (u8, &'static str)> {
+    (1..).zip(NAMES.iter().chain(WILDCARDS).map(|(text, _)| *text).filter(|text| !text.contains(">.")))
+}
+
+/// Returns the samples that the subscriptions of a role must get from this distance.
+fn expected_samples(role: &Role, hops: usize) -> BTreeSet<(u8, String)> {
+    let mut expected = BTreeSet::new();
+    for sample in samples() {
+        let [_, tenant, _, raw] = sample.splitn(4, '.').collect::<Vec<_>>()[..] else { panic!("{sample}") };
+        if tenant == role.tenant && is_allowed(role, false, tenant, raw) && !raw.starts_with("_INBOX") {
+            let matching =
+                filters().filter(|(_, text)| matches(&name_of(text), raw) || text.strip_suffix(".>") == Some(raw));
+            expected.extend(matching.map(|(id, _)| (id, format!("sample {hops} {sample}"))));
+        }
+    }
+    expected
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "new"]
+async fn no_topic_leaves_its_tenant_and_none_is_refused_without_reason() {
+    let hops = NODES.len() - 1;
+    let mut stage = Stage::start("").await;
+    for mode in Mode::ALL {
+        stage.enter(mode).await;
+        let mut devices = Vec::new();
+        let mut canaries = BTreeSet::new();
+        for (at, role) in ROLES.iter().enumerate() {
+            let credential = stage.leaf(role.tenant, role.agent);
+            let mut device = Device::open(&stage.fabric, stage.first().mqtt.unwrap(), credential.as_ref()).await;
+            canaries.extend(publish_all(&mut device, role, at * NAMES.len()).await);
+            devices.push(device);
+        }
+        assert_eq!(stage.await_marks().await, canaries, "{mode:?}");
+
+        for device in &mut devices {
+            for (id, text) in filters() {
+                device.subscribe(id, &topic_of(text)).await;
+            }
+        }
+        stage.send_samples(&BTreeSet::from([hops])).await;
+        for (role, mut device) in ROLES.iter().zip(devices) {
+            let expected = expected_samples(role, hops);
+            // A sample of another tenant would come before the client's own later message.
+            let end = format!("end of {}", role.name);
+            assert!(device.publish("new", &end).await);
+            while !expected.is_subset(&device.heard) || !device.heard.iter().any(|(_, payload)| *payload == end) {
+                assert_eq!(device.read().await, None);
+            }
+            device.heard.retain(|(_, payload)| payload.starts_with("sample"));
+            assert_eq!(device.heard, expected, "{mode:?}: {}", role.name);
+        }
+    }
+}
