@@ -38,6 +38,7 @@ use crate::session::puller::Puller;
 use crate::shared::Shared;
 
 mod accepted;
+mod buckets;
 mod cache;
 mod device;
 mod identity;

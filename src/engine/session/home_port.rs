@@ -133,6 +133,9 @@ impl Port {
     /// Returns the commands after which the home gets exactly the names of `filters`. `None` means that the subjects of the
     /// tenant's streams are unknown. The commands must take effect before those of the next call.
     pub fn subscribe(&mut self, shared: &Shared, filters: Option<&[RawFilter]>) -> Vec<Command> {
+        if self.tenant.section().store_at(&shared.node).is_some_and(|store| store.site.is_some()) {
+            shared.reliable.home.note_port(self.tenant.key(), self.session.id());
+        }
         let mut wanted: BTreeSet<_> = match filters {
             Some(filters) => filters.iter().map(|filter| (HomeGroup::Serves, filter.clone())).collect(),
             None => RawFilter::parse(b">").into_iter().map(|all| (HomeGroup::Unknown, all)).collect(),

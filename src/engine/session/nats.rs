@@ -228,7 +228,7 @@ impl NatsSession {
         let published = match checked {
             Ok(class) => {
                 outgoing.class = class;
-                client.offer(&self.identity, &outgoing, now, effects)
+                client.offer_near(&self.identity, &outgoing, now, effects)
             }
             // An invalid publish also takes tokens from the rate limiter.
             Err(reason) => client.pay(&outgoing, now).and_then(|()| {

@@ -107,6 +107,8 @@ struct Tenants {
     news: News,
     /// Size of each tenant's answers in [`News::copied`], and their charge.
     copied_bytes: HashMap<TenantKey, (usize, Charge)>,
+    /// Latest session with which each tenant's site on this broker has subscribed to the subjects of its streams.
+    ports: HashMap<TenantKey, u64>,
 }
 
 impl Lanes for Tenants {
@@ -173,6 +175,16 @@ impl Queues {
     /// Makes the home open a tenant, as a message would. Another broker waits for the subjects of its streams.
     pub(crate) fn note_wanted(&self, tenant: TenantKey) {
         self.0.push_batch(|tenants| tenants.news.tenants.push(tenant));
+    }
+
+    /// Notes the session with which a tenant's site subscribes to the subjects of its streams.
+    pub(crate) fn note_port(&self, tenant: TenantKey, session: u64) {
+        self.0.with(|tenants| tenants.ports.insert(tenant, session));
+    }
+
+    /// Returns that session. It may have ended.
+    pub(crate) fn port_of(&self, tenant: TenantKey) -> Option<u64> {
+        self.0.with(|tenants| tenants.ports.get(&tenant).copied())
     }
 
     /// Takes about [`HOME_TAKEN_BYTES_MAX`] of each class.

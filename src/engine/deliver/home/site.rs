@@ -1,7 +1,8 @@
 //! Choice among the stores of a tenant with sites.
 //!
-//! One store takes each publish: the site at which it enters, if a stream there has the subject, and otherwise the home. Subjects of
-//! buckets always mean the home. A [name that addresses a store](glocal_core::site) goes to that store from every broker.
+//! One store takes each publish: the site at which it enters, if a stream there has the subject, and otherwise the home. Plain subjects
+//! of buckets mean the home here: a NATS session has given those of a site's own bucket the site's form.
+//! A [name that addresses a store](glocal_core::site) goes to that store from every broker.
 
 use std::sync::Arc;
 

@@ -90,7 +90,7 @@ pub(super) fn addressed(raw: &[u8]) -> Option<Addressed<'_>> {
 
 impl Unpublished<'_> {
     /// Returns the same result for the message from which the published one was copied.
-    fn about<'m>(self, original: &Outgoing<'m>) -> Unpublished<'m> {
+    pub(super) fn about<'m>(self, original: &Outgoing<'m>) -> Unpublished<'m> {
         match self {
             Self::Denied(name, reason) if name == original.reply => Unpublished::Denied(original.reply, reason),
             Self::Denied(_, reason) => Unpublished::Denied(original.name, reason),

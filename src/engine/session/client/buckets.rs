@@ -1,0 +1,145 @@
+//! Buckets of the site at which a NATS client is connected.
+//!
+//! NATS clients write keys and objects with plain subjects, whatever their domain, so such a publish must reach a site's own
+//! bucket. A client without a domain must then read that bucket, too. So all plain names of such a bucket get the site's form, as
+//! if the client had a nats-server of its own. A mirror has no subjects, and hides nothing. Other protocols name their store.
+
+use glocal_core::home::{API_PREFIX, HomeGroup};
+use glocal_core::limits::{WORK_PULL_BYTE, WORK_TABLE_NODE};
+use glocal_core::name::{Class, RawName};
+use glocal_core::quota::work::Work;
+use glocal_core::site::site_form;
+use glocal_core::time::Time;
+use serde_json::Value;
+
+use super::{Client, Effects, Identity, Outgoing, Published, Unpublished, opening};
+
+/// Largest body in which the subject of a search for streams is looked for, in bytes.
+const SEARCH_BYTES_MAX: usize = 2048;
+
+/// Store for a plain name.
+enum Choice {
+    Home,
+    /// The site, with this form of the name.
+    Site(String),
+    /// The site has not read the subjects of its streams yet.
+    Undecided,
+}
+
+impl Client {
+    /// As [`Self::offer`], but a bucket of this broker's site hides the home's bucket of that name.
+    ///
+    /// # Errors
+    /// [`Unpublished`].
+    #[inline]
+    pub(crate) fn offer_near<'m>(
+        &mut self,
+        identity: &Identity,
+        outgoing: &Outgoing<'m>,
+        now: Time,
+        effects: &mut Effects,
+    ) -> Result<Published, Unpublished<'m>> {
+        let is_reserved = outgoing.name.first() == Some(&b'$');
+        let choice = if is_reserved { self.choose_store(identity, outgoing, &mut effects.batch.work) } else { None };
+        match choice.unwrap_or(Choice::Home) {
+            Choice::Site(name) => {
+                let addressed = Outgoing { name: name.as_bytes(), ..*outgoing };
+                self.offer(identity, &addressed, now, effects).map_err(|unpublished| unpublished.about(outgoing))
+            }
+            // A publish that has begun keeps its store.
+            Choice::Undecided if self.begun.is_none() => Err(self.await_site(identity, outgoing, now)),
+            Choice::Home | Choice::Undecided => self.offer(identity, outgoing, now, effects),
+        }
+    }
+
+    /// Returns `None` if this broker is no site, or if the message is about no bucket.
+    #[inline(never)]
+    fn choose_store(&self, identity: &Identity, outgoing: &Outgoing<'_>, work: &mut Work) -> Option<Choice> {
+        let tenant = &self.quota.tenant;
+        let section = tenant.section();
+        let site = section.store_at(&identity.shared.node)?.site?;
+        let name = std::str::from_utf8(outgoing.name).ok()?;
+        let sample = sample_subject(name, outgoing.payload, work)?;
+        let sample = RawName::parse(sample.as_bytes()).ok()?;
+        let table = tenant.table();
+        if table.is_unopened() {
+            return Some(Choice::Undecided);
+        }
+        let port = identity.shared.reliable.home.port_of(tenant.key())?;
+        let (subscriptions, nodes) = table.subscriptions_of(port, Class::Bulk, sample);
+        work.add(nodes.saturating_mul(WORK_TABLE_NODE));
+        // A site that cannot read its streams subscribes to everything, and answers with its reason.
+        let is_own = subscriptions.iter().any(|sub| sub.queue().and_then(HomeGroup::of).is_some());
+        Some(if is_own { Choice::Site(site_form(site.as_str(), name)) } else { Choice::Home })
+    }
+
+    /// Lets a message wait until the site has read its streams, or refuses it after the longest wait.
+    #[cold]
+    fn await_site<'m>(&mut self, identity: &Identity, outgoing: &Outgoing<'m>, now: Time) -> Unpublished<'m> {
+        if let Err(unpaid) = self.pay(outgoing, now) {
+            return unpaid;
+        }
+        identity.shared.reliable.home.note_wanted(self.quota.tenant.key());
+        let unpublished = opening(&mut self.waiting, outgoing.name, now);
+        if matches!(unpublished, Unpublished::Denied(..)) {
+            self.done();
+            self.session.meter().refused.add(1);
+        }
+        unpublished
+    }
+}
+
+/// Returns a subject of the bucket that a publish or a request with a plain name is about. It is the same for all of them.
+fn sample_subject(name: &str, payload: &[u8], work: &mut Work) -> Option<String> {
+    let Some(request) = name.strip_prefix(API_PREFIX) else { return sample_of_subject(name) };
+    let tokens: Vec<&str> = request.splitn(5, '.').collect();
+    let stream = match *tokens {
+        // Clients look for the stream of an object's chunks by their subject.
+        ["STREAM", "NAMES" | "LIST"] if payload.len() <= SEARCH_BYTES_MAX => {
+            work.add_many(payload.len(), WORK_PULL_BYTE);
+            return sample_of_subject(serde_json::from_slice::<Value>(payload).ok()?.get("subject")?.as_str()?);
+        }
+        [_, "MSG" | "DURABLE", _, stream, ..] | [_, _, stream, ..] => stream,
+        _ => return None,
+    };
+    match stream.split_once('_')? {
+        ("KV", bucket) => sample("$KV", bucket),
+        ("OBJ", bucket) => sample("$O", bucket),
+        _ => None,
+    }
+}
+
+fn sample_of_subject(subject: &str) -> Option<String> {
+    let (kind, rest) = subject.split_once('.')?;
+    sample(kind, rest.split_once('.')?.0)
+}
+
+fn sample(kind: &str, bucket: &str) -> Option<String> {
+    // This is the description of an object, or a key.
+    matches!(kind, "$KV" | "$O").then(|| format!("{kind}.{bucket}.M.x"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_plain_name_of_a_bucket_has_the_same_sample() {
+        let of = |name: &str, payload: &str| sample_subject(name, payload.as_bytes(), &mut Work::default());
+        for (name, payload) in [
+            ("$O.a_b.C.1", ""),
+            ("$JS.API.STREAM.INFO.OBJ_a_b", ""),
+            ("$JS.API.STREAM.MSG.GET.OBJ_a_b", ""),
+            ("$JS.API.DIRECT.GET.OBJ_a_b.$O.a_b.M.y", ""),
+            ("$JS.API.CONSUMER.CREATE.OBJ_a_b.c.$O.a_b.C.1", ""),
+            ("$JS.API.CONSUMER.DURABLE.CREATE.OBJ_a_b.c", ""),
+            ("$JS.API.CONSUMER.MSG.NEXT.OBJ_a_b.c", ""),
+            ("$JS.API.STREAM.NAMES", r#"{"subject":"$O.a_b.C.1"}"#),
+        ] {
+            assert_eq!(of(name, payload).as_deref(), Some("$O.a_b.M.x"), "{name}");
+        }
+        for name in ["$JS.home.API.STREAM.INFO.KV_b", "$JS.API.CONSUMER.INFO.S.KV_b", "$JS.API.STREAM.NAMES", "$KV.b"] {
+            assert_eq!(of(name, "{}"), None, "{name}");
+        }
+    }
+}
