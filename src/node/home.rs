@@ -73,7 +73,7 @@ struct Task {
     unopened: BTreeSet<TenantKey>,
     /// Tenants that have left `unopened`, and whose tables are still marked.
     marked: BTreeSet<TenantKey>,
-    /// Number of listings of the store's tenants whose marks are not in force yet.
+    /// Number of running listings of the store's tenants, and of markings that are not in force yet.
     listings: usize,
     /// Number of running jobs that remove marks.
     unmarkings: usize,

@@ -31,6 +31,7 @@ impl Task {
         stored.sort_unstable();
         stored.dedup();
         self.mark(stored);
+        self.listings -= 1;
     }
 
     /// Marks the tenants whose site this broker is, without waiting for the list of the store. Until then, their publishes would go
@@ -41,13 +42,13 @@ impl Task {
             |tenant: &&Arc<Tenant>| tenant.section().store_at(&shared.node).is_some_and(|store| store.site.is_some());
         let sites: Vec<_> = shared.tenants().iter().filter(is_site).map(|tenant| tenant.key()).collect();
         if !sites.is_empty() {
-            self.listings += 1;
             self.mark(sites);
         }
     }
 
-    /// Ends one listing: marks those of its tenants that are served here and not open.
+    /// Marks those of some tenants that are served here and not open. [`Self::on_marked`] follows.
     fn mark(&mut self, mut stored: Vec<TenantKey>) {
+        self.listings += 1;
         // A message may have begun to open a tenant meanwhile. Its subjects are just as unknown.
         let is_open = |key: &TenantKey| self.served.contains_key(key) && !self.opening.contains(key);
         stored.retain(|key| !is_open(key) && !self.unopened.contains(key));
