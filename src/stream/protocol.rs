@@ -31,8 +31,8 @@
 //! and shrinks when they are late. A request can limit it. So a copy never holds more than its window and one batch of a run,
 //! and a full copy stops the origin by its silence.
 //!
-//! **Idle wait.** New messages leave at once. If the origin has sent nothing for `COPY_IDLE_MS` after a request, it sends an empty
-//! batch. That shows the copy that the origin lives, and if the batch before was lost. While nothing changes, the position stays
+//! **Idle wait.** New messages leave at once. If the origin has sent nothing after a request, it sends an empty batch within
+//! `COPY_IDLE_MS`. That shows the copy that the origin lives, and if the batch before was lost. While nothing changes, the position stays
 //! equal, and neither end writes a row.
 //!
 //! **Interruptions.** A run begins with a batch at once, also an empty one. An origin that loses a run, as after a failed commit,
@@ -49,7 +49,8 @@
 //!
 //! `lag` is the number of matching messages after a batch. `missed` is the number of matching messages that the origin has
 //! deleted before it could send them. The copy adds it up in the commit of the batch, so each such message counts once.
-//! If the origin has lost its count, `missed` is an upper bound: all sequences after the common one that have no message.
+//! If the origin has lost its count, `missed` is an upper bound: all sequences after the common one that have no message. The count
+//! begins with the first request, or at a start sequence. A source gets no schedules, only the messages that they publish.
 //!
 //! # Restarts
 //!
@@ -67,6 +68,9 @@
 //! deletes what it has in these ranges. So no value vanishes before its successor has arrived, and a cut of any length needs no
 //! restart. Such a mirror misses nothing, because it ends with the contents of its origin. If the origin cannot tell which
 //! deletions the mirror has, or if a restore has undone one, the mirror gets [`Restart::Deletions`].
+//!
+//! Such a mirror deletes nothing for a client. It passes the purge of one subject on as [`Want::Purge`], which belongs to no run and
+//! is never repeated. The origin checks the rights of that client, deletes only messages up to the position, and answers in JSON.
 //!
 //! # Rights and the end
 //!

@@ -11,6 +11,7 @@ import os
 import sys
 import time
 
+import nats
 from api import origin
 from mesh import REPO, require, until
 from stores import AGENT, ROOT
@@ -48,8 +49,9 @@ class Program:
 
 
 class Programs:
-    def __init__(self, load, programs):
+    def __init__(self, load, api, programs):
         self.load = load
+        self.api = api
         self.programs = programs
 
     async def await_turns(self, count, mode):
@@ -58,10 +60,23 @@ class Programs:
 
     async def work_in_cut(self):
         await self.load.put("mode", b"after")
+        # nats-py purges the chunks even if it could not mark the object as deleted. The programs go on reading it.
+        objects = await self.api.connection.jetstream(domain=self.api.domain, timeout=30).object_store("manuals")
+        with contextlib.suppress(nats.errors.Error):
+            await objects.delete("pump")
         await self.await_turns(3, "before")
 
     async def work_after_cut(self):
         await self.await_turns(1, "after")
+        for name in ("KV_own", "OBJ_own"):
+            require(not (await self.load.home.info(name))["state"]["messages"], f"the home has got the site's {name}")
+        # These are the chunks of "pump", and three descriptions.
+        for api in (self.load.home, self.api):
+
+            async def has_no_old_chunks(api=api):
+                return (await api.info(OBJECTS))["state"]["messages"] == 6
+
+            await until(f"{api.domain} has only the chunks of present objects", has_no_old_chunks)
         for program in self.programs:
             times = [at for at, _ in program.turns]
             longest = max(later - earlier for earlier, later in itertools.pairwise(times))
@@ -85,6 +100,10 @@ async def mirror_objects(load, api):
 @contextlib.asynccontextmanager
 async def running(load, site):
     await mirror_objects(load, load.sites[site])
+    for api in (load.home, load.sites[site]):
+        streams = api.connection.jetstream(domain=api.domain, timeout=30)
+        await streams.create_key_value(bucket="own")
+        await streams.create_object_store("own")
     await load.put("mode", b"before")
     await load.check_mirrors()
     arguments = [site.url, ROOT, f"{AGENT}.pem", f"{AGENT}.key", site.domain]
@@ -93,7 +112,7 @@ async def running(load, site):
         for name, command in COMMANDS.items():
             process = await asyncio.create_subprocess_exec(*command, *arguments, stdout=asyncio.subprocess.PIPE)
             programs.append(Program(name, process))
-        group = Programs(load, programs)
+        group = Programs(load, load.sites[site], programs)
         await group.await_turns(1, "before")
         yield group
     finally:

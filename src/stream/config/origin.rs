@@ -2,7 +2,7 @@
 
 use glocal_core::jetstream::{ApiError, ErrorKind, is_name};
 use glocal_core::limits::{CONFIG_FILTERS_MAX, STREAM_FILTER_TOKENS_MAX};
-use glocal_core::name::RawFilter;
+use glocal_core::name::{RawFilter, SiteName};
 use glocal_core::site::{ALL_SITES, api_prefix, store_of_api};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -189,6 +189,13 @@ impl Origin {
 
     pub(crate) fn is_of_all_sites(&self) -> bool {
         self.store() == Some(ALL_SITES)
+    }
+
+    /// Returns true if two entries of a stream in the store `own` can read the same stream.
+    pub(crate) fn shares_stream(&self, other: &Self, own: &str) -> bool {
+        let stores = [self, other].map(|entry| entry.store().unwrap_or(own));
+        let meet = stores.contains(&ALL_SITES) && !stores.contains(&SiteName::HOME);
+        self.name == other.name && (meet || stores.first() == stores.last())
     }
 
     /// Returns the subjects of the origin, if its name is that of a bucket or an object store.

@@ -59,6 +59,11 @@ impl Transform {
         !self.tokens.is_empty()
     }
 
+    /// Returns true if both rules may store one message under the same subject.
+    pub(crate) fn repeats(&self, other: &Self) -> bool {
+        self.from.overlaps(&other.from) && self.to.overlaps(&other.to)
+    }
+
     /// Returns the subject in the copy for one that the rule matches. Returns `None` if no stream can store the result.
     pub(crate) fn apply(&self, subject: &Arc<str>) -> Option<Arc<str>> {
         let new = if self.renames() { self.rename(subject)?.into() } else { Arc::clone(subject) };

@@ -44,6 +44,11 @@ impl Keeper {
         if let Some(request) = request.strip_prefix("DIRECT.GET.") {
             return self.get_directly(request, operation);
         }
+        if let Some(name) = request.strip_prefix("STREAM.PURGE.")
+            && self.pass_purge_on(name, operation)?
+        {
+            return Ok(Progress::Done(()));
+        }
 
         // The fifth token keeps its dots, because it can be the filter of a new consumer.
         let tokens: Vec<&str> = request.splitn(5, '.').collect();

@@ -136,6 +136,8 @@ pub(super) struct Catalog {
     pub(super) pulls: usize,
     /// Number of chosen sequences of all consumers, see [`Self::recount`].
     pub(super) chosen: usize,
+    /// Memory of the runs of all copies that read here, in bytes, see [`Self::recount`].
+    pub(super) run_bytes: usize,
     /// Number of times that a consumer was added or replaced.
     pub(super) consumer_changes: u64,
     /// Number of the latest consumer without rows, or 0.
@@ -296,6 +298,7 @@ impl Catalog {
         self.open -= counted.open;
         self.pulls -= counted.pulls;
         self.chosen -= counted.chosen;
+        self.run_bytes -= counted.run_bytes;
         Ok(*consumer)
     }
 
@@ -303,9 +306,11 @@ impl Catalog {
     pub(super) fn recount(&mut self, id: ConsumerId) {
         let Some(consumer) = self.consumers.get_mut(&id) else { return };
         let chosen = consumer.chosen.sequences.len();
-        let new = Counted { chosen, open: consumer.open().len(), pulls: consumer.pulls.queue.len() };
+        let run_bytes = consumer.run.as_ref().map_or(0, |run| run.bytes());
+        let new = Counted { chosen, run_bytes, open: consumer.open().len(), pulls: consumer.pulls.queue.len() };
         let old = std::mem::replace(&mut consumer.counted, new);
         self.chosen = self.chosen + new.chosen - old.chosen;
+        self.run_bytes = self.run_bytes + new.run_bytes - old.run_bytes;
         self.open = self.open + new.open - old.open;
         self.pulls = self.pulls + new.pulls - old.pulls;
     }

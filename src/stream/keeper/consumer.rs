@@ -69,6 +69,7 @@ pub(super) struct Counted {
     pub(super) chosen: usize,
     pub(super) open: usize,
     pub(super) pulls: usize,
+    pub(super) run_bytes: usize,
 }
 
 /// Sequences of the open messages by phase.

@@ -168,6 +168,7 @@ impl Keeper {
         filters: &[RawFilter],
         operation: &Operation,
     ) -> Result<(), ApiError> {
+        self.check_bucket_name(stream, filters)?;
         let stream = self.catalog.stream(stream)?;
         self.cache.visit(filters.len() * (filters.len() + stream.filters.len()));
         if !filters.iter().all(|filter| stream.filters.iter().any(|subject| subject.overlaps(filter))) {

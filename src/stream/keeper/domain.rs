@@ -59,10 +59,13 @@ impl Keeper {
         if self.sites.all.is_empty() || !is_of_bucket(&operation.subject) {
             return;
         }
-        match operation.reply.clone() {
-            Some(to) => self.output.answers.push(Answer::no_responders(to, &operation.subject)),
-            None => self.lost.refused += 1,
-        }
+        let Some(to) = operation.reply.clone() else {
+            self.lost.refused += 1;
+            return;
+        };
+        let of_mirror = self.refusal_of_mirror(&operation.subject).filter(|_| operation.rights.is_own());
+        let refusal = of_mirror.and_then(|(mirror, error)| operation.refusal(&error, &mirror));
+        self.output.answers.push(refusal.unwrap_or_else(|| Answer::no_responders(to, &operation.subject)));
     }
 
     /// Refuses an operation that still names a site: its broker knows no such site. Returns false for any other operation.

@@ -198,7 +198,10 @@ impl Keeper {
 
         for consumer in self.catalog.consumers.values_mut() {
             // A copy asks again when it has a new route, or after a silence.
-            consumer.run.take_if(|run| lost.contains(&run.to.origin) || gone.contains(&run.to));
+            if consumer.run.take_if(|run| lost.contains(&run.to.origin) || gone.contains(&run.to)).is_some() {
+                // Its next step frees the charge for the run.
+                self.agenda.wake(Owner::Consumer(consumer.id), self.now);
+            }
             let before = consumer.pulls.queue.len();
             let is_push = consumer.row.config.is_push();
             consumer.pulls.queue.retain(|pull| {

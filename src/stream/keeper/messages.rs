@@ -124,6 +124,7 @@ impl Keeper {
             self.subject_in_sequence(stream, &entry)?;
         }
         self.prepare_uncount(stream, seq)?;
+        self.is_schedule(stream, &entry)?;
         Ok(Some(entry))
     }
 
@@ -131,6 +132,7 @@ impl Keeper {
     pub(super) fn remove(&mut self, stream: StreamId, seq: u64) -> Result<bool, StepError> {
         let mut state = self.state(stream)?;
         let Some(entry) = self.prepare_removal(stream, seq)? else { return Ok(false) };
+        let is_schedule = self.is_schedule(stream, &entry)?;
         if seq == state.first {
             let next = self.entries(stream, seq + 1)?.first();
             state.first = next.map_or(state.last + 1, |next| next.seq);
@@ -159,7 +161,7 @@ impl Keeper {
             count.note_removed(stream, &entry);
         }
         self.unchoose(stream, Some(&entry));
-        self.withdraw(stream, &entry);
+        self.withdraw(stream, &entry, is_schedule);
         Ok(true)
     }
 

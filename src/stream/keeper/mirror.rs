@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use glocal_core::jetstream::{ApiError, StatusLine};
+use glocal_core::jetstream::{ApiError, ErrorKind, StatusLine};
 use glocal_core::limits::{COPY_PATH_MAX, COPY_PAUSE_MS_MIN};
 use glocal_core::name::RawFilter;
 
@@ -144,6 +144,38 @@ impl Keeper {
         if stream.row.config.mirror.is_some() { ns } else { self.clock.past(ns) }
     }
 
+    /// Refuses a search of a bucket's mirror for subjects with the mirror's own name, if it has those of another one. NATS clients
+    /// derive the subjects from the name, and would take the bucket for empty.
+    pub(super) fn check_bucket_name(&self, stream: StreamId, filters: &[RawFilter]) -> Result<(), ApiError> {
+        let config = &self.catalog.stream(stream)?.row.config;
+        let Some(origin) = config.mirror.as_ref().filter(|origin| origin.name != config.name) else { return Ok(()) };
+        let Some(subjects) = origin.bucket_subjects() else { return Ok(()) };
+        let is_own = |filter: &RawFilter| stream_of_bucket(filter.as_str()).is_some_and(|name| name == config.name);
+        let has_own = || {
+            let is_namesake = |full: &String| full.rsplit_once('@').is_some_and(|(name, _)| name == config.name);
+            origin.rules().any(|(_, renamed)| !renamed.is_empty()) || self.upstream(stream).iter().any(is_namesake)
+        };
+        if !filters.iter().any(is_own) || has_own() {
+            return Ok(());
+        }
+        Err(ApiError::stream_config(format!(
+            "the mirror '{}' has the subjects '{subjects}': for this client, it needs the name of its origin, '{}'",
+            config.name, origin.name
+        )))
+    }
+
+    /// Returns the refusal of a publish to a bucket of which this store has only a mirror.
+    pub(super) fn refusal_of_mirror(&self, subject: &str) -> Option<(String, ApiError)> {
+        let name = stream_of_bucket(subject)?;
+        let origin = self.catalog.stream(self.catalog.stream_id(&name).ok()?).ok()?.row.config.mirror.as_ref()?;
+        let store = origin.store().unwrap_or(self.sites.own_name());
+        let reason = format!(
+            "'{name}' is a mirror, and nothing was stored: write to its origin '{}' in the domain '{store}'",
+            origin.name
+        );
+        Some((name, ApiError::new(ErrorKind::BadRequest, reason)))
+    }
+
     /// Returns the name of the mirror that answers direct gets for a stream that this store lacks.
     pub(super) fn direct_mirror(&mut self, name: &str) -> Option<String> {
         if self.sources.all.is_empty() || self.catalog.stream_id(name).is_ok() {
@@ -171,5 +203,16 @@ impl Consumer {
     /// Returns true if the consumer stays when its mirror begins again. Another copy must notice that, so its consumer goes.
     fn outlives_history(&self) -> bool {
         self.row.config.is_durable() && !self.is_transient && self.row.copy.is_none()
+    }
+}
+
+/// Returns the name of the stream that clients expect for a subject of a bucket or object store.
+fn stream_of_bucket(subject: &str) -> Option<String> {
+    let (kind, rest) = subject.split_once('.')?;
+    let (bucket, _) = rest.split_once('.')?;
+    match kind {
+        "$KV" => Some(format!("KV_{bucket}")),
+        "$O" => Some(format!("OBJ_{bucket}")),
+        _ => None,
     }
 }

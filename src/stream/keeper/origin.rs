@@ -11,6 +11,7 @@
 //! | `confirm` | moves the consumer over confirmed messages, and counts deleted ones |
 //! | `send` | fills and sends batches |
 //! | `deletions` | notes and reports deletions for the mirror of a bucket |
+//! | `rights` | checks the agent for which a copy acts |
 
 use std::sync::Arc;
 
@@ -21,9 +22,9 @@ use serde_json::json;
 
 use super::catalog::config_bytes;
 use super::consumer::Consumer;
-use super::search::check_filters;
-use super::{Address, ConsumerId, Keeper, Operation, Owner, Progress, Rights, StepError, StreamId, done};
-use crate::config::{ConsumerConfig, Retention, literal};
+use super::job::Scope;
+use super::{Address, Answer, ConsumerId, Keeper, Operation, Owner, Progress, StepError, StreamId, done};
+use crate::config::{ConsumerConfig, Retention};
 use crate::key::Kind;
 use crate::protocol::{Batch, Mode, Position, Request, Start, Want, consumer_name};
 use crate::rows::{ConsumerRow, CopyRow, Deletions, Pending};
@@ -31,10 +32,12 @@ use crate::rows::{ConsumerRow, CopyRow, Deletions, Pending};
 mod confirm;
 mod deletions;
 mod history;
+mod rights;
 mod run;
 mod send;
 
 use history::Continuation;
+use rights::Creator;
 pub(super) use run::Run;
 
 /// Request that has passed the checks of rights.
@@ -45,7 +48,7 @@ struct Asked<'a> {
     name: &'a str,
     filters: &'a [RawFilter],
     to: &'a Address,
-    sender: &'a Arc<dyn Rights>,
+    creator: &'a Arc<Creator>,
 }
 
 impl Keeper {
@@ -68,13 +71,16 @@ impl Keeper {
         let Some(to) = &operation.reply else { return Ok(Progress::Done(())) };
         let stream = self.catalog.stream_id(origin).map_err(|_| self.missing_origin(origin))?;
         let filters = ConsumerConfig::parse_filters(&request.filters)?;
-        let creator = self.creator_rights(stream, &name, &filters, &request.creator, &*operation.rights)?;
-        self.check_writer(stream, &filters, &request.renamed, &request.creator, &*creator)?;
+        let creator = Arc::new(Creator::of(&request, &operation.rights)?);
+        let asked = Asked { request: &request, stream, name: &name, filters: &filters, to, creator: &creator };
+        if let Want::Purge { keep } = request.want {
+            return self.purge_for_mirror(existing, &asked, keep, operation);
+        }
+        self.creator_rights(stream, &name, &filters, &creator)?;
         if existing.is_some_and(|id| !self.is_of_copy(id)) {
             return Err(ApiError::consumer_name_in_use().into());
         }
 
-        let asked = Asked { request: &request, stream, name: &name, filters: &filters, to, sender: &operation.rights };
         let fitting = existing.filter(|id| self.catalog.consumer(*id).is_ok_and(|consumer| asked.fits(consumer)));
         if let Some(id) = fitting
             && self.continue_run(id, &asked)?
@@ -108,58 +114,42 @@ impl Keeper {
         ApiError::new(ErrorKind::StreamNotFound, description)
     }
 
-    /// Returns the present rights of a copy's creator, if they are enough for the consumer `name`.
-    fn creator_rights(
+    /// Purges a subject for a client of a bucket's mirror. That client has decided by the contents of the mirror, so messages which
+    /// the mirror does not have yet stay.
+    fn purge_for_mirror(
         &mut self,
-        stream: StreamId,
-        name: &str,
-        filters: &[RawFilter],
-        creator: &str,
-        sender: &dyn Rights,
-    ) -> Result<Arc<dyn Rights>, ApiError> {
-        let stream = self.catalog.stream(stream)?;
-        let origin = &stream.row.config.name;
-        // In the form of a site, the name also meets the rules that keep an agent from this site.
-        let creation = self.own_form(format!("$JS.API.CONSUMER.CREATE.{origin}.{name}"));
-        let filters = if filters.is_empty() { &*stream.filters } else { filters };
-        self.cache.visit(4 * (2 + filters.len()));
-        let rights = sender.of_agent(creator).ok_or_else(|| forbidden(creator, "use this tenant"))?;
-        check_filters(&*rights, filters).map_err(|_| forbidden(creator, "read all subjects that it copies"))?;
-        for (action, subject) in
-            [("create a consumer", creation), ("acknowledge messages", format!("$JS.ACK.{origin}.{name}.1.1.1.1.0"))]
-        {
-            if !literal(&subject).is_some_and(|subject| rights.may_write(subject)) {
-                return Err(forbidden(creator, &format!("{action} of the stream '{origin}'")));
+        consumer: Option<ConsumerId>,
+        asked: &Asked<'_>,
+        keep: u64,
+        operation: &Operation,
+    ) -> Result<Progress, StepError> {
+        let name = self.catalog.stream(asked.stream)?.row.config.name.clone();
+        let rights = self.purger_rights(&name, asked.creator)?;
+        self.check_not_bucket_mirror(asked.stream)?;
+        let ([subject], Some(position), Mode::Bucket) = (asked.filters, &asked.request.position, asked.request.mode)
+        else {
+            return Err(unreadable().into());
+        };
+        if self.job().scope.is_none() {
+            if self.continuation(asked.stream, consumer, asked.request)?.restart.is_some() {
+                let reason = "the mirror has another history than its origin, and begins again: try again then";
+                return Err(ApiError::new(ErrorKind::Unavailable, reason).into());
             }
+            let last = self.state(asked.stream)?.last.min(position.through);
+            self.job().scope = Some(Scope { stream: asked.stream, last });
         }
-        Ok(rights)
-    }
 
-    /// Checks that the creator of a copy may still write the subjects that it stores. Rules are the same in all stores.
-    fn check_writer(
-        &mut self,
-        stream: StreamId,
-        filters: &[RawFilter],
-        renamed: &[String],
-        creator: &str,
-        rights: &dyn Rights,
-    ) -> Result<(), ApiError> {
-        let renamed = renamed.iter().map(|text| RawFilter::parse(text.as_bytes()).map_err(|_| unreadable()));
-        let renamed = renamed.collect::<Result<Vec<_>, _>>()?;
-        let choices = [&renamed, filters, &self.catalog.stream(stream)?.filters];
-        let written = choices.into_iter().find(|filters| !filters.is_empty()).unwrap_or_default();
-        self.cache.visit(4 * written.len());
-        match written.iter().find(|filter| !rights.writes_all(filter)) {
-            Some(filter) => Err(forbidden(creator, &format!("write '{filter}'"))),
-            None => Ok(()),
-        }
+        let payload = json!({ "filter": subject.as_str(), "keep": keep }).to_string().into();
+        let result = done!(self.purge(&name, &Operation { payload, rights, ..operation.clone() })?);
+        self.output.answers.push(Answer::plain(asked.to.clone(), result.to_string()));
+        Ok(Progress::Done(()))
     }
 
     /// Takes a request as the confirmation of batches. Returns false if it belongs to no run.
     fn continue_run(&mut self, id: ConsumerId, asked: &Asked<'_>) -> Result<bool, ApiError> {
         let consumer = self.catalog.consumer_mut(id)?;
         let run = consumer.run.as_mut().filter(|run| run.number == asked.request.number && run.to == *asked.to);
-        if !run.is_some_and(|run| run.renew(asked.request, asked.sender, self.now)) {
+        if !run.is_some_and(|run| run.renew(asked.request, asked.creator, self.now)) {
             return Ok(false);
         }
         self.note_request(id, asked.request)?;
@@ -195,7 +185,7 @@ impl Keeper {
             None => done!(self.add_copy(asked, existing, from.after)?),
         };
 
-        let run = Run::new(request, asked.to.clone(), Arc::clone(asked.sender), from, self.now);
+        let run = Run::new(request, asked.to.clone(), Arc::clone(asked.creator), from, self.now);
         self.catalog.consumer_mut(id)?.run = Some(Box::new(run));
         self.keep_life(id, from)?;
         self.note_request(id, request)?;
@@ -367,13 +357,4 @@ impl Asked<'_> {
 
 fn unreadable() -> ApiError {
     ApiError::new(ErrorKind::BadRequest, "the origin cannot read the request of this copy: upgrade the origin's broker")
-}
-
-fn forbidden(creator: &str, action: &str) -> ApiError {
-    let creator: String = creator.chars().take(256).collect();
-    let reason = format!(
-        "permission denied: '{creator}' has created this copy, and may not {action}; \
-         grant that right, or let another agent update the stream"
-    );
-    ApiError::new(ErrorKind::NotPermitted, reason)
 }

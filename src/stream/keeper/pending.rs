@@ -33,7 +33,7 @@ impl Keeper {
     }
 
     /// Takes a deleted message away from the consumers at which it is pending or open.
-    pub(super) fn withdraw(&mut self, stream: StreamId, entry: &Entry) {
+    pub(super) fn withdraw(&mut self, stream: StreamId, entry: &Entry, is_schedule: bool) {
         let hasher = self.catalog.hasher();
         let routes = &self.catalog.routes;
         let matching = routes.matching(stream, &entry.subject, hasher, &mut self.cache).map(|id| (id, true));
@@ -42,7 +42,7 @@ impl Keeper {
         for (id, is_match) in matching.chain(heirs) {
             let Some(consumer) = self.catalog.consumers.get_mut(&id) else { continue };
             self.cache.visit(2);
-            if consumer.note_deleted(entry.seq, &mut self.cache) {
+            if consumer.note_deleted(entry.seq, is_schedule, &mut self.cache) {
                 self.agenda.wake(Owner::Consumer(id), self.now);
             }
             if is_match && entry.seq > consumer.position.looked {

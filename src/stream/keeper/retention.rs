@@ -16,12 +16,12 @@ use crate::rows::Entry;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Deletion {
-    filter: String,
+pub(super) struct Deletion {
+    pub(super) filter: String,
     /// Message to delete. A purge deletes the messages before it.
-    seq: u64,
+    pub(super) seq: u64,
     /// Number of newest messages that stay.
-    keep: u64,
+    pub(super) keep: u64,
 }
 
 impl Keeper {
@@ -199,6 +199,7 @@ impl Keeper {
     pub(super) fn delete_message(&mut self, name: &str, operation: &Operation) -> Result<Value, StepError> {
         let Deletion { seq, .. } = read_json(&operation.payload)?;
         let stream = self.catalog.stream_id(name)?;
+        self.check_not_bucket_mirror(stream)?;
         let config = &self.catalog.stream(stream)?.row.config;
         if config.deny_delete {
             return Err(if config.sealed { ApiError::sealed() } else { ApiError::cannot_delete() }.into());
@@ -214,6 +215,7 @@ impl Keeper {
     pub(super) fn purge(&mut self, name: &str, operation: &Operation) -> Result<Progress<Value>, StepError> {
         let request: Deletion = read_json(&operation.payload)?;
         let Scope { stream, mut last } = self.scope(name)?;
+        self.check_not_bucket_mirror(stream)?;
         let filters = optional_filter(&request.filter)?;
         let state = self.state(stream)?;
         let config = &self.catalog.stream(stream)?.row.config;

@@ -8,6 +8,7 @@
 //! | `plan` | makes and ends copies as the configurations say |
 //! | `requests` | asks, and takes the answers |
 //! | `batches` | stores the messages, those of a mirror through [`super::mirror`] |
+//! | `purges` | passes the purges of a bucket's mirror on to its origin |
 //! | `report` | shows the states |
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -26,6 +27,7 @@ use crate::rows::SourceRow;
 
 mod batches;
 mod plan;
+mod purges;
 mod report;
 mod requests;
 
@@ -187,6 +189,7 @@ pub(super) struct Sources {
     pub(super) unreachable: BTreeSet<String>,
     /// Number of the latest run of any copy.
     pub(super) last_run: u64,
+    pub(super) purges: purges::Purges,
 }
 
 impl Sources {
@@ -225,9 +228,9 @@ impl Sources {
         }
     }
 
-    /// Returns what outlives the state of a keeper: the routes, and the numbers that were used.
+    /// Returns what outlives the state of a keeper: the routes, the numbers that were used, and the clients that wait.
     pub(super) fn after_reset(self) -> Self {
-        Self { unreachable: self.unreachable, last_run: self.last_run, ..Self::default() }
+        Self { unreachable: self.unreachable, last_run: self.last_run, purges: self.purges, ..Self::default() }
     }
 }
 

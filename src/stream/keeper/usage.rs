@@ -89,7 +89,8 @@ impl Keeper {
     /// Returns the estimated memory that the tenant must reserve for this keeper, in bytes.
     pub(crate) fn reserved_bytes(&self) -> u64 {
         let cached_bytes = self.cache.added_bytes.min(self.memory_bytes_max / 4);
-        let held_bytes = self.aside.held_bytes + self.held_gets.bytes + self.sources.held_bytes;
+        let held_bytes =
+            self.aside.held_bytes + self.held_gets.bytes + self.sources.held_bytes + self.sources.purges.bytes();
         let waiting_bytes = held_bytes + self.flow.len() as u64 * WINDOW_BYTES;
         let listeners_bytes = self.listeners.len() as u64 * PULL_BYTES;
         self.memory_bytes() + self.finished_bytes() + cached_bytes + waiting_bytes + listeners_bytes + self.scan_bytes()
@@ -104,7 +105,8 @@ impl Keeper {
         let catalog = &self.catalog;
         let message_bytes = catalog.open as u64 * OPEN_BYTES + catalog.chosen as u64 * CHOSEN_BYTES;
         let config_bytes = catalog.config_bytes + self.sources.all.len() as u64 * SOURCE_BYTES;
-        config_bytes + self.ids.bytes() + message_bytes + catalog.pulls as u64 * PULL_BYTES
+        let reader_bytes = catalog.pulls as u64 * PULL_BYTES + catalog.run_bytes as u64;
+        config_bytes + self.ids.bytes() + message_bytes + reader_bytes
     }
 
     /// Returns true if there is memory for more pulls and leases.

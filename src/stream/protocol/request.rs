@@ -46,6 +46,11 @@ pub enum Want {
     Messages,
     /// The end of the copy. Only `store`, `stream` and `copy` count.
     End,
+    /// A purge for a client of a bucket's mirror. `creator` is that client, and `filters` has the one subject.
+    Purge {
+        /// Number of newest messages that stay.
+        keep: u64,
+    },
 }
 
 /// Kind of a copy.
@@ -83,7 +88,12 @@ impl Request {
             Start::Time(ns) => (2, ns),
         };
         let mut out = vec![VERSION];
-        out.number(self.want as u64).bytes(self.store.as_bytes()).bytes(self.stream.as_bytes());
+        match self.want {
+            Want::Messages => out.number(0),
+            Want::End => out.number(1),
+            Want::Purge { keep } => out.number(2).number(keep),
+        };
+        out.bytes(self.store.as_bytes()).bytes(self.stream.as_bytes());
         out.number(self.created_ns).number(self.copy).number(self.number).number(self.window_bytes);
         out.bytes(self.creator.as_bytes());
         out.number(self.mode as u64).number(start).number(from);
@@ -102,7 +112,12 @@ impl Request {
     pub fn decode(payload: &[u8]) -> Option<Self> {
         let mut read = open(payload)?;
         let request = Self {
-            want: choice(&mut read, &[Want::Messages, Want::End])?,
+            want: match read.number()? {
+                0 => Want::Messages,
+                1 => Want::End,
+                2 => Want::Purge { keep: read.number()? },
+                _ => return None,
+            },
             store: read.text().filter(|name| is_name(name))?.to_owned(),
             stream: read.text().filter(|name| is_name(name))?.to_owned(),
             created_ns: read.number()?,

@@ -41,7 +41,8 @@ fn join(parts: &[Bytes]) -> Option<Batch> {
 
 #[test]
 fn requests_survive_and_no_beginning_of_one_is_a_request() {
-    for request in [request(), Request { want: Want::End, position: None, ..request() }] {
+    let purge = Request { want: Want::Purge { keep: 3 }, ..request() };
+    for request in [request(), Request { want: Want::End, position: None, ..request() }, purge] {
         let encoded = request.encode();
         assert_eq!(Request::decode(&encoded), Some(request));
         assert!((0..encoded.len()).all(|end| Request::decode(&encoded[..end]).is_none()));

@@ -1,7 +1,7 @@
 // A program of nats.js at a site, with default settings but for the domain. tests/sites/programs.py explains its output.
 // usage: at_site.js URL CA CERT KEY SITE
 
-import { jetstreamManager } from "@nats-io/jetstream";
+import { jetstream, jetstreamManager } from "@nats-io/jetstream";
 import { Kvm } from "@nats-io/kv";
 import { Objm } from "@nats-io/obj";
 import { connect } from "@nats-io/transport-node";
@@ -29,6 +29,18 @@ const pulled = await streams.consumers.get("javascript", "pulled");
 const pushed = (await (await streams.consumers.getPushConsumer("javascript", "pushed")).consume())[Symbol.asyncIterator]();
 const bucket = await new Kvm(streams).open("config");
 const objects = await new Objm(streams).open("manuals");
+await assert.rejects(bucket.put("mode", "lost"), /is a mirror/);
+// The mirror shows each change a moment later.
+for (const size of [300000, 200000]) {
+  await objects.putBlob({ name: "javascript" }, new Uint8Array(size));
+  while ((await objects.info("javascript"))?.size !== size) await sleep(50);
+}
+await objects.delete("javascript");
+// The home has buckets of these names, too. Without a domain, a program at the site must read what it writes.
+const own = [];
+for (const store of [streams, jetstream(connection, { timeout })]) {
+  own.push([await new Kvm(store).open("own"), await new Objm(store).open("own")]);
+}
 const seen = [null];
 follow(await bucket.watch({ key: "mode" }), seen);
 
@@ -40,6 +52,12 @@ for (let turn = 0; ; turn++) {
     assert.ok(await message.ackAck({ timeout }));
   }
   assert.equal(Buffer.from(await objects.getBlob("pump")).toString(), "pump".repeat(70000));
+  await own[turn % 2][0].put("javascript", payload);
+  await own[turn % 2][1].putBlob({ name: "javascript" }, Buffer.from(payload));
+  for (const [keys, files] of own) {
+    assert.equal((await keys.get("javascript")).string(), payload);
+    assert.equal(Buffer.from(await files.getBlob("javascript")).toString(), payload);
+  }
   const watcher = await bucket.watch({ key: "mode" });
   const values = [(await bucket.get("mode")).string(), (await next(watcher[Symbol.asyncIterator]())).string(), seen.at(-1)];
   watcher.stop();

@@ -28,10 +28,20 @@ async def follow(watcher, seen):
             seen.append(entry.value.decode())
 
 
+async def change_through_mirror(objects):
+    """Stores, replaces and deletes an object. The mirror shows each change a moment later."""
+    for size in (300_000, 200_000):
+        await objects.put("python", b"x" * size)
+        while size not in [info.size for info in await objects.list() if info.name == "python"]:
+            await asyncio.sleep(0.05)
+    await objects.delete("python")
+
+
 async def main(url, ca, cert, key, site):
     tls = ssl.create_default_context(cafile=ca)
     tls.load_cert_chain(cert, key)
-    streams = (await nats.connect(url, tls=tls)).jetstream(domain=site, timeout=TIMEOUT)
+    connection = await nats.connect(url, tls=tls)
+    streams = connection.jetstream(domain=site, timeout=TIMEOUT)
     assert (await streams.account_info()).domain == site
     await streams.add_stream(name="python", subjects=["python"])
     await streams.purge_stream("python")
@@ -40,6 +50,10 @@ async def main(url, ca, cert, key, site):
     ordered = await streams.subscribe("python", ordered_consumer=True)
     bucket = await streams.key_value("config")
     objects = await streams.object_store("manuals")
+    await change_through_mirror(objects)
+    # The home has buckets of these names, too. Without a domain, a program at the site must read what it writes.
+    stores = [streams, connection.jetstream(timeout=TIMEOUT)]
+    own = [(await store.key_value("own"), await store.object_store("own")) for store in stores]
     seen = [None]
     follower = asyncio.create_task(follow(await bucket.watch("mode"), seen))
 
@@ -51,6 +65,11 @@ async def main(url, ca, cert, key, site):
             await message.ack_sync(TIMEOUT)
         assert (await ordered.next_msg(TIMEOUT)).data == payload
         assert (await objects.get("pump")).data == b"pump" * 70_000
+        keys, files = own[turn % 2]
+        await keys.put("python", payload)
+        await files.put("python", payload)
+        for keys, files in own:
+            assert [(await keys.get("python")).value, (await files.get("python")).data] == [payload] * 2
         assert not follower.done()
         watcher = await bucket.watch("mode")
         values = [(await bucket.get("mode")).value.decode(), await next_value(watcher), seen[-1]]

@@ -3,6 +3,8 @@
 //! The consumer counts each matching message that stops being pending, because it was confirmed or deleted. With the pending ones,
 //! that gives the number of all matching messages so far. A position says how many of them the copy has got or missed. Those that
 //! are neither in this number nor still to be sent were missed since. So the origin needs no list of what it has sent.
+//!
+//! A source gets no schedules. They are pending like other messages, but leave the count when they are passed or deleted.
 
 use std::sync::Arc;
 
@@ -15,12 +17,18 @@ use crate::keeper::consumer::Consumer;
 use crate::keeper::walk::{Met, Walk};
 use crate::keeper::{Cache, ConsumerId, Keeper, Progress, StepError, done};
 use crate::key::Kind;
+use crate::protocol::Mode;
 use crate::rows::Pending;
 
 impl Consumer {
     /// Returns the number of all matching messages since the consumer of a copy began to count.
     pub(super) const fn matched(&self) -> u64 {
         self.position.delivery + self.position.pending
+    }
+
+    /// Returns true for the consumer of a source, and false for that of a mirror or client.
+    pub(super) fn is_of_source(&self) -> bool {
+        self.row.copy.as_ref().is_some_and(|row| row.mode == Mode::Source)
     }
 
     /// Tells the run of a copy about a new pending message. Returns true if there is a run.
@@ -36,12 +44,16 @@ impl Consumer {
     }
 
     /// Notes the deletion of a matching message for a copy. Returns true if its run has work.
-    pub(in crate::keeper) fn note_deleted(&mut self, seq: u64, cache: &mut Cache) -> bool {
+    pub(in crate::keeper) fn note_deleted(&mut self, seq: u64, is_schedule: bool, cache: &mut Cache) -> bool {
         if self.row.copy.is_none() {
             return false;
         }
         if seq > self.position.looked {
-            self.position_mut(cache).delivery += 1;
+            if is_schedule && self.is_of_source() {
+                self.forget_schedule(seq);
+            } else {
+                self.position_mut(cache).delivery += 1;
+            }
         }
         if let Some(cursor) = self.cursor_mut().filter(|cursor| seq > cursor.through) {
             cursor.unsent = cursor.unsent.saturating_sub(1);
@@ -57,6 +69,7 @@ impl Consumer {
         self.position.delivery = self.matched();
         if let Some(cursor) = self.cursor_mut() {
             cursor.unsent = 0;
+            cursor.schedules = 0;
         }
         if first <= last {
             self.note_deletion(first..=last, cache);
@@ -65,6 +78,20 @@ impl Consumer {
 
     pub(super) fn cursor_mut(&mut self) -> Option<&mut Cursor> {
         self.run.as_mut()?.cursor.as_mut()
+    }
+
+    /// Tells the run of a source that a schedule is no longer pending.
+    fn forget_schedule(&mut self, seq: u64) {
+        if let Some(cursor) = self.cursor_mut().filter(|cursor| seq <= cursor.through) {
+            cursor.schedules = cursor.schedules.saturating_sub(1);
+        }
+    }
+
+    /// Moves the position of a source over the next pending message, which is a schedule.
+    fn pass_schedule(&mut self, seq: u64, cache: &mut Cache) {
+        self.pass(seq, 1, cache);
+        self.position.delivery = self.position.delivery.saturating_sub(1);
+        self.forget_schedule(seq);
     }
 
     /// Moves the position to a later sequence, over `count` pending messages.
@@ -92,9 +119,10 @@ impl Keeper {
         let pending: Pending = done!(self.count_after(id.stream, after, &filters)?);
 
         let tally = self.fresh_id(id, self.catalog.consumer(id)?.matched());
+        let has_schedules = self.state(id.stream)?.schedule_ns != 0 && self.may_skip_schedules(id)?;
         let consumer = self.catalog.consumer_mut(id)?;
-        let finished = consumer.matched().checked_sub(pending.messages);
-        // Messages from before the consumer's first one were never counted, so the count begins again.
+        let finished = consumer.matched().checked_sub(pending.messages).filter(|_| !has_schedules);
+        // Schedules, and messages from before the consumer's first one, were never counted. So the count begins again.
         if finished.is_none()
             && let Some(row) = &mut consumer.row.copy
         {
@@ -106,6 +134,11 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
+    /// Returns true for the consumer of a source whose origin may have schedules.
+    fn may_skip_schedules(&self, id: ConsumerId) -> Result<bool, ApiError> {
+        Ok(self.catalog.stream(id.stream)?.row.config.allow_msg_schedules && self.catalog.consumer(id)?.is_of_source())
+    }
+
     /// Moves the consumer of a copy forwards to the confirmed sequence. A stream that deletes such messages takes a step for each.
     pub(super) fn follow_confirmation(&mut self, id: ConsumerId, confirmed: u64) -> Result<Progress, StepError> {
         if self.catalog.consumer(id)?.position.looked >= confirmed {
@@ -114,6 +147,7 @@ impl Keeper {
         let stream = self.catalog.stream(id.stream)?;
         let deletes = stream.row.config.retention != Retention::Limits;
         let last = stream.state.last.min(confirmed);
+        let skips = self.may_skip_schedules(id)?;
         let spans = self.spans(id.stream)?;
         let consumer = self.catalog.consumer_mut(id)?;
         if consumer.position.pending == 0 {
@@ -124,14 +158,15 @@ impl Keeper {
         let mut next = consumer.next_match.max(consumer.position.looked + 1);
         let mut count = 0;
         let walk = Walk::new(spans, &consumer.filters, last);
-        let progress = if deletes { walk } else { walk.counting() }.run(&mut self.cache, &mut next, |met| {
-            count += match met {
-                Met::Message(_) if deletes => return false,
-                Met::Message(_) => 1,
-                Met::Span(count) => count,
-            };
-            true
-        })?;
+        let progress =
+            if deletes || skips { walk } else { walk.counting() }.run(&mut self.cache, &mut next, |met| {
+                count += match met {
+                    Met::Message(entry) if deletes || (skips && entry.due_ns != 0) => return false,
+                    Met::Message(_) => 1,
+                    Met::Span(count) => count,
+                };
+                true
+            })?;
         if next > last || progress == Progress::More {
             consumer.pass(if next > last { confirmed } else { next - 1 }, count, &mut self.cache);
             return Ok(Progress::More);
@@ -139,8 +174,16 @@ impl Keeper {
 
         // A schedule runs only at its origin, and its deletion would cancel it.
         let entry = self.entry(id.stream, next)?.ok_or_else(ApiError::damaged)?;
-        let is_deleted = !self.is_schedule(id.stream, entry)? && self.prepare_finish(id, next)?;
-        self.catalog.consumer_mut(id)?.pass(next, 1, &mut self.cache);
+        let is_schedule = self.is_schedule(id.stream, entry)?;
+        let is_deleted = !is_schedule && self.prepare_finish(id, next)?;
+        let consumer = self.catalog.consumer_mut(id)?;
+        // The walk has counted the messages before this one.
+        consumer.pass(next - 1, count, &mut self.cache);
+        if is_schedule && skips {
+            consumer.pass_schedule(next, &mut self.cache);
+        } else {
+            consumer.pass(next, 1, &mut self.cache);
+        }
         if is_deleted {
             self.remove(id.stream, next)?;
         }
@@ -152,15 +195,19 @@ impl Keeper {
         let consumer = self.catalog.consumer(id)?;
         let cursor =
             Cursor { through: consumer.position.looked, unsent: consumer.position.pending, ..Cursor::default() };
-        let Some(position) = consumer.run.as_ref().and_then(|run| run.position.as_ref()) else {
+        match consumer.run.as_ref().and_then(|run| run.position.as_ref()) {
             // A copy without a position has missed whatever its consumer has seen deleted.
-            return Ok(cursor);
-        };
-        if from.restart.is_none() && consumer.row.copy.as_ref().is_some_and(|row| row.tally == position.tally.id) {
-            return Ok(Cursor { accounted: position.tally.messages, ..cursor });
+            None if !from.is_named => return Ok(cursor),
+            Some(position)
+                if from.restart.is_none()
+                    && consumer.row.copy.as_ref().is_some_and(|row| row.tally == position.tally.id) =>
+            {
+                return Ok(Cursor { accounted: position.tally.messages, ..cursor });
+            }
+            _ => {}
         }
 
-        // The count is lost, and deleted messages have left no subject. So all gaps count as missed.
+        // The count is lost or begins too late, and deleted messages have left no subject. So all gaps count as missed.
         let stream = self.catalog.stream(id.stream)?;
         let last = stream.state.last;
         let had = from.after.max(stream.row.config.first_seq.saturating_sub(1));

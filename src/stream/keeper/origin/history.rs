@@ -12,7 +12,7 @@ use glocal_core::limits::RESUMPTIONS_MAX;
 
 use crate::keeper::{ConsumerId, Keeper, StreamId};
 use crate::key::Kind;
-use crate::protocol::{Life, Mode, Position, Request, Restart};
+use crate::protocol::{Life, Mode, Position, Request, Restart, Start};
 use crate::rows::{CopyRow, Resumption};
 
 /// Place at which a run begins.
@@ -23,6 +23,8 @@ pub(super) struct Continuation {
     pub(super) restart: Option<Restart>,
     /// True if the copy has nothing of this history, so that its start applies.
     pub(super) is_new: bool,
+    /// True if the copy has named its first sequence. It then misses each later one that was deleted.
+    pub(super) is_named: bool,
     /// Common life, with its end at the origin.
     life: Option<Life>,
 }
@@ -36,7 +38,9 @@ impl Keeper {
         request: &Request,
     ) -> Result<Continuation, ApiError> {
         let new = Continuation { is_new: true, ..Continuation::default() };
-        let Some(position) = &request.position else { return Ok(new) };
+        let Some(position) = &request.position else {
+            return Ok(Continuation { is_named: matches!(request.start, Start::Sequence(_)), ..new });
+        };
         if position.stream != self.stream_mark(stream)? {
             return Ok(Continuation { restart: Some(Restart::Replaced), ..new });
         }
@@ -49,16 +53,12 @@ impl Keeper {
             return Ok(Continuation { restart: Some(Restart::Restored), ..new });
         };
         if common < had {
-            return Ok(Continuation {
-                after: common,
-                restart: Some(Restart::Restored),
-                is_new: false,
-                life: Some(life),
-            });
+            let restart = Some(Restart::Restored);
+            return Ok(Continuation { after: common, restart, life: Some(life), ..Continuation::default() });
         }
         let is_unsure = request.mode == Mode::Bucket && !row.is_some_and(|row| row.deletions.knows(position));
         let restart = is_unsure.then_some(Restart::Deletions);
-        Ok(Continuation { after: position.through, restart, is_new: false, life: Some(life) })
+        Ok(Continuation { after: position.through, restart, life: Some(life), ..Continuation::default() })
     }
 
     /// Returns the number that tells a stream from others of its name.

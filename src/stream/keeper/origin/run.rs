@@ -11,6 +11,7 @@ use glocal_core::limits::{
 use glocal_core::time::Time;
 
 use super::history::Continuation;
+use super::rights::Creator;
 use crate::keeper::{Address, Answer, Rights};
 use crate::protocol::{Batch, Message, Position, Request};
 
@@ -20,11 +21,8 @@ const BATCH_OVERHEAD_BYTES: usize = 512;
 pub(in crate::keeper) struct Run {
     pub(super) number: u64,
     pub(in crate::keeper) to: Address,
-    /// Rights of the store that has sent the latest request.
-    pub(super) sender: Arc<dyn Rights>,
-    pub(super) creator: String,
-    /// Subjects under which the copy stores the messages, if it renames them.
-    pub(super) renamed: Vec<String>,
+    /// Agent of the latest request.
+    pub(super) creator: Arc<Creator>,
     /// Beginning of the run, until the first batch has left.
     pub(super) from: Option<Continuation>,
     /// Position after the last batch, or that of the first request.
@@ -49,6 +47,8 @@ pub(super) struct Cursor {
     pub(super) through: u64,
     /// Number of matching messages after it.
     pub(super) unsent: u64,
+    /// Number of schedules up to it that were left out, and that are still pending at the consumer.
+    pub(super) schedules: u64,
     /// Number of matching messages that earlier batches have carried or have called missed.
     pub(super) accounted: u64,
     /// Number of missed messages that the consumer has not counted.
@@ -104,13 +104,11 @@ struct Sent {
 }
 
 impl Run {
-    pub(super) fn new(request: &Request, to: Address, sender: Arc<dyn Rights>, from: Continuation, now: Time) -> Self {
+    pub(super) fn new(request: &Request, to: Address, creator: Arc<Creator>, from: Continuation, now: Time) -> Self {
         Self {
             number: request.number,
             to,
-            sender,
-            creator: request.creator.clone(),
-            renamed: request.renamed.clone(),
+            creator,
             from: Some(from),
             position: request.position.clone(),
             confirmed: from.after,
@@ -126,7 +124,7 @@ impl Run {
     }
 
     /// Takes a further request. Returns false if its position is not one of this run.
-    pub(super) fn renew(&mut self, request: &Request, sender: &Arc<dyn Rights>, now: Time) -> bool {
+    pub(super) fn renew(&mut self, request: &Request, creator: &Arc<Creator>, now: Time) -> bool {
         let mark = Position::mark(request.position.as_ref());
         // The position of the first request may belong to a lost history, so it confirms nothing here.
         if mark != self.window.confirmed {
@@ -136,12 +134,16 @@ impl Run {
             self.confirmed = request.position.as_ref().map_or(0, Position::through);
         }
         self.window.asked_bytes = asked_bytes(request);
-        self.sender = Arc::clone(sender);
-        self.creator.clone_from(&request.creator);
-        self.renamed.clone_from(&request.renamed);
-        self.answers_at.get_or_insert(now.plus_millis(COPY_IDLE_MS));
+        self.creator = Arc::clone(creator);
+        // All idle copies get their answers at the same moments, so that they share packets and wake each broker once.
+        self.answers_at.get_or_insert(Time::from_millis((now.as_millis() / COPY_IDLE_MS + 1) * COPY_IDLE_MS));
         self.ends_at = now.plus_millis(COPY_RUN_MS);
         true
+    }
+
+    /// Returns the estimated memory of the run without its draft, in bytes.
+    pub(in crate::keeper) fn bytes(&self) -> usize {
+        size_of::<Self>() + self.creator.bytes()
     }
 
     /// Returns a batch that follows no position, so that the copy asks again at once.

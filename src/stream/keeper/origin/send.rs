@@ -7,7 +7,6 @@ use glocal_core::limits::{COPY_BATCH_BYTES, COPY_BATCH_ITEMS_MAX, COPY_LINGER_MS
 use glocal_core::time::Time;
 use serde_json::json;
 
-use super::forbidden;
 use super::run::{Cursor, Draft, Run, answers};
 use crate::clock::earliest;
 use crate::config::Retention;
@@ -17,7 +16,7 @@ use crate::keeper::search::check_subject;
 use crate::keeper::walk::Walk;
 use crate::keeper::{Address, Answer, ConsumerId, Keeper, Progress, Rights, StepError, done};
 use crate::protocol::{Batch, Life, Message, Mode, Position, Report, Tally};
-use crate::rows::Stored;
+use crate::rows::{Entry, Stored};
 
 /// Cost of the encoding of a batch without contents, see [`Keeper::take_cost`].
 const BATCH_COST: u64 = 256;
@@ -25,7 +24,7 @@ const BATCH_COST: u64 = 256;
 impl Keeper {
     /// Makes one step of the work for a copy. When all is done, returns the time of the next work. An error ends the run.
     pub(in crate::keeper) fn maintain_copy(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
-        match self.serve_run(id) {
+        let result = match self.serve_run(id) {
             Err(StepError::Refused(error)) => {
                 if let Some(run) = self.catalog.consumer_mut(id)?.run.take() {
                     let refusal = json!({ "error": error_json(&error) }).to_string();
@@ -35,7 +34,9 @@ impl Keeper {
                 Ok(Progress::Done(None))
             }
             result => result,
-        }
+        };
+        self.catalog.recount(id);
+        result
     }
 
     fn serve_run(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
@@ -106,7 +107,14 @@ impl Keeper {
 
     /// Adds the next matching message to the draft, or finds that the draft has no room for it.
     fn add_message(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
-        let Some(seq) = done!(self.next_unsent(id)?) else { return Err(ApiError::damaged().into()) };
+        let Some(entry) = done!(self.next_unsent(id)?) else { return Err(ApiError::damaged().into()) };
+        let seq = entry.seq;
+        if self.catalog.consumer(id)?.is_of_source() && self.is_schedule(id.stream, &entry)? {
+            let cursor = self.cursor_mut(id)?;
+            cursor.pass(seq);
+            cursor.schedules += 1;
+            return Ok(Progress::Done(()));
+        }
         done!(self.expire_before_delivery(id.stream, seq)?);
         let message = match self.message(id.stream, seq, READ_AHEAD) {
             Ok(Stored { subject, ns, headers, payload }) => Message { seq, ns, subject, headers, payload },
@@ -126,7 +134,7 @@ impl Keeper {
             return Ok(Progress::Done(()));
         }
         if !is_readable {
-            return Err(forbidden(&run.creator, &format!("read the subject of the message {seq}")).into());
+            return Err(run.creator.forbidden(&format!("read the subject of the message {seq}")).into());
         }
         draft.bytes += message.bytes();
         draft.messages.push(message);
@@ -135,8 +143,8 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
-    /// Moves the cursor up to the next matching message, and returns its sequence.
-    fn next_unsent(&mut self, id: ConsumerId) -> Result<Progress<Option<u64>>, StepError> {
+    /// Moves the cursor up to the next matching message, and returns it.
+    fn next_unsent(&mut self, id: ConsumerId) -> Result<Progress<Option<Entry>>, StepError> {
         let spans = self.spans(id.stream)?;
         let last = self.state(id.stream)?.last;
         let through = self.cursor_mut(id)?.through;
@@ -144,7 +152,7 @@ impl Keeper {
         let mut next = consumer.next_match.max(through + 1);
         let found = Walk::new(spans, &consumer.filters, last).find(&mut self.cache, &mut next)?;
         self.cursor_mut(id)?.through = next - 1;
-        Ok(found.map(|entry| entry.map(|entry| entry.seq)))
+        Ok(found)
     }
 
     /// Leaves out a message that cannot be read, so that it counts as missed. Damage must not make a stream delete it.
@@ -166,17 +174,11 @@ impl Keeper {
         if let Some(rights) = &run.draft.rights {
             return Ok(Arc::clone(rights));
         }
-        let sender = Arc::clone(&run.sender);
-        let creator = run.creator.clone();
-        let renamed = run.renamed.clone();
-        if !sender.is_store() {
-            return Err(ApiError::not_permitted());
-        }
+        let creator = Arc::clone(&run.creator);
         let consumer = self.catalog.consumer(id)?;
         let name = consumer.row.config.name.clone();
         let filters = Arc::clone(&consumer.filters);
-        let rights = self.creator_rights(id.stream, &name, &filters, &creator, &*sender)?;
-        self.check_writer(id.stream, &filters, &renamed, &creator, &*rights)?;
+        let rights = self.creator_rights(id.stream, &name, &filters, &creator)?;
         self.served_run(id)?.draft.rights = Some(Arc::clone(&rights));
         Ok(rights)
     }
@@ -187,7 +189,7 @@ impl Keeper {
         let is_bucket = self.catalog.consumer(id)?.row.copy.as_ref().is_some_and(|row| row.mode == Mode::Bucket);
         let cursor = self.cursor_mut(id)?;
         let Cursor { unsent, accounted, uncounted, .. } = *cursor;
-        *cursor = Cursor { through: position.through, unsent, accounted: position.tally.messages, ..Cursor::default() };
+        *cursor = Cursor { through: position.through, accounted: position.tally.messages, uncounted: 0, ..*cursor };
 
         let now = self.now;
         let run = self.served_run(id)?;
@@ -217,7 +219,7 @@ impl Keeper {
 
     /// Returns the position after the draft.
     fn next_position(&mut self, id: ConsumerId) -> Result<Position, ApiError> {
-        let Cursor { through, unsent, .. } = *self.cursor_mut(id)?;
+        let Cursor { through, unsent, schedules, .. } = *self.cursor_mut(id)?;
         let through = if unsent == 0 { through.max(self.state(id.stream)?.last) } else { through };
         let lives = self.lives(id.stream)?;
         self.serve_life(id, lives.last().map_or(0, |life| life.id))?;
@@ -233,7 +235,7 @@ impl Keeper {
             Some(position) if row.mode == Mode::Bucket => position.report,
             _ => Report { id: row.deletions.confirmed, is_partial: false },
         };
-        let tally = Tally { id: row.tally, messages: consumer.matched().saturating_sub(unsent) };
+        let tally = Tally { id: row.tally, messages: consumer.matched().saturating_sub(unsent + schedules) };
         Ok(Position { through, stream: self.stream_mark(id.stream)?, lives, tally, report, erased })
     }
 

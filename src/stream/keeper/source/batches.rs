@@ -1,7 +1,7 @@
 //! Storing of the batches that a copy has got: one message in each step, together with the position after it.
 //!
-//! A source ignores the ids, conditions, schedules and roll-ups of its messages. They have had their effect at the origin, and
-//! here they would let one site stop the copy or delete the messages of another.
+//! A source ignores the ids, conditions and roll-ups of its messages. They have had their effect at the origin, and here they
+//! would let one site stop the copy or delete the messages of another.
 
 use std::sync::Arc;
 
@@ -19,9 +19,9 @@ use crate::keeper::expiry::{TTL, Ttl};
 use crate::keeper::headers::raw_value;
 use crate::keeper::path::{Passage, Path};
 use crate::keeper::room::{Allowance, Shape};
-use crate::keeper::{Answer, CopyState, Keeper, Progress, SourceId, StepError, StreamId, Target, done};
+use crate::keeper::{Answer, CopyState, Keeper, Owner, Progress, SourceId, StepError, StreamId, Target, done};
 use crate::protocol::{Batch, Message, Mode, Restart, Want};
-use crate::rows::{Entry, Stored};
+use crate::rows::{Entry, SourceRow, Stored};
 
 /// Result of the attempt to store a message.
 #[derive(Debug)]
@@ -31,6 +31,8 @@ pub(in crate::keeper) enum Outcome {
     Looped,
     /// It has passed too many streams.
     Missed,
+    /// It is a schedule, which a mirror between the source and the schedule's stream holds as a plain message.
+    Schedule,
     /// A limit refuses it.
     Full(Shape, ApiError),
 }
@@ -81,6 +83,9 @@ impl Keeper {
 
     /// Returns true if the first batch continues the copy. Otherwise the run ends.
     fn admit_batch(&mut self, id: SourceId, plan: &Plan) -> Result<bool, StepError> {
+        if self.succeed_renamed(id)? {
+            return Ok(false);
+        }
         let own = self.full_name(id.stream)?;
         let last = self.state(id.stream)?.last;
         let source = self.sources.source_mut(id)?;
@@ -110,6 +115,30 @@ impl Keeper {
         Ok(true)
     }
 
+    /// Gives a new copy the position and the counts of one whose site has left, if its first batch shows the same stream. So a site
+    /// that is renamed repeats nothing. Returns true if the copy asks again from there.
+    fn succeed_renamed(&mut self, id: SourceId) -> Result<bool, ApiError> {
+        let source = self.sources.source(id)?;
+        if source.row.position.is_some() {
+            return Ok(false);
+        }
+        let mark = source.current()?.0.position.stream;
+        let is_former = |other: &Source| {
+            let has_stream = other.row.position.as_ref().is_some_and(|position| position.stream == mark);
+            has_stream && other.plan.is_none() && other.row.origin.selection == source.row.origin.selection
+        };
+        let former = self.sources.of(id.stream).find(|(_, other)| is_former(other)).map(|(former, _)| former);
+        let Some((former_id, former)) = former.and_then(|id| Some((id, self.sources.remove(id)?))) else {
+            return Ok(false);
+        };
+        self.cache.touch(former_id.key());
+        self.agenda.set(Owner::Source(former_id), None);
+        let row = self.source_row_mut(id)?;
+        *row = SourceRow { origin: row.origin.clone(), creator: row.creator.clone(), ..former.row };
+        self.pause_source(id, self.now);
+        Ok(true)
+    }
+
     fn store_copied(&mut self, id: SourceId, plan: &Plan, message: Message) -> Result<Progress<Outcome>, StepError> {
         let (transform, subject) = select(plan, &message)?;
         let config = &self.catalog.stream(id.stream)?.row.config;
@@ -121,6 +150,9 @@ impl Keeper {
             return Ok(Progress::Done(self.store_mirrored(id.stream, subject, message)?));
         }
 
+        if raw_value(&message.headers, "Nats-Schedule").is_some_and(|pattern| !pattern.is_empty()) {
+            return Ok(Progress::Done(Outcome::Schedule));
+        }
         let source = self.sources.source(id)?;
         let path = Path::of(&message.headers).through(&source.upstream, source.origin_name(&self.sites));
         match path.passage(&self.full_name(id.stream)?) {
@@ -201,11 +233,14 @@ impl Keeper {
         source.lag = source.lag.saturating_sub(1);
         source.row.lag = source.lag;
         let count = match outcome {
-            Outcome::Looped => &mut source.row.looped,
-            Outcome::Missed => &mut source.row.missed,
-            Outcome::Stored | Outcome::Full(..) => &mut source.row.copied,
+            Outcome::Looped => Some(&mut source.row.looped),
+            Outcome::Missed => Some(&mut source.row.missed),
+            Outcome::Stored | Outcome::Full(..) => Some(&mut source.row.copied),
+            Outcome::Schedule => None,
         };
-        *count = count.saturating_add(1);
+        if let Some(count) = count {
+            *count = count.saturating_add(1);
+        }
         source.run_mut().ok_or_else(ApiError::bad_request)?.done += 1;
         Ok(())
     }

@@ -10,9 +10,9 @@ use glocal_core::name::RawName;
 use glocal_core::site::{ALL_SITES, site_form};
 
 use super::{Fault, Plan, SOURCE_BYTES, Source};
-use crate::config::{Origin, StreamConfig};
+use crate::config::{Origin, StreamConfig, Transform};
 use crate::keeper::{Author, CopyState, Keeper, Owner, Rights, Sites, SourceId, StreamId};
-use crate::protocol::{Mode, Want, consumer_name};
+use crate::protocol::{Mode, Start, Want, consumer_name};
 use crate::rows::{OriginKey, SourceRow};
 
 /// Entry of a configuration, with the keys of its rows.
@@ -74,7 +74,50 @@ impl Keeper {
             self.check_memory(added as u64 * SOURCE_BYTES)?;
         }
         self.cache.visit(8 * keys.len());
+        self.check_repeats(config, old)?;
         self.check_loop(config)
+    }
+
+    /// Refuses a new entry that would store messages a second time: beside another entry, or after one that it replaces.
+    fn check_repeats(&mut self, config: &StreamConfig, old: Option<StreamId>) -> Result<(), ApiError> {
+        let before = old.map(|id| self.plans(id)).transpose()?.unwrap_or_default();
+        let has_copied = |earlier: &&Wanted| {
+            let mut sources = old.into_iter().flat_map(|id| self.sources.of(id)).map(|(_, source)| source);
+            sources.any(|source| {
+                source.row.copied > 0 && source.plan.as_ref().is_some_and(|plan| plan.index == earlier.plan.index)
+            })
+        };
+        let used: Vec<_> = before.iter().filter(has_copied).map(|earlier| &earlier.plan).collect();
+        let entries = config.origins().map(|origin| Ok((origin, origin.transforms()?)));
+        let entries = entries.collect::<Result<Vec<_>, ApiError>>()?;
+        self.cache.visit(entries.iter().map(|(_, rules)| rules.len()).sum::<usize>().pow(2) / 4);
+
+        let own = self.sites.own_name();
+        for (index, (origin, rules)) in entries.iter().enumerate() {
+            if before.iter().any(|earlier| earlier.plan.origin == **origin) {
+                continue;
+            }
+            let repeats = |other: &Origin, others: &[Transform]| {
+                origin.shares_stream(other, own) && rules.iter().any(|rule| others.iter().any(|one| one.repeats(rule)))
+            };
+            let mut beside = entries.iter().enumerate().filter(|(other, _)| *other != index);
+            if beside.any(|(_, (other, others))| repeats(other, others)) {
+                let reason = format!(
+                    "source filters can not overlap: two sources would store the same messages of '{}'",
+                    origin.name
+                );
+                return Err(ApiError::new(ErrorKind::SourceFiltersOverlap, reason));
+            }
+            let mut replaced = used.iter().filter(|plan| plan.origin.selection() != origin.selection());
+            if origin.start() == Start::First && replaced.any(|plan| repeats(&plan.origin, &plan.transforms)) {
+                return Err(ApiError::stream_config(format!(
+                    "with another filter, the source '{}' would copy its messages again: keep it, and add a source for the \
+                     further subjects; or give it a start sequence or time; or remove it in an update of its own first",
+                    origin.name
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Checks that an agent could copy the messages itself. The origin checks that again for as long as the copy exists.
@@ -157,7 +200,8 @@ impl Keeper {
     ) -> Result<(), ApiError> {
         let mut old: BTreeMap<_, _> = self.sources.of(stream).map(|(id, one)| (one.row.origin.clone(), id)).collect();
         let mut placed = BTreeSet::new();
-        let mut of_all_sites = BTreeSet::new();
+        // Streams and filters for which a site that has left may come back, also under a new name.
+        let mut awaited = BTreeSet::new();
         for Wanted { plan, keys } in self.plans(stream)? {
             self.cache.visit(8 * keys.len());
             let first = keys.first().and_then(|key| old.get(key)).and_then(|id| self.sources.all.get(id));
@@ -175,14 +219,16 @@ impl Keeper {
                 if source.is_template() {
                     source.fault = None;
                     template = Some(id);
-                    of_all_sites.insert((key.stream, key.selection));
+                }
+                if source.row.position.is_none() {
+                    awaited.insert((key.stream, key.selection));
                 }
                 self.agenda.wake(Owner::Source(id), self.now);
             }
         }
         for (key, id) in old {
             let has_left = !key.store.is_empty() && !self.sites.has(&key.store);
-            if has_left && of_all_sites.contains(&(key.stream, key.selection)) {
+            if has_left && awaited.contains(&(key.stream, key.selection)) {
                 self.sources.source_mut(id)?.plan = None;
                 self.pause_source(id, self.now);
             } else {
@@ -267,7 +313,7 @@ impl Keeper {
     }
 }
 
-fn name_of(rights: &dyn Rights) -> String {
+pub(super) fn name_of(rights: &dyn Rights) -> String {
     match rights.author() {
         Author::Agent(name) => name.to_owned(),
         Author::Guest(_) => String::new(),

@@ -29,6 +29,7 @@ impl Keeper {
         let store = SiteName::store_name(site);
         if !is_reachable {
             self.sources.unreachable.insert(store.to_owned());
+            self.give_up_purges(store);
             return;
         }
         self.sources.unreachable.remove(store);
@@ -45,6 +46,9 @@ impl Keeper {
     /// Takes a message that the store `from` has sent to the reply key of a request. Only the latest request counts.
     pub(crate) fn copied(&mut self, from: Option<&SiteName>, key: &str, headers: &[u8], payload: Bytes) {
         let Some((id, number)) = parse_key(key) else { return };
+        if self.answer_purge(SiteName::store_name(from), (id, number), &payload) {
+            return;
+        }
         let (held_bytes, held_bytes_max) = (self.sources.held_bytes, self.held_bytes_max());
         let Ok(source) = self.sources.source_mut(id) else { return };
         let is_only_holder = source.held_bytes() == held_bytes;
@@ -178,14 +182,18 @@ impl Keeper {
             self.fail_source(id, Fault { state: CopyState::Missing, error });
             return Ok(());
         }
-        // The clock keeps the numbers growing over restarts.
-        let number = (self.sources.last_run + 1).max(self.clock.ns / 1000);
-        self.sources.last_run = number;
+        let number = self.next_request_number();
         let repeats_at = self.now.plus_millis(2 * COPY_PAUSE_MS_MIN);
         let run = Run { number, began: self.now, repeats_at, ..Run::default() };
         self.sources.source_mut(id)?.activity = Activity::Running(Box::new(run));
         self.sources.recount(id);
         self.send_request(id, Want::Messages)
+    }
+
+    pub(super) fn next_request_number(&mut self) -> u64 {
+        // The clock keeps the numbers growing over restarts.
+        self.sources.last_run = (self.sources.last_run + 1).max(self.clock.ns / 1000);
+        self.sources.last_run
     }
 
     /// Repeats a request that may have been lost. The first repetitions come soon, because a new route may still lack its way back.
@@ -207,11 +215,14 @@ impl Keeper {
 
     /// Sends a request after the next commit, so that it never confirms a message that is not stored.
     pub(super) fn send_request(&mut self, id: SourceId, want: Want) -> Result<(), ApiError> {
+        let request = self.request_of(id, want)?;
+        self.ask_origin(id, &request)
+    }
+
+    /// Returns the request of a copy at its present position.
+    pub(super) fn request_of(&self, id: SourceId, want: Want) -> Result<Request, ApiError> {
         let source = self.sources.source(id)?;
         let row = &self.catalog.stream(id.stream)?.row;
-        let store = source.store(&self.sites);
-        let site = SiteName::parse_store(store).ok().filter(|_| self.sites.has(store));
-        let site = site.ok_or_else(|| ApiError::unknown_site(store))?;
         let mut request = Request {
             want,
             store: self.sites.own_name().to_owned(),
@@ -239,6 +250,14 @@ impl Keeper {
                 start => start,
             };
         }
+        Ok(request)
+    }
+
+    pub(super) fn ask_origin(&mut self, id: SourceId, request: &Request) -> Result<(), ApiError> {
+        let source = self.sources.source(id)?;
+        let store = source.store(&self.sites);
+        let site = SiteName::parse_store(store).ok().filter(|_| self.sites.has(store));
+        let site = site.ok_or_else(|| ApiError::unknown_site(store))?;
         let payload = request.encode();
         self.cache.cost += payload.len() as u64;
         let reply = format!("{}-{}-{}", id.stream.0, id.number, request.number);

@@ -1,6 +1,8 @@
 //! Mirrors of streams and buckets.
 
-use super::stores::{HOME, MILL, PLANT, Stores, origin};
+use std::sync::atomic::Ordering;
+
+use super::stores::{Agent, HOME, MILL, PLANT, Stores, origin};
 use super::*;
 
 fn bucket(more: Value) -> Value {
@@ -149,4 +151,76 @@ fn a_loop_through_a_mirror_is_named_and_copies_nothing_back() {
         assert_eq!(stores.shown(at, name, "state"), "loop");
     }
     assert_eq!(stores.shown(HOME, "S", "error")["description"], "detected cycle: 'S@plant' is a mirror of 'S@home'");
+}
+
+#[test]
+fn the_mirror_of_a_bucket_passes_the_purge_of_a_subject_on_and_deletes_nothing_itself() {
+    let mut stores = mirrored(true);
+    stores.publish(HOME, "$KV.c.a", "a1 a2");
+    stores.publish(HOME, "$KV.c.b", "b1");
+    // Returns the number of purged messages, or the reason for the refusal.
+    let ask = |stores: &mut Stores, at: usize, request: &str, body: Value| {
+        let mut answer = stores.ask(at, request, &body);
+        if answer.is_null() {
+            answer = serde_json::from_slice(&stores.others.pop().unwrap().payload).unwrap();
+        }
+        answer["error"]["description"].as_str().map_or_else(|| answer["purged"].to_string(), str::to_owned)
+    };
+    let purge = |stores: &mut Stores, body: Value| ask(stores, PLANT, "STREAM.PURGE.KV_m", body);
+    let key = json!({ "filter": "$KV.c.a" });
+    for body in [json!({}), json!({ "filter": "$KV.c.*" }), json!({ "filter": "$KV.c.a", "seq": 2 })] {
+        assert!(purge(&mut stores, body).ends_with("delete them in its origin 'KV_c@home'"));
+    }
+    assert!(ask(&mut stores, PLANT, "STREAM.MSG.DELETE.KV_m", json!({ "seq": 1 })).contains("is a mirror"));
+    stores.homes[PLANT].rights = Arc::new(Agent { name: "bob", denied: " " });
+    stores.peer.denies_purges.store(true, Ordering::Relaxed);
+    assert!(purge(&mut stores, key.clone()).contains("needs the right to write '$JS.API.STREAM.PURGE.KV_c'"));
+    stores.peer.denies_purges.store(false, Ordering::Relaxed);
+    stores.homes[PLANT].rights = Arc::new(Agent { name: "carol", denied: " " });
+    assert!(purge(&mut stores, key.clone()).contains("permission denied"), "the creator's rights must not count");
+    stores.homes[PLANT].rights = Arc::new(Agent { name: "bob", denied: " " });
+
+    // The first purge is under way when the cut shows.
+    stores.cut = Some(PLANT);
+    assert_eq!(stores.ask(PLANT, "STREAM.PURGE.KV_m", &key), Value::Null);
+    stores.homes[PLANT].keeper.set_reachable(None, false);
+    stores.pass(10);
+    assert!(String::from_utf8_lossy(&stores.others.pop().unwrap().payload).contains("may have purged or not"));
+    assert!(purge(&mut stores, key.clone()).starts_with("nothing was purged"));
+    assert_eq!([stores.words(HOME, "KV_c"), stores.words(PLANT, "KV_m")], ["a1 a2 b1", "a1 a2 b1"]);
+    stores.cut = None;
+    stores.homes[PLANT].keeper.set_reachable(None, true);
+    assert_eq!(purge(&mut stores, json!({ "filter": "$KV.c.a", "keep": 1 })), "1");
+
+    // A value that the mirror does not have yet stays.
+    stores.cut = Some(PLANT);
+    stores.publish(HOME, "$KV.c.a", "a3");
+    stores.cut = None;
+    assert_eq!(purge(&mut stores, key), "1");
+    stores.pass(11_000);
+    assert_eq!([stores.words(HOME, "KV_c"), stores.words(PLANT, "KV_m")], ["b1 a3", "b1 a3"]);
+
+    // NATS clients cannot change the description of an object at another site, so its chunks must stay.
+    stores.create(MILL, "OBJ_o", json!({ "subjects": ["$O.o.>"] }));
+    stores.create(HOME, "OBJ_o", json!({ "mirror": origin("OBJ_o", "mill") }));
+    stores.publish(MILL, "$O.o.C.1", "chunk");
+    assert!(ask(&mut stores, HOME, "STREAM.PURGE.OBJ_o", json!({ "filter": "$O.o.C.1" })).ends_with("'OBJ_o@mill'"));
+}
+
+#[test]
+fn a_mirror_tells_a_client_that_takes_it_for_a_bucket_of_its_own() {
+    let mut stores = mirrored(false);
+    stores.publish(HOME, "$KV.c.a", "value");
+    let get = stores.ask(PLANT, "STREAM.MSG.GET.KV_m", &json!({ "last_by_subj": "$KV.m.a" }));
+    let watch = stores.ask(PLANT, "CONSUMER.CREATE.KV_m.w", &json!({ "config": { "filter_subject": "$KV.m.>" } }));
+    for answer in [get, watch] {
+        assert!(answer["error"]["description"].as_str().unwrap().ends_with("name of its origin, 'KV_c'"), "{answer}");
+    }
+    let put = stores.send(PLANT, "$KV.m.a", "", "other");
+    assert!(put["error"]["description"].as_str().unwrap().ends_with("'KV_c' in the domain 'home'"), "{put}");
+
+    let transforms = json!([{ "src": "$KV.c.>", "dest": "$KV.m.>" }]);
+    let renaming = answers::merged(origin("KV_c", "home"), json!({ "subject_transforms": transforms }));
+    stores.create(MILL, "KV_m", bucket(json!({ "mirror": renaming })));
+    assert_eq!(stores.ask(MILL, "STREAM.MSG.GET.KV_m", &json!({ "last_by_subj": "$KV.m.a" }))["message"]["seq"], 1);
 }

@@ -79,10 +79,93 @@ fn a_work_queue_names_the_consumer_in_the_way_of_a_copy_and_keeps_its_schedules(
     home.publish_with("s.later", "Nats-Schedule: @every 60s\r\nNats-Schedule-Target: s.a", "tick");
     publish(&mut home, "a");
     copier.catch_up(&mut home);
-    assert_eq!((copier.text().as_str(), home.count("S")), ("tick a", 1));
+    assert_eq!((copier.text().as_str(), home.count("S")), ("a", 1));
     home.pass(60_000);
     copier.catch_up(&mut home);
-    assert_eq!((copier.text().as_str(), home.count("S"), copier.missed), ("tick a tick", 1, 0));
+    assert_eq!((copier.text().as_str(), home.count("S"), copier.missed), ("a tick", 1, 0));
+}
+
+#[test]
+fn a_source_neither_gets_nor_misses_a_schedule_wherever_that_is_when_it_runs() {
+    for (retention, allow_msg_ttl) in [("workqueue", false), ("interest", true), ("limits", true)] {
+        let mut home =
+            site(json!({ "retention": retention, "allow_msg_schedules": true, "allow_msg_ttl": allow_msg_ttl }));
+        let mut copier = Copier::new(Mode::Source, &[]);
+        copier.catch_up(&mut home);
+        let mut expected = Vec::new();
+        for stage in ["confirmed", "stored", "lost", "unsent"] {
+            if stage == "unsent" {
+                restart(&mut home);
+            }
+            let at = crate::clock::text_of(home.now().unix_ns + 1_000_000_000);
+            let headers = format!("NATS/1.0\r\nNats-Schedule: @at {at}\r\nNats-Schedule-Target: s.a\r\n\r\n");
+            let mut answers = publish(&mut home, "before");
+            answers.extend(home.send("s.later", headers, stage).into_iter().filter(|answer| answer.is_delivery));
+            answers.extend(publish(&mut home, "after"));
+            if stage != "lost" {
+                copier.take(&answers);
+            }
+            if stage == "confirmed" {
+                copier.confirm(&mut home);
+            }
+            home.pass(2000);
+            copier.catch_up(&mut home);
+            expected.extend(["before", "after", stage]);
+            assert_eq!((copier.text(), copier.missed, copier.lag), (expected.join(" "), 0, 0), "{retention}");
+        }
+
+        // The schedules have not spoilt the count.
+        publish(&mut home, "deleted");
+        home.ask("STREAM.PURGE.S", &json!({ "filter": "s.d" }));
+        copier.catch_up(&mut home);
+        assert_eq!(copier.missed, 1, "{retention}");
+    }
+}
+
+#[test]
+fn messages_that_were_deleted_before_the_first_request_are_missed_only_from_a_start_sequence_on() {
+    let mut home = site(json!({ "max_msgs": 2 }));
+    publish(&mut home, "a b c d e");
+    for (copy, start, missed) in [(0, Start::First, 0), (1, Start::Sequence(2), 2), (2, Start::Sequence(4), 0)] {
+        let mut copier = Copier::new(Mode::Source, &[]);
+        (copier.request.copy, copier.request.start) = (copy, start);
+        copier.ask(&mut home);
+        copier.catch_up(&mut home);
+        assert_eq!((copier.text().as_str(), copier.missed), ("d e", missed), "{start:?}");
+    }
+}
+
+#[test]
+fn a_missed_message_stays_missed_when_a_restore_brings_it_back() {
+    let mut home = site(json!({ "max_msgs": 2 }));
+    let mut copier = Copier::new(Mode::Source, &[]);
+    copier.catch_up(&mut home);
+    publish(&mut home, "a b");
+    let backup = home.rows.clone();
+    publish(&mut home, "c d");
+    copier.catch_up(&mut home);
+    restore(&mut home, &backup);
+    copier.catch_up(&mut home);
+    assert_eq!((copier.text().as_str(), copier.missed, &*copier.restarts), ("c d", 2, &[Restart::Restored][..]));
+}
+
+#[test]
+fn idle_copies_get_their_answers_together_and_their_runs_count_as_memory() {
+    let mut home = site(json!({}));
+    let mut copiers = [0, 1, 2].map(|copy| {
+        let mut copier = Copier::new(Mode::Source, &[]);
+        copier.request.copy = copy;
+        copier.catch_up(&mut home);
+        home.pass(700);
+        copier
+    });
+    let counts: Vec<_> = (0..COPY_IDLE_MS / 10).map(|_| home.pass(10).len()).filter(|count| *count > 0).collect();
+    assert_eq!(counts, [3]);
+
+    let before = home.keeper.reserved_bytes();
+    copiers[0].request.renamed = (0..100).map(|number| format!("{number:0>100}")).collect();
+    copiers[0].confirm(&mut home);
+    assert!(home.keeper.reserved_bytes() > before + 10_000);
 }
 
 #[test]

@@ -14,6 +14,11 @@ fn collecting(is_cold: bool, at_plant: Value, at_home: Value) -> Stores {
     stores
 }
 
+/// Returns the entry for some subjects of the stream `R`.
+fn part(store: &str, filter: &str) -> Value {
+    answers::merged(origin("R", store), json!({ "filter_subject": filter }))
+}
+
 #[test]
 fn a_source_gets_each_message_once_through_losses_restarts_and_failed_commits() {
     for is_cold in [false, true] {
@@ -103,6 +108,54 @@ fn a_source_for_all_sites_follows_their_list_and_keeps_the_position_of_one_that_
     stores.ask(HOME, "STREAM.DELETE.R", &json!({}));
     assert_eq!(consumers(&mut stores), [0, 0]);
     assert!(stores.homes[HOME].rows.keys().all(|key| key.kind == Kind::Tenant));
+}
+
+#[test]
+fn a_renamed_site_is_copied_on_from_where_it_was() {
+    for (retention, entries) in [("workqueue", ["*", "*"]), ("limits", ["*", "*"]), ("limits", ["plant", "mill"])] {
+        let mut stores = Stores::new(true);
+        stores.set_sites(&[PLANT]);
+        stores.create(PLANT, "R", json!({ "subjects": ["r.>"], "retention": retention }));
+        stores.create(HOME, "R", json!({ "sources": [origin("R", entries[0])] }));
+        stores.publish(PLANT, "r.a", "1 2 3");
+        stores.cut = Some(PLANT);
+        stores.publish(PLANT, "r.a", "4");
+        let rows = stores.homes[PLANT].rows.clone();
+        stores.restart(MILL, Some(&rows));
+        stores.set_sites(&[MILL]);
+        stores.update(HOME, "R", json!({ "sources": [origin("R", entries[1])] }));
+        stores.publish(MILL, "r.a", "5");
+        stores.restart(HOME, None);
+        let figures = ["site", "state", "copied", "missed", "restarts"].map(|key| stores.shown(HOME, "R", key));
+        assert_eq!(Value::from_iter(figures), json!(["mill", "current", 5, 0, 0]), "{retention} {entries:?}");
+        assert_eq!(stores.words(HOME, "R"), "1 2 3 4 5");
+    }
+}
+
+#[test]
+fn a_filter_changes_only_so_that_no_message_comes_again() {
+    let mut stores = collecting(false, json!({}), json!({ "sources": [part("plant", "r.a.x")] }));
+    stores.update(HOME, "R", json!({ "sources": [part("plant", "r.a.*")] }));
+    stores.publish(PLANT, "r.a.x", "1");
+    stores.publish(PLANT, "r.b.x", "2");
+    let error = stores.configure(HOME, "UPDATE", "R", json!({ "sources": [part("*", "r.>")] }));
+    assert!(error["description"].as_str().unwrap().contains("would copy its messages again"), "{error}");
+    stores.update(HOME, "R", json!({ "sources": [part("plant", "r.a.*"), part("plant", "r.b.*")] }));
+    let later = answers::merged(part("plant", "r.>"), json!({ "opt_start_seq": 3 }));
+    stores.update(HOME, "R", json!({ "sources": [later] }));
+    stores.publish(PLANT, "r.c", "3");
+    assert_eq!(stores.words(HOME, "R"), "1 2 3");
+}
+
+#[test]
+fn a_source_of_a_mirror_gets_a_scheduled_message_once() {
+    let mut stores = Stores::new(false);
+    stores.create(PLANT, "R", json!({ "subjects": ["r.>"], "allow_msg_schedules": true }));
+    stores.create(MILL, "R", json!({ "mirror": origin("R", "plant") }));
+    stores.create(HOME, "R", json!({ "sources": [origin("R", "mill")] }));
+    stores.send(PLANT, "r.later", "Nats-Schedule: @every 2s\r\nNats-Schedule-Target: r.a", "job");
+    stores.pass(3000);
+    assert_eq!([stores.words(MILL, "R"), stores.words(HOME, "R")], ["job job", "job"]);
 }
 
 #[test]
@@ -406,6 +459,8 @@ fn origins_that_cannot_work_are_refused_by_name() {
         ("A", source(json!({ "name": "A", "domain": "home" })), "'A@home' would copy itself"),
         ("A", source(json!({ "name": "B" })), "'B' already copies 'A'"),
         ("A", json!({ "sources": [origin("R", "*"), origin("R", "mill")] }), "duplicate source"),
+        ("A", json!({ "sources": [origin("R", "*"), part("mill", "r.a")] }), "would store the same messages of 'R'"),
+        ("A", json!({ "sources": [{ "name": "R" }, part("home", "r.a")] }), "would store the same messages of 'R'"),
         ("A", json!({ "sources": vec![origin("R", "mill"); 65] }), "at most 64 sources"),
         ("A", json!({ "mirror": origin("R", "*") }), "a mirror has one origin"),
         ("A", mirror(json!({ "subjects": ["a"] })), "can not contain subjects"),

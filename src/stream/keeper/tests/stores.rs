@@ -43,6 +43,7 @@ pub(super) struct Peer {
     pub(super) has_revoked_alice: AtomicBool,
     /// True if no agent has the names that begin with `x.`.
     pub(super) denies_x: AtomicBool,
+    pub(super) denies_purges: AtomicBool,
 }
 
 impl Rights for Peer {
@@ -57,6 +58,7 @@ impl Rights for Peer {
     fn of_agent(&self, creator: &str) -> Option<Arc<dyn Rights>> {
         let is_known = creator == "bob" || (creator == "alice" && !self.has_revoked_alice.load(Ordering::Relaxed));
         let denied = if self.denies_x.load(Ordering::Relaxed) { "x." } else { " " };
+        let denied = if self.denies_purges.load(Ordering::Relaxed) { "$JS.API.STREAM.PURGE." } else { denied };
         is_known.then(|| Arc::new(Agent { name: "", denied }) as Arc<dyn Rights>)
     }
 

@@ -1,0 +1,92 @@
+//! Rights of the agent for which a copy acts. Rules are the same in all stores, so the origin can check those of both ends.
+
+use std::sync::Arc;
+
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::name::RawFilter;
+
+use super::unreadable;
+use crate::config::literal;
+use crate::keeper::search::check_filters;
+use crate::keeper::{Keeper, Rights, StreamId};
+use crate::protocol::Request;
+
+/// Estimated memory of a filter besides its text, in bytes.
+const FILTER_BYTES: usize = 48;
+
+/// Agent that a request names.
+pub(super) struct Creator {
+    name: String,
+    /// Subjects under which the copy stores the messages, if it renames them.
+    renamed: Vec<RawFilter>,
+    /// Rights of the store that has sent the request.
+    sender: Arc<dyn Rights>,
+}
+
+impl Creator {
+    pub(super) fn of(request: &Request, sender: &Arc<dyn Rights>) -> Result<Self, ApiError> {
+        let renamed = request.renamed.iter().map(|text| RawFilter::parse(text.as_bytes()).map_err(|_| unreadable()));
+        let renamed = renamed.collect::<Result<_, _>>()?;
+        Ok(Self { name: request.creator.clone(), renamed, sender: Arc::clone(sender) })
+    }
+
+    /// Returns the estimated memory in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.name.len() + self.renamed.iter().map(|filter| filter.as_str().len() + FILTER_BYTES).sum::<usize>()
+    }
+
+    /// Returns the refusal of a copy whose creator lacks a right.
+    pub(super) fn forbidden(&self, action: &str) -> ApiError {
+        let name: String = self.name.chars().take(256).collect();
+        let reason = format!(
+            "permission denied: '{name}' has created this copy, and may not {action}; \
+             grant that right, or let another agent update the stream"
+        );
+        ApiError::new(ErrorKind::NotPermitted, reason)
+    }
+}
+
+impl Keeper {
+    /// Returns the present rights of a copy's creator, if it may use the consumer `name`, read its messages and store them.
+    pub(super) fn creator_rights(
+        &mut self,
+        stream: StreamId,
+        name: &str,
+        filters: &[RawFilter],
+        creator: &Creator,
+    ) -> Result<Arc<dyn Rights>, ApiError> {
+        if !creator.sender.is_store() {
+            return Err(ApiError::not_permitted());
+        }
+        let stream = self.catalog.stream(stream)?;
+        let origin = &stream.row.config.name;
+        let read = if filters.is_empty() { &*stream.filters } else { filters };
+        let written = if creator.renamed.is_empty() { read } else { &creator.renamed };
+        self.cache.visit(4 * (2 + read.len() + written.len()));
+
+        let rights = creator.sender.of_agent(&creator.name).ok_or_else(|| creator.forbidden("use this tenant"))?;
+        check_filters(&*rights, read).map_err(|_| creator.forbidden("read all subjects that it copies"))?;
+        // In the form of a site, the name also meets the rules that keep an agent from this site.
+        let creation = self.own_form(format!("$JS.API.CONSUMER.CREATE.{origin}.{name}"));
+        let acknowledgement = format!("$JS.ACK.{origin}.{name}.1.1.1.1.0");
+        for (action, subject) in [("create a consumer", creation), ("acknowledge messages", acknowledgement)] {
+            if !literal(&subject).is_some_and(|subject| rights.may_write(subject)) {
+                return Err(creator.forbidden(&format!("{action} of the stream '{origin}'")));
+            }
+        }
+        match written.iter().find(|filter| !rights.writes_all(filter)) {
+            Some(filter) => Err(creator.forbidden(&format!("write '{filter}'"))),
+            None => Ok(rights),
+        }
+    }
+
+    /// Returns the present rights of a mirror's client, if it could purge the stream `origin` itself.
+    pub(super) fn purger_rights(&self, origin: &str, client: &Creator) -> Result<Arc<dyn Rights>, ApiError> {
+        let purge = self.own_form(format!("$JS.API.STREAM.PURGE.{origin}"));
+        let may_purge = |rights: &Arc<dyn Rights>| literal(&purge).is_some_and(|purge| rights.may_write(purge));
+        client.sender.of_agent(&client.name).filter(may_purge).ok_or_else(|| {
+            let reason = format!("permission denied: a purge through a mirror needs the right to write '{purge}'");
+            ApiError::new(ErrorKind::NotPermitted, reason)
+        })
+    }
+}
