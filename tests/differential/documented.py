@@ -233,6 +233,12 @@ def avoid_consumer(run, name, config):
 # ── Sites and copies
 
 
+def awaits_first_copy(run):
+    """Returns true for a new stream at a site that has retention by interest, or can get it. After a copy, it is like any other."""
+    is_at_site = getattr(run.glocal.server, "domain", None)
+    return applies("retention by interest before the first copy", is_at_site and run.config["retention"] != "workqueue")
+
+
 def drop_domain_of_home(answer):
     if applies("`domain` in the home's answers to publishes", "domain" in answer):
         del answer["domain"]
@@ -261,4 +267,5 @@ def avoid_copied_publish(run, origin, headers):
 
 
 def avoid_removal(run, is_at_copy):
-    avoid("purge or deletion in a mirrored bucket", run.kind == "bucket" and run.config and not is_at_copy)
+    row = "purge or deletion in the mirror of a bucket" if is_at_copy else "purge or deletion in a mirrored bucket"
+    avoid(row, run.kind == "bucket" and run.config)

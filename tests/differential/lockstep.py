@@ -142,6 +142,8 @@ class Run:
     def create(self, config, **_names):
         if not self.configure("CREATE", config):
             self.configure("CREATE", {"retention": config["retention"]})
+        if documented.awaits_first_copy(self):
+            self.glocal.copy_once(self.patience_s)
 
     def update(self, changes):
         documented.avoid_update(self, changes)

@@ -121,6 +121,21 @@ class Side:
         message = self.connection.request(f"$JS.API.DIRECT.GET.{self.stream}", json.dumps(which).encode())
         return {"status": status(message)} if status(message) else content("", message.headers, message.payload)
 
+    def copy_once(self, patience_s):
+        """Lets a copy ask for the stream, and deletes that copy with its consumer."""
+        name = "c" + self.stream[1:10]
+        deadline = time.monotonic() + patience_s
+
+        def await_consumers(count):
+            while self.api(f"STREAM.INFO.{self.stream}")["state"]["consumer_count"] != count:
+                assert time.monotonic() < deadline, f"the stream does not get {count} consumers"
+                time.sleep(0.01)
+
+        self.api(f"STREAM.CREATE.{name}", {"name": name, "sources": [{"name": self.stream}]})
+        await_consumers(1)
+        self.api(f"STREAM.DELETE.{name}")
+        await_consumers(0)
+
     @contextlib.contextmanager
     def scratch_stream(self):
         name = "t" + self.stream[1:10]

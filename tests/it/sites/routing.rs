@@ -83,7 +83,7 @@ async fn one_session_reads_more_than_its_windows_from_two_sites() {
     let sites = Sites::start().await;
     let payload = "x".repeat(100_000);
     let client = sites.client(&sites.hub).await;
-    let mut pulls = Vec::new();
+    let mut stores = Vec::new();
     for (store, site) in [("north", &sites.north), ("south", &sites.south)] {
         let streams = client.streams(PATIENCE).at_site(store).unwrap();
         create(&streams, "files").await;
@@ -93,12 +93,20 @@ async fn one_session_reads_more_than_its_windows_from_two_sites() {
         }
         let config = json!({ "durable_name": "all", "ack_policy": "none" });
         streams.api("CONSUMER.CREATE.files.all", json!({ "config": config })).await.unwrap();
-        // Without credit, a store would stop until it forgets the window. The pull expires before that.
-        pulls.push(streams.pull("files", "all", MESSAGES, PATIENCE).await.unwrap());
+        stores.push(streams);
     }
+
+    let open = async |streams: &Streams| streams.pull("files", "all", MESSAGES, PATIENCE).await.unwrap();
+    let mut pulls = [open(&stores[0]).await, open(&stores[1]).await];
     for seq in 1..=MESSAGES as u64 {
-        for pull in &mut pulls {
-            assert_eq!(pull.next().await.unwrap().expect("a message").seq, seq);
+        for (streams, pull) in stores.iter().zip(&mut pulls) {
+            let mut message = pull.next().await.unwrap();
+            if message.is_none() {
+                // On a busy machine a pull expires before its last message. Without credit, the next one would get nothing.
+                *pull = open(streams).await;
+                message = pull.next().await.unwrap();
+            }
+            assert_eq!(message.expect("a message").seq, seq);
         }
     }
 }

@@ -46,6 +46,8 @@ struct Trial {
     /// Confirmed publishes in the origin's present history.
     confirmed: BTreeSet<u64>,
     backups: [Vec<Backup>; 2],
+    /// Sequences that the origin's limit has deleted, and that a restore has brought back. The copy may have missed them for good.
+    revived: BTreeSet<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -124,6 +126,7 @@ impl Trial {
             unanswered: BTreeMap::new(),
             confirmed: BTreeSet::new(),
             backups: Default::default(),
+            revived: BTreeSet::new(),
         };
         trial.stores.create(PLANT, &scenario.origin());
         // This backup has no consumer of the copy.
@@ -187,6 +190,11 @@ impl Trial {
         let backups = &self.backups[store];
         let recent = if self.random.chance(70) { backups.len().saturating_sub(2) } else { 0 };
         let Backup { rows, confirmed } = self.random.pick(&backups[recent..]).unwrap().clone();
+        if store == PLANT && self.scenario.kind == Kind::ShortLog {
+            let oldest = message_keys(&self.stores.worlds[PLANT].rows).next();
+            let is_deleted = |key: &Key| oldest.is_some_and(|oldest| key.stream == oldest.stream && key.a < oldest.a);
+            self.revived.extend(message_keys(&rows).filter(is_deleted).map(|key| key.a));
+        }
         self.stores.restore(store, rows);
         if store == PLANT {
             self.confirmed = confirmed;
@@ -225,7 +233,8 @@ impl Trial {
             Kind::WorkQueue | Kind::Interest => assert_eq!(held, [], "copied messages stay"),
             Kind::Log | Kind::ShortLog => {
                 let gap: Vec<_> = held.iter().filter(|(_, number)| !numbers.contains(number)).collect();
-                assert!(gap.is_empty(), "the copy lacks {gap:?} of {held:?}: {state}");
+                let is_counted = gap.iter().all(|(seq, _)| self.revived.contains(seq)) && gap.len() as u64 <= missed;
+                assert!(is_counted, "the copy lacks {gap:?} of {held:?}: {state}");
             }
         }
 
@@ -246,6 +255,10 @@ impl Trial {
         figures.missed += missed;
         figures.restarts += restarts;
     }
+}
+
+fn message_keys(rows: &BTreeMap<(TenantKey, Key), Bytes>) -> impl Iterator<Item = Key> {
+    rows.keys().map(|(_, key)| *key).filter(|key| key.kind == glocal_stream::key::Kind::Message)
 }
 
 fn run(seed: u64, figures: &mut Figures) {
