@@ -273,13 +273,13 @@ for class in live tele; do
     for what in doubled misordered; do check "$class: none $what" none "$class" "$what"; done
 done
 
-# What did not come is counted, once: as lost at a, wherever it was; as not sent at a; or as late, or left, at c.
+# What did not come is counted, once: as lost at a, also if it came too late; as not sent at a; or as left in the subscriber's queue at c.
 accounted() {
     local class=$1 missing lost unsent left=0 reason
     missing=$(field "$class" lost)
     lost=$(metric "$(node_of a)" glocal_lost_total tenant=tenantA class="$class")
     unsent=$(metric "$(node_of a)" glocal_dropped_total tenant=tenantA class="$class" reason=no-route)
-    for reason in late aged lane-full gone; do
+    for reason in aged lane-full gone; do
         left=$((left + $(metric "$(node_of c)" glocal_dropped_total tenant=tenantA class="$class" reason="$reason")))
     done
     say "$class: $missing of $(field "$class" published) missing; $lost lost on the way, $unsent without a way, $left left at c"

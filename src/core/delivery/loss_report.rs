@@ -6,6 +6,9 @@
 //! in two answers in a row are lost. They are counted once, wherever they were lost. [`Sent`] is the side that asks,
 //! [`Counts`] the other one.
 //!
+//! A copy that its target drops as late has not arrived. A stalled bridge can hold it for longer than its origin waits, so
+//! only this rule makes the count independent of timing.
+//!
 //! This never touches or slows a message: a copy costs one addition at either end.
 
 use std::collections::BTreeMap;

@@ -83,12 +83,12 @@ impl Lane {
         let counters = tenant.counters().class(self.class);
         counters.relayed_in.add(1);
         if let Some((delivered, received)) = &way.here {
-            loss_report::arrived(received, self.class);
             if !delivered.note(self.class, relay.seq) {
                 // A later message of the sender has arrived over another edge.
                 counters.dropped(DropReason::Late, 1);
                 return Some(relay.frame_bytes);
             }
+            loss_report::arrived(received, self.class);
         }
 
         let PlainRelay { seq, headers, payload, .. } = relay;

@@ -175,14 +175,10 @@ impl Lane {
             let origin = fields.origin;
             return if self.has_circled(incoming, tenant, origin, frame.hops) { Ok(()) } else { incoming.refuse() };
         };
-        let Source { sender, incarnation, last_seq, received, .. } = &source;
+        let Source { sender, incarnation, last_seq, .. } = &source;
         // Redelivered messages may arrive after later ones.
         if !self.class.is_reliable() && seq < *last_seq && !fields.redelivered {
             counters.dropped(DropReason::Late, 1);
-            if self.is_for(incoming.shared.own, frame) {
-                // It counts as received, since this broker was a target.
-                loss_report::arrived(received, self.class);
-            }
             return Ok(());
         }
 
@@ -293,8 +289,8 @@ impl Lane {
             let is_valid = reliable::arrive(&arrived, self.cache.entries.last(), now, &mut turn.arrivals.batch);
             return if is_valid { Ok(()) } else { incoming.refuse() };
         }
-        loss_report::arrived(&source.received, self.class);
         if message.redelivered || source.delivered.note(self.class, message.seq) {
+            loss_report::arrived(&source.received, self.class);
             self.deliver(bytes, groups, message, number, LocalDelivery::default(), turn);
         } else {
             message.tenant.counters().class(self.class).dropped(DropReason::Late, 1);

@@ -90,6 +90,11 @@ fn drops(node: &Node, tenant: &str, reason: DropReason) -> u64 {
     Class::ALL.iter().map(|class| tenant.counters().class(*class).drops(reason)).sum()
 }
 
+/// Returns the number of copies in `live` that the node reports to their origin as arrived.
+fn received(node: &Node) -> u64 {
+    node.tenant("tenantA").loss_reports().received(Class::Live, BrokerIndex(REGION_B), 7)
+}
+
 fn refused(node: &Node) -> u64 {
     node.link(0).edge().refused.value()
 }
@@ -106,6 +111,7 @@ fn a_message_for_this_broker_is_delivered_once_with_its_true_sender() {
     assert_eq!(messages(&got).len(), 3, "1, 2 and 5");
     assert!(format!("{got:?}").contains("region-b/agent40"));
     assert_eq!(drops(&node, "tenantA", DropReason::Late), 3);
+    assert_eq!(received(&node), 3, "the origin counts a late copy as lost");
     assert_eq!(refused(&node), 0, "late is no lie");
     let other = Relayed { sender: OTHER_SENDER, ..relayed(1, OWN) };
     arrive(&mut node, &mut reader, &slice(1, None, &other.encode())).unwrap();

@@ -113,6 +113,7 @@ fn messages_already_received_over_another_path_are_late() {
     let mut got = messages(&client.read());
     got.sort();
     assert_eq!(got, ["x.y=1", "x.y=2", "x.y=3", "x.y=4", "x.y=5"]);
+    assert_eq!(received(&node), 5, "the origin learns of no late copy");
 }
 
 #[test]
