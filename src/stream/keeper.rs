@@ -26,6 +26,7 @@
 //! | sources and mirrors | `source`, `mirror`, `path` |
 //! | reading without a consumer | `get`, `batch`, `latest`, `held_gets` |
 //! | serving sources and mirrors; the name of a site | `origin`, `domain` |
+//! | retained messages of MQTT | `retained` |
 //! | searches | `walk`, `search`, `count`, `spans` |
 //! | time | `expiry`, `overdue`, `schedule`, `schedule_list`, `jumps` |
 //! | rights, limits and figures | `reach`, `budget`, `usage`, `survey` |
@@ -88,6 +89,7 @@ mod push;
 mod reach;
 mod results;
 mod resumption;
+mod retained;
 mod retention;
 mod room;
 mod routes;

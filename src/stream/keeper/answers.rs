@@ -108,8 +108,8 @@ impl Keeper {
     pub(crate) fn refusal(&self, operation: &Operation, error: &ApiError) -> Option<Answer> {
         // Without its catalog, the keeper cannot know the stream. The publisher still gets the error.
         let knows_stream = operation.is_publish() && self.is_open();
-        let stream = if knows_stream { self.confirming_stream(&operation.subject)? } else { "" };
-        operation.refusal(error, stream)
+        let stream = if knows_stream { self.confirming_stream(&operation.subject) } else { Some("") };
+        operation.refusal(error, stream.or_else(|| operation.is_of_device().then_some(""))?)
     }
 
     /// Returns the name of the stream that stores a subject, if that stream answers publishes.

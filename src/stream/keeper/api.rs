@@ -1,6 +1,7 @@
 //! Requests of the JetStream API: their subjects, and the checks that all of them share.
 
 use glocal_core::jetstream::ApiError;
+use glocal_core::mqtt::{PAGE_REQUEST, RETAIN_REQUEST};
 use glocal_core::site::COPY_PREFIX;
 use serde::Deserialize;
 use serde_json::Value;
@@ -28,6 +29,8 @@ pub(super) struct Query {
 impl Keeper {
     /// Answers a request. `request` is the subject after `$JS.API.`.
     pub(super) fn request(&mut self, request: &str, operation: &Operation) -> Result<Progress, StepError> {
+        let about_retained = operation.about_retained();
+        let operation = about_retained.as_ref().unwrap_or(operation);
         if let Some(origin) = operation.subject.strip_prefix(COPY_PREFIX) {
             return self.serve_copy(origin, operation);
         }
@@ -39,7 +42,11 @@ impl Keeper {
             self.pull_by_name(stream, name, operation)?;
             return Ok(Progress::Done(()));
         }
-        check_api_level(operation)?;
+        match &*operation.subject {
+            RETAIN_REQUEST => return self.retain(operation),
+            PAGE_REQUEST => return self.read_retained(operation),
+            _ => check_api_level(operation)?,
+        }
         done!(self.expire_before_request(request)?);
         if let Some(request) = request.strip_prefix("DIRECT.GET.") {
             return self.get_directly(request, operation);

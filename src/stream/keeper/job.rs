@@ -8,6 +8,7 @@ use super::batch::Batch;
 use super::count::Count;
 use super::latest::Latest;
 use super::overdue::Expiry;
+use super::retained::Collected;
 use super::search::{STEP_COMPARISONS, Search};
 use super::{Cache, Keeper, Owner, Progress, StreamId};
 
@@ -37,6 +38,7 @@ pub(super) struct Job {
     pub(super) count: Option<Count>,
     pub(super) latest: Option<Latest>,
     pub(super) batch: Option<Batch>,
+    pub(super) retained: Option<Collected>,
     pub(super) expiry: Expiry,
     /// Stream of a publish.
     pub(super) publishes_to: Option<StreamId>,

@@ -69,6 +69,9 @@ impl Keeper {
     /// Stores a message, or refuses it. Messages that no stream stores get no answer: they may be requests for other subscribers.
     pub(super) fn publish(&mut self, operation: &Operation) -> Result<Progress, StepError> {
         let Some(stream) = self.stream_for(&operation.subject) else {
+            if operation.is_of_device() {
+                self.answer(operation, Bytes::new());
+            }
             self.answer_without_bucket(operation);
             return Ok(Progress::Done(()));
         };
@@ -170,7 +173,7 @@ impl Keeper {
 
     fn confirm(&mut self, stream: StreamId, seq: u64, duplicate: bool, operation: &Operation) -> Result<(), StepError> {
         let config = &self.catalog.stream(stream)?.row.config;
-        if !config.no_ack
+        if (!config.no_ack || operation.is_of_device())
             && let Some(to) = operation.reply.clone()
         {
             let confirmation = Confirmation { stream: &config.name, domain: self.site(), seq, duplicate };
@@ -183,6 +186,7 @@ impl Keeper {
         let config = &self.catalog.stream(stream)?.row.config;
         literal(&operation.subject).ok_or_else(ApiError::wildcard_subject)?;
         check_expected_site(&operation.headers, self.sites.own_name())?;
+        operation.check_retained()?;
         if config.sealed {
             return Err(ApiError::sealed());
         }

@@ -13,6 +13,7 @@ use super::answers::{Page, merged};
 use super::api::Query;
 use super::catalog::{Stream, config_bytes};
 use super::patch::{patch_in, patched_stream};
+use super::retained::check_configurable;
 use super::search::{Search, check_filters, check_subject, optional_filter};
 use super::{Keeper, Operation, Owner, Progress, Rights, StepError, StreamId, done};
 use crate::clock::text_of;
@@ -38,7 +39,7 @@ impl Keeper {
         Ok(Progress::Done(merged(self.configured(stream_id, operation)?, json!({ "did_create": true }))))
     }
 
-    fn add_stream(
+    pub(super) fn add_stream(
         &mut self,
         config: StreamConfig,
         filters: Vec<RawFilter>,
@@ -331,6 +332,7 @@ fn item_bytes(subject: &str) -> usize {
 }
 
 fn read_config(name: &str, body: &[u8]) -> Result<(StreamConfig, Vec<RawFilter>), ApiError> {
+    check_configurable(name)?;
     let (config, filters) = StreamConfig::read(body)?;
     if config.name == name { Ok((config, filters)) } else { Err(ApiError::stream_name_differs()) }
 }

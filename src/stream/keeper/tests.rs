@@ -37,6 +37,7 @@ mod rates;
 mod reach;
 mod results;
 mod resumption;
+mod retained;
 mod schedules;
 mod search_model;
 mod settings;

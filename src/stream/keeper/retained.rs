@@ -1,0 +1,248 @@
+//! Retained messages of MQTT: one message for each name, in a stream that the keeper creates at first use.
+//!
+//! The broker of an MQTT session asks for its client without any right on `$JS`. So the keeper checks the true sender's right to write
+//! each name, and to read each message. Rules see these names without their prefix, see [`glocal_core::mqtt`].
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use glocal_core::access::bundle::Extent;
+use glocal_core::home::may_be_stored;
+use glocal_core::jetstream::ApiError;
+use glocal_core::limits::{COMMIT_QUANTUM_BYTES, HEADERS_BYTES_MAX, MQTT_PAGE_BYTES};
+use glocal_core::mqtt::{
+    ANSWER_PREFIX, Page, PageRequest, RESPONSE_HEADER, RETAINED_PREFIX, RETAINED_STREAM, Retained, Unread,
+    retained_names, ruled_name,
+};
+use glocal_core::name::{RawFilter, RawName};
+use serde_json::json;
+
+use super::headers::raw_value;
+use super::messages::READ_AHEAD;
+use super::walk::Walk;
+use super::{Answer, Author, Keeper, Operation, Owner, Progress, Rights, StepError, StreamId, done};
+use crate::config::{StreamConfig, literal};
+use crate::rows::Stored;
+
+/// Page that a request has collected so far.
+#[derive(Debug)]
+pub(super) struct Collected {
+    stream: StreamId,
+    unread: Unread,
+    messages: Vec<u8>,
+}
+
+impl Operation {
+    /// Returns true if an MQTT session waits for the answer. It must get one even where NATS clients get none.
+    pub(super) fn is_of_device(&self) -> bool {
+        self.reply.as_ref().is_some_and(|to| to.inbox.starts_with(ANSWER_PREFIX))
+    }
+
+    /// Returns a request with the rights that hold in the stream of retained messages, if it may be about that stream.
+    pub(super) fn about_retained(&self) -> Option<Self> {
+        let rights = || Arc::new(WithRetained(Arc::clone(&self.rights)));
+        self.subject.contains(RETAINED_STREAM).then(|| Self { rights: rights(), ..self.clone() })
+    }
+
+    /// Checks a publish, if it is a retained message. A broker of an earlier release has checked only the name with its prefix.
+    pub(super) fn check_retained(&self) -> Result<(), ApiError> {
+        if !self.subject.starts_with(RETAINED_PREFIX) {
+            return Ok(());
+        }
+        // Readers of stored messages are not checked for the ownership of inboxes.
+        let is_storable = literal(ruled_name(&self.subject)).is_some_and(may_be_stored);
+        let may_write = literal(&self.subject).is_some_and(|name| self.rights.may_write(name));
+        let response = raw_value(&self.headers, RESPONSE_HEADER).map(RawName::parse);
+        let may_ask = response.is_none_or(|name| name.is_ok_and(|name| self.rights.may_deliver_to(name)));
+        if is_storable && may_write && may_ask { Ok(()) } else { Err(ApiError::not_permitted()) }
+    }
+}
+
+/// Refuses a configuration for the stream of retained messages. With sources, for example, an agent could forge them.
+pub(super) fn check_configurable(name: &str) -> Result<(), ApiError> {
+    if name != RETAINED_STREAM {
+        return Ok(());
+    }
+    Err(ApiError::stream_config(format!("the broker configures '{RETAINED_STREAM}' itself: choose another name")))
+}
+
+impl Keeper {
+    /// Stores a retained message, or deletes it if the payload is empty.
+    pub(super) fn retain(&mut self, request: &Operation) -> Result<Progress, StepError> {
+        let message = Retained::take(&mut &request.payload[..]).ok_or_else(ApiError::bad_request)?;
+        let publish = Operation {
+            subject: format!("{RETAINED_PREFIX}{}", message.name).into(),
+            headers: request.payload.slice_ref(message.headers),
+            payload: request.payload.slice_ref(message.payload),
+            ..request.clone()
+        };
+        if literal(&publish.subject).is_none() || message.headers.len() > HEADERS_BYTES_MAX {
+            return Err(ApiError::message_too_large().into());
+        }
+        let stream = self.catalog.stream_id(RETAINED_STREAM).ok();
+        if stream.is_some() && !message.payload.is_empty() {
+            return self.publish(&publish);
+        }
+        publish.check_retained()?;
+        if !message.payload.is_empty() {
+            let (config, filters) = retained_config()?;
+            done!(self.add_stream(config, filters, &*request.rights)?);
+            return Ok(Progress::More);
+        }
+
+        if let Some(stream) = stream {
+            // The older message of a subject is deleted only a moment after the newer one is stored.
+            done!(self.settle(stream)?);
+            if let Some(seq) = done!(self.last_of(stream, &publish.subject, true)?) {
+                self.remove(stream, seq)?;
+            }
+        }
+        self.answer(request, json!({ "stream": RETAINED_STREAM, "seq": 0 }).to_string().into());
+        Ok(Progress::Done(()))
+    }
+
+    /// Answers with the next retained messages that match some filters, and that the sender may read.
+    pub(super) fn read_retained(&mut self, operation: &Operation) -> Result<Progress, StepError> {
+        let request = PageRequest::decode(&operation.payload).ok_or_else(ApiError::bad_request)?;
+        // A filter that is too long with the prefix matches no stored name.
+        let prefixed = |text| RawFilter::parse(format!("{RETAINED_PREFIX}{text}").as_bytes()).ok();
+        let filters: Vec<_> = request.filters.split(' ').take(2).filter_map(prefixed).collect();
+        let (Ok(stream), false) = (self.catalog.stream_id(RETAINED_STREAM), filters.is_empty()) else {
+            self.answer(operation, Page { unread: Unread { first: 1, last: 0 }, messages: &[] }.encode().into());
+            return Ok(Progress::Done(()));
+        };
+        let job = self.job();
+        job.turn_to(Owner::Stream(stream));
+        let mut page = match job.retained.take().filter(|page| page.stream == stream) {
+            Some(page) => page,
+            None => done!(self.begin_page(stream, request.unread, &filters)?),
+        };
+        self.job().may_step_aside = true;
+
+        let result = self.fill_page(&mut page, &filters, &*operation.rights);
+        if matches!(result, Ok(Progress::Done(()))) {
+            self.cache.cost += page.messages.len() as u64;
+            self.answer(operation, Page { unread: page.unread, messages: &page.messages }.encode().into());
+        } else {
+            self.job().retained = Some(page);
+        }
+        result
+    }
+
+    fn begin_page(
+        &mut self,
+        stream: StreamId,
+        asked: Unread,
+        filters: &[RawFilter],
+    ) -> Result<Progress<Collected>, StepError> {
+        // Until then, a subject may still have its older message.
+        done!(self.settle(stream)?);
+        let mut unread = Unread { first: asked.first.max(1), last: asked.last.min(self.state(stream)?.last) };
+        if let [only] = filters
+            && literal(only.as_str()).is_some()
+        {
+            let seq = done!(self.last_of(stream, only.as_str(), true)?).unwrap_or(0);
+            unread = Unread { first: unread.first.max(seq), last: unread.last.min(seq) };
+        }
+        Ok(Progress::Done(Collected { stream, unread, messages: Vec::new() }))
+    }
+
+    fn fill_page(
+        &mut self,
+        page: &mut Collected,
+        filters: &[RawFilter],
+        rights: &dyn Rights,
+    ) -> Result<Progress, StepError> {
+        let stream = page.stream;
+        let walk = Walk::new(self.spans(stream)?, filters, page.unread.last.min(self.state(stream)?.last));
+        let cost_before = self.cache.cost;
+        while page.messages.len() < MQTT_PAGE_BYTES {
+            let Some(entry) = done!(walk.find(&mut self.cache, &mut page.unread.first)?) else {
+                page.unread.first = page.unread.last + 1;
+                break;
+            };
+            let stored = self.message(stream, entry.seq, READ_AHEAD.min(page.unread.last - entry.seq + 1))?;
+            let message = self.as_retained(&stored);
+            let fits = page.messages.len() + message.page_bytes() <= self.quota.payload_bytes as usize;
+            if !fits && !page.messages.is_empty() {
+                break;
+            }
+            let may_read = || RawFilter::parse(stored.subject.as_bytes()).is_ok_and(|name| rights.may_read(&name));
+            // Other protocols can store a message that is empty, or too large for a page.
+            if fits && !message.payload.is_empty() && may_read() {
+                message.encode_into(&mut page.messages);
+            }
+            page.unread.first = entry.seq + 1;
+            if self.cache.cost - cost_before >= COMMIT_QUANTUM_BYTES {
+                return Ok(Progress::More);
+            }
+        }
+        Ok(Progress::Done(()))
+    }
+
+    fn as_retained<'m>(&self, stored: &'m Stored) -> Retained<'m> {
+        let age_ns = self.clock.ns.saturating_sub(self.clock.past(stored.ns));
+        let age_seconds = u32::try_from(age_ns / 1_000_000_000).unwrap_or(u32::MAX);
+        Retained { name: ruled_name(&stored.subject), headers: &stored.headers, payload: &stored.payload, age_seconds }
+    }
+
+    /// Answers an operation, if it has a reply subject.
+    pub(super) fn answer(&mut self, operation: &Operation, payload: Bytes) {
+        self.output.answers.extend(operation.reply.clone().map(|to| Answer::plain(to, payload)));
+    }
+}
+
+fn retained_config() -> Result<(StreamConfig, Vec<RawFilter>), ApiError> {
+    let config = json!({
+        "name": RETAINED_STREAM,
+        "description": "Retained messages of MQTT clients",
+        "subjects": [format!("{RETAINED_PREFIX}>")],
+        "max_msgs_per_subject": 1,
+        "allow_msg_ttl": true,
+    });
+    StreamConfig::read(config.to_string().as_bytes())
+}
+
+/// Rights in the stream of retained messages. There a filter such as `*.*.a` also needs the right on the name `a`.
+struct WithRetained(Arc<dyn Rights>);
+
+impl Rights for WithRetained {
+    fn may_read(&self, filter: &RawFilter) -> bool {
+        self.0.may_read(filter) && retained_names(filter).is_none_or(|names| self.0.may_read(&names))
+    }
+
+    fn readable(&self, filter: &RawFilter) -> Extent {
+        match (self.0.readable(filter), retained_names(filter)) {
+            (Extent::All, Some(names)) => self.0.readable(&names),
+            (extent, _) => extent,
+        }
+    }
+
+    fn of_agent(&self, creator: &str) -> Option<Arc<dyn Rights>> {
+        Some(Arc::new(Self(self.0.of_agent(creator)?)))
+    }
+
+    fn is_own(&self) -> bool {
+        self.0.is_own()
+    }
+
+    fn may_write(&self, name: RawName<'_>) -> bool {
+        self.0.may_write(name)
+    }
+
+    fn may_deliver_to(&self, name: RawName<'_>) -> bool {
+        self.0.may_deliver_to(name)
+    }
+
+    fn is_store(&self) -> bool {
+        self.0.is_store()
+    }
+
+    fn author(&self) -> Author<'_> {
+        self.0.author()
+    }
+
+    fn writes_all(&self, filter: &RawFilter) -> bool {
+        self.0.writes_all(filter)
+    }
+}
