@@ -35,6 +35,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{ROW_CACHE_BYTES_MAX, ROW_CACHE_BYTES_MIN, ROW_CACHE_MS, STREAM_RETRY_MS};
+use glocal_core::mqtt::RETAIN_REQUEST;
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
 
@@ -398,8 +399,8 @@ impl Keeper {
         if operation.is_request() {
             self.requests.refused += 1;
         }
-        // Nobody tells this publisher, so the log and the metrics must.
-        if operation.is_publish() && operation.reply.is_none() {
+        // Nobody tells this publisher, or that of a retained will, so the log and the metrics must.
+        if (operation.is_publish() && operation.reply.is_none()) || *operation.subject == *RETAIN_REQUEST {
             self.lost.refused += 1;
         }
         if let Some(refusal) = self.refusal(operation, error) {

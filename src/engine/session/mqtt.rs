@@ -246,3 +246,8 @@ impl Drop for MqttSession {
         drop(parked);
     }
 }
+
+#[cfg(test)]
+pub(crate) mod testing;
+#[cfg(test)]
+mod tests;

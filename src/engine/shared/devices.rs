@@ -113,13 +113,15 @@ impl Devices {
         table.sessions.trim();
     }
 
-    /// Passes the answer of a store to its MQTT session. Returns false if `inbox` is not of that kind, or the session has ended.
+    /// Passes the answer of a store to its MQTT session. Returns false if `inbox` is not of that kind. A session that has ended
+    /// needs no answer: it has acknowledged nothing that waited for one.
     #[inline]
     pub(crate) fn answer(&self, session: u64, tenant: &Tenant, inbox: &str, payload: &[u8]) -> bool {
         let Some(key) = inbox.strip_prefix(ANSWER_PREFIX) else { return false };
         let session = self.0.lock().sessions.get(&session).cloned();
-        let Some(session) = session.filter(|session| session.principal().tenant() == tenant.id()) else { return false };
-        session.note(Note::Answer { key: key.into(), payload: Bytes::copy_from_slice(payload) });
+        if let Some(session) = session.filter(|session| session.principal().tenant() == tenant.id()) {
+            session.note(Note::Answer { key: key.into(), payload: Bytes::copy_from_slice(payload) });
+        }
         true
     }
 

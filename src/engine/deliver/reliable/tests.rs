@@ -30,6 +30,7 @@ mod largest;
 mod listeners;
 mod loss_report;
 mod members;
+mod mqtt;
 mod prepared;
 mod pulls;
 mod request;

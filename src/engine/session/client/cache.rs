@@ -13,7 +13,7 @@ use glocal_core::name::{Class, Destination, OwnedName};
 use glocal_core::policy::{Permit, Rule, Scope, Write};
 use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::work::Work;
-use glocal_core::table::Match;
+use glocal_core::table::{FarStreams, Match};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 
@@ -81,13 +81,20 @@ impl From<Deny> for Unresolved {
 }
 
 impl Resolution {
-    fn new(shared: &Shared, permit: &Permit<Write<'_>>, tenant: &Arc<Tenant>, mut found: Match) -> Self {
+    fn new(shared: &Shared, permit: &Permit<Write<'_>>, tenant: &Arc<Tenant>, mut found: Match, is_mqtt: bool) -> Self {
         let Write(destination) = permit.object();
         let rule = permit.rule().clone();
         let name = OwnedName::from(destination.raw());
         let tenant = Arc::clone(if matches!(rule, Rule::Grant(_)) { tenant.granted() } else { tenant });
         let home = HomeCopy::of(shared, &tenant, destination.raw(), &found);
-        let home = home.filter(|home| home.group == HomeGroup::Serves || !(found.responders || found.far_responders));
+        let home = home.filter(|home| match home.group {
+            HomeGroup::Serves => true,
+            // A NATS client misses the answer of its stream. An MQTT client would take the subscribers' acknowledgement for it.
+            HomeGroup::Unknown if is_mqtt => {
+                home.is_away || home.broker == shared.own || found.far_streams == FarStreams::Unknown
+            }
+            HomeGroup::Unknown => !(found.responders || found.far_responders),
+        });
         if home.is_some_and(|home| home.is_for_own_site()) {
             // The home counts as a broker with subscribers as soon as it has a stream. So each message of a cut would count as lost.
             found.forget_presumed();
@@ -163,8 +170,7 @@ impl MatchCache<Resolution> {
         text: &[u8],
         work: &mut Work,
     ) -> Result<(&Resolution, bool), Unresolved> {
-        // A topic is a raw name in every mode of naming.
-        let is_raw = self.is_of_mqtt();
+        let is_mqtt = self.is_of_mqtt();
         self.find(
             key(class, text),
             |resolution| resolution.holds(shared),
@@ -172,14 +178,15 @@ impl MatchCache<Resolution> {
             |search, work| {
                 let policy = shared.policy();
                 work.add(policy.sink_work(text.len()));
+                // A topic is a raw name in every mode of naming.
                 let translated =
-                    if is_raw { text.into() } else { policy.translate(principal, Some(class), text)?.text };
+                    if is_mqtt { text.into() } else { policy.translate(principal, Some(class), text)?.text };
                 let destination = Destination::qualify(principal.tenant(), class, &translated);
                 let permit = policy.authorize(principal, Write(destination.map_err(Deny::from)?))?;
                 let Write(destination) = permit.object();
                 let Scope::One(tenant) = permit.scope() else { return Err(Deny::AllTenants.into()) };
                 let found = search.find(tenant, destination.class(), destination.raw(), work)?;
-                let resolution = Resolution::new(shared, &permit, tenant, found);
+                let resolution = Resolution::new(shared, &permit, tenant, found, is_mqtt);
                 let bytes = resolution.bytes();
                 Ok((resolution, bytes))
             },

@@ -6,6 +6,7 @@ use glocal_core::limits::{
 };
 use glocal_core::mqtt::{RESPONSE_HEADER, RETAIN_REQUEST, Retained};
 use glocal_core::time::Time;
+use glocal_wire::mqtt::headers::Facts;
 use glocal_wire::mqtt::names::name_into;
 use glocal_wire::mqtt::{Code, MqttError, Publish, Qos, Version, headers, id};
 
@@ -182,6 +183,9 @@ impl State {
         let Extras { reply, headers } = message.extras;
         let mut block = headers.clone();
         headers::add_qos(&mut block, message.qos);
+        if let Some(seconds) = Facts::read(headers).expiry {
+            headers::add(&mut block, b"Nats-TTL", seconds.max(1).to_string().as_bytes());
+        }
         if !reply.is_empty() {
             headers::add(&mut block, RESPONSE_HEADER.as_bytes(), reply);
         }

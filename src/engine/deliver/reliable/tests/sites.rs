@@ -18,7 +18,7 @@ const NONE: [&str; 0] = [];
 
 impl Line {
     /// Returns a line in which the home stores `x.>`, and the site `names`. Also returns the ports of the home and the site.
-    fn with_site(names: Option<&str>) -> (Self, Port, Port) {
+    pub(super) fn with_site(names: Option<&str>) -> (Self, Port, Port) {
         let (mut line, home) = Self::homed();
         line.edit(|section| section.set_sites(vec![Site::new(SiteName::parse("plant").unwrap(), node(NODES[A]))]));
         let mut site = line.port(A);
@@ -27,7 +27,7 @@ impl Line {
         (line, home, site)
     }
 
-    fn requests_at(&self, at: usize) -> Vec<Request> {
+    pub(super) fn requests_at(&self, at: usize) -> Vec<Request> {
         let request = |arrival| if let Arrival::Request(request) = arrival { Some(request) } else { None };
         self.arrivals(at).into_iter().filter_map(request).collect()
     }

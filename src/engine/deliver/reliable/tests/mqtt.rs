@@ -1,0 +1,206 @@
+//! MQTT sessions with a home in region-b, with a site in region-a, and with rivals at other brokers.
+
+use bytes::Bytes;
+use glocal_core::limits::{MISSED_MS_MAX, MQTT_COMMIT_MS_MAX, MQTT_RETAIN_MS_MAX, MQTT_TAKEOVER_MS_MAX};
+use glocal_core::mqtt::{PAGE_REQUEST, Page, PageRequest, RETAIN_REQUEST, Retained, Unread};
+
+use super::*;
+use crate::session::home_port::{Port, Response};
+use crate::session::mqtt::testing::{Device, Hello, V3, V5};
+use crate::shared::home_queues::Request;
+
+const NONE: [&str; 0] = [];
+const STORED: &str = r#"{"stream":"S","seq":1}"#;
+const FULL: &str = r#"{"error":{"code":503,"err_code":10077,"description":"full"},"stream":"S","seq":0}"#;
+
+impl Line {
+    fn device(&mut self, at: usize, hello: Hello<'_>, filters: &[(&str, u8)]) -> Device {
+        let device = Device::with(&mut self.nodes[at], hello, filters);
+        self.carry();
+        device
+    }
+
+    /// Returns the packets for a device of region-a, after all brokers have done their work.
+    fn got(&mut self, device: &mut Device) -> Vec<String> {
+        self.carry();
+        self.nodes[A].now = self.now;
+        device.read(&mut self.nodes[A])
+    }
+
+    /// Returns the one request that the store at a broker has got.
+    fn request_at(&mut self, at: usize) -> Request {
+        self.carry();
+        let [request] = self.requests_at(at).try_into().unwrap();
+        request
+    }
+
+    fn answer(&mut self, at: usize, port: &mut Port, request: Request, payload: impl Into<Bytes>) {
+        let (to, headers, payload) = (request.reply.unwrap(), Bytes::new(), payload.into());
+        let answer = Response { to, shown: None, reply: String::new(), headers, payload, is_delivery: false };
+        let mut batch = Batch::default();
+        port.send(&self.nodes[at].shared, answer, self.now, &mut batch);
+        flush(&mut batch, &self.nodes[at].shared, self.now);
+    }
+}
+
+#[test]
+fn a_stored_publish_is_acknowledged_after_its_commit_in_order_and_never_after_a_refusal() {
+    let (mut line, mut home) = Line::homed();
+    let mut device = line.device(A, V5, &[]);
+    let mut far = line.client(B, "far");
+    line.say(B, &mut far, subscribe(1, ">"));
+    assert_eq!(device.publish(&mut line.nodes[A], "other=0", 1, 1), NONE, "the other broker does not have it yet");
+    assert_eq!(line.got(&mut device), ["PUBACK #1"]);
+
+    device.publish_with(&mut line.nodes[A], "x/y=1", 1, 2, b"\x08\0\x01r");
+    device.publish(&mut line.nodes[A], "other=2", 1, 3);
+    let request = line.request_at(B);
+    assert_eq!(line.got(&mut device), NONE, "the home has it, but has not committed it");
+    assert!(matches!(&far.read()[1], Got::Message { reply, .. } if reply == "r"), "subscribers get the response topic");
+    line.answer(B, &mut home, request, STORED);
+    assert_eq!(line.got(&mut device), ["PUBACK #2", "PUBACK #3"]);
+
+    for (answer, wanted) in [(FULL, "PUBREC #4 97"), ("{}", "PUBREC #4 80"), ("", "PUBREC #4")] {
+        device.publish(&mut line.nodes[A], "x/y=3", 2, 4);
+        let request = line.request_at(B);
+        line.answer(B, &mut home, request, answer);
+        assert_eq!(line.got(&mut device), [wanted]);
+    }
+    device.publish(&mut line.nodes[A], "x/y=unanswered", 1, 5);
+    line.request_at(B);
+    line.pass(MQTT_COMMIT_MS_MAX);
+    assert_eq!(line.got(&mut device), ["PUBACK #5 80"]);
+
+    let mut old = line.device(A, V3, &[]);
+    old.publish(&mut line.nodes[A], "x/y=4", 1, 1);
+    let request = line.request_at(B);
+    line.answer(B, &mut home, request, FULL);
+    assert_eq!((line.got(&mut old), old.session.is_over()), (vec![], true));
+
+    // The stream is deleted while a message for it is on its way.
+    line.store(B, &mut home, Some("z"));
+    device.publish(&mut line.nodes[A], "x/y=5", 1, 6);
+    assert_eq!(line.got(&mut device), ["PUBACK #6"]);
+}
+
+#[test]
+fn in_a_cut_a_site_acknowledges_after_its_commit_and_the_homes_streams_refuse() {
+    let (mut line, _home, mut site) = Line::with_site(Some("s.>"));
+    let mut device = line.device(A, V5, &[("x/#", 0)]);
+    let mut far = line.client(B, "far");
+    line.say(B, &mut far, subscribe(1, "s.>"));
+    line.cut_region_a();
+    for _ in 0..2 {
+        device.publish(&mut line.nodes[A], "s/a=1", 1, 1);
+        assert_eq!(line.got(&mut device), NONE);
+        let request = line.request_at(A);
+        line.answer(A, &mut site, request, STORED);
+        assert_eq!(line.got(&mut device), ["PUBACK #1"], "it does not wait for the subscriber behind the cut");
+        assert_eq!(device.publish(&mut line.nodes[A], "x/y=2", 1, 2), ["PUBACK #2 80", "x/y=2"]);
+        assert_eq!(device.publish(&mut line.nodes[A], "x/y=3", 0, 0), ["x/y=3"]);
+        assert_eq!(device.publish(&mut line.nodes[A], "!other=4", 1, 3), ["PUBACK #3"]);
+        line.follow_for(MISSED_MS_MAX);
+    }
+    assert!(line.drops(A, Class::Ctrl, DropReason::NotRetained) >= 2);
+}
+
+#[test]
+fn a_subscriber_does_not_stand_in_for_a_store_that_cannot_read_its_streams() {
+    let (mut line, _home, mut site) = Line::with_site(None);
+    let mut device = line.device(A, V5, &[("s/#", 0)]);
+    assert_eq!(device.publish(&mut line.nodes[A], "s/a=1", 1, 1), ["s/a=1"]);
+    let request = line.request_at(A);
+    line.answer(A, &mut site, request, r#"{"error":{"code":503,"err_code":10008,"description":"unavailable"}}"#);
+    assert_eq!(line.got(&mut device), ["PUBACK #1 80"]);
+}
+
+#[test]
+fn a_repeat_of_qos_2_on_a_new_connection_waits_for_the_first_commit() {
+    let (mut line, mut home) = Line::homed();
+    let hello = Hello { is_clean: false, ..V3 };
+    let mut old = line.device(A, hello, &[]);
+    old.publish(&mut line.nodes[A], "x/y=1", 2, 1);
+    old.part(&mut line.nodes[A], crate::session::mqtt::Parting::Lost);
+    let mut new = Device::open(&mut line.nodes[A], hello);
+    assert_eq!(new.publish(&mut line.nodes[A], "x/y=1", 2, 1), ["CONNACK 01 00"]);
+    let request = line.request_at(B);
+    line.answer(B, &mut home, request, STORED);
+    assert_eq!(line.got(&mut new), ["PUBREC #1"]);
+}
+
+#[test]
+fn retained_messages_go_only_to_the_home_and_never_follow_a_newer_live_one() {
+    let (mut line, mut home) = Line::homed();
+    let mut writer = line.device(A, V5, &[]);
+    let mut spy = line.client(A, "spy");
+    line.say(A, &mut spy, subscribe(1, ">"));
+    assert_eq!(writer.publish(&mut line.nodes[A], "!a/b=1", 1, 1), NONE);
+    let request = line.request_at(B);
+    let retained = Retained::take(&mut &request.payload[..]).map(|message| (message.name, message.payload));
+    assert_eq!((&*request.subject, request.caller.name()), (RETAIN_REQUEST, "region-a/alice"));
+    assert_eq!((retained, messages(&spy.read())), (Some(("a.b", &b"1"[..])), vec!["a.b=1".to_owned()]));
+    line.answer(B, &mut home, request, FULL);
+    assert_eq!(line.got(&mut writer), ["PUBACK #1 97"]);
+    writer.publish(&mut line.nodes[A], "!a/b=2", 1, 2);
+    line.request_at(B);
+    line.pass(MQTT_RETAIN_MS_MAX);
+    assert_eq!(
+        (line.got(&mut writer), line.drops(A, Class::Ctrl, DropReason::NotRetained)),
+        (vec!["PUBACK #2".into()], 2)
+    );
+
+    let mut reader = line.device(A, V3, &[("a/#", 1)]);
+    line.pass(1);
+    line.got(&mut writer);
+    writer.publish(&mut line.nodes[A], "a/b=new", 0, 0);
+    let rest = Unread { first: 3, last: 3 };
+    for (asked, names, unread, wanted) in [
+        (Unread::ALL, &["a", "a.b"][..], rest, &["a/b=new", "!a=old q1 #1"][..]),
+        (rest, &["a.c"], Unread { first: 4, last: 3 }, &["!a/c=old q1 #2"]),
+    ] {
+        let request = line.request_at(B);
+        assert_eq!(&*request.subject, PAGE_REQUEST);
+        assert_eq!(PageRequest::decode(&request.payload), Some(PageRequest { unread: asked, filters: "a a.>" }));
+        let mut messages = Vec::new();
+        for name in names {
+            Retained { name, headers: b"", payload: b"old", age_seconds: 0 }.encode_into(&mut messages);
+        }
+        line.answer(B, &mut home, request, Page { unread, messages: &messages }.encode());
+        assert_eq!(line.got(&mut reader), wanted);
+    }
+
+    // A home of an earlier release does not know the request.
+    reader.publish(&mut line.nodes[A], "!c=1", 1, 1);
+    let request = line.request_at(B);
+    line.answer(B, &mut home, request, r#"{"error":{"code":400,"err_code":10003,"description":"bad request"}}"#);
+    assert_eq!(line.got(&mut reader), ["PUBACK #1"]);
+    assert_eq!(writer.publish(&mut line.nodes[A], "!c=2", 1, 3), ["DISCONNECT 9a"]);
+}
+
+#[test]
+fn a_session_at_another_broker_ends_with_its_will_before_the_new_one_begins() {
+    let mut line = Line::new();
+    line.nodes.iter_mut().for_each(Node::end_startup);
+    let hello = Hello { will: Some(("will", b"")), ..V5 };
+    let mut watcher = line.device(A, Hello { agent: "bob", ..V5 }, &[("#", 0)]);
+    let mut old = line.device(B, hello, &[]);
+    let mut other = line.device(B, Hello { id: "other", ..hello }, &[]);
+    let mut spy = line.client(B, "alice");
+    line.say(B, &mut spy, subscribe(1, "inbox.>"));
+
+    let mut new = Device::open(&mut line.nodes[A], hello);
+    assert_eq!(line.got(&mut new), NONE);
+    assert_eq!(old.read(&mut line.nodes[B]), ["DISCONNECT 8e"]);
+    assert_eq!([line.got(&mut watcher), line.got(&mut new)].concat(), ["will=gone", "CONNACK 00 00"]);
+    assert_eq!((other.read(&mut line.nodes[B]), spy.read()), (vec![], vec![]));
+
+    // Another agent cannot end the session, and a rival that does not answer delays the client only for a moment.
+    let name =
+        glocal_core::mqtt::session_name(&crate::fixtures::label("region-a"), &crate::fixtures::label("alice"), "v5");
+    line.client(B, "mallory").publish(&mut line.nodes[B], &name, b"cv5");
+    assert_eq!(line.got(&mut new), NONE);
+    let mut late = Device::open(&mut line.nodes[A], Hello { id: "other", ..V5 });
+    assert_eq!(line.got(&mut late), NONE);
+    line.pass(MQTT_TAKEOVER_MS_MAX);
+    assert_eq!(line.got(&mut late), ["CONNACK 00 00"]);
+}
