@@ -66,7 +66,7 @@ struct World {
     commits: u64,
     received: Vec<Received>,
     /// Requests of sources and mirrors to their origins.
-    requests: Vec<Answer>,
+    requests: Vec<(TenantKey, Answer)>,
     /// Share of the store's actions that fail, in percent. With faults, all delays are random.
     faults: usize,
     commit_ms: u64,
@@ -249,7 +249,7 @@ impl World {
                         Target::Requester { to, .. } => {
                             self.received.push(Received { tenant, token: to.token, commits: self.commits, answer });
                         }
-                        Target::Store { .. } => self.requests.push(answer),
+                        Target::Store { .. } => self.requests.push((tenant, answer)),
                         Target::Subject(_) => {}
                     }
                 }

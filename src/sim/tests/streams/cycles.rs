@@ -1,5 +1,6 @@
 //! Timing and fairness of commit cycles.
 
+use glocal_core::name::SiteName;
 use glocal_stream::home::Totals;
 
 use super::*;
@@ -81,6 +82,37 @@ fn busy_tenants_share_the_commits_by_weight() {
     }
     let [one, three] = [FIRST, SECOND].map(|tenant| world.received.iter().filter(|got| got.tenant == tenant).count());
     assert!((285..=315).contains(&(100 * three / one)), "{one} and {three}");
+}
+
+#[test]
+fn the_backlogs_of_copies_share_the_commits_by_weight() {
+    let [mut origin, mut world] = [1, 2].map(|seed| World::new(seed, 2, &json!({})));
+    world.home.set(SECOND, QUOTA, 3, &world.pool.account(SECOND).unwrap(), 0);
+    origin.sites = Sites { own: SiteName::parse("plant").ok(), all: Vec::new() };
+    for (tenant, backlog) in [(FIRST, 2500), (SECOND, 5000)] {
+        world.home.set_sites(tenant, Sites { own: None, all: origin.sites.own.iter().cloned().collect() });
+        origin.ask(tenant, "STREAM.CREATE.S", &json!({ "name": "S", "subjects": ["s"] }));
+        (0..backlog).for_each(|_| _ = origin.send(tenant, "s", "", &"x".repeat(256)));
+    }
+    origin.pass(2000);
+    origin.received.clear();
+    // With a slow disk, the commits limit the copies, and not their windows.
+    world.commit_ms = 20;
+    for tenant in [FIRST, SECOND] {
+        world.send(tenant, "$JS.API.STREAM.CREATE.S", "", r#"{"name":"S","sources":[{"name":"S","domain":"plant"}]}"#);
+    }
+
+    let [early, late] = [1500, 4500].map(|goal| {
+        let counts = std::iter::repeat_with(|| {
+            world.pass(1);
+            origin.pass(1);
+            world.exchange_with(&mut origin);
+            [FIRST, SECOND].map(|tenant| world.home.totals_of(tenant).unwrap().messages)
+        });
+        counts.take(5000).find(|[_, second]| *second >= goal).unwrap()
+    });
+    let [one, three] = [0, 1].map(|tenant| late[tenant] - early[tenant]);
+    assert!((270..=330).contains(&(100 * three / one)), "{one} and {three}");
 }
 
 #[test]

@@ -154,7 +154,12 @@ impl Stores {
     fn collect(&mut self, from: usize) {
         let world = &mut self.worlds[from];
         let batches = world.received.extract_if(.., |received| received.token == COPY_TOKEN);
-        let answers: Vec<_> = world.requests.drain(..).chain(batches.map(|received| received.answer)).collect();
+        let answers: Vec<_> = world
+            .requests
+            .drain(..)
+            .map(|(_, request)| request)
+            .chain(batches.map(|received| received.answer))
+            .collect();
         for answer in answers {
             let to = match &answer.target {
                 Target::Store { site: wanted, .. } => (0..3).find(|store| site(*store) == *wanted).unwrap(),
@@ -184,6 +189,22 @@ impl Stores {
             }
             Target::Requester { to, .. } => home.copied(TENANT, site(from).as_ref(), &to.inbox, &headers, payload),
             Target::Subject(_) => {}
+        }
+    }
+}
+
+impl World {
+    /// Passes on the requests of this store's copies to the store of their origins, and takes its batches.
+    pub(super) fn exchange_with(&mut self, origin: &mut Self) {
+        for (tenant, Answer { target, reply, headers, payload, .. }) in std::mem::take(&mut self.requests) {
+            let Target::Store { stream, .. } = target else { continue };
+            let subject = format!("{COPY_PREFIX}{stream}").into();
+            let reply = Some(Address { inbox: reply.into(), origin: BrokerIndex(0), token: COPY_TOKEN });
+            origin.home.offer(tenant, Operation { subject, headers, payload, reply, rights: Arc::new(Owner) });
+        }
+        for Received { tenant, answer, .. } in origin.received.extract_if(.., |received| received.token == COPY_TOKEN) {
+            let Target::Requester { to, .. } = answer.target else { continue };
+            self.home.copied(tenant, origin.sites.own.as_ref(), &to.inbox, &answer.headers, answer.payload);
         }
     }
 }
