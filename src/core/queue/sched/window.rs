@@ -81,6 +81,8 @@ pub struct SendWindow {
     retreat: Option<Retreat>,
     /// Usual delay beyond the least round trip that a smaller window does not shorten, in microseconds.
     foreign_micros: u64,
+    /// Greatest rate since the last round without a queue or with congestion.
+    unqueued_rate: u64,
     /// True after the first congestion. A configured rate is only an upper bound from then on.
     was_congested: bool,
     /// Number of rounds without a quarter more than `full_rate`. The start ends at [`FULL_ROUNDS`].
@@ -215,7 +217,7 @@ impl SendWindow {
             self.slow_down(rate, now);
             return self.judge_retreat(round, now);
         }
-        if !round.is_limited && self.is_starved_by_jitter(round) {
+        if !round.is_limited && (self.is_starved_by_jitter(round) || self.is_worn_down(round)) {
             self.judge_retreat(round, now);
         } else {
             self.retreat = None;
@@ -227,6 +229,10 @@ impl SendWindow {
         if round.is_limited {
             return;
         }
+        if !self.headroom.finds_queue(round, path_micros) {
+            self.unqueued_rate = 0;
+        }
+        self.unqueued_rate = self.unqueued_rate.max(self.rate.value());
         if self.full_rounds >= FULL_ROUNDS {
             self.needed.add(rate, now, self.remembered());
             self.headroom.fit(round, path_micros);
@@ -252,6 +258,7 @@ impl SendWindow {
         // A round that contains a stall has almost no rate, although the path is as fast as before.
         let least = self.rate.value() / 2;
         self.rate.replace(rate.max(least), now);
+        self.unqueued_rate = 0;
         self.was_congested = true;
         self.full_rounds = FULL_ROUNDS;
     }
@@ -267,6 +274,7 @@ impl SendWindow {
             return;
         }
         self.foreign_micros = self.mean_delay_micros(round);
+        self.unqueued_rate = 0;
         // The queue of TCP grows until it loses a packet, so only a window that also grows keeps its share.
         let bytes = retreat.bytes.saturating_add(retreat.bytes / 4);
         self.rate.replace(bytes.saturating_mul(1_000_000) / rtt_micros, now);
@@ -333,6 +341,12 @@ impl SendWindow {
         let delay_micros = self.mean_delay_micros(round);
         let is_delayed = delay_micros > self.foreign_micros.saturating_add(LONG_QUEUE_MICROS_MIN);
         is_delayed && self.bytes <= 2 * self.least_bytes() && self.headroom.jitter_micros() > delay_micros / 5
+    }
+
+    /// Returns true if the rate has fallen by a fifth, and a short queue is still there. The sender's own would have drained. Any other
+    /// delay lowers the rate of each round, which lowers the window, without an end.
+    fn is_worn_down(&self, round: &Round) -> bool {
+        self.rate.value() < self.unqueued_rate / 5 * 4 && self.headroom.finds_queue(round, self.path_micros())
     }
 
     fn is_long_queue(&self, rtt_micros: u64) -> bool {

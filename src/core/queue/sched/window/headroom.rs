@@ -37,19 +37,26 @@ impl Headroom {
         self.jitter_micros = (self.jitter_micros * 7 + jitter_micros) / 8;
     }
 
+    /// Returns true if even the fastest packet of the round has waited.
+    pub(super) const fn finds_queue(&self, round: &Round, path_micros: u64) -> bool {
+        self.queue_micros(round, path_micros) > path_micros / FIRST_ONE_IN
+    }
+
+    const fn queue_micros(&self, round: &Round, path_micros: u64) -> u64 {
+        round.least_rtt_micros.saturating_sub(path_micros.saturating_add(self.jitter_micros / 2))
+    }
+
     /// Applies a round with a full window and without congestion.
     pub(super) fn fit(&mut self, round: &Round, path_micros: u64) {
         self.paused_rounds = self.paused_rounds.saturating_sub(1);
-        let queue_micros = round.least_rtt_micros.saturating_sub(path_micros.saturating_add(self.jitter_micros / 2));
-        let first_micros = path_micros / FIRST_ONE_IN;
-        if queue_micros > first_micros {
-            self.micros = self.micros.saturating_sub(queue_micros / 2);
+        if self.finds_queue(round, path_micros) {
+            self.micros = self.micros.saturating_sub(self.queue_micros(round, path_micros) / 2);
             self.step_micros = 0;
         } else if self.paused_rounds == 0 {
             // At most a quarter more than is in flight now, so that a full path gets only a short queue.
             let used_micros = round.mean_rtt_micros().saturating_sub(path_micros);
             let most = used_micros.saturating_add(path_micros / 4).min(path_micros);
-            self.step_micros = self.step_micros.saturating_mul(2).max(first_micros).min(most);
+            self.step_micros = self.step_micros.saturating_mul(2).max(path_micros / FIRST_ONE_IN).min(most);
             self.micros = self.micros.saturating_add(self.step_micros).min(most);
         }
     }

@@ -38,6 +38,17 @@ fn a_delay_that_varies_is_no_congestion() {
 }
 
 #[test]
+fn a_delay_that_is_too_short_for_congestion_does_not_wear_the_window_down() {
+    for (rtt_ms, more_ms) in [(40, 3), (40, 5), (40, 8), (100, 20)] {
+        let mut link = Link::new(rtt_ms);
+        link.run(3);
+        link.rtt_micros += more_ms * 1_000;
+        let percents: Vec<u64> = (0..10).map(|_| link.run(2).percents[0]).collect();
+        assert!(percents.iter().all(|percent| *percent >= 70), "{rtt_ms} ms and {more_ms} more: {percents:?}");
+    }
+}
+
+#[test]
 fn tcp_keeps_a_third_of_a_full_link_and_the_bridge_does_not_starve() {
     for (buffer_ms, least_percent) in [(10, 25), (40, 10), (333, 6)] {
         let mut link = settled(40, |link| link.buffer_micros = buffer_ms * 1_000);
