@@ -51,7 +51,7 @@ pub fn of_publish(publish: &Publish<'_>) -> Result<Vec<u8>, ReservedProperty> {
             (id::PAYLOAD_FORMAT, Value::Number(format)) => add(&mut block, FORMAT, format.to_string().as_bytes()),
             (id::MESSAGE_EXPIRY, Value::Number(seconds)) => add(&mut block, EXPIRY, seconds.to_string().as_bytes()),
             (id::CONTENT_TYPE, Value::Text(text)) => {
-                add(&mut block, CONTENT_TYPE, &encoded(text.as_bytes(), Part::Text))
+                add(&mut block, CONTENT_TYPE, &encoded(text.as_bytes(), Part::Text));
             }
             (id::CORRELATION_DATA, Value::Binary(data)) => add(&mut block, CORRELATION, &encoded(data, Part::Binary)),
             (_, Value::Pair(name, _)) if is_reserved(name.as_bytes()) => return Err(ReservedProperty),
