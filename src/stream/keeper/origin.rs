@@ -299,6 +299,7 @@ impl Keeper {
             created_ns: *created_ns,
             mode: *mode,
             tally,
+            is_tally_late: asked.request.position.is_some(),
             served: 0,
             lives: Vec::new(),
             deletions: Deletions { confirmed: tally, ..Deletions::default() },

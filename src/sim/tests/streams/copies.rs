@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use glocal_stream::key;
+
 use super::stores::{HOME, MILL, PLANT, Stores};
 use super::*;
 
@@ -48,6 +50,8 @@ struct Trial {
     backups: [Vec<Backup>; 2],
     /// Sequences that the origin's limit has deleted, and that a restore has brought back. The copy may have missed them for good.
     revived: BTreeSet<u64>,
+    /// Number of publishes before the latest first contact. Restores of both ends can undo a contact, and the count with it.
+    before_contact: u64,
 }
 
 #[derive(Debug, Default)]
@@ -127,6 +131,7 @@ impl Trial {
             confirmed: BTreeSet::new(),
             backups: Default::default(),
             revived: BTreeSet::new(),
+            before_contact: 0,
         };
         trial.stores.create(PLANT, &scenario.origin());
         // This backup has no consumer of the copy.
@@ -155,6 +160,9 @@ impl Trial {
             24..32 if kind == Kind::Bucket => self.purge(),
             _ => self.publish(),
         }
+        if restores_copy && restores_origin && self.has_no_contact() {
+            self.before_contact = self.published;
+        }
         self.stores.pass(self.random.below(80).saturating_sub(30) as u64);
         for received in std::mem::take(&mut self.stores.worlds[PLANT].received) {
             if let Some(number) = self.unanswered.remove(&received.token)
@@ -163,6 +171,15 @@ impl Trial {
                 self.confirmed.insert(number);
             }
         }
+    }
+
+    /// Returns true if the copy's row and the origin's consumers are those of the first backups.
+    fn has_no_contact(&self) -> bool {
+        [(HOME, key::Kind::Source), (PLANT, key::Kind::Consumer)].into_iter().all(|(store, kind)| {
+            let [now, first] = [&self.stores.worlds[store].rows, &self.backups[store][0].rows]
+                .map(|rows| rows.iter().filter(move |((_, key), _)| key.kind == kind));
+            now.eq(first)
+        })
     }
 
     fn publish(&mut self) {
@@ -238,7 +255,8 @@ impl Trial {
             }
         }
 
-        let wanted = self.confirmed.iter().filter(|number| self.scenario.matches(**number));
+        let wanted =
+            self.confirmed.iter().filter(|number| **number > self.before_contact && self.scenario.matches(**number));
         let lacking: Vec<_> = wanted.filter(|number| !numbers.contains(number)).collect();
         assert!(kind == Kind::Bucket || lacking.len() as u64 <= missed, "{lacking:?} are skipped in silence: {state}");
         if !restores_origin {
@@ -258,7 +276,7 @@ impl Trial {
 }
 
 fn message_keys(rows: &BTreeMap<(TenantKey, Key), Bytes>) -> impl Iterator<Item = Key> {
-    rows.keys().map(|(_, key)| *key).filter(|key| key.kind == glocal_stream::key::Kind::Message)
+    rows.keys().map(|(_, key)| *key).filter(|key| key.kind == key::Kind::Message)
 }
 
 fn run(seed: u64, figures: &mut Figures) {

@@ -127,6 +127,7 @@ impl Keeper {
             && let Some(row) = &mut consumer.row.copy
         {
             row.tally = tally;
+            row.is_tally_late = true;
             self.cache.touch(id.key(Kind::Consumer, 0));
         }
         consumer.position.delivery = finished.unwrap_or(0);
@@ -195,9 +196,10 @@ impl Keeper {
         let consumer = self.catalog.consumer(id)?;
         let cursor =
             Cursor { through: consumer.position.looked, unsent: consumer.position.pending, ..Cursor::default() };
+        let is_late = consumer.row.copy.as_ref().is_some_and(|row| row.is_tally_late);
         match consumer.run.as_ref().and_then(|run| run.position.as_ref()) {
             // A copy without a position has missed whatever its consumer has seen deleted.
-            None if !from.is_named => return Ok(cursor),
+            None if !from.is_named && !is_late => return Ok(cursor),
             Some(position)
                 if from.restart.is_none()
                     && consumer.row.copy.as_ref().is_some_and(|row| row.tally == position.tally.id) =>

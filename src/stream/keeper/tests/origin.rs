@@ -136,6 +136,21 @@ fn messages_that_were_deleted_before_the_first_request_are_missed_only_from_a_st
 }
 
 #[test]
+fn a_copy_that_is_restored_to_its_beginning_misses_what_an_earlier_consumer_has_sent() {
+    let mut home = site(json!({ "retention": "interest" }));
+    publish(&mut home, "a b");
+    let backup = home.rows.clone();
+    let mut restored = Copier::new(Mode::Source, &[]);
+    let mut copier = restored.clone();
+    copier.catch_up(&mut home);
+    restore(&mut home, &backup);
+    copier.catch_up(&mut home);
+    restored.request.number = 100;
+    restored.catch_up(&mut home);
+    assert_eq!((home.count("S"), restored.text().as_str(), restored.missed), (0, "", 2));
+}
+
+#[test]
 fn a_missed_message_stays_missed_when_a_restore_brings_it_back() {
     let mut home = site(json!({ "max_msgs": 2 }));
     let mut copier = Copier::new(Mode::Source, &[]);
