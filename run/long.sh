@@ -42,6 +42,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   sites      every answered publish of a site reaches the home once and in order, in 100 rounds of cuts, kills, full quotas and restores,
              and in 26 with a cell as the home (run/tests/sites_test.sh). Copies resume, fill their link and idle within their
              bounds (run/bench/sites.sh; 15 min in all, needs root)
+  mqtt       clients of MQTT work, and no acknowledged reading is lost in 20 cuts and kills (run/tests/mqtt_test.sh). Processor
+             time and memory keep their bounds (run/bench/mqtt.sh)
   timing     the response times for 100,000 names of other tenants and of missing ones do not differ
              (Welch's t-test; 5 min)
   modes      mesh tests also pass with brokers in transition and in strict mode (20 min)
@@ -78,8 +80,8 @@ Each run takes a new seed for its random cases, and prints it. TEST_SEED=N repea
 END
 }
 
-PARTS=(release clients upgrade failover links cuts join firewall turns power flips cost kills cell sites timing modes tunnels matrix models http
-    soak cellsoak differential fuzz package manual rustdoc deny workflow msrv)
+PARTS=(release clients upgrade failover links cuts join firewall turns power flips cost kills cell sites mqtt timing modes tunnels matrix models
+    http soak cellsoak differential fuzz package manual rustdoc deny workflow msrv)
 
 # Targets of the release build for which no binary is named.
 UNBUILT=()
@@ -138,7 +140,7 @@ release_scripts() {
 part_release() {
     local -x CHECK_BOUNDS=1
     local filters failed=0
-    prepare prlimit kill python node valgrind ip namespaces openssl curl jq faketime || return 1
+    prepare prlimit kill python node valgrind ip namespaces openssl curl jq faketime mosquitto || return 1
     choose_lean_build
     if build_tests; then
         release_scripts || failed=1
@@ -239,6 +241,16 @@ part_sites() {
     run/tests/sites_test.sh --rounds 100 || failed=1
     run/tests/sites_test.sh --cell --rounds 26 || failed=1
     run/bench/sites.sh || failed=1
+    return "$failed"
+}
+
+# shellcheck disable=SC2329
+part_mqtt() {
+    local -x MESH_BIN=$MESH_BIN
+    local failed=0
+    prepare python node openssl mosquitto || return 1
+    run/tests/mqtt_test.sh --rounds 20 || failed=1
+    run/bench/mqtt.sh || failed=1
     return "$failed"
 }
 

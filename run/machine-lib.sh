@@ -9,7 +9,7 @@ declare -A PACKAGES=(
     [cc]='gcc libc6-dev' [make]=make [flock]=util-linux [prlimit]=util-linux [kill]=procps [git]=git [shellcheck]=shellcheck [valgrind]=valgrind
     [systemd-analyze]=systemd [openssl]=openssl [python]='python3 python3-venv python3-pip' [node]='nodejs npm' [ip]=iproute2
     [chromium]=chromium [curl]=curl [jq]=jq [faketime]=faketime [postgres]=postgresql [pgbouncer]=pgbouncer
-    [tinyproxy]=tinyproxy-bin [squid]=squid [haproxy]=haproxy
+    [tinyproxy]=tinyproxy-bin [squid]=squid [haproxy]=haproxy [mosquitto]='mosquitto mosquitto-clients'
     [readelf]=binutils [dpkg-deb]=dpkg [podman]=podman [skopeo]=skopeo [dnsmasq]=dnsmasq-base
     [aarch64-linux-gnu-gcc]='gcc-aarch64-linux-gnu libc6-dev-arm64-cross' [qemu-aarch64]=qemu-user
     [x86_64-linux-gnu-gcc]='gcc-x86-64-linux-gnu libc6-dev-amd64-cross' [qemu-x86_64]=qemu-user
@@ -55,6 +55,7 @@ has_nats_server() { "$REPO/tests/clients/install.sh" nats-server; }
 has_promtool() { "$REPO/tests/clients/install.sh" promtool; }
 has_postgres() { compgen -G '/usr/lib/postgresql/*/bin/initdb' || type -P initdb; }
 has_chromium() { type -P chromium || type -P chromium-browser || type -P google-chrome; }
+has_mosquitto() { type -P mosquitto && type -P mosquitto_pub; }
 has_namespaces() { ip netns add "glocal$$-probe" && ip netns del "glocal$$-probe"; }
 has_tun() { [ -w /dev/net/tun ]; }
 
@@ -63,7 +64,8 @@ has() {
 } >/dev/null 2>&1
 
 install_packages() {
-    local need packages=() printed
+    local need packages=() printed had_mosquitto=false
+    ! type -P mosquitto >/dev/null || had_mosquitto=true
     for need in "$@"; do
         if [ -n "${PACKAGES[$need]:-}" ] && ! has "$need"; then read -ra packages <<<"${packages[*]} ${PACKAGES[$need]}"; fi
     done
@@ -71,8 +73,11 @@ install_packages() {
     say "apt-get install ${packages[*]}"
     # One source that cannot be reached makes the update fail, although the others may have the packages.
     apt-get update -qq >/dev/null 2>&1 || true
-    printed=$(DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${packages[@]}" 2>&1) ||
+    # Tests start their own servers. With SYSTEMD_OFFLINE, a package does not start its service.
+    printed=$(SYSTEMD_OFFLINE=1 DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${packages[@]}" 2>&1) ||
         tail -n 5 <<<"$printed" >&2
+    # Mosquitto's service would take clients without a login after the next boot.
+    if ! $had_mosquitto && type -P mosquitto >/dev/null; then update-rc.d mosquitto disable >/dev/null 2>&1 || true; fi
 }
 
 # from_conda NAME PACKAGE…: installs packages of conda-forge in TOOLS_DIR/NAME, and puts their commands first in the path. They use the

@@ -96,7 +96,7 @@ start_if_possible() {
 }
 
 machine() {
-    local essential=(cargo rustfmt clippy cc make flock prlimit kill openssl) others=(git shellcheck systemd-analyze python node postgres pgbouncer curl jq faketime)
+    local essential=(cargo rustfmt clippy cc make flock prlimit kill openssl) others=(git shellcheck systemd-analyze python node postgres pgbouncer curl jq faketime mosquitto)
     $QUICK || others+=(node_20 nats_server promtool chromium ip namespaces tun tinyproxy)
     set_up_machine "${essential[@]}" "${others[@]}"
     require "${essential[@]}"
@@ -111,7 +111,7 @@ machine() {
 
 start_linters_and_downloads() {
     # None of them may wait for a free place, because the builds would wait, too.
-    local JOBS_MAX=8
+    local JOBS_MAX=9
     start_if_possible 'git shellcheck' tests/lint/run.sh shell
     start_if_possible 'git python' tests/lint/run.sh python
     start_if_possible 'git node' tests/lint/run.sh javascript
@@ -119,6 +119,7 @@ start_linters_and_downloads() {
     $QUICK || is_missing python || start_job tests/clients/install.sh http
     if $QUICK || is_missing python || is_missing node; then return 0; fi
     start_job tests/clients/install.sh javascript
+    start_job tests/clients/install.sh mqtt
     start_job run/bench/peers/install.sh nats-2.15
     is_missing node_20 || start_job tests/clients/browser/install.sh --no-chromium
 }
@@ -159,7 +160,7 @@ tests() {
 declare -A OPTIONS=(
     [insider_test]=--short [federation_failover_test]=--short
     [enrolment_test]=--short [on_call_test]=--short
-    [cell_test]=--short [http_test]=--short [firewall_test]=--short [sites_test]=--short
+    [cell_test]=--short [http_test]=--short [firewall_test]=--short [sites_test]=--short [mqtt_test]=--short
     [tenant_namespacing_test]='--mode namespaced' [tenant_isolation_mesh_test]='--mode flat'
 )
 declare -A NEEDS=(
@@ -174,12 +175,12 @@ declare -A NEEDS=(
     [page_test]='python node node_20 chromium promtool openssl curl jq faketime postgres'
     [on_call_test]='python jq'
     [security_foundation_test]='openssl jq' [sealed_messages_test]=jq [buckets_test]=python [sealed_test]='python jq'
-    [http_test]='python curl jq' [released_names_test]='python openssl'
+    [http_test]='python curl jq' [released_names_test]='python openssl' [mqtt_test]='python node openssl mosquitto'
 )
 
 # Scripts that repeat other tests; tests/README.md names these. 'run/long.sh' runs the scripts in its parts 'release' and 'clients'.
 REPEATS=(isolation_matrix_test federation_ring_test dedicated_bridge_test edge_tenants_test nats_matrix_test nats_programs_test
-    memory_limit_test lifetimes_test streams_soak)
+    memory_limit_test lifetimes_test streams_soak mqtt_test)
 # The longest scripts start first, so that the run does not end with one of them alone.
 LONGEST=(enrolment_test http_test nats_streams_test page_test insider_test join_test migration_test cell_test sites_test)
 

@@ -6,7 +6,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")"
 
 usage() {
     cat <<'END'
-usage: tests/clients/install.sh [--check] [python] [javascript] [rust] [c] [go] [nats-server] [python-programs] [javascript-programs] [http] [promtool]
+usage: tests/clients/install.sh [--check] [python] [javascript] [rust] [c] [go] [nats-server] [python-programs] [javascript-programs] [http] [mqtt] [promtool]
 
 Without names: everything.
   python       nats-py into python/.venv, from PyPI
@@ -16,6 +16,7 @@ Without names: everything.
   go           nats.go and the compiler: Debian's packages, unpacked into go/.build
   nats-server  Debian's package, unpacked into .nats-server unless the machine has a nats-server; nothing is started
   http         schemathesis and nats-py into http/.venv, from PyPI
+  mqtt         paho-mqtt and nats-py into mqtt/.venv, from PyPI; MQTT.js into mqtt/node_modules, from npm
   promtool     Debian's package of Prometheus, unpacked into .prometheus unless the machine has a promtool; nothing is started
   python-programs       FastStream and taskiq into programs/.venv, from PyPI
   javascript-programs   Moleculer and NestJS into programs/node_modules, from npm
@@ -28,12 +29,12 @@ WANTED=()
 for argument in "$@"; do
     case $argument in
         --check) CHECK=true ;;
-        python | javascript | rust | c | go | nats-server | python-programs | javascript-programs | http | promtool) WANTED+=("$argument") ;;
+        python | javascript | rust | c | go | nats-server | python-programs | javascript-programs | http | mqtt | promtool) WANTED+=("$argument") ;;
         -h | --help) usage && exit 0 ;;
         *) usage >&2 && exit 2 ;;
     esac
 done
-[ ${#WANTED[@]} -gt 0 ] || WANTED=(python javascript rust c go nats-server python-programs javascript-programs http promtool)
+[ ${#WANTED[@]} -gt 0 ] || WANTED=(python javascript rust c go nats-server python-programs javascript-programs http mqtt promtool)
 
 LACKS=()
 lacks() { LACKS+=("$1: $2"); }
@@ -65,6 +66,8 @@ look_javascript() {
 look_python_programs() { look_python; }
 
 look_http() { look_python; }
+
+look_mqtt() { look_python && look_javascript; }
 
 look_javascript_programs() {
     look_javascript
@@ -124,6 +127,11 @@ from_npm() {
 install_python() { from_pypi python nats-py; }
 
 install_http() { from_pypi http schemathesis; }
+
+install_mqtt() {
+    from_pypi mqtt paho-mqtt
+    from_npm mqtt mqtt
+}
 
 install_javascript() { from_npm javascript @nats-io/transport-node; }
 

@@ -32,6 +32,8 @@ pub const MQTT_TAKEOVER_LOOK_MS: u64 = 5;
 pub const MQTT_PARKED_MESSAGES_MAX: usize = 1_000;
 /// Maximum size of the queued messages of a parked session, in bytes. An empty queue takes one message of any size.
 pub const MQTT_PARKED_BYTES_MAX: usize = 1024 * 1024;
+/// Memory of queued packets from which a blocked connection reads no more, in bytes: a hundred answers or more.
+pub const MQTT_OWED_BYTES_MAX: usize = 16 * 1024;
 /// Memory reserved for a parked session beside its subscriptions and messages, in bytes: its task, its machine and its certificate.
 pub const MQTT_PARKED_RESERVED_BYTES: usize = 16 * 1024;
 /// Longest time for which a session stays parked, in seconds.

@@ -9,7 +9,7 @@ use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use glocal_core::limits::{QUEUED_FRAME_OVERHEAD_BYTES, TURN_WRITES_MAX};
+use glocal_core::limits::{MQTT_OWED_BYTES_MAX, QUEUED_FRAME_OVERHEAD_BYTES, TURN_WRITES_MAX};
 use glocal_core::queue::sched::Drops;
 use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::memory::{Account as Memory, Charge, Reserved};
@@ -35,9 +35,6 @@ const WRITE_PARTS: usize = 1024;
 const KEEP_PARTS: usize = 64;
 /// Time limit for writing the last frames when a session ends, in milliseconds.
 const FINISH_MS: u64 = 1_000;
-
-/// Memory of queued packets from which a blocked session reads no more, in bytes: a hundred answers or more.
-const OWED_BYTES_MAX: usize = 16 * 1024;
 
 /// Number of a refused client's first bytes that are read: enough for the protocol level of MQTT.
 const FIRST_READ_BYTES: usize = 16;
@@ -237,7 +234,7 @@ impl<S: Transport> Pump<S> {
 
     /// Returns true if so many answers of such a machine wait for a blocked stream that no more input is read.
     pub(super) const fn owes_packets(&self) -> bool {
-        self.blocked && self.owed_bytes > OWED_BYTES_MAX
+        self.blocked && self.owed_bytes > MQTT_OWED_BYTES_MAX
     }
 
     /// Writes pending output until the next event. Cancel-safe: no data is lost between calls.

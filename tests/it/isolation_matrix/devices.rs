@@ -147,7 +147,7 @@ fn expected_samples(role: &Role, hops: usize) -> BTreeSet<(u8, String)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "new"]
+#[ignore = "has not passed yet"]
 async fn no_topic_leaves_its_tenant_and_none_is_refused_without_reason() {
     let hops = NODES.len() - 1;
     let mut stage = Stage::start("").await;

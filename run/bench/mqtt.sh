@@ -1,0 +1,177 @@
+#!/usr/bin/env bash
+# MQTT beside Mosquitto and nats-server, with the same certificates and the same load. Ends with lines
+# "goal <name> <measured> <bound> ok|short"; fails when one is short.
+set -euo pipefail
+HERE=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+# A binary that is named is taken as it is.
+NEEDS_BUILD=true
+[ -z "${MESH_BIN:-}" ] || NEEDS_BUILD=false
+# shellcheck source=run/lib.sh
+source "$HERE/../lib.sh"
+
+usage() {
+    cat <<'END'
+usage: run/bench/mqtt.sh [--part messages|devices]… [--broker glocal|mosquitto|nats]… [--seconds N] [--rounds N] [--devices N]
+
+Takes about 6 minutes. All clients speak MQTT 3.1.1 over mutual TLS, and each measurement has a new broker.
+
+  --part messages   the broker's processor time for a message of 256 B, with QoS 0 and 1. Four publishers go through 10,000 topics, and
+                    each has one subscriber. They write 50 messages at a time, which the goals are for, and then one at a time
+  --part devices    the memory of an idle connection with one subscription, and the time in which all connect again
+  --broker NAME     only this one
+  --seconds N       length of each measurement; 4
+  --rounds N        measurements of processor time, of which the median counts; 3
+  --devices N       number of devices; 10000
+
+examples:
+  run/bench/mqtt.sh
+  run/bench/mqtt.sh --part messages --broker glocal --rounds 1
+
+MESH_BIN names another binary than the one that this script builds. KEEP=1 keeps the logs.
+END
+}
+
+PARTS=() BROKERS=() RUN_SECONDS=4 ROUNDS=3 DEVICES=10000
+while [ $# -gt 0 ]; do
+    case $1:${2:-} in
+        --part:messages | --part:devices) PARTS+=("$2") ;;
+        --broker:glocal | --broker:mosquitto | --broker:nats) BROKERS+=("$2") ;;
+        --seconds:[1-9]*) RUN_SECONDS=$2 ;;
+        --rounds:[1-9]*) ROUNDS=$2 ;;
+        --devices:[1-9]*) DEVICES=$2 ;;
+        -h:* | --help:*) usage && exit 0 ;;
+        *) usage >&2 && exit 2 ;;
+    esac
+    shift 2
+done
+[ ${#PARTS[@]} -gt 0 ] || PARTS=(messages devices)
+[ ${#BROKERS[@]} -gt 0 ] || BROKERS=(glocal mosquitto nats)
+! $NEEDS_BUILD || cargo build --release --locked --quiet --manifest-path "$REPO/Cargo.toml"
+need_binary
+ulimit -n "$(ulimit -Hn)"
+PATH=$PATH:/usr/sbin
+
+if [[ " ${BROKERS[*]} " == *' mosquitto '* ]]; then
+    type -P mosquitto >/dev/null || die 'Mosquitto is missing' 'run/test.sh installs it, or: apt-get install mosquitto'
+    mosquitto -h | sed -n 1p || true
+fi
+if [[ " ${BROKERS[*]} " == *' nats '* ]]; then
+    IFS=$'\t' read -r _ NATS_VERSION NATS_SERVER < <("$HERE/peers/install.sh" nats-2.15)
+    [ "$NATS_VERSION" != - ] || die "nats-server is missing: $NATS_SERVER"
+    say "nats-server version $NATS_VERSION"
+fi
+
+temporary_mesh bench-mqtt
+PID=
+stop_broker() {
+    [ -z "$PID" ] || end_children "$PID"
+    PID=
+}
+trap 'stop_broker; end_test' EXIT
+NODE=site-hub
+printf '%s\n' 'fabric = "bench"' 'operator = "operator"' '[[region]]' 'name = "site"' \
+    '[[node]]' 'name = "site/hub"' 'role = "region"' 'mqtt_port = 0' '[[tenant]]' 'id = "acme"' 'regions = ["site"]' \
+    '[[agent]]' 'name = "device"' 'region = "site"' 'tenant = "acme"' >"$MESH_DIR/plan.toml"
+plan_with_free_ports "$MESH_DIR/plan.toml" >"$MESH_DIR/fabric.toml"
+make_fabric
+FILES=$MESH_DIR/nodes/$NODE
+AGENT=$MESH_DIR/agents/acme/device@site
+
+start_glocal() {
+    # A tenant may reserve a quarter of the memory, and each connection reserves 40 KiB.
+    start_node $NODE GLOCAL_MEMORY_BYTES=4GiB GLOCAL_TENANT_MEMORY_BYTES=2GiB GLOCAL_LAME_DUCK_MS=0
+    await_node $NODE || die 'Glocal does not start'
+    PID=$(<"$(pid_file $NODE)") PORT=$(node_key $NODE mqtt_port)
+}
+
+start_mosquitto() {
+    PORT=$(free_ports 1)
+    # Its default of 20 unanswered deliveries would limit its batches.
+    printf '%s\n' "user $(id -un)" 'allow_anonymous true' 'set_tcp_nodelay true' 'max_inflight_messages 1024' "listener $PORT 127.0.0.1" \
+        'require_certificate true' "cafile $FILES/root.pem" "certfile $FILES/node.pem" "keyfile $FILES/node.key" >"$MESH_DIR/mosquitto.conf"
+    start_peer mosquitto -c "$MESH_DIR/mosquitto.conf"
+}
+
+start_nats() {
+    PORT=$(free_ports 1)
+    rm -rf "$MESH_DIR/jetstream"
+    # It needs JetStream for MQTT, and stores each message of QoS 1 there.
+    cat >"$MESH_DIR/nats.conf" <<END
+server_name: bench
+listen: 127.0.0.1:$(free_ports 1)
+jetstream { store_dir: "$MESH_DIR" }
+mqtt {
+  listen: 127.0.0.1:$PORT
+  tls { ca_file: "$FILES/root.pem", cert_file: "$FILES/node.pem", key_file: "$FILES/node.key", verify: true, timeout: 30 }
+}
+END
+    start_peer "$NATS_SERVER" -c "$MESH_DIR/nats.conf"
+}
+
+listens() { ports_in_use | grep -x "$PORT"; }
+
+start_peer() {
+    "$@" >>"$MESH_DIR/peers.log" 2>&1 &
+    PID=$!
+    wait_for 20 listens || die "$1 does not start" "$(tail -n 5 "$MESH_DIR/peers.log")"
+}
+
+# measure BROKER PART [OPTION…]: appends the figures to the file that the other arguments name.
+measure() {
+    local file=$MESH_DIR/figures${*// /}
+    "start_$1"
+    python3 -B "$REPO/tests/mqtt/bench.py" "${@:2}" --port "$PORT" --pid "$PID" --seconds "$RUN_SECONDS" --devices "$DEVICES" \
+        --topics 10000 --root "$FILES/root.pem" --cert "$AGENT.pem" --key "$AGENT.key" >>"$file" || fail "$* is measured"
+    stop_broker
+}
+
+# figure COLUMN BROKER PART [OPTION…]: prints the median of these measurements.
+figure() {
+    local column=$1
+    shift
+    cut -d ' ' -f "$column" "$MESH_DIR/figures${*// /}" | median
+}
+
+part_messages() {
+    local batch qos broker round load cpu own best
+    printf '\n%-10s %4s %10s %16s %12s\n' broker QoS 'per write' 'µs per message' 'messages/s'
+    for batch in 50 1; do
+        for qos in 0 1; do
+            load=(messages --qos "$qos" --batch "$batch") own='' best=''
+            # The brokers take turns, so that a change of the machine's speed hits all.
+            for ((round = 0; round < ROUNDS; round++)); do
+                for broker in "${BROKERS[@]}"; do measure "$broker" "${load[@]}"; done
+            done
+            for broker in "${BROKERS[@]}"; do
+                cpu=$(figure 1 "$broker" "${load[@]}")
+                printf '%-10s %4d %10d %15.2f %12.0f\n' "$broker" "$qos" "$batch" "$cpu" "$(figure 2 "$broker" "${load[@]}")"
+                if [ "$broker" = glocal ]; then own=$cpu; else best=$(printf '%s\n' "$cpu" ${best:+"$best"} | sort -g | sed -n 1p); fi
+            done
+            if [ "$batch" -gt 1 ] && [ -n "$own" ] && [ -n "$best" ]; then
+                GOALS+=("cpu_of_qos${qos}_to_best_peer $(awk -v own="$own" -v best="$best" 'BEGIN { printf "%.2f", own / best }') most 0.5")
+            fi
+        done
+    done
+}
+
+part_devices() {
+    local broker
+    printf '\n%-10s %8s %10s %14s %14s\n' broker devices 'KiB each' 'reconnect, s' 'its CPU, s'
+    for broker in "${BROKERS[@]}"; do
+        measure "$broker" devices
+        printf '%-10s %8d %10s %14s %14s\n' "$broker" "$DEVICES" "$(figure 1 "$broker" devices)" "$(figure 2 "$broker" devices)" \
+            "$(figure 3 "$broker" devices)"
+        [ "$broker" != glocal ] ||
+            GOALS+=("idle_connection_kib $(figure 1 glocal devices) most 32" "reconnect_seconds $(figure 2 glocal devices) most 20")
+    done
+}
+
+GOALS=()
+for part in "${PARTS[@]}"; do "part_$part"; done
+say
+for line in "${GOALS[@]}"; do
+    read -r name measured how bound <<<"$line"
+    # A measurement that has failed has no figure.
+    [ "$FAILED" -gt 0 ] || goal "$name" "$measured" "$how" "$bound"
+done
+[ "$FAILED" -eq 0 ] && [ "$SHORT" -eq 0 ]

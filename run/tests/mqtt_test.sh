@@ -1,0 +1,64 @@
+#!/usr/bin/env bash
+# Devices of MQTT at a hub and a site. tests/mqtt has the checks.
+set -euo pipefail
+# shellcheck source=run/lib.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
+
+usage() {
+    cat <<'END'
+usage: run/tests/mqtt_test.sh [--short] [--sequences N] [--rounds N] [--only CHECK[,CHECK…]]
+
+Tests mosquitto_pub, mosquitto_sub, paho-mqtt, MQTT.js and a bridge of Mosquitto; devices beside NATS, HTTP, streams and rules; bad packets,
+TLS 1.2 and other tenants. It starts its own Mosquitto on a free port, and needs Debian's packages mosquitto and mosquitto-clients.
+
+  --sequences N   random sequences that must give the same packets as on Mosquitto (20). They run only with --only like_mosquitto,
+                  which still fails at a documented difference
+  --rounds N      cuts and kills of the site, through which no acknowledged reading may be lost (3)
+  --short         one round
+  --only          runs these checks, which are named as their functions
+
+TEST_SEED is the seed of the first sequence. KEEP=1 keeps the logs.
+
+Example: TEST_SEED=7 run/tests/mqtt_test.sh --only like_mosquitto --sequences 1
+END
+}
+
+OPTIONS=()
+while [ $# -gt 0 ]; do
+    case $1 in
+        --short) OPTIONS+=(--rounds 1) ;;
+        --sequences | --rounds | --only) OPTIONS+=("$1" "${2:?"$1 needs a value"}") && shift ;;
+        -h | --help) usage && exit 0 ;;
+        *) usage >&2 && exit 2 ;;
+    esac
+    shift
+done
+need_binary
+# Debian keeps the broker where the PATH of an ordinary user does not look.
+PATH=$PATH:/usr/sbin
+type -P mosquitto mosquitto_pub >/dev/null || die 'Mosquitto is missing' 'run/test.sh installs it, or: apt-get install mosquitto mosquitto-clients'
+"$REPO/tests/clients/install.sh" mqtt
+
+temporary_mesh mqtt
+
+print_plan() {
+    local ports='nats_port = 0\nnats_ws_port = 0\nhttp_port = 0\nmqtt_port = 0'
+    printf 'fabric = "devices"\noperator = "operator"\n[[region]]\nname = "site"\n'
+    printf '[[node]]\nname = "site/hub"\nrole = "region"\n%b\n' "$ports"
+    printf '[[node]]\nname = "site/plant"\nrole = "agent"\n%b\nsingle_port = %d\n' "$ports" "$(free_ports 1)"
+    printf '[[edge]]\nname = "plant-hub"\ndial = "site/plant"\naccept = "site/hub"\ntenants = ["*"]\n'
+    printf '[[tenant]]\nid = "%s"\nregions = ["site"]\nhome = "site/hub"\n' beta acme
+    printf '[[tenant.site]]\nname = "plant"\nbroker = "site/plant"\n'
+    printf '[[agent]]\nname = "%s"\nregion = "site"\ntenant = "acme"\n' app press meter gateway guest thief
+    printf '[[tenant]]\nid = "small"\nregions = ["site"]\nhome = "off"\nsessions_max = 2\n'
+    printf '[[agent]]\nname = "app"\nregion = "site"\ntenant = "%s"\n' beta small
+    printf '[[rule]]\ntenant = "acme"\nagent = "guest"\neffect = "deny"\naccess = "%s"\nfilter = "rules.closed"\n' read write
+}
+
+print_plan >"$MESH_DIR/plan.toml"
+plan_with_free_ports "$MESH_DIR/plan.toml" >"$MESH_DIR/fabric.toml"
+make_fabric
+
+export MESH_BIN MESH_DIR GLOCAL_CONFIG_DIR=$MESH_DIR/contexts PYTHONPATH=$REPO/tests/cell:$REPO/tests/sites
+checks "$REPO/tests/clients/mqtt/.venv/bin/python" -B "$REPO/tests/mqtt" "${OPTIONS[@]}"
+summary

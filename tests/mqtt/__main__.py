@@ -1,0 +1,68 @@
+"""Tests MQTT on two brokers, and prints a line for each check. run/tests/mqtt_test.sh prepares the mesh."""
+
+import argparse
+import asyncio
+import logging
+import os
+import random
+import sys
+import time
+import traceback
+
+import differential
+import guards
+import neighbours
+import outage
+import programs
+from brokers import Fabric
+from mesh import PATIENCE_SECONDS
+
+# These checks run at the same time. The others change the fabric, or need it for themselves.
+TOGETHER = [*programs.ALL, *neighbours.ALL, *guards.ALL]
+
+
+async def check(function, *arguments, seconds=3 * PATIENCE_SECONDS):
+    began = time.monotonic()
+    try:
+        async with asyncio.timeout(seconds):
+            note = await function(*arguments)
+    except Exception as error:  # noqa: BLE001 (the other checks go on)
+        detail = "".join(traceback.format_exception(error)).rstrip().replace("\n", "\n      ")
+        print(f"FAIL  {function.__name__}: {function.__doc__}\n      {detail}", flush=True)
+        return False
+    print(f"ok    {function.__doc__} ({f'{note}; ' if note else ''}{time.monotonic() - began:.1f} s)", flush=True)
+    return True
+
+
+async def main():
+    parser = argparse.ArgumentParser(prog="run/tests/mqtt_test.sh")
+    parser.add_argument("--sequences", type=int, default=20)
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--only", type=lambda text: text.split(","))
+    arguments = parser.parse_args()
+    seed = int(os.environ["TEST_SEED"])
+    fabric = Fabric()
+    alone = {
+        differential.like_mosquitto: [range(seed, seed + arguments.sequences)],
+        guards.revocation: [],
+        outage.cut_and_kill: [random.Random(seed), arguments.rounds],
+    }
+    known = [function.__name__ for function in [*TOGETHER, *alone]]
+    # The comparison does not know the documented differences yet, so it runs only on request.
+    wanted = arguments.only or [name for name in known if name != "like_mosquitto"]
+    if unknown := set(wanted) - set(known):
+        parser.error(f"unknown checks: {', '.join(unknown)}; there are {', '.join(known)}")
+
+    await fabric.start()
+    results = await asyncio.gather(*(check(function, fabric) for function in TOGETHER if function.__name__ in wanted))
+    for function, more in alone.items():
+        if function.__name__ in wanted:
+            results.append(await check(function, fabric, *more, seconds=None))
+    # They say goodbye through the link, which ends with this program.
+    await fabric.stop()
+    return all(results)
+
+
+# Connections end in the middle of TLS on purpose.
+logging.getLogger("asyncio").setLevel(logging.CRITICAL)
+sys.exit(0 if asyncio.run(main()) else 1)
