@@ -44,3 +44,7 @@ pub const COPY_ROOM_MS: u64 = 200;
 pub const COPY_FULL_MS: u64 = 30_000;
 /// Interval at which a publisher looks whether its site has read the subjects of its streams, in milliseconds.
 pub const SITE_OPENING_RETRY_MS: u64 = 10;
+/// Largest body of a search for streams in which a site's broker looks for the subject of a bucket, in bytes.
+pub const SITE_SEARCH_BYTES_MAX: usize = 2048;
+/// Maximum number of a tenant's purges of mirrors that wait for their origins. A further one ends the wait of the oldest.
+pub const MIRROR_PURGES_MAX: usize = 256;

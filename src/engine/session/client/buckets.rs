@@ -5,7 +5,7 @@
 //! if the client had a nats-server of its own. A mirror has no subjects, and hides nothing. Other protocols name their store.
 
 use glocal_core::home::{API_PREFIX, HomeGroup};
-use glocal_core::limits::{WORK_PULL_BYTE, WORK_TABLE_NODE};
+use glocal_core::limits::{SITE_SEARCH_BYTES_MAX, WORK_PULL_BYTE, WORK_TABLE_NODE};
 use glocal_core::name::{Class, RawName};
 use glocal_core::quota::work::Work;
 use glocal_core::site::site_form;
@@ -13,9 +13,6 @@ use glocal_core::time::Time;
 use serde_json::Value;
 
 use super::{Client, Effects, Identity, Outgoing, Published, Unpublished, opening};
-
-/// Largest body in which the subject of a search for streams is looked for, in bytes.
-const SEARCH_BYTES_MAX: usize = 2048;
 
 /// Store for a plain name.
 enum Choice {
@@ -95,7 +92,7 @@ fn sample_subject(name: &str, payload: &[u8], work: &mut Work) -> Option<String>
     let tokens: Vec<&str> = request.splitn(5, '.').collect();
     let stream = match *tokens {
         // Clients look for the stream of an object's chunks by their subject.
-        ["STREAM", "NAMES" | "LIST"] if payload.len() <= SEARCH_BYTES_MAX => {
+        ["STREAM", "NAMES" | "LIST"] if payload.len() <= SITE_SEARCH_BYTES_MAX => {
             work.add_many(payload.len(), WORK_PULL_BYTE);
             return sample_of_subject(serde_json::from_slice::<Value>(payload).ok()?.get("subject")?.as_str()?);
         }

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::limits::MIRROR_PURGES_MAX;
 use glocal_core::name::SiteName;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -20,8 +21,6 @@ use crate::keeper::strict::check_body;
 use crate::keeper::{Address, Answer, CopyState, Keeper, Operation, Owner, SourceId, StreamId};
 use crate::protocol::{Mode, Request, Want};
 
-/// Maximum number of a tenant's purges that wait for their origins. A further one ends the wait of the oldest.
-const WAITING_MAX: usize = 256;
 /// Estimated memory of a waiting purge with the longest reply subject, in bytes.
 const WAITING_BYTES: u64 = 1536;
 
@@ -94,7 +93,7 @@ impl Keeper {
         if let Some(client) = operation.reply.clone() {
             self.sources.purges.0.push_back(Waiting { key: (id, number), store, client });
         }
-        if self.sources.purges.0.len() > WAITING_MAX
+        if self.sources.purges.0.len() > MIRROR_PURGES_MAX
             && let Some(oldest) = self.sources.purges.0.pop_front()
         {
             self.give_up_purge(oldest);
