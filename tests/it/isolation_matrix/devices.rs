@@ -44,10 +44,12 @@ impl Device {
         device
     }
 
-    /// Publishes with QoS 1. Returns false if the broker refuses it.
-    async fn publish(&mut self, topic: &str, payload: &str) -> bool {
+    /// Publishes with QoS 1. Returns the answer as text if the broker refuses it.
+    async fn publish(&mut self, topic: &str, payload: &str) -> Result<(), String> {
         self.send(PUBLISH | 2, &[&sized(topic), &[0, 1, 0], payload.as_bytes()]).await;
-        self.answer(PUBACK).await.get(2).is_none_or(|code| *code < REFUSED)
+        let answer = self.answer(PUBACK).await;
+        let is_refused = answer.get(2).is_some_and(|code| *code >= REFUSED);
+        if is_refused { Err(answer.escape_ascii().to_string()) } else { Ok(()) }
     }
 
     async fn subscribe(&mut self, id: u8, filter: &str) {
@@ -119,8 +121,8 @@ async fn publish_all(device: &mut Device, role: &Role, first: usize) -> Vec<(u32
         let may_write = is_allowed(role, true, role.tenant, &name);
         for hops in [0, NODES.len() - 1] {
             let number = u32::try_from((first + at) * NODES.len() + hops).unwrap();
-            let is_accepted = device.publish(&topic_of(text), &format!("canary {hops} {number}")).await;
-            assert_eq!(is_accepted, may_write, "{} publishes to '{text}'", role.name);
+            let answer = device.publish(&topic_of(text), &format!("canary {hops} {number}")).await;
+            assert_eq!(answer.is_ok(), may_write, "{} publishes to '{text}': {answer:?}", role.name);
             expected.extend(may_write.then(|| (number, format!("T.{}.ctrl.{name}", role.tenant))));
         }
     }
@@ -173,7 +175,7 @@ async fn no_topic_leaves_its_tenant_and_none_is_refused_without_reason() {
             let expected = expected_samples(role, hops);
             // A sample of another tenant would come before the client's own later message.
             let end = format!("end of {}", role.name);
-            assert!(device.publish("new", &end).await);
+            device.publish("new", &end).await.unwrap();
             while !expected.is_subset(&device.heard) || !device.heard.iter().any(|(_, payload)| *payload == end) {
                 assert_eq!(device.read().await, None);
             }
