@@ -189,7 +189,7 @@ async fn an_incomplete_mirror_denies_nothing_that_its_origin_may_have() {
         assert_eq!(site.http(&format!("GET {path}?site=north"), "").await.0, status, "{path}");
     }
     let table = site.ok("kv info whole --site north").await;
-    assert!(table.contains(" over ") && !table.contains("never"), "{table}");
+    assert!(table.contains("\tover ") && !table.contains("never"), "{table}");
     let (_, warning) = site.run("kv delete whole --bucket --site north", 0).await;
     let (_, deletion) = warning.trim_end().split_once("run: glocal ").unwrap();
     let mirror = sites.streams(&sites.north.broker, "north").await.key_value("config").await.unwrap();
