@@ -77,7 +77,7 @@ impl State {
                 return Ok(false);
             }
             Packet::Subscribe { id, subscription_id, filters } => {
-                self.on_subscribe(id, subscription_id, filters, now, effects)?
+                self.on_subscribe(id, subscription_id, filters, now, effects)?;
             }
             Packet::Unsubscribe { id, filters } => self.on_unsubscribe(id, filters, effects),
             Packet::Step { step, id, code } => self.on_step(step, id, code, effects),
