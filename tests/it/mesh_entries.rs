@@ -114,7 +114,7 @@ const REQUESTS: &[&str] = &["status", "edges", "routes", "page", "reload"];
 const PAGES: &[&str] = &["/metrics", "/healthz", "/readyz"];
 
 /// Client protocols. Each is a machine on top of the common `Client`.
-const MACHINES: &[&str] = &["NativeSession", "NatsSession"];
+const MACHINES: &[&str] = &["MqttSession", "NativeSession", "NatsSession"];
 
 /// Returns the words between `before` and `after` in a source file.
 fn words(file: &str, before: &str, after: char) -> BTreeSet<String> {

@@ -60,7 +60,7 @@ use peer::Peer;
 use state::{Phase, State};
 
 /// Place of a session without a connection. Its old machine works on it there, until a new one takes it.
-type Berth = Mutex<Option<Box<State>>>;
+pub(crate) type Berth = Mutex<Option<Box<State>>>;
 
 /// One MQTT connection, and its session for as long as no other connection has it.
 #[derive(Debug)]

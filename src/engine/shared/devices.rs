@@ -3,7 +3,6 @@
 //! A session has a *seat*, under its tenant, agent and client id. So no agent can take over the session of another one. A new
 //! connection that finds the seat taken claims it, and looks again until the session is parked or has ended.
 
-use std::any::Any;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -18,6 +17,8 @@ use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
+
+use crate::session::mqtt::Berth;
 
 /// Key of a seat.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -43,9 +44,6 @@ pub(crate) enum Claim {
     Clean,
 }
 
-/// Place of a session's state while it has no connection. Only the machines know its type.
-pub(crate) type Berth = Arc<dyn Any + Send + Sync>;
-
 /// Table of the seats.
 #[derive(Debug, Default)]
 pub(crate) struct Devices(Mutex<Table>);
@@ -62,7 +60,7 @@ struct Table {
 #[derive(Debug)]
 struct Seat {
     session: Arc<SessionHandle>,
-    berth: Berth,
+    berth: Arc<Berth>,
     claim: Option<Claim>,
 }
 
@@ -76,8 +74,8 @@ impl Devices {
         key: &SeatKey,
         claim: Claim,
         session: &Arc<SessionHandle>,
-        berth: Berth,
-    ) -> Result<(), Berth> {
+        berth: Arc<Berth>,
+    ) -> Result<(), Arc<Berth>> {
         let mut table = self.0.lock();
         if let Some(seat) = table.seats.get_mut(key) {
             if seat.claim < Some(claim) {
@@ -97,7 +95,7 @@ impl Devices {
     }
 
     /// Records that a connection has resumed the session of a seat, and will park it in `berth`.
-    pub(crate) fn resume(&self, key: &SeatKey, berth: Berth) {
+    pub(crate) fn resume(&self, key: &SeatKey, berth: Arc<Berth>) {
         if let Some(seat) = self.0.lock().seats.get_mut(key) {
             seat.berth = berth;
             seat.claim = None;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use bytes::Buf as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 
-use super::oracle::{NAMES, ROLES, Role, WILDCARDS, is_allowed, matches};
+use super::oracle::{NAMES, ROLES, Role, WILDCARDS, is_allowed, is_in_flat_rules, matches};
 use super::stage::{NODES, Stage, samples};
 use crate::support::fabric::{Credential, Fabric};
 use crate::support::node::Mode;
@@ -22,6 +22,8 @@ const PUBACK: u8 = 0x40;
 const SUBSCRIBE: u8 = 0x82;
 const SUBACK: u8 = 0x90;
 const SUBSCRIPTION_ID: u8 = 0x0b;
+/// Subscription id of the last message, above those of all filters.
+const END_ID: u8 = 127;
 /// Lowest reason code of a refusal.
 const REFUSED: u8 = 0x80;
 
@@ -113,16 +115,21 @@ fn name_of(text: &str) -> String {
     name.replace("..", "./.")
 }
 
+/// Returns true if the naming mode lets a role use a raw name or filter.
+fn fits_mode(mode: Mode, role: &Role, writes: bool, name: &str) -> bool {
+    mode != Mode::Flat || is_in_flat_rules(role, writes, name)
+}
+
 /// Publishes to each text. Returns the expected canary messages: their numbers and qualified names.
-async fn publish_all(device: &mut Device, role: &Role, first: usize) -> Vec<(u32, String)> {
+async fn publish_all(device: &mut Device, mode: Mode, role: &Role, first: usize) -> Vec<(u32, String)> {
     let mut expected = Vec::new();
     for (at, (text, _)) in NAMES.iter().enumerate() {
         let name = name_of(text);
-        let may_write = is_allowed(role, true, role.tenant, &name);
+        let may_write = is_allowed(role, true, role.tenant, &name) && fits_mode(mode, role, true, &name);
         for hops in [0, NODES.len() - 1] {
             let number = u32::try_from((first + at) * NODES.len() + hops).unwrap();
             let answer = device.publish(&topic_of(text), &format!("canary {hops} {number}")).await;
-            assert_eq!(answer.is_ok(), may_write, "{} publishes to '{text}': {answer:?}", role.name);
+            assert_eq!(answer.is_ok(), may_write, "{mode:?}: {} publishes to '{text}': {answer:?}", role.name);
             expected.extend(may_write.then(|| (number, format!("T.{}.ctrl.{name}", role.tenant))));
         }
     }
@@ -135,13 +142,14 @@ fn filters() -> impl Iterator<Item = (u8, &'static str)> {
 }
 
 /// Returns the samples that the subscriptions of a role must get from this distance.
-fn expected_samples(role: &Role, hops: usize) -> BTreeSet<(u8, String)> {
+fn expected_samples(mode: Mode, role: &Role, hops: usize) -> BTreeSet<(u8, String)> {
     let mut expected = BTreeSet::new();
     for sample in samples() {
         let [_, tenant, _, raw] = sample.splitn(4, '.').collect::<Vec<_>>()[..] else { panic!("{sample}") };
         if tenant == role.tenant && is_allowed(role, false, tenant, raw) && !raw.starts_with("_INBOX") {
+            let allowed = filters().filter(|(_, text)| fits_mode(mode, role, false, &name_of(text)));
             let matching =
-                filters().filter(|(_, text)| matches(&name_of(text), raw) || text.strip_suffix(".>") == Some(raw));
+                allowed.filter(|(_, text)| matches(&name_of(text), raw) || text.strip_suffix(".>") == Some(raw));
             expected.extend(matching.map(|(id, _)| (id, format!("sample {hops} {sample}"))));
         }
     }
@@ -149,7 +157,6 @@ fn expected_samples(role: &Role, hops: usize) -> BTreeSet<(u8, String)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "has not passed yet"]
 async fn no_topic_leaves_its_tenant_and_none_is_refused_without_reason() {
     let hops = NODES.len() - 1;
     let mut stage = Stage::start("").await;
@@ -160,7 +167,7 @@ async fn no_topic_leaves_its_tenant_and_none_is_refused_without_reason() {
         for (at, role) in ROLES.iter().enumerate() {
             let credential = stage.leaf(role.tenant, role.agent);
             let mut device = Device::open(&stage.fabric, stage.first().mqtt.unwrap(), credential.as_ref()).await;
-            canaries.extend(publish_all(&mut device, role, at * NAMES.len()).await);
+            canaries.extend(publish_all(&mut device, mode, role, at * NAMES.len()).await);
             devices.push(device);
         }
         assert_eq!(stage.await_marks().await, canaries, "{mode:?}");
@@ -172,10 +179,12 @@ async fn no_topic_leaves_its_tenant_and_none_is_refused_without_reason() {
         }
         stage.send_samples(&BTreeSet::from([hops])).await;
         for (role, mut device) in ROLES.iter().zip(devices) {
-            let expected = expected_samples(role, hops);
+            let expected = expected_samples(mode, role, hops);
             // A sample of another tenant would come before the client's own later message.
             let end = format!("end of {}", role.name);
-            device.publish("new", &end).await.unwrap();
+            let topic = format!("{}/end", role.tenant);
+            device.subscribe(END_ID, &topic).await;
+            device.publish(&topic, &end).await.unwrap();
             while !expected.is_subset(&device.heard) || !device.heard.iter().any(|(_, payload)| *payload == end) {
                 assert_eq!(device.read().await, None);
             }

@@ -202,7 +202,7 @@ pub(super) fn is_allowed(who: &Role, writes: bool, tenant: &str, raw: &str) -> b
 }
 
 /// Returns true if a client may use a name without a tenant in a flat fabric.
-fn is_in_flat_rules(who: &Role, writes: bool, raw: &str) -> bool {
+pub(super) fn is_in_flat_rules(who: &Role, writes: bool, raw: &str) -> bool {
     match raw.split('.').collect::<Vec<_>>()[..] {
         _ if who.is_superuser => true,
         ["inbox", "a", agent] => agent == who.agent || writes && !who.agent.is_empty(),

@@ -13,13 +13,13 @@ use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use glocal_wire::mqtt::{Code, Connect, Limits, Next, Packet, PropertyWriter, Publish, Version, id, next_packet};
 
+use super::MqttSession;
 use super::end::{MqttEnd, code_of};
 use super::message::{Untranslated, Will};
 use super::peer::Peer;
 use super::state::{Greeting, Phase, Rivals, Seat, State};
-use super::{Berth, MqttSession};
 use crate::session::client::{Client, Effects};
-use crate::shared::devices::{self, Claim, SeatKey};
+use crate::shared::devices::{Claim, SeatKey};
 
 impl MqttSession {
     /// Processes the `CONNECT` at the front of `buffer`. Returns its length, or 0 if it must be passed again.
@@ -107,7 +107,7 @@ impl MqttSession {
     ) -> Option<(Box<State>, bool)> {
         let shared = Arc::clone(&self.identity.shared);
         let key = SeatKey::new(&self.identity.principal, client_id);
-        let own_berth = || Arc::clone(&self.berth) as devices::Berth;
+        let own_berth = || Arc::clone(&self.berth);
         let client = Client::open(&self.identity, tenant, Dialect::Mqtt, Class::Live, true, now);
         client.handle().tell_of_cuts();
         let claim = if is_clean { Claim::Clean } else { Claim::Resume };
@@ -116,7 +116,7 @@ impl MqttSession {
             return Some((Box::new(state), false));
         };
 
-        let mut state = berth.downcast_ref::<Berth>()?.lock().take_if(|state| !is_clean && state.may_resume(now))?;
+        let mut state = berth.lock().take_if(|state| !is_clean && state.may_resume(now))?;
         shared.devices.resume(&key, own_berth());
         // The old machine learns that it is over.
         state.handle().inbox().wake();
