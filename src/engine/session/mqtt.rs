@@ -31,7 +31,6 @@ use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::work::Work;
 use glocal_core::time::Time;
 use glocal_wire::mqtt::{Code, MqttError, Version, encode, version_of};
-use parking_lot::Mutex;
 
 use crate::session::client::{Effects, Identity};
 use crate::session::machine::{CloseReason, Machine};
@@ -39,6 +38,7 @@ use crate::shared::Shared;
 
 mod answers;
 mod away;
+mod berths;
 mod connect;
 mod end;
 mod input;
@@ -54,13 +54,12 @@ mod state;
 mod subscribe;
 mod verdict;
 
+pub use berths::Berths;
 pub use end::{MqttEnd, Parting, Refusal};
 
+use berths::Berth;
 use peer::Peer;
 use state::{Phase, State};
-
-/// Place of a session without a connection. Its old machine works on it there, until a new one takes it.
-pub(crate) type Berth = Mutex<Option<Box<State>>>;
 
 /// One MQTT connection, and its session for as long as no other connection has it.
 #[derive(Debug)]
@@ -74,20 +73,32 @@ pub struct MqttSession {
     /// The session while it has this connection, and again when it has ended.
     state: Option<Box<State>>,
     berth: Arc<Berth>,
+    berth_number: u64,
+    berths: Arc<Berths>,
     has_parted: bool,
 }
 
 impl MqttSession {
     /// Creates the machine for a connection of `principal` from `remote` that has not sent `CONNECT`. `random` is 64 random bits.
     #[must_use]
-    pub fn new(shared: Arc<Shared>, principal: Arc<Principal>, random: u64, remote: Option<SocketAddr>) -> Self {
+    pub fn new(
+        shared: Arc<Shared>,
+        berths: Arc<Berths>,
+        principal: Arc<Principal>,
+        random: u64,
+        remote: Option<SocketAddr>,
+    ) -> Self {
+        let berth = Arc::default();
+        let berth_number = berths.add(Arc::clone(&berth));
         Self {
             identity: Identity::new(shared, principal, remote),
             random,
             peer: Peer::unknown(Version::V3),
             handle: None,
             state: None,
-            berth: Arc::default(),
+            berth,
+            berth_number,
+            berths,
             has_parted: false,
         }
     }
@@ -240,10 +251,11 @@ impl Machine for MqttSession {
 }
 
 impl Drop for MqttSession {
-    /// Frees the seat of a parked session whose task has failed. The seat holds the berth, so nothing else would.
+    /// Frees the berth, and the seat of a parked session whose task has failed.
     fn drop(&mut self) {
         let parked = self.berth.lock().take();
         drop(parked);
+        self.berths.remove(self.berth_number);
     }
 }
 

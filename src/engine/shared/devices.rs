@@ -18,8 +18,6 @@ use glocal_core::time::Time;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 
-use crate::session::mqtt::Berth;
-
 /// Key of a seat.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct SeatKey(Arc<str>);
@@ -60,7 +58,8 @@ struct Table {
 #[derive(Debug)]
 struct Seat {
     session: Arc<SessionHandle>,
-    berth: Arc<Berth>,
+    /// Number of the place in which the session is parked.
+    berth: u64,
     claim: Option<Claim>,
 }
 
@@ -74,15 +73,15 @@ impl Devices {
         key: &SeatKey,
         claim: Claim,
         session: &Arc<SessionHandle>,
-        berth: Arc<Berth>,
-    ) -> Result<(), Arc<Berth>> {
+        berth: u64,
+    ) -> Result<(), u64> {
         let mut table = self.0.lock();
         if let Some(seat) = table.seats.get_mut(key) {
             if seat.claim < Some(claim) {
                 seat.claim = Some(claim);
                 seat.session.note(Note::Claimed);
             }
-            return Err(Arc::clone(&seat.berth));
+            return Err(seat.berth);
         }
         table.sessions.insert(session.id(), Arc::clone(session));
         table.seats.insert(key.clone(), Seat { session: Arc::clone(session), berth, claim: None });
@@ -95,7 +94,7 @@ impl Devices {
     }
 
     /// Records that a connection has resumed the session of a seat, and will park it in `berth`.
-    pub(crate) fn resume(&self, key: &SeatKey, berth: Arc<Berth>) {
+    pub(crate) fn resume(&self, key: &SeatKey, berth: u64) {
         if let Some(seat) = self.0.lock().seats.get_mut(key) {
             seat.berth = berth;
             seat.claim = None;

@@ -11,6 +11,7 @@ use glocal_core::keys::TenantKey;
 use glocal_core::limits::MQTT_PARKED_RESERVED_BYTES;
 use glocal_core::quota::memory::Reserved;
 use glocal_core::tenant::Tenant;
+use glocal_engine::session::mqtt::Berths;
 use parking_lot::Mutex;
 
 type Counts = Arc<Mutex<BTreeMap<TenantKey, usize>>>;
@@ -19,6 +20,8 @@ type Counts = Arc<Mutex<BTreeMap<TenantKey, usize>>>;
 #[derive(Debug, Default)]
 pub struct Parking {
     counts: Counts,
+    /// States of the sessions, for the connections that resume them.
+    pub(crate) berths: Arc<Berths>,
     /// Sessions that have ended with their connection, because their tenant had no berth left.
     pub refused: Counter,
 }

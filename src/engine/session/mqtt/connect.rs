@@ -107,17 +107,17 @@ impl MqttSession {
     ) -> Option<(Box<State>, bool)> {
         let shared = Arc::clone(&self.identity.shared);
         let key = SeatKey::new(&self.identity.principal, client_id);
-        let own_berth = || Arc::clone(&self.berth);
         let client = Client::open(&self.identity, tenant, Dialect::Mqtt, Class::Live, true, now);
         client.handle().tell_of_cuts();
         let claim = if is_clean { Claim::Clean } else { Claim::Resume };
-        let Err(berth) = shared.devices.enter(&key, claim, client.handle(), own_berth()) else {
+        let Err(number) = shared.devices.enter(&key, claim, client.handle(), self.berth_number) else {
             let state = State::new(self.identity.clone(), client, client_id, Seat { shared, key }, self.peer);
             return Some((Box::new(state), false));
         };
 
+        let berth = self.berths.get(number)?;
         let mut state = berth.lock().take_if(|state| !is_clean && state.may_resume(now))?;
-        shared.devices.resume(&key, own_berth());
+        shared.devices.resume(&key, self.berth_number);
         // The old machine learns that it is over.
         state.handle().inbox().wake();
         state.client.resume(&mut self.identity);

@@ -23,7 +23,7 @@ use crate::shared::Shared;
 use crate::shared::devices::SeatKey;
 
 #[derive(Debug)]
-pub(crate) struct State {
+pub(super) struct State {
     pub(super) identity: Identity,
     pub(super) client: Client,
     pub(super) client_id: Box<str>,

@@ -44,7 +44,7 @@ impl Device {
     pub(crate) fn open(node: &mut Node, hello: Hello<'_>) -> Self {
         let principal = principal(hello.tenant, hello.agent, Role::Tenant);
         let mut device = Self {
-            session: MqttSession::new(Arc::clone(&node.shared), principal, 0xabcd, None),
+            session: MqttSession::new(Arc::clone(&node.shared), Arc::clone(&node.berths), principal, 0xabcd, None),
             end: None,
             version: if hello.level == 5 { Version::V5 } else { Version::V3 },
             effects: Effects::default(),
