@@ -1,6 +1,7 @@
 //! `glocal sub`: subscribes and prints messages.
 
 use std::path::PathBuf;
+use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -26,7 +27,11 @@ Examples:
   glocal sub 'orders.>' --open                  only messages that are sealed for you
 
 A line 'subscribed' on standard error says that the broker has confirmed: a message published
-from then on is printed.";
+from then on is printed. After Ctrl-C or SIGTERM, the command still prints what the broker has
+sent, for at most a second.";
+
+/// Time for the messages that are on their way when a signal comes.
+const DRAIN: Duration = Duration::from_secs(1);
 
 /// Arguments of `glocal sub`.
 #[derive(Debug, clap::Args)]
@@ -87,30 +92,34 @@ async fn receive(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
         _ => Form::Line,
     };
     let mut seen = 0;
-    let printed = print_until(&mut messages, sealer.as_ref(), args.count, form, &mut seen);
-    let what = tokio::select! {
-        result = printed => return result,
-        () = interrupted() => "interrupted",
-        () = sleep_or_never(args.timeout) => "timed out",
+    let what = {
+        let mut printed = pin!(print_until(&mut messages, sealer.as_ref(), args.count, form, &mut seen));
+        tokio::select! {
+            result = &mut printed => return result,
+            () = interrupted() => {
+                // The broker counts these messages as delivered, and a queue group gives them to nobody else.
+                let _ = tokio::time::timeout(DRAIN, async { tokio::join!(client.drain(), printed) }).await;
+                "interrupted"
+            }
+            () = sleep_or_never(args.timeout) => "timed out",
+        }
     };
     match args.count {
-        Some(count) => anyhow::bail!("{what} after {seen} of {count} messages"),
-        None => Ok(ExitCode::SUCCESS),
+        Some(count) if seen < count => anyhow::bail!("{what} after {seen} of {count} messages"),
+        _ => Ok(ExitCode::SUCCESS),
     }
 }
 
-/// Forwards messages. An unexpected end of the subscription is an error.
+/// Forwards messages, and then the broker's refusal if that has ended the subscription.
 async fn forward(mut subscription: Subscription, sender: mpsc::Sender<anyhow::Result<Message>>) {
     while let Some(message) = subscription.next().await {
         if sender.send(Ok(message)).await.is_err() {
             return;
         }
     }
-    let error = match subscription.denied() {
-        Some(denied) => anyhow::Error::new(denied),
-        None => anyhow::anyhow!("the connection is closed"),
-    };
-    let _ = sender.send(Err(error)).await;
+    if let Some(denied) = subscription.denied() {
+        let _ = sender.send(Err(denied.into())).await;
+    }
 }
 
 async fn print_until(

@@ -100,6 +100,8 @@ pub struct Context {
     pub page_keys: Arc<PageKeys>,
     /// Counters of the node.
     pub counters: Arc<NodeCounters>,
+    /// MQTT sessions without a connection.
+    pub parking: Arc<parking::Parking>,
     /// File descriptors that are available to clients.
     pub descriptors: OwnDescriptors,
     /// Scheduler of turns for clients' connections.
@@ -143,8 +145,6 @@ pub struct NodeCounters {
     pub sessions_opened: Counter,
     /// Sessions that are open now.
     pub sessions: Gauge,
-    /// MQTT sessions without a connection.
-    pub parking: parking::Parking,
     /// Handshakes that failed or timed out.
     pub handshakes_failed: Counter,
     /// Connections refused because of a limit.

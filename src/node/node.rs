@@ -109,6 +109,7 @@ impl Node {
             clock,
             control,
             counters: Arc::new(NodeCounters::default()),
+            parking: Arc::default(),
             descriptors: OwnDescriptors::count(),
             turns: Turns::new(tokio::runtime::Handle::current().metrics().num_workers()),
             busy_polls: Arc::default(),

@@ -93,6 +93,7 @@ mod request;
 mod tests;
 
 pub use batch::{Batch, Message, Restart};
+pub(crate) use parts::refusal;
 pub use parts::{Assembly, Reply};
 pub use position::Position;
 pub(crate) use position::{Erased, Life, Report, Tally};

@@ -4,7 +4,7 @@
 //! connection that has resumed the session. So publishers write records, and the session's own machine turns them into packets.
 
 use bytes::{Buf as _, BufMut, BytesMut};
-use glocal_wire::mqtt::{Options, Qos};
+use glocal_wire::mqtt::{Options, Qos, names};
 
 /// Options and identifier of a subscription, as its tag. The subscription to a session's own name has an empty tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,17 +12,25 @@ pub(crate) struct Tag {
     pub(crate) options: Options,
     /// Subscription identifier, or 0.
     pub(crate) id: u32,
+    /// True if the filter begins with `$`.
+    pub(crate) has_dollar: bool,
 }
 
 impl Tag {
-    pub(crate) const fn encode(self) -> [u8; 5] {
+    pub(crate) const fn encode(self) -> [u8; 6] {
         let [a, b, c, d] = self.id.to_be_bytes();
-        [self.options.to_byte(), a, b, c, d]
+        [self.options.to_byte(), self.has_dollar as u8, a, b, c, d]
     }
 
     pub(crate) fn decode(tag: &[u8]) -> Option<Self> {
-        let (options, id) = tag.split_first()?;
-        Some(Self { options: Options::from_byte(*options)?, id: u32::from_be_bytes(id.try_into().ok()?) })
+        let [options, has_dollar, id @ ..] = <[u8; 6]>::try_from(tag).ok()?;
+        Some(Self { options: Options::from_byte(options)?, id: u32::from_be_bytes(id), has_dollar: has_dollar != 0 })
+    }
+
+    /// Returns true if the subscription gets a name that its filter matches. In MQTT, a leading wildcard skips topics with `$`.
+    #[inline]
+    pub(crate) fn takes(self, name: &[u8]) -> bool {
+        self.has_dollar || !names::has_dollar(name)
     }
 }
 

@@ -22,13 +22,13 @@ pub struct Parking {
     counts: Counts,
     /// States of the sessions, for the connections that resume them.
     pub(crate) berths: Arc<Berths>,
-    /// Sessions that have ended with their connection, because their tenant had no berth left.
+    /// Sessions that have ended with their connection, because their tenant had no place left.
     pub refused: Counter,
 }
 
-/// Place and memory of one parked session.
+/// Holds the place and the memory of one parked session.
 #[derive(Debug)]
-pub(crate) struct Berth {
+pub(crate) struct Ticket {
     counts: Counts,
     tenant: TenantKey,
     _memory: Reserved,
@@ -41,8 +41,8 @@ impl Parking {
         one.map_or_else(|| counts.values().sum(), |tenant| counts.get(&tenant).copied().unwrap_or(0))
     }
 
-    /// Returns a berth. A tenant has at most `sessions_max` of them, within half of the memory that it may reserve. Counts a refusal.
-    pub(crate) fn enter(&self, tenant: &Tenant) -> Option<Berth> {
+    /// Takes a place. A tenant has at most `sessions_max` of them, within half of the memory that it may reserve. Counts a refusal.
+    pub(crate) fn enter(&self, tenant: &Tenant) -> Option<Ticket> {
         let mut memory = Reserved::new(Arc::clone(tenant.memory()));
         let by_memory = memory.half_of_limit() / MQTT_PARKED_RESERVED_BYTES;
         let most = match tenant.section().sessions_max as usize {
@@ -58,11 +58,11 @@ impl Parking {
         *count += 1;
         // The session's connection has reserved more, and is about to return it.
         memory.force(MQTT_PARKED_RESERVED_BYTES);
-        Some(Berth { counts: Arc::clone(&self.counts), tenant: tenant.key(), _memory: memory })
+        Some(Ticket { counts: Arc::clone(&self.counts), tenant: tenant.key(), _memory: memory })
     }
 }
 
-impl Drop for Berth {
+impl Drop for Ticket {
     fn drop(&mut self) {
         if let Some(count) = self.counts.lock().get_mut(&self.tenant) {
             *count = count.saturating_sub(1);

@@ -104,8 +104,8 @@ impl NodeCollector {
             "Maximum sessions with the limits for file descriptors and memory",
             one(places.sessions as u64),
         )?;
-        gauges(e, "sessions_parked", "MQTT sessions without a connection", one(node.parking.count(None) as u64))?;
-        counters(e, "parkings_refused", "MQTT sessions not parked at a limit", one(node.parking.refused.value()))?;
+        gauges(e, "sessions_parked", "MQTT sessions without a connection", one(context.parking.count(None) as u64))?;
+        counters(e, "parkings_refused", "MQTT sessions not parked at a limit", one(context.parking.refused.value()))?;
         counters(e, "log_lines_lost", "Log lines that were not read in time", one(telemetry::lost_lines()))?;
         counters(e, "sessions_opened", "Sessions accepted", one(node.sessions_opened.value()))?;
         counters(e, "handshakes_failed", "Handshakes that failed or timed out", one(node.handshakes_failed.value()))?;

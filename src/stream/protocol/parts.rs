@@ -115,7 +115,8 @@ impl Assembly {
     }
 }
 
-fn refusal(payload: &[u8]) -> Option<ApiError> {
+/// Returns the error in a store's answer, if the answer is one.
+pub(crate) fn refusal(payload: &[u8]) -> Option<ApiError> {
     let json = Some(payload).filter(|json| json.len() <= STREAM_REQUEST_BYTES_MAX)?;
     let Error { code, err_code, description } = serde_json::from_slice::<Refusal>(json).ok()?.error;
     Some(ApiError { code, err_code, description })

@@ -4,15 +4,19 @@
 //! | --- | --- |
 //! | `a/b` | `a.b` |
 //! | `spBv1.0/x`, `/a` | `spBv1//0.x`, `/.a`, as in nats-server |
-//! | `a b/50%`, `*/>`, `T/x` | `a%20b.50%25`, `%2A.%3E`, `%54.x` |
+//! | `a b/50%`, `*/>`, `T/x`, `$aws/x` | `a%20b.50%25`, `%2A.%3E`, `%54.x`, `%24aws.x` |
 //!
-//! So a topic never becomes a wildcard or a qualified name. Each topic has one name, and a name has a topic only if it is the name
-//! of that topic. The caller still parses the names, which checks their length.
+//! So a topic never becomes a wildcard, a qualified name, or a name of the broker. Each topic has one name, and a name has a topic
+//! only if it is the name of that topic. The caller still parses the names, which checks their length.
 
 use glocal_core::limits::RAW_BYTES_MAX;
 use glocal_core::name::REPLY_TOKEN;
 
 const SHARE_PREFIX: &str = "$share/";
+/// A bridge of Mosquitto reports its state below this topic. By default it has its will there, so a refusal would keep it out.
+const BRIDGES_PREFIX: &str = "$SYS/broker/connection/";
+/// A `$` at the beginning of a topic, in its name.
+const ESCAPED_DOLLAR: &[u8] = b"%24";
 
 /// Reason why a topic or filter has no name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +76,13 @@ pub fn is_reserved(name: &[u8]) -> bool {
         || name.strip_prefix(REPLY_TOKEN.as_bytes()).is_some_and(|rest| matches!(rest, [] | [b'.', ..]))
 }
 
+/// Returns true for the name of a topic that begins with `$`. In MQTT, a filter that begins with a wildcard does not match it.
+#[inline]
+#[must_use]
+pub fn has_dollar(name: &[u8]) -> bool {
+    name.starts_with(ESCAPED_DOLLAR)
+}
+
 /// Filter of a client, as the filters of names that match the same topics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mapped<'f> {
@@ -111,10 +122,18 @@ pub fn map_filter(text: &str) -> Result<Mapped<'_>, TopicError> {
 fn check(text: &str) -> Result<(), TopicError> {
     match text.as_bytes() {
         [] => Err(TopicError::Invalid),
-        [b'$', ..] => Err(TopicError::Reserved),
+        [b'$', ..] if is_of_broker(text) => Err(TopicError::Reserved),
         _ if text.len() > RAW_BYTES_MAX => Err(TopicError::TooLong),
         _ => Ok(()),
     }
+}
+
+/// Returns true if a topic begins with a word such as `$SYS`, `$JS` or `$share`. Its name would be harmless, but its client expects
+/// a service of the broker, and must learn that there is none.
+fn is_of_broker(text: &str) -> bool {
+    let word = text.split(['/', '.']).next().unwrap_or_default();
+    let is_capitals = word.bytes().skip(1).all(|byte| byte.is_ascii_uppercase());
+    (is_capitals || word == "$share") && !text.starts_with(BRIDGES_PREFIX)
 }
 
 /// Returns true if a topic and its name differ only in their `separator`.
@@ -155,6 +174,10 @@ fn put_levels(text: &str, name: &mut Vec<u8>) {
             "#" => name.push(b'>'),
             "*" | ">" => put_escaped(level.as_bytes(), name),
             "T" if index == 0 => put_escaped(level.as_bytes(), name),
+            _ if index == 0 && level.starts_with('$') => {
+                name.extend_from_slice(ESCAPED_DOLLAR);
+                level.chars().skip(1).for_each(|character| put_character(character, name));
+            }
             _ => level.chars().for_each(|character| put_character(character, name)),
         }
     }
@@ -243,14 +266,17 @@ mod tests {
             ("*/>/a*", "%2A.%3E.a*"),
             ("T/other/live/x", "%54.other.live.x"),
             ("T.other.live.x", "T//other//live//x"),
+            ("$aws/$x", "%24aws.$x"),
+            ("$SYS/broker/connection/host.up/state", "%24SYS.broker.connection.host//up.state"),
             ("a/T/$b/ü\u{a0}", "a.T.$b.ü%C2%A0"),
         ] {
             assert_eq!(name(text).as_deref(), Ok(wanted));
         }
-        let refused = ["", "a/+", "a#", "$JS/API/INFO", "$", &"a".repeat(1025)].map(|text| name(text).unwrap_err());
+        let refused = ["", "a/+", "a#", "$JS/API/INFO", "$JS.API.INFO", "$share/g/a", "$", &"a".repeat(1025)]
+            .map(|text| name(text).unwrap_err());
         use TopicError::{Invalid, Reserved, TooLong};
-        assert_eq!(refused, [Invalid, Invalid, Invalid, Reserved, Reserved, TooLong]);
-        for text in ["a/b", "a+", "a.#", "50%", "%41", "%2f", "%00", "a.*", "/", "$KV.b.k", "%24a", "a.%54"] {
+        assert_eq!(refused, [Invalid, Invalid, Invalid, Reserved, Reserved, Reserved, Reserved, TooLong]);
+        for text in ["a/b", "a+", "a.#", "50%", "%41", "%2f", "%00", "a.*", "/", "$KV.b.k", "%24JS", "a.%54"] {
             assert_eq!(topic(text), None, "{text}");
         }
     }
@@ -270,10 +296,11 @@ mod tests {
     proptest! {
         #[test]
         fn every_topic_returns_unchanged_and_is_a_literal_raw_name(text in r"[T/.%*>a2E $\x01\u{a0}ü]{1,8}|[^+#\x00]{1,40}") {
-            prop_assume!(!text.starts_with('$'));
+            prop_assume!(!(text.starts_with('$') && is_of_broker(&text)));
             let name = name(&text).unwrap();
             let raw = RawName::parse(name.as_bytes()).unwrap();
             prop_assert!(raw.tokens().all(|token| token != "*" && token != ">") && !name.starts_with('$'));
+            prop_assert_eq!(has_dollar(name.as_bytes()), text.starts_with('$'));
             prop_assert_eq!(topic(&name), Some(text));
         }
 

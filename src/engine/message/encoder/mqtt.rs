@@ -73,7 +73,7 @@ fn record<'r>(delivery: &Delivery<'r, 'r>, ids: &'r mut Ids) -> Option<Record<'r
     let is_own = message.sender.is_session(session.id());
     let mut granted = None;
     let mut retain = Retain::Never;
-    for Tag { options, id } in subs.iter().filter_map(|sub| Tag::decode(sub.tag())) {
+    for Tag { options, id, .. } in subs.iter().filter_map(|sub| Tag::decode(sub.tag())).filter(|tag| tag.takes(name)) {
         if options.no_local && is_own {
             continue;
         }

@@ -188,8 +188,8 @@ impl State {
                 break;
             };
             // The home has checked the reader, too, but it may have an older bundle.
-            let is_skipped = self.reading.is_superseded(name) || names::is_reserved(name.as_bytes());
-            if is_skipped || !may_read(&self.identity, name.as_bytes()) {
+            let is_hidden = names::is_reserved(name.as_bytes()) || !tag.takes(name.as_bytes());
+            if is_hidden || self.reading.is_superseded(name) || !may_read(&self.identity, name.as_bytes()) {
                 continue;
             }
             let record = Record {

@@ -5,7 +5,7 @@
 use glocal_core::deny::{Access, Deny};
 use glocal_core::limits::WORK_SUBSCRIPTION;
 use glocal_core::time::Time;
-use glocal_wire::mqtt::names::{Mapped, map_filter};
+use glocal_wire::mqtt::names::{Mapped, has_dollar, map_filter};
 use glocal_wire::mqtt::{Code, Filters, MqttError, Options, encode};
 
 use super::end::{MqttEnd, code_of, for_subscribe};
@@ -43,12 +43,15 @@ impl State {
             if self.peer.is_bridge {
                 options = Options { no_local: true, retain_as_published: true, ..options };
             }
-            let tag = Tag { options, id: subscription_id.unwrap_or(0) };
             let added = match map_filter(text).map_err(Untranslated::from) {
                 Ok(Mapped { group: Some(_), .. }) if options.no_local && !self.peer.is_bridge => {
                     return Err(MqttError::Violation("a shared subscription has No Local").into());
                 }
-                Ok(mapped) => self.subscribe(text, &mapped, tag, now, effects),
+                Ok(mapped) => {
+                    let has_dollar = mapped.filters.iter().any(|filter| has_dollar(filter));
+                    let tag = Tag { options, id: subscription_id.unwrap_or(0), has_dollar };
+                    self.subscribe(text, &mapped, tag, now, effects)
+                }
                 Err(Untranslated::Denied(reason)) => Err(reason),
                 Err(Untranslated::Broken(error)) => return Err(error.into()),
             };

@@ -64,8 +64,7 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
         waiting_copies,
         outlook,
         sessions: context.counters.sessions.value(),
-        sessions_parked: Some(context.counters.parking.count(one.map(|tenant| tenant.key())))
-            .filter(|count| *count > 0),
+        sessions_parked: Some(context.parking.count(one.map(|tenant| tenant.key()))).filter(|count| *count > 0),
         memory_used_bytes: one.map_or_else(|| memory.used(), |tenant| tenant.memory().used()),
         memory_bytes_max: memory.bounds().node_bytes,
         tenant_memory_bytes_max: memory.bounds().tenant_bytes,

@@ -17,7 +17,7 @@ use glocal_engine::session::machine::Machine as _;
 use glocal_engine::session::mqtt::{MqttSession, Parting};
 
 use crate::context::effects::{self, Source};
-use crate::context::parking::Berth;
+use crate::context::parking::Ticket;
 use crate::context::{Context, turns};
 use crate::session::presence::{self, Listing, Presence};
 use crate::session::{next_change, standing};
@@ -51,7 +51,7 @@ impl Drop for Listed {
 /// The place that pays for a remainder. So a tenant has a limited number of them, also while their wills wait for its rate.
 pub(super) enum Stay {
     Connection(Arc<Presence>),
-    Parked { _berth: Berth },
+    Parked { _ticket: Ticket },
 }
 
 /// The parts of a session that outlast its connection.
@@ -124,11 +124,11 @@ impl Remainder {
         latest.min(standing::ends_at(&self.context, self.machine.principal(), now))
     }
 
-    /// Moves a persistent session to a berth. Without one, the session ends.
+    /// Gives a persistent session a place among the parked ones. Without one, the session ends.
     fn park(&mut self, now: Time) {
         let Stay::Connection(presence) = &self.stay else { return };
         let Some(handle) = self.machine.handle().filter(|_| self.machine.is_parked()) else { return };
-        let Some(berth) = self.context.counters.parking.enter(&presence.tenant) else {
+        let Some(ticket) = self.context.parking.enter(&presence.tenant) else {
             if self.context.logs_connection(self.machine.principal()) {
                 tracing::warn!(session = self.machine.id(), remote = %self.remote, tenant = %presence.tenant.id(),
                     "session not parked: the tenant has too many parked sessions; raise its sessions_max or memory");
@@ -141,7 +141,7 @@ impl Remainder {
             Listed::new(&self.context, presence.tenant.key(), handle, 0)
         };
         self.listed.get_or_insert_with(list).resize(MQTT_PARKED_RESERVED_BYTES);
-        self.stay = Stay::Parked { _berth: berth };
+        self.stay = Stay::Parked { _ticket: ticket };
     }
 
     async fn work(&mut self, now: Time) {

@@ -37,7 +37,7 @@ async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, p
     let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
     let client = tls_handshake(&context, &acceptor, stream, &place, timeout, None).await;
     let Some((stream, chain, principal)) = client else { return };
-    let berths = Arc::clone(&context.counters.parking.berths);
+    let berths = Arc::clone(&context.parking.berths);
     let machine = MqttSession::new(Arc::clone(&context.shared), berths, principal, rand_u64(), Some(place.remote()));
     device::run(context, stream, machine, chain, place).await;
 }

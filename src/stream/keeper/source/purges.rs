@@ -19,7 +19,7 @@ use crate::keeper::answers::error_json;
 use crate::keeper::retention::Deletion;
 use crate::keeper::strict::check_body;
 use crate::keeper::{Address, Answer, CopyState, Keeper, Operation, Owner, SourceId, StreamId};
-use crate::protocol::{Mode, Request, Want};
+use crate::protocol::{Mode, Request, Want, refusal};
 
 /// Estimated memory of a waiting purge with the longest reply subject, in bytes.
 const WAITING_BYTES: u64 = 1536;
@@ -37,19 +37,10 @@ struct Waiting {
     client: Address,
 }
 
-/// Answer of an origin.
+/// Answer of an origin that has purged.
 #[derive(Deserialize)]
-#[serde(untagged)]
-enum Outcome {
-    Refused { error: Refusal },
-    Purged { purged: u64 },
-}
-
-#[derive(Deserialize)]
-struct Refusal {
-    code: u16,
-    err_code: u64,
-    description: String,
+struct Purged {
+    purged: u64,
 }
 
 impl Purges {
@@ -119,13 +110,13 @@ impl Keeper {
         self.cache.visit(purges.len() / 8);
         let index = purges.iter().position(|waiting| waiting.key == key && waiting.store == from);
         let Some(waiting) = index.and_then(|index| purges.remove(index)) else { return false };
-        match serde_json::from_slice(payload) {
-            Ok(Outcome::Purged { purged }) => self.end_purge(waiting, json!({ "success": true, "purged": purged })),
-            Ok(Outcome::Refused { error: Refusal { code, err_code, description } }) => {
-                let description = format!("the origin at '{from}' answers: {}", reason_text(description.as_bytes()));
-                self.end_purge(waiting, json!({ "error": error_json(&ApiError { code, err_code, description }) }));
-            }
-            Err(_) => self.give_up_purge(waiting),
+        if let Some(error) = refusal(payload) {
+            let description = format!("the origin at '{from}' answers: {}", reason_text(error.description.as_bytes()));
+            self.end_purge(waiting, json!({ "error": error_json(&ApiError { description, ..error }) }));
+        } else if let Ok(Purged { purged }) = serde_json::from_slice(payload) {
+            self.end_purge(waiting, json!({ "success": true, "purged": purged }));
+        } else {
+            self.give_up_purge(waiting);
         }
         true
     }
