@@ -146,7 +146,7 @@ lints_and_doc_tests() {
 
 tests() {
     local skipped=()
-    can_run 'the commands and charts in the documents' python curl jq || skipped+=(--skip documents_show_the_real_output --skip charts_show_their_figures)
+    can_run 'the commands and charts in the documents' python curl jq mosquitto || skipped+=(--skip documents_show_the_real_output --skip charts_show_their_figures)
     can_run "systemd's check of the service" systemd-analyze || skipped+=(--skip systemd_accepts_the_unit)
     can_run 'the store of a cell' postgres || skipped+=(--skip on_postgres)
     can_run 'brokers on the files of a release' faketime || skipped+=(--skip at_the_time_of_the_sample)

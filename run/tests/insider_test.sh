@@ -23,16 +23,16 @@ for argument in "$@"; do
     case $argument in
         --long) ATTACK_S=20 ;;
         --short) WANTED+=(a5 c1) && export CHECK_BOUNDS=0 ;;
-        a[1-9] | a10 | a12 | c[1-6] | g1 | g3 | h[12] | j[12] | l1 | s1 | w1) WANTED+=("$argument") ;;
-        -h | --help) say 'usage: run/tests/insider_test.sh [--long|--short] [a1…a10|a12|c1…c6|g1|g3|h1|h2|j1|j2|l1|s1|w1]…' && exit 0 ;;
-        *) say 'usage: run/tests/insider_test.sh [--long|--short] [a1…a10|a12|c1…c6|g1|g3|h1|h2|j1|j2|l1|s1|w1]…' >&2 && exit 2 ;;
+        a[1-9] | a10 | a12 | c[1-6] | g1 | g3 | h[12] | j[12] | l1 | m[1-5] | s1 | w1) WANTED+=("$argument") ;;
+        -h | --help) say 'usage: run/tests/insider_test.sh [--long|--short] [a1…a10|a12|c1…c6|g1|g3|h1|h2|j1|j2|l1|m1…m5|s1|w1]…' && exit 0 ;;
+        *) say 'usage: run/tests/insider_test.sh [--long|--short] [a1…a10|a12|c1…c6|g1|g3|h1|h2|j1|j2|l1|m1…m5|s1|w1]…' >&2 && exit 2 ;;
     esac
 done
 need_binary
 
 INSIDER=$REPO/tests/insider
 temporary_mesh insider
-export MESH_BIN MESH_DIR GLOCAL_CONFIG_DIR=$MESH_DIR/contexts
+export MESH_BIN MESH_DIR GLOCAL_CONFIG_DIR=$MESH_DIR/contexts PYTHONPATH=$REPO/tests/mqtt
 
 GLOBAL=global-broker-g
 A=region-a-broker-a
@@ -40,7 +40,7 @@ B=region-b-broker-b
 
 # Attackers have the lowest priority, and begin late with TLS.
 export GLOCAL_MEMORY_BYTES=$((MEMORY_MIB << 20)) GLOCAL_NATS_TLS_FIRST_MS=1500
-sed '/^name = "region-a\/broker-a"/a nats_ws_port = 8081' "$REPO/mesh-configs/two-region/fabric.toml" >"$MESH_DIR/plan.toml"
+sed '/^name = "region-a\/broker-a"/a nats_ws_port = 8081\nmqtt_port = 8883' "$REPO/mesh-configs/two-region/fabric.toml" >"$MESH_DIR/plan.toml"
 "$REPO/run/mesh-up.sh" --dir "$MESH_DIR" --plan "$MESH_DIR/plan.toml" --dynamic >"$MESH_DIR/up.log" ||
     die 'the mesh did not start' "$(cat "$MESH_DIR/up.log")"
 
@@ -142,6 +142,11 @@ attack w1 'unfinished messages over WebSocket'
 attack j1 'stored messages, and pulls that nobody reads' "${FOR[@]}"
 attack j2 'streams that come and go' "${FOR[@]}"
 attack a12 'wildcards in every combination' "${FOR[@]}"
+attack m1 'MQTT: subscriptions that come and go' "${FOR[@]}"
+attack m2 'MQTT: takeovers of one session, with wills' "${FOR[@]}"
+attack m3 'MQTT: retained messages, and subscriptions to all of them' "${FOR[@]}"
+attack m4 'MQTT: fan-out to 2,000 parked sessions' "${FOR[@]}"
+attack m5 'MQTT: pings and refused publishes' "${FOR[@]}"
 
 # ── A broker whose log nobody reads ───────────────────────────────────────────
 

@@ -42,9 +42,10 @@ done
     pages workers streams configs backlogs+handshakes rounded+handshakes workers+handshakes pages+publishers+handshakes
     http_heads http_pipelines http_uploads http_bodies http_acks http_lists http_settings http_subscribers http_workers http_downloads
     quic_readers quic_holes quic_crumbs quic_closers quic_handshakes+rounded
+    mqtt_beginnings mqtt_answers mqtt_readers mqtt_unanswered mqtt_wills mqtt_parked mqtt_exchanges mqtt_retained
     beginnings+large+websockets+answers+refusals+readers+tiny+publishers+singles+workers+streams+handshakes
     beginnings@16 large@16 readers@16 publishers@16 backlogs@16 rounded@16 largest@16 pages@16 workers@16 http_bodies@6 http_workers@6
-    quic_holes@6
+    quic_holes@6 mqtt_readers@16 mqtt_unanswered@16
 )
 need_binary
 PYTHON=python3
@@ -53,7 +54,7 @@ PYTHON=python3
 CLIENT_SECONDS_MAX=3600
 
 temporary_mesh memory
-export MESH_DIR
+export MESH_DIR PYTHONPATH=$REPO/tests/mqtt
 HOSTILE=()
 trap 'end_children "${HOSTILE[@]}"; end_test' EXIT
 
@@ -65,7 +66,7 @@ HOSTILE_AGENTS=("$ALICE" tenant{2..16}/carol@region-a)
 RUNNING=$MESH_DIR/run/running
 # One tenant can reserve a quarter of the memory, at 40 KiB for each session, and the next one half as much.
 SESSIONS=$(((MEMORY_MIB << 10) / 4 / 40))
-sed 's/^broker_port = .*/&\nnats_port = 4222\nnats_ws_port = 8080\nhttp_port = 8443/' "$REPO/mesh-configs/single.fabric.toml" >"$MESH_DIR/plan.toml"
+sed 's/^broker_port = .*/&\nnats_port = 4222\nnats_ws_port = 8080\nhttp_port = 8443\nmqtt_port = 8883/' "$REPO/mesh-configs/single.fabric.toml" >"$MESH_DIR/plan.toml"
 plan_with_free_ports "$MESH_DIR/plan.toml" >"$MESH_DIR/fabric.toml"
 
 add_tenants() {
@@ -149,10 +150,12 @@ refused_with_reason() {
 # has_connected FLOODS SESSIONS: floods of sessions have got nearly all that their tenants may have.
 has_connected() {
     case $1 in
-        subscriptions* | configs | quic_closers | pages | handshakes) [ "$2" -ge 1 ] ;;
+        subscriptions* | configs | quic_closers | mqtt_parked | pages | handshakes) [ "$2" -ge 1 ] ;;
         backlogs* | rounded* | bursts | quic_handshakes+rounded) [ "$2" -gt 32 ] ;;
         # These sessions reserve five times as much.
         http_* | quic_*) [ "$2" -ge $((SESSIONS / 5)) ] ;;
+        # A will is reserved, too.
+        mqtt_wills) [ "$2" -ge $((SESSIONS / 3)) ] ;;
         *) [ "$2" -ge "$SESSIONS" ] ;;
     esac
 }

@@ -74,6 +74,34 @@ complete() {
     [ -z "$wrong" ]
 }
 
+# overlaps OLD NEW TENANT: in each running stream of the tenant, the old subscriber has printed all that precedes the new one's first message.
+overlaps() {
+    local name last first
+    for name in "${STREAMS[@]}"; do
+        [[ $name == "$3"-* && ! -e $MESH_DIR/run/$name.end ]] || continue
+        last=$(awk -v name="$name" '$2 == name { n = $3 } END { print n + 0 }' "$MESH_DIR/run/$1.out")
+        first=$(awk -v name="$name" '$2 == name { print $3; exit }' "$MESH_DIR/run/$2.out")
+        [ -n "$first" ] && [ "$last" -ge $((first - 1)) ] || return 1
+    done
+}
+
+# hand_over OLD NEW TENANT
+hand_over() { wait_for 10 overlaps "$@" && stop_subscriber "$1"; }
+
+# A subscriber that gets SIGTERM while messages wait in its socket prints them before it ends.
+prints_to_the_end() {
+    local pid
+    subscriber last $ANNA $B tenantA.last || return 1
+    # The file names 'timeout', whose child is the subscriber.
+    pid=$(<"$MESH_DIR/run/last.sub")
+    pid=$(tr -d ' ' <"/proc/$pid/task/$pid/children")
+    kill -STOP "$pid"
+    seq 20 | client $ANNA $B pub tenantA.last --lines --class ctrl --ack >/dev/null
+    kill -TERM "$pid"
+    kill -CONT "$pid"
+    wait_for 10 received_lines last 20
+}
+
 # Each tenant tries names of the other, flat and qualified. Whether a name is refused or is one of its own depends on the mode.
 forge() {
     local name tries=()
@@ -150,10 +178,11 @@ check 'nothing is lost, nothing leaks' undisturbed
 
 # ── Step 3: clients change to namespaced names, in any order ──────────────────
 
+check 'a subscriber that ends prints what was sent to it' prints_to_the_end
 # Flat inboxes can be reached from other regions now.
 for class in ctrl live; do stream "tenantA-inbox-$class" $class $ALICE $A region-b_anna; done
 subscriber anna-namespaced $ANNA $B 'T.tenantA.*.inbox.region-b.anna' 'T.tenantA.*.tenantA.orders.>' || true
-stop_subscriber anna
+check 'the new subscriber of tenantA takes over' hand_over anna anna-namespaced tenantA
 for class in ctrl live; do
     check "flat publishers of $class end" end_streams tenant{A,B}-{near,far}-$class tenantA-inbox-$class
     stream "tenantA-near-$class-namespaced" $class $ANNA $B "T.tenantA.$class.inbox.region-b.anna"
@@ -162,7 +191,7 @@ for class in ctrl live; do
     stream "tenantB-far-$class-namespaced" $class $BERTA $B "T.tenantB.$class.tenantB.orders.new"
 done
 subscriber bob-namespaced $BOB $A 'T.tenantB.>' || true
-stop_subscriber bob
+check 'the new subscriber of tenantB takes over' hand_over bob bob-namespaced tenantB
 check 'nothing is lost, nothing leaks' undisturbed
 
 # ── Step 4: strict mode, region by region ─────────────────────────────────────

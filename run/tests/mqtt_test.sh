@@ -11,10 +11,9 @@ usage: run/tests/mqtt_test.sh [--short] [--sequences N] [--rounds N] [--only CHE
 Tests mosquitto_pub, mosquitto_sub, paho-mqtt, MQTT.js and a bridge of Mosquitto; devices beside NATS, HTTP, streams and rules; bad packets,
 TLS 1.2 and other tenants. It starts its own Mosquitto on a free port, and needs Debian's packages mosquitto and mosquitto-clients.
 
-  --sequences N   random sequences that must give the same packets as on Mosquitto (20). They run only with --only like_mosquitto,
-                  which still fails at a documented difference
+  --sequences N   random sequences that must give the same packets as on Mosquitto (20)
   --rounds N      cuts and kills of the site, through which no acknowledged reading may be lost (3)
-  --short         one round
+  --short         one round and one sequence
   --only          runs these checks, which are named as their functions
 
 TEST_SEED is the seed of the first sequence. KEEP=1 keeps the logs.
@@ -26,7 +25,7 @@ END
 OPTIONS=()
 while [ $# -gt 0 ]; do
     case $1 in
-        --short) OPTIONS+=(--rounds 1) ;;
+        --short) OPTIONS+=(--rounds 1 --sequences 1) ;;
         --sequences | --rounds | --only) OPTIONS+=("$1" "${2:?"$1 needs a value"}") && shift ;;
         -h | --help) usage && exit 0 ;;
         *) usage >&2 && exit 2 ;;

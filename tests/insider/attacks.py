@@ -18,6 +18,8 @@ import threading
 import time
 import urllib.request
 
+from device_attacks import m1, m2, m3, m4, m5
+
 from client import CREATE, INBOX, PULL, Client, connect, create_stream, process, request, settings
 
 A, B = "region-a-broker-a", "region-b-broker-b"
@@ -353,7 +355,7 @@ def l1(seconds=3.0):
     print(f"{opened} sessions opened and closed")
 
 
-ATTACKS = (a1, a2, a3, a4, a5, a6, a7, a8, a9, a10, a12, g1, g3, j1, j2, l1, s1, w1)
+ATTACKS = (a1, a2, a3, a4, a5, a6, a7, a8, a9, a10, a12, g1, g3, j1, j2, l1, m1, m2, m3, m4, m5, s1, w1)
 
 
 def main():

@@ -48,8 +48,7 @@ async def main():
         outage.cut_and_kill: [random.Random(seed), arguments.rounds],
     }
     known = [function.__name__ for function in [*TOGETHER, *alone]]
-    # The comparison does not know the documented differences yet, so it runs only on request.
-    wanted = arguments.only or [name for name in known if name != "like_mosquitto"]
+    wanted = arguments.only or known
     if unknown := set(wanted) - set(known):
         parser.error(f"unknown checks: {', '.join(unknown)}; there are {', '.join(known)}")
 

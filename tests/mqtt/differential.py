@@ -14,6 +14,7 @@ import random
 from brokers import mosquitto
 from mesh import PATIENCE_SECONDS, Violation, require, until
 from packets import Message
+from paho.mqtt.client import topic_matches_sub
 
 STEPS = 80
 CLIENTS = 4
@@ -37,7 +38,8 @@ class Client:
     broker: int = 0
     is_connected: bool = False
     is_persistent: bool = False
-    filters: list = dataclasses.field(default_factory=list)
+    # Filters of the session, each with its No Local and Retain As Published.
+    filters: dict = dataclasses.field(default_factory=dict)
 
 
 class Generator:
@@ -60,32 +62,47 @@ class Generator:
 
     def connect(self, client):
         clean = self.chance.random() < 0.4
+        takes_over = client.is_connected and client.is_persistent and not clean
         # A persistent session stays at its broker, which is a documented difference.
         if clean or not client.is_persistent:
             client.broker = self.chance.randrange(2)
+            client.filters.clear()
         client.level = self.chance.choice([4, 5])
         client.is_connected = True
         client.is_persistent = not clean if client.level == 4 else self.chance.random() < 0.6
         will = self.message(client) if self.chance.random() < 0.6 else None
         options = {"clean": clean, "will": will, "properties": {"session_expiry": 600} if client.is_persistent else {}}
-        return "connect", {"broker": client.broker, "level": client.level, **options}
+        return "connect", {"broker": client.broker, "level": client.level, "takes_over": takes_over, **options}
 
     def subscribe(self, client):
         first, *levels = self.chance.choice(self.topics).split("/")
         levels = ["+" if self.chance.random() < 0.3 else level for level in levels]
         if self.chance.random() < 0.4:
             levels = [*levels[: self.chance.randint(0, len(levels))], "#"]
-        client.filters.append("/".join([first, *levels]))
-        options = self.chance.randrange(3)
+        topic_filter = "/".join([first, *levels])
+        # Copies for overlapping subscriptions are a documented difference.
+        for other in client.filters:
+            if other != topic_filter and self.matched(other) & self.matched(topic_filter):
+                return self.unsubscribe(client, other)
+        # Mosquitto keeps these two options when a subscription is replaced.
+        flags = self.chance.choice([0, 0, NO_LOCAL]) | self.chance.choice([0, RETAIN_AS_PUBLISHED])
+        flags = client.filters.setdefault(topic_filter, flags if client.level == 5 else 0)
+        if flags and client.level == 4:
+            return self.unsubscribe(client, topic_filter)
+        options = self.chance.randrange(3) | flags
         properties = {}
         if client.level == 5:
-            options |= self.chance.choice([0, 0, NO_LOCAL]) | self.chance.choice([0, RETAIN_AS_PUBLISHED])
             options |= self.chance.choice([0, 0, 1, 2]) << 4
             properties = self.chance.choice([{}, {"subscription_id": [self.chance.randint(1, 300)]}])
-        return "subscribe", {"topic_filter": client.filters[-1], "options": options, "properties": properties}
+        return "subscribe", {"topic_filter": topic_filter, "options": options, "properties": properties}
 
-    def unsubscribe(self, client):
-        return "unsubscribe", {"topic_filter": self.chance.choice([*client.filters[-4:], f"{self.prefix}/never"])}
+    def matched(self, topic_filter):
+        return {topic for topic in self.topics if topic_matches_sub(topic_filter, topic)}
+
+    def unsubscribe(self, client, topic_filter=None):
+        topic_filter = topic_filter or self.chance.choice([*client.filters, f"{self.prefix}/never"])
+        client.filters.pop(topic_filter, None)
+        return "unsubscribe", {"topic_filter": topic_filter}
 
     def publish(self, client):
         return "publish", {"message": self.message(client)}
@@ -113,8 +130,9 @@ class Generator:
 class Side:
     """The clients of one product. Each broker also has an observer of all topics, which shows that a message has reached it."""
 
-    def __init__(self, brokers, prefix):
+    def __init__(self, brokers, prefix, is_judge):
         self.brokers = brokers
+        self.is_judge = is_judge
         self.prefix = prefix
         self.devices = {}
 
@@ -150,6 +168,9 @@ class Side:
         options = dict(step.arguments)
         broker = self.brokers[options.pop("broker")]
         older = self.devices.get(name)
+        # Mosquitto drops the will when a connection takes a persistent session over. The standard and Glocal treat it as a lost connection.
+        if options.pop("takes_over") and self.is_judge:
+            await older.vanish()
         self.devices[name] = await broker.device(options.pop("level"), f"{self.prefix}-{step.client}", **options)
         if older:
             await older.closed()
@@ -217,8 +238,8 @@ async def compare(step, judge, tested, home):
 
 async def run_sequence(seed, fabric, reference, home):
     generator = Generator(seed)
-    judge = Side([reference, reference], generator.prefix)
-    tested = Side(fabric.brokers, generator.prefix)
+    judge = Side([reference, reference], generator.prefix, is_judge=True)
+    tested = Side(fabric.brokers, generator.prefix, is_judge=False)
     await asyncio.gather(judge.start(), tested.start())
     steps = []
     messages = 0

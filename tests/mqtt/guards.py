@@ -165,6 +165,20 @@ async def other_tenants(fabric):
     same((await owner.next()).topic, "secret/last", "the owner's last message")
 
 
+async def dollar_topics(fabric):
+    """a topic that begins with $ reaches its own filters, live and retained, and none that begins with a wildcard"""
+    device = await fabric.hub.device(5, agent="acme/gateway")
+    await device.publish(Message("$aws/dollar", b"kept", 1, retain=True))
+    await device.publish(Message("plain/dollar", b"kept", 1, retain=True))
+    await device.subscribe("+/dollar", 1)
+    same((await device.next()).topic, "plain/dollar", "the first retained message")
+    await device.publish(Message("$aws/dollar", b"skipped", 1))
+    await device.subscribe("$aws/#", 1)
+    same(await device.next(), Message("$aws/dollar", b"kept", 1, retain=True), "the next message")
+    await device.publish(Message("$aws/dollar", b"live", 1))
+    same((await device.next()).payload, b"live", "the last message")
+
+
 async def rules(fabric):
     """rules hold for topics, wildcards, wills and retained messages, also through the stream of retained messages"""
     # The plan denies the guest both accesses to 'rules.closed'.
@@ -255,4 +269,4 @@ async def session_limit(fabric):
         same((await (await broker.open(level, "small/app")).connect()).connack.codes, (code,), "the answer at the limit")
 
 
-ALL = [session_limit, malformed_packets, keep_alive, tls_versions, other_tenants, rules]
+ALL = [session_limit, malformed_packets, keep_alive, tls_versions, other_tenants, dollar_topics, rules]

@@ -1,4 +1,4 @@
-"""Unmodified clients with a certificate. All have their default settings, but a bridge must keep its will below `$SYS` to itself."""
+"""Unmodified clients with a certificate and their default settings."""
 
 import asyncio
 import json
@@ -82,29 +82,38 @@ async def mqtt_js(fabric):
 
 
 async def mosquitto_bridge(fabric):
-    """a bridge of Mosquitto carries messages in both directions, and each only once"""
+    """a bridge of Mosquitto carries messages in both directions, each only once, and reports its state"""
     root, certificate, key = files_of("acme/gateway")
     settings = (
-        f"connection glocal\naddress localhost:{fabric.plant.port}\ntopic bridged/# both 1\nnotifications_local_only true\n"
+        f"connection glocal\naddress localhost:{fabric.plant.port}\ntopic bridged/# both 1\n"
         f"bridge_cafile {root}\nbridge_certfile {certificate}\nbridge_keyfile {key}\n"
     )
     inside = await fabric.plant.device(4)
     await inside.subscribe("bridged/#", 1)
     await inside.publish(Message("bridged/ready", b"ready", 1, retain=True))
     same((await inside.next()).payload, b"ready", "the own message")
-    async with mosquitto(settings) as local:
-        outside = await local.device(4)
-        await outside.subscribe("bridged/#", 1)
-        # The retained message shows that the bridge has subscribed.
-        same((await outside.next()).payload, b"ready", "the retained message")
-        # An echo would come before the next message.
-        for number, sender in enumerate([outside, inside, outside, outside, inside, inside]):
-            message = Message("bridged/value", b"%d" % number, 1)
-            await sender.publish(message)
-            for receiver in (inside, outside):
-                same(await receiver.next(), message, "the next message")
-        log = local.log.read_text()
-        require("Error" not in log and log.count("Connecting bridge (step 2)") == 1, f"the bridge has had trouble: {log}")
+    async with fabric.plant.nats() as connection:
+        states = await connection.subscribe("%24SYS.broker.connection.*.state")
+        await connection.flush()
+        async with mosquitto(settings) as local:
+            await exchange_over_bridge(inside, local)
+        for state in (b"1", b"0"):
+            same((await states.next_msg(PATIENCE_SECONDS)).data, state, "the state of the bridge")
+
+
+async def exchange_over_bridge(inside, local):
+    outside = await local.device(4)
+    await outside.subscribe("bridged/#", 1)
+    # The retained message shows that the bridge has subscribed.
+    same((await outside.next()).payload, b"ready", "the retained message")
+    # An echo would come before the next message.
+    for number, sender in enumerate([outside, inside, outside, outside, inside, inside]):
+        message = Message("bridged/value", b"%d" % number, 1)
+        await sender.publish(message)
+        for receiver in (inside, outside):
+            same(await receiver.next(), message, "the next message")
+    log = local.log.read_text()
+    require("Error" not in log and log.count("Connecting bridge (step 2)") == 1, f"the bridge has had trouble: {log}")
 
 
 ALL = [mosquitto_clients, paho_mqtt, mqtt_js, mosquitto_bridge]

@@ -368,7 +368,15 @@ def keys():
     assert anna.ok("PUT", "kv/flags/brief?ttl_s=1", "1", {"If-None-Match": "*"})["ttl_s"] == 1
     until("the key expires", lambda: anna.ask("GET", "kv/flags/brief").status == 404)
     many = [f"many.key-{n}" for n in range(1000)]
-    anna.ok("POST", "publish", [{"subject": f"$KV.flags.{name}"} for name in many])
+    unconfirmed = [{"subject": f"$KV.flags.{name}"} for name in many]
+
+    def are_stored():
+        # On a busy machine, the end of the list can miss the time limit.
+        results = anna.ok("POST", "publish", unconfirmed)
+        del unconfirmed[: next((at for at, result in enumerate(results) if "error" in result), len(results))]
+        return not unconfirmed
+
+    until("all keys are stored", are_stored)
     assert anna.ok("GET", "kv/flags") == many
     assert anna.ok("GET", "kv/flags?filter=*.key-7") == ["many.key-7"]
     anna.ok("DELETE", "kv/flags")
