@@ -118,11 +118,14 @@ start_peer() {
 
 # measure BROKER PART [OPTION…]: appends the figures to the file that the other arguments name.
 measure() {
-    local file=$MESH_DIR/figures${*// /}
+    local file=$MESH_DIR/figures${*// /} status=0
     "start_$1"
     python3 -B "$REPO/tests/mqtt/bench.py" "${@:2}" --port "$PORT" --pid "$PID" --seconds "$RUN_SECONDS" --devices "$DEVICES" \
-        --topics 10000 --root "$FILES/root.pem" --cert "$AGENT.pem" --key "$AGENT.key" >>"$file" || fail "$* is measured"
+        --topics 10000 --root "$FILES/root.pem" --cert "$AGENT.pem" --key "$AGENT.key" >>"$file" || status=$?
     stop_broker
+    [ "$status" -ne 0 ] || return 0
+    # Mosquitto sometimes stalls under this load. Its other rounds then count.
+    if [ "$1" != glocal ] && [ "$2" = messages ]; then say "$*: a round has failed"; else fail "$* is measured"; fi
 }
 
 # figure COLUMN BROKER PART [OPTION…]: prints the median of these measurements.
@@ -144,6 +147,7 @@ part_messages() {
             done
             for broker in "${BROKERS[@]}"; do
                 cpu=$(figure 1 "$broker" "${load[@]}")
+                [ -n "$cpu" ] || die "$broker has finished no round"
                 printf '%-10s %4d %10d %15.2f %12.0f\n' "$broker" "$qos" "$batch" "$cpu" "$(figure 2 "$broker" "${load[@]}")"
                 if [ "$broker" = glocal ]; then own=$cpu; else best=$(printf '%s\n' "$cpu" ${best:+"$best"} | sort -g | sed -n 1p); fi
             done

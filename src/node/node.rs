@@ -226,6 +226,7 @@ fn announce(context: &Context, listening: &Listening) -> Result<(), StartError> 
     tracing::info!(
         node = %listening.node, tcp = %listening.native_tcp, quic = %listening.native_quic,
         bridge = %listening.bridge, %ops, incarnation = context.shared.incarnation(),
+        mqtt = listening.mqtt.map(tracing::field::display),
         "ready: {} ({}) of fabric {}", listening.node, context.config().role.as_str(), context.shared.fabric
     );
     Ok(())

@@ -217,7 +217,9 @@ where
         let principal = self.machine.principal();
         if self.context.logs_connection(principal) {
             let (why, agent) = (end.to_string(), principal.agent().map(tracing::field::display));
-            let why = Escaped(why.as_bytes());
+            // The cause is in the last clause, so each one is cut by itself.
+            let clauses: Vec<_> = why.splitn(5, ": ").map(|clause| Escaped(clause.as_bytes()).to_string()).collect();
+            let why = clauses.join(": ");
             tracing::info!(session = self.machine.id(), remote = %self.remote, tenant = %principal.tenant(), agent,
                 dropped, "session ended: {why}");
         }

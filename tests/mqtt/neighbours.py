@@ -82,6 +82,19 @@ async def full_streams(fabric):
         same([message.data for message in await home.read("full")], [b"first"], "the stream")
 
 
+async def refused_retaining(fabric):
+    """a message that cannot be retained is delivered once; MQTT 5 learns it, and 3.1.1 keeps its connection"""
+    # The plan gives this tenant's streams less room than the message needs.
+    message = Message("state", bytes(500_000), 1, retain=True)
+    for level, code in ((4, 0), (5, 0x97)):
+        device = await fabric.plant.device(level, agent="tight/app")
+        await device.subscribe("state", 1)
+        same(await device.publish(message), code, f"the answer at level {level}")
+        same((await device.next()).payload, message.payload, "the subscriber gets")
+        await device.leave()
+    same(await fabric.plant.count("dropped_total", 'tenant="tight"', 'reason="not-retained"'), 2, "the drops")
+
+
 async def require_unanswered(device, message):
     try:
         await device.publish(message)
@@ -124,4 +137,4 @@ async def operators(fabric):
     same(listed, ["mqtt"], "the sessions of the meter")
 
 
-ALL = [nats_clients, http_clients, full_streams, shared_subscriptions, operators]
+ALL = [nats_clients, http_clients, full_streams, refused_retaining, shared_subscriptions, operators]

@@ -37,6 +37,9 @@ use crate::trust::{PeerChain, unix_now};
 #[cfg(target_os = "linux")]
 const TCP_UNSENT_BYTES: u32 = 64 * 1024;
 
+/// First byte of an MQTT client that does not use TLS.
+const MQTT_CONNECT: u8 = 0x10;
+
 /// Time that a QUIC client has to read the last frames of its session.
 const LAST_FRAMES: Duration = Duration::from_millis(100);
 
@@ -120,8 +123,13 @@ async fn tls_handshake(
     alpn: Option<&[u8]>,
 ) -> Option<(TlsStream, PeerChain, Arc<Principal>)> {
     let handshake = async {
-        stream.peek(&mut [0]).await?;
+        let mut first = [0];
+        stream.peek(&mut first).await?;
         place.on_data();
+        // An MQTT client shows no reason to its user.
+        if first == [MQTT_CONNECT] && context.logs_unknown_peer() {
+            tracing::warn!(remote = %place.remote(), "connection refused: an MQTT client needs TLS and a certificate");
+        }
         acceptor.accept(ReadAhead::new(stream)).await.inspect_err(|error| {
             // The verifier counts the certificates that it refuses. It is not called if there is no certificate.
             let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());

@@ -6,7 +6,7 @@ use glocal_core::jetstream::ErrorKind;
 use glocal_core::limits::WORK_OPERATION;
 use glocal_core::queue::notes::Note;
 use glocal_core::time::Time;
-use glocal_wire::mqtt::Code;
+use glocal_wire::mqtt::{Code, Version};
 
 use super::end::{MqttEnd, Refusal};
 use super::state::State;
@@ -79,9 +79,18 @@ impl State {
             verdict if verdict.is_of_old_home() => self.note_old_home(now),
             // A home that cannot work is like one out of reach.
             Verdict::NoStream | Verdict::Refused(Some(ErrorKind::Unavailable | ErrorKind::NotEnabled), _) => {}
-            Verdict::Refused(_, refusal) => self.answers.refuse(number, refusal),
+            Verdict::Refused(_, refusal) => self.refuse_retaining(number, refusal),
         }
         self.count_not_retained(usize::from(is_uncounted));
+    }
+
+    /// Tells a client of MQTT 5 that its message is published, but not retained. One of 3.1.1 could only lose its connection. It
+    /// would then repeat the message without end, and subscribers and streams would get each repeat.
+    pub(super) fn refuse_retaining(&mut self, number: u64, Refusal { code, text }: Refusal) {
+        if self.peer.version == Version::V5 {
+            self.answers
+                .refuse(number, Refusal { code, text: format!("the message is published, but not retained: {text}") });
+        }
     }
 
     fn on_page(&mut self, number: u64, payload: &Bytes, now: Time) {

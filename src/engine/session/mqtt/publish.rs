@@ -193,9 +193,8 @@ impl State {
         let retained = Retained { name, headers: &block, payload: message.payload, age_seconds: 0 };
         if retained.page_bytes() > self.identity.shared.max_payload_bytes as usize || block.len() > HEADERS_BYTES_MAX {
             self.count_not_retained(1);
-            let text =
-                "the message is delivered, but too large to be retained with its topic and properties".to_owned();
-            self.answers.refuse(number.unwrap_or(0), Refusal { code: Code::QuotaExceeded, text });
+            let text = "the message is too large with its topic and properties".to_owned();
+            self.refuse_retaining(number.unwrap_or(0), Refusal { code: Code::QuotaExceeded, text });
             return Ok(());
         }
 
