@@ -147,7 +147,7 @@ part_messages() {
             done
             for broker in "${BROKERS[@]}"; do
                 cpu=$(figure 1 "$broker" "${load[@]}")
-                [ -n "$cpu" ] || die "$broker has finished no round"
+                [ "$cpu" != 0 ] || die "$broker has finished no round"
                 printf '%-10s %4d %10d %15.2f %12.0f\n' "$broker" "$qos" "$batch" "$cpu" "$(figure 2 "$broker" "${load[@]}")"
                 if [ "$broker" = glocal ]; then own=$cpu; else best=$(printf '%s\n' "$cpu" ${best:+"$best"} | sort -g | sed -n 1p); fi
             done

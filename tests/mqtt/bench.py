@@ -38,6 +38,8 @@ def resident_kib(pid):
 def tls_of(options):
     tls = ssl.create_default_context(cafile=options.root)
     tls.load_cert_chain(options.cert, options.key)
+    # This is the default of OpenSSL. A system that prefers P-384 makes the load slower than any broker.
+    tls.set_ecdh_curve("X25519")
     return tls
 
 
