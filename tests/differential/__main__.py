@@ -59,6 +59,7 @@ class FarBroker:
 
     def __init__(self, url, home):
         self.url = url
+        self.home = home
         self.identity = home.identity
         self.start = home.start
         self.stop = home.stop

@@ -226,6 +226,7 @@ class CopyRun(Run):
             return
         documented.avoid_removal(self, is_at_copy)
         last = (self.state["copy"] if is_at_copy else self.state["origins"][0]).get("last_seq", 0)
+        documented.avoid_unused_purge(back is None and not last)
         name, body = (
             ("PURGE", purge) if back is None else ("MSG.DELETE", {"seq": max(1, last - back), "no_erase": True})
         )

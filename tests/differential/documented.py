@@ -263,7 +263,13 @@ def avoid_source_again(run):
 
 def avoid_copied_publish(run, origin, headers):
     avoid("roll-up in a copied message", "Nats-Rollup" in headers and run.kind != "bucket")
+    has_condition = any(name.startswith("Nats-Expected-") for name in headers)
+    avoid("`Nats-Expected-…` in a mirrored message", has_condition and run.kind != "source")
     avoid("id in a copied message", "Nats-Msg-Id" in headers and origin == 1)
+
+
+def avoid_unused_purge(is_unused):
+    avoid("purge before the first message", is_unused)
 
 
 def avoid_removal(run, is_at_copy):

@@ -75,6 +75,8 @@ class Run:
         # Consumer and sequence of each `+TERM` that found no open message.
         self.idle_terminations = set()
         self.published = 0
+        # True once a message is stored that outlasts every maximum age.
+        self.has_lasting = False
         self.id_prefix = ""
         # Sequence of the message that has each id, and the ids that nats-server has forgotten.
         self.ids = {}
@@ -151,6 +153,9 @@ class Run:
 
     def expire(self):
         """Lets all messages reach a short maximum age."""
+        # The stream would never be empty, so nothing would show that both servers have finished.
+        if self.has_lasting:
+            return
         documented.avoid_expiry(self)
         documented.avoid_update(self, {})
         if self.configure("UPDATE", {"max_age": SHORT_NS}) and not self.config.get("sealed"):
@@ -194,6 +199,7 @@ class Run:
         answer = self.same("publish", lambda side: side.publish(subject, payload, block))
         if "seq" in answer and "Nats-Msg-Id" in headers:
             self.ids[headers["Nats-Msg-Id"]] = answer["seq"]
+        self.has_lasting |= "seq" in answer and headers.get("Nats-TTL") == "never"
         return answer
 
     def fill(self, subjects):

@@ -214,17 +214,19 @@ class PushRun(Run):
         self.settle(lambda state: not returns or state["consumers"][name]["received"])
 
     def restart(self):
-        """Restarts nats-server and Glocal's home. Glocal's listeners keep their connections."""
+        """Restarts nats-server and Glocal's home. Listeners at another broker keep their connections."""
         for name, config in list(self.consumers.items()):
             if documented.ends_with_home(config):
                 self.delete_consumer(name)
         counts = {name: self.listeners(name) for name in self.consumers}
+        cut_off = [side for side in self.sides if not hasattr(side.server, "home")]
         for audiences in self.audiences.values():
-            audiences[self.nats].close()
+            for side in cut_off:
+                audiences[side].close()
         super().restart()
         for name, count in counts.items():
             for _ in range(count):
-                self.add_listener(name, [self.nats])
+                self.add_listener(name, cut_off)
 
     # ── Consumers that last for one step
 
