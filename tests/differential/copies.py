@@ -134,6 +134,7 @@ class CopyRun(Run):
         return "error" not in self.same(action.lower(), request)
 
     def copy(self, selection):
+        documented.avoid_emptied_origin(self)
         entry = self.entry(0, selection)
         origins = {"sources": [entry]} if self.kind == "source" else {"mirror": entry}
         config = {"name": self.stream, "allow_direct": True, **self.limits, **origins}
@@ -144,6 +145,7 @@ class CopyRun(Run):
         """A copy that is made again begins at the first message."""
         if self.config is None or len(self.config.get("sources", ())) > 1:
             return
+        documented.avoid_emptied_origin(self)
         self.same("delete", lambda stores: outcome(stores.copy.api(f"STREAM.DELETE.{self.stream}")))
         self.configure("CREATE", self.config)
 

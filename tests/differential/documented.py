@@ -259,6 +259,12 @@ def origin_and_sequence(line):
 
 def avoid_source_again(run):
     avoid("source that is removed and added again", run.has_dropped)
+    avoid("source that is added after the stream has deleted its first message", run.state["copy"].get("first_seq", 0) > 1)
+
+
+def avoid_emptied_origin(run):
+    origin = run.state["origins"][0]
+    avoid("new mirror of an emptied stream", run.kind != "source" and "last_seq" in origin and "messages" not in origin)
 
 
 def avoid_copied_publish(run, origin, headers):
