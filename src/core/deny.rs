@@ -149,7 +149,7 @@ catalogue! {
     /// The request of a copy, or its answer, came from a broker that the bundle names neither as the tenant's home nor as its site.
     /// This can happen for a moment after a site was added or removed. Otherwise the broker may be hostile.
     NotAStore = "not-a-store", "only a store of the tenant may copy its streams";
-    /// An MQTT topic or filter begins with `$`, or a filter with `_INBOX`. These names belong to the broker. Choose another first level.
+    /// An MQTT topic or filter begins with `$` and capitals, as `$SYS`, or a filter with `_INBOX`. These names belong to the broker. Choose another first level.
     ReservedTopic = "reserved-topic", "the topic is reserved";
     /// The name of an MQTT user property begins with `Nats-` or `Glocal-`. Only `Nats-Msg-Id` is allowed. Choose another name.
     ReservedProperty = "reserved-property", "the name of a user property is reserved";
