@@ -58,7 +58,7 @@ impl PeerVerifier {
         let chain: Vec<_> = std::iter::once(leaf).chain(intermediates).cloned().collect();
         let now = UnixTime(i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
         let (port, result) = match &self.expected {
-            Expected::Client => ("client", trust.identify_client(&chain, now)),
+            Expected::Client => ("native", trust.identify_client(&chain, now)),
             Expected::Applicant => return Ok(()),
             Expected::Dialler => ("bridge", trust.identify_dialler(&chain, now)),
             Expected::Neighbour => ("tunnel", trust.identify_node(&chain, Usage::Client, now)),
