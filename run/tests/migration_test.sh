@@ -92,14 +92,16 @@ hand_over() { wait_for 10 overlaps "$@" && stop_subscriber "$1"; }
 prints_to_the_end() {
     local pid
     subscriber last $ANNA $B tenantA.last || return 1
+    # The subscriber handles signals once it prints.
+    publish $ANNA $B tenantA.last first && wait_for 10 received_lines last 1 || return 1
     # The file names 'timeout', whose child is the subscriber.
     pid=$(<"$MESH_DIR/run/last.sub")
     pid=$(tr -d ' ' <"/proc/$pid/task/$pid/children")
     kill -STOP "$pid"
-    seq 20 | client $ANNA $B pub tenantA.last --lines --class ctrl --ack >/dev/null
+    seq 500 | client $ANNA $B pub tenantA.last --lines --class ctrl --ack >/dev/null
     kill -TERM "$pid"
     kill -CONT "$pid"
-    wait_for 10 received_lines last 20
+    wait_for 10 received_lines last 501
 }
 
 # Each tenant tries names of the other, flat and qualified. Whether a name is refused or is one of its own depends on the mode.

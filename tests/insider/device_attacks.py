@@ -26,7 +26,7 @@ def device(client_id="", **options):
 
 
 def repeat(seconds, actions):
-    """Repeats each action in a thread of its own. Fails unless each has succeeded, because the attack would be none."""
+    """Repeats each action in a thread of its own. Fails if an action has never succeeded, because it has then caused no load."""
     rounds = [0] * len(actions)
 
     def run(number):
@@ -72,8 +72,10 @@ def m2(seconds=3.0, sessions=8):
     will = Message("will", bytes(60_000), 1)
 
     def take_over():
-        with contextlib.suppress(OSError):
-            device("one", will=will, **PERSISTENT).close()
+        # A rival can end the connection before its CONNACK. Only an accepted connection counts as a round.
+        while True:
+            with contextlib.suppress(OSError):
+                return device("one", will=will, **PERSISTENT).close()
 
     repeat(seconds, [take_over] * sessions)
 

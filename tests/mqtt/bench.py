@@ -38,7 +38,7 @@ def resident_kib(pid):
 def tls_of(options):
     tls = ssl.create_default_context(cafile=options.root)
     tls.load_cert_chain(options.cert, options.key)
-    # This is the default of OpenSSL. A system that prefers P-384 makes the load slower than any broker.
+    # X25519 is OpenSSL's default. If the system prefers P-384, the clients' handshakes take most of the time.
     tls.set_ecdh_curve("X25519")
     return tls
 

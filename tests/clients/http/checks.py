@@ -368,16 +368,11 @@ def keys():
     assert anna.ok("PUT", "kv/flags/brief?ttl_s=1", "1", {"If-None-Match": "*"})["ttl_s"] == 1
     until("the key expires", lambda: anna.ask("GET", "kv/flags/brief").status == 404)
     many = [f"many.key-{n}" for n in range(1000)]
-    unconfirmed = [{"subject": f"$KV.flags.{name}"} for name in many]
-
-    def are_stored():
-        # On a busy machine, the end of the list can miss the time limit.
-        results = anna.ok("POST", "publish", unconfirmed)
-        del unconfirmed[: next((at for at, result in enumerate(results) if "error" in result), len(results))]
-        return not unconfirmed
-
-    until("all keys are stored", are_stored)
-    assert anna.ok("GET", "kv/flags") == many
+    results = anna.ok("POST", "publish", [{"subject": f"$KV.flags.{name}"} for name in many])
+    refused = [result for result in results if "error" in result]
+    assert not refused, refused[0]
+    listed = anna.ok("GET", "kv/flags")
+    assert listed == many, f"{len(listed)} keys; only in one list: {sorted(set(listed) ^ set(many))[:10]}"
     assert anna.ok("GET", "kv/flags?filter=*.key-7") == ["many.key-7"]
     anna.ok("DELETE", "kv/flags")
     for verb in ["GET", "PUT"]:
