@@ -13,6 +13,15 @@ async fn value(bucket: &KeyValue, key: &str) -> Option<(u64, String)> {
     Some((entry.revision, String::from_utf8(entry.value.into()).unwrap()))
 }
 
+/// Waits until a mirror has the key. A mirror that is behind may say so.
+async fn await_key(bucket: &KeyValue, key: &str) {
+    eventually(key, async || match bucket.get(key).await {
+        Err(BucketError::Incomplete { .. }) => None,
+        answer => answer.unwrap(),
+    })
+    .await;
+}
+
 async fn contents(store: &ObjectStore, name: &str) -> Result<Vec<u8>, BucketError> {
     let mut download = store.get(name).await?;
     let mut bytes = Vec::new();
@@ -53,7 +62,7 @@ async fn mirrors_answer_in_a_cut_and_send_changes_to_their_origins() {
     keys.put("old", "x").await.unwrap();
     near_files.put(ObjectMeta::new("model"), model.as_slice()).await.unwrap();
     assert_eq!(contents(&files, "model").await.unwrap(), model);
-    eventually("the keys", async || value(&near_keys, "old").await).await;
+    await_key(&near_keys, "old").await;
     eventually("the object", async || near_files.info("model").await.ok()).await;
 
     sites.cut(&sites.north).await;
@@ -90,7 +99,7 @@ async fn mirrors_answer_in_a_cut_and_send_changes_to_their_origins() {
     }
     let ended = next(&mut watch).await;
     assert!(matches!(&ended, Err(BucketError::Replaced(name)) if name == "near@north"), "{ended:?}");
-    eventually("the new keys", async || value(&near_keys, "e").await).await;
+    await_key(&near_keys, "e").await;
     assert_eq!(near_keys.keys(">").await.unwrap(), ["a", "b", "c", "d", "e"]);
 }
 

@@ -108,6 +108,8 @@ impl Keeper {
             return Ok(false);
         }
         if let Some(restart) = restart.filter(|_| plan.mode != Mode::Source) {
+            // The origin has answered, so readers must wait for its messages instead of hearing that it is missing.
+            self.sources.source_mut(id)?.fault = None;
             let new = self.begin_again(id)?;
             self.count_restart(new, restart)?;
             return Ok(false);

@@ -138,6 +138,23 @@ fn the_start_sequence_of_a_mirror_skips_nothing_of_an_origin_that_was_made_again
 }
 
 #[test]
+fn a_mirror_that_begins_again_no_longer_calls_its_origin_missing() {
+    let mut stores = Stores::new(false);
+    stores.create(HOME, "S", json!({ "subjects": ["s"] }));
+    stores.create(PLANT, "S", json!({ "mirror": origin("S", "home") }));
+    stores.publish(HOME, "s", "a");
+    stores.ask(HOME, "STREAM.DELETE.S", &json!({}));
+    stores.pass(6000);
+    assert_eq!(stores.shown(PLANT, "S", "state"), "missing");
+
+    stores.create(HOME, "S", json!({ "subjects": ["s"] }));
+    stores.publish(HOME, "s", "b");
+    let mut mirrors = std::iter::repeat_with(|| stores.info(PLANT, "S")["mirror"].take()).take(1000);
+    let restarted = mirrors.find(|mirror| mirror["restarts"] == 1).unwrap();
+    assert_eq!((&restarted["state"], &restarted["lag"]), (&json!("connecting"), &json!(1)));
+}
+
+#[test]
 fn a_loop_through_a_mirror_is_named_and_copies_nothing_back() {
     let mut stores = Stores::new(false);
     stores.create(HOME, "S", json!({ "subjects": ["s"], "sources": [origin("S", "plant")] }));
