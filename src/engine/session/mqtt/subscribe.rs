@@ -85,9 +85,11 @@ impl State {
         // The number 0 belongs to the session's own name.
         self.last_sid = self.last_sid.wrapping_add(2).max(2);
         let sid = self.last_sid;
-        let mut add = |filter, sid| {
-            self.client.subscribe(&self.identity, filter, mapped.group, sid, &tag.encode(), false, effects)
-        };
+        // A member with a leading wildcard skips topics with `$`. In the same group, it would take them from those that want them.
+        let apart = mapped.group.filter(|_| tag.has_dollar).map(|group| format!("%24{group}"));
+        let group = apart.as_deref().or(mapped.group);
+        let mut add =
+            |filter, sid| self.client.subscribe(&self.identity, filter, group, sid, &tag.encode(), false, effects);
         let (filter, parent) = mapped.filters.split_last().ok_or(Deny::NoDestination)?;
         add(filter, sid)?;
         // A rule about `a.>` decides about `a/#`. The name `a` is added only if it is allowed, too.

@@ -114,6 +114,18 @@ fn a_bridge_gets_no_echo_and_a_shared_subscription_each_message_once() {
 }
 
 #[test]
+fn a_member_that_skips_topics_with_a_dollar_takes_none_from_its_group() {
+    let node = &mut node();
+    let mut members = [("all", "$share/g/#"), ("cloud", "$share/g/$aws/#")]
+        .map(|(id, filter)| Device::with(node, Hello { id, ..V5 }, &[(filter, 0)]));
+    let mut sensor = Device::with(node, V3, &[]);
+    for message in ["$aws/x=1", "$aws/x=2", "$aws/x=3", "$aws/x=4"] {
+        sensor.publish(node, message, 0, 0);
+    }
+    assert_eq!(members.each_mut().map(|member| member.read(node).len()), [0, 4]);
+}
+
+#[test]
 fn a_refusal_is_never_acknowledged() {
     let node = &mut node();
     add_rule(node, false, true, "open.>");
