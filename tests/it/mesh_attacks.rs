@@ -503,6 +503,7 @@ async fn advisories_are_the_nodes(mode: Mode) {
 
 #[test]
 fn attack_27_names_cannot_forge_or_flood_the_log() {
+    let began = std::time::Instant::now();
     let fabric = Fabric::new();
     let node = Process::start_with(&fabric, REGION_A, &[("log_format", "text")], &[]);
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -532,7 +533,8 @@ fn attack_27_names_cannot_forge_or_flood_the_log() {
     assert!(log.chars().all(|c| c == '\n' || !c.is_control() && c != '\u{202e}' && c != '\u{2028}'), "{log:?}");
     let denials: Vec<_> = log.lines().filter(|line| line.contains("DENY")).collect();
     assert!(denials.iter().all(|line| line.len() < 1000), "{denials:?}");
-    assert!(denials.len() < 200, "{} lines of one principal", denials.len());
+    let allowed = u64::from(glocal_core::limits::DENY_LOGS_PER_SECOND) * (began.elapsed().as_secs() + 2);
+    assert!(denials.len() as u64 <= allowed, "{} lines of one principal in {:?}", denials.len(), began.elapsed());
     assert!(denials.iter().any(|line| line.contains("tenantA") && line.contains("cross-tenant namespaced dest")));
     assert!(denials.iter().all(|line| !line.contains("attack")), "payloads are never logged");
 }

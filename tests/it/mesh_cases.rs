@@ -448,6 +448,8 @@ async fn after_stress_every_publisher_delivers_everything() {
     let mut round = 0;
     let whole = loop {
         round += 1;
+        // A busy machine needs longer for the same messages, so later rounds get more time.
+        let second = bounds::or_generous(Duration::from_secs(1), Duration::from_secs(round.into()));
         let sending = publishers.iter().map(|(class, client)| {
             let class = *class;
             let client = client.clone();
@@ -455,13 +457,13 @@ async fn after_stress_every_publisher_delivers_everything() {
                 for number in 0..ROUND {
                     // A flow-control window may still be closed. The next round tries again.
                     let sent = client.publish_with(publish(class, round, number, 64 * 1024));
-                    let _ = tokio::time::timeout(Duration::from_secs(1), sent).await;
+                    let _ = tokio::time::timeout(second, sent).await;
                 }
             })
         });
         let sending: Vec<_> = sending.collect();
         let mut found = BTreeMap::new();
-        let deadline = Instant::now() + Duration::from_secs(2);
+        let deadline = Instant::now() + 2 * second;
         while found.values().sum::<u32>() < ROUND * 4 && Instant::now() < deadline {
             let Ok(Some(message)) = tokio::time::timeout(Duration::from_millis(100), all.next()).await else {
                 continue;

@@ -225,6 +225,11 @@ async def compare(step, judge, tested, home):
     found_answer = await tested.run(step)
     require(found_answer == answer, f"the answer is {found_answer}, but {answer} on Mosquitto")
     found = await tested.take(expected)
+    if step.arguments.get("takes_over"):
+        # The judge publishes the will while the session is parked, and so keeps no copy with QoS 0 for it. Glocal may deliver one.
+        own = f"client {step.client}"
+        wills = [message.payload for message in expected["observer 0"]]
+        found[own] = [message for message in found[own] if message.qos > 0 or message.payload not in wills]
     for name, messages in expected.items():
         is_same = comparable(found[name]) == comparable(messages)
         if step.action == "connect":
