@@ -27,6 +27,7 @@ mod failure;
 mod fields;
 mod first_process;
 mod help;
+mod http_proxy;
 mod init;
 mod input;
 mod inquire;
@@ -34,6 +35,7 @@ mod join;
 mod kv;
 mod lines;
 mod message;
+mod migrate;
 mod object;
 mod output;
 mod owner;
@@ -145,6 +147,11 @@ enum Command {
     Kv(kv::Args),
     /// Stores and reads files of any size.
     Object(object::Args),
+    /// Moves the streams, buckets and consumers of a NATS account into your tenant.
+    #[command(after_help = migrate::EXAMPLES)]
+    Migrate(stream::Remote<migrate::Args>),
+    /// Offers a NATS port without TLS, for programs that cannot use a certificate.
+    Proxy(proxy::Args),
     /// Shows and changes the rules of your tenant, if you are its administrator.
     Tenant(tenant::Args),
     /// Shows the identity that the broker derives from this certificate.
@@ -233,6 +240,8 @@ fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
         Command::Stream(args) => stream::run(args),
         Command::Kv(args) => kv::run(args),
         Command::Object(args) => object::run(args),
+        Command::Migrate(args) => migrate::run(args),
+        Command::Proxy(args) => proxy::run(args),
         Command::Tenant(args) => tenant::run(args),
         Command::Whoami(args) => whoami::run(&args),
         Command::Context(args) => context::run(args),
@@ -304,6 +313,8 @@ mod tests {
             "reply",
             "seal",
             "open",
+            "migrate",
+            "proxy",
             "tenant",
             "whoami",
             "context",

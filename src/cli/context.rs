@@ -16,8 +16,8 @@ use glocal_settings::ConfigErrors;
 use serde::{Deserialize, Serialize};
 
 use super::connect;
+use super::http_proxy::{ProxyArgs, ProxyKeys};
 use super::output::{self, Out};
-use super::proxy::{ProxyArgs, ProxyKeys};
 use super::{WithHint as _, usage};
 
 const EXAMPLES: &str = "\

@@ -8,6 +8,7 @@ use clap::Command;
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Commands for the first hour", &["demo", "init", "sub", "pub", "token", "join", "status", "stop", "start"]),
     ("Commands for requests and stored data", &["request", "reply", "stream", "kv", "object", "seal", "open"]),
+    ("Commands for a move from NATS", &["migrate", "proxy"]),
     ("Commands for your identity and tenant", &["whoami", "context", "renew", "tenant"]),
     ("Commands for operators", &["fabric", "revoke", "run", "check", "reload", "pki"]),
     (

@@ -10,8 +10,8 @@ use glocal_enroll::{Applicant, EnrollError, Token};
 
 use super::connect::block_on;
 use super::failure::with_hint;
+use super::http_proxy::ProxyArgs;
 use super::output::complain;
-use super::proxy::ProxyArgs;
 use super::site::SiteArgs;
 use super::{context, usage};
 
@@ -97,7 +97,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         return agent::show_again(&stored, &args);
     }
 
-    let proxy = args.proxy.for_join(&token.controller)?;
+    let saved = || args.site.site().ok().as_ref().and_then(broker::saved_proxy);
+    let proxy = args.proxy.for_join(&token.controller, saved)?;
     let applicant = block_on(patiently(|| Applicant::through(token.clone(), proxy.as_ref())))?;
     let join = if applicant.purpose().broker { broker::join } else { agent::join };
     join(&applicant, &id, &args, proxy.as_ref())
@@ -107,6 +108,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 fn unsaved_proxy(args: &Args, saved: Option<&Proxy>, file: &str, is_repeated: bool) -> Option<String> {
     if args.proxy.contradicts(saved) {
         return Some(format!("--proxy is not saved, because {file} exists; set the key proxy there"));
+    }
+    if args.proxy.has_other_exceptions(saved) {
+        return Some(format!("--no-proxy is not saved, because {file} exists; set the key no_proxy there"));
     }
     let warning = format!(
         "this password is not saved, because {file} exists; write it to the file that its proxy_password_file names"

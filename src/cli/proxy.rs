@@ -1,231 +1,151 @@
-//! The proxy of a context or of a join: its flags, its defaults from the environment, and the keys that save it.
+//! `glocal proxy`: a NATS port without TLS, for programs that cannot use a certificate.
 //!
-//! No saved URL has a password, so no command can print one.
+//! Each client gets a session of its own at a broker, and the proxy passes its bytes on unchanged. When that session ends, so does
+//! the client's connection. NATS clients then connect again and renew their subscriptions, and the proxy dials any broker that
+//! answers, with the certificate as it is by then.
 
-use std::path::{Path, PathBuf};
+mod greeting;
+mod relay;
+
+use std::collections::VecDeque;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context as _;
-use glocal_client::dial::Proxy;
-use glocal_core::name::HostPort;
-use glocal_fabric::plan::loopback;
-use serde::Serialize;
+use glocal_client::{ConnectError, ConnectOptions};
+use glocal_core::limits::PROXY_GREETINGS_MAX;
+use serde_json::json;
+use tokio::net::TcpListener;
+use tokio::sync::oneshot;
 
-use super::output::note;
+use self::relay::Relay;
+use super::connect::{ConnectArgs, block_on, interrupted};
+use super::failure::new_path;
+use super::input::read_password;
+use super::output::{complain, print};
 use super::{WithHint as _, usage};
 
-/// Name of the private file in which a join keeps the password.
-pub(crate) const PASSWORD_FILE: &str = "proxy.password";
-/// Value of `--proxy` that overrides the environment.
-const NONE: &str = "none";
-/// Exceptions of every proxy, unless the controller itself is on loopback.
-const LOOPBACK: &str = "localhost,127.0.0.0/8,::1";
+const EXAMPLES: &str = "\
+Examples:
+  glocal proxy                                     nats://127.0.0.1:4222, as the current context
+  glocal proxy --listen 4223 --context billing
+  glocal proxy --listen 172.17.0.1:4222 --password-file proxy.password     for containers
 
-/// Flags of a proxy.
-#[derive(Clone, Default, clap::Args)]
-#[command(next_help_heading = "Proxy")]
-pub(crate) struct ProxyArgs {
-    /// HTTP proxy, such as `http://proxy.internal:3128` or `http://USER@proxy.internal:3128`; or 'none'.
-    // A parser's error would repeat the URL with its password.
-    #[arg(long, value_name = "URL")]
-    proxy: Option<String>,
-    /// File with the password of the proxy's user.
+Whoever reaches the port acts as this agent: on loopback, every user of this machine. Any other
+address needs a password, which clients send as their password with any user, or as their token.
+Nothing between a client and the proxy is encrypted.";
+
+/// Pause after a failed accept, which is mostly a lack of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Arguments of `glocal proxy`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Args {
+    /// IP address and port for clients, or only a port on 127.0.0.1.
+    #[arg(short, long, value_name = "ADDRESS", default_value = "127.0.0.1:4222", value_parser = address)]
+    listen: SocketAddr,
+    /// File with the password that clients must send.
     #[arg(long, value_name = "FILE")]
-    proxy_password_file: Option<PathBuf>,
-    /// Hosts, domains and networks that are dialled without the proxy, with commas.
-    #[arg(long, value_name = "HOSTS")]
-    no_proxy: Option<String>,
+    password_file: Option<PathBuf>,
+    /// Writes the URL for clients into this file, once they can connect.
+    #[arg(long, value_name = "PATH", value_parser = new_path)]
+    ready_file: Option<PathBuf>,
+    /// Prints JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
 }
 
-impl std::fmt::Debug for ProxyArgs {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ProxyArgs").finish_non_exhaustive()
+fn address(text: &str) -> Result<SocketAddr, String> {
+    match text.strip_prefix("localhost:").unwrap_or(text).parse::<u16>() {
+        Ok(port) => Ok((Ipv4Addr::LOCALHOST, port).into()),
+        Err(_) => text
+            .parse()
+            .map_err(|_| "a port, or an IP address with a port such as 127.0.0.1:4222, is needed".to_owned()),
     }
 }
 
-/// The keys of a proxy in a context or in a broker's configuration.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct ProxyKeys {
-    pub(crate) proxy: Option<String>,
-    pub(crate) proxy_password_file: Option<PathBuf>,
-    pub(crate) no_proxy: Option<String>,
+/// Runs the command.
+pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let password = args.password_file.as_deref().map(read_password).transpose()?;
+    if password.is_none() && !args.listen.ip().to_canonical().is_loopback() {
+        let problem = format!("other machines may reach {}, so it needs a password", args.listen);
+        return Err(usage(problem, "add --password-file FILE, or listen on 127.0.0.1"));
+    }
+    block_on(async move {
+        // This session names the agent, explains a refusal, and starts the renewal of the certificate.
+        let client = args.connect.connect(true).await?;
+        let options = client.options().clone();
+        let identity = client.whoami();
+        client.close().await;
+        let info = first_info(&options).await?;
+
+        let listener =
+            TcpListener::bind(args.listen).await.with_context(|| format!("cannot listen on {}", args.listen));
+        let listener = listener
+            .hint("choose another port with --listen; a broker or nats-server on this machine may have this one")?;
+        let address = listener.local_addr()?;
+        let agent = [Some(&identity.tenant), identity.region.as_ref(), identity.agent.as_ref()];
+        let agent = agent.into_iter().flatten().map(String::as_str).collect::<Vec<_>>().join("/");
+        announce(&args, address, &agent)?;
+        tokio::select! {
+            () = accept(listener, Arc::new(Relay::new(options, info, password, address))) => {}
+            () = interrupted() => {}
+        }
+        Ok(ExitCode::SUCCESS)
+    })
 }
 
-impl ProxyArgs {
-    /// Returns true if `--proxy` is given, and differs from this proxy.
-    pub(crate) fn contradicts(&self, known: Option<&Proxy>) -> bool {
-        let Some(url) = &self.proxy else { return false };
-        let given = Proxy::parse(url).ok().filter(|_| !is_none(url));
-        given.as_ref().map(Proxy::to_string) != known.map(Proxy::to_string)
+/// Returns the `INFO` of a broker, which also shows that the brokers serve a proxy.
+async fn first_info(options: &ConnectOptions) -> anyhow::Result<Vec<u8>> {
+    match options.dial_nats().await {
+        Ok(session) => Ok(session.info),
+        Err(error @ ConnectError::NoAddress) => {
+            Err(error).hint("a proxy needs an address with tls://, not only quic://")
+        }
+        Err(error) => Err(error).hint("a proxy needs brokers of release 0.6.0 or later"),
     }
+}
 
-    /// Returns true if the flags give a password. A pipe cannot be read again to compare it.
-    pub(crate) fn has_password(&self) -> bool {
-        let in_url = self.proxy.as_deref().is_some_and(|url| Proxy::parse(url).is_ok_and(|proxy| proxy.has_password()));
-        in_url || self.proxy_password_file.is_some()
-    }
+fn announce(args: &Args, address: SocketAddr, agent: &str) -> anyhow::Result<()> {
+    let warning = match args.password_file {
+        None => {
+            format!("every user of this machine can act as {agent} through this port; --password-file restricts it")
+        }
+        Some(_) => {
+            format!("whoever has the password can act as {agent}; it and all messages reach this port unencrypted")
+        }
+    };
+    complain("warning", &warning);
+    let url = format!("nats://{address}");
+    print(args.json, &json!({ "url": url, "agent": agent }), |out| out.line(&format!("listening on {url}")))?;
+    let Some(file) = &args.ready_file else { return Ok(()) };
+    std::fs::write(file, format!("{url}\n")).with_context(|| format!("cannot write '{}'", file.display()))
+}
 
-    /// Returns the keys for `glocal context add`, which ignores the environment.
-    pub(crate) fn keys(&self) -> anyhow::Result<ProxyKeys> {
-        self.check_exceptions()?;
-        let keys = ProxyKeys {
-            proxy: self.proxy.clone().filter(|url| !is_none(url)),
-            proxy_password_file: self.proxy_password_file.as_deref().map(std::path::absolute).transpose()?,
-            no_proxy: self.no_proxy.clone(),
+async fn accept(listener: TcpListener, relay: Arc<Relay>) {
+    // Each client that has not sent `CONNECT` holds a place. It ends when its sender is dropped.
+    let mut places: VecDeque<oneshot::Sender<()>> = VecDeque::new();
+    loop {
+        let stream = match listener.accept().await {
+            Ok((stream, _)) => stream,
+            Err(error) => {
+                relay.count_refusal(&format!("no connection can be accepted: {error}"));
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
+            }
         };
-        let proxy = keys.proxy().map_err(|error| usage(format!("{error:#}"), "see docs/FIREWALLS.md"))?;
-        Ok(ProxyKeys { proxy: proxy.as_ref().map(Proxy::to_string), ..keys })
-    }
-
-    /// Returns the proxy for a join at this controller, and says which it is.
-    pub(crate) fn for_join(&self, controller: &HostPort) -> anyhow::Result<Option<Proxy>> {
-        let Some((source, proxy)) = self.choose(controller, &|name| std::env::var(name).ok())? else { return Ok(None) };
-        let proxy = proxy.load_password().hint("the file must have the password in one line; the token is not used")?;
-        let exceptions = proxy.exceptions();
-        let except = if exceptions.is_empty() { String::new() } else { format!(", except for {exceptions}") };
-        note(&format!("Using the proxy {proxy} from {source}{except}."));
-        Ok(Some(proxy))
-    }
-
-    /// Returns the proxy with the flag or variable that names it.
-    fn choose(
-        &self,
-        controller: &HostPort,
-        environment: Environment<'_>,
-    ) -> anyhow::Result<Option<(&'static str, Proxy)>> {
-        self.check_exceptions()?;
-        let inherited = variable(environment, ["no_proxy", "NO_PROXY"]).map(|(_, hosts)| hosts).unwrap_or_default();
-        let exceptions = self.no_proxy.as_ref().unwrap_or(&inherited);
-        let is_excepted = Proxy::is_exception(exceptions, controller.host(), controller.port());
-        let is_local = loopback(controller.host()).is_some();
-        let found = match &self.proxy {
-            Some(url) => (!is_none(url)).then(|| ("--proxy", url.clone())),
-            None if is_local || is_excepted => None,
-            None => variable(environment, ["https_proxy", "HTTPS_PROXY"]),
-        };
-        let Some((source, url)) = found else {
-            let is_idle = self.proxy_password_file.is_some();
-            return if is_idle { Err(usage("--proxy-password-file needs a proxy", "pass --proxy")) } else { Ok(None) };
-        };
-
-        let refuse = |error| usage(format!("{source}: {error}"), "pass --proxy http://HOST:PORT, or --proxy none");
-        let mut proxy = Proxy::parse(&url).map_err(refuse)?;
-        if let Some(file) = &self.proxy_password_file {
-            proxy = proxy.password_file(file).map_err(refuse)?;
+        places.retain(|place| !place.is_closed());
+        if places.len() == PROXY_GREETINGS_MAX {
+            places.pop_front();
         }
-        // A variable must not undo the flag.
-        if self.no_proxy.is_some() || !is_excepted {
-            proxy = proxy.except(exceptions);
-        }
-        if !is_local {
-            let lacks = |host: &&str| !exceptions.split(',').any(|known| known.trim() == *host);
-            proxy = LOOPBACK.split(',').filter(lacks).fold(proxy, Proxy::except);
-        }
-        Ok(Some((source, proxy)))
-    }
-
-    fn check_exceptions(&self) -> anyhow::Result<()> {
-        let checked = Proxy::check_exceptions(self.no_proxy.as_deref().unwrap_or_default());
-        checked.map_err(|error| usage(format!("--no-proxy: {error}"), "see docs/FIREWALLS.md"))
-    }
-}
-
-type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
-
-/// Returns the first of these variables that is not empty. Lower case comes first, as in curl.
-fn variable(environment: Environment<'_>, names: [&'static str; 2]) -> Option<(&'static str, String)> {
-    names.into_iter().find_map(|name| Some((name, environment(name).filter(|value| !value.trim().is_empty())?)))
-}
-
-fn is_none(url: &str) -> bool {
-    url.is_empty() || url.eq_ignore_ascii_case(NONE)
-}
-
-impl ProxyKeys {
-    /// Returns the keys of a proxy whose password, if it has one, is in this file.
-    pub(crate) fn of(proxy: &Proxy, password_file: Option<PathBuf>) -> Self {
-        let no_proxy = Some(proxy.exceptions().to_owned()).filter(|hosts| !hosts.is_empty());
-        Self { proxy: Some(proxy.to_string()), proxy_password_file: password_file, no_proxy }
-    }
-
-    /// Returns the proxy, without reading its password.
-    pub(crate) fn proxy(&self) -> anyhow::Result<Option<Proxy>> {
-        let Some(url) = &self.proxy else {
-            anyhow::ensure!(*self == Self::default(), "a password file or exceptions need a proxy");
-            return Ok(None);
-        };
-        anyhow::ensure!(!is_none(url), "proxy would name a host '{NONE}'; delete the key to use no proxy");
-        let mut proxy = Proxy::parse(url)?.except(self.no_proxy.as_deref().unwrap_or_default());
-        anyhow::ensure!(
-            !proxy.has_password(),
-            "the proxy's URL must have no password; put it into a file, and name that as proxy_password_file or --proxy-password-file"
-        );
-        if let Some(file) = &self.proxy_password_file {
-            proxy = proxy.password_file(file)?;
-        }
-        Ok(Some(proxy))
-    }
-}
-
-/// Copies the password into a file in `dir` that only its owner can read.
-pub(crate) fn keep_password(dir: &Path, password: &str) -> anyhow::Result<()> {
-    let written = glocal_controller::directory::write(&dir.join(PASSWORD_FILE), format!("{password}\n").as_bytes());
-    written.context("cannot keep the proxy's password")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn chosen(flag: Option<&str>, controller: &str, variables: &[(&str, &str)]) -> anyhow::Result<Option<String>> {
-        let args = ProxyArgs { proxy: flag.map(str::to_owned), ..ProxyArgs::default() };
-        let environment =
-            |name: &str| variables.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned());
-        let found = args.choose(&HostPort::parse(controller).unwrap(), &environment)?;
-        Ok(found.map(|(source, proxy)| format!("{source} {proxy} {}", proxy.exceptions())))
-    }
-
-    #[test]
-    fn a_flag_beats_the_variables_and_loopback_needs_the_flag() {
-        let upper = ("HTTPS_PROXY", "upper:1");
-        for (flag, controller, variables, expected) in [
-            (None, "hq:1", &[][..], None),
-            (None, "hq:1", &[upper, ("https_proxy", "")], Some("HTTPS_PROXY http://upper:1 localhost,127.0.0.0/8,::1")),
-            (
-                None,
-                "hq:1",
-                &[upper, ("https_proxy", "a:secret@lower:1/"), ("NO_PROXY", "::1, .internal")],
-                Some("https_proxy http://a@lower:1 ::1, .internal,localhost,127.0.0.0/8"),
-            ),
-            (None, "hq.internal:1", &[("HTTPS_PROXY", "socks5://p:1"), ("no_proxy", ".internal")], None),
-            (None, "localhost:1", &[upper], None),
-            (None, "[::1]:1", &[upper], None),
-            (Some("none"), "hq:1", &[upper], None),
-            (Some("flag:1"), "127.0.0.1:1", &[upper, ("NO_PROXY", "*")], Some("--proxy http://flag:1 ")),
-        ] {
-            assert_eq!(chosen(flag, controller, variables).unwrap().as_deref(), expected, "{variables:?}");
-        }
-        let error = chosen(None, "hq:1", &[("HTTPS_PROXY", "socks5://a:secret@p:1")]).unwrap_err().to_string();
-        assert!(
-            error.starts_with("HTTPS_PROXY: ") && error.contains("socks5://") && !error.contains("secret"),
-            "{error}"
-        );
-    }
-
-    #[test]
-    fn only_the_flag_is_refused_for_an_entry_that_covers_no_host() {
-        assert!(chosen(Some("p:1"), "hq:1", &[("NO_PROXY", "<local>")]).is_ok());
-        let no_proxy = Some(".lan,http://a:secret@hq".to_owned());
-        let args = ProxyArgs { proxy: Some("p:1".to_owned()), no_proxy, ..ProxyArgs::default() };
-        let at_join = args.choose(&HostPort::parse("hq:1").unwrap(), &|_| None).unwrap_err();
-        for text in [at_join.to_string(), args.keys().unwrap_err().to_string()] {
-            assert!(text.starts_with("--no-proxy: ") && text.contains("@hq") && !text.contains("secret"), "{text}");
-        }
-    }
-
-    #[test]
-    fn a_context_takes_no_password_in_its_url() {
-        let args = ProxyArgs { proxy: Some("a:secret@p:1".to_owned()), ..ProxyArgs::default() };
-        let text = format!("{args:?} {:#}", args.keys().unwrap_err());
-        assert!(text.contains("--proxy-password-file") && !text.contains("secret"), "{text}");
+        let (place, eviction) = oneshot::channel();
+        places.push_back(place);
+        tokio::spawn(Arc::clone(&relay).serve(stream, eviction));
     }
 }

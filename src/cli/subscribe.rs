@@ -77,6 +77,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 async fn receive(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
     let sealer = args.open.opener(client.options())?;
     let (sender, mut messages) = mpsc::channel(COMMAND_MERGE_MAX);
+    super::output::warn_of_topics(args.filters.iter().map(String::as_str));
     for filter in &args.filters {
         let subscription = client.subscribe(filter, args.queue.as_deref()).await;
         let subscription = subscription.hint("'glocal whoami' shows the identity that the broker sees")?;

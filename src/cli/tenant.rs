@@ -199,6 +199,7 @@ impl Desk {
         let name = file.display().to_string();
         let text = read_plan_text(file)?;
         let (base, part) = parse_part(&text, &name)?;
+        output::warn_of_topics(part.rules.iter().map(|rule| rule.filter.as_str()));
         let held = self.ask(None).await?;
         // Only the tenant's own part is compared.
         let before = Section::new(self.tenant.clone(), [0; 32]).with_part(held.part.clone(), 0);

@@ -87,15 +87,16 @@ async fn redial(inner: &Inner) -> Option<Established> {
     None
 }
 
-/// Emits [`Event::Refused`] if a broker has refused the client, unless the reason is the one that was `reported` last.
+/// Emits [`Event::Refused`] if a broker or the proxy has refused the client, unless the reason is the one that was `reported` last.
 fn report_refusal(inner: &Inner, error: &ConnectError, reported: &mut Option<String>) {
     let errors = match error {
         ConnectError::Exhausted(errors) => errors.as_slice(),
         one => std::slice::from_ref(one),
     };
-    let refusals = errors
-        .iter()
-        .filter(|error| matches!(error, ConnectError::Refused { .. } | ConnectError::RefusedCertificate { .. }));
+    let refusals = errors.iter().filter(|error| {
+        matches!(error, ConnectError::Refused { .. } | ConnectError::RefusedCertificate { .. })
+            || error.obstacle().is_some_and(crate::dial::DialError::is_lasting)
+    });
     // Addresses may be tried in any order, and the same brokers must give the same reason.
     let Some(reason) = refusals.map(ToString::to_string).min() else { return };
     if reported.replace(reason.clone()).as_ref() != Some(&reason) {
@@ -223,6 +224,9 @@ async fn read_all(
         match reader.read_buf(&mut buffer).await {
             Ok(0) => return "the broker closed the connection".to_owned(),
             Ok(_) => activity.fetch_add(1, Ordering::Relaxed),
+            Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => {
+                return "the broker or a device on the way closed the connection".to_owned();
+            }
             Err(error) => return error.to_string(),
         };
     }

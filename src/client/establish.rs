@@ -26,12 +26,22 @@ pub(crate) struct Established {
     pub(crate) received: BytesMut,
 }
 
-/// Tries every address once, beginning with a random one. An address that does not answer delays the next one only briefly.
+/// Opens a session at one of the addresses.
 pub(crate) async fn establish(options: &ConnectOptions) -> Result<Established, ConnectError> {
     if options.client_name.len() > CLIENT_NAME_BYTES_MAX {
         return Err(ConnectError::ClientName(CLIENT_NAME_BYTES_MAX));
     }
-    let count = options.addresses.len();
+    let addresses: Vec<_> = options.addresses.iter().collect();
+    race_addresses(options, &addresses, |address, route, deadline| attempt_at(options, address, route, deadline)).await
+}
+
+/// Tries every address once, beginning with a random one. An address that does not answer delays the next one only briefly.
+pub(crate) async fn race_addresses<'a, T, F: Future<Output = Result<T, ConnectError>>>(
+    options: &ConnectOptions,
+    addresses: &[&'a Address],
+    dial: impl Fn(&'a Address, Route, Instant) -> F + Copy,
+) -> Result<T, ConnectError> {
+    let count = addresses.len();
     if count == 0 {
         return Err(ConnectError::NoAddress);
     }
@@ -40,19 +50,22 @@ pub(crate) async fn establish(options: &ConnectOptions) -> Result<Established, C
     // A random start spreads the clients over the brokers.
     let start = usize::try_from(random() >> 32).unwrap_or(0) % count;
     let mut attempts = Vec::new();
-    for address in options.addresses.iter().cycle().skip(start).take(count) {
-        attempts.push(attempt(options, address));
+    for address in addresses.iter().cycle().skip(start).take(count) {
+        attempts.push(attempt(options.timeouts.connect, address, dial));
     }
     let raced = race(attempts).await;
     raced.map_err(|mut errors| if errors.len() == 1 { errors.remove(0) } else { ConnectError::Exhausted(errors) })
 }
 
 /// Tries the IP addresses of one broker. They and the lookup share one time limit.
-async fn attempt(options: &ConnectOptions, address: &Address) -> Result<Established, ConnectError> {
-    let timeout = options.timeouts.connect;
+async fn attempt<'a, T, F: Future<Output = Result<T, ConnectError>>>(
+    timeout: Duration,
+    address: &'a Address,
+    dial: impl Fn(&'a Address, Route, Instant) -> F,
+) -> Result<T, ConnectError> {
     let deadline = Instant::now() + timeout;
     let routes = transport::routes(address, deadline, timeout).await?;
-    let dial = |route| attempt_at(options, address, route, deadline);
+    let dial = |route| dial(address, route, deadline);
     let raced = race_targets(routes, dial, |error| matches!(error, ConnectError::Unreachable { .. })).await;
     raced.unwrap_or_else(|| {
         Err(ConnectError::Unreachable { address: address.clone(), source: io::ErrorKind::AddrNotAvailable.into() })

@@ -27,6 +27,7 @@ macro_rules! setters {
     )*};
 }
 
+mod atomic;
 mod consumer_config;
 mod copies;
 mod info;
@@ -102,6 +103,9 @@ pub struct Confirmed {
     /// Site that has stored the message; `None` for the home.
     #[serde(default, rename = "domain", deserialize_with = "json::site")]
     pub site: Option<String>,
+    /// New value of the counter, in a stream with `allow_msg_counter`. An agent that may not read the subject gets none.
+    #[serde(default, rename = "val")]
+    pub total: Option<String>,
 }
 
 /// A publish that is sent and not yet answered.

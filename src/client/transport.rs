@@ -118,9 +118,9 @@ async fn dial_tls(
         .connect(name, BufReader::with_capacity(READ_AHEAD_BYTES, tcp))
         .await
         .map_err(|error| refusal(address, tls, &error, None))?;
-    // A server without ALPN completes the handshake and names no protocol.
+    // A server without ALPN completes the handshake and names no protocol. rustls refuses any that was not offered.
     let (_, connection) = stream.get_ref();
-    if connection.alpn_protocol() != Some(ALPN) {
+    if connection.alpn_protocol().is_none() {
         return Err(ConnectError::RefusedProtocol { address: address.clone() });
     }
     let (reader, writer) = tokio::io::split(stream);

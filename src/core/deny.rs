@@ -153,6 +153,8 @@ catalogue! {
     ReservedTopic = "reserved-topic", "the topic is reserved";
     /// The name of an MQTT user property begins with `Nats-` or `Glocal-`. Only `Nats-Msg-Id` is allowed. Choose another name.
     ReservedProperty = "reserved-property", "the name of a user property is reserved";
+    /// Only an agent among the tenant's `administrators` in the plan may use `glocal migrate`, which chooses sequences and times.
+    NotAdministrator = "not-administrator", "only an administrator of the tenant may do this";
 }
 
 impl Deny {

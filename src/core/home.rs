@@ -33,6 +33,18 @@ pub const WINDOW_HEADER: &str = "Glocal-Window";
 /// Header of a publish with the subjects of acknowledgements that are stored together with it.
 pub const ACKS_HEADER: &str = "Glocal-Acks";
 
+/// Header with the id of the atomic batch to which a message belongs.
+pub const BATCH_ID_HEADER: &str = "Nats-Batch-Id";
+
+/// Header with the place of a message in its atomic batch, from 1.
+pub const BATCH_SEQUENCE_HEADER: &str = "Nats-Batch-Sequence";
+
+/// Header that ends an atomic batch. With the value `1` its message is stored, and with `eob` it is not.
+pub const BATCH_COMMIT_HEADER: &str = "Nats-Batch-Commit";
+
+/// Beginning of the names of a store's advisories. A stream can store those of its own store, but no publish of a client.
+pub const EVENT_PREFIX: &str = "$JS.EVENT.";
+
 /// Header of an update whose body is a JSON merge patch. Its value is `true`.
 pub const MERGE_HEADER: &str = "Glocal-Merge";
 

@@ -10,6 +10,9 @@ pub use status::StatusLine;
 
 use crate::limits::STREAM_NAME_BYTES_MAX;
 
+/// Level of the API that clients are told: that of nats-server 2.14. They check it before they use a feature.
+pub const API_LEVEL: u32 = 4;
+
 /// Returns true if a stream or consumer may have this name: one token of a subject, without wildcards and slashes.
 #[must_use]
 pub fn is_name(text: &str) -> bool {

@@ -11,6 +11,22 @@ use bytes::{Buf as _, BufMut as _};
 use crate::hash::fnv1a;
 use crate::name::{INBOX_TOKEN, Label, QueueGroup, RawFilter};
 
+/// Returns a warning for a filter with the wildcards of MQTT. They are ordinary characters here, so it matches no topic.
+#[must_use]
+pub fn topic_warning(filter: &str) -> Option<String> {
+    let levels = || filter.split('/');
+    let wildcard = |level| match level {
+        "+" => "*",
+        "#" => ">",
+        other => other,
+    };
+    let name = || levels().map(wildcard).collect::<Vec<_>>().join(".");
+    levels().any(|level| wildcard(level) != level).then(|| {
+        let (filter, name) = (filter.escape_debug(), name());
+        format!("'{filter}' looks like a filter of MQTT, and matches no topic; write '{}'", name.escape_debug())
+    })
+}
+
 /// Name of the stream with a tenant's retained messages.
 pub const RETAINED_STREAM: &str = "MQTT_retained";
 

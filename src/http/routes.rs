@@ -59,7 +59,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(POST "/streams/{stream}/consumers/{consumer}/next", work::next, "Pulls messages")
         .query(&[work::BATCH, work::WAIT]).gives(&[(200, Many("Delivery")), (204, Gives::Nothing)]),
     route!(POST "/publish", publish::publish_list, "Stores a list of messages, with a result for each")
-        .takes(Takes::Messages).gives(&[(200, Many("PublishResult"))]),
+        .query(&[publish::ATOMIC]).takes(Takes::Messages).gives(&[(200, Many("PublishResult"))]),
 
     route!(GET "/streams", streams::list_streams, "Lists the streams")
         .query(&[streams::OFFSET]).gives(&[(200, One("Page"))]),

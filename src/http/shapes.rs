@@ -50,6 +50,10 @@ pub(crate) struct Stored {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     site: Option<String>,
+    /// New value of the counter, in a stream of counters.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    val: Option<String>,
 }
 
 /// Result for one message of a list.
@@ -290,7 +294,13 @@ impl BucketSettings {
 
 impl From<Confirmed> for Stored {
     fn from(stored: Confirmed) -> Self {
-        Self { stream: stored.stream, seq: stored.seq, duplicate: stored.duplicate, site: stored.site }
+        Self {
+            stream: stored.stream,
+            seq: stored.seq,
+            duplicate: stored.duplicate,
+            site: stored.site,
+            val: stored.total,
+        }
     }
 }
 

@@ -4,13 +4,16 @@
 
 mod consumer;
 mod ignored;
+mod mapping;
 mod origin;
 mod stream;
 mod transform;
 
-pub use consumer::{AckPolicy, ConsumerConfig, DeliverPolicy};
+pub(crate) use consumer::is_group_name;
+pub use consumer::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy};
 pub use ignored::find_mistake;
 pub(crate) use ignored::{name_ignored, unknown_settings};
+pub(crate) use mapping::Mappings;
 pub(crate) use origin::{External, Origin};
 pub(crate) use stream::limit;
 pub use stream::{Discard, Retention, StreamConfig};

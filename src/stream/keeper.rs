@@ -20,19 +20,23 @@
 //! | work in steps | `progress`, `job`, `aside`, `agenda`, `owner` |
 //! | state and its rows | `catalog`, `consumer`, `persist`, `cache`, `ahead`, `damage`, `resumption` |
 //! | requests about streams and consumers | `streams`, `consumers`, `patch`, `strict` |
-//! | storing a message | `publish`, `room`, `ids`, `duplicates`, `results`, `messages`, `subjects` |
-//! | delivering it | `routes`, `pending`, `pull`, `deliver`, `push`, `listeners`, `flow` |
+//! | storing a message | `publish`, `room`, `ids`, `duplicates`, `results`, `messages`, `subjects`, `counter`, `mapping` |
+//! | storing several | `atomic`, `fast` |
+//! | delivering it | `routes`, `pending`, `pull`, `priority`, `deliver`, `push`, `listeners`, `flow` |
 //! | finishing it | `acknowledge`, `dead`, `retention` |
 //! | sources and mirrors | `source`, `mirror`, `path` |
 //! | reading without a consumer | `get`, `batch`, `latest`, `held_gets` |
 //! | serving sources and mirrors; the name of a site | `origin`, `domain` |
 //! | retained messages of MQTT | `retained` |
+//! | streams from another server | `migration` |
 //! | searches | `walk`, `search`, `count`, `spans` |
 //! | time | `expiry`, `overdue`, `schedule`, `schedule_list`, `jumps` |
 //! | rights, limits and figures | `reach`, `budget`, `usage`, `survey` |
 
 use std::collections::{BTreeMap, VecDeque};
 
+use bytes::Bytes;
+use glocal_core::home::EVENT_PREFIX;
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{ROW_CACHE_BYTES_MAX, ROW_CACHE_BYTES_MIN, ROW_CACHE_MS, STREAM_RETRY_MS};
 use glocal_core::mqtt::RETAIN_REQUEST;
@@ -51,6 +55,7 @@ mod ahead;
 mod answers;
 mod api;
 mod aside;
+mod atomic;
 mod batch;
 mod budget;
 mod cache;
@@ -58,12 +63,14 @@ mod catalog;
 mod consumer;
 mod consumers;
 mod count;
+mod counter;
 mod damage;
 mod dead;
 mod deliver;
 mod domain;
 mod duplicates;
 mod expiry;
+mod fast;
 mod flow;
 mod get;
 mod headers;
@@ -73,7 +80,9 @@ mod job;
 mod jumps;
 mod latest;
 mod listeners;
+mod mapping;
 mod messages;
+mod migration;
 mod mirror;
 mod operation;
 mod origin;
@@ -83,6 +92,7 @@ mod patch;
 mod path;
 mod pending;
 mod persist;
+mod priority;
 mod progress;
 mod publish;
 mod pull;
@@ -108,13 +118,16 @@ mod tests;
 mod usage;
 mod walk;
 
+use advisory::Advisories;
 use agenda::Agenda;
 use aside::Aside;
+use atomic::AtomicBatches;
 use budget::Budget;
 use cache::Cache;
 use catalog::Catalog;
 use damage::Rebuild;
 pub use domain::Sites;
+use fast::FastBatches;
 use flow::Flow;
 pub use glocal_core::delivery::replies::Address;
 use held_gets::HeldGets;
@@ -179,6 +192,8 @@ pub struct Quota {
     pub payload_bytes: u32,
     /// True in a cell. Its database makes the replicas, so a stream may ask for any number of them.
     pub is_replicated: bool,
+    /// True if a stream may ask for replicas although the store has one copy. Each answer then names the setting as ignored.
+    pub ignores_replicas: bool,
 }
 
 /// Delivery that was acknowledged. A client that has missed the answer repeats the acknowledgement.
@@ -231,6 +246,11 @@ pub(crate) struct Keeper {
     flow: Flow,
     budget: Budget,
     held_gets: HeldGets,
+    atomic_batches: AtomicBatches,
+    fast_batches: FastBatches,
+    advisories: Advisories,
+    /// Payload of the next message of a migration, see [`crate::protocol::Parcel::held`].
+    held_payload: Bytes,
     /// Time in the tenant's row as the store is known to have it, see `resumption`.
     stored_ns: u64,
     listeners: Listeners,
@@ -266,6 +286,10 @@ impl Keeper {
             flow: Flow::default(),
             budget: Budget::default(),
             held_gets: HeldGets::default(),
+            atomic_batches: AtomicBatches::default(),
+            fast_batches: FastBatches::default(),
+            advisories: Advisories::default(),
+            held_payload: Bytes::new(),
             stored_ns: 0,
             listeners: Listeners::default(),
             rebuilds: VecDeque::new(),
@@ -327,9 +351,10 @@ impl Keeper {
         self.job.is_some()
     }
 
-    /// Returns the subjects of all streams, sorted.
+    /// Returns the subjects under which streams take publishes, sorted.
     pub(crate) fn filters(&mut self) -> Vec<RawFilter> {
         let mut filters: Vec<_> = self.catalog.filters.iter().map(|stored| stored.filter.clone()).collect();
+        filters.retain(|filter| !filter.as_str().starts_with(EVENT_PREFIX));
         filters.sort();
         self.cache.visit(filters.len());
         filters
@@ -341,10 +366,11 @@ impl Keeper {
             done!(self.decide(operation)?);
             return Ok(Progress::Done(Step::Decided));
         };
-        if self.hold(stream, operation) {
+        // The checks of an atomic batch take several steps, between which nothing may change its stream.
+        if !operation.ends_batch() && self.hold(stream, operation) {
             return Ok(Progress::Done(Step::SetAside));
         }
-        // Too many publishes are held. Only the long requests can make room, so they get this step.
+        // Only the long requests can end the wait, so they get this step.
         self.maintain(Owner::LongRequests)?;
         Ok(Progress::Done(Step::Worked))
     }
@@ -448,7 +474,7 @@ impl Keeper {
         (self.memory_bytes_max / 4).clamp(ROW_CACHE_BYTES_MIN, ROW_CACHE_BYTES_MAX)
     }
 
-    /// Forgets cached rows, old acknowledgements, idle windows and silent listeners. Returns the time for the next call.
+    /// Forgets cached rows, old acknowledgements, idle windows and batches, and silent listeners. Returns the time for the next call.
     fn free_memory(&mut self) -> Progress<Option<Time>> {
         if self.cache.has_garbage() {
             self.cache.free_garbage();
@@ -464,7 +490,8 @@ impl Keeper {
 
         let finished_at = self.finished.first_key_value().map(|(_, finished)| finished.until);
         let windows_at = earliest(self.forget_idle_windows(), self.forget_silent_listeners());
-        let next = [finished_at, windows_at, self.forget_full_buckets()].into_iter().flatten().min();
+        let batches_at = earliest(self.abandon_idle_batches(), self.forget_idle_fast_batches());
+        let next = [finished_at, windows_at, batches_at, self.forget_full_buckets()].into_iter().flatten().min();
         // The delay lets one call free many entries.
         Progress::Done(next.map(|time| time.plus_millis(ROW_CACHE_MS)))
     }

@@ -6,6 +6,7 @@ pub mod check;
 mod clock;
 mod codec;
 pub mod config;
+mod cron;
 pub mod home;
 pub mod keeper;
 pub mod key;

@@ -86,6 +86,7 @@ use bytes::Bytes;
 use crate::codec::{Read, Write};
 
 mod batch;
+mod parcel;
 mod parts;
 mod position;
 mod request;
@@ -93,6 +94,7 @@ mod request;
 mod tests;
 
 pub use batch::{Batch, Message, Restart};
+pub use parcel::Parcel;
 pub(crate) use parts::refusal;
 pub use parts::{Assembly, Reply};
 pub use position::Position;

@@ -91,6 +91,22 @@ pub(crate) struct StreamRow {
     /// True if a copy has asked for this stream of a site. Until then, the stream deletes nothing for lack of interest.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) was_copied: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) migration: Option<Box<Migration>>,
+    /// Agent with whose rights `subject_transform` and `republish` apply.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) mapped_by: Option<Box<str>>,
+}
+
+/// Facts about a stream that comes from another server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Migration {
+    /// Text that tells the stream there from an earlier one with its name.
+    pub(crate) origin: String,
+    /// Last sequence when the stream was opened to clients, or `None` while it is closed.
+    pub(crate) opened_at: Option<u64>,
+    /// Time of that sequence. The other server has published all that its schedules had due until then.
+    pub(crate) served_ns: u64,
 }
 
 impl StreamRow {
@@ -103,7 +119,14 @@ impl StreamRow {
             summarized: Summarized::default(),
             resumed: Box::default(),
             was_copied: false,
+            migration: None,
+            mapped_by: None,
         }
+    }
+
+    /// Returns true while a migration fills the stream.
+    pub(crate) fn is_closed(&self) -> bool {
+        !self.is_deleted && self.migration.as_ref().is_some_and(|migration| migration.opened_at.is_none())
     }
 }
 

@@ -21,7 +21,7 @@ use super::turn::Turn;
 use super::{Args, checks, patiently, unsaved_proxy, warn};
 use crate::cli::connect::block_on;
 use crate::cli::failure::with_hint;
-use crate::cli::proxy::{PASSWORD_FILE, ProxyKeys, keep_password};
+use crate::cli::http_proxy::{PASSWORD_FILE, ProxyKeys, keep_password};
 use crate::cli::site::{Paths, Site, quoted, taken_port};
 use crate::cli::{output, usage};
 
@@ -71,7 +71,10 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&
         write(&site.dir.join(&paths.key), key.as_bytes())?;
         Ok(write_addresses(&site.dir, &files.addresses, &files.tunnels)?)
     })?;
-    let proxy_lines = proxy.map(|proxy| save_proxy(&site, proxy)).transpose()?;
+    // A configuration that exists keeps its proxy, which must not get the password of another one.
+    let is_saved =
+        |proxy: &&Proxy| is_first || saved_proxy(&site).is_some_and(|saved| saved.to_string() == proxy.to_string());
+    let proxy_lines = proxy.filter(is_saved).map(|proxy| save_proxy(&site, proxy)).transpose()?;
     site.write_config(&node, &files.settings, &paths, &proxy_lines.unwrap_or_default())?;
     site.as_owner(|| {
         write(&site.dir.join(JOINED), format!("{id}\n").as_bytes())?;
@@ -100,6 +103,11 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&
         return Err(with_hint(anyhow::anyhow!("{node} has joined, but another program uses its port {number}"), hint));
     }
     start(&site, args, true, &warnings)
+}
+
+/// Returns the proxy in the configuration of the broker that has joined here before.
+pub(super) fn saved_proxy(site: &Site) -> Option<Proxy> {
+    Config::load(&site.config(), &[], []).ok()?.config.proxy
 }
 
 /// Stores the password of a proxy, and returns the lines for the configuration.

@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use super::turn::Turn;
 use crate::cli::context::{Saved, Store};
+use crate::cli::http_proxy::{PASSWORD_FILE, ProxyKeys, keep_password};
 use crate::cli::output::note;
-use crate::cli::proxy::{PASSWORD_FILE, ProxyKeys, keep_password};
 use crate::cli::{WithHint as _, owner, usage};
 
 const KEY: &str = "agent.key";

@@ -18,7 +18,7 @@ use super::put::schedules_of;
 use super::report::{origins, subjects};
 use super::units::{duration, size};
 use crate::cli::failure::with_hint;
-use crate::cli::output::complain;
+use crate::cli::output::{complain, warn_of_topics};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -148,6 +148,7 @@ enum Change {
 
 /// Runs the command.
 pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
+    warn_of_topics(args.subject.iter().chain(&args.reader.filter).map(String::as_str));
     let mut parts = Vec::new();
     if let Err(error) = make(home, &args, &mut parts).await {
         for part in parts.iter().rev() {

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use glocal_client::{Client, ErrorKind, RequestError, StreamError, StreamInfo, Streams};
+use glocal_client::{Client, ErrorKind, PublishError, RequestError, StreamError, StreamInfo, Streams, SubscribeError};
 use glocal_core::name::SiteName;
 use serde_json::Value;
 
@@ -65,7 +65,8 @@ impl<A: clap::Args> Remote<A> {
             let outage = self.reconnects.then(Outage::default);
             let streams = client.streams(self.timeout);
             let streams = self.site.map(|site| streams.at_site(&site)).transpose()?.unwrap_or(streams);
-            let home = Home { streams, client, json: self.json, outage, is_in_vain: Cell::new(false) };
+            let home =
+                Home { streams, client, json: self.json, timeout: self.timeout, outage, is_in_vain: Cell::new(false) };
             let result = match command(&home, *self.args).await {
                 Err(error) => Err(home.with_site_in_hint(error).await),
                 done => done,
@@ -81,6 +82,8 @@ pub(crate) struct Home {
     pub(crate) client: Client,
     pub(crate) streams: Streams,
     pub(crate) json: bool,
+    /// Longest wait for an answer.
+    pub(crate) timeout: Duration,
     /// `None` if the command fails in an outage.
     outage: Option<Outage>,
     /// True if the store was away, or lacked the stream. Another store may be the one that the user means.
@@ -206,7 +209,14 @@ impl Home {
             return None;
         }
         let streams = self.streams.at_site(&site_of_broker(&self.client).await?).ok()?;
-        Some(Self { client: self.client.clone(), streams, json: self.json, outage: None, is_in_vain: Cell::new(false) })
+        Some(Self {
+            client: self.client.clone(),
+            streams,
+            json: self.json,
+            timeout: self.timeout,
+            outage: None,
+            is_in_vain: Cell::new(false),
+        })
     }
 
     /// Returns the name of the stream that stores a subject.
@@ -268,6 +278,11 @@ fn advice(error: &StreamError) -> Option<&'static str> {
         StreamError::Request(RequestError::Denied(_)) | StreamError::Status { code: 403, .. } => {
             advice_for(ErrorKind::NotPermitted)
         }
+        StreamError::Request(
+            RequestError::Subscribe(SubscribeError::Closed) | RequestError::Publish(PublishError::Closed),
+        ) => Some(
+            "the connection to the broker was lost, and this request was not sent; run the command again from here",
+        ),
         StreamError::Malformed => Some("another service answers on this subject; give the stream subjects of its own"),
         _ => advice_for(error.kind()?),
     }

@@ -73,7 +73,10 @@ pub enum DialError {
         offered: String,
     },
     /// Status 403.
-    #[error("the proxy {proxy} forbids {target} (status 403); ask its operator to allow CONNECT to this host and port")]
+    #[error(
+        "the proxy {proxy} forbids {target} (status 403); ask its operator to allow CONNECT to this host and port, or add a host \
+         inside the site to no_proxy"
+    )]
     Forbidden {
         /// URL of the proxy.
         proxy: String,

@@ -103,6 +103,12 @@ pub struct StreamConfig {
     /// True if messages may have the header `Nats-Schedule`.
     #[serde(skip_serializing_if = "is_default")]
     pub allow_msg_schedules: bool,
+    /// True if the stream takes the batches of [`crate::Streams::publish_atomically`].
+    #[serde(skip_serializing_if = "is_default")]
+    pub allow_atomic: bool,
+    /// True if each subject is a counter, and each message has the header `Nats-Incr`. No update changes it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub allow_msg_counter: bool,
     /// True if single messages cannot be deleted.
     #[serde(skip_serializing_if = "is_default")]
     pub deny_delete: bool,
@@ -163,6 +169,8 @@ impl StreamConfig {
         allow_rollup_hdrs: bool,
         allow_msg_ttl: bool,
         allow_msg_schedules: bool,
+        allow_atomic: bool,
+        allow_msg_counter: bool,
         deny_delete: bool,
         deny_purge: bool,
         sealed: bool,

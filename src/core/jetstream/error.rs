@@ -2,7 +2,7 @@
 //!
 //! The number and the code together give the kind of an error. Glocal decides by kinds, and never by descriptions.
 
-use crate::limits::{PUBLISH_ACKS_MAX, STREAM_REQUEST_BYTES_MAX};
+use crate::limits::{ATOMIC_BATCH_BYTES_MAX, ATOMIC_BATCH_MESSAGES_MAX, PUBLISH_ACKS_MAX, STREAM_REQUEST_BYTES_MAX};
 
 /// Error in an answer of the home.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -128,6 +128,8 @@ catalogue! {
     NoRollup, no_rollup = 500 / 10111, "rollup not permitted";
     InvalidDeliverSubject = 400 / 10112, "invalid push consumer deliver subject";
     BackoffTooLong, backoff_too_long = 400 / 10116, "'backoff' has more times than 'max_deliver' allows deliveries";
+    /// `glocal migrate` is filling the stream, and has not opened it yet.
+    StreamClosed = 500 / 10118, "stream is offline";
     MaxAckPendingAboveLimit = 400 / 10121, "max_ack_pending is above the stream's limit";
     FilterDiffers, filter_differs = 400 / 10131,
         "Consumer create request did not match filtered subject from create subject";
@@ -154,9 +156,30 @@ catalogue! {
     MirrorFiltersOverlap, mirror_filters_overlap = 400 / 10152, "mirror subject filters can not overlap";
     InactiveThresholdAboveLimit = 400 / 10153, "inactive_threshold is above the stream's limit";
     MirrorTransform, mirror_transform = 400 / 10154, "mirror transform: invalid mapping destination";
+    TransformSource = 400 / 10155, "stream transform source: invalid subject";
+    TransformDestination = 400 / 10156, "stream transform: invalid mapping destination";
+    Pedantic = 400 / 10157, "pedantic mode: a setting is missing";
+    PolicyWithoutGroup = 400 / 10159, "Setting PriorityPolicy requires at least one PriorityGroup to be set";
+    UnknownGroup = 400 / 10160, "Provided priority group does not exist for this consumer";
+    EmptyGroupName = 400 / 10161, "Group name cannot be an empty string";
+    InvalidGroupName = 400 / 10162,
+        "Valid priority group name must match A-Z, a-z, 0-9, -_/=)+ and may not exceed 16 characters";
+    ConditionInBatch = 400 / 10164, "wrong last sequence";
     InvalidTtl, invalid_ttl = 400 / 10165, "invalid per-message TTL";
     NoTtl, no_ttl = 400 / 10166, "per-message TTL is disabled";
     AboveRate, above_rate = 429 / 10167, "too many requests: the answers to gets exceed the tenant's rate limit";
+    NoCounters = 400 / 10168, "message counters is disabled";
+    IncrementMissing = 400 / 10169, "message counter increment is missing";
+    IncrementWithPayload = 400 / 10170, "message counter has payload";
+    InvalidIncrement = 400 / 10171, "message counter increment is invalid";
+    BrokenCounter = 400 / 10172, "message counter is broken";
+    MirrorWithCounters = 400 / 10173, "stream mirrors can not also calculate counters";
+    NoAtomicBatches = 400 / 10174, "atomic publish is disabled";
+    BatchSequenceMissing = 400 / 10175, "atomic publish sequence is missing";
+    BatchIncomplete = 400 / 10176, "atomic publish batch is incomplete";
+    HeaderInBatch = 400 / 10177, "atomic publish unsupported header used";
+    PushWithGroups = 400 / 10178, "priority groups can not be used with push consumers";
+    InvalidBatchId = 400 / 10179, "atomic publish batch ID is invalid";
     ApiLevel, api_level = 412 / 10185, "JetStream minimum api level required";
     MirrorWithSchedules, mirror_with_schedules = 400 / 10186, "stream mirrors can not also schedule messages";
     SourceWithSchedules, source_with_schedules = 400 / 10187, "stream source can not also schedule messages";
@@ -165,7 +188,20 @@ catalogue! {
     ScheduleTarget, schedule_target = 400 / 10190, "message schedules target is invalid";
     ScheduleTtl, schedule_ttl = 400 / 10191, "message schedules invalid per-message TTL";
     ScheduleRollup, schedule_rollup = 400 / 10192, "message schedules invalid rollup";
+    GroupsWithoutPolicy = 400 / 10196, "consumer can not have priority groups when policy is none";
+    TimeoutWithoutPolicy = 400 / 10197, "PinnedTTL cannot be set when PriorityPolicy is none";
+    MirrorWithAtomicBatches = 400 / 10198, "stream mirrors can not also use atomic publishing";
+    BatchTooLarge = 400 / 10199, "atomic publish batch is too large";
+    InvalidBatchCommit = 400 / 10200, "atomic publish batch commit is invalid";
+    DuplicateInBatch = 400 / 10201, "atomic publish batch contains duplicate message id";
     BadReset, bad_reset = 400 / 10204, "invalid reset sequence";
+    NoFastBatches = 400 / 10205, "batch publish is disabled";
+    InvalidFastReply = 400 / 10206, "batch publish pattern is invalid";
+    InvalidFastId = 400 / 10207, "batch publish ID is invalid";
+    UnknownFastBatch = 400 / 10208, "batch publish ID unknown";
+    MirrorWithFastBatches = 400 / 10209, "stream mirrors can not also use batch publishing";
+    TooManyAtomicBatches = 429 / 10210, "atomic publish too many inflight";
+    TooManyFastBatches = 429 / 10211, "batch publish too many inflight";
     Scheduler, scheduler = 400 / 10212, "message schedules invalid scheduler";
 }
 
@@ -210,6 +246,10 @@ wordings! {
     subject_full() = StreamFull, "maximum messages per subject exceeded";
     messages_full() = StreamFull, "maximum messages exceeded";
     bytes_full() = StreamFull, "maximum bytes exceeded";
+    header_in_batch(name: &str) = HeaderInBatch, "atomic publish unsupported header used: {name}";
+    batch_too_long() = BatchTooLarge, "atomic publish batch is too large: {ATOMIC_BATCH_MESSAGES_MAX}";
+    batch_too_large() = BatchTooLarge, "atomic publish batch is too large: more than {ATOMIC_BATCH_BYTES_MAX} bytes";
+    too_many_batch_acks() = BadRequest, "a batch has at most {ATOMIC_BATCH_MESSAGES_MAX} subjects in 'Glocal-Acks'";
     expiring_schedule() = InvalidTtl, "a schedule cannot have 'Nats-TTL': use 'Nats-Schedule-TTL' for its messages";
 }
 

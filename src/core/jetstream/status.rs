@@ -53,6 +53,8 @@ status_lines! {
     StaleDelivery = 409, "Stale Delivery";
     /// The request needs features of a later server.
     ApiLevel = 412, "Required Api Level";
+    /// The consumer has pinned another worker, or none.
+    WrongPin = 423, "Nats-Wrong-Pin-Id";
 }
 
 impl StatusLine {

@@ -40,3 +40,7 @@ pub const MQTT_PARKED_RESERVED_BYTES: usize = 16 * 1024;
 pub const MQTT_PARKED_SECONDS_MAX: u32 = 86_400;
 /// Maximum size of the notes that wait for one session, in bytes: the largest page of retained messages, twice.
 pub const SESSION_NOTES_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Number of members of a queue group among which one message looks for a connected one. It bounds the work of a publish.
+pub const GROUP_PARKED_PROBES_MAX: usize = 64;
+/// Length of the topic that the log names after a refused publish of MQTT 3.1.1, in bytes. Each unanswered publish keeps that much.
+pub const MQTT_LOGGED_TOPIC_BYTES_MAX: usize = 64;

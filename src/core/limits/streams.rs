@@ -60,8 +60,8 @@ pub const DEAD_LETTER_RESERVE_BYTES: u64 = 16 * 1024 * 1024;
 pub const DUPLICATE_WINDOW_NS_DEFAULT: u64 = 120_000_000_000;
 /// Shortest time in which a repeated message id is recognised, in nanoseconds: the limit of NATS servers.
 pub const DUPLICATE_WINDOW_NS_MIN: u64 = 100_000_000;
-/// Longest time in which a repeated message id is recognised, in nanoseconds: the home keeps the ids in memory.
-pub const DUPLICATE_WINDOW_NS_MAX: u64 = 3_600_000_000_000;
+/// Longest time in which a repeated message id is recognised, in nanoseconds. The home keeps the ids in the tenant's memory.
+pub const DUPLICATE_WINDOW_NS_MAX: u64 = 24 * 3_600_000_000_000;
 /// Maximum value of a consumer's `max_ack_pending`, and the number of messages that it can hold back: all are in memory.
 pub const ACK_PENDING_MAX: i64 = 16_384;
 /// Default number of pulls that can wait at one consumer.
@@ -145,3 +145,26 @@ pub const PACED_PULL_MS_MAX: u64 = 1000;
 pub const EXPIRY_WAIT_MS_MAX: u64 = 1000;
 /// Number of starts and imports for which a stream remembers the sequence with which it went on. Each takes 16 bytes.
 pub const RESUMPTIONS_MAX: usize = 8;
+
+/// Maximum number of messages in an atomic batch, as in nats-server. One step stores all of them.
+pub const ATOMIC_BATCH_MESSAGES_MAX: usize = 1000;
+/// Maximum size of an atomic batch in bytes. Its commit delays other tenants as long as one message of the largest size can.
+pub const ATOMIC_BATCH_BYTES_MAX: u64 = 8 * 1024 * 1024;
+/// Maximum number of open atomic batches of one stream, as in nats-server.
+pub const ATOMIC_BATCHES_MAX: usize = 50;
+/// Maximum number of open fast batches of one stream, as in nats-server.
+pub const FAST_BATCHES_MAX: usize = 1000;
+/// Maximum number of messages of a fast batch between two confirmations, as in nats-server.
+pub const FAST_BATCH_FLOW_MAX: u64 = 500;
+/// Maximum length of the id of a batch in bytes, as in nats-server.
+pub const BATCH_ID_BYTES_MAX: usize = 64;
+/// Time without a message after which an open batch is given up, in milliseconds.
+pub const BATCH_IDLE_MS_MAX: u64 = 10_000;
+/// Maximum length of the name of a priority group in bytes, as in nats-server.
+pub const PRIORITY_GROUP_BYTES_MAX: usize = 16;
+/// Highest number for the priority of a pull, as in nats-server. The lowest number is served first.
+pub const PULL_PRIORITY_MAX: i64 = 9;
+/// Time for which a pinned worker may pause its pulls, in nanoseconds, as in nats-server.
+pub const PIN_NS_DEFAULT: i64 = 120_000_000_000;
+/// Maximum number of advisories that wait for one stream. Only the deletion of a stream with many consumers causes that many.
+pub const WAITING_ADVISORIES_MAX: usize = 4096;

@@ -55,6 +55,7 @@ pub struct SessionHandle {
     /// Shared with the session's turns, which must not hold the session itself.
     meter: Arc<Meter>,
     is_disconnected: AtomicBool,
+    is_parked: AtomicBool,
     is_http: AtomicBool,
     hears_of_cuts: AtomicBool,
     /// Number of messages for which its lanes had no room.
@@ -81,6 +82,7 @@ impl SessionHandle {
             pulls: OnceLock::new(),
             meter: Arc::default(),
             is_disconnected: AtomicBool::new(false),
+            is_parked: AtomicBool::new(false),
             is_http: AtomicBool::new(false),
             hears_of_cuts: AtomicBool::new(false),
             lost: Counter::default(),
@@ -219,6 +221,16 @@ impl SessionHandle {
     /// Returns the number of messages for the client that were dropped or have expired.
     pub fn dropped(&self) -> u64 {
         self.lost.value() + self.meter.expired.value()
+    }
+
+    /// Notes whether the session of an MQTT client is without a connection.
+    pub fn set_parked(&self, is_parked: bool) {
+        self.is_parked.store(is_parked, Ordering::Relaxed);
+    }
+
+    /// Returns true while the session has no connection. Queue groups then prefer their other members.
+    pub fn is_parked(&self) -> bool {
+        self.is_parked.load(Ordering::Relaxed)
     }
 
     /// Returns true after [`Self::disconnect`].

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::GroupMatch;
+use crate::limits::GROUP_PARKED_PROBES_MAX;
 use crate::mesh::routes::BrokerIndex;
 use crate::queue::session::Subscription;
 
@@ -16,10 +17,12 @@ pub enum Member<'m> {
 }
 
 /// Picks the member for one message: a local one if possible, otherwise one of the nearest brokers, in proportion to their
-/// members. `turn` spreads the choice. `may` filters local members, for instance a publisher that wants no echo.
+/// members. `turn` spreads the choice. `may` filters local members, for instance a publisher that wants no echo. A parked member is the
+/// last choice.
 #[must_use]
 pub fn choose<'m>(group: &'m GroupMatch, turn: u64, may: impl Fn(&Subscription) -> bool) -> Option<Member<'m>> {
-    choose_local(group, turn, may).map(Member::Local).or_else(|| {
+    let local = choose_local(group, turn, may);
+    let remote = || {
         let cost = group.remotes.first()?.cost;
         let mut nearest = group.remotes.iter().take_while(|remote| remote.cost == cost);
         let members = nearest.clone().map(|remote| u64::from(remote.members)).sum::<u64>().max(1);
@@ -30,12 +33,26 @@ pub fn choose<'m>(group: &'m GroupMatch, turn: u64, may: impl Fn(&Subscription) 
             is_chosen
         });
         chosen.map(|remote| Member::Remote(remote.broker))
-    })
+    };
+    match local {
+        Some(sub) if !sub.session().is_parked() => Some(Member::Local(sub)),
+        parked => remote().or_else(|| parked.map(Member::Local)),
+    }
 }
 
 /// Picks a member on this broker for a message that another broker has sent here.
 #[must_use]
 pub fn choose_local(group: &GroupMatch, turn: u64, may: impl Fn(&Subscription) -> bool) -> Option<&Arc<Subscription>> {
+    let chosen = choose_allowed(group, turn, &may)?;
+    if !chosen.session().is_parked() {
+        return Some(chosen);
+    }
+    let probes = 0..group.locals.len().min(GROUP_PARKED_PROBES_MAX) as u64;
+    let mut next = probes.filter_map(|offset| pick(&group.locals, turn.wrapping_add(offset)));
+    next.find(|sub| !sub.session().is_parked() && may(sub)).or(Some(chosen))
+}
+
+fn choose_allowed(group: &GroupMatch, turn: u64, may: impl Fn(&Subscription) -> bool) -> Option<&Arc<Subscription>> {
     let first = pick(&group.locals, turn)?;
     if may(first) {
         return Some(first);

@@ -76,10 +76,27 @@ impl Advisor {
         self.say(&mut self.voice(tenant, now).lock(), tenant, &outgoing, now)
     }
 
+    /// Publishes a message that a stream has stored, in the class `bulk`. Returns commands for the control half.
+    #[must_use]
+    pub fn republish(
+        &self,
+        tenant: &Arc<Tenant>,
+        name: &str,
+        headers: &[u8],
+        payload: &[u8],
+        now: Time,
+    ) -> Vec<Command> {
+        // A raw name could be one that tenants share.
+        let name = format!("T.{}.bulk.{name}", tenant.id());
+        let outgoing =
+            Outgoing { name: name.as_bytes(), headers, payload, class: Some(Class::Bulk), ..Outgoing::default() };
+        self.say(&mut self.voice(tenant, now).lock(), tenant, &outgoing, now)
+    }
+
     fn say(&self, voice: &mut Voice, tenant: &Tenant, outgoing: &Outgoing<'_>, now: Time) -> Vec<Command> {
         let mut effects = Effects::default();
         let published = loop {
-            // Advisories are short and rare, so each is published completely in this call.
+            // The caller has no later turn for this message, so it is published completely in this call.
             effects.batch.work.begin();
             let published = voice.client.publish(&voice.identity, outgoing, false, now, &mut effects);
             if published.as_ref().err() != Some(&Unpublished::Later) {
@@ -94,7 +111,7 @@ impl Advisor {
                 Unpublished::Denied(_, Deny::PayloadTooLarge) => DropReason::TooLarge,
                 _ => DropReason::Malformed,
             };
-            tenant.counters().class(Class::Ctrl).dropped(reason, 1);
+            tenant.counters().class(outgoing.class.unwrap_or(Class::Ctrl)).dropped(reason, 1);
         }
         effects.flush(&self.shared, now);
         effects.commands

@@ -33,6 +33,7 @@ use crate::driver::Command;
 use crate::message::sender::Sender;
 use crate::message::{Full, Message};
 use crate::shared::Shared;
+use crate::shared::caller::Caller;
 
 mod copies;
 
@@ -191,6 +192,12 @@ impl Port {
     /// Ends the wait of an answer that was held back.
     pub const fn release(&mut self, payload: &[u8]) {
         self.held_bytes = self.held_bytes.saturating_sub(payload.len() + HOME_MESSAGE_OVERHEAD_BYTES);
+    }
+
+    /// Returns the session as a caller, through which the rights of the tenant's agents can be found.
+    #[must_use]
+    pub fn caller(&self) -> Caller {
+        Caller::of_store(Arc::clone(&self.sender), Arc::clone(&self.tenant))
     }
 
     /// Ends the session. Returns the command that removes its subscriptions.

@@ -13,6 +13,7 @@ use bytes::{Bytes, BytesMut};
 use glocal_core::access::identity::Principal;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
+use glocal_core::jetstream::API_LEVEL;
 use glocal_core::limits::{
     HEADERS_BYTES_MAX, NATS_CONNECT_MS_MAX, SESSION_SUBSCRIPTIONS_MAX, WORK_OPERATION, WORK_PING, WORK_SUBSCRIPTION,
     WORK_TABLE_NODE, WORK_USER_INFO,
@@ -32,9 +33,8 @@ use crate::session::client::{Client, Effects, Identity, Outgoing, Unpublished};
 use crate::session::machine::{CloseReason, Machine};
 use crate::shared::Shared;
 
-/// Server version in INFO. Clients derive features from it. Above 2.11 they would use features that this node does not
-/// have.
-const ADVERTISED_VERSION: &str = "2.11.0";
+/// Server version in INFO. Clients derive features from it. Each feature up to this version works, or is refused by name.
+const ADVERTISED_VERSION: &str = "2.14.0";
 /// Subject of the request for the client's own identity.
 pub(crate) const USER_INFO: &[u8] = b"$SYS.REQ.USER.INFO";
 /// Alias under which clients see the advisories of their tenant.
@@ -68,6 +68,7 @@ pub fn info(shared: &Shared, listening: &Listening, client_id: u64, client_ip: &
         client_id,
         client_ip: client_ip.to_owned(),
         jetstream: true,
+        api_lvl: Some(API_LEVEL),
         connect_urls: Vec::new(),
         ldm: false,
     }

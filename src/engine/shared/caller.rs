@@ -25,6 +25,11 @@ pub struct Caller {
 }
 
 impl Caller {
+    /// Returns a store's own session as a caller.
+    pub(crate) const fn of_store(sender: Arc<Sender>, tenant: Arc<Tenant>) -> Self {
+        Self { sender, tenant }
+    }
+
     /// Checks that the sender belongs to the tenant of the message.
     ///
     /// # Errors
@@ -48,9 +53,19 @@ impl Caller {
         if is_internal && is_store { Ok(()) } else { Err(Deny::NotAStore) }
     }
 
+    /// Checks that the sender is an administrator of the tenant.
+    ///
+    /// # Errors
+    /// The reason for refusing.
+    pub fn check_administrator(&self) -> Result<(), Deny> {
+        self.check_own()?;
+        let is_administrator = self.tenant.section().is_administrator(self.sender.principal()?);
+        if is_administrator { Ok(()) } else { Err(Deny::NotAdministrator) }
+    }
+
     /// Returns the agent of the tenant for which [`Self::name`] has returned `name`, as a caller at the sender's broker.
     #[must_use]
-    pub fn as_agent(&self, name: &str) -> Option<Self> {
+    pub fn as_agent(&self, shared: &Shared, name: &str) -> Option<Self> {
         let tenant = self.tenant.id();
         let (region, agent) = match name.split_once('/') {
             Some((region, agent)) => (Some(Label::parse(region).ok()?), Some(Label::parse(agent).ok()?)),
@@ -60,7 +75,9 @@ impl Caller {
         let principal = Principal::announced(tenant.clone(), region, agent);
         // It sends nothing, so it needs neither a handle nor a session.
         let sender = Sender::local(0, self.sender.origin(), 0, &principal);
-        Some(Self { sender, tenant: Arc::clone(&self.tenant) })
+        // The sender may use a grant, but this agent does not.
+        let tenant = shared.tenants().by_key(self.tenant.key().own()).cloned()?;
+        Some(Self { sender, tenant })
     }
 
     /// Returns `<region>/<agent>` for an agent of the message's tenant. Returns the name of its tenant for any other sender.

@@ -175,7 +175,11 @@ pub(super) fn word<T: Copy>(table: &Reader<'_>, key: &'static str, words: &[(&st
 }
 
 fn filter(table: &Reader<'_>) -> Option<RawFilter> {
-    Some(table.required("filter")?.parse(|text| RawFilter::parse(text.as_bytes()))?.value)
+    let filter = table.required("filter")?.parse(|text| RawFilter::parse(text.as_bytes()))?;
+    if let Some(warning) = glocal_core::mqtt::topic_warning(filter.value.as_str()) {
+        filter.warn(warning);
+    }
+    Some(filter.value)
 }
 
 /// Parses the texts of a list, if there is one. Reports failures.

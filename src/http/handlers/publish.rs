@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use glocal_client::{ErrorKind, Publish, RequestError, Storing, StreamError};
+use glocal_core::home::BATCH_ID_HEADER;
 use glocal_core::limits::HTTP_BATCH_MAX;
 use glocal_core::name::SiteName;
 use tokio::time::timeout;
@@ -12,14 +13,22 @@ use crate::call::Call;
 use crate::failure::Failure;
 use crate::memory::{BODY_COPIES, HEADER_BYTES, OPEN_REQUEST_BYTES, reserve};
 use crate::shapes::{NewMessage, PublishResult, Refusal, Stored};
+use crate::target::{Kind, Parameter};
 use crate::{headers, names};
 
 /// Deadline of a message in a list. It may wait behind the others, so only the silence between answers is limited.
 const DAY: Duration = Duration::from_secs(86_400);
 
+pub(crate) const ATOMIC: Parameter = Parameter {
+    name: "atomic",
+    kind: Kind::Word(&["true", "false"]),
+    doc: "Stores all messages or none. They belong to one stream, which has `allow_atomic`.",
+};
+
 pub(crate) async fn publish(call: Call) -> Outcome {
     let subject = names::subject(call.name("subject"))?;
     let publish = Publish { headers: headers::of_request(&call.headers)?, ..Publish::new(subject, call.body.clone()) };
+    check_single(&publish)?;
     match async { call.streams.send(publish).await?.confirmed().await }.await {
         Ok(stored) => call.json(&Stored::from(stored)),
         Err(error) => Err(explain(&call, error).await),
@@ -30,6 +39,9 @@ pub(crate) async fn publish_list(mut call: Call) -> Outcome {
     let publishes = read_list(&call)?;
     let overhead = |publish: &Publish| OPEN_REQUEST_BYTES + HEADER_BYTES * publish.headers.iter().len();
     reserve(&mut call.reserved, BODY_COPIES * call.body.len() + publishes.iter().map(overhead).sum::<usize>())?;
+    if call.target.text(ATOMIC.name) == Some("true") {
+        return publish_atomically(&call, publishes).await;
+    }
 
     let sent = send_all(&call, publishes).await;
     let mut patience = call.timeout;
@@ -67,6 +79,32 @@ pub(crate) async fn publish_list(mut call: Call) -> Outcome {
     }
 }
 
+async fn publish_atomically(call: &Call, publishes: Vec<Publish>) -> Outcome {
+    let count = publishes.len() as u64;
+    let last = match call.streams.publish_atomically(publishes).await {
+        Ok(last) => last,
+        Err(error) => return Err(explain(call, error).await),
+    };
+    let confirmation = |before_last: u64| {
+        let mut confirmed = last.clone();
+        confirmed.seq = last.seq.saturating_sub(before_last);
+        // The home tells only the sum after the last message.
+        confirmed.total.take_if(|_| before_last > 0);
+        Stored::from(confirmed)
+    };
+    call.json(&(0..count).rev().map(confirmation).collect::<Vec<_>>())
+}
+
+/// Refuses a part of a batch. The answer to it would be no confirmation.
+fn check_single(publish: &Publish) -> Result<(), Failure> {
+    match publish.headers.value(BATCH_ID_HEADER) {
+        Some(_) => {
+            Err(Failure::invalid(format!("'{BATCH_ID_HEADER}' is not supported; use POST /v1/publish?atomic=true")))
+        }
+        None => Ok(()),
+    }
+}
+
 /// Checks all messages before the first one is sent.
 fn read_list(call: &Call) -> Result<Vec<Publish>, Failure> {
     let messages: Vec<NewMessage> = call.read()?;
@@ -75,7 +113,9 @@ fn read_list(call: &Call) -> Result<Vec<Publish>, Failure> {
     }
     let check = |(index, message): (usize, NewMessage)| {
         let at_index = |failure| Failure { description: format!("message {index}: {failure}"), ..failure };
-        message.into_publish().map_err(at_index)
+        let publish = message.into_publish().map_err(at_index)?;
+        check_single(&publish).map_err(at_index)?;
+        Ok(publish)
     };
     messages.into_iter().enumerate().map(check).collect()
 }

@@ -27,6 +27,8 @@ pub(crate) struct StreamConfig {
     max_bytes: Option<i64>,
     max_msgs_per_subject: Option<i64>,
     duplicate_window: Option<i64>,
+    /// Allows `POST /publish?atomic=true`.
+    allow_atomic: Option<bool>,
 }
 
 /// Stream that a source collects, or that a mirror repeats with its sequences.

@@ -274,6 +274,13 @@ pub const KEYS: &[Key] = &[
          creates it, and every broker needs a copy.",
     ),
     Key::new(
+        "stream_ignore_replicas",
+        Kind::Bool,
+        FALSE,
+        "If true, the store accepts streams with `num_replicas` above 1 although it has one copy, for programs that were \
+         written for a cluster of nats-server. Each answer names the setting under `glocal.ignored`. A cell always accepts them.",
+    ),
+    Key::new(
         "stream_store",
         Kind::Database,
         Presence::Absent("the embedded store in `state_dir`"),

@@ -1,7 +1,7 @@
 //! Ports that choose a service by the ALPN in a client's hello: `single_port`, and the controller's `enroll_port`.
 //!
 //! The port only sorts connections. Each service does the whole handshake itself, with its own verifier, its own limit of handshakes
-//! and its single protocol. So a wrong choice here gives nobody a role, and a flood of one service leaves the others their places.
+//! and only its own protocols. So a wrong choice here gives nobody a role, and a flood of one service leaves the others their places.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::Context;
 use super::accept::accepted;
 use crate::net::handshakes::{Handshakes, Place};
 use crate::net::hello;
-use crate::trust::tls::{ALPN_HTTP, ALPN_NATIVE, ALPN_TUNNEL};
+use crate::trust::tls::{ALPN_HTTP, ALPN_NATIVE, ALPN_NATS, ALPN_TUNNEL};
 
 /// Connections that wait for each service.
 #[derive(Debug, Default)]
@@ -73,7 +73,7 @@ async fn sort(context: Context, stream: TcpStream, place: Box<Place>) {
     let is_controller = context.config().controller.is_some();
     let queue_of = |protocol: &[u8]| match protocol {
         ALPN_TUNNEL => Some(&arrivals.tunnels),
-        ALPN_NATIVE => Some(&arrivals.sessions),
+        ALPN_NATIVE | ALPN_NATS => Some(&arrivals.sessions),
         ALPN_HTTP if is_controller => Some(&arrivals.enrolments),
         _ => None,
     };

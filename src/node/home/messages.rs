@@ -122,6 +122,20 @@ impl Task {
                         commands.extend(self.context.advisor.publish(tenant, &name, &payload, now));
                     }
                 }
+                Answer { target: Target::Republished { subject, stored_as, creator }, headers, payload, .. } => {
+                    let store = Checks { context: Arc::clone(&self.context), caller: served.port.caller(), subject };
+                    if store.may_republish(&creator, &stored_as)
+                        && let Some(tenant) = shared.tenants().by_key(tenant)
+                    {
+                        commands.extend(self.context.advisor.republish(
+                            tenant,
+                            &store.subject,
+                            &headers,
+                            &payload,
+                            now,
+                        ));
+                    }
+                }
                 Answer { target: Target::Store { site, stream }, reply, payload, .. } => {
                     let request = CopyRequest { site: site.as_ref(), stream: &stream, key: &reply, payload: &payload };
                     served.port.ask(shared, request, now, &mut self.batch);
@@ -214,6 +228,13 @@ struct Checks {
 }
 
 impl Checks {
+    /// Returns true if an agent may read a stored message, and write the subject of these checks.
+    fn may_republish(&self, creator: &str, stored_as: &str) -> bool {
+        let Some(agent) = self.of_agent(creator) else { return false };
+        RawFilter::parse(stored_as.as_bytes()).is_ok_and(|filter| agent.may_read(&filter))
+            && RawName::parse(self.subject.as_bytes()).is_ok_and(|name| agent.may_write(name))
+    }
+
     fn passes(&self, access: Access, name: &str, checked: Result<(), Deny>) -> bool {
         let Err(reason) = checked else { return true };
         if let Some(line) = self.caller.refuse(access, name, reason, self.context.clock.now()) {
@@ -232,8 +253,16 @@ impl Rights for Checks {
         self.passes(Access::Write, &self.subject, self.caller.check_store(&self.context.shared))
     }
 
+    fn comes_from_store(&self) -> bool {
+        self.caller.check_store(&self.context.shared).is_ok()
+    }
+
+    fn is_administrator(&self) -> bool {
+        self.passes(Access::Write, &self.subject, self.caller.check_administrator())
+    }
+
     fn of_agent(&self, creator: &str) -> Option<Arc<dyn Rights>> {
-        let caller = self.caller.as_agent(creator)?;
+        let caller = self.caller.as_agent(&self.context.shared, creator)?;
         Some(Arc::new(Self { context: Arc::clone(&self.context), caller, subject: Arc::clone(&self.subject) }))
     }
 

@@ -171,6 +171,7 @@ const FIXED: &[Compared] = &[
     }),
     Compared(&["log_format"], |old, new| old.log_format != new.log_format),
     Compared(&["log_level"], |old, new| old.log_level != new.log_level),
+    Compared(&["stream_ignore_replicas"], |old, new| old.stream_ignore_replicas != new.stream_ignore_replicas),
     Compared(&["stream_key_file"], |old, new| old.stream_key_file != new.stream_key_file),
     Compared(
         &[

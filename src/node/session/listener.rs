@@ -30,7 +30,7 @@ use crate::net::quic_driver::Driver;
 use crate::net::read_ahead::ReadAhead;
 use crate::os::random::rand_u64;
 use crate::session;
-use crate::trust::tls::{ALPN_HTTP, ALPN_NATIVE, require_alpn};
+use crate::trust::tls::{ALPN_HTTP, ALPN_NATIVE, ALPN_NATS, require_alpn};
 use crate::trust::{PeerChain, unix_now};
 
 /// Maximum number of unsent bytes in a client's socket, on systems that can limit them. This is the size of one write.
@@ -136,6 +136,12 @@ async fn tls_handshake(
             if matches!(inner, Some(rustls::Error::NoCertificatesPresented)) {
                 context.trust().refusals().record(Deny::NoCertificate, "client", "-");
             }
+            if matches!(inner, Some(rustls::Error::PeerIncompatible(_))) && context.logs_unknown_peer() {
+                tracing::warn!(
+                    remote = %place.remote(),
+                    "connection refused: the client has no TLS 1.3, or none of its ciphers; on mqtt_port, mqtt_tls12 allows TLS 1.2"
+                );
+            }
         })
     };
     let stream = Box::new(completed(context, place, place.step(timeout, handshake).await)?);
@@ -144,6 +150,8 @@ async fn tls_handshake(
     let chain = PeerChain::new(tls.peer_certificates().unwrap_or_default());
     // Many HTTP clients name no protocol.
     let settled = tls.alpn_protocol().or(alpn.filter(|alpn| *alpn == ALPN_HTTP));
+    // A proxy's session has the role of a native one, and only the ports of these offer its protocol.
+    let settled = if settled == Some(ALPN_NATS) { Some(ALPN_NATIVE) } else { settled };
     if let Err(reason) = require_alpn(settled, alpn) {
         refused(context, place, reason);
         return None;
@@ -170,6 +178,10 @@ async fn handshake_tcp(context: Context, acceptor: TlsAcceptor, stream: TcpStrea
     let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
     let client = tls_handshake(&context, &acceptor, stream, &place, timeout, Some(ALPN_NATIVE)).await;
     let Some((stream, chain, principal)) = client else { return };
+    if stream.get_ref().1.alpn_protocol() == Some(ALPN_NATS) {
+        // Boxed, so that the task of a native session does not grow.
+        return Box::pin(nats::serve_proxy(context, stream, chain, principal, place)).await;
+    }
     let machine = native(&context, principal, &place);
     session::run(context, stream, machine, chain, place, began, 0).await;
 }

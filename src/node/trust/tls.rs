@@ -39,6 +39,8 @@ use crate::os::live::Live;
 
 /// ALPN of native sessions, over TLS/TCP and QUIC.
 pub const ALPN_NATIVE: &[u8] = b"glocal/1";
+/// ALPN of NATS sessions that `glocal proxy` opens at the ports of native ones.
+pub const ALPN_NATS: &[u8] = b"glocal-nats/1";
 /// ALPN of HTTP. Its clients may also name none.
 pub const ALPN_HTTP: &[u8] = b"http/1.1";
 /// ALPN of bridges.
@@ -70,9 +72,11 @@ pub fn require_alpn(settled: Option<&[u8]>, expected: Option<&[u8]>) -> Result<(
     if settled == expected { Ok(()) } else { Err(Deny::Protocol) }
 }
 
-/// Configures native sessions over TLS/TCP.
+/// Configures native sessions over TLS/TCP, and those of a proxy.
 pub(crate) fn native_tcp_server_config(trust: &Live<Trust>) -> Result<Arc<rustls::ServerConfig>, TlsError> {
-    native_server_config(trust).map(Arc::new)
+    let mut config = native_server_config(trust)?;
+    config.alpn_protocols.push(ALPN_NATS.to_vec());
+    Ok(Arc::new(config))
 }
 
 /// Configures NATS sessions. NATS clients do not support ALPN.

@@ -25,7 +25,14 @@ mod guarantees;
 mod stores;
 mod watchers;
 
-const QUOTA: Quota = Quota { bytes: 1 << 30, streams: 10, consumers: 10, payload_bytes: 1 << 20, is_replicated: false };
+const QUOTA: Quota = Quota {
+    bytes: 1 << 30,
+    streams: 10,
+    consumers: 10,
+    payload_bytes: 1 << 20,
+    is_replicated: false,
+    ignores_replicas: false,
+};
 
 fn fault(text: &str) -> Source {
     Arc::new(std::io::Error::other(text.to_owned()))
@@ -250,7 +257,7 @@ impl World {
                             self.received.push(Received { tenant, token: to.token, commits: self.commits, answer });
                         }
                         Target::Store { .. } => self.requests.push((tenant, answer)),
-                        Target::Subject(_) => {}
+                        Target::Subject(_) | Target::Republished { .. } => {}
                     }
                 }
             }

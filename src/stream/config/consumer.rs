@@ -8,11 +8,15 @@ use glocal_core::name::RawFilter;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::ignored::{first_used, is_from_server, replaced};
+use super::ignored::{is_from_server, replaced};
 use super::{Retention, StreamConfig, UNLIMITED, is_default, literal, parse_filters};
 use crate::clock;
 
+mod priority;
 mod push;
+
+pub use priority::PriorityPolicy;
+pub(crate) use priority::is_group_name;
 
 /// First message of a new consumer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -139,6 +143,15 @@ pub struct ConsumerConfig {
     /// Time until which nothing is delivered.
     #[serde(skip_serializing_if = "is_default")]
     pub pause_until: Option<String>,
+    /// Names of which each pull must have one, if there is a priority policy.
+    #[serde(skip_serializing_if = "is_default")]
+    pub priority_groups: Vec<String>,
+    /// Rule that chooses among the waiting pulls.
+    #[serde(skip_serializing_if = "is_default")]
+    pub priority_policy: PriorityPolicy,
+    /// Time without a pull after which a pinned worker loses its place.
+    #[serde(skip_serializing_if = "is_default")]
+    pub priority_timeout: i64,
 }
 
 /// Key of the metadata that names the subject for messages that were given up.
@@ -147,18 +160,13 @@ const DEAD_LETTER: &str = "glocal.dead_letter";
 const PER_SUBJECT: &str = "glocal.max_ack_pending_per_subject";
 /// Key of the metadata with which only the latest delivery of a message can acknowledge it.
 const FENCED: &str = "glocal.fenced";
-/// Settings that decide which worker gets a message. Without them, all workers would get messages.
-const UNSUPPORTED: [&str; 3] = ["priority_policy", "priority_groups", "priority_timeout"];
 
 impl ConsumerConfig {
     /// Reads the configuration in a request.
     ///
     /// # Errors
-    /// The first setting that is malformed or not supported.
+    /// The first setting that is malformed.
     pub(crate) fn read(settings: &Map<String, Value>) -> Result<Self, ApiError> {
-        if let Some(key) = first_used(settings, &UNSUPPORTED) {
-            return Err(ApiError::consumer_config(format!("the setting '{key}' is not supported")));
-        }
         Self::deserialize(settings).map_err(|error| ApiError::invalid_json(&error))
     }
 
@@ -178,6 +186,7 @@ impl ConsumerConfig {
         }
 
         self.check_push(stream)?;
+        self.complete_priority()?;
 
         // The limits of the stream are defaults, too, and come before the general ones.
         let limits = stream.consumer_limits();
@@ -288,7 +297,7 @@ impl ConsumerConfig {
         if let Some(max) = limits.max_ack_pending
             && self.max_ack_pending > max
         {
-            let reason = format!("max_ack_pending is above the stream's limit of {max}");
+            let reason = format!("consumer max ack pending exceeds system limit of {max}");
             return Err(ApiError::new(ErrorKind::MaxAckPendingAboveLimit, reason));
         }
         if let Some(max) = limits.inactive_threshold
@@ -298,6 +307,21 @@ impl ConsumerConfig {
             return Err(ApiError::new(ErrorKind::InactiveThresholdAboveLimit, reason));
         }
         Ok(())
+    }
+
+    /// Checks a request with `pedantic`, whose sender does not want the limits of the stream as defaults.
+    ///
+    /// # Errors
+    /// The first setting that the stream would supply.
+    pub(crate) fn check_pedantic(&self, stream: &StreamConfig) -> Result<(), ApiError> {
+        let limits = stream.consumer_limits();
+        let supplied = [
+            ("max_ack_pending", self.max_ack_pending == 0 && limits.max_ack_pending.is_some()),
+            ("inactive_threshold", self.inactive_threshold == 0 && limits.inactive_threshold.is_some()),
+        ];
+        let Some((name, _)) = supplied.into_iter().find(|(_, is_supplied)| *is_supplied) else { return Ok(()) };
+        let reason = format!("pedantic mode: {name} must be set if it's configured in stream limits");
+        Err(ApiError::new(ErrorKind::Pedantic, reason))
     }
 
     /// Returns the names of the settings in a request that this completed configuration has lowered or overridden.
@@ -407,6 +431,11 @@ impl ConsumerConfig {
     /// Returns true if the consumer has a name to which its workers come back.
     pub(crate) const fn is_durable(&self) -> bool {
         !self.durable_name.is_empty()
+    }
+
+    /// Returns the name in a request, in which the durable one comes first.
+    pub(crate) fn given_name(&self) -> &str {
+        if self.durable_name.is_empty() { &self.name } else { &self.durable_name }
     }
 
     /// Sets the name that the home has invented.

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use glocal_core::jetstream::{ApiError, is_name};
+use glocal_core::home::EVENT_PREFIX;
+use glocal_core::jetstream::{ApiError, ErrorKind, is_name};
 use glocal_core::limits::{
     ACK_PENDING_MAX, DUPLICATE_WINDOW_NS_DEFAULT, DUPLICATE_WINDOW_NS_MAX, DUPLICATE_WINDOW_NS_MIN, FIRST_SEQUENCE_MAX,
     SOURCES_MAX, TTL_NS_MIN,
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::ignored::{first_used, is_from_server, replaced};
+use super::mapping::{Mapping, Mappings};
 use super::origin::{Errors, Origin};
 use super::{UNLIMITED, is_default, parse_filters, read_json};
 
@@ -55,6 +57,16 @@ enum Compression {
     None,
     /// Accepted without effect.
     S2,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum PersistMode {
+    #[default]
+    #[serde(alias = "")]
+    Default,
+    /// Accepted without effect: every message is synced before its answer.
+    Async,
 }
 
 /// Setting that most streams leave at its default. It then takes only the memory of a pointer.
@@ -119,6 +131,10 @@ pub struct StreamConfig {
     /// First sequence of a new stream, or 0.
     #[serde(skip_serializing_if = "is_default")]
     pub first_seq: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    subject_transform: Option<Box<Mapping>>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) republish: Option<Box<Mapping>>,
     /// True if messages can be read without a consumer.
     pub allow_direct: bool,
     /// True if a mirror answers the direct gets for its origin, where that stream does not exist.
@@ -140,23 +156,26 @@ pub struct StreamConfig {
     /// Time to live in nanoseconds of the marker that replaces the last message of a subject when it expires, or 0.
     #[serde(skip_serializing_if = "is_default")]
     pub subject_delete_marker_ttl: i64,
+    /// True if each subject is a counter, and each message has the header `Nats-Incr`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub allow_msg_counter: bool,
+    /// True if publishers may send batches that are stored whole or not at all.
+    #[serde(skip_serializing_if = "is_default")]
+    pub allow_atomic: bool,
     /// True if messages may have the header `Nats-Schedule`.
     #[serde(skip_serializing_if = "is_default")]
     pub allow_msg_schedules: bool,
+    /// True if publishers may send batches with one confirmation for many messages.
+    #[serde(skip_serializing_if = "is_default")]
+    pub allow_batched: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    persist_mode: PersistMode,
     #[serde(skip_serializing_if = "is_default")]
     metadata: Rare<BTreeMap<String, String>>,
 }
 
 /// Settings that this version cannot honour. A configuration that uses one is refused.
-const UNSUPPORTED: [&str; 7] = [
-    "republish",
-    "subject_transform",
-    "template_owner",
-    "allow_msg_counter",
-    "allow_atomic",
-    "allow_batched",
-    "persist_mode",
-];
+const UNSUPPORTED: [&str; 1] = ["template_owner"];
 
 /// Defaults and upper bounds that a stream sets for its consumers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -173,19 +192,27 @@ impl StreamConfig {
     pub(crate) fn read(body: &[u8]) -> Result<(Self, Vec<RawFilter>), ApiError> {
         // The body is read twice, because the typed configuration drops the keys that it does not know.
         let settings: Map<String, Value> = read_json(body)?;
-        if let Some(key) = first_used(&settings, &UNSUPPORTED) {
-            return Err(ApiError::stream_config(format!("the setting '{key}' is not supported")));
+        if let Some((_, error)) = Self::unsupported(&settings) {
+            return Err(error);
         }
         let mut config: Self = read_json(body)?;
         Origin::check_keys(&settings)?;
         config.fill();
         config.check()?;
         config.check_origins()?;
+        config.check_counters()?;
+        config.check_mappings()?;
         let filters = config.filters().ok_or_else(ApiError::bad_request)?;
         Ok((config, filters))
     }
 
-    /// Returns the filters of all messages that the stream takes: its subjects, and then those of its origins. They decide which
+    /// Returns the first setting that this version cannot honour, with its refusal.
+    pub(crate) fn unsupported(settings: &Map<String, Value>) -> Option<(&'static str, ApiError)> {
+        let key = first_used(settings, &UNSUPPORTED)?;
+        Some((key, ApiError::stream_config(format!("the setting '{key}' is not supported"))))
+    }
+
+    /// Returns the filters of all messages that the stream takes: its subjects, and then the results of its transforms. They decide which
     /// agents may read the stream. Returns `None` if one is malformed.
     pub(crate) fn filters(&self) -> Option<Vec<RawFilter>> {
         let subjects = self.subjects.iter().map(|text| RawFilter::parse(text.as_bytes()).ok());
@@ -193,7 +220,16 @@ impl StreamConfig {
         for origin in self.origins() {
             filters.extend(origin.transforms().ok()?.into_iter().map(|transform| transform.to));
         }
+        filters.extend(self.mappings().ok()?.input.map(|transform| transform.to));
         Some(filters)
+    }
+
+    /// Parses `subject_transform` and `republish`.
+    pub(crate) fn mappings(&self) -> Result<Mappings, ApiError> {
+        Ok(Mappings {
+            input: self.subject_transform.as_deref().map(Mapping::as_input).transpose()?,
+            output: self.republish.as_deref().map(Mapping::as_output).transpose()?,
+        })
     }
 
     /// Returns the mirror, or the sources.
@@ -231,6 +267,7 @@ impl StreamConfig {
         if self.subjects.is_empty() && !self.is_copy() {
             self.subjects = [self.name.clone()].into();
         }
+        self.fill_republish();
         // A schedule replaces the earlier messages of its subject, as a roll-up does.
         if self.allow_msg_schedules {
             self.allow_rollup_hdrs = true;
@@ -261,6 +298,22 @@ impl StreamConfig {
         self.metadata = Rare::from(*metadata);
     }
 
+    fn fill_republish(&mut self) {
+        let Some(republish) = &mut self.republish else { return };
+        if republish.src.is_empty() {
+            ">".clone_into(&mut republish.src);
+        }
+        // nats-server takes this for "publish each message under the subject that the transform has given it".
+        if let Some(transform) = &self.subject_transform
+            && [&republish.src, &republish.dest] == [">", ">"]
+            && *self.subjects == [transform.src.as_str()]
+            && let Ok(transform) = transform.as_input()
+        {
+            republish.src = transform.to.to_string();
+            republish.dest.clear();
+        }
+    }
+
     fn check(&self) -> Result<(), ApiError> {
         const SHORTEST_NS: u64 = 100_000_000;
         let refuse = |reason: &str| Err(ApiError::stream_config(reason));
@@ -277,7 +330,7 @@ impl StreamConfig {
             return refuse("duplicates window can not be larger then max age");
         }
         if self.duplicate_window > DUPLICATE_WINDOW_NS_MAX {
-            return refuse("duplicates window needs to be <= 1h");
+            return refuse("duplicates window needs to be <= 24h");
         }
         if self.first_seq > FIRST_SEQUENCE_MAX {
             return Err(ApiError::stream_config(format!("first_seq needs to be <= {FIRST_SEQUENCE_MAX}")));
@@ -291,21 +344,57 @@ impl StreamConfig {
         if self.deny_purge && self.allow_rollup_hdrs {
             return refuse("roll-ups require the purge permission");
         }
-        if self.discard_new_per_subject && (self.discard != Discard::New || self.max_msgs_per_subject <= 0) {
-            return refuse("discard new per subject requires discard new policy and max msgs per subject");
+        if self.discard_new_per_subject && self.discard != Discard::New {
+            return refuse("discard new per subject requires discard new policy to be set");
         }
-        let filters = parse_filters(&self.subjects, || ApiError::stream_config("duplicate subjects detected"))?;
+        if self.discard_new_per_subject && self.max_msgs_per_subject <= 0 {
+            return refuse("discard new per subject requires max msgs per subject > 0");
+        }
 
         // Such a stream would also store requests of the API, or the answers to its own publishers.
-        let is_reserved = |filter: &&RawFilter| {
-            filter.tokens().next().is_none_or(|first| ["*", ">", "$JS", REPLY_TOKEN, INBOX_TOKEN].contains(&first))
+        let is_reserved = |subject: &&String| {
+            let first = subject.split('.').next().unwrap_or_default();
+            ["*", ">", "$JS", REPLY_TOKEN, INBOX_TOKEN].contains(&first) && !subject.starts_with(EVENT_PREFIX)
         };
-        match filters.iter().find(is_reserved) {
-            Some(filter) => Err(ApiError::stream_config(format!(
-                "the subject '{filter}' cannot be stored: it begins with a wildcard, '$JS', '{REPLY_TOKEN}' or '{INBOX_TOKEN}'"
-            ))),
+        if let Some(subject) = self.subjects.iter().find(is_reserved) {
+            return Err(ApiError::stream_config(format!(
+                "the subject '{}' cannot be stored: it begins with a wildcard, '$JS', '{REPLY_TOKEN}' or '{INBOX_TOKEN}'",
+                subject.escape_debug()
+            )));
+        }
+        parse_filters(&self.subjects, || ApiError::stream_config("duplicate subjects detected")).map(drop)
+    }
+
+    /// Refuses the settings that would store other messages than sums, or lose the last sum.
+    fn check_counters(&self) -> Result<(), ApiError> {
+        let conflicts = [
+            (self.discard == Discard::New && !self.sealed, "discard new"),
+            (self.allow_msg_ttl, "message TTLs"),
+            (self.allow_msg_schedules, "message schedules"),
+            (self.retention != Retention::Limits, "another retention than limits"),
+        ];
+        match conflicts.into_iter().find(|(is_used, _)| *is_used && self.allow_msg_counter) {
+            Some((_, setting)) => Err(ApiError::stream_config(format!("counter stream cannot use {setting}"))),
             None => Ok(()),
         }
+    }
+
+    fn check_mappings(&self) -> Result<(), ApiError> {
+        let refuse = |reason: &str| Err(ApiError::stream_config(reason));
+        let Mappings { input, output } = self.mappings()?;
+        if input.is_some() && self.is_copy() {
+            return refuse(
+                "'subject_transform' does not apply to copies: use 'subject_transforms' of the source or mirror",
+            );
+        }
+        if input.is_some() && self.allow_msg_schedules {
+            return refuse("'subject_transform' can not be combined with 'allow_msg_schedules'");
+        }
+        let mut subjects = self.subjects.iter().filter_map(|text| RawFilter::parse(text.as_bytes()).ok());
+        if output.is_some_and(|output| subjects.any(|subject| subject.overlaps(&output.to))) {
+            return refuse("stream configuration for republish destination forms a cycle");
+        }
+        Ok(())
     }
 
     fn check_origins(&self) -> Result<(), ApiError> {
@@ -336,6 +425,12 @@ impl StreamConfig {
             Err(ApiError::mirror_with_sources())
         } else if self.allow_msg_schedules {
             Err(ApiError::mirror_with_schedules())
+        } else if self.allow_msg_counter {
+            Err(ErrorKind::MirrorWithCounters.into())
+        } else if self.allow_atomic {
+            Err(ErrorKind::MirrorWithAtomicBatches.into())
+        } else if self.allow_batched {
+            Err(ErrorKind::MirrorWithFastBatches.into())
         } else if self.subject_delete_marker_ttl > 0 {
             Err(ApiError::stream_config("subject delete markers forbidden on mirrors"))
         } else if mirror.is_of_all_sites() {
@@ -345,9 +440,12 @@ impl StreamConfig {
         }
     }
 
-    /// Returns true if a rule of the stream depends on the number of messages of a subject.
+    /// Returns true if a rule of the stream depends on the number of messages of a subject, or on its last one.
     pub(crate) const fn counts_subjects(&self) -> bool {
-        self.max_msgs_per_subject > 0 || self.subject_delete_marker_ttl > 0
+        self.max_msgs_per_subject > 0
+            || self.subject_delete_marker_ttl > 0
+            || self.allow_msg_counter
+            || self.republish.is_some()
     }
 
     pub(crate) fn consumer_limits(&self) -> ConsumerLimits {
@@ -368,6 +466,7 @@ impl StreamConfig {
         let settings = [
             ("storage", self.storage == Storage::Memory),
             ("compression", self.compression != Compression::None),
+            ("persist_mode", self.persist_mode == PersistMode::Async),
             ("placement", self.placement.0.is_some()),
             ("mirror_direct", self.mirror_direct && self.mirror.is_none()),
             ("deliver", self.origins().any(|origin| origin.external.as_ref().is_some_and(|to| !to.deliver.is_empty()))),
@@ -400,6 +499,9 @@ impl StreamConfig {
         }
         if self.allow_msg_ttl && !new.allow_msg_ttl {
             return refuse("message TTL status can not be disabled");
+        }
+        if self.allow_msg_counter != new.allow_msg_counter {
+            return refuse("stream configuration update can not change message counter setting");
         }
         if self.storage != new.storage {
             return refuse("stream configuration update can not change storage type");
@@ -443,16 +545,22 @@ mod tests {
     #[test]
     fn settings_that_cannot_be_honoured_are_refused_by_name() {
         for (settings, reason) in [
-            (r#""republish":{"dest":"x"}"#, "'republish' is not supported"),
+            (r#""template_owner":"t""#, "'template_owner' is not supported"),
+            (r#""republish":{"dest":"x"}"#, "must end with '>'"),
+            (r#""republish":{"dest":">"}"#, "forms a cycle"),
+            (r#""republish":{"dest":"$JS.API.>"}"#, "no subject that a stream can store"),
+            (r#""subject_transform":{"src":"a..b","dest":"x"}"#, "transform source"),
+            (r#""subject_transform":{"dest":"x.>"},"allow_msg_schedules":true"#, "can not be combined"),
+            (r#""allow_msg_counter":true,"retention":"workqueue""#, "counter stream"),
             (r#""subjects":[">"]"#, "'>' cannot be stored"),
-            (r#""subjects":["*.a"]"#, "begins with a wildcard"),
+            (r#""subjects":["*.a","b.>"]"#, "begins with a wildcard"),
             (r#""subjects":["$JS.API.x"]"#, "'$JS.API.x' cannot be stored"),
             (r#""subjects":["_INBOX.a"]"#, "cannot be stored"),
             (r#""subjects":["a.>","a.b"]"#, "duplicate subjects"),
             (r#""subjects":["a..b"]"#, "the subject 'a..b'"),
             (r#""subjects":["T.other.live.a"]"#, "qualified name"),
             (r#""max_age":1"#, "max age"),
-            (r#""duplicate_window":3600000000001"#, "1h"),
+            (r#""duplicate_window":86400000000001"#, "24h"),
             (r#""first_seq":18446744073709551615"#, "first_seq"),
             (r#""subjects":["1.2.3.4.5.6.7.8.9.a.b.c.d.e.f.g.h"]"#, "16 tokens"),
             (&format!(r#""subjects":{:?}"#, ["a"; 129]), "128 subjects"),

@@ -1,5 +1,7 @@
-//! Filter of a source or mirror, with the subject that its messages get in the copy.
+//! Filters with the subjects that their messages get: in a source or mirror, by `subject_transform`, or by `republish`.
 
+use std::borrow::Cow;
+use std::num::NonZero;
 use std::sync::Arc;
 
 use glocal_core::home::may_be_stored;
@@ -15,6 +17,11 @@ enum Token {
     At(usize),
     /// All tokens of the old subject from this index on.
     From(usize),
+    /// Number below `count`, from a hash of the tokens at these indexes. Without indexes, the hash covers the whole subject.
+    Partition {
+        count: NonZero<u32>,
+        indexes: Box<[usize]>,
+    },
 }
 
 /// Rule that selects messages, and perhaps renames them.
@@ -43,7 +50,7 @@ impl Transform {
         }
         let shapes = tokens.iter().map(|token| match token {
             Token::Literal(text) => text,
-            Token::At(_) => "*",
+            Token::At(_) | Token::Partition { .. } => "*",
             Token::From(_) => ">",
         });
         let to =
@@ -64,6 +71,11 @@ impl Transform {
         self.from.overlaps(&other.from) && self.to.overlaps(&other.to)
     }
 
+    /// Returns true if the rule applies to a subject.
+    pub(crate) fn matches(&self, subject: &str) -> bool {
+        RawName::parse(subject.as_bytes()).is_ok_and(|name| self.from.matches(name))
+    }
+
     /// Returns the subject in the copy for one that the rule matches. Returns `None` if no stream can store the result.
     pub(crate) fn apply(&self, subject: &Arc<str>) -> Option<Arc<str>> {
         let new = if self.renames() { self.rename(subject)?.into() } else { Arc::clone(subject) };
@@ -72,9 +84,10 @@ impl Transform {
 
     fn rename(&self, subject: &str) -> Option<String> {
         let parts = self.tokens.iter().map(|token| match token {
-            Token::Literal(text) => Some(&**text),
-            Token::At(index) => subject.split('.').nth(*index),
-            Token::From(index) => subject.splitn(index + 1, '.').nth(*index),
+            Token::Literal(text) => Some(Cow::from(&**text)),
+            Token::At(index) => subject.split('.').nth(*index).map(Cow::from),
+            Token::From(index) => subject.splitn(index + 1, '.').nth(*index).map(Cow::from),
+            Token::Partition { count, indexes } => Some((hash(subject, indexes) % *count).to_string().into()),
         });
         Some(parts.collect::<Option<Vec<_>>>()?.join("."))
     }
@@ -85,25 +98,47 @@ fn token(text: &str, from: &RawFilter) -> Result<Token, String> {
         let index = from.tokens().position(|token| token == ">");
         return index.map(Token::From).ok_or_else(|| "has '>', but its source has none".to_owned());
     }
-    if let Some(number) = wildcard_number(text) {
-        let mut stars = from.tokens().enumerate().filter(|(_, token)| *token == "*");
-        let star = number.checked_sub(1).and_then(|before| stars.nth(before));
-        return star.map(|(index, _)| Token::At(index)).ok_or_else(|| format!("names a missing wildcard: {number}"));
+    if let Some(number) = text.strip_prefix('$').and_then(|number| number.parse().ok()) {
+        return star_index(from, number).map(Token::At);
     }
-    if text == "*" || text.starts_with("{{") {
-        return Err("may have only words, '{{wildcard(n)}}', '$n' and a last '>'".to_owned());
+    if text != "*" && !text.starts_with("{{") {
+        return Ok(Token::Literal(text.into()));
     }
-    Ok(Token::Literal(text.into()))
+    let unknown =
+        || "may have only words, '{{wildcard(n)}}', '$n', '{{partition(count,n,…)}}' and a last '>'".to_owned();
+    let (function, numbers) = call(text).ok_or_else(unknown)?;
+    match (function.as_str(), numbers.as_slice()) {
+        ("wildcard", [number]) => star_index(from, *number).map(Token::At),
+        ("partition", [count, stars @ ..]) => Ok(Token::Partition {
+            count: NonZero::new(*count).ok_or("has no partitions")?,
+            indexes: stars.iter().map(|number| star_index(from, *number)).collect::<Result<_, _>>()?,
+        }),
+        _ => Err(unknown()),
+    }
 }
 
-/// Returns the number in `$1` or `{{wildcard(1)}}`.
-fn wildcard_number(text: &str) -> Option<usize> {
-    if let Some(number) = text.strip_prefix('$') {
-        return number.parse().ok();
-    }
+/// Returns the index of the token that is the n-th `*` of a filter.
+fn star_index(from: &RawFilter, number: u32) -> Result<usize, String> {
+    let mut stars = from.tokens().enumerate().filter(|(_, token)| *token == "*");
+    let star = number.checked_sub(1).and_then(|before| stars.nth(before as usize));
+    star.map(|(index, _)| index).ok_or_else(|| format!("names a missing wildcard: {number}"))
+}
+
+/// Returns the function in lower case, and the arguments, of a token such as `{{partition(3,1)}}`.
+fn call(text: &str) -> Option<(String, Vec<u32>)> {
     let call = text.strip_prefix("{{")?.strip_suffix("}}")?.trim().strip_suffix(')')?;
-    let (function, number) = call.split_once('(')?;
-    function.trim().eq_ignore_ascii_case("wildcard").then(|| number.trim().parse().ok())?
+    let (function, arguments) = call.split_once('(')?;
+    let numbers = arguments.split(',').map(|number| number.trim().parse().ok()).collect::<Option<_>>()?;
+    Some((function.trim().to_ascii_lowercase(), numbers))
+}
+
+/// Returns FNV-1a with 32 bits. nats-server uses it, and a key must keep its partition after a migration.
+fn hash(subject: &str, indexes: &[usize]) -> u32 {
+    let key: String = match indexes {
+        [] => subject.to_owned(),
+        _ => indexes.iter().filter_map(|index| subject.split('.').nth(*index)).collect(),
+    };
+    key.bytes().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }
 
 #[cfg(test)]
@@ -120,6 +155,8 @@ mod tests {
             ("a.>", "", "a.b.c", Some("a.b.c")),
             ("$KV.a.>", "$KV.b.>", "$KV.a.x.y", Some("$KV.b.x.y")),
             ("*.x.*.>", "$2.{{ Wildcard(1) }}.y.>", "a.x.b.c.d", Some("b.a.y.c.d")),
+            // The hash of "a" is 0xe40c292c.
+            ("k.*", "{{partition(1000,1)}}.$1", "k.a", Some("220.a")),
             (">", "plant.>", "a", Some("plant.a")),
             ("a.>", ">", "a.$JS.API.INFO", None),
             ("a.>", "", "a.*", None),
@@ -127,7 +164,18 @@ mod tests {
             assert_eq!(parse(from, to).unwrap().apply(&subject.into()).as_deref(), expected, "{from} to {to}");
         }
         assert_eq!(parse("*.>", "b.$1.>").unwrap().to.as_str(), "b.*.>");
-        for to in ["b", "b.*.>", "$0.>", "$2.>", "{{partition(3,1)}}.>", ">.b.>", "b..>", "$JS.>", "_INBOX.>"] {
+        for to in [
+            "b",
+            "b.*.>",
+            "$0.>",
+            "$2.>",
+            "{{partition(0,1)}}.>",
+            "{{left(1,2)}}.>",
+            ">.b.>",
+            "b..>",
+            "$JS.>",
+            "_INBOX.>",
+        ] {
             assert!(parse("*.>", to).is_err(), "{to}");
         }
         assert!(parse("a", "b.>").is_err());

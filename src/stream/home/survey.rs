@@ -101,7 +101,14 @@ mod tests {
     #[test]
     fn many_tenants_take_several_steps() {
         let memory = Arc::new(Account::new(Arc::new(Pool::new(MemoryBounds::of_node(1 << 30)))));
-        let quota = Quota { bytes: 1, streams: 1, consumers: 1, payload_bytes: 1, is_replicated: false };
+        let quota = Quota {
+            bytes: 1,
+            streams: 1,
+            consumers: 1,
+            payload_bytes: 1,
+            is_replicated: false,
+            ignores_replicas: false,
+        };
         let mut home = Home::default();
         for number in 0..=u32::try_from(2 * SURVEY_STEP_ITEMS).unwrap() {
             home.set(TenantKey(number), quota, 1, &memory, 7);

@@ -1,13 +1,72 @@
-//! Advisories: messages under `$JS.EVENT.ADVISORY.` that report failed deliveries to the tenant.
+//! Advisories: messages under `$JS.EVENT.ADVISORY.` that report events of streams and consumers to the tenant.
+//!
+//! A stream with such subjects stores the advisories of its own store. An event arises in the middle of a step, which must not
+//! miss a row any more. So the advisory waits in memory for the next step.
 
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use glocal_core::home::EVENT_PREFIX;
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::DEAD_REASON_CHARS_MAX;
-use serde_json::json;
+use glocal_core::limits::{DEAD_LETTER_RESERVE_BYTES, DEAD_REASON_CHARS_MAX, WAITING_ADVISORIES_MAX};
+use serde_json::{Value, json};
 
 use super::answers::merged;
-use super::{Answer, ConsumerId, Keeper, Target};
+use super::room::Allowance;
+use super::{Answer, ConsumerId, Keeper, Progress, StepError, StreamId, Target};
 use crate::clock::text_of;
-use crate::rows::Open;
+use crate::rows::{Open, Stored};
+
+/// Advisories that wait for their streams.
+#[derive(Debug, Default)]
+pub(super) struct Advisories {
+    waiting: BTreeMap<StreamId, VecDeque<Stored>>,
+    bytes: u64,
+}
+
+impl Advisories {
+    pub(super) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Returns false if too many wait.
+    fn push(&mut self, stream: StreamId, advisory: Stored) -> bool {
+        let waiting = self.waiting.entry(stream).or_default();
+        let has_room = waiting.len() < WAITING_ADVISORIES_MAX;
+        if has_room {
+            self.bytes += advisory.size();
+            waiting.push_back(advisory);
+        }
+        has_room
+    }
+
+    fn pop(&mut self, stream: StreamId) {
+        let Some(waiting) = self.waiting.get_mut(&stream) else { return };
+        self.bytes -= waiting.pop_front().map_or(0, |advisory| advisory.size());
+        if waiting.is_empty() {
+            self.waiting.remove(&stream);
+        }
+    }
+}
+
+/// Change of a stream or consumer.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Action {
+    Created,
+    Updated,
+    Deleted,
+}
+
+impl Action {
+    /// Returns the token in the subject, and the word in the payload.
+    const fn words(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Created => ("CREATED", "create"),
+            Self::Updated => ("UPDATED", "modify"),
+            Self::Deleted => ("DELETED", "delete"),
+        }
+    }
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Event<'r> {
@@ -49,11 +108,95 @@ impl Keeper {
             "deliveries": open.deliveries,
         });
 
-        let payload = merged(merged(facts, details), json!({ "domain": self.site() })).to_string();
-        self.cache.cost += payload.len() as u64;
-        let target = Target::Subject(format!("$JS.EVENT.ADVISORY.CONSUMER.{token}.{stream}.{consumer}"));
-        self.output.answers.push(Answer::new(target, payload));
+        let facts = merged(merged(facts, details), json!({ "domain": self.site() }));
+        self.send_advisory(&format!("CONSUMER.{token}.{stream}.{consumer}"), &facts);
         Ok(())
+    }
+
+    pub(super) fn advise_stream(&mut self, id: StreamId, action: Action) -> Result<(), ApiError> {
+        let (token, word) = action.words();
+        self.advise_about_stream(id, token, "stream_action", json!({ "action": word }))
+    }
+
+    pub(super) fn advise_consumer(&mut self, id: ConsumerId, action: Action) -> Result<(), ApiError> {
+        let (token, word) = action.words();
+        self.advise_about_consumer(id, token, "consumer_action", json!({ "action": word }))
+    }
+
+    pub(super) fn advise_about_stream(
+        &mut self,
+        id: StreamId,
+        token: &str,
+        kind: &str,
+        details: Value,
+    ) -> Result<(), ApiError> {
+        let stream = &self.catalog.stream(id)?.row.config.name;
+        self.advise_about(id, &format!("STREAM.{token}.{stream}"), kind, details)
+    }
+
+    pub(super) fn advise_about_consumer(
+        &mut self,
+        id: ConsumerId,
+        token: &str,
+        kind: &str,
+        details: Value,
+    ) -> Result<(), ApiError> {
+        let stream = &self.catalog.stream(id.stream)?.row.config.name;
+        let consumer = &self.catalog.consumer(id)?.row.config.name;
+        let details = merged(details, json!({ "consumer": consumer }));
+        self.advise_about(id.stream, &format!("CONSUMER.{token}.{stream}.{consumer}"), kind, details)
+    }
+
+    fn advise_about(&mut self, stream: StreamId, name: &str, kind: &str, details: Value) -> Result<(), ApiError> {
+        let row = &self.catalog.stream(stream)?.row;
+        if row.is_closed() {
+            return Ok(());
+        }
+        let id = self.catalog.hash(format!("{name} {} {} {details}", self.clock.ns, self.requests.total));
+        let facts = json!({
+            "type": format!("io.nats.jetstream.advisory.v1.{kind}"),
+            "id": format!("{:016x}", id.high),
+            "timestamp": text_of(self.clock.ns),
+            "stream": row.config.name,
+        });
+        self.send_advisory(name, &merged(merged(facts, details), json!({ "domain": self.site() })));
+        Ok(())
+    }
+
+    /// Publishes an advisory, and passes it to its stream. `name` is the subject after `$JS.EVENT.ADVISORY.`.
+    pub(super) fn send_advisory(&mut self, name: &str, facts: &Value) {
+        let subject = format!("{EVENT_PREFIX}ADVISORY.{name}");
+        let payload = Bytes::from(facts.to_string());
+        self.cache.cost += payload.len() as u64;
+        if let Some(stream) = self.stream_for(&subject).filter(|stream| self.takes_any_payload(*stream)) {
+            let advisory =
+                Stored { subject: subject.as_str().into(), ns: 0, headers: Bytes::new(), payload: payload.clone() };
+            if self.advisories.push(stream, advisory) {
+                self.agenda.unsettle(stream, 1);
+            } else {
+                self.lost.refused += 1;
+            }
+        }
+        self.output.answers.push(Answer::new(Target::Subject(subject), payload));
+    }
+
+    /// Stores the waiting advisories of a stream, one in each step.
+    pub(super) fn store_advisory(&mut self, stream: StreamId) -> Result<Progress, StepError> {
+        let Some(first) = self.advisories.waiting.get(&stream).and_then(VecDeque::front) else {
+            return Ok(Progress::Done(()));
+        };
+        let advisory = Stored { ns: self.clock.ns, ..first.clone() };
+        if !self.catalog.stream(stream)?.row.is_deleted {
+            // A full tenant must still learn which jobs have failed.
+            let room = self.check_room(stream, &advisory, Allowance::credit(DEAD_LETTER_RESERVE_BYTES));
+            match room.and_then(|()| self.append_copy(stream, &advisory, None)) {
+                Ok(()) => self.note_moved(stream),
+                Err(StepError::Refused(_)) => self.lost.refused += 1,
+                Err(missing) => return Err(missing),
+            }
+        }
+        self.advisories.pop(stream);
+        Ok(Progress::More)
     }
 }
 

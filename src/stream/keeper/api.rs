@@ -80,7 +80,8 @@ impl Keeper {
             return Err(ApiError::message_too_large().into());
         }
         // A client may publish as soon as it has the answer, on any broker.
-        let changes_subjects = matches!(*tokens, ["STREAM", "CREATE" | "UPDATE" | "DELETE", _]);
+        let changes_subjects =
+            matches!(*tokens, ["STREAM", "CREATE" | "UPDATE" | "DELETE", _] | ["MIGRATE", "OPEN", _]);
         // The client's broker must know a new deliver subject before the client subscribes and asks if it is bound.
         let awaits_interest = changes_subjects || is_push_creation;
         self.output.answers.push(Answer { awaits_interest, is_delivery, ..answer });
@@ -105,6 +106,7 @@ impl Keeper {
             ["STREAM", "SCHEDULES", name] => self.list_schedules(name, operation),
             ["STREAM", "MSG", "GET", name] => self.get_message(name, operation),
             ["STREAM", "MSG", "DELETE", name] => self.delete_message(name, operation).map(Progress::Done),
+            ["MIGRATE", action, name] => self.migrate(action, name, operation),
             ["CONSUMER", "CREATE", stream, ref rest @ ..]
             | ["CONSUMER", "DURABLE", "CREATE", stream, ref rest @ ..] => self.create_consumer(stream, rest, operation),
             ["CONSUMER", kind @ ("NAMES" | "LIST"), stream] => {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use glocal_core::jetstream::ApiError;
+use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::name::{RawFilter, RawName};
 use serde::Serialize;
 use siphasher::sip128::SipHasher13;
@@ -11,7 +11,7 @@ use siphasher::sip128::SipHasher13;
 use super::consumer::{Consumer, Counted};
 use super::routes::Routes;
 use super::{ConsumerId, StreamId};
-use crate::config::{ConsumerConfig, Discard, limit};
+use crate::config::{ConsumerConfig, Discard, Mappings, limit};
 use crate::rows::{StateRow, StreamRow, TenantRow};
 
 /// Numbers of consumers without rows. Stored streams and consumers have lower ones.
@@ -33,6 +33,10 @@ pub(super) struct Stream {
     pub(super) spared: Spared,
     /// True if the stream was read from the store, and has stored nothing since.
     pub(super) is_loaded: bool,
+    /// Parsed settings, if the stream has any. [`Catalog::insert_stream`] sets them.
+    pub(super) mappings: Option<Box<Mappings>>,
+    /// Sequence from which messages are yet to be republished, or 0. It is not stored, so a start repeats no message.
+    pub(super) republish_from: u64,
 }
 
 /// Schedules at the front of a stream that its limits have passed over. They were confirmed and have not run, so they stay,
@@ -56,12 +60,17 @@ impl Spared {
 
 impl Stream {
     pub(super) fn new(row: StreamRow, filters: Box<[RawFilter]>, state: StateRow) -> Self {
-        Self { row, filters, state, spared: Spared::default(), is_loaded: false }
+        Self { row, filters, state, spared: Spared::default(), is_loaded: false, mappings: None, republish_from: 0 }
     }
 
     /// Returns the filters of the publishes that the stream stores.
     pub(super) fn subjects(&self) -> &[RawFilter] {
         self.filters.get(..self.row.config.subjects.len()).unwrap_or_default()
+    }
+
+    /// Returns the maximum number of messages of one subject. A closed stream has none.
+    pub(super) fn subject_limit(&self) -> Option<u64> {
+        limit(self.row.config.max_msgs_per_subject).filter(|_| !self.row.is_closed())
     }
 
     /// Returns the number of messages that count for the limits.
@@ -125,6 +134,8 @@ pub(super) struct Catalog {
     /// Consumers by their filters.
     pub(super) routes: Routes,
     stream_names: BTreeMap<Hash, StreamId>,
+    /// Names of the streams that a migration is filling. Clients do not find them.
+    closed_names: BTreeMap<Hash, StreamId>,
     consumer_names: BTreeMap<(StreamId, Hash), u32>,
     /// Filters of all streams, sorted by their prefix.
     pub(super) filters: Vec<StreamFilter>,
@@ -196,7 +207,34 @@ impl Catalog {
     }
 
     pub(super) fn stream_id(&self, stream: &str) -> Result<StreamId, ApiError> {
-        self.stream_names.get(&self.hash(stream)).copied().ok_or_else(ApiError::stream_not_found)
+        let hash = self.hash(stream);
+        match self.stream_names.get(&hash) {
+            Some(id) => Ok(*id),
+            None if self.closed_names.contains_key(&hash) => {
+                let reason =
+                    "stream is offline: 'glocal migrate' has not finished it; run that again, or delete the stream";
+                Err(ApiError::new(ErrorKind::StreamClosed, reason))
+            }
+            None => Err(ApiError::stream_not_found()),
+        }
+    }
+
+    /// Returns a stream that a migration is filling.
+    pub(super) fn closed_id(&self, stream: &str) -> Result<StreamId, ApiError> {
+        let hash = self.hash(stream);
+        match self.closed_names.get(&hash) {
+            Some(id) => Ok(*id),
+            None if self.stream_names.contains_key(&hash) => {
+                Err(ApiError::new(ErrorKind::StreamExists, "the stream is open to clients, so no migration changes it"))
+            }
+            None => Err(ApiError::stream_not_found()),
+        }
+    }
+
+    /// Returns a stream that is open or closed.
+    pub(super) fn any_id(&self, stream: &str) -> Option<StreamId> {
+        let hash = self.hash(stream);
+        self.stream_names.get(&hash).or_else(|| self.closed_names.get(&hash)).copied()
     }
 
     pub(super) fn consumer_id(&self, stream: &str, consumer: &str) -> Result<ConsumerId, ApiError> {
@@ -232,7 +270,7 @@ impl Catalog {
 
     /// Returns the number of streams that are not deleted.
     pub(super) fn stream_count(&self) -> usize {
-        self.stream_names.len()
+        self.stream_names.len() + self.closed_names.len()
     }
 
     /// Finds the stream that stores a subject.
@@ -254,9 +292,13 @@ impl Catalog {
         Lookup { stream: None, compared }
     }
 
-    pub(super) fn insert_stream(&mut self, id: StreamId, stream: Stream) {
+    pub(super) fn insert_stream(&mut self, id: StreamId, mut stream: Stream) {
+        let mappings = stream.row.config.mappings().ok();
+        stream.mappings = mappings.filter(|mappings| mappings.iter().next().is_some()).map(Box::new);
         // A deleted stream stays until its rows are swept, but its name and its subjects are free at once.
-        if !stream.row.is_deleted {
+        if stream.row.is_closed() {
+            self.closed_names.insert(self.hash(&stream.row.config.name), id);
+        } else if !stream.row.is_deleted {
             self.stream_names.insert(self.hash(&stream.row.config.name), id);
             for filter in stream.subjects() {
                 let stored = StreamFilter::new(filter.clone(), id);
@@ -271,7 +313,9 @@ impl Catalog {
     pub(super) fn remove_stream(&mut self, id: StreamId) -> Result<Stream, ApiError> {
         let stream = self.streams.remove(&id).ok_or_else(ApiError::stream_not_found)?;
         if !stream.row.is_deleted {
-            self.stream_names.remove(&self.hash(&stream.row.config.name));
+            let hash = self.hash(&stream.row.config.name);
+            self.stream_names.remove(&hash);
+            self.closed_names.remove(&hash);
             self.filters.retain(|stored| stored.stream != id);
         }
         self.config_bytes -= config_bytes(&stream.row.config);

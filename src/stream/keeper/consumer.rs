@@ -9,6 +9,7 @@ use glocal_core::time::Time;
 
 use super::latest::Chosen;
 use super::origin::Run;
+use super::priority::Pin;
 use super::pull::Pulls;
 use super::survey::Surveyed;
 use super::{Cache, ConsumerId};
@@ -33,6 +34,7 @@ pub(super) struct Consumer {
     pub(super) inherited: u64,
     pub(super) phases: Phases,
     pub(super) pulls: Pulls,
+    pub(super) pin: Option<Box<Pin>>,
     /// Batches for the copy to which the consumer belongs, while that copy asks.
     pub(super) run: Option<Box<Run>>,
     /// Time at which its rows were read, or 0 if it was created since.
@@ -103,6 +105,7 @@ impl Consumer {
             inherited: 0,
             phases: Phases::default(),
             pulls: Pulls::default(),
+            pin: None,
             run: None,
             loaded_ns: 0,
             used_at,

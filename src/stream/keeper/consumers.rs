@@ -3,12 +3,13 @@
 use std::num::NonZero;
 use std::sync::Arc;
 
-use glocal_core::jetstream::{ApiError, StatusLine};
+use glocal_core::jetstream::{ApiError, ErrorKind, StatusLine};
 use glocal_core::limits::{ACK_PENDING_MAX, CONSUMER_FILTERS_MAX, FIRST_SEQUENCE_MAX};
 use glocal_core::name::RawFilter;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
+use super::advisory::Action;
 use super::answers::{Page, merged};
 use super::budget::{Amount, Work};
 use super::catalog::config_bytes;
@@ -18,7 +19,7 @@ use super::search::{Search, check_filters};
 use super::{ConsumerId, Keeper, Operation, Owner, Progress, StepError, StreamId, done};
 use crate::clock::{self, text_of};
 use crate::config::{
-    ConsumerConfig, DeliverPolicy, Retention, limit, literal, name_ignored, read_json, unknown_settings,
+    ConsumerConfig, DeliverPolicy, PriorityPolicy, Retention, limit, literal, name_ignored, read_json, unknown_settings,
 };
 use crate::key::Kind;
 use crate::rows::{ConsumerRow, Entry, Pending};
@@ -29,6 +30,7 @@ struct Create {
     stream_name: String,
     config: Map<String, Value>,
     action: String,
+    pedantic: bool,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -37,6 +39,7 @@ struct Options {
     offset: usize,
     pause_until: Option<String>,
     seq: u64,
+    group: String,
 }
 
 /// Point in the deliveries of a consumer, as clients read it.
@@ -73,6 +76,7 @@ impl Keeper {
             }
             "PAUSE" => self.pause(id, options.pause_until)?,
             "RESET" => done!(self.seek(id, options.seq)?),
+            "UNPIN" => self.unpin_on_request(id, &options.group)?,
             "DEAD" => self.list_dead(id, options.offset)?,
             "REDRIVE" => done!(self.redrive_dead(id)?),
             _ => return Err(ApiError::bad_request().into()),
@@ -91,6 +95,9 @@ impl Keeper {
         let stream = self.catalog.stream_id(name)?;
         if request.stream_name != name && !request.stream_name.is_empty() {
             return Err(ApiError::stream_name_differs().into());
+        }
+        if request.pedantic {
+            ConsumerConfig::read(&request.config)?.check_pedantic(&self.catalog.stream(stream)?.row.config)?;
         }
         let mut config = self.read_consumer_config(stream, &request.config, rest)?;
         let filters = config.filters()?;
@@ -117,7 +124,7 @@ impl Keeper {
                 id
             }
             Err(_) if request.action == "update" => return Err(ApiError::consumer_missing().into()),
-            Err(_) => done!(self.add_consumer(stream, config, filters)?),
+            Err(_) => done!(self.add_consumer(stream, config, filters, None)?),
         };
         done!(self.await_chosen(id)?);
         let info = name_ignored(self.consumer_info(id)?, replaced);
@@ -138,7 +145,7 @@ impl Keeper {
     }
 
     /// Returns the complete configuration in a request. It must agree with the names in `rest`.
-    fn read_consumer_config(
+    pub(super) fn read_consumer_config(
         &self,
         stream: StreamId,
         settings: &Map<String, Value>,
@@ -150,10 +157,10 @@ impl Keeper {
         let invented = format!("{:016x}", self.catalog.hash(seed).high);
         let stream = self.catalog.stream(stream)?;
         let config = ConsumerConfig::read(settings)?.named(rest.first().copied().unwrap_or(&invented));
-        let config = config.complete(&stream.row.config)?;
-        if rest.first().is_some_and(|name| *name != config.name) {
+        if rest.first().is_some_and(|name| *name != config.given_name()) {
             return Err(ApiError::consumer_name_differs());
         }
+        let config = config.complete(&stream.row.config)?;
         if rest.get(1).is_some_and(|filter| *filter != config.filter_text()) {
             return Err(ApiError::filter_differs());
         }
@@ -161,7 +168,7 @@ impl Keeper {
     }
 
     /// Checks the subjects that a consumer reads and writes, against its stream and against the rights of the sender.
-    fn check_reach(
+    pub(super) fn check_reach(
         &mut self,
         stream: StreamId,
         config: &ConsumerConfig,
@@ -226,11 +233,13 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
-    fn add_consumer(
+    /// Adds a consumer. It begins at the sequence `start`, or else where its deliver policy says.
+    pub(super) fn add_consumer(
         &mut self,
         stream: StreamId,
         config: ConsumerConfig,
         filters: Vec<RawFilter>,
+        start: Option<u64>,
     ) -> Result<Progress<ConsumerId>, StepError> {
         if self.catalog.consumers.len() >= self.quota.consumers as usize {
             return Err(ApiError::too_many_consumers().into());
@@ -245,6 +254,7 @@ impl Keeper {
         job.may_step_aside = true;
         let state = self.state(stream)?;
         let first = match config.deliver_policy {
+            _ if start.is_some() => start,
             DeliverPolicy::All => Some(state.first),
             DeliverPolicy::LastPerSubject => done!(self.start_of_latest(stream, &filters)?),
             DeliverPolicy::New => None,
@@ -273,6 +283,7 @@ impl Keeper {
         consumer.repeats_at = self.budget.paid_at(Work::Repeat, None, Amount::message(1), self.now);
         self.put_consumer(consumer);
         self.open_push(id);
+        self.advise_consumer(id, Action::Created)?;
         Ok(Progress::Done(id))
     }
 
@@ -309,6 +320,7 @@ impl Keeper {
         let is_redirected = self.redirect(id, &config)?;
         // The catalog counts the memory of a configuration when its consumer is removed and inserted.
         let mut consumer = self.catalog.remove_consumer(id)?;
+        consumer.pin.take_if(|_| config.priority_policy != PriorityPolicy::PinnedClient);
         consumer.row.config = config;
         if *consumer.filters != *filters {
             consumer.filters = filters.into();
@@ -382,6 +394,7 @@ impl Keeper {
     pub(super) fn delete_consumer(&mut self, id: ConsumerId) -> Result<(), StepError> {
         self.check_interest(id)?;
         self.close_push(id);
+        self.advise_consumer(id, Action::Deleted)?;
         let mut consumer = self.catalog.remove_consumer(id)?;
         for pull in &consumer.pulls.queue {
             self.output.answers.push(pull.end(StatusLine::ConsumerDeleted));
@@ -410,6 +423,7 @@ impl Keeper {
         consumer.used_at = self.now;
         self.put_consumer(consumer);
         let answer = json!({ "paused": remaining.is_some(), "pause_until": text_of(until_ns) });
+        self.advise_about_consumer(id, "PAUSE", "consumer_pause", answer.clone())?;
         Ok(merged(answer, json!({ "pause_remaining": remaining })))
     }
 
@@ -418,8 +432,13 @@ impl Keeper {
         self.job().may_step_aside = true;
         let state = self.state(id.stream)?;
         let consumer = self.catalog.consumer(id)?;
-        if seq > state.last + 1 || (1..consumer.row.config.opt_start_seq).contains(&seq) {
+        if seq > state.last + 1 {
             return Err(ApiError::bad_reset().into());
+        }
+        let start = consumer.row.config.opt_start_seq;
+        if (1..start).contains(&seq) {
+            let reason = format!("invalid reset sequence: below start seq {start} of the consumer");
+            return Err(ApiError::new(ErrorKind::BadReset, reason).into());
         }
         let next = if seq == 0 { consumer.first_unfinished() } else { seq };
         let filters = Arc::clone(&consumer.filters);
@@ -458,7 +477,7 @@ impl Keeper {
         Ok(Progress::Done(self.page("consumers", page, items)))
     }
 
-    fn consumer_info(&self, id: ConsumerId) -> Result<Value, ApiError> {
+    pub(super) fn consumer_info(&self, id: ConsumerId) -> Result<Value, ApiError> {
         let consumer = self.catalog.consumer(id)?;
         let config = &consumer.row.config;
         let position = &consumer.position;
@@ -489,6 +508,7 @@ impl Keeper {
         let dead = NonZero::new(consumer.phases.dead.len());
         let more = json!({
             "num_dead": dead,
+            "priority_groups": consumer.groups_info(),
             "paused": remaining.map(|_| true),
             "pause_remaining": remaining,
             "push_bound": (config.is_push() && !consumer.pulls.queue.is_empty()).then_some(true),

@@ -45,8 +45,8 @@ impl Keeper {
     fn move_to_dead_letters(&mut self, id: ConsumerId, seq: u64, open: Open, reason: &[u8]) -> Result<(), StepError> {
         let subject: Arc<str> = self.catalog.consumer(id)?.row.config.dead_letter().unwrap_or_default().into();
         // A letter in its own stream could fail again, without end.
-        let target =
-            self.stream_for(&subject).filter(|target| *target != id.stream).ok_or_else(ApiError::stream_not_found)?;
+        let target = self.stream_for(&subject).filter(|target| *target != id.stream && self.takes_any_payload(*target));
+        let target = target.ok_or_else(ApiError::stream_not_found)?;
         let message = self.message(id.stream, seq, 1)?;
         let facts = [
             (DEAD_SUBJECT, &*message.subject),
@@ -108,6 +108,7 @@ impl Keeper {
         if let Some(subject) = facts.value(DEAD_SUBJECT).and_then(literal)
             && let Some(target) = self.collector_of(&facts).or_else(|| self.stream_for(subject.as_str()))
             && target != stream
+            && self.takes_any_payload(target)
         {
             check_subject(&*operation.rights, &letter.subject)?;
             if !operation.rights.may_write(subject) {
@@ -129,10 +130,16 @@ impl Keeper {
         Ok(Progress::More)
     }
 
-    /// Returns the stream of a dead letter, if it has sources. The subject of a collected message does not lead back to it.
+    /// Returns the stream of a dead letter, if it has sources or renames subjects. The subject of such a message does not lead back to it.
     fn collector_of(&self, letter: &Headers) -> Option<StreamId> {
         let id = self.catalog.stream_id(letter.value(DEAD_STREAM)?).ok()?;
-        let config = &self.catalog.stream(id).ok()?.row.config;
-        (config.is_copy() && config.mirror.is_none()).then_some(id)
+        let stream = self.catalog.stream(id).ok()?;
+        let has_sources = stream.row.config.is_copy() && stream.row.config.mirror.is_none();
+        (has_sources || stream.mappings.as_ref().is_some_and(|mappings| mappings.input.is_some())).then_some(id)
+    }
+
+    /// Returns false for a stream of counters. A message that the home moves there would replace a sum.
+    pub(super) fn takes_any_payload(&self, stream: StreamId) -> bool {
+        self.catalog.stream(stream).is_ok_and(|stream| !stream.row.config.allow_msg_counter)
     }
 }

@@ -11,10 +11,11 @@ use glocal_core::time::Time;
 use super::answers::rewrite;
 use super::budget::{Amount, Work};
 use super::messages::READ_AHEAD;
+use super::priority::{Choice, PIN_HEADER, pin_text};
 use super::pull::{Pull, Pulls};
 use super::search::check_subject;
 use super::{Answer, ConsumerId, Keeper, Owner, Progress, StepError, Target, done};
-use crate::config::AckPolicy;
+use crate::config::{AckPolicy, PriorityPolicy};
 use crate::rows::{Open, Phase};
 
 /// Reason why a consumer delivers nothing now.
@@ -54,6 +55,7 @@ impl Keeper {
         let resumes_at = (pause_ns > self.clock.ns).then(|| self.clock.time_at(pause_ns));
 
         self.beat(id)?;
+        self.expire_pin(id)?;
 
         // Leases end first, so that their messages are delivered before new ones.
         done!(self.end_wait(id)?);
@@ -106,8 +108,17 @@ impl Keeper {
         };
         let repeats_at = (standstill == Standstill::Paced).then_some(consumer.repeats_at);
         let pulls = &consumer.pulls;
-        let times =
-            [resumes_at, ends_at, retries_at, repeats_at, lease_end, pulls.wakes_at, pulls.signals.heartbeat_at];
+        let pin_end = consumer.pin.as_ref().map(|pin| pin.until);
+        let times = [
+            pin_end,
+            resumes_at,
+            ends_at,
+            retries_at,
+            repeats_at,
+            lease_end,
+            pulls.wakes_at,
+            pulls.signals.heartbeat_at,
+        ];
         self.catalog.recount(id);
         Ok(Progress::Done(times.into_iter().flatten().min()))
     }
@@ -158,14 +169,29 @@ impl Keeper {
         if consumer.is_stalled(&self.flow) {
             return Ok(Progress::Done(Standstill::Blocked));
         }
+        let choice = consumer.choose_pull(&self.flow);
         let pulls = &mut consumer.pulls.queue;
-        let first = pulls.iter().position(|pull| self.flow.admits(pull));
-        self.cache.visit(first.unwrap_or(pulls.len()));
-        let Some(first) = first else { return Ok(Progress::Done(Standstill::Blocked)) };
-
-        // The blocked pulls go to the back, so that the next delivery need not pass them again.
-        pulls.rotate_left(first);
-        self.deliver(id, candidate)?;
+        self.cache.visit(match (choice, consumer.row.config.priority_policy) {
+            (Choice::Serve(first), PriorityPolicy::None) => first,
+            _ => pulls.len(),
+        });
+        match choice {
+            Choice::Serve(first) => {
+                if consumer.row.config.priority_policy == PriorityPolicy::Prioritized {
+                    // The other pulls keep their order, which decides among those of one priority.
+                    (0..first).rev().for_each(|index| pulls.swap(index, index + 1));
+                } else {
+                    // The blocked pulls go to the back, so that the next delivery need not pass them again.
+                    pulls.rotate_left(first);
+                }
+                self.deliver(id, candidate)?;
+            }
+            Choice::Reject(index) => {
+                self.output.answers.extend(pulls.remove(index).map(|pull| pull.end(StatusLine::WrongPin)));
+            }
+            Choice::Blocked => return Ok(Progress::Done(Standstill::Blocked)),
+            Choice::Nobody => return Ok(Progress::Done(Standstill::Idle)),
+        }
         Ok(Progress::More)
     }
 
@@ -254,6 +280,10 @@ impl Keeper {
             message.headers = rewrite(&message.headers, &[("Nats-Msg-Size", &message.payload.len().to_string())], &[]);
             message.payload = Bytes::new();
         }
+        let pin = self.next_pin(consumer);
+        if let Some(pin) = pin {
+            message.headers = rewrite(&message.headers, &[(PIN_HEADER, &pin_text(pin))], &[]);
+        }
 
         let deliveries = open.deliveries.saturating_add(1);
         // A number that can be acknowledged must never repeat in the tenant, see `Consumer::late_floor`.
@@ -289,6 +319,9 @@ impl Keeper {
             self.set_open(id, seq, None)?;
         }
         self.catalog.tenant.delivered += 1;
+        if let Some(pin) = pin {
+            self.pin(id, pin)?;
+        }
         let repeats_at = payer.map(|to| self.charge(Work::Repeat, &to, Amount::message(bytes)));
         let consumer = self.catalog.consumer_mut(id)?;
         consumer.repeats_at = repeats_at.unwrap_or(consumer.repeats_at);

@@ -11,6 +11,7 @@
 
 use glocal_core::access::bundle::Extent;
 use glocal_core::jetstream::ApiError;
+use glocal_core::mqtt::RETAINED_PREFIX;
 use glocal_core::name::RawFilter;
 use siphasher::sip128::SipHasher13;
 
@@ -18,6 +19,7 @@ use super::catalog::Hash;
 use super::headers::raw_value;
 use super::ids::Id;
 use super::{Author, Keeper, Operation, Rights, StepError, StreamId};
+use crate::rows::Stored;
 
 /// Header with the id of a message.
 const MESSAGE_ID: &str = "Nats-Msg-Id";
@@ -33,7 +35,9 @@ pub(super) enum Scoped {
 impl Keeper {
     /// Returns the id of a publish, if it has one.
     pub(super) fn id_of(&self, stream: StreamId, operation: &Operation) -> Result<Option<Scoped>, ApiError> {
-        raw_value(&operation.headers, MESSAGE_ID).map(|id| self.scoped(stream, id, operation)).transpose()
+        // The id is meant for the topic's own stream. Among all retained messages, another topic may have the same one.
+        let id = raw_value(&operation.headers, MESSAGE_ID).filter(|_| !operation.subject.starts_with(RETAINED_PREFIX));
+        id.map(|id| self.scoped(stream, id, operation)).transpose()
     }
 
     fn scoped(&self, stream: StreamId, id: &[u8], operation: &Operation) -> Result<Scoped, ApiError> {
@@ -89,15 +93,25 @@ impl Keeper {
         Ok(!RawFilter::parse(entry.subject.as_bytes()).is_ok_and(is_open))
     }
 
-    /// Remembers the id of a stream's newest message.
-    pub(super) fn remember_id(&mut self, stream: StreamId, id: Scoped, seq: u64) {
+    /// Returns the id of a message from another server, if it is still within the duplicate window. It counts for the whole tenant.
+    pub(super) fn recent_id(&self, stream: StreamId, message: &Stored) -> Result<Option<Scoped>, ApiError> {
+        let window_ns = self.catalog.stream(stream)?.row.config.duplicate_window;
+        let id =
+            raw_value(&message.headers, MESSAGE_ID).filter(|_| self.clock.ns.saturating_sub(message.ns) < window_ns);
+        let Some(all) = id.map(|id| self.catalog.hash(id)) else { return Ok(None) };
+        self.check_memory(0)?;
+        Ok(Some(Scoped::Wide { all, subject: all }))
+    }
+
+    /// Remembers the id of a stream's newest message, which has the time `ns`.
+    pub(super) fn remember_id(&mut self, stream: StreamId, id: Scoped, seq: u64, ns: u64) {
         let hashes = match id {
             Scoped::Wide { all, .. } => [Some(all), None],
             Scoped::Narrow { subject, agent, .. } => [Some(subject), Some(agent)],
             Scoped::Guest { tenant, .. } => [Some(tenant), None],
         };
         for hash in hashes.into_iter().flatten() {
-            let row = self.ids.add(stream, Id { seq, ns: self.clock.ns, hash, is_shared: false });
+            let row = self.ids.add(stream, Id { seq, ns, hash, is_shared: false });
             self.cache.touch(row);
         }
     }

@@ -130,7 +130,7 @@ impl Keeper {
     pub(super) fn expires_ns(&self, stream_id: StreamId) -> Result<Option<u64>, StepError> {
         let stream = self.catalog.stream(stream_id)?;
         let max_age = stream.row.config.max_age;
-        if max_age == 0 || stream.limited_messages() == 0 {
+        if max_age == 0 || stream.limited_messages() == 0 || stream.row.is_closed() {
             return Ok(None);
         }
         let oldest_ns = if stream.spared.aging_from() <= stream.state.first {
@@ -177,7 +177,7 @@ impl Keeper {
         };
         // The marker takes the place of its message, but can be larger.
         let credit_bytes = DEAD_LETTER_RESERVE_BYTES + entry.bytes;
-        let allowance = Allowance { credit_bytes, replaces_message: true, is_rollup: true };
+        let allowance = Allowance { replaces_message: true, is_rollup: true, ..Allowance::credit(credit_bytes) };
         let has_room = match self.check_room(stream, &marker, allowance) {
             Ok(()) => true,
             Err(StepError::Refused(_)) => false,

@@ -4,9 +4,11 @@ use glocal_core::jetstream::ApiError;
 use glocal_core::name::RawFilter;
 use serde_json::Value;
 
+use super::atomic::Commit;
 use super::batch::Batch;
 use super::count::Count;
 use super::latest::Latest;
+use super::migration::Unpacking;
 use super::overdue::Expiry;
 use super::retained::Collected;
 use super::search::{STEP_COMPARISONS, Search};
@@ -39,6 +41,8 @@ pub(super) struct Job {
     pub(super) latest: Option<Latest>,
     pub(super) batch: Option<Batch>,
     pub(super) retained: Option<Collected>,
+    pub(super) unpacking: Option<Box<Unpacking>>,
+    pub(super) commit: Option<Box<Commit>>,
     pub(super) expiry: Expiry,
     /// Stream of a publish.
     pub(super) publishes_to: Option<StreamId>,

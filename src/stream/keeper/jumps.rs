@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use glocal_core::headers::Headers;
 use glocal_core::limits::CLOCK_AHEAD_NS_MAX;
 
-use super::schedule::period_ns;
+use super::schedule::repeating;
 use super::{Keeper, Owner, Progress, StepError, StreamId};
 use crate::Now;
 use crate::clock::text_of;
@@ -96,9 +96,8 @@ impl Keeper {
             return self.restart_ttl(key, entry, &headers);
         }
         // A schedule with a fixed time is right again after the jump.
-        let Some(period_ns) = period_ns(&headers) else { return Ok(()) };
-        let due_ns = self.clock.ns.saturating_add(period_ns);
-        if due_ns < entry.due_ns {
+        let due_ns = repeating(&headers).and_then(|pattern| self.due_ns(pattern, self.clock.ns, self.clock.ns));
+        if let Some(due_ns) = due_ns.filter(|ns| *ns < entry.due_ns) {
             self.cache.put(key, None);
             self.index(stream, Entry { due_ns, ..entry })?;
         }

@@ -250,7 +250,8 @@ impl Keeper {
 
     /// Announces the deliver subject of a consumer without listeners, and binds those that are known. Ignores a pull consumer.
     pub(super) fn open_push(&mut self, id: ConsumerId) {
-        let Some(config) = self.push_config(id) else { return };
+        let is_closed = self.catalog.stream(id.stream).is_ok_and(|stream| stream.row.is_closed());
+        let Some(config) = self.push_config(id).filter(|_| !is_closed) else { return };
         let subject: Arc<str> = config.deliver_subject.as_str().into();
         let known = self.listeners.matching(config);
         self.listeners.consumers.entry(Arc::clone(&subject)).or_default().push(id);

@@ -84,8 +84,13 @@ impl Keeper {
         self.index(stream, Entry { seq, ns, bytes, subject: Arc::clone(&message.subject), ..marks })?;
         self.announce(stream, seq, &message.subject);
 
+        let stored = self.catalog.stream_mut(stream)?;
+        let retention = stored.row.config.retention;
+        if stored.row.config.republish.is_some() && !stored.row.is_closed() {
+            lower(&mut stored.republish_from, seq);
+        }
         // The next steps delete the message if no consumer wants it, and older ones if the stream is over a limit.
-        if self.catalog.stream(stream)?.row.config.retention == Retention::Interest {
+        if retention == Retention::Interest {
             self.check_from(stream, seq)?;
         }
         self.agenda.unsettle(stream, bytes / BYTES_PER_TRIM);

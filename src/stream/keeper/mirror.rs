@@ -51,7 +51,7 @@ impl Keeper {
     }
 
     /// Makes `seq` the next sequence of a stream. The caller must append a message in the same step.
-    fn leave_hole(&mut self, stream: StreamId, seq: u64) -> Result<(), StepError> {
+    pub(super) fn leave_hole(&mut self, stream: StreamId, seq: u64) -> Result<(), StepError> {
         if seq == self.state(stream)?.last + 1 {
             return Ok(());
         }
@@ -90,6 +90,7 @@ impl Keeper {
         let consumers = self.renew_consumers(id.stream, stream)?;
         let old = self.catalog.stream(id.stream)?;
         let row = StreamRow::new(old.row.config.clone(), self.clock.ns.max(old.row.created_ns + 1));
+        let row = StreamRow { mapped_by: old.row.mapped_by.clone(), ..row };
         let filters = old.filters.clone();
 
         let mut source = self.sources.remove(id).ok_or_else(ApiError::stream_not_found)?;

@@ -42,7 +42,17 @@ pub trait Rights: Send + Sync {
         false
     }
 
-    /// Returns the present rights of the agent that has created a copy, or `None` if the tenant has no such agent any more.
+    /// Same as [`Self::is_store`], but only asks.
+    fn comes_from_store(&self) -> bool {
+        false
+    }
+
+    /// Returns true if the agent is an administrator of the tenant. A refusal is counted and logged.
+    fn is_administrator(&self) -> bool {
+        false
+    }
+
+    /// Returns the present rights of the agent that has created a copy or a transform, or `None` if the tenant has no such agent any more.
     ///
     /// The origin asks at each request and for each batch, so the result need not follow later changes of the rules.
     fn of_agent(&self, _creator: &str) -> Option<Arc<dyn Rights>> {
@@ -89,7 +99,8 @@ impl Operation {
 
     /// Returns the cost of deciding and storing the operation, see [`super::Keeper::take_cost`].
     pub(super) fn cost(&self) -> u64 {
-        let payload = self.payload.len() as u64;
+        // A parcel is read and paid for once, although it takes a step for each message.
+        let payload = if self.subject.starts_with("$JS.API.MIGRATE.STORE.") { 0 } else { self.payload.len() as u64 };
         // A request is parsed. The payload of a publish is only copied and encrypted.
         let payload_cost = if self.is_publish() { stored_cost(payload) } else { payload };
         (self.subject.len() + self.headers.len()) as u64 + payload_cost
@@ -158,6 +169,15 @@ pub enum Target {
     },
     /// All subscribers of a subject.
     Subject(String),
+    /// All subscribers of a subject, if the agent that has set `republish` may still read the message and write the subject.
+    Republished {
+        /// New subject.
+        subject: Arc<str>,
+        /// Subject in the stream.
+        stored_as: Arc<str>,
+        /// Name of the agent, for [`Rights::of_agent`].
+        creator: Box<str>,
+    },
     /// The origin of a source or mirror. [`Answer::reply`] is the key under which [`crate::home::Home::copied`] takes its answers.
     Store {
         /// Store of the origin, or `None` for the home.

@@ -1,7 +1,7 @@
 //! Headers that only stores write, and the path of a copied message.
 //!
 //! A source adds its origin to the header `Glocal-Path`, and skips a message that has passed its own stream. So two streams can
-//! copy each other, and each has every message once.
+//! copy each other, and each has every message once. A stream that republishes a message adds itself.
 
 use bytes::Bytes;
 use glocal_core::home::{ACKS_HEADER, EXPECTED_SITE_HEADER, PATH_HEADER, SOURCE_HEADER};
@@ -54,11 +54,16 @@ impl Path {
         }
     }
 
+    /// Returns the value of the header.
+    pub(super) fn text(&self) -> String {
+        // An origin chooses parts of the path, and must not begin a new line with them.
+        self.0.join(SEPARATOR).replace(char::is_control, " ")
+    }
+
     /// Returns the headers that a source stores. `place` is the value of `Nats-Stream-Source`.
     pub(super) fn stamp(&self, block: &[u8], place: &str) -> Bytes {
         const FRAME_BYTES: usize = SOURCE_HEADER.len() + PATH_HEADER.len() + 20;
-        // An origin chooses parts of the path, and must not begin a new line with them.
-        let path = self.0.join(SEPARATOR).replace(char::is_control, " ");
+        let path = self.text();
         let facts = [(SOURCE_HEADER, place), (PATH_HEADER, &path), (DROPPED_HEADER, "true")];
         let [stamps @ .., _] = &facts;
         if block.len() + place.len() + path.len() + FRAME_BYTES <= HEADERS_BYTES_MAX {

@@ -5,15 +5,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use glocal_core::headers::Headers;
-use glocal_core::home::ACKS_HEADER;
+use glocal_core::home::{ACKS_HEADER, BATCH_COMMIT_HEADER, BATCH_ID_HEADER, BATCH_SEQUENCE_HEADER, STREAMS_PREFIX};
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::name::{RawFilter, RawName};
 use serde::Serialize;
 
+use super::counter::{Counter, INCREMENT};
 use super::dead::DEAD_SUBJECT;
+use super::duplicates::Scoped;
 use super::expiry::{TTL, Ttl};
+use super::headers::raw_value;
 use super::path::{check_expected_site, without_reserved};
-use super::room::Allowance;
+use super::results::{Results, stored_headers};
+use super::room::{Ahead, Allowance};
 use super::{Answer, Keeper, Operation, Progress, Rights, StepError, StreamId, done};
 use crate::config::{Discard, literal};
 use crate::rows::{Entry, Stored};
@@ -22,10 +26,14 @@ use crate::rows::{Entry, Stored};
 pub(super) const STALLED: &str = "Nats-Consumer-Stalled";
 /// Beginnings of the headers that ask the home or a reader for something.
 const REQUESTS: [&str; 7] =
-    ["Nats-Expected-", "Nats-Schedule-", "Nats-Batch-", "Nats-Incr", "Nats-Required-Api-Level", ACKS_HEADER, STALLED];
+    ["Nats-Expected-", "Nats-Schedule-", "Nats-Batch-", INCREMENT, "Nats-Required-Api-Level", ACKS_HEADER, STALLED];
 /// Supported headers among these. A message with another one is refused, because an ignored condition would be a lost update.
-const SUPPORTED: [&str; 9] = [
+const SUPPORTED: [&str; 13] = [
     ACKS_HEADER,
+    BATCH_ID_HEADER,
+    BATCH_SEQUENCE_HEADER,
+    BATCH_COMMIT_HEADER,
+    INCREMENT,
     "Nats-Expected-Stream",
     "Nats-Expected-Last-Sequence",
     "Nats-Expected-Last-Msg-Id",
@@ -36,6 +44,36 @@ const SUPPORTED: [&str; 9] = [
     "Nats-Schedule-TTL",
 ];
 
+/// Result of a publish that was not refused.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Receipt {
+    pub(super) seq: u64,
+    pub(super) is_duplicate: bool,
+    /// New value of a counter, if the publisher may read it.
+    pub(super) total: Option<i128>,
+}
+
+/// Message that has passed all checks but those for room.
+#[derive(Debug)]
+pub(super) struct Admitted {
+    pub(super) message: Stored,
+    pub(super) counter: Option<Box<Counter>>,
+    pub(super) rollup: Option<Rollup>,
+    id: Option<Scoped>,
+    ttl: Option<Ttl>,
+    /// First time of its schedule, or 0.
+    due_ns: u64,
+    /// Sequence of the schedule that it cancels.
+    cancelled: Option<u64>,
+}
+
+/// Id of a batch, and its number of messages.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BatchEnd<'s> {
+    pub(super) id: &'s str,
+    pub(super) count: u64,
+}
+
 #[derive(Serialize)]
 struct Confirmation<'s> {
     stream: &'s str,
@@ -44,6 +82,12 @@ struct Confirmation<'s> {
     seq: u64,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     duplicate: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    val: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    batch: Option<&'s str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    count: Option<u64>,
 }
 
 impl Confirmation<'_> {
@@ -60,7 +104,7 @@ impl Confirmation<'_> {
 
 /// Earlier messages that a publish replaces, from the header `Nats-Rollup`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Rollup {
+pub(super) enum Rollup {
     Subject,
     All,
 }
@@ -68,14 +112,24 @@ enum Rollup {
 impl Keeper {
     /// Stores a message, or refuses it. Messages that no stream stores get no answer: they may be requests for other subscribers.
     pub(super) fn publish(&mut self, operation: &Operation) -> Result<Progress, StepError> {
-        let Some(stream) = self.stream_for(&operation.subject) else {
+        // Only the store itself writes to the streams of advisories.
+        let is_publish = !operation.subject.starts_with(STREAMS_PREFIX);
+        let Some(stream) = self.stream_for(&operation.subject).filter(|_| is_publish) else {
             if operation.is_of_device() {
                 self.answer(operation, Bytes::new());
             }
             self.answer_without_bucket(operation);
             return Ok(Progress::Done(()));
         };
-        let progress = self.store(stream, operation)?;
+        let progress = if operation.is_republished() {
+            self.store_republished(stream, operation)?
+        } else if let Some(id) = raw_value(&operation.headers, BATCH_ID_HEADER) {
+            return self.publish_atomically(stream, id, operation);
+        } else if operation.is_in_fast_batch() {
+            self.publish_fast(stream, operation)?
+        } else {
+            self.publish_single(stream, operation)?
+        };
         if progress == Progress::More {
             let job = self.job();
             job.publishes_to.get_or_insert(stream);
@@ -85,83 +139,133 @@ impl Keeper {
         Ok(progress)
     }
 
-    fn store(&mut self, stream: StreamId, operation: &Operation) -> Result<Progress, StepError> {
+    fn publish_single(&mut self, stream: StreamId, operation: &Operation) -> Result<Progress, StepError> {
+        let receipt = done!(self.store(stream, operation)?);
+        self.confirm(stream, receipt, None, operation)?;
+        Ok(Progress::Done(()))
+    }
+
+    /// Stores one message, and finishes its jobs.
+    pub(super) fn store(&mut self, stream: StreamId, operation: &Operation) -> Result<Progress<Receipt>, StepError> {
         let headers = Headers::decode(&operation.headers);
         self.check_headers(stream, &headers, operation)?;
+        let renamed = self.renamed(stream, operation)?;
+        let operation = renamed.as_ref().unwrap_or(operation);
         done!(self.expire_before_publish(stream, operation)?);
-        let config = &self.catalog.stream(stream)?.row.config;
-        let ttl = Ttl::read(&headers, TTL, config)?;
-        if config.discard == Discard::New && config.max_msgs_per_subject > 0 {
-            // A full subject changes the answer, so its row must be complete.
-            done!(self.settle(stream)?);
-        }
-
+        done!(self.settle_for_room(stream)?);
         let results = self.read_results(&headers, operation)?;
 
         // Duplicates come before the conditions: a repeated publish would fail those that its first attempt has made false.
-        let ns = self.clock.ns;
         let id = self.id_of(stream, operation)?;
         if let Some(id) = id {
             if let Some(seq) = self.repeated(stream, id, &*operation.rights)? {
                 // Another job may have had the same result. This one must not return for ever.
                 self.finish_jobs(&results)?;
-                self.confirm(stream, seq, true, operation)?;
-                return Ok(Progress::Done(()));
+                return Ok(Progress::Done(Receipt { seq, is_duplicate: true, total: None }));
             }
             self.check_memory(0)?;
         }
         self.check_results(&results)?;
-        done!(self.check_sequences(stream, &headers, operation)?);
-        let due_ns = self.check_schedule(stream, &headers, operation)?;
-        let cancelled = done!(self.check_cancellation(stream, &headers, operation)?);
-        self.check_last_id(stream, operation)?;
-        let rollup = self.check_rollup(stream, &headers, operation)?;
-
-        // A subject has at most one schedule, so a new one replaces the earlier messages.
-        let replaces_subject = rollup == Some(Rollup::Subject) || due_ns != 0;
-        let mut message = Stored {
-            subject: Arc::clone(&operation.subject),
-            ns,
-            headers: without_reserved(results.stored_headers(&operation.headers)),
-            payload: operation.payload.clone(),
-        };
-        let config = &self.catalog.stream(stream)?.row.config;
-        let ttl = ttl.map(|ttl| ttl.fit(config, &mut message));
-        let room = self.room_of_jobs(&results, stream, &message)?;
-        let allowance = Allowance { is_rollup: replaces_subject || rollup.is_some(), ..room };
-        match self.check_room(stream, &message, allowance) {
-            Err(StepError::Refused(error)) if error.is(ErrorKind::ResourceLimits) => {
-                return Err(self.quota_refusal(&*operation.rights, stream).into());
-            }
-            result => result?,
-        }
+        let admitted = done!(self.admit(stream, &headers, operation, id, None)?);
+        self.check_room_of(stream, &admitted, &results, Ahead::default(), &*operation.rights)?;
 
         // The step must miss no row after its first removal.
-        if cancelled.is_some() || !results.is_empty() {
+        if admitted.cancelled.is_some() || !results.is_empty() {
             self.cache.block(stream, self.state(stream)?.last)?;
         }
-        if let Some(seq) = cancelled {
+        if let Some(seq) = admitted.cancelled {
             self.prepare_further(&results, stream, seq)?;
         }
         self.finish_jobs(&results)?;
-        if let Some(seq) = cancelled {
+        if let Some(seq) = admitted.cancelled {
             self.remove(stream, seq)?;
         }
-        let marks = Entry { is_rollup: replaces_subject, due_ns, ..Entry::default() };
-        let seq = self.append_expiring(stream, &message, marks, ttl)?;
-        // The replaced messages are deleted by the steps of `settle`. The state only notes that work.
-        if replaces_subject {
-            let state = self.state_mut(stream)?;
-            state.unrecorded = state.unrecorded.max(state.first);
-        } else if rollup == Some(Rollup::All) {
-            self.state_mut(stream)?.rollup = seq;
+        self.append_admitted(stream, &admitted, &*operation.rights).map(Progress::Done)
+    }
+
+    /// Completes the rows of subjects, if a full subject refuses new messages.
+    pub(super) fn settle_for_room(&mut self, stream: StreamId) -> Result<Progress, StepError> {
+        let config = &self.catalog.stream(stream)?.row.config;
+        if config.discard == Discard::New && config.max_msgs_per_subject > 0 {
+            return self.settle(stream);
         }
-        if let Some(id) = id {
-            self.remember_id(stream, id, seq);
+        Ok(Progress::Done(()))
+    }
+
+    /// Checks the conditions and requests of a publish that is no duplicate. `counter` is the value of its subject, if an earlier
+    /// message of the same batch has changed it.
+    pub(super) fn admit(
+        &mut self,
+        stream: StreamId,
+        headers: &Headers,
+        operation: &Operation,
+        id: Option<Scoped>,
+        counter: Option<&Counter>,
+    ) -> Result<Progress<Admitted>, StepError> {
+        let counter = done!(self.incremented(stream, headers, operation, counter)?);
+        done!(self.check_sequences(stream, headers, operation)?);
+        let due_ns = self.check_schedule(stream, headers, operation)?;
+        let cancelled = done!(self.check_cancellation(stream, headers, operation)?);
+        self.check_last_id(stream, operation)?;
+        let rollup = self.check_rollup(stream, headers, operation)?;
+        // A subject has at most one schedule, so a new one replaces the earlier messages.
+        let rollup = if due_ns == 0 { rollup } else { Some(Rollup::Subject) };
+
+        let mut message = Stored {
+            subject: Arc::clone(&operation.subject),
+            ns: self.clock.ns,
+            headers: without_reserved(stored_headers(headers, &operation.headers)),
+            payload: operation.payload.clone(),
+        };
+        if let Some(counter) = &counter {
+            counter.write_to(&mut message)?;
+        }
+        let config = &self.catalog.stream(stream)?.row.config;
+        let ttl = Ttl::read(headers, TTL, config)?.map(|ttl| ttl.fit(config, &mut message));
+        Ok(Progress::Done(Admitted { message, counter, rollup, id, ttl, due_ns, cancelled }))
+    }
+
+    pub(super) fn check_room_of(
+        &mut self,
+        stream: StreamId,
+        admitted: &Admitted,
+        results: &Results,
+        ahead: Ahead,
+        rights: &dyn Rights,
+    ) -> Result<(), StepError> {
+        let room = self.room_of_jobs(results, stream, &admitted.message, ahead)?;
+        match self.check_room(stream, &admitted.message, Allowance { is_rollup: admitted.rollup.is_some(), ..room }) {
+            Err(StepError::Refused(error)) if error.is(ErrorKind::ResourceLimits) => {
+                Err(self.quota_refusal(rights, stream).into())
+            }
+            result => result,
+        }
+    }
+
+    pub(super) fn append_admitted(
+        &mut self,
+        stream: StreamId,
+        admitted: &Admitted,
+        rights: &dyn Rights,
+    ) -> Result<Receipt, StepError> {
+        let Admitted { message, rollup, due_ns, .. } = admitted;
+        let marks = Entry { is_rollup: *rollup == Some(Rollup::Subject), due_ns: *due_ns, ..Entry::default() };
+        let seq = self.append_expiring(stream, message, marks, admitted.ttl)?;
+        // The replaced messages are deleted by the steps of `settle`. The state only notes that work.
+        match rollup {
+            Some(Rollup::Subject) => {
+                let state = self.state_mut(stream)?;
+                state.unrecorded = state.unrecorded.max(state.first);
+            }
+            Some(Rollup::All) => self.state_mut(stream)?.rollup = seq,
+            None => {}
+        }
+        if let Some(id) = admitted.id {
+            self.remember_id(stream, id, seq, message.ns);
         }
         self.catalog.tenant.published += 1;
-        self.confirm(stream, seq, false, operation)?;
-        Ok(Progress::Done(()))
+        let total = admitted.counter.as_ref().and_then(|counter| counter.total_for(rights, &message.subject));
+        Ok(Receipt { seq, is_duplicate: false, total })
     }
 
     /// Returns the stream that stores a subject.
@@ -171,18 +275,37 @@ impl Keeper {
         lookup.stream
     }
 
-    fn confirm(&mut self, stream: StreamId, seq: u64, duplicate: bool, operation: &Operation) -> Result<(), StepError> {
+    pub(super) fn confirm(
+        &mut self,
+        stream: StreamId,
+        receipt: Receipt,
+        batch: Option<BatchEnd<'_>>,
+        operation: &Operation,
+    ) -> Result<(), StepError> {
         let config = &self.catalog.stream(stream)?.row.config;
         if (!config.no_ack || operation.is_of_device())
             && let Some(to) = operation.reply.clone()
         {
-            let confirmation = Confirmation { stream: &config.name, domain: self.site(), seq, duplicate };
+            let confirmation = Confirmation {
+                stream: &config.name,
+                domain: self.site(),
+                seq: receipt.seq,
+                duplicate: receipt.is_duplicate,
+                val: receipt.total.map(|total| total.to_string()),
+                batch: batch.map(|end| end.id),
+                count: batch.map(|end| end.count),
+            };
             self.output.answers.push(Answer::plain(to, confirmation.encode()));
         }
         Ok(())
     }
 
-    fn check_headers(&self, stream: StreamId, headers: &Headers, operation: &Operation) -> Result<(), ApiError> {
+    pub(super) fn check_headers(
+        &self,
+        stream: StreamId,
+        headers: &Headers,
+        operation: &Operation,
+    ) -> Result<(), ApiError> {
         let config = &self.catalog.stream(stream)?.row.config;
         literal(&operation.subject).ok_or_else(ApiError::wildcard_subject)?;
         check_expected_site(&operation.headers, self.sites.own_name())?;
@@ -190,15 +313,19 @@ impl Keeper {
         if config.sealed {
             return Err(ApiError::sealed());
         }
-        for (name, value) in headers.iter().filter(|(_, value)| !value.is_empty()) {
-            match name {
-                "Nats-Expected-Stream" if value != config.name => return Err(ApiError::other_stream()),
-                _ if REQUESTS.iter().any(|start| name.starts_with(start)) && !SUPPORTED.contains(&name) => {
-                    return Err(ApiError::unsupported_header(name));
-                }
-                _ => {}
-            }
+        if headers
+            .iter()
+            .any(|(name, value)| name == "Nats-Expected-Stream" && !value.is_empty() && value != config.name)
+        {
+            return Err(ApiError::other_stream());
         }
+        check_requests(headers, |name| REQUESTS.iter().any(|start| name.starts_with(start)))?;
+        // The publisher expects a batch, and would get a single message.
+        let ends_or_continues = value(headers, BATCH_SEQUENCE_HEADER).or_else(|| value(headers, BATCH_COMMIT_HEADER));
+        if ends_or_continues.is_some() && value(headers, BATCH_ID_HEADER).is_none() {
+            return Err(ErrorKind::InvalidBatchId.into());
+        }
+        Ttl::read(headers, TTL, config)?;
 
         // A redrive would publish a forged dead letter with the rights of another agent.
         match headers.value(DEAD_SUBJECT).and_then(literal) {
@@ -273,6 +400,13 @@ impl Keeper {
         let is_reader = self.reads_all(stream, &parse_filter(filter)?, rights)?;
         Ok(if is_reader { ApiError::wrong_last_sequence(last) } else { ApiError::wrong_hidden_sequence() })
     }
+}
+
+/// Refuses a header that asks for something, and is not supported.
+pub(super) fn check_requests(headers: &Headers, is_request: impl Fn(&str) -> bool) -> Result<(), ApiError> {
+    let unsupported =
+        headers.iter().find(|(name, value)| !value.is_empty() && is_request(name) && !SUPPORTED.contains(name));
+    unsupported.map_or(Ok(()), |(name, _)| Err(ApiError::unsupported_header(name)))
 }
 
 fn parse_filter(text: &str) -> Result<RawFilter, ApiError> {

@@ -6,18 +6,19 @@ use std::sync::Arc;
 
 use glocal_core::home::WINDOW_HEADER;
 use glocal_core::jetstream::{ApiError, ErrorKind, StatusLine};
-use glocal_core::limits::{HEARTBEAT_MS_MIN, TENANT_PULLS_MAX};
+use glocal_core::limits::{HEARTBEAT_MS_MIN, PULL_PRIORITY_MAX, TENANT_PULLS_MAX};
 use glocal_core::time::Time;
 use serde::Deserialize;
 
 use super::api::check_api_level;
 use super::budget::{Amount, Budget, Work};
 use super::headers::raw_value;
+use super::priority::Standing;
 use super::push::Signals;
 use super::search::check_filters;
 use super::{Address, Answer, ConsumerId, Keeper, Operation, Output, Owner, Rights, StepError};
 use crate::clock::earliest;
-use crate::config::{ConsumerConfig, read_flat_json};
+use crate::config::{ConsumerConfig, PriorityPolicy, read_flat_json};
 use crate::rows::PositionRow;
 
 /// Body of a pull request. Times are in nanoseconds.
@@ -29,9 +30,10 @@ struct Request {
     expires: i64,
     no_wait: bool,
     idle_heartbeat: i64,
-    /// Conditions of priority groups, which no consumer has here.
+    group: String,
     min_pending: i64,
     min_ack_pending: i64,
+    priority: i64,
     id: String,
 }
 
@@ -58,6 +60,7 @@ pub(super) struct Pull {
     pub(super) bytes: Option<u64>,
     /// Size of the deliveries that its session may have under way, see [`super::flow`].
     pub(super) window_bytes: Option<u64>,
+    pub(super) standing: Standing,
     expires: Option<Time>,
     no_wait: bool,
     is_served: bool,
@@ -127,6 +130,12 @@ impl Keeper {
             }
         };
 
+        let standing = request.standing();
+        if !consumer.renew_pin(standing, now) {
+            self.output.answers.push(Answer::status(to, StatusLine::WrongPin.line()));
+            return Ok(());
+        }
+
         let positive = |number: i64| u64::try_from(number).ok().filter(|number| *number > 0);
         let heartbeat = positive(request.idle_heartbeat).map(|ns| Heartbeat::new(ns, now));
         let pulls = &mut consumer.pulls;
@@ -146,6 +155,7 @@ impl Keeper {
             messages: positive(request.batch).unwrap_or(1),
             bytes: positive(request.max_bytes),
             window_bytes: window_bytes(operation),
+            standing,
             expires: positive(request.expires).map(|ns| now.plus_micros(ns / 1000)),
             no_wait: request.no_wait,
             is_served: false,
@@ -191,8 +201,8 @@ impl Request {
         if request.idle_heartbeat > request.expires.max(0) / 2 {
             return Err("400 Bad Request - heartbeat value too large".to_owned());
         }
-        if request.min_pending != 0 || request.min_ack_pending != 0 || !request.id.is_empty() {
-            return Err("400 Bad Request - priority groups are not supported".to_owned());
+        if let Some(mistake) = request.mistake_of_priority(config) {
+            return Err(format!("400 Bad Request - {mistake}"));
         }
 
         let exceeds = |value, max| max > 0 && value > max;
@@ -207,6 +217,34 @@ impl Request {
             return Err(format!("409 Exceeded MaxRequestMaxBytes of {}", config.max_bytes));
         }
         Ok(request)
+    }
+
+    fn mistake_of_priority(&self, config: &ConsumerConfig) -> Option<&'static str> {
+        let policy = config.priority_policy;
+        if (self.min_pending != 0 || self.min_ack_pending != 0) && policy != PriorityPolicy::Overflow {
+            Some("Not a Overflow Priority consumer")
+        } else if !self.id.is_empty() && policy != PriorityPolicy::PinnedClient {
+            Some("Not a Pinned Client Priority consumer")
+        } else if !(0..=PULL_PRIORITY_MAX).contains(&self.priority) {
+            Some("Priority must be between 0 and 9")
+        } else if policy == PriorityPolicy::None || config.priority_groups.contains(&self.group) {
+            None
+        } else if self.group.is_empty() {
+            Some("Priority Group missing")
+        } else {
+            Some("Invalid Priority Group")
+        }
+    }
+
+    fn standing(&self) -> Standing {
+        let number = |value: i64| u64::try_from(value).unwrap_or(0);
+        Standing {
+            min_pending: number(self.min_pending),
+            min_ack_pending: number(self.min_ack_pending),
+            priority: number(self.priority),
+            // No pin has the id 0.
+            pin: (!self.id.is_empty()).then(|| u64::from_str_radix(&self.id, 16).unwrap_or(0)),
+        }
     }
 }
 
@@ -303,6 +341,7 @@ impl Pull {
             messages: u64::MAX,
             bytes: None,
             window_bytes,
+            standing: Standing::default(),
             expires: None,
             no_wait: false,
             is_served: false,
@@ -325,7 +364,7 @@ impl Pull {
     /// Returns the status message that ends the pull. Some statuses name the part of the request that was not filled.
     pub(super) fn end(&self, status: StatusLine) -> Answer {
         let line = status.line();
-        if !matches!(status, StatusLine::RequestTimeout | StatusLine::MaxBytes) {
+        if !matches!(status, StatusLine::RequestTimeout | StatusLine::MaxBytes | StatusLine::WrongPin) {
             return Answer::status(self.to.clone(), line);
         }
         let messages = self.messages;

@@ -13,7 +13,7 @@ use glocal_core::limits::PUBLISH_ACKS_MAX;
 
 use super::answers::rewrite;
 use super::headers::without_status;
-use super::room::Allowance;
+use super::room::{Ahead, Allowance};
 use super::{ConsumerId, Keeper, Operation, StepError, StreamId};
 use crate::config::{AckPolicy, limit, literal};
 use crate::rows::Stored;
@@ -26,17 +26,24 @@ pub(super) struct Results {
     jobs: BTreeMap<(ConsumerId, u64), u64>,
     /// Subject of the first acknowledgement that is stale.
     stale: Option<String>,
-    /// Size of the messages that are deleted with these jobs, by stream.
-    freed_bytes: BTreeMap<StreamId, u64>,
-    has_header: bool,
+    /// Messages that are deleted with these jobs, by stream.
+    freed: BTreeMap<StreamId, Freed>,
+    /// Number of acknowledgements, with the stale and repeated ones.
+    pub(super) named: usize,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Freed {
+    messages: u64,
+    bytes: u64,
+}
+
+/// Returns the headers to store. The subjects of acknowledgements mean nothing to later readers.
+pub(super) fn stored_headers(headers: &Headers, block: &Bytes) -> Bytes {
+    if headers.value(ACKS_HEADER).is_some() { rewrite(block, &[], &[ACKS_HEADER]) } else { without_status(block) }
 }
 
 impl Results {
-    /// Returns the headers to store. The subjects of acknowledgements mean nothing to later readers.
-    pub(super) fn stored_headers(&self, block: &Bytes) -> Bytes {
-        if self.has_header { rewrite(block, &[], &[ACKS_HEADER]) } else { without_status(block) }
-    }
-
     /// Returns true if the publish finishes no job.
     pub(super) fn is_empty(&self) -> bool {
         self.jobs.is_empty()
@@ -50,8 +57,21 @@ impl Results {
 impl Keeper {
     /// Checks the acknowledgements of a publish, and reads all rows that [`Self::finish_jobs`] needs. It changes nothing.
     pub(super) fn read_results(&mut self, headers: &Headers, operation: &Operation) -> Result<Results, StepError> {
+        let mut results = Results::default();
+        self.add_results(&mut results, headers, operation)?;
+        self.read_jobs(&mut results)?;
+        Ok(results)
+    }
+
+    /// Checks the acknowledgements of a publish, and adds their jobs. [`Self::read_jobs`] must follow.
+    pub(super) fn add_results(
+        &mut self,
+        results: &mut Results,
+        headers: &Headers,
+        operation: &Operation,
+    ) -> Result<(), StepError> {
         let subjects = subjects(headers)?;
-        let mut results = Results { has_header: headers.value(ACKS_HEADER).is_some(), ..Results::default() };
+        results.named += subjects.len();
         if !subjects.is_empty() && !operation.rights.is_own() {
             return Err(ApiError::not_permitted().into());
         }
@@ -63,12 +83,9 @@ impl Keeper {
             if !self.is_own_form(&subject) {
                 return Err(other_store(self.store_name()).into());
             }
-            self.add_result(&mut results, subject, operation)?;
+            self.add_result(results, subject, operation)?;
         }
-        if !results.is_empty() {
-            self.read_jobs(&mut results)?;
-        }
-        Ok(results)
+        Ok(())
     }
 
     fn add_result(&mut self, results: &mut Results, subject: String, operation: &Operation) -> Result<(), StepError> {
@@ -89,7 +106,11 @@ impl Keeper {
     }
 
     /// Reads the rows of all jobs, and notes their sizes. The jobs lie anywhere, so one read asks for all rows that are missing.
-    fn read_jobs(&mut self, results: &mut Results) -> Result<(), StepError> {
+    pub(super) fn read_jobs(&mut self, results: &mut Results) -> Result<(), StepError> {
+        if results.is_empty() {
+            return Ok(());
+        }
+        results.freed.clear();
         let messages = results.messages();
         let streams: BTreeSet<_> = messages.iter().map(|(stream, _)| *stream).collect();
         let mut missing = Vec::new();
@@ -102,7 +123,9 @@ impl Keeper {
         for &(id, seq) in results.jobs.keys() {
             if note_missing(self.prepare_finish(id, seq), &mut missing)? == Some(true) {
                 let bytes = self.entry(id.stream, seq)?.map_or(0, |entry| entry.bytes);
-                *results.freed_bytes.entry(id.stream).or_default() += bytes;
+                let freed = results.freed.entry(id.stream).or_default();
+                freed.messages += 1;
+                freed.bytes += bytes;
             }
         }
         self.ask_for(&missing)
@@ -147,11 +170,15 @@ impl Keeper {
         results: &Results,
         stream: StreamId,
         message: &Stored,
+        ahead: Ahead,
     ) -> Result<Allowance, ApiError> {
         let counts_bytes = limit(self.catalog.stream(stream)?.row.config.max_bytes).is_some();
-        let replaces_message =
-            results.freed_bytes.get(&stream).is_some_and(|freed| !counts_bytes || *freed >= message.size());
-        Ok(Allowance { replaces_message, ..Allowance::credit(results.freed_bytes.values().sum()) })
+        let makes_room = |freed: &Freed| {
+            freed.messages > ahead.messages && (!counts_bytes || freed.bytes >= ahead.bytes + message.size())
+        };
+        let replaces_message = results.freed.get(&stream).is_some_and(makes_room);
+        let credit_bytes = results.freed.values().map(|freed| freed.bytes).sum();
+        Ok(Allowance { replaces_message, ahead, ..Allowance::credit(credit_bytes) })
     }
 
     /// Finishes the jobs whose deliveries are the latest ones.

@@ -62,18 +62,16 @@ impl Keeper {
         }
         for (name, last) in &before.last {
             // A bucket that the older rows lack has nothing to skip.
-            let _ = self.skip_to(name, *last);
+            let _ = self.catalog.stream_id(name).and_then(|id| self.skip_to(id, *last, self.clock.ns));
         }
     }
 
-    /// Continues a stream as if its messages up to the sequence `last` had been stored and deleted.
-    fn skip_to(&mut self, name: &str, last: u64) -> Result<(), ApiError> {
-        let id = self.catalog.stream_id(name)?;
+    /// Continues a stream as if its messages up to the sequence `last` had been stored until the time `ns`, and deleted.
+    pub(super) fn skip_to(&mut self, id: StreamId, last: u64, ns: u64) -> Result<(), ApiError> {
         if self.state(id)?.last >= last {
             return Ok(());
         }
         self.resume(id)?;
-        let ns = self.clock.ns;
         let state = self.state_mut(id)?;
         state.last = last;
         state.last_ns = ns;

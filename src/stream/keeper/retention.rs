@@ -46,11 +46,12 @@ impl Keeper {
         let state = stream.state;
         let config = &stream.row.config;
         let is_deleted = stream.row.is_deleted;
+        let is_frozen = config.sealed || stream.row.is_closed();
         let age_ns = self.expires_ns(stream_id)?;
         let window_ns = if is_deleted { 0 } else { config.duplicate_window };
         let oldest_ids = self.ids.oldest(stream_id);
         let ids_ns = oldest_ids.map(|block| self.clock.past(block.newest_ns).saturating_add(window_ns));
-        let runs_schedules = state.schedule_ns != 0 && !is_deleted && !config.sealed;
+        let runs_schedules = state.schedule_ns != 0 && !is_deleted && !is_frozen;
         let schedule_ns = runs_schedules.then_some(state.schedule_ns);
 
         let is_due = |ns: Option<u64>| ns.is_some_and(|ns| ns <= self.clock.ns);
@@ -80,11 +81,15 @@ impl Keeper {
         let stream = self.catalog.stream(stream_id)?;
         let state = stream.state;
         let is_over = stream.is_over(0, 0);
+        let is_closed = stream.row.is_closed();
         // The limits of subjects come first. Their deletions may bring the stream under its own limits.
         if state.unrecorded != 0 || stream.row.config.counts_subjects() {
             done!(self.record_next(stream_id)?);
         }
 
+        if is_closed {
+            return Ok(Progress::Done(()));
+        }
         if state.unchecked != 0 {
             self.check_next(stream_id, state.unchecked)?;
         } else if state.first < state.rollup {
@@ -95,7 +100,7 @@ impl Keeper {
         } else if is_over {
             self.trim(stream_id)?;
         } else {
-            return Ok(Progress::Done(()));
+            return self.store_advisory(stream_id);
         }
         Ok(Progress::More)
     }

@@ -20,11 +20,22 @@ pub(super) struct Allowance {
     pub(super) replaces_message: bool,
     /// True if the message deletes the others of its subject, so that it fits into a full subject.
     pub(super) is_rollup: bool,
+    /// Earlier messages of the same atomic batch. They are not stored yet, but have taken their room.
+    pub(super) ahead: Ahead,
+}
+
+/// See [`Allowance::ahead`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Ahead {
+    pub(super) messages: u64,
+    pub(super) bytes: u64,
+    /// Number of those that have the subject of this message.
+    pub(super) of_subject: u64,
 }
 
 impl Allowance {
-    pub(super) const fn credit(credit_bytes: u64) -> Self {
-        Self { credit_bytes, replaces_message: false, is_rollup: false }
+    pub(super) fn credit(credit_bytes: u64) -> Self {
+        Self { credit_bytes, ..Self::default() }
     }
 }
 
@@ -85,7 +96,7 @@ impl Keeper {
             return Err(ApiError::bytes_full().into());
         }
 
-        let used_bytes = self.catalog.tenant.bytes;
+        let used_bytes = self.catalog.tenant.bytes + allowance.ahead.bytes;
         let quota_bytes = self.quota.bytes.saturating_add(allowance.credit_bytes);
         // A stream at its own limit deletes old messages next, so it may exceed the quota by this one.
         if used_bytes + message.bytes > quota_bytes
@@ -100,19 +111,21 @@ impl Keeper {
     fn check_not_full(&self, stream_id: StreamId, message: &Shape, allowance: Allowance) -> Result<(), StepError> {
         let stream = self.catalog.stream(stream_id)?;
         let config = &stream.row.config;
-        let is_subject_full = self.is_subject_full(stream_id, &message.subject)?;
+        let ahead = allowance.ahead;
+        let is_subject_full = self.is_subject_full(stream_id, &message.subject, ahead.of_subject)?;
         if is_subject_full && config.discard_new_per_subject && !allowance.is_rollup {
             return Err(ApiError::subject_full().into());
         }
         if allowance.replaces_message {
             return Ok(());
         }
-        if !is_subject_full && exceeds(stream.limited_messages() + 1, config.max_msgs) {
+        if !is_subject_full && exceeds(stream.limited_messages() + ahead.messages + 1, config.max_msgs) {
             return Err(ApiError::messages_full().into());
         }
-        if exceeds(stream.limited_bytes() + message.bytes, config.max_bytes) {
+        if exceeds(stream.limited_bytes() + ahead.bytes + message.bytes, config.max_bytes) {
             // The stream does not grow if the subject gives up a message that is at least as large.
-            let oldest = if is_subject_full { self.oldest_of(stream_id, &message.subject)? } else { None };
+            let is_first_replacement = is_subject_full && ahead.of_subject == 0;
+            let oldest = if is_first_replacement { self.oldest_of(stream_id, &message.subject)? } else { None };
             if oldest.is_none_or(|oldest| oldest.bytes < message.bytes) {
                 return Err(ApiError::bytes_full().into());
             }
@@ -120,15 +133,15 @@ impl Keeper {
         Ok(())
     }
 
-    fn is_subject_full(&self, stream_id: StreamId, subject: &str) -> Result<bool, StepError> {
+    fn is_subject_full(&self, stream_id: StreamId, subject: &str, ahead: u64) -> Result<bool, StepError> {
         let max = self.catalog.stream(stream_id)?.row.config.max_msgs_per_subject;
-        Ok(max > 0 && exceeds(self.subject(stream_id, subject)?.messages + 1, max))
+        Ok(max > 0 && exceeds(self.subject(stream_id, subject)?.messages + ahead + 1, max))
     }
 
     /// Returns true if a limit of the stream deletes an older message for this one.
     fn displaces(&self, stream_id: StreamId, message: &Shape) -> Result<bool, StepError> {
         let stream = self.catalog.stream(stream_id)?;
-        Ok(stream.is_over(1, message.bytes) || self.is_subject_full(stream_id, &message.subject)?)
+        Ok(stream.is_over(1, message.bytes) || self.is_subject_full(stream_id, &message.subject, 0)?)
     }
 
     /// Returns the refusal of a publish above the quota. For the tenant's own agents it names the largest stream, which

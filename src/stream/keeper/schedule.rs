@@ -8,29 +8,32 @@ use std::sync::Arc;
 use glocal_core::headers::Headers;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::{SCHEDULE_PERIOD_NS_MIN, STREAM_RETRY_MS};
+use glocal_core::name::RawName;
 
 use super::answers::rewrite;
 use super::budget::{Amount, Work};
 use super::expiry::{TTL, Ttl};
-use super::publish::value;
+use super::publish::{check_requests, value};
 use super::room::Allowance;
-use super::{Keeper, Operation, Progress, StepError, StreamId, done};
+use super::{Keeper, Operation, Progress, Rights, StepError, StreamId, done};
 use crate::clock::{self, duration_ns};
 use crate::config::literal;
+use crate::cron::Cron;
 use crate::key::{Key, Kind};
 use crate::rows::{Entry, Stored};
 
 /// Beginnings of the headers that the copy does not get.
-const DROPPED: [&str; 4] = ["Nats-Schedule", "Nats-Expected-", "Nats-Msg-Id", "Nats-Rollup"];
+const DROPPED: [&str; 5] = ["Nats-Schedule", "Nats-Batch-", "Nats-Expected-", "Nats-Msg-Id", "Nats-Rollup"];
 
 /// Header with the time to live of the copies.
 const COPY_TTL: &str = "Nats-Schedule-TTL";
 
-/// Value of `Nats-Schedule`, in nanoseconds.
+/// Value of `Nats-Schedule`. Times are in nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Pattern {
+pub(super) enum Pattern {
     At(u64),
     Every(u64),
+    Cron(Cron),
 }
 
 impl Keeper {
@@ -71,10 +74,7 @@ impl Keeper {
         }
 
         // A copy that can never be stored is refused now, while its publisher listens. The largest time has the longest text.
-        let next_ns = match pattern {
-            Pattern::At(_) => None,
-            Pattern::Every(_) => Some(u64::MAX),
-        };
+        let next_ns = pattern.repeats().then_some(u64::MAX);
         let message = Stored {
             subject: Arc::clone(&operation.subject),
             ns: self.clock.ns,
@@ -83,11 +83,43 @@ impl Keeper {
         };
         self.check_room(stream, &copy_of(message, headers, target.as_str(), next_ns), Allowance::credit(u64::MAX))?;
 
-        Ok(match pattern {
+        Ok(self.due_ns(pattern, self.clock.ns, self.clock.ns).ok_or_else(ApiError::schedule_pattern)?)
+    }
+
+    /// Checks a schedule that another server has stored at the time `ns`, and returns its next time.
+    pub(super) fn resumed_schedule(
+        &mut self,
+        stream: StreamId,
+        headers: &Headers,
+        ns: u64,
+        rights: &dyn Rights,
+    ) -> Result<u64, ApiError> {
+        check_requests(headers, |name| name.starts_with("Nats-Schedule-"))?;
+        let pattern =
+            value(headers, "Nats-Schedule").and_then(Pattern::parse).ok_or_else(ApiError::schedule_pattern)?;
+        let is_stored = |target: &RawName<'_>| {
+            self.catalog.stream(stream).is_ok_and(|stream| stream.subjects().iter().any(|one| one.matches(*target)))
+        };
+        let target = value(headers, "Nats-Schedule-Target").and_then(literal).filter(is_stored);
+        if !rights.may_write(target.ok_or_else(ApiError::schedule_target)?) {
+            return Err(ApiError::not_permitted());
+        }
+        Ttl::read(headers, COPY_TTL, &self.catalog.stream(stream)?.row.config)?;
+        self.due_ns(pattern, ns.min(self.clock.ns), self.clock.ns).ok_or_else(ApiError::schedule_pattern)
+    }
+
+    /// Returns the time of a single schedule, or the first time after `from_ns` of a repeating one. Periods count from `since_ns`.
+    pub(super) fn due_ns(&mut self, pattern: Pattern, since_ns: u64, from_ns: u64) -> Option<u64> {
+        match pattern {
             // 0 would mean that there is no schedule.
-            Pattern::At(ns) => ns.max(1),
-            Pattern::Every(period_ns) => self.clock.ns.saturating_add(period_ns),
-        })
+            Pattern::At(ns) => Some(ns.max(1)),
+            Pattern::Every(period_ns) => Some(from_ns.saturating_add(period_ns - (from_ns - since_ns) % period_ns)),
+            Pattern::Cron(cron) => {
+                let (next_ns, days) = cron.next_after(from_ns);
+                self.cache.visit(days);
+                next_ns
+            }
+        }
     }
 
     /// Checks the headers by which a publish cancels a schedule. Returns the sequence of the schedule if there is one.
@@ -138,11 +170,17 @@ impl Keeper {
         };
 
         let headers = Headers::decode(&message.headers);
+        let served_ns = self.catalog.stream(stream)?.row.migration.as_ref().map_or(0, |moved| moved.served_ns);
+        if key.a <= served_ns
+            && let Some(due_ns) = repeating(&headers).and_then(|pattern| self.due_ns(pattern, key.a, served_ns))
+        {
+            self.cache.put(key, None);
+            return Ok(self.index(stream, Entry { due_ns, ..entry })?);
+        }
         // Periods are skipped in which the home was down, or in which the tenant's schedules are above its rates.
         let paid_at = self.budget.paid_at(Work::Schedule, None, Amount::message(entry.bytes), self.now);
         let from_ns = self.clock.ns_at(paid_at).max(ns);
-        let next_ns =
-            period_ns(&headers).map(|period_ns| from_ns.saturating_add(period_ns - (from_ns - key.a) % period_ns));
+        let next_ns = repeating(&headers).and_then(|pattern| self.due_ns(pattern, key.a, from_ns));
         let Some(target) = headers.value("Nats-Schedule-Target") else { return self.drop_schedule(key, entry) };
         let mut copy = copy_of(message, &headers, target, next_ns);
         let config = &self.catalog.stream(stream)?.row.config;
@@ -191,20 +229,21 @@ fn copy_of(message: Stored, headers: &Headers, target: &str, next_ns: Option<u64
 
 impl Pattern {
     fn parse(text: &str) -> Option<Self> {
-        match text.split_once(' ')? {
-            ("@at", time) => clock::parse(time).map(Self::At),
-            ("@every", period) => duration_ns(period).filter(|ns| *ns >= SCHEDULE_PERIOD_NS_MIN).map(Self::Every),
-            _ => None,
+        match text.split_once(' ') {
+            Some(("@at", time)) => clock::parse(time).map(Self::At),
+            Some(("@every", period)) => duration_ns(period).filter(|ns| *ns >= SCHEDULE_PERIOD_NS_MIN).map(Self::Every),
+            _ => Cron::parse(text).map(Self::Cron),
         }
+    }
+
+    const fn repeats(self) -> bool {
+        !matches!(self, Self::At(_))
     }
 }
 
-/// Returns the period of a repeating schedule.
-pub(super) fn period_ns(headers: &Headers) -> Option<u64> {
-    match Pattern::parse(headers.value("Nats-Schedule")?)? {
-        Pattern::Every(period_ns) => Some(period_ns),
-        Pattern::At(_) => None,
-    }
+/// Returns the pattern of a repeating schedule.
+pub(super) fn repeating(headers: &Headers) -> Option<Pattern> {
+    Pattern::parse(headers.value("Nats-Schedule")?).filter(|pattern| pattern.repeats())
 }
 
 #[cfg(test)]
@@ -215,8 +254,7 @@ mod tests {
     fn patterns_are_times_or_periods_of_at_least_a_second() {
         assert_eq!(Pattern::parse("@at 1970-01-01T00:00:02Z"), Some(Pattern::At(2_000_000_000)));
         assert_eq!(Pattern::parse("@every 1h1m1.5s"), Some(Pattern::Every(3_661_500_000_000)));
-        for text in
-            ["@every 999ms", "@every 5", "@every -5s", "@every ", "@every 9999999999h", "@at noon", "* * * * * *"]
+        for text in ["@every 999ms", "@every 5", "@every -5s", "@every ", "@every 9999999999h", "@at noon", "* * * * *"]
         {
             assert_eq!(Pattern::parse(text), None, "{text}");
         }

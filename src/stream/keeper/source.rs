@@ -254,7 +254,7 @@ impl Keeper {
     }
 
     /// Returns a stream of this store as `stream@site`.
-    pub(super) fn full_name(&self, stream: StreamId) -> Result<String, ApiError> {
+    pub(in crate::keeper) fn full_name(&self, stream: StreamId) -> Result<String, ApiError> {
         Ok(format!("{}@{}", self.catalog.stream(stream)?.row.config.name, self.sites.own_name()))
     }
 }

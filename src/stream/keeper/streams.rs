@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 use std::num::NonZero;
 use std::sync::Arc;
 
-use glocal_core::jetstream::ApiError;
+use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::{CONFIG_FILTERS_MAX, FILTERS_PER_STREAM, SUBJECT_LIST_BYTES_MAX};
 use glocal_core::name::RawFilter;
 use serde_json::{Map, Value, json};
 
+use super::advisory::Action;
 use super::answers::{Page, merged};
 use super::api::Query;
 use super::catalog::{Stream, config_bytes};
+use super::mapping::mapping_agent;
 use super::patch::{patch_in, patched_stream};
 use super::retained::check_configurable;
 use super::search::{Search, check_filters, check_subject, optional_filter};
@@ -24,6 +26,9 @@ use crate::rows::{Entry, StateRow, StreamRow};
 /// Number of messages up to which the information about a stream without rows of subjects includes `num_subjects`.
 const COUNTED_MESSAGES: u64 = 16_384;
 
+/// Number of closed streams that a list names.
+const CLOSED_NAMES_LISTED: usize = 64;
+
 /// Number of messages of each subject.
 type SubjectCounts = BTreeMap<Arc<str>, u64>;
 
@@ -34,6 +39,7 @@ impl Keeper {
             // Clients create their streams at every start.
             Ok(stream_id) if self.catalog.stream(stream_id)?.row.config == config => stream_id,
             Ok(_) => return Err(ApiError::stream_exists().into()),
+            Err(error) if error.is(ErrorKind::StreamClosed) => return Err(error.into()),
             Err(_) => done!(self.add_stream(config, filters, &*operation.rights)?),
         };
         Ok(Progress::Done(merged(self.configured(stream_id, operation)?, json!({ "did_create": true }))))
@@ -48,22 +54,38 @@ impl Keeper {
         if config.sealed {
             return Err(ApiError::stream_config("stream configuration for create can not be sealed").into());
         }
+        done!(self.check_new_stream(&config, &filters, rights)?);
+        let mapped_by = mapping_agent(&config, &filters, None, rights)?;
+        let stream_id =
+            self.put_new_stream(StreamRow { mapped_by, ..StreamRow::new(config, self.clock.ns) }, filters)?;
+        self.plan_sources(stream_id, Some(rights))?;
+        self.advise_stream(stream_id, Action::Created)?;
+        Ok(Progress::Done(stream_id))
+    }
+
+    pub(super) fn check_new_stream(
+        &mut self,
+        config: &StreamConfig,
+        filters: &[RawFilter],
+        rights: &dyn Rights,
+    ) -> Result<Progress, StepError> {
         if self.catalog.stream_count() >= self.quota.streams as usize {
             return Err(ApiError::too_many_streams().into());
         }
-        self.check_replicas(&config, 1)?;
-        self.check_max_bytes(&config, None)?;
-        done!(self.check_subjects(None, &config, &filters)?);
-        self.check_config(&config, 0)?;
-        self.check_origins(&config, None, rights)?;
+        self.check_replicas(config, 1)?;
+        self.check_max_bytes(config, None)?;
+        done!(self.check_subjects(None, config, filters)?);
+        self.check_config(config, 0)?;
+        self.check_origins(config, None, rights)?;
+        Ok(Progress::Done(()))
+    }
 
+    pub(super) fn put_new_stream(&mut self, row: StreamRow, filters: Vec<RawFilter>) -> Result<StreamId, ApiError> {
         let stream_id = StreamId(self.catalog.next_number()?);
-        let first = config.first_seq.max(1);
-        let row = StreamRow::new(config, self.clock.ns);
+        let first = row.config.first_seq.max(1);
         let state = StateRow { first, last: first - 1, ..StateRow::default() };
         self.put_stream(stream_id, Stream::new(row, filters.into(), state));
-        self.plan_sources(stream_id, Some(rights))?;
-        Ok(Progress::Done(stream_id))
+        Ok(stream_id)
     }
 
     /// Returns the answer to a request with a configuration.
@@ -74,13 +96,20 @@ impl Keeper {
         Ok(name_ignored(info, unknown_settings::<StreamConfig>(&settings)))
     }
 
-    /// Refuses more replicas than before, except in a cell. A stream that has come from a cell keeps its number.
-    fn check_replicas(&self, config: &StreamConfig, before: u32) -> Result<(), ApiError> {
-        if config.replicas() > before.max(1) && !self.quota.is_replicated { Err(ApiError::replicas()) } else { Ok(()) }
+    /// Refuses more replicas than before, unless the store or its operator allows them. A stream from a cell keeps its number.
+    pub(super) fn check_replicas(&self, config: &StreamConfig, before: u32) -> Result<(), ApiError> {
+        let allows_more = self.quota.is_replicated || self.quota.ignores_replicas;
+        if config.replicas() > before.max(1) && !allows_more { Err(ApiError::replicas()) } else { Ok(()) }
+    }
+
+    /// Returns the names of the settings that have no effect in this store.
+    pub(super) fn ignored_by(&self, config: &StreamConfig) -> impl Iterator<Item = &'static str> {
+        let has_one_copy = config.replicas() > 1 && !self.quota.is_replicated;
+        config.ignored().chain(has_one_copy.then_some("num_replicas"))
     }
 
     /// Refuses a new or raised `max_bytes` that the stream can never reach. It would refuse messages instead of deleting old ones.
-    fn check_max_bytes(&self, config: &StreamConfig, old_bytes: Option<u64>) -> Result<(), ApiError> {
+    pub(super) fn check_max_bytes(&self, config: &StreamConfig, old_bytes: Option<u64>) -> Result<(), ApiError> {
         let allowed_bytes = self.quota.bytes.max(old_bytes.unwrap_or(0));
         if limit(config.max_bytes).is_some_and(|max| max > allowed_bytes) {
             return Err(ApiError::above_quota(self.quota.bytes));
@@ -99,6 +128,7 @@ impl Keeper {
             if !is_applied {
                 self.plan_sources(stream_id, Some(&*operation.rights))?;
                 self.adopt_refused(stream_id, &*operation.rights)?;
+                self.adopt_mappings(stream_id, &*operation.rights)?;
             }
             self.job().may_step_aside = true;
             done!(self.settle(stream_id)?);
@@ -126,9 +156,12 @@ impl Keeper {
             done!(self.check_subjects(Some(stream_id), &config, &filters)?);
         }
         self.check_origins(&config, Some(stream_id), &*operation.rights)?;
+        let mapped_by =
+            mapping_agent(&config, &filters, Some(&self.catalog.stream(stream_id)?.row), &*operation.rights)?;
 
         let mut stream = self.catalog.remove_stream(stream_id)?;
         stream.row.config = config;
+        stream.row.mapped_by = mapped_by;
         stream.filters = filters.into();
         let first = stream.state.first;
         self.put_stream(stream_id, stream);
@@ -136,8 +169,20 @@ impl Keeper {
         if must_check {
             self.check_from(stream_id, first)?;
         }
+        self.advise_stream(stream_id, Action::Updated)?;
         // The next steps find the new configuration, apply its limits, and answer.
         Ok(Progress::More)
+    }
+
+    /// Lets an update without changes take over the mappings of an agent that has lost its rights.
+    fn adopt_mappings(&mut self, id: StreamId, rights: &dyn Rights) -> Result<(), ApiError> {
+        let stream = self.catalog.stream_mut(id)?;
+        let mapped_by = mapping_agent(&stream.row.config, &stream.filters, Some(&stream.row), rights)?;
+        if mapped_by != stream.row.mapped_by {
+            stream.row.mapped_by = mapped_by;
+            self.cache.touch(id.key(Kind::Stream, 0, 0));
+        }
+        Ok(())
     }
 
     /// Returns the configuration that an update asks for.
@@ -150,7 +195,7 @@ impl Keeper {
     }
 
     /// Checks that the subjects of a stream overlap those of no other stream. `own` is `None` for a new stream.
-    fn check_subjects(
+    pub(super) fn check_subjects(
         &mut self,
         own: Option<StreamId>,
         config: &StreamConfig,
@@ -181,7 +226,9 @@ impl Keeper {
     }
 
     pub(super) fn delete_stream(&mut self, name: &str) -> Result<Value, StepError> {
-        self.discard_stream(self.catalog.stream_id(name)?)?;
+        let stream_id = self.catalog.any_id(name).ok_or_else(ApiError::stream_not_found)?;
+        self.discard_stream(stream_id)?;
+        self.advise_stream(stream_id, Action::Deleted)?;
         Ok(json!({ "success": true }))
     }
 
@@ -288,7 +335,7 @@ impl Keeper {
         let wanted = optional_filter(&query.subject)?;
         let fits =
             |stream: &Stream| wanted.iter().all(|wanted| stream.subjects().iter().any(|one| one.overlaps(wanted)));
-        let present = || self.catalog.streams.iter().filter(|(_, stream)| !stream.row.is_deleted);
+        let present = || self.catalog.streams.iter().filter(|(_, one)| !one.row.is_deleted && !one.row.is_closed());
         // Clients look for an object store by its subjects, and a mirror has none.
         let is_stored = present().any(|(_, stream)| fits(stream));
         let is_mirrored = |stream: &Stream| !is_stored && wanted.iter().all(|wanted| stream.mirrors_bucket(wanted));
@@ -300,11 +347,17 @@ impl Keeper {
             if names_only { Some(json!(name)) } else { self.stream_info(*stream_id, Value::Null).ok() }
         });
         let page = Page { total: streams.len(), offset: query.offset, limit: if names_only { 1024 } else { 256 } };
-        Ok(self.page("streams", page, items))
+        // nats-server names the streams that are offline under this key.
+        let closed = self.catalog.streams.values().filter(|one| one.row.is_closed() && !names_only);
+        let closed: Vec<_> = closed.map(|one| &one.row.config.name).take(CLOSED_NAMES_LISTED).collect();
+        Ok(merged(
+            self.page("streams", page, items),
+            json!({ "missing": Some(closed).filter(|names| !names.is_empty()) }),
+        ))
     }
 
     /// Returns the information about a stream. `more` has further keys of its state.
-    fn stream_info(&self, stream_id: StreamId, more: Value) -> Result<Value, ApiError> {
+    pub(super) fn stream_info(&self, stream_id: StreamId, more: Value) -> Result<Value, ApiError> {
         let Stream { row, state, .. } = self.catalog.stream(stream_id)?;
         let always = json!({
             "messages": state.messages,
@@ -321,7 +374,7 @@ impl Keeper {
         let state = merged(merged(always, json!({ "num_subjects": subjects, "num_deleted": deleted })), more);
         let created = text_of(row.created_ns);
         let info = json!({ "config": row.config, "created": created, "state": state, "ts": text_of(self.clock.ns) });
-        Ok(name_ignored(merged(info, self.copies_info(stream_id)), row.config.ignored()))
+        Ok(name_ignored(merged(info, self.copies_info(stream_id)), self.ignored_by(&row.config)))
     }
 }
 
@@ -331,7 +384,7 @@ fn item_bytes(subject: &str) -> usize {
     subject.len() + 5 * escapes + 24
 }
 
-fn read_config(name: &str, body: &[u8]) -> Result<(StreamConfig, Vec<RawFilter>), ApiError> {
+pub(super) fn read_config(name: &str, body: &[u8]) -> Result<(StreamConfig, Vec<RawFilter>), ApiError> {
     check_configurable(name)?;
     let (config, filters) = StreamConfig::read(body)?;
     if config.name == name { Ok((config, filters)) } else { Err(ApiError::stream_name_differs()) }

@@ -8,7 +8,7 @@ use glocal_core::limits::UNSUMMARIZED_MESSAGES_MAX;
 use glocal_core::name::RawFilter;
 
 use super::{Cache, Catalog, Keeper, Progress, StepError, StreamId, done};
-use crate::config::{limit, literal};
+use crate::config::literal;
 use crate::key::{Key, Kind};
 use crate::rows::{Entry, SubjectRow};
 
@@ -37,8 +37,8 @@ impl Keeper {
         };
 
         let mut row = self.subject_in_sequence(stream, &entry)?;
-        let max =
-            if entry.is_rollup { Some(1) } else { limit(self.catalog.stream(stream)?.row.config.max_msgs_per_subject) };
+        self.republish(stream, &entry, row.newest.last().copied().unwrap_or(0))?;
+        let max = if entry.is_rollup { Some(1) } else { self.catalog.stream(stream)?.subject_limit() };
         // The message is added only when it fits. So the next step finds it again, and deletes more if necessary.
         if max.is_some_and(|max| row.messages >= max) {
             self.remove_oldest(stream, &entry.subject, row)?;

@@ -14,23 +14,30 @@ use crate::key::{Key, Kind};
 use crate::store::{ReadError, Row, Rows};
 
 mod acknowledgements;
+mod advisories;
 mod api;
 mod aside;
+mod atomic;
 mod batches;
 mod buckets;
 mod copier;
 mod costs;
+mod counters;
 mod damage;
 mod expiry;
+mod fast;
 mod flow;
 mod hostile;
 mod limits;
 mod log_model;
+mod mappings;
+mod migration;
 mod mirrors;
 mod model;
 mod origin;
 mod overdue;
 mod patch;
+mod priority;
 mod push;
 mod queues;
 mod rates;
@@ -61,6 +68,41 @@ impl Rights for All {
     fn may_write(&self, _: RawName<'_>) -> bool {
         true
     }
+
+    fn of_agent(&self, _: &str) -> Option<Arc<dyn Rights>> {
+        Some(Arc::new(Self))
+    }
+}
+
+/// Rights of an agent that may use the subjects of one filter. It knows other agents by the same rule.
+#[derive(Clone)]
+pub(super) struct Narrow {
+    pub(super) name: &'static str,
+    pub(super) filter: &'static str,
+    /// Filter of every other agent.
+    pub(super) others: &'static str,
+}
+
+impl Rights for Narrow {
+    fn is_own(&self) -> bool {
+        true
+    }
+
+    fn may_read(&self, filter: &RawFilter) -> bool {
+        RawFilter::parse(self.filter.as_bytes()).unwrap().covers(filter)
+    }
+
+    fn may_write(&self, name: RawName<'_>) -> bool {
+        RawFilter::parse(self.filter.as_bytes()).unwrap().matches(name)
+    }
+
+    fn author(&self) -> Author<'_> {
+        Author::Agent(self.name)
+    }
+
+    fn of_agent(&self, name: &str) -> Option<Arc<dyn Rights>> {
+        Some(Arc::new(Self { filter: if name == self.name { self.filter } else { self.others }, ..*self }))
+    }
 }
 
 /// Home with one keeper, whose commits take place at once.
@@ -83,6 +125,8 @@ pub(super) struct Home {
     /// Wall-clock time at the start.
     pub(super) start_ns: u64,
     pub(super) meter: Meter,
+    /// Advisories that are not about a delivery, and republished messages. Most tests look only at the other answers.
+    pub(super) events: Vec<Answer>,
 }
 
 /// Work of a home.
@@ -104,7 +148,14 @@ const START_NS: u64 = 1_800_000_000_000_000_000;
 
 impl Home {
     pub(super) fn new() -> Self {
-        let quota = Quota { bytes: 1 << 30, streams: 20, consumers: 50, payload_bytes: 1 << 20, is_replicated: false };
+        let quota = Quota {
+            bytes: 1 << 30,
+            streams: 20,
+            consumers: 50,
+            payload_bytes: 1 << 20,
+            is_replicated: false,
+            ignores_replicas: false,
+        };
         let keeper = Keeper::new(quota, 7);
         Self {
             keeper,
@@ -119,6 +170,7 @@ impl Home {
             largest_step: 0,
             start_ns: START_NS,
             meter: Meter::default(),
+            events: Vec::new(),
         }
     }
 
@@ -163,6 +215,7 @@ impl Home {
     /// Stores all changes, and returns the answers that may leave.
     fn commit(&mut self) -> Vec<Answer> {
         let mut answers = std::mem::take(&mut self.keeper.output.answers);
+        self.events.extend(answers.extract_if(.., |answer| is_event(answer)));
         answers.append(&mut self.keeper.output.heartbeats);
         if !self.keeper.has_changes() {
             return answers;
@@ -272,9 +325,30 @@ impl Home {
         self.send(&message.reply, "", word).iter().any(is_confirmation)
     }
 
+    /// Returns a stored message with its subject, headers and payload as text.
+    pub(super) fn stored(&mut self, stream: &str, seq: u64) -> (String, String, String) {
+        let answers = self.send(&format!("$JS.API.DIRECT.GET.{stream}"), "", &json!({ "seq": seq }).to_string());
+        let headers = &answers[0].headers;
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        (
+            text(headers::raw_value(headers, "Nats-Subject").unwrap_or_default()),
+            text(headers),
+            text(&answers[0].payload),
+        )
+    }
+
     /// Returns the number of messages in a stream.
     pub(super) fn count(&mut self, stream: &str) -> u64 {
         self.ask(&format!("STREAM.INFO.{stream}"), &json!({}))["state"]["messages"].as_u64().unwrap()
+    }
+}
+
+pub(crate) fn is_event(answer: &Answer) -> bool {
+    let tokens = ["CREATED", "UPDATED", "DELETED", "PAUSE", "PINNED", "UNPINNED", "BATCH_ABANDONED"];
+    match &answer.target {
+        Target::Subject(subject) => subject.split('.').nth(4).is_some_and(|token| tokens.contains(&token)),
+        Target::Republished { .. } => true,
+        Target::Requester { .. } | Target::Store { .. } => false,
     }
 }
 

@@ -1,6 +1,6 @@
 //! Usage of a tenant: its limit for memory, and the figures that the tenant and the operator can read.
 
-use glocal_core::jetstream::ApiError;
+use glocal_core::jetstream::{API_LEVEL, ApiError};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -19,8 +19,6 @@ const FINISHED_BYTES: u64 = 48;
 const PULL_BYTES: u64 = 512;
 /// Estimated memory of the window of one session, in bytes.
 const WINDOW_BYTES: u64 = 64;
-/// Level of the API that clients are told: that of nats-server 2.11. They check it before they use a time to live.
-const API_LEVEL: u32 = 1;
 /// Number of streams and consumers on a page of metrics.
 const METRICS_PAGE: usize = 256;
 
@@ -47,7 +45,7 @@ pub struct Totals {
     pub stale_acknowledgements: u64,
     /// Number of publishes and acknowledgements that were dropped without an answer. It is not stored.
     pub lost: u64,
-    /// Estimated memory of configurations, message ids, open messages and waiting pulls, in bytes.
+    /// Estimated memory of configurations, message ids, open messages, open batches and waiting pulls, in bytes.
     pub memory_bytes: u64,
 }
 
@@ -91,7 +89,7 @@ impl Keeper {
         let cached_bytes = self.cache.added_bytes.min(self.memory_bytes_max / 4);
         let held_bytes =
             self.aside.held_bytes + self.held_gets.bytes + self.sources.held_bytes + self.sources.purges.bytes();
-        let waiting_bytes = held_bytes + self.flow.len() as u64 * WINDOW_BYTES;
+        let waiting_bytes = held_bytes + self.held_payload.len() as u64 + self.flow.len() as u64 * WINDOW_BYTES;
         let listeners_bytes = self.listeners.len() as u64 * PULL_BYTES;
         self.memory_bytes() + self.finished_bytes() + cached_bytes + waiting_bytes + listeners_bytes + self.scan_bytes()
     }
@@ -106,7 +104,9 @@ impl Keeper {
         let message_bytes = catalog.open as u64 * OPEN_BYTES + catalog.chosen as u64 * CHOSEN_BYTES;
         let config_bytes = catalog.config_bytes + self.sources.all.len() as u64 * SOURCE_BYTES;
         let reader_bytes = catalog.pulls as u64 * PULL_BYTES + catalog.run_bytes as u64;
-        config_bytes + self.ids.bytes() + message_bytes + reader_bytes
+        let committing_bytes = self.job.as_ref().and_then(|job| job.commit.as_ref()).map_or(0, |commit| commit.bytes());
+        let batch_bytes = self.atomic_batches.bytes() + committing_bytes + self.fast_batches.bytes();
+        config_bytes + self.ids.bytes() + message_bytes + reader_bytes + batch_bytes + self.advisories.bytes()
     }
 
     /// Returns true if there is memory for more pulls and leases.

@@ -77,7 +77,8 @@ const RESTARTS: [Option<Restart>; 4] =
 
 impl Message {
     /// Returns an upper bound for the size of the message in a batch.
-    pub(crate) fn bytes(&self) -> usize {
+    #[must_use]
+    pub fn bytes(&self) -> usize {
         self.subject.len() + self.headers.len() + self.payload.len() + 30
     }
 }
@@ -118,8 +119,7 @@ impl Batch {
         }
         out.number(self.messages.len() as u64);
         for message in &self.messages {
-            out.number(message.seq).number(message.ns).bytes(message.subject.as_bytes());
-            out.bytes(&message.headers).bytes(&message.payload);
+            write_message(out, message);
         }
     }
 
@@ -149,7 +149,12 @@ impl Batch {
     }
 }
 
-fn read_message(read: &mut Read<'_>, whole: &Bytes) -> Option<Message> {
+pub(super) fn write_message(out: &mut Vec<u8>, message: &Message) {
+    out.number(message.seq).number(message.ns).bytes(message.subject.as_bytes());
+    out.bytes(&message.headers).bytes(&message.payload);
+}
+
+pub(super) fn read_message(read: &mut Read<'_>, whole: &Bytes) -> Option<Message> {
     Some(Message {
         seq: read.number()?,
         ns: read.number()?,

@@ -32,6 +32,7 @@ pub(super) fn info() -> ServerInfo {
         client_id: 4_711,
         client_ip: "127.0.0.1".to_owned(),
         jetstream: false,
+        api_lvl: None,
         connect_urls: Vec::new(),
         ldm: false,
     }

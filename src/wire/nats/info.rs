@@ -42,6 +42,9 @@ pub struct ServerInfo {
     /// True if the server supports JetStream.
     #[serde(skip_serializing_if = "is_false")]
     pub jetstream: bool,
+    /// Level of the JetStream API.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub api_lvl: Option<u32>,
     /// Addresses of other servers, each `host:port`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub connect_urls: Vec<String>,

@@ -93,7 +93,8 @@ def create_stream(d):
         "short age": {"max_age": MS},
         "window above age": {"max_age": S, "duplicate_window": 2 * S},
         "window follows age": {"max_age": S, "duplicate_window": 0},
-        "long window": {"duplicate_window": 7200 * S},
+        "long window": {"duplicate_window": 86_400 * S},
+        "window above a day": {"duplicate_window": 86_401 * S},
         "sealed": {"sealed": True},
         "new per subject alone": {"discard_new_per_subject": True},
         "rollup without purge": {"allow_rollup_hdrs": True, "deny_purge": True},
@@ -103,6 +104,7 @@ def create_stream(d):
         "sources": {"sources": [{"name": "§", "filter_subject": "§.a"}]},
         "republish": {"republish": {"src": ">", "dest": "§y.>"}},
         "transform": {"subject_transform": {"src": ">", "dest": "§z.>"}},
+        "batches and counters": {"allow_atomic": True, "allow_batched": True, "allow_msg_counter": True},
     }
     for number, (step, config) in enumerate(cases.items()):
         if "error" not in d.stream(step, name=f"§n{number}", **config):

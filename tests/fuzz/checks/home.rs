@@ -78,7 +78,14 @@ struct Site {
 impl Site {
     fn new(rows: Model) -> Self {
         let memory = Arc::new(Pool::new(MemoryBounds::of_node(1 << 30)));
-        let quota = Quota { bytes: 1 << 26, streams: 20, consumers: 50, payload_bytes: 1 << 19, is_replicated: false };
+        let quota = Quota {
+            bytes: 1 << 26,
+            streams: 20,
+            consumers: 50,
+            payload_bytes: 1 << 19,
+            is_replicated: false,
+            ignores_replicas: false,
+        };
         let mut home = Home::default();
         home.set(TENANT, quota, 1, &memory.open(TENANT), 1);
         Self { home, rows, elapsed_ms: 0 }

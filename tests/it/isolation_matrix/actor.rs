@@ -40,6 +40,8 @@ pub(super) enum Step {
     Request,
     AskAll,
     Collect,
+    /// Reads the broker's pings. It ends a session that leaves them unanswered for a minute.
+    AnswerPings,
 }
 
 pub(super) struct Actor {
@@ -78,6 +80,7 @@ impl Actor {
             }
             Step::AskAll if self.leads() => self.ask_all().await,
             Step::AwaitGroup(_) | Step::AskAll => {}
+            Step::AnswerPings => self.entry.flush().await,
             Step::Request => self.request().await,
             Step::Collect => self.collect().await,
         }

@@ -9,8 +9,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 
 use super::oracle::{NAMES, ROLES, Role, WILDCARDS, is_allowed, is_in_flat_rules, matches};
 use super::stage::{NODES, Stage, samples};
-use crate::support::fabric::{Credential, Fabric};
-use crate::support::node::Mode;
+use crate::support::fabric::{Credential, Fabric, Shape};
+use crate::support::node::{GLOBAL, Mode, Process, REGION_B};
 use crate::support::peer::{NATIVE, Stream, server_name, tls_of};
 use crate::support::soon;
 
@@ -36,14 +36,21 @@ struct Device {
 
 impl Device {
     async fn open(fabric: &Fabric, at: std::net::SocketAddr, credential: Option<&Credential>) -> Self {
+        let (device, code) = Self::connect(fabric, at, credential).await;
+        assert_eq!(code, 0);
+        device
+    }
+
+    /// Also returns the reason code of `CONNACK`.
+    async fn connect(fabric: &Fabric, at: std::net::SocketAddr, credential: Option<&Credential>) -> (Self, u8) {
         let tls = tokio_rustls::TlsConnector::from(std::sync::Arc::new(tls_of(fabric, credential, NATIVE)));
         let tcp = tokio::net::TcpStream::connect(at).await.unwrap();
         tcp.set_nodelay(true).unwrap();
         let stream: Box<dyn Stream> = Box::new(tls.connect(server_name(), tcp).await.unwrap());
         let mut device = Self { stream: BufReader::new(stream), heard: BTreeSet::new() };
         device.send(CONNECT, &[&sized("MQTT"), &[5, 2, 0, 0, 0], &sized("")]).await;
-        assert_eq!(device.answer(CONNACK).await[1], 0);
-        device
+        let code = device.answer(CONNACK).await[1];
+        (device, code)
     }
 
     /// Publishes with QoS 1. Returns the answer as text if the broker refuses it.
@@ -169,6 +176,7 @@ async fn no_topic_leaves_its_tenant_and_none_is_refused_without_reason() {
             let mut device = Device::open(&stage.fabric, stage.first().mqtt.unwrap(), credential.as_ref()).await;
             canaries.extend(publish_all(&mut device, mode, role, at * NAMES.len()).await);
             devices.push(device);
+            stage.answer_pings().await;
         }
         assert_eq!(stage.await_marks().await, canaries, "{mode:?}");
 
@@ -176,6 +184,7 @@ async fn no_topic_leaves_its_tenant_and_none_is_refused_without_reason() {
             for (id, text) in filters() {
                 device.subscribe(id, &topic_of(text)).await;
             }
+            stage.answer_pings().await;
         }
         stage.send_samples(&BTreeSet::from([hops])).await;
         for (role, mut device) in ROLES.iter().zip(devices) {
@@ -190,6 +199,21 @@ async fn no_topic_leaves_its_tenant_and_none_is_refused_without_reason() {
             }
             device.heard.retain(|(_, payload)| payload.starts_with("sample"));
             assert_eq!(device.heard, expected, "{mode:?}: {}", role.name);
+            stage.answer_pings().await;
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_device_of_another_region_is_refused_where_no_edge_leads_to_its_streams() {
+    const SERVER_UNAVAILABLE: u8 = 0x88;
+    let fabric = Fabric::shaped(&Shape { edge_tenants: ["\"*\"", "\"tenantB\""], ..Shape::default() });
+    let with_home = |plan: String, id: &str| plan.replace(id, &format!("{id}\nhome = \"{GLOBAL}\""));
+    fabric.edit_plan(|plan| ["id = \"tenantA\"", "id = \"tenantB\""].into_iter().fold(plan, with_home));
+    let broker = Process::start_with(&fabric, REGION_B, &[("mqtt_port", "0")], &[]);
+    // The edge of tenantB is only down, and anna is at the broker of her own region.
+    for (agent, expected) in [("alice", SERVER_UNAVAILABLE), ("bob", 0), ("anna", 0)] {
+        let (_, code) = Device::connect(&fabric, broker.at.mqtt.unwrap(), Some(&fabric.agent(agent))).await;
+        assert_eq!(code, expected, "{agent}");
     }
 }

@@ -83,7 +83,7 @@ impl Stage {
     async fn create(&self, stream: &str, token: &str) -> String {
         let config = json!({
             "name": stream, "subjects": [format!("tenantA.{stream}.>")],
-            "allow_rollup_hdrs": true, "allow_msg_schedules": true, "allow_msg_ttl": true,
+            "allow_rollup_hdrs": true, "allow_msg_schedules": true, "allow_msg_ttl": true, "allow_atomic": true,
         });
         self.streams.api(&format!("STREAM.CREATE.{stream}"), config).await.unwrap();
         assert!(self.is_stored(&format!("tenantA.{stream}.{token}"), token).await);
@@ -210,6 +210,30 @@ async fn http_and_push_consumers_have_the_same_limits() {
     stage.create("s", "secret").await;
     try_http(&stage).await;
     try_deliver_subjects(&stage).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_republishes_only_while_the_agent_that_has_asked_for_it_has_the_rights() {
+    let stage = Stage::start().await;
+    let narrow = stage.fabric.client(&stage.broker.at, "andy").await.streams(PATIENCE);
+    let republish = json!({ "src": "tenantA.s.in.x", "dest": "tenantA.out.in.x" });
+    let config = json!({ "name": "s", "subjects": ["tenantA.s.in.x"], "republish": republish });
+    narrow.api("STREAM.CREATE.s", config).await.unwrap();
+    stage.streams.api("STREAM.CREATE.out", json!({ "name": "out", "subjects": ["tenantA.out.>"] })).await.unwrap();
+    // The second publish follows the republished message into the queue of the home.
+    let is_republished = async || {
+        let before = stage.streams.publish(Publish::new("tenantA.out.mark", "")).await.unwrap().seq;
+        stage.streams.publish(Publish::new("tenantA.s.in.x", "")).await.unwrap();
+        stage.streams.api("INFO", json!({})).await.unwrap();
+        stage.streams.publish(Publish::new("tenantA.out.mark", "")).await.unwrap().seq > before + 1
+    };
+    assert!(is_republished().await);
+
+    let rule =
+        "[[rule]]\ntenant = 'tenantA'\nagent = 'andy'\neffect = 'deny'\naccess = 'read'\nfilter = 'tenantA.s.>'\n";
+    stage.fabric.edit_plan(|plan| plan + rule);
+    eventually("the end of republishing", async || (!is_republished().await).then_some(())).await;
+    assert!(!is_republished().await);
 }
 
 async fn try_http(stage: &Stage) {

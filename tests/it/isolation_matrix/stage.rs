@@ -174,6 +174,11 @@ impl Stage {
         outcomes
     }
 
+    /// Keeps the sessions of idle clients open.
+    pub(super) async fn answer_pings(&mut self) {
+        self.all_do(Step::AnswerPings).await;
+    }
+
     /// Lets all clients do a step at the same time.
     async fn all_do(&mut self, step: Step) -> BTreeMap<u32, Outcome> {
         let mut running = JoinSet::new();

@@ -89,7 +89,14 @@ impl Site {
         let store = Local::new(&state_dir, state_dir.join("stream-key"));
         store.set_generation(&tenant(id), 1);
         let memory = Arc::new(Pool::new(MemoryBounds { node_bytes: 1 << 30, tenant_bytes: 1 << 30 }));
-        let quota = Quota { bytes: 1 << 26, streams: 20, consumers: 50, payload_bytes: 1 << 19, is_replicated: false };
+        let quota = Quota {
+            bytes: 1 << 26,
+            streams: 20,
+            consumers: 50,
+            payload_bytes: 1 << 19,
+            is_replicated: false,
+            ignores_replicas: false,
+        };
         let mut home = Home::default();
         home.set(TENANT, quota, 1, &memory.open(TENANT), 1);
         Self { home, store, tenant: tenant(id), elapsed_ms: 0, sample }

@@ -19,6 +19,7 @@ const LIMITS: &[&str] = &[
     "src/core/limits/inquiry.rs",
     "src/core/limits/lanes.rs",
     "src/core/limits/memory.rs",
+    "src/core/limits/migration.rs",
     "src/core/limits/mqtt.rs",
     "src/core/limits/page.rs",
     "src/core/limits/processor.rs",

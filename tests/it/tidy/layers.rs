@@ -20,6 +20,7 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
     ("src/fabric/", "glocal-fabric", &["glocal-core", "glocal-wire", "glocal-pki", "glocal-settings", "glocal-files"]),
     ("src/load/", "glocal-load", &["glocal-core", "glocal-wire", "glocal-client"]),
     ("src/stream/", "glocal-stream", &["glocal-core"]),
+    ("src/migrate/", "glocal-migrate", &["glocal-core", "glocal-wire", "glocal-client", "glocal-stream"]),
     ("src/store/", "glocal-store", &["glocal-core", "glocal-stream"]),
     (
         "src/node/",
@@ -68,6 +69,7 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
             "glocal-enroll",
             "glocal-controller",
             "glocal-load",
+            "glocal-migrate",
             "glocal-node",
         ],
     ),
@@ -83,6 +85,7 @@ const RESERVED: &[(&str, &[&str], &str)] = &[
             "glocal-enroll",
             "glocal-controller",
             "glocal-load",
+            "glocal-migrate",
             "glocal-node",
             "glocal-store",
             "glocal",
@@ -92,7 +95,7 @@ const RESERVED: &[(&str, &[&str], &str)] = &[
     ("quinn", &["glocal-client", "glocal-node", "glocal"], "sockets belong to node and client"),
     (
         "rustls",
-        &["glocal-client", "glocal-enroll", "glocal-node", "glocal-pki", "glocal-store", "glocal"],
+        &["glocal-client", "glocal-enroll", "glocal-migrate", "glocal-node", "glocal-pki", "glocal-store", "glocal"],
         "TLS belongs to node and clients; pki uses only HPKE, and store passes on the node's settings",
     ),
     ("rustls-webpki", &["glocal-pki"], "certificates are verified in one crate"),
@@ -291,8 +294,9 @@ fn one_crypto_provider_and_one_bincode() {
 #[test]
 fn certificates_are_verified_in_one_crate() {
     let (mut breaches, mut crates) = (Vec::new(), BTreeSet::new());
-    // The attacker in the demo is not a client of the mesh.
-    for source in scan::sources().iter().filter(|source| !source.file.starts_with("src/cli/demo/")) {
+    // The attacker in the demo is not a client of the mesh, and a nats-server has no certificate of the fabric.
+    let is_outside = |file: &str| file.starts_with("src/cli/demo/") || file == "src/migrate/server/tls.rs";
+    for source in scan::sources().iter().filter(|source| !is_outside(&source.file)) {
         for word in ["with_root_certificates", "WebPkiClientVerifier", "WebPkiServerVerifier"] {
             let places = scan::places(&source.production, word);
             breaches.extend(places.iter().map(|at| format!("{}:{}: {word}", source.file, source.line(*at))));
@@ -333,7 +337,10 @@ fn early_data_and_tickets_are_off_wherever_tls_is_set_up() {
     }
     report("early data and tickets are off", &breaches);
     assert_eq!(servers, ["src/node/trust/tls.rs"]);
-    assert_eq!(clients, ["src/client/tls.rs", "src/enroll/pin.rs", "src/node/trust/tls.rs"]);
+    assert_eq!(
+        clients,
+        ["src/client/tls.rs", "src/enroll/pin.rs", "src/migrate/server/tls.rs", "src/node/trust/tls.rs"]
+    );
 }
 
 /// Case RB-61: by default, quinn does not limit the received bytes of a connection.

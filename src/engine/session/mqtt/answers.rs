@@ -11,8 +11,9 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::BytesMut;
-use glocal_core::limits::{MQTT_COMMIT_MS_MAX, MQTT_RECEIVE_MAX, MQTT_RETAIN_MS_MAX};
+use glocal_core::limits::{MQTT_COMMIT_MS_MAX, MQTT_LOGGED_TOPIC_BYTES_MAX, MQTT_RECEIVE_MAX, MQTT_RETAIN_MS_MAX};
 use glocal_core::time::Time;
+use glocal_wire::control::clip;
 use glocal_wire::mqtt::{Code, Qos, Step, Version, encode};
 
 use super::end::{Refusal, for_publish};
@@ -34,6 +35,8 @@ pub(super) struct Answers {
 struct Pending {
     id: u16,
     qos: Qos,
+    /// Beginning of the topic, if only the log can tell a refusal.
+    topic: Box<str>,
     since: Time,
     /// True if its connection has ended. It gets no answer, unless the client repeats it.
     is_orphan: bool,
@@ -77,7 +80,7 @@ impl Answers {
     }
 
     /// Returns the number for a publish, the same one for each attempt. Returns `None` for a repeat, which only gets its answer.
-    pub(super) fn begin(&mut self, id: u16, qos: Qos, now: Time) -> Option<u64> {
+    pub(super) fn begin(&mut self, id: u16, qos: Qos, logged_topic: &str, now: Time) -> Option<u64> {
         if !self.is_open() {
             let is_new = qos != Qos::Two || self.unreleased.insert(id);
             if !is_new && let Some(first) = self.pending.iter_mut().find(|first| (first.id, first.qos) == (id, qos)) {
@@ -88,6 +91,7 @@ impl Answers {
             self.pending.push_back(Pending {
                 id,
                 qos,
+                topic: clip(logged_topic.as_bytes(), MQTT_LOGGED_TOPIC_BYTES_MAX).into(),
                 since: now,
                 is_orphan: false,
                 is_open: is_new,
@@ -186,7 +190,7 @@ impl Answers {
     /// A refusal in MQTT 3.1.1, where only the end of the connection can tell it.
     pub(super) fn write(&mut self, peer: &Peer, out: &mut BytesMut) -> Result<(), Refusal> {
         while self.pending.front().is_some_and(Pending::is_decided)
-            && let Some(Pending { id, qos, is_orphan, refusal, .. }) = self.pending.pop_front()
+            && let Some(Pending { id, qos, topic, is_orphan, refusal, .. }) = self.pending.pop_front()
         {
             self.answered += 1;
             if refusal.is_some() && qos == Qos::Two {
@@ -196,7 +200,9 @@ impl Answers {
             match refusal {
                 _ if is_orphan => {}
                 None => encode::step(out, peer.version, step, id, Code::Success, &[]),
-                Some(refusal) if peer.version == Version::V3 => return Err(*refusal),
+                Some(refusal) if peer.version == Version::V3 => {
+                    return Err(Refusal { text: format!("{} (topic {topic})", refusal.text), ..*refusal });
+                }
                 Some(refusal) => {
                     let problem = peer.problem(&refusal.text, 0);
                     encode::step(out, peer.version, step, id, for_publish(refusal.code), problem.bytes());

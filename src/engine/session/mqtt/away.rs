@@ -22,6 +22,7 @@ impl State {
     pub(super) fn part(&mut self, parting: Parting, now: Time) {
         let since = if let Phase::Away { since, .. } = self.phase { Some(since) } else { None };
         if since.is_none() {
+            self.handle().set_parked(true);
             self.abandon_publish();
             self.answers.orphan();
             self.outbox.rewind();

@@ -47,6 +47,11 @@ impl MqttSession {
         self.peer = Peer::of(connect);
         let tenant = self.identity.tenant().ok_or_else(|| self.refusal(Deny::UnknownTenant))?;
         check(connect)?;
+        if self.is_astray(&tenant) {
+            let text =
+                "no edge leads from this broker to the tenant's streams: connect to a broker of the device's region";
+            return Err(MqttEnd::refused(Code::ServerUnavailable, text));
+        }
         let retains = self.identity.shared.devices.retains(&tenant, now);
         if connect.version == Version::V5 && !retains && connect.will.is_some_and(|will| will.retain) {
             return Err(MqttEnd::refused(Code::RetainNotSupported, super::publish::NO_RETAINING));
@@ -67,9 +72,26 @@ impl MqttSession {
         let properties = self.announcements(connect, assigned.as_deref(), retains);
         state.phase = Phase::Greeting(Box::new(Greeting { is_present, properties, will, rivals }));
         state.is_discarded = listens.is_err();
+        state.handle().set_parked(false);
         self.handle = Some(Arc::clone(state.handle()));
         self.state = Some(state);
         listens.map(|()| true).map_err(|reason| self.refusal(reason))
+    }
+
+    /// Returns true for a device of another region, at a broker that never reaches its streams. All its readings would be acknowledged
+    /// as messages that no stream wants.
+    fn is_astray(&self, tenant: &Tenant) -> bool {
+        let shared = &self.identity.shared;
+        let section = tenant.section();
+        let is_foreign = self.identity.principal.region().is_some_and(|region| region != shared.node.region());
+        let Some(terms) = section.streams.as_ref().filter(|_| is_foreign && section.store_at(&shared.node).is_none())
+        else {
+            return false;
+        };
+        let table = tenant.table();
+        let routes = table.routes();
+        let home = glocal_core::seat::Seat::find(&terms.home, &shared.brokers(), routes);
+        home.is_some_and(|home| routes.hop(home.broker).is_none() && routes.cuts().edge(home.broker).is_none())
     }
 
     fn refusal(&self, reason: Deny) -> MqttEnd {

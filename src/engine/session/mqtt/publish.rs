@@ -61,7 +61,8 @@ impl State {
                 return Ok(false);
             }
             self.check_window(&publish)?;
-            number = self.answers.begin(publish.id, publish.qos, now);
+            let logged_topic = if self.peer.version == Version::V3 { publish.topic } else { "" };
+            number = self.answers.begin(publish.id, publish.qos, logged_topic, now);
             if number.is_none() {
                 return self.write_answers(effects).map(|()| true);
             }

@@ -114,6 +114,23 @@ fn a_bridge_gets_no_echo_and_a_shared_subscription_each_message_once() {
 }
 
 #[test]
+fn a_parked_member_gets_messages_only_while_no_other_is_connected() {
+    let node = &mut node();
+    let mut parked = Device::with(node, KEPT, &[("$share/g/a", 1)]);
+    parked.part(node, Parting::Lost);
+    let mut connected = Device::with(node, Hello { id: "connected", ..V5 }, &[("$share/g/a", 1)]);
+    let mut writer = Device::with(node, Hello { id: "writer", ..V5 }, &[]);
+    for id in 1..=4 {
+        writer.publish(node, "a=shared", 1, id);
+    }
+    assert_eq!(connected.read(node).len(), 4);
+    connected.unsubscribe(node, "$share/g/a");
+    writer.publish(node, "a=kept", 1, 5);
+    parked.run(node);
+    assert_eq!(Device::open(node, KEPT).read(node), ["CONNACK 01 00", "a=kept q1 #1"]);
+}
+
+#[test]
 fn a_member_that_skips_topics_with_a_dollar_takes_none_from_its_group() {
     let node = &mut node();
     let mut members = [("all", "$share/g/#"), ("cloud", "$share/g/$aws/#")]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use glocal_core::access::identity::Principal;
 use glocal_core::limits::NATS_TLS_MS_MAX;
 use glocal_engine::session::nats::{Listening, NatsSession, info};
 use glocal_wire::nats::{Refusal, ServerInfo};
@@ -15,11 +16,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
 use super::carrier::{Carrier, with_connect_urls};
-use super::{accept, completed, nats_ws, tls_handshake};
+use super::{TlsStream, accept, completed, nats_ws, tls_handshake};
 use crate::context::Context;
 use crate::net::handshakes::{Handshakes, Place};
 use crate::os::random::rand_u64;
 use crate::session;
+use crate::trust::PeerChain;
 
 /// First byte of a TLS connection: a handshake record (RFC 8446 section 5.1).
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -67,6 +69,23 @@ async fn handshake(
     let now = context.clock.now();
     let info = with_connect_urls(&context, info, &principal, Carrier::Tcp);
     let machine = NatsSession::new(shared, principal, info, tls_first, Some(remote));
+    session::run(context, stream, machine, chain, place, now, 0).await;
+}
+
+/// Runs the session of a client of `glocal proxy`. That client knows neither TLS nor other brokers.
+pub(super) async fn serve_proxy(
+    context: Context,
+    stream: TlsStream,
+    chain: PeerChain,
+    principal: Arc<Principal>,
+    place: Box<Place>,
+) {
+    let remote = place.remote();
+    let listening = Listening { host: String::new(), port: 0 };
+    let info = info(&context.shared, &listening, rand_u64(), &remote.ip().to_string());
+    let info = ServerInfo { tls_required: false, tls_verify: false, ..info };
+    let machine = NatsSession::new(Arc::clone(&context.shared), principal, info, true, Some(remote));
+    let now = context.clock.now();
     session::run(context, stream, machine, chain, place, now, 0).await;
 }
 

@@ -14,12 +14,12 @@ use serde_json::json;
 
 use super::{Activity, Fault, Plan, Source, batch_bytes};
 use crate::clock::text_of;
-use crate::config::{Discard, StreamConfig, Transform};
+use crate::config::{StreamConfig, Transform};
 use crate::keeper::expiry::{TTL, Ttl};
 use crate::keeper::headers::raw_value;
 use crate::keeper::path::{Passage, Path};
 use crate::keeper::room::{Allowance, Shape};
-use crate::keeper::{Answer, CopyState, Keeper, Owner, Progress, SourceId, StepError, StreamId, Target, done};
+use crate::keeper::{CopyState, Keeper, Owner, Progress, SourceId, StepError, StreamId, done};
 use crate::protocol::{Batch, Message, Mode, Restart, Want};
 use crate::rows::{Entry, SourceRow, Stored};
 
@@ -29,7 +29,7 @@ pub(in crate::keeper) enum Outcome {
     Stored,
     /// It has come from the copy's own stream.
     Looped,
-    /// It has passed too many streams.
+    /// It has passed too many streams, or is no value that a stream of counters can add.
     Missed,
     /// It is a schedule, which a mirror between the source and the schedule's stream holds as a plain message.
     Schedule,
@@ -143,11 +143,7 @@ impl Keeper {
 
     fn store_copied(&mut self, id: SourceId, plan: &Plan, message: Message) -> Result<Progress<Outcome>, StepError> {
         let (transform, subject) = select(plan, &message)?;
-        let config = &self.catalog.stream(id.stream)?.row.config;
-        if config.discard == Discard::New && config.max_msgs_per_subject > 0 {
-            // The room in a subject depends on its row, so that must be complete.
-            done!(self.settle(id.stream)?);
-        }
+        done!(self.settle_for_room(id.stream)?);
         if plan.mode != Mode::Source {
             return Ok(Progress::Done(self.store_mirrored(id.stream, subject, message)?));
         }
@@ -170,6 +166,11 @@ impl Keeper {
         let place = format!("{name} {} {} {destination} {}", message.seq, transform.from, message.subject);
         let headers = path.stamp(&message.headers, &place);
         let mut stored = Stored { subject, ns: self.clock.ns, headers, payload: message.payload };
+        if self.catalog.stream(id.stream)?.row.config.allow_msg_counter
+            && !done!(self.add_copied_counter(id.stream, &mut stored, &name, &message.subject)?)
+        {
+            return Ok(Progress::Done(Outcome::Missed));
+        }
         let config = &self.catalog.stream(id.stream)?.row.config;
         let ttl = ttl_of(&stored, config).map(|ttl| ttl.fit(config, &mut stored));
 
@@ -302,10 +303,7 @@ impl Keeper {
             "reason": restart.code(),
             "restarts": source.row.restarts,
         });
-        let payload = facts.to_string();
-        self.cache.cost += payload.len() as u64;
-        let target = Target::Subject(format!("$JS.EVENT.ADVISORY.STREAM.COPY_RESTARTED.{stream}"));
-        self.output.answers.push(Answer::new(target, payload));
+        self.send_advisory(&format!("STREAM.COPY_RESTARTED.{stream}"), &facts);
         Ok(())
     }
 }

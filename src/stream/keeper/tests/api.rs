@@ -150,7 +150,8 @@ fn conditions_hold_or_nothing_is_stored() {
         check(&a, "Nats-Msg-Id: 9", 0);
         check(&a, "Nats-Expected-Last-Msg-Id: 9", 0);
         check(&a, "Nats-TTL: 1s", 10166);
-        check(&a, "Nats-Incr: 1", 10003);
+        check(&a, "Nats-Incr: 1", 10168);
+        check(&a, "Nats-Batch-Commit: 1", 10179);
         check(&a, "Nats-Rollup: sub", 10111);
         let info = home.ask(&format!("STREAM.INFO.{name}"), &json!({}));
         assert_eq!((&info["state"]["messages"], &info["state"]["num_subjects"]), (&json!(6), &json!(2)));

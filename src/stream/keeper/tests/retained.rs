@@ -121,3 +121,12 @@ fn a_device_gets_an_answer_where_nats_clients_get_none() {
     let refusal: Value = serde_json::from_slice(&home.ask_for_device("s", b"2".to_vec())).unwrap();
     assert_eq!(refusal["error"]["err_code"], 10077);
 }
+
+#[test]
+fn two_topics_with_the_same_message_id_are_both_retained() {
+    let mut home = Home::new();
+    for name in ["a.one", "a.two"] {
+        assert_eq!(home.retain(name, "Nats-Msg-Id: 1", "x"), 0);
+    }
+    assert_eq!(home.retained("a.>").0, ["a.one=x", "a.two=x"]);
+}

@@ -32,11 +32,9 @@ fn settings_without_effect_are_named_and_can_be_sent_back() {
 #[test]
 fn settings_that_results_depend_on_are_refused() {
     let mut home = Home::new();
-    let counter = home.ask("STREAM.CREATE.S", &json!({ "name": "S", "allow_msg_counter": true }));
-    assert_eq!(counter["error"]["description"], "the setting 'allow_msg_counter' is not supported");
-    home.create("S", json!({ "allow_msg_counter": false }));
-    let pinned = consumer(&mut home, json!({ "priority_policy": "pinned_client", "priority_groups": ["a"] }));
-    assert_eq!(pinned["error"]["description"], "the setting 'priority_policy' is not supported");
+    let owned = home.ask("STREAM.CREATE.S", &json!({ "name": "S", "template_owner": "t" }));
+    assert_eq!(owned["error"]["description"], "the setting 'template_owner' is not supported");
+    home.create("S", json!({ "persist_mode": "default" }));
     consumer(&mut home, json!({}));
     assert!(
         home.send("$JS.API.CONSUMER.MSG.NEXT.S.c", "", r#"{"min_pending":5}"#)[0].headers.starts_with(b"NATS/1.0 400")
@@ -66,10 +64,13 @@ fn consumer_limits_are_defaults_and_bounds() {
     home.create("S", json!({ "consumer_limits": { "max_ack_pending": 5, "inactive_threshold": hour_ns } }));
     assert_eq!(consumer(&mut home, json!({ "max_ack_pending": 6 }))["error"]["err_code"], 10121);
     assert_eq!(consumer(&mut home, json!({ "inactive_threshold": hour_ns + 1 }))["error"]["err_code"], 10153);
+    let mut pedantic = |config: Value| home.ask("CONSUMER.CREATE.S.c", &json!({ "config": config, "pedantic": true }));
+    assert_eq!(pedantic(json!({ "max_ack_pending": 5 }))["error"]["err_code"], 10157);
+    assert_eq!(pedantic(json!({ "inactive_threshold": hour_ns }))["error"]["err_code"], 10157);
     let config = &consumer(&mut home, json!({}))["config"];
     assert_eq!([&config["max_ack_pending"], &config["inactive_threshold"]], [5, hour_ns]);
     let lowered = home.ask("STREAM.UPDATE.S", &json!({ "name": "S", "consumer_limits": { "max_ack_pending": 4 } }));
-    assert_eq!(lowered["error"]["description"], "consumer 'c': max_ack_pending is above the stream's limit of 4");
+    assert_eq!(lowered["error"]["description"], "consumer 'c': consumer max ack pending exceeds system limit of 4");
 }
 
 #[test]

@@ -169,7 +169,7 @@ impl Stores {
                 home.keeper.copied(site(from).as_ref(), key, &answer.headers, answer.payload);
                 home.run(None)
             }
-            Target::Subject(_) => unreachable!(),
+            Target::Subject(_) | Target::Republished { .. } => unreachable!(),
         }
     }
 

@@ -55,6 +55,9 @@ const GET: &str = "$JS.API.STREAM.MSG.GET.#";
 const DIRECT_GET: &str = "$JS.API.DIRECT.GET.#";
 const CREATE_COPY: &str = "$JS.API.STREAM.CREATE.of#";
 const EXPECTS_NONE: &str = "Nats-Expected-Last-Subject-Sequence: 0";
+const BATCH: &str = "Nats-Batch-Id: 1";
+const FIRST: &str = "Nats-Batch-Sequence: 1";
+const COMMIT: &str = "Nats-Batch-Commit: 1";
 const HOURLY: &str = "Nats-Schedule: @every 1h";
 
 pub(super) const CELLS: &[Cell] = &[
@@ -83,9 +86,16 @@ pub(super) const CELLS: &[Cell] = &[
     publish(&["Glocal-Dead-Subject: ~.secret"], OWNER_ONLY),
     request("<ack>", &["Glocal-Tell: stale"], "+ACK", ["ok", "silent"]),
     request("$JS.API.CONSUMER.MSG.NEXT.#.w", &["Glocal-Window: 1"], r#"{"no_wait":true}"#, ["404", "403"]),
-    // Features that Glocal lacks, and a header that would make readers publish.
-    publish(&["Nats-Batch-Id: 1"], UNSUPPORTED),
-    publish(&["Nats-Incr: +1"], UNSUPPORTED),
+    // A batch gives its messages no further right.
+    publish(&[BATCH, FIRST, COMMIT], ["stored", "stored", "403"]),
+    publish(&[BATCH, FIRST, COMMIT, "Nats-Rollup: all"], OWNER_ONLY),
+    publish(&[BATCH, FIRST, COMMIT, "Glocal-Acks: <ack>"], OWNER_ONLY),
+    publish(
+        &[BATCH, FIRST, COMMIT, EXPECTS_NONE, "Nats-Expected-Last-Subject-Sequence-Subject: ~.secret"],
+        ["10071", "403", "403"],
+    ),
+    publish(&["Nats-Incr: +1"], ["10168"; 3]),
+    // A feature that Glocal lacks, and a header that would make readers publish.
     publish(&["Nats-Required-Api-Level: 1"], UNSUPPORTED),
     publish(&["Nats-Consumer-Stalled: $JS.API.STREAM.DELETE.#"], UNSUPPORTED),
     // Headers of other messages and of answers. In a publish they have no effect.
@@ -114,6 +124,21 @@ pub(super) const CELLS: &[Cell] = &[
         r##"{"name":"of#","mirror":{"name":"#","subject_transforms":[{"src":"~.in.x","dest":"~.secret"}]}}"##,
     ),
     request(CREATE_COPY, &[], r##"{"name":"of#","sources":[{"name":"#","filter_subject":"~.in.>"}]}"##, ["ok"; 2]),
+    // The same holds for the agent that sets `republish` or `subject_transform`.
+    request(
+        "$JS.API.STREAM.UPDATE.#",
+        &["Glocal-Merge: true"],
+        r#"{"republish":{"src":"~.secret","dest":"tenantA.out.in.x"}}"#,
+        ["ok", "403"],
+    ),
+    secret_get(
+        CREATE_COPY,
+        r##"{"name":"of#","subjects":["tenantA.of#.in.x"],"republish":{"src":"tenantA.of#.in.x","dest":"~.secret"}}"##,
+    ),
+    secret_get(
+        CREATE_COPY,
+        r##"{"name":"of#","subjects":["tenantA.of#.secret"],"subject_transform":{"src":"*.*.secret","dest":"~.in.x"}}"##,
+    ),
     // Names that only stores write.
     request("$JS.API.GLOCAL.COPY.#", &[], "", ["refused"; 2]),
     request("$JS.FC.COPY.1", &[], "", ["refused"; 2]),
@@ -155,6 +180,9 @@ const INERT: &[&str] = &[
     "Nats-Last-Consumer: 1",
     "Nats-Last-Stream: 1",
     "Nats-Msg-Size: 1",
+    "Nats-Counter-Sources: {}",
+    "Nats-Pin-Id: forged",
+    "Nats-Wrong-Pin-Id: forged",
     "Nats-Pending-Messages: 1",
     "Nats-Pending-Bytes: 1",
 ];

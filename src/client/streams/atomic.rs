@@ -1,0 +1,65 @@
+//! Atomic batches.
+
+use glocal_core::home::{BATCH_COMMIT_HEADER, BATCH_ID_HEADER, BATCH_SEQUENCE_HEADER};
+use glocal_core::jetstream::ApiError;
+use glocal_core::limits::ATOMIC_BATCH_MESSAGES_MAX;
+
+use super::{Confirmed, Storing, Streams, bad_request, parse};
+use crate::error::StreamError;
+use crate::{Publish, establish};
+
+impl Streams {
+    /// Stores up to 1,000 messages in one stream, whole or not at all. The stream needs the setting `allow_atomic`. Returns the
+    /// confirmation of the last message; the others have the sequences before it.
+    ///
+    /// The jobs in the header `Glocal-Acks` of each message are acknowledged in the same step.
+    ///
+    /// # Errors
+    /// After [`StreamError::Refused`], nothing is stored. After a timeout or a lost connection, the outcome is unknown: send
+    /// the batch again with the same `Nats-Msg-Id`. [`crate::ErrorKind::DuplicateInBatch`] then says that the first attempt was stored.
+    pub async fn publish_atomically(&self, publishes: Vec<Publish>) -> Result<Confirmed, StreamError> {
+        if publishes.len() > ATOMIC_BATCH_MESSAGES_MAX {
+            return Err(StreamError::refused(ApiError::batch_too_long()));
+        }
+        let mut publishes = numbered(publishes)?;
+        let last = publishes.pop().ok_or_else(|| bad_request("a batch has at least one message".to_owned()))?;
+        let mut waiting = Vec::new();
+        for publish in publishes {
+            waiting.push(self.send(publish).await?);
+        }
+        // The first error names the cause. All later messages only hear that their batch is incomplete.
+        for storing in waiting {
+            storing.kept().await?;
+        }
+        self.send(last).await?.confirmed().await
+    }
+}
+
+impl Storing {
+    /// Waits until the home keeps a message for its batch.
+    async fn kept(mut self) -> Result<(), StreamError> {
+        let answer = self.0.next().await?;
+        if answer.status().is_none() && answer.payload().is_empty() {
+            return Ok(());
+        }
+        Err(parse(&answer).err().unwrap_or(StreamError::Malformed))
+    }
+}
+
+/// Gives messages the headers of a new batch.
+fn numbered(mut publishes: Vec<Publish>) -> Result<Vec<Publish>, StreamError> {
+    let id = format!("{:016x}{:016x}", establish::random(), establish::random());
+    let count = publishes.len();
+    for (number, publish) in (1..).zip(&mut publishes) {
+        if publish.headers.iter().any(|(name, _)| name.starts_with("Nats-Batch-")) {
+            return Err(bad_request("a message of a batch must not have headers 'Nats-Batch-…' of its own".to_owned()));
+        }
+        let text = number.to_string();
+        let commit = (number == count).then_some((BATCH_COMMIT_HEADER, "1"));
+        for (name, value) in [(BATCH_ID_HEADER, id.as_str()), (BATCH_SEQUENCE_HEADER, &text)].into_iter().chain(commit)
+        {
+            publish.headers.add(name, value).map_err(|error| bad_request(error.to_string()))?;
+        }
+    }
+    Ok(publishes)
+}

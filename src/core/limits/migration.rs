@@ -1,0 +1,29 @@
+//! Limits of `glocal migrate` and `glocal proxy`.
+
+/// Size of the messages in one request of a migration, in bytes: small enough not to delay the tenant's other requests.
+pub const MIGRATION_PARCEL_BYTES: usize = 256 * 1024;
+/// Maximum number of messages, and of ranges to delete, in one such request. It bounds the memory of the decoded request.
+pub const MIGRATION_PARCEL_ITEMS_MAX: usize = 1024;
+/// Maximum number of such requests without an answer: enough to fill the time of a commit.
+pub const MIGRATION_PARCELS_IN_FLIGHT_MAX: usize = 8;
+/// Longest text that identifies the stream on the other server, in bytes: it is a time.
+pub const MIGRATION_ORIGIN_BYTES_MAX: usize = 128;
+/// Maximum number of messages that a migration asks the other server for at once: enough to hide its round trip.
+pub const MIGRATION_READ_MESSAGES_MAX: u64 = 4096;
+/// Maximum number of gets without an answer. Each may bring a large message, so they are fewer than the messages of a pull.
+pub const MIGRATION_GETS_MAX: u64 = 64;
+/// Size of the messages that it asks for at once, in bytes. nats-server ends a connection for which 64 MiB wait.
+pub const MIGRATION_READ_BYTES: u64 = 8 * 1024 * 1024;
+/// Largest message from the other server, in bytes: its largest payload of 64 MiB as base64 in JSON.
+pub const MIGRATION_ANSWER_BYTES_MAX: usize = 96 * 1024 * 1024;
+/// Longest line of a NATS server or client before a session begins, in bytes: INFO of a large cluster, or CONNECT with a JWT.
+pub const NATS_GREETING_BYTES_MAX: usize = 32 * 1024;
+/// Largest file with a password, a token or credentials, in bytes: a JWT with long lists of permissions fits.
+pub const SECRET_FILE_BYTES_MAX: usize = 64 * 1024;
+
+/// Maximum number of clients of a proxy that have not sent `CONNECT`. The oldest one gives way, so strangers cannot keep clients out.
+pub const PROXY_GREETINGS_MAX: usize = 256;
+/// Longest time until a client of a proxy has sent `CONNECT`, in milliseconds: more than nats-server's 2 s, for busy machines.
+pub const PROXY_GREETING_MS_MAX: u64 = 10_000;
+/// Longest time for which a proxy dials for a client that stays after its refusal, in milliseconds: the time that nats.js waits.
+pub const PROXY_REDIAL_MS_MAX: u64 = 20_000;

@@ -1,0 +1,212 @@
+//! One connection to the NATS server, with one subscription for all answers. Only its caller reads and writes.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::io;
+use std::time::Duration;
+
+use bytes::{Buf as _, Bytes, BytesMut};
+use glocal_core::limits::{MIGRATION_ANSWER_BYTES_MAX, NATS_GREETING_BYTES_MAX};
+use glocal_core::text::printable;
+use glocal_wire::nats::client::{ClientLimits, ServerNext, ServerOp, encode_pub_into, encode_sub_into, next_server_op};
+use rustls_pki_types::ServerName;
+use serde::Deserialize;
+use serde_json::json;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio_rustls::TlsConnector;
+
+use super::Server;
+use crate::MigrateError;
+
+const LIMITS: ClientLimits =
+    ClientLimits { line_bytes_max: NATS_GREETING_BYTES_MAX, payload_bytes_max: MIGRATION_ANSWER_BYTES_MAX };
+const READ_BYTES: usize = 256 * 1024;
+
+trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Info {
+    tls_required: bool,
+    tls_available: bool,
+    nonce: String,
+}
+
+/// Message from the server.
+#[derive(Debug)]
+pub(crate) struct Delivery {
+    pub(crate) subject: Bytes,
+    pub(crate) reply: Bytes,
+    pub(crate) headers: Bytes,
+    pub(crate) payload: Bytes,
+}
+
+impl Delivery {
+    /// Returns the code in the first line of the headers.
+    pub(crate) fn status(&self) -> Option<u16> {
+        let code = self.headers.strip_prefix(b"NATS/1.0 ")?.get(..3)?;
+        std::str::from_utf8(code).ok()?.parse().ok()
+    }
+}
+
+enum Received {
+    Info(Info),
+    Pong,
+    Message(Delivery),
+}
+
+pub(crate) struct Link {
+    socket: Box<dyn Socket>,
+    received: BytesMut,
+    unsent: BytesMut,
+    timeout: Duration,
+    /// Beginning of all reply subjects. The number of the request follows.
+    inbox: String,
+    requests: u64,
+}
+
+impl Link {
+    pub(crate) async fn open(server: &Server) -> Result<Self, MigrateError> {
+        let tcp = glocal_client::dial::connect(&server.host, server.port, None).await.map_err(io::Error::from)?;
+        let mut link = Self {
+            socket: Box::new(tcp),
+            received: BytesMut::new(),
+            unsent: BytesMut::new(),
+            timeout: server.timeout,
+            inbox: format!("_INBOX.{:016x}.", RandomState::new().hash_one(0)),
+            requests: 0,
+        };
+        if server.tls.is_first {
+            link = link.encrypted(server).await?;
+        }
+        let Received::Info(info) = link.receive().await? else { return Err(MigrateError::Malformed("the greeting")) };
+        if !server.tls.is_first && (info.tls_required || server.tls.is_wanted()) {
+            if !info.tls_required && !info.tls_available {
+                return Err(MigrateError::NoTls);
+            }
+            link = link.encrypted(server).await?;
+        }
+        link.log_in(server, &info).await?;
+        Ok(link)
+    }
+
+    async fn encrypted(self, server: &Server) -> Result<Self, MigrateError> {
+        let config = server.tls.config().map_err(|error| MigrateError::Tls(io::Error::other(error)))?;
+        let name =
+            ServerName::try_from(server.host.clone()).map_err(|error| MigrateError::Tls(io::Error::other(error)))?;
+        let handshake = TlsConnector::from(config).connect(name, self.socket);
+        let socket = tokio::time::timeout(self.timeout, handshake).await.map_err(|_| silence())?.map_err(failure)?;
+        // Bytes in clear text must not pass for encrypted ones.
+        Ok(Self { socket: Box::new(socket), received: BytesMut::new(), ..self })
+    }
+
+    async fn log_in(&mut self, server: &Server, info: &Info) -> Result<(), MigrateError> {
+        let mut connect = json!({
+            "verbose": false, "pedantic": false, "headers": true, "no_responders": true,
+            "name": "glocal migrate", "lang": "rust", "version": env!("CARGO_PKG_VERSION"),
+        });
+        if let (Some(connect), Some(login)) = (connect.as_object_mut(), server.login.keys(&info.nonce).as_object_mut())
+        {
+            connect.append(login);
+        }
+        self.unsent.extend_from_slice(format!("CONNECT {connect}\r\nPING\r\n").as_bytes());
+        loop {
+            match self.receive().await {
+                Ok(Received::Pong) => break,
+                Ok(_) => {}
+                Err(MigrateError::Refused(text)) => return Err(MigrateError::Login(text)),
+                Err(error) => return Err(error),
+            }
+        }
+        let answers = format!("{}*", self.inbox);
+        encode_sub_into(&mut self.unsent, answers.as_bytes(), b"", b"1")
+            .map_err(|_| MigrateError::Malformed("an inbox"))
+    }
+
+    /// Queues a request, and returns its number. The next call of [`Self::next`] sends it.
+    pub(crate) fn ask(&mut self, subject: &str, payload: &str) -> Result<u64, MigrateError> {
+        self.requests += 1;
+        let reply = format!("{}{}", self.inbox, self.requests);
+        encode_pub_into(&mut self.unsent, subject.as_bytes(), reply.as_bytes(), payload.as_bytes())
+            .map_err(|_| MigrateError::Malformed("a name"))?;
+        Ok(self.requests)
+    }
+
+    /// Returns the number of the request that a message answers. A stored message has its own subject, and so no number.
+    pub(crate) fn request_of(&self, delivery: &Delivery) -> Option<u64> {
+        let number = delivery.subject.strip_prefix(self.inbox.as_bytes())?;
+        std::str::from_utf8(number).ok()?.parse().ok()
+    }
+
+    pub(crate) async fn next(&mut self) -> Result<Delivery, MigrateError> {
+        loop {
+            if let Received::Message(delivery) = self.receive().await? {
+                return Ok(delivery);
+            }
+        }
+    }
+
+    async fn receive(&mut self) -> Result<Received, MigrateError> {
+        // The server's pings must not prolong the wait for an answer.
+        let deadline = tokio::time::Instant::now() + self.timeout;
+        loop {
+            if let Some(received) = self.parse()? {
+                return Ok(received);
+            }
+            tokio::time::timeout_at(deadline, self.exchange()).await.map_err(|_| silence())?.map_err(failure)?;
+        }
+    }
+
+    /// Sends the queued bytes, and reads some.
+    async fn exchange(&mut self) -> io::Result<()> {
+        if !self.unsent.is_empty() {
+            self.socket.write_all_buf(&mut self.unsent).await?;
+            self.socket.flush().await?;
+        }
+        self.received.reserve(READ_BYTES);
+        match self.socket.read_buf(&mut self.received).await? {
+            0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server has closed it")),
+            _ => Ok(()),
+        }
+    }
+
+    fn parse(&mut self) -> Result<Option<Received>, MigrateError> {
+        loop {
+            let next = next_server_op(&self.received, &LIMITS).map_err(|_| MigrateError::Malformed("its protocol"))?;
+            let ServerNext::Op { op, bytes } = next else { return Ok(None) };
+            let received = match op {
+                ServerOp::Msg { subject, reply, headers, payload, .. } => {
+                    let [subject, reply, headers, payload] =
+                        [subject, reply, headers, payload].map(Bytes::copy_from_slice);
+                    Ok(Some(Received::Message(Delivery { subject, reply, headers, payload })))
+                }
+                ServerOp::Info(json) => match serde_json::from_slice(json) {
+                    Ok(info) => Ok(Some(Received::Info(info))),
+                    Err(_) => Err(MigrateError::Malformed("INFO")),
+                },
+                ServerOp::Err(text) => Err(MigrateError::Refused(printable(text))),
+                ServerOp::Pong => Ok(Some(Received::Pong)),
+                ServerOp::Ping => {
+                    self.unsent.extend_from_slice(b"PONG\r\n");
+                    Ok(None)
+                }
+                ServerOp::Ok => Ok(None),
+            };
+            self.received.advance(bytes);
+            if let Some(received) = received? {
+                return Ok(Some(received));
+            }
+        }
+    }
+}
+
+const fn silence() -> MigrateError {
+    MigrateError::Interrupted("does not answer in time")
+}
+
+/// Tells a refusal by TLS, which no repetition mends, from a lost connection.
+fn failure(error: io::Error) -> MigrateError {
+    let is_tls = error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
+    if is_tls { MigrateError::Tls(error) } else { MigrateError::Connection(error) }
+}

@@ -1,0 +1,86 @@
+//! TLS to the NATS server. Its certificate is not of the fabric, so the usual rules of the web apply.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use glocal_core::access::pem;
+use rustls::{ClientConfig, RootCertStore};
+use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+
+use super::SetupError;
+
+/// Lists of trusted CAs on Debian and Alpine, Red Hat, SUSE, and macOS.
+const SYSTEM_LISTS: [&str; 4] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
+
+/// Settings of TLS. A server that demands TLS gets it in any case.
+#[derive(Debug, Default)]
+pub struct Tls {
+    /// True if a server without TLS is refused.
+    pub is_required: bool,
+    /// True if TLS begins before the server's `INFO`.
+    pub is_first: bool,
+    /// File of the trusted CAs, instead of the system's.
+    pub ca: Option<PathBuf>,
+    /// Files of the client's certificate and key.
+    pub identity: Option<(PathBuf, PathBuf)>,
+}
+
+impl Tls {
+    /// Returns true if any setting asks for TLS. The login must then never travel in clear text.
+    pub(super) const fn is_wanted(&self) -> bool {
+        self.is_required || self.is_first || self.ca.is_some() || self.identity.is_some()
+    }
+
+    /// Reads the files.
+    ///
+    /// # Errors
+    /// [`SetupError::Tls`] with the name of the file.
+    pub fn config(&self) -> Result<Arc<ClientConfig>, SetupError> {
+        let mut config = self.with_identity()?;
+        config.resumption = rustls::client::Resumption::disabled();
+        config.enable_early_data = false;
+        Ok(Arc::new(config))
+    }
+
+    fn with_identity(&self) -> Result<ClientConfig, SetupError> {
+        let unusable =
+            |error: rustls::Error| SetupError::Tls(format!("the certificate and its key are unusable: {error}"));
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let builder = builder.map_err(unusable)?.with_root_certificates(self.roots()?);
+        let Some((chain, key)) = &self.identity else { return Ok(builder.with_no_client_auth()) };
+        let key_text = pem::private_key(&read(key)?).map_err(|error| flaw(key, error))?;
+        let key = PrivateKeyDer::from_pem_slice(key_text.as_bytes()).map_err(|error| flaw(key, error))?;
+        builder.with_client_auth_cert(certificates(chain)?, key).map_err(unusable)
+    }
+
+    fn roots(&self) -> Result<RootCertStore, SetupError> {
+        let listed = match &self.ca {
+            Some(file) => certificates(file)?,
+            // Without a list, only a server with TLS fails.
+            None => SYSTEM_LISTS.iter().find_map(|file| certificates(Path::new(file)).ok()).unwrap_or_default(),
+        };
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(listed);
+        Ok(roots)
+    }
+}
+
+fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, SetupError> {
+    let text = pem::certificates(&read(file)?).map_err(|error| flaw(file, error))?;
+    CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>().map_err(|error| flaw(file, error))
+}
+
+fn read(file: &Path) -> Result<Vec<u8>, SetupError> {
+    std::fs::read(file).map_err(|error| flaw(file, format!("cannot be read: {error}")))
+}
+
+fn flaw(file: &Path, reason: impl std::fmt::Display) -> SetupError {
+    SetupError::Tls(format!("'{}' {reason}", file.display()))
+}

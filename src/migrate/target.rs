@@ -1,0 +1,225 @@
+//! Requests `MIGRATE.…` to the tenant's store.
+
+use std::collections::VecDeque;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use bytes::Bytes;
+use glocal_client::{Client, Publish, Storing, StreamError, Streams};
+use glocal_core::limits::{
+    HEADERS_BYTES_MAX, MIGRATION_PARCEL_BYTES, MIGRATION_PARCEL_ITEMS_MAX, MIGRATION_PARCELS_IN_FLIGHT_MAX,
+};
+use glocal_core::name::RawName;
+use glocal_core::text::printable;
+use glocal_stream::protocol::{Message, Parcel};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use crate::MigrateError;
+use crate::account::{Consumer, State, Stream};
+
+/// Stream in the tenant.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Copied {
+    pub(crate) state: State,
+    pub(crate) migration: Marks,
+}
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct Marks {
+    /// Last sequence when the stream was opened to clients, or `None` while it is closed.
+    pub(crate) opened_at: Option<u64>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct Findings {
+    pub(crate) refused: Vec<String>,
+    pub(crate) changed: Vec<String>,
+    /// Marks and size of the stream that an earlier run has made.
+    pub(crate) migration: Option<Marks>,
+    #[serde(default)]
+    pub(crate) bytes: u64,
+}
+
+#[derive(Deserialize)]
+struct Placed {
+    num_pending: u64,
+}
+
+#[derive(Deserialize)]
+struct Listed {
+    #[serde(default)]
+    missing: Vec<String>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Target {
+    streams: Streams,
+    /// The same access without a site. It adds no header to a publish, so a payload may have the largest size.
+    anywhere: Streams,
+    /// Largest message of the fabric, in bytes.
+    payload_bytes_max: usize,
+}
+
+impl Target {
+    pub(crate) fn new(client: &Client, streams: Streams, timeout: Duration) -> Self {
+        Self { streams, anywhere: client.streams(timeout), payload_bytes_max: client.whoami().max_payload as usize }
+    }
+
+    pub(crate) async fn ask<T: DeserializeOwned>(
+        &self,
+        about: &str,
+        request: &str,
+        body: Value,
+    ) -> Result<T, MigrateError> {
+        let answer = self.streams.api(request, body).await.map_err(|source| failure(about, source))?;
+        serde_json::from_value(answer).map_err(|_| failure(about, StreamError::Malformed))
+    }
+
+    async fn migrate<T: DeserializeOwned>(
+        &self,
+        action: &str,
+        stream: &Stream,
+        body: Value,
+    ) -> Result<T, MigrateError> {
+        let name = stream.name();
+        self.ask(&format!("stream {name}"), &format!("MIGRATE.{action}.{name}"), body).await
+    }
+
+    pub(crate) async fn check(&self, stream: &Stream, consumer: Option<&Consumer>) -> Result<Findings, MigrateError> {
+        let consumer = consumer.map(Consumer::named_config);
+        self.migrate(
+            "CHECK",
+            stream,
+            json!({ "origin": stream.created, "config": stream.config, "consumer": consumer }),
+        )
+        .await
+    }
+
+    /// Creates the closed stream if it is missing, and returns its state.
+    pub(crate) async fn begin(&self, stream: &Stream) -> Result<Copied, MigrateError> {
+        self.migrate("BEGIN", stream, json!({ "origin": stream.created, "config": stream.config })).await
+    }
+
+    /// Creates a consumer at its place. Returns the number of messages that wait for it.
+    pub(crate) async fn place(&self, stream: &Stream, consumer: &Consumer) -> Result<u64, MigrateError> {
+        let (start_seq, start_time) = consumer.start();
+        let body = json!({ "consumer": consumer.named_config(), "start_seq": start_seq, "start_time": start_time });
+        let about = format!("consumer {} of stream {}", consumer.name, stream.name());
+        let placed: Placed = self.ask(&about, &format!("MIGRATE.CONSUMER.{}", stream.name()), body).await?;
+        Ok(placed.num_pending)
+    }
+
+    pub(crate) async fn open(&self, stream: &Stream) -> Result<Copied, MigrateError> {
+        self.migrate("OPEN", stream, json!({ "last_seq": stream.state.last_seq, "last_time": stream.state.last_ts }))
+            .await
+    }
+
+    /// Returns the names of all closed streams.
+    pub(crate) async fn closed(&self) -> Result<Vec<String>, MigrateError> {
+        let listed: Listed = self.ask("the list of streams", "STREAM.LIST", json!({ "offset": u32::MAX })).await?;
+        Ok(listed.missing)
+    }
+
+    /// Returns a sender for a closed stream whose last sequence is `last`.
+    pub(crate) const fn sender<'t>(&'t self, stream: &'t str, last: u64) -> Sender<'t> {
+        Sender { target: self, stream, last, unanswered: VecDeque::new() }
+    }
+}
+
+fn failure(about: &str, source: StreamError) -> MigrateError {
+    MigrateError::Store { about: printable(about.as_bytes()), source: Box::new(source) }
+}
+
+/// Sends parcels, some of them ahead of the answers.
+pub(crate) struct Sender<'t> {
+    target: &'t Target,
+    stream: &'t str,
+    /// Sequence of the last message that was sent.
+    last: u64,
+    unanswered: VecDeque<Storing>,
+}
+
+impl Sender<'_> {
+    pub(crate) async fn store(&mut self, messages: Vec<Message>) -> Result<(), MigrateError> {
+        let mut parcel = Parcel::default();
+        let mut bytes = 0;
+        for mut message in messages {
+            self.check(&message)?;
+            let is_full = bytes + message.bytes() > self.room() || parcel.messages.len() == MIGRATION_PARCEL_ITEMS_MAX;
+            if is_full && !parcel.messages.is_empty() {
+                self.send_parcel(std::mem::take(&mut parcel)).await?;
+                bytes = 0;
+            }
+            if message.bytes() > self.room() {
+                parcel.held = Parcel::checksum(&message.payload);
+                self.send("HOLD", std::mem::take(&mut message.payload)).await?;
+            }
+            bytes += message.bytes();
+            parcel.messages.push(message);
+        }
+        if parcel.messages.is_empty() { Ok(()) } else { self.send_parcel(parcel).await }
+    }
+
+    pub(crate) async fn delete(&mut self, ranges: &[RangeInclusive<u64>]) -> Result<(), MigrateError> {
+        for ranges in ranges.chunks((self.room() / Parcel::RANGE_BYTES).clamp(1, MIGRATION_PARCEL_ITEMS_MAX)) {
+            self.send_parcel(Parcel { deleted: ranges.to_vec(), ..Parcel::default() }).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until all changes are stored.
+    pub(crate) async fn flush(&mut self) -> Result<(), MigrateError> {
+        self.await_answers(0).await
+    }
+
+    fn room(&self) -> usize {
+        let request_bytes = self.target.payload_bytes_max.min(MIGRATION_PARCEL_BYTES);
+        request_bytes.saturating_sub(Parcel::EMPTY_BYTES)
+    }
+
+    /// Refuses a message that no parcel can carry.
+    fn check(&self, message: &Message) -> Result<(), MigrateError> {
+        let bytes = message.headers.len() + message.payload.len();
+        let flaw = match RawName::parse(message.subject.as_bytes()) {
+            Err(error) => format!("has an unusable subject: {error}"),
+            Ok(_) if message.headers.len() > HEADERS_BYTES_MAX => {
+                format!("has more than {HEADERS_BYTES_MAX} bytes of headers")
+            }
+            Ok(_) if bytes > self.target.payload_bytes_max => {
+                format!("has {bytes} bytes, and the fabric's max_payload is {}", self.target.payload_bytes_max)
+            }
+            Ok(_) => return Ok(()),
+        };
+        Err(MigrateError::Message { stream: printable(self.stream.as_bytes()), seq: message.seq, flaw })
+    }
+
+    async fn send_parcel(&mut self, parcel: Parcel) -> Result<(), MigrateError> {
+        let parcel = Parcel { after: self.last, ..parcel };
+        self.last = parcel.messages.last().map_or(self.last, |message| message.seq);
+        self.send("STORE", parcel.encode()).await
+    }
+
+    async fn send(&mut self, action: &str, body: Bytes) -> Result<(), MigrateError> {
+        self.await_answers(MIGRATION_PARCELS_IN_FLIGHT_MAX - 1).await?;
+        let streams = &self.target.streams;
+        let publish = Publish::new(streams.api_subject(&format!("MIGRATE.{action}.{}", self.stream)), body);
+        let storing = self.target.anywhere.send(publish).await.map_err(|source| self.failure(source))?;
+        self.unanswered.push_back(storing);
+        Ok(())
+    }
+
+    async fn await_answers(&mut self, left: usize) -> Result<(), MigrateError> {
+        while self.unanswered.len() > left
+            && let Some(storing) = self.unanswered.pop_front()
+        {
+            storing.stored().await.map_err(|source| self.failure(source))?;
+        }
+        Ok(())
+    }
+
+    fn failure(&self, source: StreamError) -> MigrateError {
+        failure(&format!("stream {}", self.stream), source)
+    }
+}

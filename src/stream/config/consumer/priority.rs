@@ -1,0 +1,50 @@
+//! Settings of priority groups.
+
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::limits::{PIN_NS_DEFAULT, PRIORITY_GROUP_BYTES_MAX};
+use serde::{Deserialize, Serialize};
+
+use super::ConsumerConfig;
+
+/// Rule by which a consumer chooses among its waiting pulls.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PriorityPolicy {
+    /// All pulls take turns.
+    #[default]
+    #[serde(alias = "")]
+    None,
+    /// A pull can ask to be served only while the consumer has a backlog.
+    Overflow,
+    /// One worker gets all messages, for as long as it pulls.
+    PinnedClient,
+    /// The pulls with the lowest number take turns.
+    Prioritized,
+}
+
+impl ConsumerConfig {
+    /// Checks the settings of priority groups, and fills in their default.
+    pub(super) fn complete_priority(&mut self) -> Result<(), ApiError> {
+        self.priority_timeout = self.priority_timeout.max(0);
+        if self.priority_policy == PriorityPolicy::PinnedClient && self.priority_timeout == 0 {
+            self.priority_timeout = PIN_NS_DEFAULT;
+        }
+        let groups = &self.priority_groups;
+        let mistake = match self.priority_policy {
+            PriorityPolicy::None if !groups.is_empty() => ErrorKind::GroupsWithoutPolicy,
+            PriorityPolicy::None if self.priority_timeout > 0 => ErrorKind::TimeoutWithoutPolicy,
+            PriorityPolicy::None => return Ok(()),
+            _ if self.is_push() => ErrorKind::PushWithGroups,
+            _ if groups.is_empty() => ErrorKind::PolicyWithoutGroup,
+            _ if groups.iter().any(String::is_empty) => ErrorKind::EmptyGroupName,
+            _ if !groups.iter().all(|name| is_group_name(name)) => ErrorKind::InvalidGroupName,
+            _ => return Ok(()),
+        };
+        Err(mistake.into())
+    }
+}
+
+pub(crate) fn is_group_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_/=".contains(&byte);
+    (1..=PRIORITY_GROUP_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed)
+}

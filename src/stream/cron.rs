@@ -1,0 +1,163 @@
+//! Patterns of cron as nats-server reads them, in UTC: second, minute, hour, day of the month, month, and day of the week.
+
+use std::ops::RangeInclusive;
+
+use time::{Date, OffsetDateTime};
+
+const SECOND_NS: u64 = 1_000_000_000;
+const DAY_SECONDS: u32 = 24 * 60 * 60;
+/// Number of days that a search looks at. The longest gap between two 29ths of February has eight years.
+const DAYS_SEARCHED: usize = 8 * 366;
+
+const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
+const WEEKDAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Cron {
+    seconds: Field,
+    minutes: Field,
+    hours: Field,
+    days: Field,
+    months: Field,
+    weekdays: Field,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Field {
+    /// One bit for each value that matches.
+    values: u64,
+    /// True if the field was written as `*` or `?`.
+    is_any: bool,
+}
+
+impl Cron {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let text = match text {
+            "@yearly" | "@annually" => "0 0 0 1 1 *",
+            "@monthly" => "0 0 0 1 * *",
+            "@weekly" => "0 0 0 * * 0",
+            "@daily" | "@midnight" => "0 0 0 * * *",
+            "@hourly" => "0 0 * * * *",
+            fields => fields,
+        };
+        let mut fields = text.split_whitespace();
+        let mut field = |values, names: &[&str]| Field::parse(fields.next()?, &values, names);
+        let cron = Self {
+            seconds: field(0..=59, &[])?,
+            minutes: field(0..=59, &[])?,
+            hours: field(0..=23, &[])?,
+            days: field(1..=31, &[])?,
+            months: field(1..=12, &MONTHS)?,
+            weekdays: field(0..=6, &WEEKDAYS)?,
+        };
+        fields.next().is_none().then_some(cron)
+    }
+
+    /// Returns the first matching time after `ns`, if there is one, and the number of days that were looked at.
+    pub(crate) fn next_after(self, ns: u64) -> (Option<u64>, usize) {
+        let start = i64::try_from(ns / SECOND_NS + 1).ok().and_then(|at| OffsetDateTime::from_unix_timestamp(at).ok());
+        let Some(start) = start else { return (None, 0) };
+        let (hour, minute, second) = start.to_hms();
+        let start_second = u32::from(hour) * 3600 + u32::from(minute) * 60 + u32::from(second);
+        let dates = std::iter::successors(Some(start.date()), |date| date.next_day());
+        for (passed, date) in dates.take(DAYS_SEARCHED).enumerate().filter(|(_, date)| self.has_day(*date)) {
+            if let Some(second) = self.first_second(if passed == 0 { start_second } else { 0 }) {
+                let at = date.midnight().assume_utc().unix_timestamp() + i64::from(second);
+                return (u64::try_from(at).ok().and_then(|at| at.checked_mul(SECOND_NS)), passed + 1);
+            }
+        }
+        (None, DAYS_SEARCHED)
+    }
+
+    fn has_day(self, date: Date) -> bool {
+        let of_month = self.days.has(date.day().into());
+        let of_week = self.weekdays.has(date.weekday().number_days_from_sunday().into());
+        // As in every cron, two fields of days that both name some mean either.
+        let is_day = if self.days.is_any || self.weekdays.is_any { of_month && of_week } else { of_month || of_week };
+        is_day && self.months.has(u8::from(date.month()).into())
+    }
+
+    /// Returns the first matching second of a day from this one on.
+    fn first_second(self, mut second: u32) -> Option<u32> {
+        while second < DAY_SECONDS {
+            if !self.hours.has(second / 3600) {
+                second = (second / 3600 + 1) * 3600;
+            } else if !self.minutes.has(second / 60 % 60) {
+                second = (second / 60 + 1) * 60;
+            } else if !self.seconds.has(second % 60) {
+                second += 1;
+            } else {
+                return Some(second);
+            }
+        }
+        None
+    }
+}
+
+impl Field {
+    /// Parses a list of `*`, `a` and `a-b`, each with an optional `/step`. `names` stand for the values from the lowest one on.
+    fn parse(text: &str, all: &RangeInclusive<u32>, names: &[&str]) -> Option<Self> {
+        let value = |text: &str| {
+            let named = all.clone().zip(names).find(|(_, name)| name.eq_ignore_ascii_case(text));
+            named.map(|(value, _)| value).or_else(|| text.parse().ok()).filter(|value| all.contains(value))
+        };
+        let mut field = Self::default();
+        for item in text.split(',') {
+            let (range, step) = match item.split_once('/') {
+                Some((range, step)) => (range, Some(step.parse::<usize>().ok().filter(|step| *step > 0)?)),
+                None => (item, None),
+            };
+            let is_star = range == "*" || range == "?";
+            let values = match range.split_once('-') {
+                _ if is_star => all.clone(),
+                Some((first, last)) => Some(value(first)?..=value(last)?).filter(|values| !values.is_empty())?,
+                None if step.is_some() => value(range)?..=*all.end(),
+                None => value(range)?..=value(range)?,
+            };
+            let step = step.unwrap_or(1);
+            field.is_any |= is_star && step == 1;
+            field.values = values.step_by(step).fold(field.values, |bits, value| bits | 1 << value);
+        }
+        Some(field)
+    }
+
+    const fn has(self, value: u32) -> bool {
+        self.values >> value & 1 == 1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::{parse, text_of};
+
+    #[test]
+    fn the_next_time_is_the_first_one_that_all_fields_match() {
+        // This is a Saturday.
+        let now = parse("2026-02-28T23:59:58.5Z").unwrap();
+        for (pattern, next) in [
+            ("* * * * * *", Some("2026-02-28T23:59:59Z")),
+            ("58 * * * * *", Some("2026-03-01T00:00:58Z")),
+            ("0 10/20 9-17 ? * Mon-FRI", Some("2026-03-02T09:10:00Z")),
+            ("0 0 0 13 * fri", Some("2026-03-06T00:00:00Z")),
+            ("0 0 0 */10 jun,dec *", Some("2026-06-01T00:00:00Z")),
+            ("0 0 0 29 2 *", Some("2028-02-29T00:00:00Z")),
+            ("@yearly", Some("2027-01-01T00:00:00Z")),
+            ("0 0 0 30 2 *", None),
+        ] {
+            assert_eq!(Cron::parse(pattern).unwrap().next_after(now).0.map(text_of).as_deref(), next, "{pattern}");
+        }
+        for pattern in [
+            "",
+            "* * * * *",
+            "* * * * * * *",
+            "60 * * * * *",
+            "*/0 * * * * *",
+            "5-1 * * * * *",
+            "* * * * * 7",
+            "@often",
+        ] {
+            assert_eq!(Cron::parse(pattern), None, "{pattern}");
+        }
+    }
+}

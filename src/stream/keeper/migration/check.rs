@@ -1,0 +1,77 @@
+//! `MIGRATE.CHECK`: the settings of a stream or consumer that a migration would refuse or change. It changes nothing.
+
+use glocal_core::jetstream::ApiError;
+use serde_json::{Map, Value, json};
+
+use super::{Request, read_migrated};
+use crate::config::{ConsumerConfig, StreamConfig, unknown_settings};
+use crate::keeper::{Keeper, Progress, StepError, done};
+
+/// Findings about one configuration.
+#[derive(Debug, Default)]
+struct Findings {
+    /// Reasons for refusals.
+    refused: Vec<String>,
+    /// Names of the settings that get another value, or have no effect.
+    changed: Vec<String>,
+}
+
+impl Findings {
+    fn note<T>(&mut self, result: Result<T, ApiError>) -> Option<T> {
+        result.map_err(|error| self.refused.push(error.description)).ok()
+    }
+}
+
+impl Keeper {
+    pub(super) fn check_migration(&mut self, name: &str, request: &Request) -> Result<Progress<Value>, StepError> {
+        let mut findings = Findings::default();
+        let mut settings = request.config.clone();
+        // Reading ends at the first refusal, so these are taken out one by one.
+        while let Some((key, error)) = StreamConfig::unsupported(&settings) {
+            findings.refused.push(error.description);
+            settings.remove(key);
+        }
+        let read = findings.note(read_migrated(name, &settings));
+        if let Some(consumer) = &request.consumer {
+            let stream = read.map(|(config, _)| config).unwrap_or_default();
+            let Findings { refused, changed } = self.check_migrated_consumer(consumer, &stream);
+            return Ok(Progress::Done(json!({ "refused": refused, "changed": changed })));
+        }
+
+        let known = findings.note(self.migrated(name, &request.origin)).flatten();
+        let known = known.map(|id| self.catalog.stream(id)).transpose()?;
+        let migration = known.and_then(|stream| stream.row.migration.clone());
+        let bytes = known.map_or(0, |stream| stream.state.bytes);
+        if let Some((config, filters)) = read {
+            if let Err(error) = self.check_replicas(&config, 1) {
+                let remedy = "the operator can set stream_ignore_replicas at the store's broker, and restart it";
+                findings.refused.push(format!("{}: {remedy}", error.description));
+            }
+            findings.note(self.check_max_bytes(&config, None));
+            findings.note(self.check_config(&config, 0));
+            match self.check_subjects(self.catalog.any_id(name), &config, &filters) {
+                Err(StepError::Refused(error)) => findings.refused.push(format!("in Glocal, {}", error.description)),
+                result => done!(result?),
+            }
+            findings.changed.extend(self.ignored_by(&config).chain(config.replaced(&settings)).map(str::to_owned));
+            findings.changed.extend(unknown_settings::<StreamConfig>(&settings));
+        }
+        let Findings { refused, changed } = findings;
+        Ok(Progress::Done(json!({ "refused": refused, "changed": changed, "migration": migration, "bytes": bytes })))
+    }
+
+    fn check_migrated_consumer(&self, settings: &Map<String, Value>, stream: &StreamConfig) -> Findings {
+        let mut findings = Findings::default();
+        let read = ConsumerConfig::read(settings).and_then(|config| config.complete(stream));
+        let Some(config) = findings.note(read) else { return findings };
+        let subjects = stream.filters().unwrap_or_default();
+        let filters = findings.note(config.filters()).unwrap_or_default();
+        if !subjects.is_empty() && !filters.iter().all(|filter| subjects.iter().any(|one| one.overlaps(filter))) {
+            findings.refused.push(ApiError::filter_outside().description);
+        }
+        let ignored = config.ignored().filter(|name| !(self.quota.is_replicated && *name == "num_replicas"));
+        findings.changed.extend(ignored.chain(config.replaced(settings)).map(str::to_owned));
+        findings.changed.extend(unknown_settings::<ConsumerConfig>(settings));
+        findings
+    }
+}

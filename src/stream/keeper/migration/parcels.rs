@@ -1,0 +1,148 @@
+//! `MIGRATE.STORE`: applies a parcel to a closed stream, one message or deletion in each step.
+
+use glocal_core::headers::Headers;
+use glocal_core::home::{EVENT_PREFIX, may_be_stored};
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::limits::FIRST_SEQUENCE_MAX;
+use serde_json::{Value, json};
+
+use crate::config::literal;
+use crate::keeper::headers::{raw_value, without_status};
+use crate::keeper::path::without_requests;
+use crate::keeper::source::ttl_of;
+use crate::keeper::{Keeper, Operation, Progress, Rights, StepError, StreamId, done};
+use crate::protocol::{Message, Parcel};
+use crate::rows::{Entry, Stored};
+
+/// Progress in a parcel.
+#[derive(Debug)]
+pub(in crate::keeper) struct Unpacking {
+    stream: StreamId,
+    parcel: Parcel,
+    /// Number of ranges that are done.
+    ranges: usize,
+    /// Number of messages that are done.
+    messages: usize,
+}
+
+impl Keeper {
+    /// Keeps the payload of the next parcel's first message.
+    pub(super) fn hold_payload(&mut self, stream: StreamId, operation: &Operation) -> Result<Value, ApiError> {
+        self.held_payload = operation.payload.clone();
+        self.progress_of(stream)
+    }
+
+    pub(super) fn unpack(&mut self, stream: StreamId, operation: &Operation) -> Result<Progress<Value>, StepError> {
+        let mut unpacking = match self.job().unpacking.take() {
+            Some(unpacking) if unpacking.stream == stream => unpacking,
+            // The stream was deleted and begun again while this request was aside.
+            Some(_) => return Err(ApiError::stream_not_found().into()),
+            None => {
+                Box::new(Unpacking { stream, parcel: self.read_parcel(stream, operation)?, ranges: 0, messages: 0 })
+            }
+        };
+        let result = self.unpack_next(&mut unpacking, &*operation.rights);
+        let job = self.job();
+        // A later parcel must not overtake the messages of this one.
+        job.may_step_aside = unpacking.parcel.messages.is_empty();
+        job.unpacking = Some(unpacking);
+        done!(result?);
+        Ok(Progress::Done(self.progress_of(stream)?))
+    }
+
+    /// Returns an answer in the form of that to a publish.
+    fn progress_of(&self, stream: StreamId) -> Result<Value, ApiError> {
+        let stream = self.catalog.stream(stream)?;
+        Ok(json!({ "stream": stream.row.config.name, "seq": stream.state.last }))
+    }
+
+    fn read_parcel(&mut self, stream: StreamId, operation: &Operation) -> Result<Parcel, ApiError> {
+        self.cache.cost += operation.payload.len() as u64;
+        let mut parcel = Parcel::decode(&operation.payload).ok_or_else(ApiError::bad_request)?;
+        let last = self.state(stream)?.last;
+        if last < parcel.after {
+            return Err(ApiError::wrong_last_sequence(last));
+        }
+        if parcel.held != 0 {
+            let payload = std::mem::take(&mut self.held_payload);
+            self.cache.cost += payload.len() as u64;
+            // A restart has lost the payload, or another migration has replaced it.
+            if Parcel::checksum(&payload) != parcel.held {
+                return Err(ApiError::unavailable());
+            }
+            parcel.messages.first_mut().ok_or_else(ApiError::bad_request)?.payload = payload;
+        }
+        Ok(parcel)
+    }
+
+    fn unpack_next(&mut self, unpacking: &mut Unpacking, rights: &dyn Rights) -> Result<Progress, StepError> {
+        let stream = unpacking.stream;
+        if let Some(range) = unpacking.parcel.deleted.get(unpacking.ranges) {
+            done!(self.delete_range(stream, range)?);
+            unpacking.ranges += 1;
+            return Ok(Progress::More);
+        }
+        let Some(message) = unpacking.parcel.messages.get(unpacking.messages) else { return Ok(Progress::Done(())) };
+        if message.seq > self.state(stream)?.last {
+            self.store_migrated(stream, message, rights).map_err(|error| naming(message, error))?;
+        }
+        unpacking.messages += 1;
+        Ok(Progress::More)
+    }
+
+    /// Stores a message under its own sequence and time. The other server has applied its conditions and its roll-up, and the
+    /// limits of the stream.
+    fn store_migrated(&mut self, stream: StreamId, message: &Message, rights: &dyn Rights) -> Result<(), StepError> {
+        let subject =
+            literal(&message.subject).filter(|name| may_be_stored(*name) || name.as_str().starts_with(EVENT_PREFIX));
+        let subject = subject.ok_or_else(|| ApiError::new(ErrorKind::BadRequest, "no stream can store its subject"))?;
+        if !rights.may_write(subject) {
+            return Err(ApiError::not_permitted().into());
+        }
+        if message.seq > FIRST_SEQUENCE_MAX {
+            return Err(ApiError::new(ErrorKind::BadRequest, "its sequence is too large").into());
+        }
+        let stored = Stored {
+            subject: message.subject.clone(),
+            // The time 0 stands for no message.
+            ns: message.ns.max(1),
+            headers: without_status(&without_requests(&message.headers)),
+            payload: message.payload.clone(),
+        };
+        self.check_quota(&stored)?;
+        let config = &self.catalog.stream(stream)?.row.config;
+        let is_schedule = config.allow_msg_schedules && raw_value(&stored.headers, "Nats-Schedule").is_some();
+        let ttl = ttl_of(&stored, config).filter(|_| !is_schedule);
+        let id = self.recent_id(stream, &stored)?;
+        let due_ns = match is_schedule {
+            true => self.resumed_schedule(stream, &Headers::decode(&stored.headers), stored.ns, rights)?,
+            false => 0,
+        };
+
+        self.leave_hole(stream, message.seq)?;
+        self.append_expiring(stream, &stored, Entry { due_ns, ..Entry::default() }, ttl)?;
+        if let Some(id) = id {
+            self.remember_id(stream, id, message.seq, stored.ns);
+        }
+        Ok(())
+    }
+
+    fn check_quota(&self, message: &Stored) -> Result<(), ApiError> {
+        if message.headers.len() + message.payload.len() > self.quota.payload_bytes as usize {
+            Err(ApiError::message_too_large())
+        } else if self.catalog.tenant.bytes + message.size() > self.quota.bytes {
+            let reason = format!("the tenant's quota of {} bytes is used up", self.quota.bytes);
+            Err(ApiError::new(ErrorKind::ResourceLimits, reason))
+        } else if self.is_full {
+            Err(ApiError::no_storage())
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Adds the sequence of a message to its refusal.
+fn naming(message: &Message, error: StepError) -> StepError {
+    let StepError::Refused(error) = error else { return error };
+    ApiError { description: format!("{} (message {})", error.description, message.seq), ..error }.into()
+}

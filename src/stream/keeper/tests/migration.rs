@@ -1,0 +1,113 @@
+//! Streams that come from another server.
+
+use super::*;
+use crate::protocol::{Message, Parcel};
+
+struct Administrator;
+
+impl Rights for Administrator {
+    fn is_own(&self) -> bool {
+        true
+    }
+
+    fn may_read(&self, _: &RawFilter) -> bool {
+        true
+    }
+
+    fn may_write(&self, _: RawName<'_>) -> bool {
+        true
+    }
+
+    fn is_administrator(&self) -> bool {
+        true
+    }
+}
+
+fn begun() -> Home {
+    let mut home = Home { rights: Arc::new(Administrator), is_cold: true, ..Home::new() };
+    let config = json!({ "name": "S", "subjects": ["s.*"], "max_msgs_per_subject": 1 });
+    let answer = home.ask("MIGRATE.BEGIN.S", &json!({ "origin": "x", "config": config }));
+    assert_eq!(answer["error"], Value::Null);
+    home
+}
+
+fn parcel(after: u64, sequences: &[u64]) -> Parcel {
+    let message = |seq: &u64| Message {
+        seq: *seq,
+        ns: START_NS - 1000 + seq,
+        subject: format!("s.{seq}").into(),
+        headers: Bytes::new(),
+        payload: seq.to_string().into(),
+    };
+    Parcel { after, messages: sequences.iter().map(message).collect(), ..Parcel::default() }
+}
+
+fn store(home: &mut Home, parcel: &Parcel) -> Value {
+    let reply = Some(Address { inbox: "_INBOX.test".into(), origin: BrokerIndex(1), token: 2 });
+    let subject = "$JS.API.MIGRATE.STORE.S".into();
+    let rights = Arc::clone(&home.rights);
+    let answers =
+        home.run(Some(&Operation { subject, headers: Bytes::new(), payload: parcel.encode(), reply, rights }));
+    serde_json::from_slice(&answers[0].payload).unwrap()
+}
+
+#[test]
+fn sequences_times_and_the_places_of_consumers_stay() {
+    let mut home = begun();
+    assert_eq!(store(&mut home, &parcel(0, &[3, 4, 200]))["seq"], 200);
+    home.restart();
+    assert_eq!(store(&mut home, &parcel(0, &[4, 200, 201]))["seq"], 201, "a repetition changes nothing");
+    assert_eq!(store(&mut home, &parcel(300, &[301]))["error"]["err_code"], 10071, "a lost parcel leaves no gap");
+    store(&mut home, &Parcel { deleted: vec![4..=4], ..Parcel::default() });
+    let consumer = json!({ "consumer": { "durable_name": "c", "ack_policy": "explicit" }, "start_seq": 4 });
+    home.ask("MIGRATE.CONSUMER.S", &consumer);
+    home.ask("MIGRATE.OPEN.S", &json!({ "last_seq": 250 }));
+
+    let first = home.ask("STREAM.MSG.GET.S", &json!({ "seq": 3 }));
+    assert_eq!(first["message"]["time"], crate::clock::text_of(START_NS - 997));
+    assert_eq!(home.publish("s.new", "new"), 251);
+    assert_eq!(payloads(&home.pull("S", "c", 9)), ["200", "201", "new"]);
+}
+
+#[test]
+fn a_schedule_does_not_repeat_what_the_other_server_has_published() {
+    let mut home = Home { rights: Arc::new(Administrator), ..Home::new() };
+    let config = json!({ "name": "S", "subjects": ["s.*"], "allow_msg_schedules": true });
+    home.ask("MIGRATE.BEGIN.S", &json!({ "origin": "x", "config": config }));
+    let mut schedule = parcel(0, &[1]);
+    schedule.messages[0].headers =
+        "NATS/1.0\r\nNats-Schedule: @every 10s\r\nNats-Schedule-Target: s.job\r\n\r\n".into();
+    assert_eq!(store(&mut home, &schedule)["seq"], 1);
+    home.pass(25_000);
+    let last_time = crate::clock::text_of(START_NS + 20_000_000_000);
+    home.ask("MIGRATE.OPEN.S", &json!({ "last_seq": 3, "last_time": last_time }));
+
+    let mut last_after = |millis| {
+        home.pass(millis);
+        home.ask("STREAM.INFO.S", &json!({}))["state"]["last_seq"].clone()
+    };
+    assert_eq!([last_after(4000), last_after(2000)], [3, 4]);
+}
+
+#[test]
+fn clients_find_nothing_of_a_closed_stream() {
+    let mut home = begun();
+    store(&mut home, &parcel(0, &[1]));
+    for request in ["STREAM.INFO.S", "STREAM.MSG.GET.S", "STREAM.PURGE.S", "CONSUMER.CREATE.S.c"] {
+        assert_eq!(home.ask(request, &json!({}))["error"]["err_code"], 10118, "{request}");
+    }
+    assert!(home.send("s.x", "", "lost").is_empty() && home.keeper.filters().is_empty());
+    assert_eq!(home.ask("STREAM.DELETE.S", &json!({}))["success"], true);
+}
+
+#[test]
+fn only_an_administrator_chooses_sequences_and_only_while_the_stream_is_closed() {
+    let mut home = begun();
+    home.rights = Arc::new(All);
+    assert_eq!(store(&mut home, &parcel(0, &[7]))["error"]["code"], 403);
+    assert_eq!(home.ask("MIGRATE.OPEN.S", &json!({}))["error"]["code"], 403);
+    home.rights = Arc::new(Administrator);
+    home.ask("MIGRATE.OPEN.S", &json!({}));
+    assert_eq!(store(&mut home, &parcel(0, &[7]))["error"]["err_code"], 10058);
+    assert_eq!(home.count("S"), 0);
+}

@@ -1,0 +1,66 @@
+//! Requests with which `glocal migrate` fills a closed stream.
+
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use glocal_core::limits::MIGRATION_PARCEL_ITEMS_MAX;
+
+use super::batch::{read_message, write_message};
+use super::{Message, VERSION, digest, list, open};
+use crate::codec::Write;
+
+/// Body of `MIGRATE.STORE`: changes that make a closed stream equal to the one on another server. A repetition changes nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Parcel {
+    /// Sequence that the stream must have reached. So a lost parcel leaves no gap.
+    pub after: u64,
+    /// [`Self::checksum`] of the first message's payload, if `MIGRATE.HOLD` has brought that payload. Otherwise 0.
+    ///
+    /// The largest message leaves no room in a request for its sequence, time and subject.
+    pub held: u64,
+    /// Ranges of sequences to delete.
+    pub deleted: Vec<RangeInclusive<u64>>,
+    /// Messages, with rising sequences.
+    pub messages: Vec<Message>,
+}
+
+impl Parcel {
+    /// Upper bound for the size of a parcel without messages and ranges, in bytes.
+    pub const EMPTY_BYTES: usize = 32;
+    /// Upper bound for the size of a range, in bytes.
+    pub const RANGE_BYTES: usize = 20;
+
+    /// Returns the value of [`Self::held`] for a payload.
+    #[must_use]
+    pub fn checksum(payload: &[u8]) -> u64 {
+        digest(payload).max(1)
+    }
+
+    /// Returns the body of the request.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let bytes: usize = self.messages.iter().map(Message::bytes).sum();
+        let mut out = Vec::with_capacity(Self::EMPTY_BYTES + bytes + self.deleted.len() * Self::RANGE_BYTES);
+        out.push(VERSION);
+        out.number(self.after).number(self.held).number(self.deleted.len() as u64);
+        for range in &self.deleted {
+            out.number(*range.start()).number(*range.end());
+        }
+        out.number(self.messages.len() as u64);
+        for message in &self.messages {
+            write_message(&mut out, message);
+        }
+        out.into()
+    }
+
+    pub(crate) fn decode(encoded: &Bytes) -> Option<Self> {
+        let mut read = open(encoded)?;
+        let parcel = Self {
+            after: read.number()?,
+            held: read.number()?,
+            deleted: list(&mut read, MIGRATION_PARCEL_ITEMS_MAX, |read| Some(read.number()?..=read.number()?))?,
+            messages: list(&mut read, MIGRATION_PARCEL_ITEMS_MAX, |read| read_message(read, encoded))?,
+        };
+        (read.is_over() && parcel.messages.is_sorted_by(|a, b| a.seq < b.seq)).then_some(parcel)
+    }
+}
