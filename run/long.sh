@@ -35,7 +35,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              as many in its segments and one in each byte of its log are reported or harmless
   cost       a lone commit has one sync and writes at most 16 KiB, also beside 5 GiB; large messages are written and stored at most
              1.2 times; their space returns while the broker runs (needs 6 GiB in TMPDIR)
-  kills      no answered publish or acknowledgement is lost when a home is killed 1,000 times under load (10 min)
+  kills      no answered publish or acknowledgement is lost when a home is killed 1,000 times under load. An atomic batch and its jobs
+             change in one step, in 200 kills, and in 50 on a cell (run/tests/atomic_test.sh; 20 min in all)
   cell       a cell on PostgreSQL loses nothing answered, gives no stale read, and stores again within 5 s, in 200 rounds of faults
              and in each scenario (run/tests/cell_test.sh; 10 min). The tests of streams pass on a broker of a cell that is alone
              (run/tests/lone_cell_test.sh --all; 10 min)
@@ -44,6 +45,9 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              bounds (run/bench/sites.sh; 15 min in all, needs root)
   mqtt       clients of MQTT work, and no acknowledged reading is lost in 20 cuts and kills (run/tests/mqtt_test.sh). Processor
              time and memory keep their bounds (run/bench/mqtt.sh)
+  migrate    an account of nats-server moves under traffic and kills, with each kind of login, and a client works through 'glocal proxy'
+             (run/tests/{migrate,proxy}_test.sh). A log of 1,000,000 messages moves at 50,000 a second, with memory that does not
+             grow (run/bench/migrate.sh)
   timing     the response times for 100,000 names of other tenants and of missing ones do not differ
              (Welch's t-test; 5 min)
   modes      mesh tests also pass with brokers in transition and in strict mode (20 min)
@@ -80,8 +84,8 @@ Each run takes a new seed for its random cases, and prints it. TEST_SEED=N repea
 END
 }
 
-PARTS=(release clients upgrade failover links cuts join firewall turns power flips cost kills cell sites mqtt timing modes tunnels matrix models
-    http soak cellsoak differential fuzz package manual rustdoc deny workflow msrv)
+PARTS=(release clients upgrade failover links cuts join firewall turns power flips cost kills cell sites mqtt migrate timing modes tunnels matrix
+    models http soak cellsoak differential fuzz package manual rustdoc deny workflow msrv)
 
 # Targets of the release build for which no binary is named.
 UNBUILT=()
@@ -223,7 +227,11 @@ part_cost() {
 }
 
 # shellcheck disable=SC2329
-part_kills() { GLOCAL_KILLS=1000 cargo test --workspace --test it stream_store::crashes -- --nocapture; }
+part_kills() {
+    local -x MESH_BIN=$MESH_BIN
+    GLOCAL_KILLS=1000 cargo test --workspace --test it stream_store::crashes -- --nocapture &&
+        prepare python openssl postgres && run/tests/atomic_test.sh --rounds 200 && run/tests/atomic_test.sh --cell --rounds 50
+}
 
 # shellcheck disable=SC2329
 part_cell() {
@@ -251,6 +259,17 @@ part_mqtt() {
     prepare python node openssl mosquitto || return 1
     run/tests/mqtt_test.sh --rounds 20 || failed=1
     run/bench/mqtt.sh || failed=1
+    return "$failed"
+}
+
+# shellcheck disable=SC2329
+part_migrate() {
+    local -x MESH_BIN=$MESH_BIN CHECK_BOUNDS=1
+    local failed=0
+    prepare python openssl jq || return 1
+    run/tests/migrate_test.sh || failed=1
+    run/tests/proxy_test.sh || failed=1
+    run/bench/migrate.sh || failed=1
     return "$failed"
 }
 

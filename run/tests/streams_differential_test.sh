@@ -8,7 +8,7 @@ source "$REPO/run/postgres-lib.sh"
 
 usage() {
     cat <<'END_OF_USAGE'
-usage: run/tests/streams_differential_test.sh [--cell] [--lone] [--site] [--seeds SEED|FIRST..END] [--family pull|push|copies]…
+usage: run/tests/streams_differential_test.sh [--cell] [--lone] [--site] [--seeds SEED|FIRST..END] [--family pull|push|settings|copies]…
                                               [--minutes N] [--steps N,N…] [--patience SECONDS]
 
 Each seed gives a sequence of about 40 steps for each family. Answers, states, deliveries and stored messages must be equal on both
@@ -21,6 +21,7 @@ that repeats it.
   --seeds     the seeds to run, without END (default: 0..3)
   --family    pull: limits, schedules, pulls and acknowledgements, with the client at the home
               push: push consumers, buckets, time to live and batched gets, with the client in another region
+              settings: republish, transforms, batches, counters, priority groups, cron and advisories
               copies: with --site; sources, mirrors and domains, against a nats-server with a leaf (default: all)
   --minutes   begin no seed after this time
   --steps     run only these steps of each seed, and do not shrink

@@ -19,11 +19,13 @@ import documented  # noqa: E402
 import generate  # noqa: E402
 import generate_copies  # noqa: E402
 import generate_push  # noqa: E402
+import generate_settings  # noqa: E402
 import leaf  # noqa: E402
 import servers  # noqa: E402
 from copies import CopyRun  # noqa: E402
 from lockstep import MAX_PAYLOAD, Difference, Run  # noqa: E402
 from push import PushRun  # noqa: E402
+from settings_run import SettingsRun  # noqa: E402
 
 SCRIPT = "run/tests/streams_differential_test.sh"
 # Shrinking only chooses an example of a known difference, so it may be less patient than a verdict.
@@ -32,6 +34,7 @@ SHRINK_PATIENCE_S = 1
 FAMILIES = {
     "pull": (generate.sequence, Run),
     "push": (generate_push.sequence, PushRun),
+    "settings": (generate_settings.sequence, SettingsRun),
     "copies": (generate_copies.sequence, CopyRun),
 }
 
@@ -74,14 +77,15 @@ def describe_servers(options):
     glocal = servers.Server("glocal", options.url, identity, command, log=str(directory / "glocal.log"))
     reference = servers.reference(options.nats_server, directory / "reference", MAX_PAYLOAD, streams=True)
     far = FarBroker(options.far_url, glocal)
+    direct = [glocal, reference]
     if not options.site:
-        return [glocal, reference], {"pull": [glocal, reference], "push": [far, reference]}
+        return direct, {"pull": direct, "push": [far, reference], "settings": direct}
 
     # A site stores only the publishes that enter there, so all clients of one store connect to it.
     glocal.domain = leaf.SITE
     hub, site = leaf.hub_and_leaf(options.nats_server, directory, reference)
     copies = [{leaf.HOME: far, leaf.SITE: glocal}, {leaf.HOME: hub, leaf.SITE: site}]
-    return [glocal, reference, hub, site], {"pull": [glocal, reference], "push": [glocal, reference], "copies": copies}
+    return [glocal, reference, hub, site], {"pull": direct, "push": direct, "settings": direct, "copies": copies}
 
 
 def first_difference(begin_run, steps, chosen, patience_s):

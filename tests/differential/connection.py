@@ -47,8 +47,9 @@ class Connection:
         self.socket.sendall(b"PING\r\n")
         self.wait(self.pongs, len(self.pongs) + 1)
 
-    def publish(self, subject):
-        self.socket.sendall(f"PUB {subject} 0\r\n\r\n".encode())
+    def publish(self, subject, payload=b"", headers=b"", reply=""):
+        line = f"HPUB {subject} {reply} {len(headers)}" if headers else f"PUB {subject} {reply}"
+        self.socket.sendall(f"{line} {len(headers) + len(payload)}\r\n".encode() + headers + payload + b"\r\n")
 
     def send(self, subject, payload=b"", headers=b""):
         """Publishes a message, and returns the inbox for its answers."""
@@ -58,8 +59,7 @@ class Connection:
             subject = self.api_prefix + subject
         reply = f"_INBOX.differential.{id(self)}.{len(self.inboxes)}"
         inbox = self.subscribe(reply)
-        line = f"HPUB {subject} {reply} {len(headers)}" if headers else f"PUB {subject} {reply}"
-        self.socket.sendall(f"{line} {len(headers) + len(payload)}\r\n".encode() + headers + payload + b"\r\n")
+        self.publish(subject, payload, headers, reply)
         return inbox
 
     def request(self, subject, payload=b"", headers=b""):

@@ -9,6 +9,8 @@ import functools
 import pathlib
 import re
 
+from generate import HOUR_NS
+
 DOCUMENT = pathlib.Path(__file__).parents[2] / "docs" / "JETSTREAM.md"
 # Number of uses of each row.
 USES = collections.Counter()
@@ -17,6 +19,7 @@ ENDS_LOWER = "`+TERM` or deletion of an open message with `ack_policy: all`"
 TOO_LARGE = "`STREAM.MSG.GET` or direct get whose answer would exceed `max_payload`"
 STRICT_SCHEDULES = "schedules with `discard: new`; schedules or markers with `deny_purge`"
 LIMIT_ORDER = "two rules that delete at once"
+WRONG_PIN = "423"
 
 
 class Avoided(Exception):
@@ -51,6 +54,8 @@ def explains(about, glocal, nats):
         return applies(TOO_LARGE, is_too_large)
     if about == "create" and glocal == {"error": 10032}:
         return applies("entry with `opt_start_seq` and `opt_start_time`", "error" not in nats)
+    if about in ("atomic batch", "fast batch"):
+        return explains_batch(glocal, nats)
     if about == "batch":
         ends = [answer[0]["first line"] for answer in (glocal, nats)]
         return applies("`multi_last` whose `seq` leaves out all messages", ends == EMPTY_BATCHES)
@@ -66,11 +71,14 @@ CONSUMER_ERRORS = (10012, 10026, 10084, 10099, 10100)
 OTHER_ERRORS = {
     ("delete", 10043, 10057),
     ("update", 10052, 10069),
+    ("unpin", 10162, 10025),
     # These requests have two mistakes, and the servers check them in different orders.
     ("purge", 10110, 10003),
     ("purge", 10109, 10003),
     ("publish", 10165, 10071),
     ("publish", 10165, 10111),
+    ("publish", 10164, 10071),
+    *(("publish", error, 10171) for error in (10060, 10111, 10164)),
     ("consumer", 10108, 10094),
     *(("consumer", ours, theirs) for ours in (10098, 10101, 10116, 10121) for theirs in CONSUMER_ERRORS),
     *(("publish", error, 10054) for error in (10060, 10070, 10071, 10111, 10188, 10189, 10190, 10212)),
@@ -228,6 +236,62 @@ def avoid_consumer(run, name, config):
     has_moved = name in run.pulled or (name in run.consumers and run.config["retention"] == "workqueue" and has_gap)
     changes_filter = has_moved and run.consumers[name].get("filter_subjects") != config.get("filter_subjects")
     avoid("changed filter", changes_filter)
+
+
+# ── Settings
+
+
+def without_path(facts):
+    if "headers" not in facts:
+        return facts
+    return {**facts, "headers": [one for one in facts["headers"] if not applies("`Glocal-Path`", one.startswith("Glocal-Path:"))]}
+
+
+def without_last_sequence(run, facts):
+    is_in_batch = any(line.startswith("Nats-Batch-Id:") for line in facts["headers"])
+    if not applies("limits in an atomic batch", is_in_batch and ("max_msgs" in run.config or run.has_rolled_up)):
+        return facts
+    return {**facts, "headers": [line for line in facts["headers"] if not line.startswith("Nats-Last-Sequence:")]}
+
+
+def avoid_settings(config):
+    avoid("`duplicate_window`, `max_ack_pending`", config.get("duplicate_window", 0) > 24 * HOUR_NS)
+
+
+def explains_batch(glocal, nats):
+    """Compares the lists of answers to an atomic or fast batch."""
+    has_loss = any(answer.get("type") in ("err", "gap") for answer in nats)
+    # nats-server confirms a last message that is a duplicate twice.
+    confirms_twice = len(nats) == len(glocal) + 1 > 1 and nats[-2].get("seq") == nats[-1].get("count")
+    if applies("confirmations of a fast batch", has_loss or confirms_twice):
+        glocal, nats = ([answer for answer in answers if answer.get("type") != "ack"] for answers in (glocal, nats))
+    return len(glocal) == len(nats) and all(map(explains_answer_in_batch, glocal, nats))
+
+
+def explains_answer_in_batch(glocal, nats):
+    if applies("last answer to a batch of increments", "val" in glocal and "val" not in nats):
+        glocal = {key: value for key, value in glocal.items() if key != "val"}
+    if applies("last answer to a fast batch that has stored nothing", "duplicate" in glocal and "seq" not in nats):
+        glocal = {key: value for key, value in glocal.items() if key not in ("seq", "duplicate")}
+    if glocal == nats:
+        return True
+    differs_in_error = {**glocal, "error": 0} == {**nats, "error": 0}
+    errors = ("publish", glocal.get("error"), nats.get("error"))
+    return applies("numbers and texts of some errors", differs_in_error and errors in OTHER_ERRORS)
+
+
+def avoid_fast_batch(messages):
+    has_condition = any("Nats-Expected-Last-Msg-Id" in message["headers"] for message in messages)
+    avoid("wrong `Nats-Expected-Last-Msg-Id` in a fast batch", has_condition)
+
+
+def is_rejected_early(glocal, nats):
+    """Returns true if only Glocal has ended a pull whose pin is over. The arguments are all that the pull has got."""
+    return applies("waiting pull with a pin that is over", glocal == [*nats, WRONG_PIN])
+
+
+def avoid_relay(run):
+    avoid("republished message that a stream stores", run.config.get("allow_msg_counter"))
 
 
 # ── Sites and copies

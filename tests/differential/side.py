@@ -106,12 +106,12 @@ class Side:
             messages += self.pull(consumer, batch=1, expires=GLANCE_NS)
         return messages
 
-    def stored(self, which):
-        answer = self.api(f"STREAM.MSG.GET.{self.stream}", which)
+    def stored(self, which, stream=None):
+        answer = self.api(f"STREAM.MSG.GET.{stream or self.stream}", which)
         return answer.get("message") or outcome(answer)
 
-    def get(self, which):
-        message = self.stored(which)
+    def get(self, which, stream=None):
+        message = self.stored(which, stream)
         if "error" in message:
             return message
         headers, payload = (base64.b64decode(message.get(key, "")) for key in ("hdrs", "data"))
