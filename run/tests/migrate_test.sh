@@ -116,6 +116,13 @@ kills_under_traffic() {
     must 'the clients stop' wait_for 30 not_alive "$RUN/traffic.sub"
     rm "$RUN/traffic.sub"
     check 'they have seen no error' same "$(<"$RUN/traffic.err")" ''
+
+    spawn idle "${CLIENTS[@]}" idle "$OLD" "$RUN/waits"
+    must 'a forgotten worker waits for a job' wait_for 30 test -e "$RUN/waits"
+    check 'it stops the last pass' fails_with 'clients still use UNUSED' migrate --stream UNUSED
+    rm "$RUN/waits"
+    must 'the worker stops' wait_for 30 not_alive "$RUN/idle.sub"
+    rm "$RUN/idle.sub"
 }
 
 last_pass() {

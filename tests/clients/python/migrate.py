@@ -5,6 +5,7 @@ usage: migrate.py COMMAND ARGUMENT…
   fill SERVER LEDGER              makes the streams, buckets and consumers of an account
   traffic SERVER LEDGER ROUNDS    changes some of them while the file ROUNDS exists, and prints a line after each round
   log SERVER STREAM COUNT         adds messages of 100 bytes to a log
+  idle SERVER FLAG                makes the file FLAG, and waits at a consumer of UNUSED while that exists
   lease SERVER                    adds a message to LEASES that expires soon
   read SERVER [STREAM…]           prints all that a client can read, one fact in each line
   places SERVER STREAM…           prints the positions of the consumers
@@ -244,6 +245,17 @@ async def traffic(account: Account, ledger: str, rounds: str) -> None:
     Path(ledger).write_text(json.dumps(account.unfinished))
 
 
+async def idle(account: Account, flag: str) -> None:
+    await account.add_worker("UNUSED", "idle")
+    inbox = await account.client.subscribe(account.client.new_inbox())
+    await account.client.publish("$JS.API.CONSUMER.MSG.NEXT.UNUSED.idle", b"1", reply=inbox.subject)
+    await account.client.flush()
+    Path(flag).touch()
+    while Path(flag).exists():
+        await asyncio.sleep(0.1)
+    await account.js.delete_consumer("UNUSED", "idle")
+
+
 async def lease(account: Account) -> None:
     await account.put("leases.short", Nats_TTL="6s")
 
@@ -444,7 +456,7 @@ async def connect(server: str) -> Client:
 
 
 COMMANDS: dict[str, Callable[..., Awaitable[None]]] = {
-    command.__name__: command for command in (fill, traffic, log, lease, read, places, kept, closed, resume)
+    command.__name__: command for command in (fill, traffic, idle, log, lease, read, places, kept, closed, resume)
 }
 
 
