@@ -106,6 +106,7 @@ kills_under_traffic() {
     must 'a subscriber waits for republished messages' listen seen app sub 'seen.>'
     must 'the traffic goes on' traffic_goes_on
     check 'all streams are still closed' clients closed "$NEW" EVENTS events.note
+    check "'stream list' names them" grep 'closed until .*EVENTS' <(on hq stream list)
     stop_subscriber follow
     check '--follow ends with a summary' grep 'the streams stay closed' "$RUN/follow.out"
 
@@ -183,7 +184,7 @@ moves() { prints_json '.streams[0] | .messages == 100 and (.was_open | not)' wit
 logins() {
     local stream tls identity=(--nats-cert "$RUN/client.pem" --nats-key "$RUN/client.key")
     must 'a second nats-server starts' start_nats logins "$LOGIN_PORT" ''
-    for stream in TOKEN TLS FIRST NKEY CREDS; do must 'it gets a log' clients log "nats://127.0.0.1:$LOGIN_PORT" $stream 100; done
+    for stream in TOKEN TLS FIRST SELF NKEY CREDS; do must 'it gets a log' clients log "nats://127.0.0.1:$LOGIN_PORT" $stream 100; done
     check 'a server without TLS is refused for tls://' fails_with 'offers no TLS' on hq migrate "tls://127.0.0.1:$LOGIN_PORT"
 
     serve_logins 'authorization { token: mover-secret }'
@@ -201,6 +202,11 @@ logins() {
     check 'a client certificate logs in' moves TLS --nats-ca "$RUN/ca.pem" "${identity[@]}"
     serve_logins "tls { $tls, handshake_first: true }"
     check 'so it does if TLS comes first' moves FIRST --nats-tls-first --nats-ca "$RUN/ca.pem" "${identity[@]}"
+    openssl req -x509 -key "$RUN/server.key" -subj /CN=old -days 1 -addext subjectAltName=IP:127.0.0.1 -out "$RUN/self.pem"
+    serve_logins "tls { cert_file: \"$RUN/self.pem\", key_file: \"$RUN/server.key\", timeout: 60 }"
+    check 'a self-signed certificate that is not named is refused' fails_with 'TLS .* has failed' with_login --nats-ca "$RUN/ca.pem"
+    check 'so is a named one under another name' fails_with 'TLS .* has failed' on hq migrate "tls://localhost:$LOGIN_PORT" --nats-ca "$RUN/self.pem"
+    check 'a named one is accepted' moves SELF --nats-ca "$RUN/self.pem"
 
     must 'NKeys are made' "$PYTHON" -B "$REPO/tests/clients/python/nats_keys.py" "$RUN"
     serve_logins "$(<"$RUN/nkey.conf")"

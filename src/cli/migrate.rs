@@ -152,8 +152,7 @@ fn explained(home: &Home, error: MigrateError) -> anyhow::Error {
             "check its address and its log; a server with 'handshake_first' needs --nats-tls-first. A new run continues where this one was"
         }
         MigrateError::Tls(_) => {
-            "--nats-ca names the server's CA, and --nats-cert and --nats-key a certificate that it accepts. Certificates must be \
-             of X.509 version 3, and that of the server must not have CA:TRUE, which 'openssl req -x509' sets"
+            "--nats-ca names the server's CA or its self-signed certificate, and --nats-cert and --nats-key a certificate that it accepts"
         }
         MigrateError::NoTls => "use nats:// without the flags for TLS, or turn on TLS at the server",
         MigrateError::Login(_) => "check --nats-user and --nats-password-file, --nats-token-file, or --nats-creds",

@@ -3,6 +3,7 @@
 mod link;
 mod login;
 mod tls;
+mod verifier;
 
 use std::time::Duration;
 

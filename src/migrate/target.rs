@@ -47,12 +47,6 @@ struct Placed {
     num_pending: u64,
 }
 
-#[derive(Deserialize)]
-struct Listed {
-    #[serde(default)]
-    missing: Vec<String>,
-}
-
 #[derive(Debug)]
 pub(crate) struct Target {
     streams: Streams,
@@ -118,8 +112,7 @@ impl Target {
 
     /// Returns the names of all closed streams.
     pub(crate) async fn closed(&self) -> Result<Vec<String>, MigrateError> {
-        let listed: Listed = self.ask("the list of streams", "STREAM.LIST", json!({ "offset": u32::MAX })).await?;
-        Ok(listed.missing)
+        self.streams.closed_streams().await.map_err(|source| failure("the list of streams", source))
     }
 
     /// Returns a sender for a closed stream whose last sequence is `last`.

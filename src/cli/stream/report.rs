@@ -38,6 +38,10 @@ pub(super) async fn list(home: &Home, _: List) -> anyhow::Result<ExitCode> {
     let mut out = Out::new();
     if !home.json {
         copies::print_all(&mut out, &streams)?;
+        let closed = home.repeat("streams", || home.streams.closed_streams()).await?;
+        if !closed.is_empty() {
+            out.line(&format!("closed until 'glocal migrate' has ended: {}", escape(closed.join(", ").as_bytes())))?;
+        }
     }
     out.finish()
 }

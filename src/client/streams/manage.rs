@@ -81,6 +81,17 @@ impl Streams {
         self.list("STREAM.LIST", "streams").await?.into_iter().map(StreamInfo::read).collect()
     }
 
+    /// Returns the names of up to 64 streams that a migration has begun and not opened. [`Self::list_streams`] leaves them out.
+    ///
+    /// # Errors
+    /// [`StreamError`].
+    pub async fn closed_streams(&self) -> Result<Vec<String>, StreamError> {
+        // Each page has the names, also an empty one behind the end.
+        let page = self.api("STREAM.LIST", json!({ "offset": u32::MAX })).await?;
+        let names = page.get("missing").and_then(Value::as_array).into_iter().flatten();
+        Ok(names.filter_map(Value::as_str).map(str::to_owned).collect())
+    }
+
     /// Returns the name of the stream that stores a subject. For a filter, it is the first stream that stores a part of it.
     ///
     /// # Errors

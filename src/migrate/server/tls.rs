@@ -4,11 +4,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use glocal_core::access::pem;
+use rustls::client::WebPkiServerVerifier;
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::SetupError;
+use super::verifier::OrListed;
 
 /// Lists of trusted CAs on Debian and Alpine, Red Hat, SUSE, and macOS.
 const SYSTEM_LISTS: [&str; 4] = [
@@ -42,33 +44,43 @@ impl Tls {
     /// # Errors
     /// [`SetupError::Tls`] with the name of the file.
     pub fn config(&self) -> Result<Arc<ClientConfig>, SetupError> {
-        let mut config = self.with_identity()?;
+        let listed = self.trusted()?;
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(listed.clone());
+        let roots = Arc::new(roots);
+        let mut config = self.with_identity(Arc::clone(&roots))?;
+        if let Some(file) = &self.ca {
+            let by_ca =
+                WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(config.crypto_provider())).build();
+            let by_ca = by_ca.map_err(|_| flaw(file, "has no certificate that can be trusted"))?;
+            config.dangerous().set_certificate_verifier(Arc::new(OrListed { by_ca, listed }));
+        }
         config.resumption = rustls::client::Resumption::disabled();
         config.enable_early_data = false;
         Ok(Arc::new(config))
     }
 
-    fn with_identity(&self) -> Result<ClientConfig, SetupError> {
-        let unusable =
-            |error: rustls::Error| SetupError::Tls(format!("the certificate and its key are unusable: {error}"));
+    fn with_identity(&self, roots: Arc<RootCertStore>) -> Result<ClientConfig, SetupError> {
+        let unusable = |error: rustls::Error| {
+            SetupError::Tls(format!(
+                "the certificate, which must be of X.509 version 3, or its key is unusable: {error}"
+            ))
+        };
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let builder = builder.map_err(unusable)?.with_root_certificates(self.roots()?);
+        let builder = builder.map_err(unusable)?.with_root_certificates(roots);
         let Some((chain, key)) = &self.identity else { return Ok(builder.with_no_client_auth()) };
         let key_text = pem::private_key(&read(key)?).map_err(|error| flaw(key, error))?;
         let key = PrivateKeyDer::from_pem_slice(key_text.as_bytes()).map_err(|error| flaw(key, error))?;
         builder.with_client_auth_cert(certificates(chain)?, key).map_err(unusable)
     }
 
-    fn roots(&self) -> Result<RootCertStore, SetupError> {
-        let listed = match &self.ca {
-            Some(file) => certificates(file)?,
+    fn trusted(&self) -> Result<Vec<CertificateDer<'static>>, SetupError> {
+        match &self.ca {
+            Some(file) => certificates(file),
             // Without a list, only a server with TLS fails.
-            None => SYSTEM_LISTS.iter().find_map(|file| certificates(Path::new(file)).ok()).unwrap_or_default(),
-        };
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(listed);
-        Ok(roots)
+            None => Ok(SYSTEM_LISTS.iter().find_map(|file| certificates(Path::new(file)).ok()).unwrap_or_default()),
+        }
     }
 }
 
