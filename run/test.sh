@@ -135,10 +135,12 @@ lints() (
 
 doc_tests() { GLOCAL_GUARDS_BUILD=1 cargo test --workspace --locked --doc --quiet; }
 
-# One job, because each would wait for the other's lock of the build directory. The brokers of the scripts have priority.
+# One job, because each would wait for the other's lock of the build directory. It uses the time in which tests wait.
 lints_and_doc_tests() {
     local status=0
-    renice -n 5 -p "$BASHPID" >/dev/null
+    renice -n 10 -p "$BASHPID" >/dev/null
+    # The tests need that lock for a moment at their start. If they miss it, they only begin later.
+    sleep 15
     doc_tests || status=1
     lints || status=1
     return "$status"
@@ -197,7 +199,6 @@ scripts() {
     local script name JOBS_MAX=5
     export MESH_BIN=$TARGET_DIR/debug/glocal GUARDS_BIN=$TARGET_DIR/debug/glocal
     export HOP_BIN=$TARGET_DIR/debug/examples/hop AGENT_BIN=$TARGET_DIR/debug/examples/agent
-    start_job lints_and_doc_tests
     for name in "${LONGEST[@]}"; do start_script "$name"; done
     for script in run/tests/*.sh; do
         name=$(basename "$script" .sh)
@@ -213,6 +214,7 @@ start_linters_and_downloads
 if $QUICK; then step lints lints; fi
 step build build_tests
 step beside finish_jobs
+$QUICK || start_job lints_and_doc_tests
 step tests tests
 if $QUICK; then step doc-tests doc_tests; else step scripts scripts; fi
 report

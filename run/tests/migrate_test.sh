@@ -106,7 +106,7 @@ kills_under_traffic() {
     must 'a subscriber waits for republished messages' listen seen app sub 'seen.>'
     must 'the traffic goes on' traffic_goes_on
     check 'all streams are still closed' clients closed "$NEW" EVENTS events.note
-    check "'stream list' names them" grep 'closed until .*EVENTS' <(on hq stream list)
+    check "'stream list' names them" grep 'closed until .*EVENTS' <(on hq stream list 2>&1)
     stop_subscriber follow
     check '--follow ends with a summary' grep 'the streams stay closed' "$RUN/follow.out"
 
