@@ -13,7 +13,7 @@ use crate::cli::usage;
 #[derive(clap::Args)]
 #[command(next_help_heading = "NATS server")]
 pub(super) struct ServerArgs {
-    /// Address of the server: nats://HOST[:PORT] or tls://HOST[:PORT].
+    /// Address of the server: nats://HOST:PORT or tls://HOST:PORT; the default port is 4222.
     // A parser's error would repeat the address with its password.
     #[arg(value_name = "URL", help_heading = None)]
     url: String,
