@@ -55,7 +55,7 @@ printf '%10s %10s %12s %12s %12s\n' messages ms messages/s 'command MiB' 'broker
 move SMALL "$((MESSAGES / 10))"
 move LARGE "$MESSAGES"
 goal migrate.rate "${RATE[LARGE]}" least 50000
-# The large log has 86 MiB more of payloads. The broker's caches still fill up during the small one.
+# The large log has 86 MiB more of payloads.
 goal migrate.command_growth_mib "$(((COMMAND_KIB[LARGE] - COMMAND_KIB[SMALL]) / 1024))" most 8
-goal migrate.broker_growth_mib "$(((BROKER_KIB[LARGE] - BROKER_KIB[SMALL]) / 1024))" most 64
+goal migrate.broker_growth_mib "$(((BROKER_KIB[LARGE] - BROKER_KIB[SMALL]) / 1024))" most 16
 if checks_bounds; then exit "$SHORT"; fi
