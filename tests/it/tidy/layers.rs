@@ -295,7 +295,7 @@ fn one_crypto_provider_and_one_bincode() {
 fn certificates_are_verified_in_one_crate() {
     let (mut breaches, mut crates) = (Vec::new(), BTreeSet::new());
     // The attacker in the demo is not a client of the mesh, and a nats-server has no certificate of the fabric.
-    let is_outside = |file: &str| file.starts_with("src/cli/demo/") || file == "src/migrate/server/tls.rs";
+    let is_outside = |file: &str| file.starts_with("src/cli/demo/") || file.starts_with("src/migrate/server/");
     for source in scan::sources().iter().filter(|source| !is_outside(&source.file)) {
         for word in ["with_root_certificates", "WebPkiClientVerifier", "WebPkiServerVerifier"] {
             let places = scan::places(&source.production, word);
