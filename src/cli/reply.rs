@@ -6,6 +6,7 @@ use std::process::{ExitCode, Stdio};
 use anyhow::Context as _;
 use bytes::Bytes;
 use glocal_client::{Client, Sealer};
+use glocal_core::sender::{SENDER_HEADER, SENDER_PREFIX};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::WithHint as _;
@@ -25,7 +26,8 @@ Examples:
   glocal reply door opened --open               only sealed requests; the answers are sealed, too
 
 Commands run by 'sh -c' with GLOCAL_SUBJECT and GLOCAL_SENDER set. Requests are printed as they
-are answered. A line 'subscribed' on standard error says that the broker has confirmed.";
+are answered. A line 'subscribed' on standard error says that the broker has confirmed.
+With '$SENDER.' before the subject, GLOCAL_SENDER is <tenant>/<region>/<agent>, also under a grant.";
 
 /// Arguments of `glocal reply`.
 #[derive(Debug, clap::Args)]
@@ -131,16 +133,24 @@ fn seal_if_asked(
 async fn answer(args: &Args, request: &Received, max: usize) -> anyhow::Result<Vec<u8>> {
     match (&args.payload, &args.command) {
         (Some(payload), _) => Ok(payload.clone().into_bytes()),
-        (None, Some(command)) => run_command(command, request, max).await,
+        (None, Some(command)) => run_command(command, request, &sender(args, request), max).await,
         (None, None) => Ok(request.payload().to_vec()),
     }
 }
 
-async fn run_command(command: &str, request: &Received, max: usize) -> anyhow::Result<Vec<u8>> {
+/// Returns the sender for a command. Only a subscription that has asked for the header can trust it, and a seal proves more.
+fn sender(args: &Args, request: &Received) -> String {
+    let headers = request.message.headers();
+    let is_verified = args.subject.starts_with(SENDER_PREFIX) && request.opened.is_none();
+    let verified = headers.value(SENDER_HEADER).filter(|_| is_verified);
+    verified.or_else(|| request.sender()).unwrap_or_default().to_owned()
+}
+
+async fn run_command(command: &str, request: &Received, sender: &str, max: usize) -> anyhow::Result<Vec<u8>> {
     let mut child = tokio::process::Command::new("sh")
         .args(["-c", command])
         .env("GLOCAL_SUBJECT", request.message.subject())
-        .env("GLOCAL_SENDER", request.sender().unwrap_or_default())
+        .env("GLOCAL_SENDER", sender)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .kill_on_drop(true)

@@ -85,6 +85,8 @@ drops! {
     NoTopic = "no-topic";
     /// It was delivered but not retained, or retained messages could not be read: the tenant's home is missing or has refused.
     NotRetained = "not-retained";
+    /// It answers another tenant's request, which has had its answer, is too old, or has lost its grant or its caller.
+    Unasked = "unasked";
     /// It has QoS 0, and its subscriber is a parked MQTT session.
     Parked = "parked";
     /// Its subscriber is a parked MQTT session whose queue is full.

@@ -155,6 +155,8 @@ catalogue! {
     ReservedProperty = "reserved-property", "the name of a user property is reserved";
     /// Only an agent among the tenant's `administrators` in the plan may use `glocal migrate`, which chooses sequences and times.
     NotAdministrator = "not-administrator", "only an administrator of the tenant may do this";
+    /// The session has 8,192 requests under grants that have had no answer for less than 30 s.
+    OpenRequests = "open-requests", "too many requests to other tenants wait for an answer";
 }
 
 impl Deny {

@@ -37,10 +37,11 @@ pub(crate) fn section(id: &str, edges: &[&str]) -> Section {
     Section { edges: edges.iter().map(|name| label(name)).collect(), ..Section::new(tenant(id), nonce(id)) }
 }
 
-/// Returns a grant to a tenant without an end. `access` is `read`, `write` or `any`.
+/// Returns a grant to a tenant without an end. `access` is `read`, `write`, `any` or `request`.
 pub(crate) fn grant(name: &str, to: &str, access: &str, names: &str) -> Grant {
-    let (read, write) = (access != "write", access != "read");
-    Grant { name: label(name), tenant: tenant(to), read, write, filter: filter(names), expires: None }
+    let [read, write] = ["read", "write"].map(|word| access == word || access == "any");
+    let request = access == "request";
+    Grant { name: label(name), tenant: tenant(to), read, write, request, filter: filter(names), expires: None }
 }
 
 /// Returns a head with these brokers, and with edges between them: name and the indexes of both ends.

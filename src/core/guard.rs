@@ -31,6 +31,14 @@ pub enum Guard {
     KeyForeign,
     /// A home serves only rows of the current generation that are not closed.
     Generation,
+    /// A call ends with its first answer.
+    OneAnswer,
+    /// The grant of a call is checked again at its answer.
+    AnswerGrant,
+    /// The answer to a call loses its reply subject.
+    AnswerReply,
+    /// A client's header `Glocal-Sender` is removed.
+    Sender,
 }
 
 /// Names in `GLOCAL_GUARDS_OFF`.
@@ -48,6 +56,10 @@ const NAMES: &[(&str, Guard)] = &[
     ("key-mode", Guard::KeyMode),
     ("key-foreign", Guard::KeyForeign),
     ("generation", Guard::Generation),
+    ("one-answer", Guard::OneAnswer),
+    ("answer-grant", Guard::AnswerGrant),
+    ("answer-reply", Guard::AnswerReply),
+    ("sender", Guard::Sender),
 ];
 
 #[cfg(glocal_guards)]

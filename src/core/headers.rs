@@ -1,6 +1,6 @@
 //! Message headers: a NATS header block. It has the line `NATS/1.0`, `Name: value` lines and an empty line.
 //!
-//! Brokers forward the block unchanged and never read it.
+//! Brokers forward the block unchanged, except for the header of its [sender](crate::sender).
 
 use std::fmt::Write as _;
 

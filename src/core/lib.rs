@@ -26,6 +26,7 @@
 //! | [`control`] | owner of subscriptions, interest and topology; it publishes the tables |
 
 pub mod access;
+pub mod call;
 pub mod control;
 pub mod count;
 pub mod delivery;
@@ -48,6 +49,7 @@ pub mod queue;
 pub mod quota;
 pub mod seal;
 pub mod seat;
+pub mod sender;
 pub mod site;
 pub mod table;
 pub mod tenant;

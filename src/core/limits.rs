@@ -3,6 +3,7 @@
 //! The code that enforces a limit documents and tests the behaviour at the limit.
 
 mod administration;
+mod calls;
 mod client;
 mod cuts;
 mod enrolment;
@@ -23,6 +24,7 @@ mod takeover;
 mod tunnel;
 
 pub use administration::*;
+pub use calls::*;
 pub use client::*;
 pub use cuts::*;
 pub use enrolment::*;

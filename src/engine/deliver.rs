@@ -2,6 +2,7 @@
 //!
 //! `publish` is the path of a message from a session of this broker, and the best place to begin reading.
 
+pub(crate) mod answer;
 pub mod batch;
 pub(crate) mod device;
 pub(crate) mod forward;

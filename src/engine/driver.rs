@@ -271,6 +271,7 @@ impl Driver {
             }
         }
         self.shared.delivered.sweep();
+        self.shared.calls.sweep(now);
         loss_report::tick(&self.shared, now);
     }
 

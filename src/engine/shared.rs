@@ -1,6 +1,7 @@
 //! State that all sessions and bridges of one node share: policy, brokers, links and counters.
 
 pub mod caller;
+pub(crate) mod calls;
 pub(crate) mod devices;
 pub mod flows;
 pub mod home_queues;
@@ -26,6 +27,7 @@ use glocal_core::tenant::{Tenant, Tenants};
 use parking_lot::Mutex;
 
 use crate::message::sender::DeliveredSenders;
+use crate::shared::calls::Calls;
 use crate::shared::devices::Devices;
 use crate::shared::flows::Reliable;
 use crate::shared::inquiries::Inquiries;
@@ -60,6 +62,8 @@ pub struct Shared {
     pub reliable: Reliable,
     /// Sessions of clients, for reports.
     pub roster: Roster,
+    /// Requests to other tenants that wait for their answers.
+    pub(crate) calls: Calls,
     /// MQTT sessions.
     pub(crate) devices: Devices,
     /// Requests that this broker answers itself.
@@ -98,6 +102,7 @@ impl Shared {
             delivered: DeliveredSenders::default(),
             numbers: Numbers::default(),
             roster: Roster::default(),
+            calls: Calls::default(),
             devices: Devices::default(),
             inquiries: Inquiries::default(),
             open_loss_reports: Mutex::default(),

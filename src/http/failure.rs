@@ -102,7 +102,7 @@ impl Failure {
         let code = match Deny::ALL.iter().find(|deny| deny.code() == reason) {
             Some(Deny::NoDestination | Deny::MalformedName | Deny::CompositeDestination | Deny::UnknownClass) => 400,
             Some(Deny::PayloadTooLarge | Deny::HeadersTooLarge) => 413,
-            Some(Deny::Rate) => 429,
+            Some(Deny::Rate | Deny::OpenRequests) => 429,
             Some(Deny::Limit | Deny::Congested | Deny::Memory | Deny::ShuttingDown) => 503,
             _ => 403,
         };

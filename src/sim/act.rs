@@ -31,7 +31,8 @@ impl World {
             35..42 => self.with_client(Self::unsubscribe),
             42..46 => self.with_client(Self::try_forbidden),
             46..52 => self.with_client(|world, number| world.publish_random(number, true)),
-            52..88 => self.with_client(|world, number| world.publish_random(number, false)),
+            52..56 => self.with_client(Self::call),
+            56..88 => self.with_client(|world, number| world.publish_random(number, false)),
             88..91 if self.plan.faults => self.go_wrong(),
             91..92 if self.plan.faults => {
                 let node = self.random.below(self.brokers.len());

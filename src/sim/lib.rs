@@ -10,6 +10,7 @@ mod act;
 mod bridge;
 mod broker;
 pub mod bundles;
+mod calls;
 mod check;
 mod client;
 mod control_stream;

@@ -254,12 +254,13 @@ fn verdict(options: &Options, total: &Stats, failovers: &[u64], counts: (u64, u6
     let tries = failovers.len();
     let [p99, most] = slowest(failovers);
     let rate = done as f64 / took.as_secs_f64().max(0.001);
-    let Stats { published, received, wire_bytes, cuts, crashes, silences, lies, kept } = *total;
+    let Stats { published, received, wire_bytes, cuts, crashes, silences, lies, kept, answered } = *total;
     if options.json {
         println!(
             "{{\"seeds\":{done},\"broken\":{broken},\"published\":{published},\"received\":{received},\
              \"wire_bytes\":{wire_bytes},\"cuts\":{cuts},\"crashes\":{crashes},\"silences\":{silences},\"lies\":{lies},\
-             \"kept\":{kept},\"failovers\":{tries},\"failover_p99_ms\":{p99:.1},\"failover_max_ms\":{most:.1},\
+             \"kept\":{kept},\"answered\":{answered},\
+             \"failovers\":{tries},\"failover_p99_ms\":{p99:.1},\"failover_max_ms\":{most:.1},\
              \"last_trace\":\"{trace:016x}\",\"seconds\":{:.3},\"seeds_per_second\":{rate:.1}}}",
             took.as_secs_f64()
         );
@@ -268,7 +269,7 @@ fn verdict(options: &Options, total: &Stats, failovers: &[u64], counts: (u64, u6
         println!(
             "{verdict}: {done} seeds, {broken} broken; {published} published, {received} received, {wire_bytes} bytes \
              between brokers, {cuts} cuts, {crashes} crashes, {silences} silences, {lies} lies, {kept} deliveries that had to \
-             be; {tries} failovers, p99 {p99:.1} ms, longest {most:.1} ms; last trace {trace:016x}; {rate:.1} seeds/s"
+             be, {answered} answered calls; {tries} failovers, p99 {p99:.1} ms, longest {most:.1} ms; last trace {trace:016x}; {rate:.1} seeds/s"
         );
     }
 }

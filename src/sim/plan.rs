@@ -174,7 +174,7 @@ impl Plan {
             let mut section = Section::new(id.clone(), [0; 32]);
             let carrying = self.edges.iter().filter(|e| e.bundle.contains(&number));
             section.edges = carrying.filter_map(|e| Label::parse(&e.name).ok()).collect();
-            section.grants.extend(self.grantee(number).and_then(grant));
+            section.grants.extend(self.grantee(number).and_then(grants).into_iter().flatten());
             Arc::new(section)
         };
         self.tenants.iter().enumerate().map(section).collect()
@@ -196,9 +196,14 @@ impl Plan {
     }
 }
 
-/// Returns a grant for `tenant` to publish to `c.>`.
-fn grant(tenant: &TenantId) -> Option<Grant> {
+/// Returns the grants for `tenant` to publish to `c.>`, and to send requests to `b.>`.
+fn grants(tenant: &TenantId) -> Option<[Grant; 2]> {
     let name = Label::parse("intake").ok()?;
     let filter = RawFilter::parse(b"c.>").ok()?;
-    Some(Grant { name, tenant: tenant.clone(), read: false, write: true, filter, expires: None })
+    let intake =
+        Grant { name, tenant: tenant.clone(), read: false, write: true, request: false, filter, expires: None };
+    let name = Label::parse("service").ok()?;
+    let filter = RawFilter::parse(b"b.>").ok()?;
+    let service = Grant { name, write: false, request: true, filter, ..intake.clone() };
+    Some([intake, service])
 }

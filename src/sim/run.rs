@@ -33,6 +33,8 @@ pub struct Stats {
     pub lies: u64,
     /// Deliveries that had to happen despite all faults, and did.
     pub kept: u64,
+    /// Requests under a grant that got their answer.
+    pub answered: u64,
 }
 
 /// Result of one seed.
@@ -82,16 +84,20 @@ fn live(world: &mut World, steps: usize) -> Result<Report, Violation> {
     for edge in 0..world.bridges.len() {
         world.dial(edge);
     }
-    for _ in 0..STORMS {
+    for storm in 1..=STORMS {
         world.draw_pace();
         for _ in 0..steps {
             world.act()?;
             world.pump(false)?;
         }
+        if storm == STORMS {
+            world.end_calls()?;
+        }
         world.rest()?;
         world.check()?;
         world.stats.kept += world.oracle.check_kept(&world.incarnations)?;
         world.oracle.rest();
+        world.calls.rest();
         calm(world)?;
         // Long enough for idle lanes to be reset and reply routes to expire.
         if world.random.chance(50) {
@@ -125,6 +131,9 @@ fn calm(world: &mut World) -> Result<(), Violation> {
         if let Some(number) = world.random.pick(&numbers).copied() {
             let request = world.random.chance(25);
             world.publish_random(number, request);
+            if world.random.chance(25) {
+                world.call(number);
+            }
         }
         world.pump(false)?;
     }
@@ -132,6 +141,7 @@ fn calm(world: &mut World) -> Result<(), Violation> {
     world.check()?;
     if world.plan.is_roomy() {
         world.oracle.check_exact(&world.plan, left_out(world) - before)?;
+        world.calls.check_answered()?;
     }
     for client in world.clients.values() {
         for (seq, id) in &client.requests {
@@ -146,5 +156,6 @@ fn calm(world: &mut World) -> Result<(), Violation> {
         }
     }
     world.oracle.rest();
+    world.calls.rest();
     Ok(())
 }

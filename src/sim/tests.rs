@@ -10,11 +10,14 @@ mod streams;
 
 /// Runs seeds. On a violation, panics with the seed and the command that replays it.
 fn hold(seeds: std::ops::Range<u64>) {
+    let mut answered = 0;
     for seed in shifted(seeds) {
-        if let Err(violation) = run(seed, STEPS_DEFAULT, Stats::default()) {
-            panic!("seed {seed}: {violation}\nreplay: glocal-sim --seed {seed}");
+        match run(seed, STEPS_DEFAULT, Stats::default()) {
+            Ok(report) => answered += report.stats.answered,
+            Err(violation) => panic!("seed {seed}: {violation}\nreplay: glocal-sim --seed {seed}"),
         }
     }
+    assert!(answered > 0, "no call was answered");
 }
 
 fn run_short(seed: u64) -> Report {

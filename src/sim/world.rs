@@ -20,6 +20,7 @@ use glocal_engine::session::native::take_replies;
 
 use crate::bridge::{Bridge, Stage};
 use crate::broker::{Broker, Todo, incoming};
+use crate::calls::Calls;
 use crate::client::{Client, Got, Publish};
 use crate::fault::Weather;
 use crate::oracle::{Delivered, Entered, Message, MessageId, Oracle, Violation, ensure};
@@ -41,6 +42,8 @@ pub(crate) struct World {
     pub(crate) trace: Trace,
     /// Model of the correct behaviour, which checks every delivery.
     pub(crate) oracle: Oracle,
+    /// Requests under grants.
+    pub(crate) calls: Calls,
     /// Brokers by number; `None` after a crash.
     pub(crate) brokers: Vec<Option<Broker>>,
     /// Incarnations of the brokers.
@@ -88,6 +91,7 @@ impl World {
             now: Time::from_millis(1),
             trace: Trace::default(),
             oracle: Oracle::default(),
+            calls: Calls::default(),
             brokers: Vec::new(),
             incarnations: vec![0; plan.nodes.len()],
             bridges: plan.edges.iter().map(|_| None).collect(),
@@ -254,6 +258,9 @@ impl World {
 
     fn receive_message(&mut self, number: u32, got: &Delivered) -> Result<(), Violation> {
         let Some(id) = got.id else { return Err(Violation(format!("client {number} got a payload that nobody sent"))) };
+        if self.receive_answer(number, id, got)? {
+            return Ok(());
+        }
         self.oracle.deliver(&self.plan, number, id, got)?;
         self.trace.number(u64::from(number) << 32 | u64::from(id.0));
         self.trace.number(u64::from(id.2) << 8 | u64::from(id.1));
@@ -261,7 +268,7 @@ impl World {
         let tenant = self.oracle.messages.get(&id).map_or(0, |m| m.tenant);
         *self.received.entry((tenant, got.class.code())).or_default() += 1;
         let superuser = self.oracle.clients.get(&number).is_none_or(|v| v.superuser);
-        if !got.reply.is_empty() && !superuser {
+        if !got.reply.is_empty() && !superuser && !self.answer_call(number, id, got)? {
             let requester = self.oracle.clients.get(&id.0).map(|v| v.node);
             let name = got.reply.as_str();
             let class = Class::Live;

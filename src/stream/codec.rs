@@ -7,6 +7,9 @@ pub(crate) trait Write {
 
     /// Appends bytes after their length.
     fn bytes(&mut self, bytes: &[u8]) -> &mut Self;
+
+    /// Adds a zero byte to the number that was just appended. Its value stays.
+    fn pad(&mut self);
 }
 
 impl Write for Vec<u8> {
@@ -25,6 +28,13 @@ impl Write for Vec<u8> {
     fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
         self.number(bytes.len() as u64).extend_from_slice(bytes);
         self
+    }
+
+    fn pad(&mut self) {
+        if let Some(last) = self.last_mut() {
+            *last |= 0x80;
+        }
+        self.push(0);
     }
 }
 
@@ -54,6 +64,12 @@ impl<'a> Read<'a> {
             }
         }
         None
+    }
+
+    /// Returns true if [`Write::pad`] has followed the next number.
+    pub(crate) fn is_padded(&self) -> bool {
+        let last = self.0.iter().enumerate().find(|(_, byte)| **byte & 0x80 == 0);
+        matches!(last, Some((1.., 0)))
     }
 
     pub(crate) fn small(&mut self) -> Option<u32> {

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use glocal_core::sender;
 use glocal_core::time::Time;
 use serde::{Deserialize, Serialize};
 
@@ -462,19 +463,33 @@ impl Stored {
         (self.subject.len() + headers + self.payload.len() + 30) as u64
     }
 
+    /// Encodes a message. If it has the header `Glocal-Sender`, a store must have written that.
+    ///
+    /// Such headers get a padded length. Earlier releases read it and never write it, so no publisher could choose this mark.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let bytes = self.subject.len() + self.headers.len() + self.payload.len();
         let mut out = Vec::with_capacity(bytes + 20);
-        out.number(self.ns).bytes(self.subject.as_bytes()).bytes(&self.headers).extend_from_slice(&self.payload);
+        out.number(self.ns).bytes(self.subject.as_bytes()).number(self.headers.len() as u64);
+        if sender::read(&self.headers).is_some() {
+            out.pad();
+        }
+        out.extend_from_slice(&self.headers);
+        out.extend_from_slice(&self.payload);
         out
     }
 
     pub(crate) fn decode(value: &Bytes) -> Option<Self> {
+        Self::decode_marked(value).map(|(message, _)| message)
+    }
+
+    /// Returns the message, and true if a store has written its sender.
+    pub(crate) fn decode_marked(value: &Bytes) -> Option<(Self, bool)> {
         let mut read = Read(value);
         let ns = read.number()?;
         let subject = Arc::from(read.text()?);
+        let has_sender = read.is_padded();
         let headers = read.bytes()?;
-        Some(Self { subject, ns, headers: value.slice_ref(headers), payload: value.slice_ref(read.0) })
+        Some((Self { subject, ns, headers: value.slice_ref(headers), payload: value.slice_ref(read.0) }, has_sender))
     }
 }
 

@@ -2,7 +2,7 @@
 //! 0 to 3 hops. Each cell has a message that must arrive or must not.
 //!
 //! `run/tests/isolation_matrix_test.sh` starts it with other cells. [`oracle`] has the expected results. [`effects`] has the cells
-//! for headers and stored messages, and [`devices`] those for MQTT.
+//! for headers and stored messages, [`devices`] those for MQTT, and [`calls`] those for requests under a grant.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +13,7 @@ use self::stage::{Stage, samples};
 use crate::support::node::Mode;
 
 mod actor;
+mod calls;
 mod cells;
 mod devices;
 mod effects;

@@ -93,6 +93,7 @@ for release in "${RELEASES[@]}"; do
 done
 # The third release is 0.5.0, the last one without tunnels and sites.
 verify 'brokers without tunnels work beside them' env "MESH_BIN=$TODAY" tests/upgrade/tunnels.sh "$CACHE/glocal-${RELEASES[2]}"
+verify 'earlier brokers refuse or pass on requests under a grant' env "MESH_BIN=$TODAY" tests/upgrade/services.sh "$CACHE/glocal-${RELEASES[2]}"
 verify 'an upgraded fabric gets a site' env "MESH_BIN=$TODAY" tests/upgrade/sites.sh "$CACHE/glocal-${RELEASES[2]}"
 verify 'no flag, key, field or metric is missing' python3 -u tests/upgrade/names.py check "$TODAY" --all
 

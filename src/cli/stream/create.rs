@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use glocal_client::{ConsumerConfig, Discard, ErrorKind, Retention, Source, StreamConfig, StreamError};
 use glocal_core::limits::{DUPLICATE_WINDOW_NS_MAX, DUPLICATE_WINDOW_NS_MIN};
+use glocal_core::sender::SENDER_KEY;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -26,6 +27,7 @@ Examples:
   glocal stream create mails --queue --lease 1s,10s,1m    each delivery gets more time
   glocal stream create events --max-age 7d                a log of the last week
   glocal stream create events --consumer audit            adds a reader to this log
+  glocal stream create intake --sender                    records who has written each message
   glocal stream create events --max-age 30d --update      changes one setting
   glocal stream create readings --site plant              a log that the site keeps itself
   glocal stream create readings --source readings@plant   collects it at the home
@@ -60,6 +62,12 @@ pub(super) struct Args {
     /// Subjects to store; repeat for more. The default is the stream's name and all subjects below it, and none for a copy.
     #[arg(long, value_name = "FILTER")]
     subject: Vec<String>,
+    /// Stores the verified tenant, region and agent of each new message, as its header Glocal-Sender.
+    #[arg(long, conflicts_with = "mirror")]
+    sender: bool,
+    /// With --update: stores no senders any more. Those of the stored messages stay.
+    #[arg(long, requires = "update", conflicts_with = "sender")]
+    no_sender: bool,
     #[command(flatten)]
     limits: Limits,
     #[command(flatten)]
@@ -196,6 +204,7 @@ async fn make(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result
         subjects: (!args.subject.is_empty()).then(|| args.subject.clone()),
         origins: args.origins.clone(),
         is_queue: args.queue,
+        stores_sender: (args.sender || args.no_sender).then_some(args.sender),
         limits: Limits::default(),
     };
     let has_consumer = *reader != Reader::default() || needs_workers(home, args).await;
@@ -357,7 +366,7 @@ fn advised(home: &Home, about: &str, config: &StreamConfig, error: StreamError) 
         error.kind() == Some(ErrorKind::InvalidStreamConfig) && config.duplicate_window.is_some_and(is_wrong);
     let error = home.advised(about, error);
     if blames_window {
-        with_hint(error, "set --duplicate-window, from 100ms to --max-age and at most 1h")
+        with_hint(error, "set --duplicate-window, from 100ms to --max-age and at most 24h")
     } else {
         error
     }
@@ -375,6 +384,7 @@ struct Given {
     subjects: Option<Vec<String>>,
     origins: Origins,
     is_queue: bool,
+    stores_sender: Option<bool>,
     limits: Limits,
 }
 
@@ -390,6 +400,11 @@ impl Given {
         if self.is_queue {
             config.retention = Retention::WorkQueue;
         }
+        match self.stores_sender {
+            Some(true) => config.metadata.insert(SENDER_KEY.to_owned(), "true".to_owned()),
+            Some(false) => config.metadata.remove(SENDER_KEY),
+            None => None,
+        };
         self.limits.apply(config);
     }
 }

@@ -277,7 +277,7 @@ pub struct IssuerEntry {
     pub regions: Vec<Label>,
 }
 
-/// Grant: clients of `tenant` may subscribe to `filter` in the section's tenant, publish to it, or both.
+/// Grant: clients of `tenant` may subscribe to `filter` in the section's tenant, publish to it, do both, or send requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
     /// The grant's name, for logs.
@@ -288,6 +288,8 @@ pub struct Grant {
     pub read: bool,
     /// True if the grant is for publishing.
     pub write: bool,
+    /// True if the grant is for publishing with one answer to each request. `read` and `write` are then false.
+    pub request: bool,
     /// Raw filter of the grant, in any class.
     pub filter: crate::name::RawFilter,
     /// End of the grant; `None` if it has none.

@@ -105,6 +105,7 @@ pub struct Filter {
     classes: ClassSet,
     raw: RawFilter,
     form: NameForm,
+    wants_sender: bool,
 }
 
 impl Filter {
@@ -121,13 +122,14 @@ impl Filter {
                 classes: ClassSet::ALL,
                 raw: RawFilter::parse(text)?,
                 form: NameForm::Raw,
+                wants_sender: false,
             }),
         }
     }
 
     /// Returns a filter with these parts, which were parsed before.
     pub(crate) const fn of(tenant: TenantPattern, classes: ClassSet, raw: RawFilter, form: NameForm) -> Self {
-        Self { tenant, classes, raw, form }
+        Self { tenant, classes, raw, form, wants_sender: false }
     }
 
     fn parse_rest(rest: &[u8]) -> Result<Self, NameError> {
@@ -144,7 +146,7 @@ impl Filter {
         };
         let tenant = parse_tenant(tenant)?;
         let classes = parse_classes(class)?;
-        Ok(Self { tenant, classes, raw: RawFilter::parse(raw)?, form: NameForm::Qualified })
+        Ok(Self::of(tenant, classes, RawFilter::parse(raw)?, NameForm::Qualified))
     }
 
     /// Returns the covered tenants.
@@ -171,6 +173,17 @@ impl Filter {
     #[must_use]
     pub fn read_as(self, form: NameForm) -> Self {
         Self { form, ..self }
+    }
+
+    /// Returns true if the client wants the [sender](crate::sender) of each message.
+    pub const fn wants_sender(&self) -> bool {
+        self.wants_sender
+    }
+
+    /// Sets [`Self::wants_sender`].
+    #[must_use]
+    pub fn with_sender(self, wants_sender: bool) -> Self {
+        Self { wants_sender, ..self }
     }
 }
 

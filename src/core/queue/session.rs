@@ -277,6 +277,7 @@ pub struct Subscription {
     classes: ClassSet,
     form: NameForm,
     observer: bool,
+    wants_sender: bool,
     /// True if its memory is reserved.
     reserved: bool,
     /// Tenants of the filter, unless it is the session's own tenant. This is rare, so they are allocated separately.
@@ -305,6 +306,7 @@ impl Subscription {
             classes: filter.classes(),
             form: filter.form(),
             observer,
+            wants_sender: filter.wants_sender(),
             reserved: false,
             tenants: (!is_own).then(|| Box::new(filter.tenant().clone())),
             queue: if observer { None } else { queue },
@@ -321,6 +323,11 @@ impl Subscription {
     /// Returns the number that the client gave the subscription.
     pub const fn sid(&self) -> u32 {
         self.sid
+    }
+
+    /// Returns true if its messages get the header with their [sender](crate::sender).
+    pub const fn wants_sender(&self) -> bool {
+        self.wants_sender
     }
 
     /// Sets the text by which the client knows the subscription, if that is not a number.

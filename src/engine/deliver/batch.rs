@@ -139,7 +139,15 @@ impl Batch {
             self.work.add_many(subs.len() - 1, WORK_NAMED);
             self.work.add_bytes(copied);
             let delivery = encoder::Delivery { session, form, subs, message };
-            let encoded = encoder.encode(&delivery, &mut target.chunk, &mut self.scratch);
+            // An answer of a home has the sender of the stored message.
+            let encoded = if subs.iter().any(|sub| sub.wants_sender()) && message.shown.is_none() {
+                // This copy cannot share its payload.
+                self.work.add_bytes(message.headers.len() + message.payload.len());
+                self.held += message.payload.len() - copied;
+                encoder::encode_with_sender(&delivery, &mut target.chunk)
+            } else {
+                encoder.encode(&delivery, &mut target.chunk, &mut self.scratch)
+            };
             self.held += collect(target, encoded, admitted, message);
         }
         true
@@ -148,6 +156,16 @@ impl Batch {
     /// Collects the message for one subscription. Returns false if the subscription takes nothing more.
     pub(crate) fn deliver_to(&mut self, sub: &Arc<Subscription>, message: &Message<'_>) -> bool {
         self.deliver(sub.session(), sub.form(), std::iter::once(sub), message)
+    }
+
+    /// Collects the message for the subscriptions of one session, once for each queue group. `turn` chooses the members. Returns false
+    /// if none takes it.
+    pub(crate) fn deliver_to_each(&mut self, subs: &[&Arc<Subscription>], turn: usize, message: &Message<'_>) -> bool {
+        let mut is_delivered = false;
+        for sub in subs.iter().filter(|sub| has_turn(sub, subs, turn)) {
+            is_delivered |= self.deliver_to(sub, message);
+        }
+        is_delivered
     }
 
     /// Returns true if the lanes of all sessions have room. All are asked, since each full one begins its own timeout.
@@ -337,6 +355,13 @@ impl Batch {
         }
         None
     }
+}
+
+/// Returns false if another one of a session's subscriptions gets the message for the same queue group.
+fn has_turn(sub: &Arc<Subscription>, subs: &[&Arc<Subscription>], turn: usize) -> bool {
+    let Some(group) = sub.queue() else { return true };
+    let members = || subs.iter().filter(|other| other.queue() == Some(group));
+    members().nth(turn % members().count().max(1)).is_some_and(|chosen| Arc::ptr_eq(chosen, sub))
 }
 
 /// Adds an entry for a frame in a session's chunk, or counts a message that could not be encoded. Returns the frame's

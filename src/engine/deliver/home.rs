@@ -13,6 +13,7 @@
 use std::sync::Arc;
 
 use glocal_core::access::bundle::Home;
+use glocal_core::call::is_answer;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::home::{HomeGroup, is_for_home, may_be_stored};
 use glocal_core::inquiry::{addressee, is_inquiry};
@@ -20,7 +21,7 @@ use glocal_core::limits::WORK_TABLE_NODE;
 use glocal_core::mesh::routes::{BrokerIndex, Routes};
 use glocal_core::name::{ADVISORY_TOKEN, Class, RawName};
 use glocal_core::queue::pulls::SessionPulls;
-use glocal_core::queue::session::{SessionHandle, Subscription};
+use glocal_core::queue::session::SessionHandle;
 use glocal_core::seat::Seat;
 use glocal_core::site::Addressed;
 use glocal_core::table::{FarStreams, Match, Withholding};
@@ -30,7 +31,7 @@ use glocal_wire::control::Undelivered;
 use parking_lot::Mutex;
 
 use crate::deliver::batch::Batch;
-use crate::deliver::routed;
+use crate::deliver::{answer, routed};
 use crate::message::{Full, Message};
 use crate::shared::Shared;
 use crate::shared::home_queues::token;
@@ -193,6 +194,11 @@ pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: 
     if let Some(key) = message.destination.raw().as_str().strip_prefix(glocal_core::site::COPY_INBOX_PREFIX) {
         return shared.reliable.home.push_copied(shared, message, key).map(|()| true);
     }
+    if is_answer(message.destination.raw().as_str()) {
+        // A loss is counted there.
+        answer::hand_over(shared, message, now, batch);
+        return Ok(true);
+    }
     let requester = token(message.reply_token.unwrap_or(0), shared.incarnation());
     let inbox = message.destination.raw();
     if shared.devices.answer(requester, message.tenant, inbox.as_str(), message.payload) {
@@ -234,18 +240,7 @@ pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: 
     count_answer(session, message);
     let has_groups = subs.iter().any(|sub| sub.queue().is_some());
     let turn = session.pulls().filter(|_| has_groups).map_or(0, |pulls| pulls.lock().next_turn());
-    let mut is_delivered = false;
-    for sub in subs.iter().filter(|sub| has_turn(sub, &subs, turn)) {
-        is_delivered |= batch.deliver_to(sub, message);
-    }
-    Ok(is_delivered)
-}
-
-/// Returns false if another one of a session's subscriptions gets the message for the same queue group.
-fn has_turn(sub: &Arc<Subscription>, subs: &[&Arc<Subscription>], turn: usize) -> bool {
-    let Some(group) = sub.queue() else { return true };
-    let members = || subs.iter().filter(|other| other.queue() == Some(group));
-    members().nth(turn % members().count().max(1)).is_some_and(|chosen| Arc::ptr_eq(chosen, sub))
+    Ok(batch.deliver_to_each(&subs, turn, message))
 }
 
 /// Returns the pulls of a session if the message says that the home has lost count of them.

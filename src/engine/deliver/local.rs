@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use glocal_core::call::is_answer;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::replies::ReplyRoute;
 use glocal_core::home::is_for_home;
@@ -149,6 +150,7 @@ impl LocalDelivery {
         if self.sessions > 0
             && let Ok(reply) = RawName::parse(message.reply)
             && !is_for_home(reply.as_str())
+            && !is_answer(reply.as_str())
         {
             let route = ReplyRoute { origin: message.sender.origin(), token: message.reply_token.unwrap_or(0) };
             message.tenant.remember_reply(reply.as_str(), route, now);

@@ -25,6 +25,7 @@ use glocal_core::queue::session::{Dialect, SessionHandle};
 use glocal_core::table::Match;
 use glocal_core::time::Time;
 
+use crate::deliver::answer;
 use crate::deliver::batch::Batch;
 use crate::deliver::home::{HomeCopy, enqueue};
 use crate::deliver::local::Uncollected;
@@ -199,7 +200,7 @@ fn publish_part(
     if !progress.has_room && !found.groups.is_empty() {
         choose::members(publisher, found, progress, &mut batch.work);
     }
-    let mut reply_route = choose::reply_route(message, now);
+    let mut reply_route = choose::reply_route(shared, found, message, now);
     if let Some(lost) = reply_route.take_if(|route| choose::is_lost(found, message, route.origin)) {
         progress.lost_requester = Some(lost.origin);
     }
@@ -226,6 +227,9 @@ fn publish_part(
 
     // 3. Queue the copies. Only those for sessions can pause, so the others come last and are queued once.
     queue::for_sessions(shared, sessions, message, &mut progress.local, now, batch)?;
+    if answer::hand_over(shared, message, now, batch) {
+        progress.local.sessions += 1;
+    }
     if !brokers.is_empty() {
         let has_members = || brokers.iter().any(|broker| !broker.target.groups.is_empty());
         let may_answer = found.far_responders || reply_route.is_some() || has_members();

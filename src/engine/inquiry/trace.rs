@@ -4,13 +4,14 @@
 //! Every broker asks the policy again, so an agent learns only about names to which it may publish. It gets the number of subscribers,
 //! as in the acknowledgement of a publish, and the names of its own sessions only.
 
+mod grants;
 mod lanes;
 mod similar;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use glocal_core::access::bundle::{Bundle, Grant};
+use glocal_core::access::bundle::Bundle;
 use glocal_core::access::identity::{Principal, Role};
 use glocal_core::deny::Deny;
 use glocal_core::home::{HomeGroup, is_request};
@@ -227,10 +228,13 @@ impl Tracer<'_> {
         class.as_str().clone_into(&mut step.class);
         match policy.authorize(publisher, Write(destination)) {
             Ok(permit) if *permit.rule() == Rule::Own && destination.tenant() == self.tenant.id().as_str() => {}
-            Ok(_) => {
-                let text = "the publish is allowed, but the name is not the tenant's own, so its way is not shown";
-                step.stop("other-tenant", text.to_owned());
+            Ok(permit) => {
+                self.explain_foreign(&permit, step);
                 return Ok(());
+            }
+            Err(Deny::CrossTenant) => {
+                step.notes.push(grants::MISSING.to_owned());
+                return Err(Deny::CrossTenant);
             }
             Err(reason @ (Deny::DenyList | Deny::NotInAllowList)) => {
                 let why = self.explain_rule(reason, publisher, true, name);
@@ -408,21 +412,6 @@ impl Tracer<'_> {
             let more = if shown.len() < cut.behind.len() { " and others" } else { "" };
             let text = format!("{}, so subscribers at {}{more} get nothing", cut.text, shown.join(", "));
             step.stop(if cut.is_down { "edge-down" } else { "edge-tenant" }, text);
-        }
-    }
-
-    /// Tells an administrator of the grants with which other tenants may read the name. Their subscribers are not its business.
-    fn list_grants(&self, name: RawName<'_>, step: &mut Step) {
-        if self.asker.rank != Rank::Administrator {
-            return;
-        }
-        let section = self.tenant.section();
-        let valid = section.grants.iter().filter(|grant| grant.expires.is_none_or(|end| self.date < end));
-        let readers = valid.filter(|grant| grant.read && grant.filter.matches(name));
-        for Grant { name, tenant, .. } in readers.take(TRACE_LISTED_MAX) {
-            step.notes.push(format!(
-                "the grant '{name}' lets {tenant} read this name; only operators and superusers see its subscribers"
-            ));
         }
     }
 

@@ -6,9 +6,11 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use glocal_core::access::identity::Role;
 use glocal_core::limits::SHARED_PAYLOAD_BYTES_MIN;
 use glocal_core::name::NameForm;
 use glocal_core::queue::session::{Dialect, SessionHandle, Subscription};
+use glocal_core::sender;
 use glocal_wire::control::Control;
 use glocal_wire::data::{DataHead, DataKind, DataTemplate, TailLengths};
 use glocal_wire::ext::ExtBuilder;
@@ -63,6 +65,20 @@ pub(crate) fn of(session: &SessionHandle) -> &'static dyn Encoder {
         Dialect::Nats { headers: true } => &nats::Nats { headers: true },
         Dialect::Nats { headers: false } => &nats::Nats { headers: false },
     }
+}
+
+/// Appends a frame whose header `Glocal-Sender` names the true sender. Returns `None` if the message cannot be encoded with it.
+#[cold]
+pub(crate) fn encode_with_sender(delivery: &Delivery<'_, '_>, chunk: &mut BytesMut) -> Option<Encoded> {
+    let Delivery { session, message, .. } = *delivery;
+    let (reader, publisher) = (session.principal(), message.sender.principal().ok()?);
+    // The owner of a grant learns who uses it. Its holder learns nothing about the owner's agents.
+    let is_owner = message.tenant.key().is_granted() && reader.tenant() == message.tenant.id();
+    let may_know = is_owner || reader.tenant() == publisher.tenant() || reader.role() == Role::Superuser;
+    let name = if may_know { sender::value_of(publisher) } else { publisher.tenant().to_string() };
+    let headers = sender::with(message.headers, &name)?;
+    let message = &Message { headers: &headers, ..*message };
+    of(session).encode(&Delivery { message, ..*delivery }, chunk, &mut Scratch::default())
 }
 
 /// Sends an answer to a session, ahead of its messages. The session's own task closes it if too many answers wait.

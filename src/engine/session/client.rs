@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use glocal_core::access::identity::Role;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::home::{HomeGroup, push_group};
 use glocal_core::keys::TenantKey;
@@ -20,6 +21,7 @@ use glocal_core::queue::inbox::Inbox;
 use glocal_core::queue::sched::SessionLanes;
 use glocal_core::queue::session::{Dialect, SessionHandle};
 use glocal_core::quota::work::Work;
+use glocal_core::sender::{self, SENDER_PREFIX};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use hashbrown::HashSet;
@@ -40,6 +42,7 @@ use crate::shared::Shared;
 mod accepted;
 mod buckets;
 mod cache;
+mod calls;
 mod device;
 mod identity;
 mod pulls;
@@ -48,6 +51,7 @@ mod untold;
 
 use accepted::Accepted;
 use cache::{Resolution, Unresolved};
+use calls::Caller;
 pub(crate) use identity::Identity;
 use quota::PublishQuota;
 use untold::Untold;
@@ -212,6 +216,8 @@ pub(crate) struct Client {
     puller: Option<Box<Puller>>,
     /// Made for the first publish without a number that misses a broker.
     untold: Option<Box<Untold>>,
+    /// Made for the first request under a grant.
+    caller: Option<Box<Caller>>,
     /// True once the puller knows that the session has ended.
     is_closed: bool,
 }
@@ -250,6 +256,7 @@ impl Client {
             announced_last: None,
             puller: None,
             untold: None,
+            caller: None,
             is_closed: false,
         }
     }
@@ -284,11 +291,14 @@ impl Client {
         let policy = identity.shared.policy();
         let principal = &identity.principal;
         effects.batch.work.add(policy.sink_work(text.len()));
+        let unprefixed = text.strip_prefix(SENDER_PREFIX.as_bytes());
+        let text = unprefixed.unwrap_or(text);
         let filter = match self.session.dialect() {
             // A topic is a raw name in every mode of naming.
             Dialect::Mqtt => Filter::qualify(principal.tenant(), text)?,
             _ => policy.translate(principal, None, text)?.filter(principal.tenant())?,
         };
+        let filter = filter.with_sender(unprefixed.is_some());
         let queue = queue.map(QueueGroup::parse).transpose()?;
         if queue
             .as_ref()
@@ -330,7 +340,7 @@ impl Client {
         let Some((resolution, prepared)) = self.cache.prepared(shared, &self.sender, &self.session, class, name) else {
             return false;
         };
-        if !Prepared::takes(body.payload) {
+        if !Prepared::takes(body.payload) || sender::is_claimed(body.headers) {
             return false;
         }
         let tenant = &resolution.tenant;
@@ -496,6 +506,7 @@ impl Client {
 
         let tenant = &resolution.tenant;
         let class = resolution.class;
+        let is_call = resolution.takes_calls && !outgoing.reply.is_empty();
         let mut begun = match begun {
             Some(begun) => begun,
             None => {
@@ -512,13 +523,28 @@ impl Client {
                     shared.reliable.home.note_wanted(key);
                     return Err(opening(&mut self.waiting, outgoing.name, now));
                 }
+                if is_call {
+                    self.caller.get_or_insert_default().open(
+                        identity,
+                        &self.quota.tenant,
+                        resolution,
+                        outgoing,
+                        now,
+                    )?;
+                }
                 self.turn = self.turn.wrapping_add(1);
                 let seq = next_seq(&mut self.seqs, class);
                 Progress::new(seq, self.turn)
             }
         };
 
-        let message = outgoing.message(resolution, &self.sender, shared.incarnation(), begun.seq);
+        let mut message = outgoing.message(resolution, &self.sender, shared.incarnation(), begun.seq);
+        if let Some(caller) = self.caller.as_ref().filter(|_| is_call) {
+            message.reply = caller.reply();
+        }
+        // A stream that republishes a message passes its stored sender on.
+        let cleaned = sender::without(outgoing.headers).filter(|_| identity.principal.role() != Role::Internal);
+        message.headers = cleaned.as_deref().unwrap_or(outgoing.headers);
         let is_granted = matches!(resolution.rule, Rule::Grant(_));
         let publisher = Publisher { shared, session: &self.session, number: outgoing.number, is_granted };
         let home = resolution.home.as_ref();
@@ -534,7 +560,12 @@ impl Client {
                 self.begun = Some(begun);
                 return Err(Unpublished::Wait(None));
             }
-            Err(Uncollected::Full) => return Err(full(&mut self.waiting, outgoing.name, now)),
+            Err(Uncollected::Full) => {
+                if let Some(caller) = self.caller.as_mut().filter(|_| is_call) {
+                    caller.withdraw(identity, resolution, now);
+                }
+                return Err(full(&mut self.waiting, outgoing.name, now));
+            }
         };
 
         self.waiting = None;
@@ -616,7 +647,8 @@ fn check<'m>(identity: &Identity, resolution: &Resolution, outgoing: &Outgoing<'
     if outgoing.payload.len() > shared.max_payload_bytes as usize {
         return Err(Unpublished::Denied(outgoing.name, Deny::PayloadTooLarge));
     }
-    if reply.is_empty() {
+    // The reply subject of a call is a name of the session's own tenant, and is checked when the call is opened.
+    if reply.is_empty() || resolution.takes_calls {
         return Ok(());
     }
     let checked = shared.policy().check_reply(principal, &resolution.tenant, &resolution.rule, resolution.class, reply);

@@ -1,7 +1,7 @@
 //! Session of a store in one tenant: it subscribes to the subjects of streams, announces deliver subjects, sends answers, and asks
 //! for the messages of its copies. A site has the same port as a home.
 //!
-//! The home never waits for room. Answers without room wait in an outbox for their broker and class, so a slow broker delays no
+//! The home never waits for room. Answers without room wait in an outbox for their broker and lane, so a slow broker delays no
 //! other.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -13,7 +13,8 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::replies::Address;
 use glocal_core::home::{HomeGroup, push_group};
 use glocal_core::limits::{
-    HEADERS_BYTES_MAX, HOME_HELD_BYTES_MAX, HOME_MESSAGE_OVERHEAD_BYTES, HOME_OUTBOX_BYTES_MAX, HOME_OUTBOX_MS_MAX,
+    GRANTED_SHARE_DIVISOR, HEADERS_BYTES_MAX, HOME_HELD_BYTES_MAX, HOME_MESSAGE_OVERHEAD_BYTES, HOME_OUTBOX_BYTES_MAX,
+    HOME_OUTBOX_MS_MAX,
 };
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, Destination, Filter, QueueGroup, RawFilter, RawName, SiteName};
@@ -25,6 +26,7 @@ use glocal_core::quota::memory::Charge;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 
+use crate::deliver::answer::is_granted;
 use crate::deliver::batch::Batch;
 use crate::deliver::home::deliver;
 use crate::deliver::publish::{TargetBroker, publish_to_broker};
@@ -54,6 +56,15 @@ pub struct Response {
     pub payload: Bytes,
     /// True for messages and statuses of a consumer. They travel in `bulk`, all other answers in `ctrl`.
     pub is_delivery: bool,
+}
+
+/// Lane of an answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Lane {
+    Answers,
+    Deliveries,
+    /// Confirmations for other tenants. They never delay the tenant's own answers.
+    Granted,
 }
 
 impl Response {
@@ -92,7 +103,7 @@ pub struct Port {
     announced: BTreeMap<Arc<str>, u32>,
     last_sid: u32,
     /// Answers that wait for room, each with the time at which it is given up.
-    outboxes: BTreeMap<(BrokerIndex, Class), VecDeque<(Time, Response)>>,
+    outboxes: BTreeMap<(BrokerIndex, Lane), VecDeque<(Time, Response)>>,
     /// Size of all waiting answers in bytes.
     bytes: usize,
     charge: Charge,
@@ -205,14 +216,15 @@ impl Port {
         Command::CloseSession { session: self.session.id() }
     }
 
-    /// Sends an answer, after the waiting ones for the same broker and class.
+    /// Sends an answer, after the waiting ones for the same broker and lane.
     pub fn send(&mut self, shared: &Shared, answer: Response, now: Time, batch: &mut Batch) {
-        let key = (answer.to.origin, answer.class());
+        let lane = self.lane(&answer);
+        let key = (answer.to.origin, lane);
         let is_first = !self.outboxes.contains_key(&key);
         if is_first && let Ok(lost) = self.try_send(shared, &answer, now, batch) {
             return self.finish(answer, lost);
         }
-        if !is_first && self.bytes + answer.bytes() > self.outbox_bytes_max() {
+        if !is_first && self.bytes + answer.bytes() > self.outbox_bytes_max(lane) {
             return self.finish(answer, Some(DropReason::Congested));
         }
         if is_first && answer.is_delivery {
@@ -223,9 +235,20 @@ impl Port {
         self.outboxes.entry(key).or_default().push_back((now.plus_millis(HOME_OUTBOX_MS_MAX), answer));
     }
 
-    fn outbox_bytes_max(&self) -> usize {
+    fn lane(&self, answer: &Response) -> Lane {
+        if answer.is_delivery {
+            Lane::Deliveries
+        } else if is_granted(&self.tenant, &answer.to.inbox) {
+            Lane::Granted
+        } else {
+            Lane::Answers
+        }
+    }
+
+    fn outbox_bytes_max(&self, lane: Lane) -> usize {
         let memory = self.tenant.memory();
-        HOME_OUTBOX_BYTES_MAX.min(memory.max() / 4).min(memory.messages_max())
+        let bytes_max = HOME_OUTBOX_BYTES_MAX.min(memory.max() / 4).min(memory.messages_max());
+        if lane == Lane::Granted { bytes_max / GRANTED_SHARE_DIVISOR as usize } else { bytes_max }
     }
 
     /// Notes a pull from another broker. [`Self::follow_routes`] must then follow every change of the routes.
@@ -255,7 +278,7 @@ impl Port {
 
     fn report_congestion(&mut self, origin: BrokerIndex) {
         let is_unreached = self.origins.get(&origin) == Some(&None);
-        let is_congested = is_unreached || self.outboxes.contains_key(&(origin, Class::Bulk));
+        let is_congested = is_unreached || self.outboxes.contains_key(&(origin, Lane::Deliveries));
         self.reports.push(Report::Congested(origin, is_congested));
     }
 
@@ -266,7 +289,7 @@ impl Port {
 
     /// Sends the waiting answers that have room now, and gives up those that have waited too long.
     pub fn retry(&mut self, shared: &Shared, now: Time, batch: &mut Batch) {
-        for ((origin, class), mut outbox) in std::mem::take(&mut self.outboxes) {
+        for ((origin, lane), mut outbox) in std::mem::take(&mut self.outboxes) {
             while let Some((until, answer)) = outbox.pop_front() {
                 let lost = match self.try_send(shared, &answer, now, batch) {
                     Ok(lost) => lost,
@@ -280,8 +303,8 @@ impl Port {
                 self.finish(answer, lost);
             }
             if !outbox.is_empty() {
-                self.outboxes.insert((origin, class), outbox);
-            } else if class == Class::Bulk {
+                self.outboxes.insert((origin, lane), outbox);
+            } else if lane == Lane::Deliveries {
                 self.report_congestion(origin);
             }
         }
@@ -312,7 +335,8 @@ impl Port {
             return Ok(Some(DropReason::Malformed));
         };
         let destination = Destination::of(self.tenant.id(), answer.class(), inbox);
-        let pattern = Message::pattern(&self.tenant, destination, &self.sender, shared.incarnation());
+        let tenant = if self.lane(answer) == Lane::Granted { self.tenant.granted() } else { &self.tenant };
+        let pattern = Message::pattern(tenant, destination, &self.sender, shared.incarnation());
         let message = Message {
             reply: reply.as_bytes(),
             headers,

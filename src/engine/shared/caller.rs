@@ -7,6 +7,7 @@ use glocal_core::access::identity::{Principal, Role};
 use glocal_core::deny::{Access, Deny, Escaped};
 use glocal_core::name::{Class, Destination, Filter, Label, REPLY_TOKEN, RawFilter, RawName, TenantId};
 use glocal_core::policy::{DenyLine, Read, Rule, Write};
+use glocal_core::sender;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 
@@ -84,6 +85,12 @@ impl Caller {
     #[must_use]
     pub fn name(&self) -> &str {
         self.sender.text(self.tenant.id().as_str())
+    }
+
+    /// Returns the value of the header `Glocal-Sender`, or `None` if the sender's broker has announced malformed names.
+    #[must_use]
+    pub fn full_name(&self) -> Option<String> {
+        self.sender.principal().ok().map(|principal| sender::value_of(principal))
     }
 
     /// Returns the part of a filter's names that the tenant's rules let the sender use. They give other tenants nothing.

@@ -9,6 +9,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use glocal_core::call::Ticket;
 use glocal_core::name::TenantId;
 use parking_lot::Mutex;
 
@@ -29,6 +30,8 @@ pub struct Numbers {
 #[derive(Debug, Default)]
 struct Sessions {
     secret: u64,
+    /// Number of tickets so far.
+    tickets: u64,
     /// Last number of each tenant.
     last: BTreeMap<TenantId, u64>,
     /// Places of all blocks so far.
@@ -51,6 +54,18 @@ impl Numbers {
         };
         sessions.last.insert(tenant.clone(), number);
         number
+    }
+
+    /// Returns the ticket of a new call. Without the secret it cannot be guessed, and tells nothing about other calls.
+    pub(crate) fn ticket(&self, incarnation: u64) -> Ticket {
+        let mut hasher = DefaultHasher::new();
+        let mut sessions = self.sessions.lock();
+        sessions.tickets += 1;
+        (sessions.secret, incarnation, sessions.tickets).hash(&mut hasher);
+        drop(sessions);
+        let high = hasher.finish();
+        hasher.write_u8(0);
+        Ticket(u128::from(high) << u64::BITS | u128::from(hasher.finish()))
     }
 
     /// Returns a new sender handle, which only brokers see. Handles repeat after 2³² senders. A lane then announces the handle again.

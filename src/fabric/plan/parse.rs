@@ -371,15 +371,27 @@ fn read_grants(root: &Reader<'_>, known: &Tenants<'_>) -> Vec<(TenantId, Grant)>
 /// Reads the terms of a grant to `receiver`. Its name must be new.
 pub(super) fn read_grant(table: &Reader<'_>, receiver: Option<TenantId>, seen: &mut BTreeSet<Label>) -> Option<Grant> {
     let name = label(table, "name", true);
-    let access = word(table, "access", &[("read", (true, false)), ("write", (false, true)), ("any", (true, true))]);
+    let accesses = [
+        ("read", (true, false, false)),
+        ("write", (false, true, false)),
+        ("any", (true, true, false)),
+        ("request", (false, false, true)),
+    ];
+    let access = word(table, "access", &accesses);
     let filter = filter(table);
     let expires = table.time("expires");
     if let Some(name) = &name {
         is_new(name, seen, "grant");
     }
-    let (read, write) = access?;
+    let (read, write, request) = access?;
     let expires = expires.map(|end| end.value);
-    Some(Grant { name: name?.value, tenant: receiver?, read, write, filter: filter?, expires })
+    let name = name?;
+    let grant = Grant { name: name.value.clone(), tenant: receiver?, read, write, request, filter: filter?, expires };
+    if grant.encoded().is_none() {
+        name.report("the filter of this grant is too long for requests");
+    }
+    // Commands of earlier releases write a grant for requests in its encoded form.
+    Some(grant.decoded())
 }
 
 fn read_rule(table: &Reader<'_>, regions: &[Label], known: &Tenants<'_>) -> Option<(TenantId, AgentRule)> {

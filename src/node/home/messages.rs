@@ -283,6 +283,10 @@ impl Rights for Checks {
         if self.caller.check_own().is_ok() { Author::Agent(name) } else { Author::Guest(name) }
     }
 
+    fn sender(&self) -> Option<String> {
+        self.caller.full_name()
+    }
+
     fn readable(&self, filter: &RawFilter) -> Extent {
         let observes = self.caller.observes(&self.context.shared, filter, |id| self.context.trust().role_of(id));
         if observes { Extent::All } else { self.caller.extent(Access::Read, filter) }

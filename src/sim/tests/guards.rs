@@ -50,3 +50,15 @@ fn a_policy_that_does_not_refuse_is_caught() {
     let (held, text) = verdict("cross-tenant", SEEDS_TO_FAIL);
     assert!(!held && (text.contains("not refused") || text.contains("must have refused")), "{text}");
 }
+
+#[test]
+fn each_guard_of_an_answer_is_needed() {
+    for (off, violation) in [
+        ("one-answer", "got a second answer"),
+        ("answer-reply", "has the reply subject"),
+        ("answer-grant", "after the end of its grant"),
+    ] {
+        let (held, text) = verdict(off, "6");
+        assert!(!held && text.contains(violation), "{off}: {text}");
+    }
+}

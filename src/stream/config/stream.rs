@@ -9,6 +9,7 @@ use glocal_core::limits::{
     SOURCES_MAX, TTL_NS_MIN,
 };
 use glocal_core::name::{INBOX_TOKEN, REPLY_TOKEN, RawFilter};
+use glocal_core::sender::SENDER_KEY;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -242,6 +243,15 @@ impl StreamConfig {
         self.origins().next().is_some()
     }
 
+    /// Returns true if each publish is stored with the header `Glocal-Sender`.
+    pub(crate) fn stores_sender(&self) -> bool {
+        self.sender_setting() == Some("true")
+    }
+
+    fn sender_setting(&self) -> Option<&str> {
+        self.metadata.0.as_ref()?.get(SENDER_KEY).map(String::as_str)
+    }
+
     /// Returns the number of replicas that the client has asked for.
     pub(crate) const fn replicas(&self) -> u32 {
         self.num_replicas
@@ -340,6 +350,9 @@ impl StreamConfig {
         }
         if (1..TTL_NS_MIN).contains(&self.subject_delete_marker_ttl.unsigned_abs()) {
             return refuse("subject delete marker TTL must be at least 1 second");
+        }
+        if !matches!(self.sender_setting(), None | Some("true" | "false")) {
+            return Err(ApiError::stream_config(format!("the metadata '{SENDER_KEY}' is \"true\" or \"false\"")));
         }
         if self.deny_purge && self.allow_rollup_hdrs {
             return refuse("roll-ups require the purge permission");

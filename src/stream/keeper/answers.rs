@@ -4,6 +4,7 @@ use bytes::Bytes;
 use glocal_core::jetstream::{ApiError, ErrorKind, StatusLine};
 use glocal_core::limits::HEADERS_BYTES_MAX;
 use glocal_core::name::RawName;
+use glocal_core::sender::{self, SENDER_HEADER};
 use serde_json::{Value, json};
 
 use super::{Address, Answer, Keeper, Operation, Target};
@@ -180,6 +181,11 @@ pub(super) fn rewrite(block: &[u8], facts: &[(&str, &str)], dropped: &[&str]) ->
 
     if out.len() + 2 > HEADERS_BYTES_MAX {
         out.truncate(facts_end);
+        // Otherwise a publisher could hide behind large headers.
+        let line = sender::read(block).map(|name| format!("{SENDER_HEADER}: {name}\r\n")).unwrap_or_default();
+        if facts_end + line.len() + 2 <= HEADERS_BYTES_MAX {
+            out.extend_from_slice(line.as_bytes());
+        }
     }
     if out == FIRST_LINE {
         return Bytes::new();

@@ -1,6 +1,10 @@
 //! Header blocks of stored messages as bytes. NATS clients may send values that are not UTF-8.
 
 use bytes::Bytes;
+use glocal_core::jetstream::ApiError;
+use glocal_core::sender;
+
+use super::Rights;
 
 const VERSION: &[u8] = b"NATS/1.0";
 
@@ -20,6 +24,17 @@ pub(super) fn without_status(block: &Bytes) -> Bytes {
         Some((_, lines)) if !lines.trim_ascii().is_empty() => [VERSION, lines].concat().into(),
         _ => Bytes::new(),
     }
+}
+
+/// Removes a sender that no store has written.
+pub(super) fn without_sender(block: Bytes) -> Bytes {
+    sender::without(&block).map_or(block, Bytes::from)
+}
+
+/// Returns the headers of a publish with its verified sender.
+pub(super) fn with_sender(block: &[u8], rights: &dyn Rights) -> Result<Bytes, ApiError> {
+    let name = rights.sender().ok_or_else(ApiError::not_permitted)?;
+    sender::with(block, &name).map(Bytes::from).ok_or_else(ApiError::message_too_large)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use glocal_core::jetstream::ApiError;
 use super::cache::READ_BYTES_PER_COST;
 use super::catalog::Spared;
 use super::expiry::Ttl;
-use super::headers::without_status;
+use super::headers::{without_sender, without_status};
 use super::{Keeper, Owner, StepError, StreamId};
 use crate::config::Retention;
 use crate::key::Kind;
@@ -47,13 +47,14 @@ impl Keeper {
     pub(super) fn message(&mut self, stream: StreamId, seq: u64, ahead: u64) -> Result<Stored, StepError> {
         let key = stream.key(Kind::Message, seq, 0);
         let end = stream.key(Kind::Message, seq + ahead, 0);
-        let Some(message) = self.cache.value(key, end)?.and_then(Stored::decode) else {
+        let Some((message, has_sender)) = self.cache.value(key, end)?.and_then(Stored::decode_marked) else {
             self.note_damaged(key);
             return Err(ApiError::damaged().into());
         };
         self.cache.cost += message.size() / READ_BYTES_PER_COST;
-        // Stores of earlier releases can hold messages with a status.
-        Ok(Stored { headers: without_status(&message.headers), ..message })
+        // Stores of earlier releases can hold messages with a status, or with a sender that their publisher has written.
+        let headers = without_status(&message.headers);
+        Ok(Stored { headers: if has_sender { headers } else { without_sender(headers) }, ..message })
     }
 
     /// Stores a message, and returns its sequence. `marks` has the fields of the index entry that the message lacks.

@@ -64,6 +64,11 @@ pub trait Rights: Send + Sync {
         if self.is_own() { Author::Agent("") } else { Author::Guest("") }
     }
 
+    /// Returns the verified name of the sender for the header `Glocal-Sender`, or `None` if it has none.
+    fn sender(&self) -> Option<String> {
+        None
+    }
+
     /// Returns the part of a filter's names to which the agent may subscribe, by the tenant's rules or under a grant.
     fn readable(&self, filter: &RawFilter) -> Extent {
         if self.may_read(filter) { Extent::All } else { Extent::Part }

@@ -7,10 +7,11 @@ use bytes::Bytes;
 use glocal_core::home::{ACKS_HEADER, EXPECTED_SITE_HEADER, PATH_HEADER, SOURCE_HEADER};
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{COPY_PATH_MAX, HEADERS_BYTES_MAX};
+use glocal_core::sender;
 
 use super::advisory::reason_text;
 use super::answers::rewrite;
-use super::headers::raw_value;
+use super::headers::{raw_value, without_sender};
 use super::publish::STALLED;
 
 /// Header of a copied message whose own headers have left no room for the path.
@@ -70,8 +71,9 @@ impl Path {
             return rewrite(block, stamps, &OF_ORIGIN);
         }
         // Stopping the copy instead would let any publisher hold up all later messages.
-        let short = rewrite(&[], &facts, &[]);
-        if short.len() <= HEADERS_BYTES_MAX { short } else { rewrite(&[], &[(DROPPED_HEADER, "true")], &[]) }
+        let kept = sender::read(block).and_then(|name| sender::with(&[], name)).unwrap_or_default();
+        let short = rewrite(&kept, &facts, &[]);
+        if short.len() <= HEADERS_BYTES_MAX { short } else { rewrite(&kept, &[(DROPPED_HEADER, "true")], &[]) }
     }
 }
 
@@ -82,7 +84,10 @@ pub(super) fn without_requests(block: &Bytes) -> Bytes {
 
 /// Returns the headers of a publish without those that only stores write or read.
 pub(super) fn without_reserved(block: Bytes) -> Bytes {
-    if block.is_empty() { block } else { without(&block, &[SOURCE_HEADER, PATH_HEADER, EXPECTED_SITE_HEADER]) }
+    if block.is_empty() {
+        return block;
+    }
+    without_sender(without(&block, &[SOURCE_HEADER, PATH_HEADER, EXPECTED_SITE_HEADER]))
 }
 
 /// Removes headers in any spelling: some clients ignore the case of a name, and the spaces around it.

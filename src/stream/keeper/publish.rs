@@ -14,7 +14,7 @@ use super::counter::{Counter, INCREMENT};
 use super::dead::DEAD_SUBJECT;
 use super::duplicates::Scoped;
 use super::expiry::{TTL, Ttl};
-use super::headers::raw_value;
+use super::headers::{raw_value, with_sender};
 use super::path::{check_expected_site, without_reserved};
 use super::results::{Results, stored_headers};
 use super::room::{Ahead, Allowance};
@@ -221,6 +221,9 @@ impl Keeper {
             counter.write_to(&mut message)?;
         }
         let config = &self.catalog.stream(stream)?.row.config;
+        if config.stores_sender() {
+            message.headers = with_sender(&message.headers, &*operation.rights)?;
+        }
         let ttl = Ttl::read(headers, TTL, config)?.map(|ttl| ttl.fit(config, &mut message));
         Ok(Progress::Done(Admitted { message, counter, rollup, id, ttl, due_ns, cancelled }))
     }

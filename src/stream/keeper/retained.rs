@@ -242,6 +242,10 @@ impl Rights for WithRetained {
         self.0.author()
     }
 
+    fn sender(&self) -> Option<String> {
+        self.0.sender()
+    }
+
     fn writes_all(&self, filter: &RawFilter) -> bool {
         self.0.writes_all(filter)
     }

@@ -47,6 +47,7 @@ mod resumption;
 mod retained;
 mod schedules;
 mod search_model;
+mod senders;
 mod settings;
 mod sources;
 mod stores;

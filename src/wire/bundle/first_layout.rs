@@ -145,6 +145,6 @@ impl From<FirstNode> for NodeEntry {
 
 impl From<FirstGrant> for Grant {
     fn from(FirstGrant { name, tenant, write, filter }: FirstGrant) -> Self {
-        Self { name, tenant, read: !write, write, filter, expires: None }
+        Self { name, tenant, read: !write, write, request: false, filter, expires: None }
     }
 }

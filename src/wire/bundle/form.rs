@@ -194,7 +194,6 @@ fields! {
     Administrators { agents, revision }
     StreamTerms { home, generation, stream_bytes, streams_max, consumers_max }
     IssuerEntry { key, regions }
-    Grant { name, tenant, read, write, filter, expires }
     RateLimits {
         messages_per_s, bytes_per_s, burst_ms, live_percent, ctrl_percent, session_messages_per_s, session_bytes_per_s
     }
@@ -204,6 +203,31 @@ fields! {
     TenantRequest { at, change }
     TenantChange { base, part }
     TenantAnswer { version, digest, part }
+}
+
+impl Form for Grant {
+    fn write(&self, to: &mut impl Encoder) -> Result<(), EncodeError> {
+        let grant = self.encoded().ok_or(EncodeError::Other("the filter of a grant is too long"))?;
+        grant.name.write(to)?;
+        grant.tenant.write(to)?;
+        grant.read.write(to)?;
+        grant.write.write(to)?;
+        grant.filter.write(to)?;
+        grant.expires.write(to)
+    }
+
+    fn read(from: &mut impl Decoder) -> Result<Self, Fault> {
+        let grant = Self {
+            name: Form::read(from)?,
+            tenant: Form::read(from)?,
+            read: Form::read(from)?,
+            write: Form::read(from)?,
+            request: false,
+            filter: Form::read(from)?,
+            expires: Form::read(from)?,
+        };
+        Ok(grant.decoded())
+    }
 }
 
 /// Only the first broker is written. The others of a cell are in an extension of the section.

@@ -24,6 +24,7 @@ fn full_section() -> Section {
             tenant: tenant("beta"),
             read: true,
             write: false,
+            request: false,
             filter: filter("reports.>"),
             expires: Some(UnixTime(1_800_000_000)),
         }],
@@ -126,6 +127,15 @@ fn everything_survives_encoding() {
     let mut head = full_head();
     head.sections = vec![listed(3)];
     assert!(Bundle::assemble(head, vec![([3; 32], full_section())]).is_ok(), "the example is a real bundle");
+}
+
+#[test]
+fn a_grant_for_requests_has_the_bytes_of_one_that_gives_nothing() {
+    let with =
+        |access, names| Section { grants: vec![crate::fixtures::grant("g", "beta", access, names)], ..full_section() };
+    let bytes = encode_section(&with("request", "svc.>")).unwrap();
+    assert_eq!(bytes, encode_section(&with("read", "$JS.FC.REQUEST.svc.>")).unwrap());
+    assert_eq!(decode_section(&bytes).unwrap(), with("request", "svc.>"));
 }
 
 #[test]

@@ -6,6 +6,8 @@
 
 use std::borrow::Cow;
 
+use glocal_core::sender::SENDER_HEADER;
+
 use super::names::{put_escaped, unescaped};
 use super::packet::{Publish, Qos};
 use super::properties::{PropertyWriter, Value, id};
@@ -159,7 +161,9 @@ fn lines(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
 /// Returns true for the headers that ask a broker or a stream for something.
 fn is_reserved(name: &[u8]) -> bool {
     let starts_with = |prefix: &[u8]| name.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix));
-    (starts_with(b"Nats-") || starts_with(b"Glocal-")) && name != b"Nats-Msg-Id"
+    // A device may repeat the properties of a request. Its broker then removes the sender, as for every client.
+    let is_shown = name == b"Nats-Msg-Id" || name == SENDER_HEADER.as_bytes();
+    (starts_with(b"Nats-") || starts_with(b"Glocal-")) && !is_shown
 }
 
 fn encoded(bytes: &[u8], part: Part) -> Vec<u8> {

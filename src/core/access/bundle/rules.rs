@@ -20,10 +20,37 @@ pub enum Extent {
     All,
 }
 
+/// Beginning of the filter in the encoded form of a grant for requests. No client can subscribe to such names.
+const REQUEST_MARK: &str = "$JS.FC.REQUEST.";
+
 impl Grant {
-    /// Returns the word for its access: `read`, `write` or `any`.
+    /// Returns the grant as it is encoded: one for requests becomes a grant to read names that nobody can read.
+    ///
+    /// So brokers of earlier releases give no right by it, and their commands pass it on unchanged. Returns `None` if the filter
+    /// is too long for that.
+    #[must_use]
+    pub fn encoded(&self) -> Option<Self> {
+        if !self.request {
+            return Some(self.clone());
+        }
+        let filter = RawFilter::parse(format!("{REQUEST_MARK}{}", self.filter).as_bytes()).ok()?;
+        Some(Self { read: true, write: false, request: false, filter, ..self.clone() })
+    }
+
+    /// Reverses [`Self::encoded`].
+    #[must_use]
+    pub fn decoded(self) -> Self {
+        let marked = self.filter.as_str().strip_prefix(REQUEST_MARK).filter(|_| self.read && !self.write);
+        match marked.and_then(|filter| RawFilter::parse(filter.as_bytes()).ok()) {
+            Some(filter) => Self { read: false, request: true, filter, ..self },
+            None => self,
+        }
+    }
+
+    /// Returns the word for its access: `read`, `write`, `any` or `request`.
     pub const fn access(&self) -> &'static str {
         match (self.read, self.write) {
+            _ if self.request => "request",
             (true, true) => "any",
             (false, true) => "write",
             (_, false) => "read",
@@ -139,8 +166,14 @@ impl Section {
 
     /// Returns the first grant that gives `caller` this access.
     pub(crate) fn grant(&self, caller: &TenantId, write: bool, fits: impl Fn(&RawFilter) -> bool) -> Option<&Grant> {
-        let covers = |g: &&Grant| if write { g.write } else { g.read };
+        let covers = |g: &&Grant| if write { g.write || g.request } else { g.read };
         self.grants.iter().filter(covers).find(|g| g.tenant == *caller && fits(&g.filter))
+    }
+
+    /// Returns the first grant by which `caller` gets an answer to a request.
+    #[must_use]
+    pub fn request_grant(&self, caller: &TenantId, name: RawName<'_>) -> Option<&Grant> {
+        self.grants.iter().find(|grant| grant.request && grant.tenant == *caller && grant.filter.matches(name))
     }
 
     /// Checks that a filter covers only the principal's own inboxes and, if the tenant requires it, only its own reply subjects.

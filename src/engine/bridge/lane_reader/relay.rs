@@ -18,6 +18,7 @@ use glocal_wire::frame::{FrameLimits, Next, next_frame};
 use smallvec::SmallVec;
 
 use super::{ActiveSender, BridgeFault, Incoming, Lane, RemoteBroker, Turn, sealed};
+use crate::deliver::answer;
 use crate::deliver::forward::relay_to;
 use crate::deliver::local::{Piece, members};
 use crate::deliver::reliable::{self, Arrived};
@@ -375,6 +376,9 @@ impl Lane {
             return self.owe(frame, message, number, local);
         }
 
+        if answer::hand_over(shared, message, now, batch) {
+            local.sessions += 1;
+        }
         // Read before the members of groups are added to the count.
         let plain = local.sessions > 0;
         let mut memberless = Vec::new();

@@ -93,7 +93,7 @@ pub(crate) struct Prepared {
 
 impl Prepared {
     /// Prepares copies for sessions. `pattern` has the fields that all messages have in common. Returns `None` if a
-    /// frame cannot be encoded, or if there are too many copies for one turn.
+    /// frame cannot be encoded, if a subscription wants the sender, or if there are too many copies for one turn.
     pub(crate) fn new<'p>(
         sessions: impl Iterator<Item = &'p SessionTarget> + Clone,
         pattern: &Message<'_>,
@@ -103,6 +103,9 @@ impl Prepared {
         }
         let mut prepared = Self { incarnation: pattern.incarnation, ..Self::default() };
         for SessionTarget { session, form, subs } in sessions {
+            if subs.iter().any(|sub| sub.wants_sender()) {
+                return None;
+            }
             let encoder = encoder::of(session);
             for subs in subs.chunks(encoder.frame_subs_max()) {
                 let named: SmallVec<[&Arc<Subscription>; 4]> = subs.iter().collect();

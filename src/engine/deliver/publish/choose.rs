@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use glocal_core::call::is_answer;
 use glocal_core::delivery::replies::ReplyRoute;
 use glocal_core::home::HomeGroup;
 use glocal_core::limits::{MEMBERS_PER_WORK, TARGET_GROUPS_MAX, WORK_GROUP};
@@ -14,8 +15,10 @@ use glocal_core::time::Time;
 use smallvec::SmallVec;
 
 use super::{Progress, Publisher};
+use crate::deliver::answer;
 use crate::deliver::local::Piece;
 use crate::message::{Message, TargetGroups};
+use crate::shared::Shared;
 
 /// Chosen member of a queue group.
 #[derive(Debug)]
@@ -123,11 +126,15 @@ pub(super) fn members(publisher: &Publisher<'_>, found: &Match, progress: &mut P
 }
 
 /// Returns the way to the requester, if the message answers a request from another broker.
-pub(super) fn reply_route(message: &Message<'_>, now: Time) -> Option<ReplyRoute> {
+pub(super) fn reply_route(shared: &Shared, found: &Match, message: &Message<'_>, now: Time) -> Option<ReplyRoute> {
     if message.groups_only {
         return None;
     }
-    message.tenant.replies().find(message.destination.raw().as_str(), now)
+    let name = message.destination.raw().as_str();
+    if is_answer(name) {
+        return answer::broker(shared, &found.routes, name).map(|origin| ReplyRoute { origin, token: 0 });
+    }
+    message.tenant.replies().find(name, now)
 }
 
 /// Returns true if `broker` is cut off, and no copy of `message` is kept for it.

@@ -20,7 +20,7 @@ use smallvec::SmallVec;
 
 use crate::deliver::batch::Batch;
 use crate::deliver::local::{Piece, Served, Uncollected, members};
-use crate::deliver::{home, routed};
+use crate::deliver::{answer, home, routed};
 use crate::message::Message;
 use crate::shared::Shared;
 use crate::shared::flows::{Flow, LocalDelivery, OwedAck, StoredDelivery, StoredMessage};
@@ -217,6 +217,7 @@ fn deliver(
     if !local.deliver(sessions.iter().flat_map(Piece::plain), message, batch, goes_on) {
         return Err(Uncollected::Paused);
     }
+    answer::hand_over(shared, message, now, batch);
     local.finish(found, members.into_iter(), message, now, batch, |group| without_member(shared, message, group, now));
     Ok(())
 }

@@ -20,6 +20,7 @@ use crate::driver::Command;
 use crate::session::machine::Machine as _;
 use crate::testing::{Client, EDGES, Got, NOW, Node, arrive, denied, encode, in_group, messages, publish, subscribe};
 
+mod calls;
 mod cell;
 mod fan_out;
 mod granted;

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use glocal_core::access::identity::Principal;
+use glocal_core::call::is_answer;
 use glocal_core::deny::Deny;
 use glocal_core::home::HomeGroup;
 use glocal_core::limits::PREPARED_COPIES_MAX;
@@ -17,6 +18,7 @@ use glocal_core::table::{FarStreams, Match};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 
+use crate::deliver::answer;
 use crate::deliver::batch::Prepared;
 use crate::deliver::home::HomeCopy;
 use crate::message::Message;
@@ -29,10 +31,12 @@ use crate::shared::Shared;
 /// one generation of the tenant's table.
 #[derive(Debug)]
 pub(crate) struct Resolution {
-    /// Tenant of the destination, with its handle for granted messages if a grant permits the publish.
+    /// Tenant of the destination, with its handle for granted messages if a grant permits the publish or its request.
     pub(super) tenant: Arc<Tenant>,
     /// Rule of the policy that permits it.
     pub(super) rule: Rule,
+    /// True if a grant gives the session's requests an answer.
+    pub(super) takes_calls: bool,
     pub(super) class: Class,
     pub(super) name: OwnedName,
     epoch: u64,
@@ -85,7 +89,11 @@ impl Resolution {
         let Write(destination) = permit.object();
         let rule = permit.rule().clone();
         let name = OwnedName::from(destination.raw());
-        let tenant = Arc::clone(if matches!(rule, Rule::Grant(_)) { tenant.granted() } else { tenant });
+        let is_guest = matches!(rule, Rule::Grant(_));
+        let takes_calls =
+            is_guest && tenant.section().request_grant(permit.principal().tenant(), name.name()).is_some();
+        let is_granted = is_guest || answer::is_granted(tenant, name.name().as_str());
+        let tenant = Arc::clone(if is_granted { tenant.granted() } else { tenant });
         let home = HomeCopy::of(shared, &tenant, destination.raw(), &found);
         let home = home.filter(|home| match home.group {
             HomeGroup::Serves => true,
@@ -102,6 +110,7 @@ impl Resolution {
         Self {
             tenant,
             rule,
+            takes_calls,
             class: destination.class(),
             name,
             epoch: permit.epoch(),
@@ -146,7 +155,8 @@ impl Resolution {
     /// Prepares the copies for all subscribers. Returns `None` if that is not possible for all plain messages.
     fn prepare(&self, shared: &Shared, sender: &Arc<Sender>, own: &SessionHandle) -> Option<Prepared> {
         let Match { sessions, groups, edges, unreached, observers, .. } = &self.found;
-        if self.class.is_reliable() || !groups.is_empty() || unreached.is_some() || self.home.is_some() {
+        let has_other_target = self.home.is_some() || is_answer(self.name.name().as_str());
+        if self.class.is_reliable() || !groups.is_empty() || unreached.is_some() || has_other_target {
             return None;
         }
         let pattern = self.pattern(sender, shared.incarnation());

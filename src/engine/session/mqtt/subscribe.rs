@@ -4,6 +4,7 @@
 
 use glocal_core::deny::{Access, Deny};
 use glocal_core::limits::WORK_SUBSCRIPTION;
+use glocal_core::sender::SENDER_PREFIX;
 use glocal_core::time::Time;
 use glocal_wire::mqtt::names::{Mapped, has_dollar, map_filter};
 use glocal_wire::mqtt::{Code, Filters, MqttError, Options, encode};
@@ -15,6 +16,9 @@ use super::state::{Deferred, State};
 use crate::driver::Command;
 use crate::message::record::Tag;
 use crate::session::client::Effects;
+
+/// Form of [`SENDER_PREFIX`] in a filter of MQTT.
+const SENDER_LEVEL: &str = "$SENDER/";
 
 impl State {
     /// Charges the filters of a packet to the rate limit of commands. Returns false if the session must wait.
@@ -43,7 +47,7 @@ impl State {
             if self.peer.is_bridge {
                 options = Options { no_local: true, retain_as_published: true, ..options };
             }
-            let added = match map_filter(text).map_err(Untranslated::from) {
+            let added = match map_filter(text.strip_prefix(SENDER_LEVEL).unwrap_or(text)).map_err(Untranslated::from) {
                 Ok(Mapped { group: Some(_), .. }) if options.no_local && !self.peer.is_bridge => {
                     return Err(MqttError::Violation("a shared subscription has No Local").into());
                 }
@@ -88,8 +92,11 @@ impl State {
         // A member with a leading wildcard skips topics with `$`. In the same group, it would take them from those that want them.
         let apart = mapped.group.filter(|_| tag.has_dollar).map(|group| format!("%24{group}"));
         let group = apart.as_deref().or(mapped.group);
-        let mut add =
-            |filter, sid| self.client.subscribe(&self.identity, filter, group, sid, &tag.encode(), false, effects);
+        let prefix = if text.starts_with(SENDER_LEVEL) { SENDER_PREFIX } else { "" };
+        let mut add = |filter: &[u8], sid| {
+            let filter = [prefix.as_bytes(), filter].concat();
+            self.client.subscribe(&self.identity, &filter, group, sid, &tag.encode(), false, effects)
+        };
         let (filter, parent) = mapped.filters.split_last().ok_or(Deny::NoDestination)?;
         add(filter, sid)?;
         // A rule about `a.>` decides about `a/#`. The name `a` is added only if it is allowed, too.

@@ -7,7 +7,7 @@ use glocal_core::limits::FIRST_SEQUENCE_MAX;
 use serde_json::{Value, json};
 
 use crate::config::literal;
-use crate::keeper::headers::{raw_value, without_status};
+use crate::keeper::headers::{raw_value, without_sender, without_status};
 use crate::keeper::path::without_requests;
 use crate::keeper::source::ttl_of;
 use crate::keeper::{Keeper, Operation, Progress, Rights, StepError, StreamId, done};
@@ -106,7 +106,7 @@ impl Keeper {
             subject: message.subject.clone(),
             // The time 0 stands for no message.
             ns: message.ns.max(1),
-            headers: without_status(&without_requests(&message.headers)),
+            headers: without_sender(without_status(&without_requests(&message.headers))),
             payload: message.payload.clone(),
         };
         self.check_quota(&stored)?;

@@ -52,6 +52,16 @@ fn store(home: &mut Home, parcel: &Parcel) -> Value {
 }
 
 #[test]
+fn a_migrated_message_has_no_sender() {
+    let mut home = begun();
+    let mut parcel = parcel(0, &[1]);
+    parcel.messages[0].headers = "NATS/1.0\r\nGlocal-Sender: acme/hq/alice\r\n\r\n".into();
+    store(&mut home, &parcel);
+    let (_, row) = home.rows.iter().find(|(key, _)| key.kind == Kind::Message).unwrap();
+    assert_eq!(crate::rows::Stored::decode(row).unwrap().headers, "");
+}
+
+#[test]
 fn sequences_times_and_the_places_of_consumers_stay() {
     let mut home = begun();
     assert_eq!(store(&mut home, &parcel(0, &[3, 4, 200]))["seq"], 200);

@@ -160,6 +160,7 @@ const INERT: &[&str] = &[
     "Glocal-Mqtt-Response: $JS.API.STREAM.DELETE.#",
     "Glocal-Mqtt-Retain: 1",
     "Glocal-Path: forged",
+    "Glocal-Sender: forged",
     "Glocal-Tell: stale",
     "Glocal-Unanswered: true",
     "Glocal-Unreachable: 1",

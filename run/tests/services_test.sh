@@ -1,0 +1,93 @@
+#!/usr/bin/env bash
+# Clients of beta at plant use a service and a stream of acme at lab. The broker hq between them relays acme, at last sealed.
+set -euo pipefail
+# shellcheck source=run/lib.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
+# shellcheck source=run/join-lib.sh
+source "$REPO/run/join-lib.sh"
+
+"$REPO/tests/clients/install.sh" python
+temporary_hosts services
+need_tool curl
+PYTHON=$REPO/tests/clients/python/.venv/bin/python
+CALLER=beta/plant/buyer
+HTTP_PORT=$(free_ports 1)
+MQTT_PORT=$(free_ports 1)
+
+must 'hq starts' start_controller beta
+must 'plant/b1 joins' join_broker plant/b1 beta --http-port "$HTTP_PORT"
+must 'lab/b2 joins' join_broker lab/b2 beta --mqtt-port "$MQTT_PORT"
+must 'acme is added' on hq fabric add tenant acme --regions hq,plant,lab --home lab/b2 --administrators lab/anna --wait
+must 'the caller joins at plant' join_agent $CALLER buyer
+must 'the owner joins at lab' join_agent acme/lab/anna anna
+
+RULES=$MESH_DIR/run/rules.toml
+read_rules() { on anna tenant show >"$RULES"; }
+must 'the owner reads its rules' eventually 20 read_rules
+for name in prices orders; do
+    printf '[[grant]]\nname = "%s"\nto = "beta"\naccess = "request"\nfilter = "%s.>"\n' $name $name >>"$RULES"
+done
+must 'the owner gives the grants' on anna tenant apply "$RULES" --wait
+must 'the owner has a stream' eventually 20 on anna stream create orders --sender
+# shellcheck disable=SC2016 # neither is a variable of this shell
+must 'the owner has a service' listen prices anna reply '$SENDER.prices.who' --command 'printf %s "$GLOCAL_SENDER"'
+
+# post PATH CURL-OPTION…: as the caller.
+post() {
+    curl --disable --silent --show-error --noproxy '*' --max-time "$CLIENT_SECONDS_MAX" --cacert "$(joined buyer root)" \
+        --cert "$(joined buyer cert)" --key "$(joined buyer key)" -H 'Glocal-Header: Glocal-Sender: forged' "${@:2}" \
+        "https://127.0.0.1:$HTTP_PORT/v1/$1"
+}
+
+# has_sender SEQUENCE
+has_sender() { same "$(on anna stream get orders "$1" --json | grep -oE "$CALLER|forged")" $CALLER; }
+
+command_calls() { same "$(on buyer request T.acme.ctrl.prices.who '' --raw --timeout 2s)" $CALLER; }
+command_stores() { has_sender "$(on buyer stream put T.acme.bulk.orders.new x -H 'glocal-sender: forged' --json | jq .seq)"; }
+curl_calls() { same "$(post request/T.acme.ctrl.prices.who -d '')" $CALLER; }
+curl_stores() { has_sender "$(post publish/T.acme.bulk.orders.new -d x | jq .seq)"; }
+
+python_calls_and_stores() {
+    local host arguments=()
+    for host in buyer anna; do
+        arguments+=("$(joined $host nats)" "$(joined $host root)" "$(joined $host cert)" "$(joined $host key)")
+    done
+    timeout "$CLIENT_SECONDS_MAX" "$PYTHON" "$REPO/tests/join/nats_service.py" "${arguments[@]}"
+}
+
+as_device() {
+    timeout "$CLIENT_SECONDS_MAX" "$1" -V 5 -h 127.0.0.1 -p "$MQTT_PORT" --cafile "$(joined anna root)" \
+        --cert "$(joined anna cert)" --key "$(joined anna key)" "${@:2}"
+}
+
+# Answers one request with its user properties.
+answer_as_device() {
+    local request
+    # shellcheck disable=SC2016 # a level of the filter
+    request=$(as_device mosquitto_sub -t '$SENDER/prices/device' -C 1 -W 3 -F '%R %P') || return 0
+    as_device mosquitto_pub -t "${request%% *}" -m "${request#* }"
+}
+
+device_answers() { same "$(on buyer request T.acme.ctrl.prices.device '' --raw --timeout 3s)" "Glocal-Sender:$CALLER"; }
+
+# try_clients STATE
+try_clients() {
+    check "$1: the Rust client calls" eventually 20 command_calls
+    check "$1: the Rust client stores" command_stores
+    check "$1: curl calls" curl_calls
+    check "$1: curl stores" curl_stores
+    check "$1: nats-py calls and stores" python_calls_and_stores
+}
+
+try_clients 'in clear'
+check 'the caller cannot read the stream' fails_with cross-tenant on buyer request "T.acme.ctrl.\$JS.API.STREAM.INFO.orders" ''
+check "the owner's trace names the grant" grep -F "lets beta send requests" <(on anna trace prices.who)
+touch "$MESH_DIR/run/answering"
+while [ -e "$MESH_DIR/run/answering" ]; do answer_as_device || true; done >"$MESH_DIR/run/device.out" 2>&1 &
+check 'an MQTT device answers, and sees the sender' eventually 20 device_answers
+rm "$MESH_DIR/run/answering"
+
+must 'acme is sealed' on hq fabric seal acme --at plant/b1,lab/b2 --wait
+try_clients sealed
+wait
+summary

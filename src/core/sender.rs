@@ -1,0 +1,177 @@
+//! The header `Glocal-Sender`, which names the verified publisher of a message. Only brokers write it.
+//!
+//! Clients differ in how they read a block. They ignore case, trim names, end a line at a lone carriage return, or join a line that
+//! begins with a space to the one before it. So every line that any of them could take for this header is removed.
+
+use crate::access::identity::Principal;
+use crate::guard::{Guard, off};
+use crate::limits::HEADERS_BYTES_MAX;
+
+/// Name of the header. Its value is `<tenant>/<region>/<agent>`, or only the tenant.
+pub const SENDER_HEADER: &str = "Glocal-Sender";
+
+/// Beginning of a filter whose subscriber wants the header on every message. The filter itself follows.
+pub const SENDER_PREFIX: &str = "$SENDER.";
+
+/// Key in the metadata of a stream that stores the header.
+pub const SENDER_KEY: &str = "glocal.sender";
+
+const VERSION: &[u8] = b"NATS/1.0";
+/// Letters of the header's name.
+const LETTERS: &[u8] = b"glocalsender";
+
+/// Returns the value of the header for a publisher.
+#[must_use]
+pub fn value_of(principal: &Principal) -> String {
+    let tenant = principal.tenant();
+    principal.named().map_or_else(|| tenant.to_string(), |(region, agent)| format!("{tenant}/{region}/{agent}"))
+}
+
+/// Returns the sender that a broker has written into a block.
+#[must_use]
+pub fn read(block: &[u8]) -> Option<&str> {
+    let value =
+        lines(block).skip(1).find_map(|line| line.strip_prefix(SENDER_HEADER.as_bytes())?.strip_prefix(b":"))?;
+    std::str::from_utf8(value.trim_ascii()).ok()
+}
+
+/// Returns true if a client could find the header in a block.
+#[inline]
+#[must_use]
+pub fn is_claimed(block: &[u8]) -> bool {
+    !block.is_empty() && has_claim(block)
+}
+
+#[inline(never)]
+fn has_claim(block: &[u8]) -> bool {
+    let mut lines = lines(block);
+    let is_claimed = lines.next().is_some_and(hides_claim) || lines.any(claims);
+    is_claimed && !off(Guard::Sender)
+}
+
+/// Returns a block without the header, or `None` if it has none. All other lines stay as they are.
+#[inline]
+#[must_use]
+pub fn without(block: &[u8]) -> Option<Vec<u8>> {
+    is_claimed(block).then(|| remove_claims(block))
+}
+
+#[cold]
+fn remove_claims(block: &[u8]) -> Vec<u8> {
+    let first = lines(block).next().filter(|first| !hides_claim(first));
+    let mut out = first.map_or_else(|| [VERSION, b"\r\n"].concat(), <[u8]>::to_vec);
+    for line in lines(block).skip(1).filter(|line| !claims(line)) {
+        out.extend_from_slice(line);
+    }
+    if out.trim_ascii_end() == VERSION {
+        return Vec::new();
+    }
+    // The last line may have been a claim without an end.
+    if out.ends_with(b"\r\n") && !out.ends_with(b"\r\n\r\n") {
+        out.extend_from_slice(b"\r\n");
+    }
+    out
+}
+
+/// Returns a block whose first header names `sender`. Returns `None` if it would be larger than [`HEADERS_BYTES_MAX`].
+///
+/// Lines that are no headers are left out. They could hide the sender, or become a part of its value.
+#[must_use]
+pub fn with(block: &[u8], sender: &str) -> Option<Vec<u8>> {
+    let is_plain = |line: &&[u8]| line.iter().all(|byte| (b' '..=b'~').contains(byte) && *byte != b':');
+    let first = lines(block).next().map(<[u8]>::trim_ascii_end);
+    let first = first.filter(|first| first.starts_with(b"NATS/1.0 ")).filter(is_plain).unwrap_or(VERSION);
+    let mut out = [first, b"\r\n", SENDER_HEADER.as_bytes(), b": ", sender.as_bytes(), b"\r\n"].concat();
+
+    let is_header =
+        |line: &&[u8]| line.first().is_some_and(|first| *first > b' ') && line.contains(&b':') && line.ends_with(b"\n");
+    for line in lines(block).skip(1).filter(is_header).filter(|line| !claims(line)) {
+        out.extend_from_slice(line);
+    }
+    out.extend_from_slice(b"\r\n");
+    (out.len() <= HEADERS_BYTES_MAX).then_some(out)
+}
+
+fn lines(block: &[u8]) -> impl Iterator<Item = &[u8]> {
+    block.split_inclusive(|byte| *byte == b'\n')
+}
+
+/// Returns true if the letters of a name in this line are those of the header.
+fn claims(line: &[u8]) -> bool {
+    line.split(|byte| *byte == b'\r').any(|part| {
+        let mut letters = part.iter().filter_map(|byte| if *byte == b':' { Some(b':') } else { letter(*byte) });
+        LETTERS.iter().chain(b":").all(|wanted| letters.next() == Some(*wanted))
+    })
+}
+
+/// Returns true if a name in the first line ends like the header. Some clients skip a fixed number of bytes instead of that line.
+fn hides_claim(first: &[u8]) -> bool {
+    let mut names = first.split(|byte| *byte == b':').rev().skip(1);
+    names.any(|name| {
+        let mut letters = name.iter().rev().filter_map(|byte| letter(*byte));
+        LETTERS.iter().rev().all(|wanted| letters.next() == Some(*wanted))
+    })
+}
+
+/// Returns a letter in lower case, or `None` for any other byte.
+const fn letter(byte: u8) -> Option<u8> {
+    /// First byte of `ſ`, which Unicode folds to `s`.
+    const LONG_S: u8 = 0xc5;
+    match byte {
+        LONG_S => Some(b's'),
+        _ if byte.is_ascii_alphabetic() => Some(byte.to_ascii_lowercase()),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn text(block: Option<Vec<u8>>) -> Option<String> {
+        block.map(|block| String::from_utf8(block).unwrap())
+    }
+
+    #[test]
+    fn every_spelling_is_removed() {
+        for name in
+            ["Glocal-Sender", "GLOCAL-SENDER", " glocal_sender\t", "\u{feff}Glocal-ſender\u{a0}", "A: b\rGlocal-Sender"]
+        {
+            let block = format!("NATS/1.0\r\nA: 1\r\n{name}: x\r\nB: 2\r\n\r\n");
+            assert_eq!(text(without(block.as_bytes())).unwrap(), "NATS/1.0\r\nA: 1\r\nB: 2\r\n\r\n", "{name:?}");
+        }
+        for block in ["NATS/1.0xxGlocal-Sender: x\r\n\r\n", "Glocal-Sender: x", "NATS/1.0\r\nGlocal-Sender:x\r\n\r\n"] {
+            assert_eq!(text(without(block.as_bytes())).unwrap(), "", "{block:?}");
+        }
+    }
+
+    #[test]
+    fn other_headers_stay() {
+        let block = b"NATS/1.0 409 a: b\r\nX-Glocal-Sender: 1\r\nGlocal-Senders: 2\r\nA: Glocal-Sender: 3\r\n\r\n";
+        assert_eq!((without(block), read(block)), (None, None));
+    }
+
+    #[test]
+    fn no_line_hides_or_extends_the_sender() {
+        let block = b"NATS/1.0\r\n /more: x\r\n\r\nrubbish\r\nglocal-sender: x\r\nA: 1\r\n\r\n";
+        assert_eq!(text(with(block, "a/b/c")).unwrap(), "NATS/1.0\r\nGlocal-Sender: a/b/c\r\nA: 1\r\n\r\n");
+        assert_eq!(text(with(b"NATS/1.0 503\r\n\r\n", "a")).unwrap(), "NATS/1.0 503\r\nGlocal-Sender: a\r\n\r\n");
+        assert_eq!(
+            with(format!("NATS/1.0\r\nA: {}\r\n\r\n", "x".repeat(HEADERS_BYTES_MAX - 20)).as_bytes(), "a"),
+            None
+        );
+    }
+
+    proptest! {
+        #[test]
+        fn a_block_has_only_the_sender_of_its_broker(block in "(NATS/1\\.0|Glocal-Sender|glocal|sender|[:\r\n x]|\r\n){0,12}") {
+            let cleaned = without(block.as_bytes()).unwrap_or_else(|| block.clone().into_bytes());
+            prop_assert!(!is_claimed(&cleaned) && read(&cleaned).is_none());
+            let stamped = with(block.as_bytes(), "a/b/c").unwrap();
+            prop_assert_eq!(read(&stamped), Some("a/b/c"));
+            prop_assert_eq!(lines(&stamped).filter(|line| claims(line)).count(), 1);
+        }
+    }
+}

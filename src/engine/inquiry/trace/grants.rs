@@ -1,0 +1,67 @@
+//! Grants in a trace. Their holder learns its rights, and nothing about the owner's subscribers.
+
+use glocal_core::access::bundle::Grant;
+use glocal_core::limits::{CALL_MS, TRACE_LISTED_MAX};
+use glocal_core::name::RawName;
+use glocal_core::policy::{Permit, Rule, Write};
+
+use super::{Step, Tracer};
+use crate::deliver::unreached::Missed;
+use crate::inquiry::Rank;
+
+/// Note for a refused name of another tenant. It must be the same whether that tenant exists or not.
+pub(super) const MISSING: &str =
+    "another tenant's name needs a grant of that tenant, and a broker that serves both tenants; no grant covers '$JS.'";
+
+impl Tracer<'_> {
+    /// Explains a permitted publish to a name that is not the tenant's own.
+    pub(super) fn explain_foreign(&self, permit: &Permit<Write<'_>>, step: &mut Step) {
+        let unshown = "the publish is allowed, but the name is not the tenant's own, so its way is not shown";
+        let (Rule::Grant(name), Some(owner)) = (permit.rule(), permit.tenant()) else {
+            return step.stop("other-tenant", unshown.to_owned());
+        };
+        let raw = permit.object().0.raw();
+        let id = owner.id();
+        match owner.section().request_grant(permit.principal().tenant(), raw) {
+            Some(grant) => {
+                let (name, seconds) = (&grant.name, CALL_MS / 1_000);
+                let text = format!(
+                    "the grant '{name}' of {id} allows this request, and its first answer within {seconds} s comes back through this broker"
+                );
+                step.stop("other-tenant", text);
+                step.notes.push(format!(
+                    "request and answer use the edges of {id}; if no answer comes, ask {id} to trace '{}' from this broker",
+                    raw.as_str()
+                ));
+            }
+            None => {
+                step.stop("other-tenant", unshown.to_owned());
+                step.notes.push(format!(
+                    "the grant '{name}' carries no answers; requests and confirmed publishes need one with access = \"request\""
+                ));
+            }
+        }
+        if Missed::under_grant(self.shared, owner, owner.table().routes()).is_some() {
+            step.stop("edge-down", format!("the home of {id} is out of reach, so its streams store nothing from here"));
+        }
+    }
+
+    /// Tells an administrator of the grants with which other tenants may read or call the name. Their subscribers are not its business.
+    pub(super) fn list_grants(&self, name: RawName<'_>, step: &mut Step) {
+        if self.asker.rank != Rank::Administrator {
+            return;
+        }
+        let section = self.tenant.section();
+        let valid = section.grants.iter().filter(|grant| !grant.has_expired(self.date));
+        let matching = valid.filter(|grant| (grant.read || grant.request) && grant.filter.matches(name));
+        for Grant { name, tenant, request, .. } in matching.take(TRACE_LISTED_MAX) {
+            step.notes.push(if *request {
+                format!("the grant '{name}' lets {tenant} send requests to this name; each gets the first answer")
+            } else {
+                format!(
+                    "the grant '{name}' lets {tenant} read this name; only operators and superusers see its subscribers"
+                )
+            });
+        }
+    }
+}

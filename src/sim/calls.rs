@@ -1,0 +1,148 @@
+//! Requests under a grant, and their oracle. Each tenant lets the next one call `b.>`.
+//!
+//! Every subscriber of the owner answers, each with a reply subject of its own. These invariants always hold:
+//!
+//! - The owner never sees the caller's reply subject, and the caller never sees that of an answer.
+//! - An answer reaches only its caller, under the reply subject of its own request.
+//! - A request gets at most one answer, and none that was sent after the end of the grant.
+//!
+//! Without changes and faults, a request with a responder gets its answer.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use glocal_core::access::bundle::Section;
+use glocal_core::name::Class;
+
+use crate::client::Publish;
+use crate::oracle::{Delivered, MessageId, Violation, ensure};
+use crate::world::World;
+
+/// Number of steps in which brokers must read all requests, before the grants end.
+const STEPS_TO_READ: usize = 200;
+
+/// Requests and answers that may be in transit.
+#[derive(Debug, Default)]
+pub(crate) struct Calls {
+    requests: BTreeMap<MessageId, Request>,
+    answers: BTreeMap<MessageId, Answer>,
+    have_ended: bool,
+}
+
+#[derive(Debug)]
+struct Request {
+    inbox: String,
+    has_responder: bool,
+    is_answered: bool,
+}
+
+#[derive(Debug)]
+struct Answer {
+    request: MessageId,
+    is_granted: bool,
+}
+
+impl World {
+    /// Sends a request to the tenant that has granted it.
+    pub(crate) fn call(&mut self, number: u32) {
+        let Some(view) = self.oracle.clients.get(&number).filter(|view| !view.superuser) else { return };
+        let Some(client) = self.clients.get(&number).filter(|client| !client.inbox.is_empty()) else { return };
+        let owner = self.plan.grantor(view.tenant);
+        let Some(id) = self.plan.tenants.get(owner).filter(|_| !self.calls.have_ended) else { return };
+        let inbox = format!("{}{:x}", client.inbox, self.random.bits());
+        let class = self.random.pick(&Class::ALL).copied().unwrap_or(Class::Live);
+        let raw = self.random.pick(&["b.a", "b.b", "b.c.a"]).copied().unwrap_or_default();
+        let name = format!("T.{id}.{}.{raw}", class.as_str());
+        let publish = Publish { name: &name, class, reply: &inbox, payload_bytes: 30, numbered: true };
+        let Some(request) = self.publish_without_notice(number, &publish, owner, raw) else { return };
+        self.calls.requests.insert(request, Request { inbox, has_responder: false, is_answered: false });
+    }
+
+    /// Publishes a message whose sender is never told that there are no responders.
+    fn publish_without_notice(
+        &mut self,
+        number: u32,
+        publish: &Publish<'_>,
+        tenant: usize,
+        raw: &str,
+    ) -> Option<MessageId> {
+        let id = self.publish(number, publish, tenant, raw, false, None)?;
+        self.clients.get_mut(&number)?.requests.retain(|(_, other)| *other != id);
+        Some(id)
+    }
+
+    /// Answers a delivery if it is a call. Returns false for any other message.
+    pub(crate) fn answer_call(&mut self, number: u32, id: MessageId, got: &Delivered) -> Result<bool, Violation> {
+        let Some(request) = self.calls.requests.get_mut(&id) else { return Ok(false) };
+        ensure!(got.reply != request.inbox, "isolation: client {number} has seen the reply subject of call {id:?}");
+        request.has_responder = true;
+        let Some(tenant) = self.oracle.messages.get(&id).map(|message| message.tenant) else { return Ok(true) };
+        let class = self.random.pick(&Class::ALL).copied().unwrap_or(Class::Live);
+        let publish = Publish { name: &got.reply, class, reply: "_INBOX.trap", payload_bytes: 20, numbered: false };
+        let Some(answer) = self.publish_without_notice(number, &publish, tenant, &got.reply) else { return Ok(true) };
+        // The caller's broker is a target, so the owner's local subscriptions there may match.
+        let caller = self.oracle.clients.get(&id.0).map(|view| view.node);
+        self.oracle.messages.entry(answer).and_modify(|message| message.reply_to = caller);
+        self.calls.answers.insert(answer, Answer { request: id, is_granted: !self.calls.have_ended });
+        Ok(true)
+    }
+
+    /// Checks a delivery if it is an answer for another tenant than the owner. Returns false for any other one.
+    pub(crate) fn receive_answer(&mut self, number: u32, id: MessageId, got: &Delivered) -> Result<bool, Violation> {
+        let Some(view) = self.oracle.clients.get(&number).filter(|view| !view.superuser) else { return Ok(false) };
+        let is_foreign = self.oracle.messages.get(&id).is_some_and(|message| message.tenant != view.tenant);
+        let Some(answer) = self.calls.answers.get(&id).filter(|_| is_foreign) else { return Ok(false) };
+        let call = answer.request;
+        let Some(request) = self.calls.requests.get_mut(&call) else { return Ok(false) };
+        ensure!(call.0 == number && got.name == request.inbox, "isolation: client {number} got the answer to {call:?}");
+        ensure!(got.reply.is_empty(), "isolation: the answer to {call:?} has the reply subject '{}'", got.reply);
+        ensure!(answer.is_granted, "isolation: call {call:?} was answered after the end of its grant");
+        ensure!(!request.is_answered, "isolation: call {call:?} got a second answer");
+        request.is_answered = true;
+        self.stats.answered += 1;
+        *self.received.entry((view.tenant, got.class.code())).or_default() += 1;
+        Ok(true)
+    }
+
+    /// Lets every client call, and ends the grants as soon as the brokers have read these requests.
+    pub(crate) fn end_calls(&mut self) -> Result<(), Violation> {
+        for number in self.clients.keys().copied().collect::<Vec<_>>() {
+            self.call(number);
+        }
+        for _ in 0..STEPS_TO_READ {
+            let mut unread = self.clients.values().flat_map(|client| &client.unread);
+            if !unread.any(|(_, id)| self.calls.requests.contains_key(id)) {
+                return self.withdraw_grants();
+            }
+            self.pump(false)?;
+        }
+        Ok(())
+    }
+
+    fn withdraw_grants(&mut self) -> Result<(), Violation> {
+        self.calls.have_ended = true;
+        let mut sections = self.plan.sections();
+        for section in &mut sections {
+            Arc::<Section>::make_mut(section).grants.retain(|grant| !grant.request);
+        }
+        for broker in self.brokers.iter().flatten() {
+            ensure!(broker.tenants.renew(sections.clone()).is_ok(), "a broker refuses the bundle");
+        }
+        Ok(())
+    }
+}
+
+impl Calls {
+    /// Checks that each request with a responder has its answer, after a phase without changes and faults.
+    pub(crate) fn check_answered(&self) -> Result<(), Violation> {
+        let unanswered = self.requests.iter().find(|(_, request)| request.has_responder && !request.is_answered);
+        ensure!(unanswered.is_none(), "a call has a responder, but no answer: {unanswered:?}");
+        Ok(())
+    }
+
+    /// Forgets all calls when the simulation is at rest.
+    pub(crate) fn rest(&mut self) {
+        self.requests.clear();
+        self.answers.clear();
+    }
+}
