@@ -43,7 +43,7 @@ post() {
 has_sender() { same "$(on anna stream get orders "$1" --json | grep -oE "$CALLER|forged")" $CALLER; }
 
 command_calls() { same "$(on buyer request T.acme.ctrl.prices.who '' --raw --timeout 2s)" $CALLER; }
-command_stores() { has_sender "$(on buyer stream put T.acme.bulk.orders.new x -H 'glocal-sender: forged' --json | jq .seq)"; }
+command_stores() { has_sender "$(on buyer stream put T.acme.bulk.orders.new x -H glocal-sender=forged --json | jq .seq)"; }
 curl_calls() { same "$(post request/T.acme.ctrl.prices.who -d '')" $CALLER; }
 curl_stores() { has_sender "$(post publish/T.acme.bulk.orders.new -d x | jq .seq)"; }
 

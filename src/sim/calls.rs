@@ -8,7 +8,7 @@
 //!
 //! Without changes and faults, a request with a responder gets its answer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use glocal_core::access::bundle::Section;
@@ -33,7 +33,9 @@ pub(crate) struct Calls {
 struct Request {
     inbox: String,
     has_responder: bool,
-    is_answered: bool,
+    answer: Option<MessageId>,
+    /// Subscriptions of the caller that have got the answer.
+    answered: BTreeSet<u32>,
 }
 
 #[derive(Debug)]
@@ -55,7 +57,9 @@ impl World {
         let name = format!("T.{id}.{}.{raw}", class.as_str());
         let publish = Publish { name: &name, class, reply: &inbox, payload_bytes: 30, numbered: true };
         let Some(request) = self.publish_without_notice(number, &publish, owner, raw) else { return };
-        self.calls.requests.insert(request, Request { inbox, has_responder: false, is_answered: false });
+        self.calls
+            .requests
+            .insert(request, Request { inbox, has_responder: false, answer: None, answered: BTreeSet::new() });
     }
 
     /// Publishes a message whose sender is never told that there are no responders.
@@ -94,11 +98,13 @@ impl World {
         let Some(answer) = self.calls.answers.get(&id).filter(|_| is_foreign) else { return Ok(false) };
         let call = answer.request;
         let Some(request) = self.calls.requests.get_mut(&call) else { return Ok(false) };
-        ensure!(call.0 == number && got.name == request.inbox, "isolation: client {number} got the answer to {call:?}");
+        let raw = got.name.strip_prefix("T.").and_then(|rest| rest.splitn(3, '.').nth(2)).unwrap_or(&got.name);
+        ensure!(call.0 == number && raw == request.inbox, "isolation: client {number} got the answer to {call:?}");
         ensure!(got.reply.is_empty(), "isolation: the answer to {call:?} has the reply subject '{}'", got.reply);
         ensure!(answer.is_granted, "isolation: call {call:?} was answered after the end of its grant");
-        ensure!(!request.is_answered, "isolation: call {call:?} got a second answer");
-        request.is_answered = true;
+        let is_first =
+            *request.answer.get_or_insert(id) == id && got.sids.iter().all(|sid| request.answered.insert(*sid));
+        ensure!(is_first, "isolation: call {call:?} got a second answer");
         self.stats.answered += 1;
         *self.received.entry((view.tenant, got.class.code())).or_default() += 1;
         Ok(true)
@@ -135,7 +141,7 @@ impl World {
 impl Calls {
     /// Checks that each request with a responder has its answer, after a phase without changes and faults.
     pub(crate) fn check_answered(&self) -> Result<(), Violation> {
-        let unanswered = self.requests.iter().find(|(_, request)| request.has_responder && !request.is_answered);
+        let unanswered = self.requests.iter().find(|(_, request)| request.has_responder && request.answer.is_none());
         ensure!(unanswered.is_none(), "a call has a responder, but no answer: {unanswered:?}");
         Ok(())
     }

@@ -12,6 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use glocal_core::call::is_answer;
 use glocal_core::name::Class;
 
 use crate::plan::Plan;
@@ -216,7 +217,8 @@ impl Oracle {
             let may_again = class.is_reliable() || !message.reply.is_empty();
             let again = *redelivered && sub.queue.is_some() && may_again;
             ensure!(again || !redelivered, "message {id:?} says to be redelivered, for subscription {sid}");
-            if !again {
+            // The answer to a call travels in other lanes than the other messages of its publisher.
+            if !again && !is_answer(&message.name) {
                 let last = self.last.insert((client, *sid, id.0, of, id.1), id.2);
                 ensure!(last.is_none_or(|last| last < id.2), "order: client {client} got {id:?} after {last:?}");
             }

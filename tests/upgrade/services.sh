@@ -29,7 +29,7 @@ start_with() {
     await_bridges $GLOBAL $A $B
 }
 
-put() { client "$1" $A stream put T.tenantA.bulk.svc.orders x -H 'Glocal-Sender: forged' --timeout 2s; }
+put() { client "$1" $A stream put T.tenantA.bulk.svc.orders x -H Glocal-Sender=forged --timeout 2s; }
 senders() { client $OWNER $B stream get orders --json | grep -oE 'forged|tenant./region-./[a-z]+' | sort -u | xargs; }
 has_senders() { senders | tee /dev/stderr | grep -qx -- "$1"; }
 is_refused() { client $CALLER $A "$@" 2>&1 | tee /dev/stderr | grep -F cross-tenant; }

@@ -267,7 +267,7 @@ fn run(seed: u64, tale: &mut Tale) -> Result<(), Violation> {
 #[test]
 fn rotations_and_restarts_lose_nothing_repeat_no_nonce_and_lock_removed_members_out() {
     let mut tale = Tale::default();
-    for seed in super::shifted(0..super::seeds() / 3) {
+    for seed in super::shifted(0..super::seeds() / 2) {
         run(seed, &mut tale).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
     }
     println!("{tale:?}");

@@ -11,6 +11,7 @@ const DOCUMENT: &str = "docs/DENY-REASONS.md";
 const LIMITS: &[&str] = &[
     "src/core/limits.rs",
     "src/core/limits/administration.rs",
+    "src/core/limits/calls.rs",
     "src/core/limits/client.rs",
     "src/core/limits/cuts.rs",
     "src/core/limits/enrolment.rs",

@@ -384,7 +384,9 @@ impl Lane {
         let mut memberless = Vec::new();
         let members = members(found, groups, number, &mut batch.work);
         local.finish(found, members, message, now, batch, |group| memberless.push(group.as_str().to_owned()));
-        if !message.reply.is_empty() && (!memberless.is_empty() || local.sessions == 0) {
+        // The origin of a granted request does not keep it, and would take the report for a wrong one.
+        let is_kept = !message.reply.is_empty() && !message.tenant.key().is_granted();
+        if is_kept && (!memberless.is_empty() || local.sessions == 0) {
             reliable::unserved(shared, message, memberless, plain, now);
         }
     }
