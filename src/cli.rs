@@ -26,6 +26,7 @@ mod fabric;
 mod failure;
 mod fields;
 mod first_process;
+mod grants;
 mod help;
 mod http_proxy;
 mod init;

@@ -81,6 +81,8 @@ try_clients() {
 
 try_clients 'in clear'
 check 'the caller cannot read the stream' fails_with cross-tenant on buyer request "T.acme.ctrl.\$JS.API.STREAM.INFO.orders" ''
+check 'a missing class is explained' fails_with 'the classes are' on buyer request T.acme.prices.who ''
+check 'so is a schedule' fails_with 'no grant lets you schedule' on buyer stream put T.acme.bulk.orders.new x --in 1s
 check "the owner's trace names the grant" grep -F "lets beta send requests" <(on anna trace prices.who)
 touch "$MESH_DIR/run/answering"
 while [ -e "$MESH_DIR/run/answering" ]; do answer_as_device || true; done >"$MESH_DIR/run/device.out" 2>&1 &
@@ -89,5 +91,8 @@ rm "$MESH_DIR/run/answering"
 
 must 'acme is sealed' on hq fabric seal acme --at plant/b1,lab/b2 --wait
 try_clients sealed
+stop_broker b2
+check "the caller learns that the owner's home is away" \
+    eventually 20 fails_with 'streams of acme are out of reach' on buyer stream put T.acme.bulk.orders.new x --timeout 2s
 wait
 summary

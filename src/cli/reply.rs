@@ -27,7 +27,7 @@ Examples:
 
 Commands run by 'sh -c' with GLOCAL_SUBJECT and GLOCAL_SENDER set. Requests are printed as they
 are answered. A line 'subscribed' on standard error says that the broker has confirmed.
-With '$SENDER.' before the subject, GLOCAL_SENDER is <tenant>/<region>/<agent>, also under a grant.";
+With '$SENDER.' before the subject and without --open, GLOCAL_SENDER is <tenant>/<region>/<agent>.";
 
 /// Arguments of `glocal reply`.
 #[derive(Debug, clap::Args)]

@@ -7,6 +7,7 @@ use glocal_client::{Client, Replies, RequestError, Sealed, Sealer};
 
 use super::connect::{ConnectArgs, block_on};
 use super::failure::{may_have_arrived, outcome_unknown, with_hint};
+use super::grants;
 use super::message::{Form, MessageArgs, Received, print};
 use super::output::{self, Out};
 use super::sealing::{Sealing, ToArgs, require_opening_key, warn_refused};
@@ -93,8 +94,10 @@ impl<'s> Request<'s> {
             replies_max = usize::MAX;
             sealed = Some((&sealing.sealer, request));
         }
-        let replies =
-            client.request_many(publish, replies_max, args.timeout).await.map_err(|error| advised(client, error))?;
+        let replies = client
+            .request_many(publish, replies_max, args.timeout)
+            .await
+            .map_err(|error| advised(client, args, error))?;
         Ok(Self { replies, sealed, sent: Instant::now(), timeout: args.timeout })
     }
 
@@ -130,7 +133,7 @@ async fn ask(client: &Client, args: &Args, sealing: Option<&Sealing>) -> anyhow:
             Err(RequestError::Timeout) if seen > 0 => break,
             Err(error) => {
                 out.flush()?;
-                return Err(advised(client, error));
+                return Err(advised(client, args, error));
             }
         }
         out.flush()?;
@@ -138,18 +141,26 @@ async fn ask(client: &Client, args: &Args, sealing: Option<&Sealing>) -> anyhow:
     Ok(ExitCode::SUCCESS)
 }
 
-fn advised(client: &Client, error: RequestError) -> anyhow::Error {
+fn advised(client: &Client, Args { subject, .. }: &Args, error: RequestError) -> anyhow::Error {
     if matches!(error, RequestError::NoResponders(_))
         && let Some(cut) = super::cuts::unanswered(client, &error.to_string())
     {
         return cut;
     }
     if may_have_arrived(&error) {
+        let foreign = grants::owner(client, subject).map(|owner| grants::after_silence(owner, subject));
         let hint = "a service may have received the request; if it is slow, set a longer --timeout";
-        return outcome_unknown("the request", error, hint);
+        return outcome_unknown("the request", error, foreign.as_deref().unwrap_or(hint));
+    }
+    if let RequestError::Denied(denied) = &error
+        && let Some(hint) = grants::after_refusal(subject, denied)
+    {
+        return with_hint(error.into(), hint);
     }
     let hint = match &error {
-        RequestError::NoResponders(_) => "start a service of the same tenant with 'glocal reply'",
+        RequestError::NoResponders(_) => {
+            "start a service of the same tenant with 'glocal reply'; that of another tenant is T.<tenant>.live.<name>"
+        }
         RequestError::Denied(_) => "'glocal whoami' shows the identity that the broker sees",
         _ => return error.into(),
     };
@@ -160,7 +171,7 @@ async fn measure(client: &Client, args: &Args, sealing: Option<&Sealing>, count:
     let mut times: Vec<Duration> = Vec::new();
     for _ in 0..count {
         let start = Instant::now();
-        Request::send(client, args, sealing).await?.next().await.map_err(|error| advised(client, error))?;
+        Request::send(client, args, sealing).await?.next().await.map_err(|error| advised(client, args, error))?;
         times.push(start.elapsed());
     }
     times.sort_unstable();

@@ -14,6 +14,7 @@ use crate::access::bundle::{Section, ruled};
 use crate::access::identity::{Principal, Role};
 use crate::access::naming::{Naming, Translated};
 use crate::access::sink::Sink;
+use crate::call::is_answer;
 use crate::deny::{Access, Deny, Escaped};
 use crate::guard::{Guard, off};
 use crate::home::{is_for_home, is_of_broker};
@@ -305,6 +306,8 @@ impl Policy {
         match rule {
             // As for the name itself, the rules of a tenant and of flat names hold for role `Tenant` only.
             Rule::Own if principal.role() != Role::Tenant => Ok(()),
+            // A responder passes another tenant's request on. No agent owns this name.
+            Rule::Own if is_answer(reply.as_str()) => Ok(()),
             Rule::Own if reply.tokens().next() == Some(REPLY_TOKEN) => {
                 section.check_reply_owner(principal, reply.tokens())
             }

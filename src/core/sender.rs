@@ -30,9 +30,9 @@ pub fn value_of(principal: &Principal) -> String {
 /// Returns the sender that a broker has written into a block.
 #[must_use]
 pub fn read(block: &[u8]) -> Option<&str> {
-    let value =
-        lines(block).skip(1).find_map(|line| line.strip_prefix(SENDER_HEADER.as_bytes())?.strip_prefix(b":"))?;
-    std::str::from_utf8(value.trim_ascii()).ok()
+    let mut later = memchr::memchr_iter(b'\n', block).filter_map(|end| block.get(end + 1..));
+    let rest = later.find_map(|text| text.strip_prefix(SENDER_HEADER.as_bytes())?.strip_prefix(b":"))?;
+    std::str::from_utf8(lines(rest).next()?.trim_ascii()).ok()
 }
 
 /// Returns true if a client could find the header in a block.
@@ -42,10 +42,11 @@ pub fn is_claimed(block: &[u8]) -> bool {
     !block.is_empty() && has_claim(block)
 }
 
+/// Every message with headers takes this path, so it looks only at the beginnings of lines.
 #[inline(never)]
 fn has_claim(block: &[u8]) -> bool {
-    let mut lines = lines(block);
-    let is_claimed = lines.next().is_some_and(hides_claim) || lines.any(claims);
+    let is_hidden = !block.starts_with(b"NATS/1.0\r\n") && lines(block).next().is_some_and(hides_claim);
+    let is_claimed = is_hidden || claims(block);
     is_claimed && !off(Guard::Sender)
 }
 
@@ -58,7 +59,7 @@ pub fn without(block: &[u8]) -> Option<Vec<u8>> {
 
 #[cold]
 fn remove_claims(block: &[u8]) -> Vec<u8> {
-    let first = lines(block).next().filter(|first| !hides_claim(first));
+    let first = lines(block).next().filter(|first| !hides_claim(first) && !claims(first));
     let mut out = first.map_or_else(|| [VERSION, b"\r\n"].concat(), <[u8]>::to_vec);
     for line in lines(block).skip(1).filter(|line| !claims(line)) {
         out.extend_from_slice(line);
@@ -96,12 +97,20 @@ fn lines(block: &[u8]) -> impl Iterator<Item = &[u8]> {
     block.split_inclusive(|byte| *byte == b'\n')
 }
 
-/// Returns true if the letters of a name in this line are those of the header.
-fn claims(line: &[u8]) -> bool {
-    line.split(|byte| *byte == b'\r').any(|part| {
-        let mut letters = part.iter().filter_map(|byte| if *byte == b':' { Some(b':') } else { letter(*byte) });
-        LETTERS.iter().chain(b":").all(|wanted| letters.next() == Some(*wanted))
-    })
+/// Returns true if one of these lines has the header. A lone carriage return begins a line, too.
+fn claims(text: &[u8]) -> bool {
+    let mut later = memchr::memchr2_iter(b'\r', b'\n', text).filter_map(|end| text.get(end + 1..));
+    begins_with_claim(text) || later.any(begins_with_claim)
+}
+
+/// Returns true if the letters before the first colon of a line are those of the header.
+fn begins_with_claim(text: &[u8]) -> bool {
+    let mut letters = text.iter().filter_map(|byte| match byte {
+        b':' | b'\r' | b'\n' => Some(*byte),
+        _ => letter(*byte),
+    });
+    // A client that trims the name also removes carriage returns before the colon.
+    LETTERS.iter().all(|wanted| letters.next() == Some(*wanted)) && letters.find(|byte| *byte != b'\r') == Some(b':')
 }
 
 /// Returns true if a name in the first line ends like the header. Some clients skip a fixed number of bytes instead of that line.
@@ -136,9 +145,13 @@ mod tests {
 
     #[test]
     fn every_spelling_is_removed() {
-        for name in
-            ["Glocal-Sender", "GLOCAL-SENDER", " glocal_sender\t", "\u{feff}Glocal-ſender\u{a0}", "A: b\rGlocal-Sender"]
-        {
+        for name in [
+            "Glocal-Sender",
+            "GLOCAL-SENDER\r",
+            " glocal_sender\t",
+            "\u{feff}Glocal-ſender\u{a0}",
+            "A: b\rGlocal-Sender",
+        ] {
             let block = format!("NATS/1.0\r\nA: 1\r\n{name}: x\r\nB: 2\r\n\r\n");
             assert_eq!(text(without(block.as_bytes())).unwrap(), "NATS/1.0\r\nA: 1\r\nB: 2\r\n\r\n", "{name:?}");
         }

@@ -91,6 +91,11 @@ impl<'m> Message<'m> {
         self.tenant.counters().class(self.destination.class())
     }
 
+    /// Returns true if a store of the tenant delivers or republishes the message. Its header then has the stored sender, or none.
+    pub(crate) fn is_of_store(&self) -> bool {
+        self.shown.is_some() || (self.sender.is_nameless() && self.sender.info.tenant == self.tenant.id().as_str())
+    }
+
     /// Returns the size in bytes that counts against windows and budgets while the message is stored.
     pub(crate) fn stored_bytes(&self) -> usize {
         let names = self.destination.raw().as_str().len() + self.reply.len() + self.shown.map_or(0, str::len);

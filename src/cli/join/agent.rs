@@ -103,11 +103,14 @@ fn nats_lines(stored: &Stored, url: &str) -> String {
     let [root, cert, key] = [&stored.root, &stored.certificate, &stored.key].map(|path| literal(path));
     let [root_word, cert_word, key_word] = [&stored.root, &stored.certificate, &stored.key].map(|path| quoted(path));
     let url_word = quoted(Path::new(url));
+    // For an address, nats.js would compare the certificate with 'localhost'.
+    let address = url.split_once("://").and_then(|(_, address)| address.parse::<std::net::SocketAddr>().ok());
+    let host = address.map(|address| format!(", host: \"{}\"", address.ip())).unwrap_or_default();
     let url = json!(url);
     format!(
         "\nThe nats command:\n  export NATS_URL={url_word} NATS_CA={root_word}\n  export NATS_CERT={cert_word} NATS_KEY={key_word}\n\
          Python:\n  tls = ssl.create_default_context(cafile={root})\n  tls.load_cert_chain({cert}, {key})\n  nc = await nats.connect({url}, tls=tls)\n\
-         Node.js:\n  const tls = {{ caFile: {root}, certFile: {cert}, keyFile: {key} }};\n  const nc = await connect({{ servers: {url}, tls }});\n\
+         Node.js:\n  const tls = {{ caFile: {root}, certFile: {cert}, keyFile: {key}{host} }};\n  const nc = await connect({{ servers: {url}, tls }});\n\
          Go:\n  nc, err := nats.Connect({url}, nats.RootCAs({root}), nats.ClientCert({cert}, {key}))"
     )
 }

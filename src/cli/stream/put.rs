@@ -16,6 +16,7 @@ use super::home::Home;
 use super::units::{duration, from_now, time};
 use crate::cli::bucket::without_nulls;
 use crate::cli::failure::{may_have_arrived, outcome_unknown, with_hint};
+use crate::cli::grants;
 use crate::cli::lines::Lines;
 use crate::cli::message::header;
 use crate::cli::publish::read_payload;
@@ -162,6 +163,12 @@ async fn send_all(home: &Home, args: &Args, sent: mpsc::Sender<Sent>) -> anyhow:
     let sealing = args.to.sealing(home.client.options()).await?;
     let at = args.delay.map(from_now).transpose()?.or_else(|| args.at.clone());
     let when = at.map(|at| format!("@at {at}")).or(args.every.map(|ns| format!("@every {}ms", ns / 1_000_000)));
+    if let Some(owner) =
+        grants::owner(&home.client, &args.subject).filter(|_| when.is_some() && args.schedule.is_none())
+    {
+        let error = anyhow!("no grant lets you schedule messages in the streams of {owner}");
+        return Err(with_hint(error, "store the message when it is due"));
+    }
     let schedules = match (&when, &args.schedule) {
         (Some(_), None) => Some(schedules_of(&stream_of(home, &args.subject).await?)),
         _ => None,
@@ -208,6 +215,11 @@ async fn stream_of(home: &Home, subject: &str) -> anyhow::Result<String> {
 }
 
 async fn advised(home: &Home, args: &Args, about: &str, subject: &str, error: StreamError) -> anyhow::Error {
+    if let StreamError::Request(error) = &error
+        && let Some(advised) = advised_under_grant(home, about, subject, error)
+    {
+        return advised;
+    }
     let is_unanswered = matches!(error, StreamError::Request(RequestError::NoResponders(_)));
     // Without --site, the error does not tell which store has failed.
     if (is_unanswered || error.kind() == Some(ErrorKind::Unavailable))
@@ -235,5 +247,21 @@ async fn advised(home: &Home, args: &Args, about: &str, subject: &str, error: St
             outcome_unknown(about, error, hint)
         }
         _ => home.advised(about, error),
+    }
+}
+
+/// Returns the error for a subject of another tenant. The own home knows nothing about its streams.
+fn advised_under_grant(home: &Home, about: &str, subject: &str, error: &RequestError) -> Option<anyhow::Error> {
+    let owner = grants::owner(&home.client, subject)?;
+    match error {
+        RequestError::NoResponders(_) => {
+            let error = anyhow!("{about}: the streams of {owner} are out of reach");
+            Some(with_hint(error, "nothing is stored; repeat it later"))
+        }
+        RequestError::Denied(denied) => {
+            Some(with_hint(anyhow!("{about}: {error}"), grants::after_refusal(subject, denied)?))
+        }
+        RequestError::Timeout => Some(outcome_unknown(about, error.clone(), &grants::after_silence(owner, subject))),
+        _ => None,
     }
 }

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 use std::time::SystemTime;
 
 use glocal_client::{ConsumerInfo, Retention, Source, StreamConfig, StreamInfo};
+use glocal_core::sender::SENDER_KEY;
 use serde_json::{Value, json};
 
 use super::consumer::state;
@@ -88,6 +89,7 @@ pub(super) async fn info(home: &Home, Info { stream }: Info) -> anyhow::Result<E
         ("max-messages", config.max_msgs.map(|max| max.to_string())),
         ("max-bytes", config.max_bytes.map(show_size)),
         ("max-age", config.max_age.map(show_period)),
+        ("senders", config.metadata.get(SENDER_KEY).filter(|value| *value == "true").map(|_| "stored".to_owned())),
     ];
     let facts: Vec<_> = facts.into_iter().filter_map(|(key, value)| Some(vec![key.to_owned(), value?])).collect();
     let answer = info.json();

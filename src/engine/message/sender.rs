@@ -14,6 +14,9 @@ use glocal_wire::control::AnnounceSender;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 
+/// Value of [`Principal::uid`] without a certificate.
+const NO_CERTIFICATE: &str = "-";
+
 /// Last sequence number of one sender that was delivered here, by class. All edges share it, so a change of route never
 /// delivers a message after a later one.
 #[derive(Debug, Default)]
@@ -120,6 +123,11 @@ impl Sender {
         let make =
             || Some(Arc::new(Principal::announced(TenantId::parse(tenant).ok()?, label(region)?, label(agent)?)));
         self.principal.get_or_init(make).as_ref().ok_or(Deny::Unidentified)
+    }
+
+    /// Returns true if the sender has neither a name nor a certificate, like the sessions of a broker itself.
+    pub(crate) fn is_nameless(&self) -> bool {
+        self.info.region.is_none() && self.info.agent.is_none() && self.info.uid == NO_CERTIFICATE
     }
 
     /// Returns the sender's handle on this node. It is the same in every outgoing lane.

@@ -14,9 +14,6 @@ use glocal_core::time::Time;
 use crate::message::sender::Sender;
 use crate::shared::Shared;
 
-/// Value of [`Principal::uid`] without a certificate.
-const NO_CERTIFICATE: &str = "-";
-
 /// Sender of a message for the home, as its own broker has identified it. All checks use the policy in force.
 #[derive(Clone, Debug)]
 pub struct Caller {
@@ -47,11 +44,9 @@ impl Caller {
     /// The reason for refusing.
     pub fn check_store(&self, shared: &Shared) -> Result<(), Deny> {
         self.check_own()?;
-        let info = &self.sender.info;
-        let is_internal = info.region.is_none() && info.agent.is_none() && info.uid == NO_CERTIFICATE;
         let section = self.tenant.section();
         let is_store = shared.brokers().name(self.sender.origin()).is_some_and(|node| section.store_at(node).is_some());
-        if is_internal && is_store { Ok(()) } else { Err(Deny::NotAStore) }
+        if self.sender.is_nameless() && is_store { Ok(()) } else { Err(Deny::NotAStore) }
     }
 
     /// Checks that the sender is an administrator of the tenant.

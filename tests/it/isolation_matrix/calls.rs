@@ -59,7 +59,10 @@ impl Stage {
         let marks = owner.subscribe("mark.>", None).await.unwrap();
 
         // The home has confirmed only when routes and subscriptions have crossed both edges.
-        let config = json!({ "name": "s", "subjects": ["mark.stored"], "metadata": { "glocal.sender": "true" } });
+        let config = json!({
+            "name": "s", "subjects": ["mark.stored", "mark.again"], "metadata": { "glocal.sender": "true" },
+            "republish": { "src": "mark.again", "dest": "svc.republished" },
+        });
         let streams = owner.streams(PATIENCE);
         eventually("the home", async || streams.api("STREAM.CREATE.s", config.clone()).await.ok()).await;
         let caller = fabric.client(&a.at, "bob").await.streams(PATIENCE / 40);
@@ -147,6 +150,10 @@ impl Stage {
         caller.publish_with(forged("mark.plain")).await.unwrap();
         let plain = message(&mut self.marks).await;
         self.check(plain.headers().is_empty(), "a forged sender without '$SENDER.'");
+
+        caller.publish_with(forged("mark.again")).await.unwrap();
+        let republished = message(&mut self.requests).await.headers();
+        self.check(republished.value("Glocal-Sender") == Some("tenantB/region-a/bob"), "wrong republished sender");
 
         for name in ["plain.x", "other", "$JS.API.INFO"] {
             let refused = caller.request(&format!("T.tenantA.live.{name}"), "", PATIENCE).await;

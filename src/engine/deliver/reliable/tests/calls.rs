@@ -79,6 +79,21 @@ fn an_answer_travels_in_the_owners_lanes_for_granted_messages_and_needs_no_reply
 }
 
 #[test]
+fn a_worker_at_another_broker_can_answer_for_the_responder() {
+    let mut cast = Cast::new();
+    let reply = cast.call();
+    let mut worker = cast.line.client(G, "worker");
+    cast.line.say(G, &mut worker, subscribe(1, "work"));
+    cast.line.edit(|section| section.owner_only_replies = true);
+    assert_eq!(cast.responder.send(&mut cast.line.nodes[B], &publish(None, None, "work", &reply, b"")), []);
+    cast.line.carry();
+    assert_eq!(worker.read().len(), 1);
+    worker.publish(&mut cast.line.nodes[G], &reply, b"done");
+    cast.line.carry();
+    assert_eq!(messages(&cast.caller.read()), [format!("{INBOX}=done")]);
+}
+
+#[test]
 fn a_late_answer_and_one_of_a_third_tenant_are_counted_and_dropped() {
     let mut cast = Cast::new();
     let [early, late] = [(); 2].map(|()| cast.call());

@@ -1,0 +1,35 @@
+//! Next steps for a client that uses the names of another tenant.
+
+use glocal_client::{Client, Denied};
+use glocal_core::deny::Deny;
+use glocal_core::text::shell_word;
+
+/// Returns the tenant of a qualified subject, if that is not the client's own.
+pub(crate) fn owner<'s>(client: &Client, subject: &'s str) -> Option<&'s str> {
+    let tenant = subject.strip_prefix("T.")?.split('.').next()?;
+    (tenant != client.whoami().tenant).then_some(tenant)
+}
+
+/// Returns the next step after the refusal of a request to `subject`, if that is a qualified name.
+pub(crate) fn after_refusal(subject: &str, denied: &Denied) -> Option<String> {
+    let reason = Deny::ALL.iter().find(|reason| reason.code() == denied.code)?;
+    let hint = match reason {
+        Deny::UnknownClass => {
+            "a qualified name is T.<tenant>.<class>.<name>; the classes are live, tele, ctrl and bulk"
+        }
+        // The name itself has passed, and the reply subject was refused.
+        Deny::CrossTenant if denied.subject != subject => {
+            "the grant for this name carries no answers; ask its owner for one with access = \"request\""
+        }
+        Deny::CrossTenant => "this needs a valid grant of the other tenant, and a broker that serves both tenants",
+        Deny::SealedElsewhere => "connect to a broker that is a member of the sealed tenant",
+        _ => return None,
+    };
+    subject.starts_with("T.").then(|| hint.to_owned())
+}
+
+/// Returns the next step after a request to another tenant has had no answer.
+pub(crate) fn after_silence(owner: &str, subject: &str) -> String {
+    let trace = shell_word(subject);
+    format!("{owner} may have received it, or has nothing that answers there; 'glocal trace {trace}' shows your grant")
+}
