@@ -2,11 +2,13 @@
 
 use glocal_core::access::bundle::Section;
 use glocal_core::access::naming::NamingMode;
+use glocal_core::delivery::replies::Address;
 use glocal_core::limits::{CALL_MS, SESSION_CALLS_MAX};
 use glocal_core::quota::memory::MemoryBounds;
 
 use super::*;
 use crate::fixtures::grant;
+use crate::session::home_port::Response;
 
 /// A responder of tenantA in region-b, and a caller of the tenant `private` in region-a.
 struct Cast {
@@ -76,6 +78,30 @@ fn an_answer_travels_in_the_owners_lanes_for_granted_messages_and_needs_no_reply
         cast.line.carry();
         assert_eq!(messages(&cast.caller.read()), [format!("{INBOX}=yes")]);
     }
+}
+
+#[test]
+fn confirmations_that_wait_for_room_do_not_delay_the_owners_own_answers() {
+    let mut cast = Cast::new();
+    let reply = cast.call();
+    let mut port = cast.line.port(B);
+    let origin = cast.line.nodes[A].shared.own;
+    let mut confirm = |inbox: &str| {
+        let to = Address { inbox: inbox.into(), origin, token: 0 };
+        let (headers, payload) = (bytes::Bytes::new(), home::LARGE.into());
+        let answer = Response { to, shown: None, reply: String::new(), headers, payload, is_delivery: false };
+        cast.line.at_home(|shared, batch| port.send(shared, answer, cast.line.now, batch));
+        let keys = cast.line.nodes[B].tenant("tenantA").key().both();
+        let link = cast.line.nodes[B].link(1);
+        (link.inbox().with(|lanes| keys.map(|key| lanes.sched().lane_backlog(key, Class::Ctrl))), port.is_waiting())
+    };
+    let full = (0..1_000).map(|_| confirm(&reply)).find(|(_, is_waiting)| *is_waiting);
+    let ([own, granted], _) = full.unwrap();
+    assert!(own == 0 && granted > 0);
+    let ([own, _], _) = confirm("_INBOX.own");
+    assert!(own > 0);
+    cast.line.carry();
+    assert_eq!(cast.caller.read().len(), 1);
 }
 
 #[test]
