@@ -120,9 +120,10 @@ class Jobs:
 
         return put
 
-    def worker(self, binary):
+    def worker(self, binary, count=1):
         def pull(_):
-            done = self.mesh.run(binary, "stream", "pull", "work", "--ack", "--json", "--context", "anna", check=False)
+            options = ["--ack", "--json", "--count", str(count), "--context", "anna"]
+            done = self.mesh.run(binary, "stream", "pull", "work", *options, check=False)
             for job in map(json.loads, done.stdout.splitlines()):
                 with self.books:
                     self.latest[job["payload"]] = max(self.latest[job["payload"]], job["deliveries"])
@@ -133,7 +134,8 @@ class Jobs:
         return pull
 
     def is_drained(self):
-        self.worker(self.binary)("")
+        # Producers go on while a worker waits for an answer that a takeover has lost, so hundreds of jobs can be left.
+        self.worker(self.binary, count=50)("")
         return self.mesh.jetstream(self.binary, "STREAM.INFO.work")["state"]["messages"] == 0
 
     def verify(self):
