@@ -364,7 +364,7 @@ const MISTAKES: &[(&str, &str, &str)] = &[
         "42: edge[0].address: is not <host>:<port> with a port from 1 to 65535",
     ),
     ("tenants = [\"team-*\", \"tenantA\"]\n", "", "37: edge[0].tenants: missing; list tenants, or [\"*\"] for all"),
-    ("access = \"read\"", "access = \"all\"", "47: grant[0].access: 'all' is none of read, write, any"),
+    ("access = \"read\"", "access = \"all\"", "47: grant[0].access: 'all' is none of read, write, any, request"),
     ("to = \"team-one\"", "to = \"tenantA\"", "46: grant[0].to: a tenant does not need a grant for its own names"),
     ("\"weather.>\"", "\"T.tenantB.live.x\"", "48: grant[0].filter: qualified name inside a qualified name"),
     (
