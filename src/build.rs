@@ -11,6 +11,10 @@ fn main() {
         let profile = std::env::var("PROFILE").unwrap_or_default();
         assert!(profile == "debug", "GLOCAL_GUARDS_BUILD=1 is for debug builds only, never for {profile}");
         println!("cargo:rustc-cfg=glocal_guards");
+        // The tests start thousands of processes. At a fixed address, none of them has to relocate 280,000 pointers first.
+        if std::env::var("TARGET").is_ok_and(|target| target.ends_with("-linux-gnu")) {
+            println!("cargo:rustc-link-arg=-no-pie");
+        }
     }
     println!("cargo:rerun-if-env-changed=BUILD_COMMIT");
     let commit = std::env::var("BUILD_COMMIT").ok().or_else(checked_out_commit);

@@ -58,7 +58,7 @@ fn each_guard_of_an_answer_is_needed() {
         ("answer-reply", "has the reply subject"),
         ("answer-grant", "after the end of its grant"),
     ] {
-        let (held, text) = verdict(off, "6");
+        let (held, text) = verdict(off, "3");
         assert!(!held && text.contains(violation), "{off}: {text}");
     }
 }
