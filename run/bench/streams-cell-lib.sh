@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The parts 'cell' and 'takeover' of run/bench/streams.sh: streams on PostgreSQL. Sourced, never run.
+# The parts 'cell', 'neighbours' and 'takeover' of run/bench/streams.sh: streams on PostgreSQL. Sourced, never run.
 # shellcheck disable=SC2034,SC2153,SC2317 # variables and parts are shared with the script that sources this
 
 # shellcheck source=run/postgres-lib.sh
@@ -59,10 +59,16 @@ hold_snapshot() {
         --command 'SELECT count(*) FROM glocal_rows' --command 'SELECT pg_sleep(86400)' >/dev/null 2>&1 &
 }
 
+# judge_maximum NAME RATIO
+judge_maximum() {
+    judge "$1.times_postgres" "$(calculate "$(result "cell.$1" per_s) / $(result "postgres.$1" per_s)")" least "$2"
+}
+
 part_cell() {
     # Brokers and databases may use both processors.
-    local BROKER_IN=(exec) server name
+    local BROKER_IN=(exec) server
     new_cell 1
+    add_ballast cell
     install_peers postgres
     [ ${#LEFT_OUT[@]} -eq 0 ] || die "${LEFT_OUT[*]}"
     serve_postgres postgres
@@ -73,14 +79,23 @@ part_cell() {
     queue cell-http http_steady_single --rate "$RATE" --subjects 100000
     queue cell-http http_maximum --subjects 100000 --batch 100
     steady cell cell_steady --subjects 100000 --ids
-    for server in cell postgres; do queue "$server" cell_maximum --batch 100; done
+    for server in cell postgres; do queue "$server" cell_maximum --batch 100 --subjects 100; done
     for server in cell postgres; do queue "$server" cell_maximum_ids --batch 100 --subjects 100000 --ids; done
     for server in cell postgres; do queue "$server" cell_maximum_mixed --batch 100 --subjects 100000 --ids --size "$MIXED"; done
-    for name in cell_maximum cell_maximum_ids; do
-        judge "$name.times_postgres" "$(calculate "$(result "cell.$name" per_s) / $(result "postgres.$name" per_s)")" least 1
-    done
+    judge_maximum cell_maximum 1.5
+    judge_maximum cell_maximum_ids 1.5
+    judge_maximum cell_maximum_mixed 1.2
     hold_snapshot
     LENGTH_S=$((10 * LENGTH_S)) steady cell-http http_snapshot --subjects 100000 --batch 10 --ids
+    judge http_snapshot.strict_p99_ms "$(result cell-http.http_snapshot finished_p99_ms)" most 25
+}
+
+part_neighbours() {
+    local BROKER_IN=(exec) round
+    new_cell 12
+    add_ballast cell
+    for ((round = 0; round < ROUNDS; round++)); do fairness_round cell "$round"; done
+    report_fairness neighbours cell
 }
 
 put_late() { client "$1/late@region-a" "${CELL_NODES[1]}" stream put idle0-0.late x >/dev/null 2>&1; }

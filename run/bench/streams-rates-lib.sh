@@ -11,8 +11,10 @@ RATE_LOADS=(
     'work_py        0.4 0.4       -    - python work'
     'publish        0.9 0.3     100    1 raw'
     'work           0.4 0.4       -    - raw --work --consumers 1 --count 60000'
-    '100B            10   1     100 1000 raw --window 4000'
-    '4KiB             -   -    4096  256 raw --window 1000 --size 4096 --count 500000'
+    'work_acks        -   -       -    - raw --work --consumers 1 --count 60000 --sync acks'
+    'work_none        - 0.45      -    - raw --work --consumers 1 --count 60000 --sync none'
+    '100B            10 1.1     100 1000 raw --window 4000'
+    '4KiB             - 0.9    4096  256 raw --window 1000 --size 4096 --count 500000'
     '64KiB          1.5 0.4   65536   16 raw --window 128 --size 65536 --count 32000'
     '1MiB           0.9 0.5 1048576    1 raw --window 8 --size 1048576 --count 2000'
     '1000_consumers   - 0.7       -    - raw --window 4000 --consumers 1000'
@@ -60,6 +62,7 @@ part_rates() {
     [ ${#LEFT_OUT[@]} -eq 0 ] || die "${LEFT_OUT[*]}"
     new_fabric 1 $'stream_bytes = "8 GiB"\n[[agent]]\nname = "python"\nregion = "region-a"\ntenant = "tenant000000"'
     serve_glocal
+    add_ballast glocal
     serve_nats nats-always
     serve_nats nats-default
 

@@ -26,14 +26,16 @@ Parts; without --part, all of them:
   idle       CPU of two brokers with idle tenants and subjects, the steady rate beside them, and their recovery from faults
   memory     memory of an idle stream
   cell       the work queue on a cell, over HTTP and NATS, beside a plain PostgreSQL queue and with an open snapshot
+  neighbours the same as 'fairness', on a cell
   takeover   time until a publish succeeds after the active broker of a cell with idle tenants is killed
 
   --server NAME   speed: glocal, nats-2.15 or postgres; may be repeated (default: all)
   --load NAME     rates: only this load; may be repeated
   --baseline PATH fairness: also measures this binary of an earlier release, in turns
+  --ballast N     rates, fairness, cell and neighbours: first stores this many messages in another stream of Glocal
   --seconds N     length of a measurement (default 4); half of it in each round of fairness
   --rate N        steady rate in messages/s (default 2400); a twelfth of it is one tenant's share
-  --rounds N      fairness: rounds (default 10). Rates have three
+  --rounds N      fairness and neighbours: rounds (default 10). Rates have three
   --messages N    long: messages in the other stream (default 2000000); searches: in each log (default 1000000)
   --tenants N     idle and takeover: tenants, each with a stream (default 100000)
   --subjects N    idle: subjects, each with a message (default 1000000)
@@ -44,14 +46,15 @@ by default /var/tmp; KEEP=1 keeps them and the logs. With two processors, the se
 END
 }
 
-PARTS=() SERVERS=() LOADS=() BASELINE='' LENGTH_S=4 RATE=2400 ROUNDS=10 MESSAGES='' TENANTS=100000 SUBJECTS=1000000 STREAMS=50000
+PARTS=() SERVERS=() LOADS=() BASELINE='' BALLAST='' LENGTH_S=4 RATE=2400 ROUNDS=10 MESSAGES='' TENANTS=100000 SUBJECTS=1000000 STREAMS=50000
 while [ $# -gt 0 ]; do
     case $1=${2:-} in
         --part=rates | --part=speed | --part=fairness | --part=long | --part=searches | --part=idle | --part=memory) PARTS+=("$2") ;;
-        --part=cell | --part=takeover) PARTS+=("$2") ;;
+        --part=cell | --part=neighbours | --part=takeover) PARTS+=("$2") ;;
         --server=glocal | --server=nats-2.15 | --server=postgres) SERVERS+=("$2") ;;
         --load=?*) LOADS+=("$2") ;;
         --baseline=?*) BASELINE=$2 ;;
+        --ballast=[1-9]*) BALLAST=$2 ;;
         --seconds=[1-9]*) LENGTH_S=$2 ;;
         --rate=[1-9]*) RATE=$2 ;;
         --rounds=[1-9]*) ROUNDS=$2 ;;
@@ -64,7 +67,7 @@ while [ $# -gt 0 ]; do
     esac
     shift 2
 done
-[ ${#PARTS[@]} -gt 0 ] || PARTS=(rates speed fairness long searches idle memory cell takeover)
+[ ${#PARTS[@]} -gt 0 ] || PARTS=(rates speed fairness long searches idle memory cell neighbours takeover)
 [ ${#SERVERS[@]} -gt 0 ] || SERVERS=(glocal nats-2.15 postgres)
 
 RAW_LOAD_BIN=${RAW_LOAD_BIN:-$TARGET_DIR/release/examples/raw-load}
@@ -172,6 +175,13 @@ serve_postgres() {
 load_exec() { on 1 "$RAW_LOAD_BIN" "${@:3}" --server "${AT[$1]}" --region "$MESH_DIR/regions/region-a" >>"$WORK/$2.json"; }
 load() { (load_exec "$@") || die "the load '$2' has failed" 'KEEP=1 keeps the logs'; }
 
+# add_ballast SERVER
+add_ballast() {
+    [ -n "$BALLAST" ] || return 0
+    load "$1" "$1.ballast" background fill --count "$BALLAST"
+    say "$BALLAST messages of ballast stored in $(result "$1.ballast" seconds) s"
+}
+
 commits() { metric $HOME_NODE glocal_stream_commits_total || die '/metrics has not answered in time'; }
 row() { printf '%-20s %-10s %10s %11s %14s %13s %13s %6s %5s %12s\n' "$@"; }
 heading() { row load server messages/s 'stored p99' 'delivered p99' 'finished p50' 'finished p99' cores load commits/msg; }
@@ -272,6 +282,35 @@ FLOOD_SIZES=(256 65536)
 latencies() { say "finished p50 $(result "$1" finished_p50_ms) ms, p99 $(result "$1" finished_p99_ms) ms"; }
 p99_ratio() { calculate "$(result "$1" finished_p99_ms 3) / $(result "$2" finished_p99_ms 3)"; }
 
+# report_fairness PART SERVER…: judges the first server.
+report_fairness() {
+    local server size
+    say "11 tenants at $((RATE / 12)) messages/s each; the flood offers $((200 * RATE / 12))/s; medians of $ROUNDS rounds"
+    for server in "${@:2}"; do
+        say "$server, alone: $(latencies "$server.alone")"
+        for size in "${FLOOD_SIZES[@]}"; do
+            say "$server, while the flood stores $(result "$server.flood.$size" per_s 0)/s of $size B: $(latencies "$server.flooded.$size")"
+        done
+    done
+    for size in "${FLOOD_SIZES[@]}"; do judge "$1.$size.p99_ratio" "$(p99_ratio "$2.flooded.$size" "$2.alone")" most 1.5; done
+}
+
+# Compares a flood of large messages alone and beside one small tenant.
+beside_one_tenant() {
+    local round small
+    local flood=(rates --window 128 --size 65536 --count 12000 --seconds "$LENGTH_S")
+    for ((round = 0; round < ROUNDS; round++)); do
+        load glocal large.alone "${flood[@]}"
+        load_exec glocal small queue --first-tenant 1 --workers 3 --batch 10 --rate "$((RATE / 12))" --until "$WORK/end.small.$round" &
+        small=$!
+        load glocal large.shared "${flood[@]}"
+        touch "$WORK/end.small.$round"
+        wait "$small" || die 'the small tenant has failed'
+    done
+    say "a flood of 64 KiB stores $(result large.alone per_s 0)/s alone, and $(result large.shared per_s 0)/s beside one small tenant"
+    judge fairness.flood_beside_one "$(calculate "$(result large.shared per_s) / $(result large.alone per_s)")" least 0.8
+}
+
 part_fairness() {
     local servers=(glocal) server round size
     local -A fabrics
@@ -283,19 +322,14 @@ part_fairness() {
     fi
     new_fabric 12
     serve_glocal
+    add_ballast glocal
     fabrics[glocal]=$MESH_DIR
     for ((round = 0; round < ROUNDS; round++)); do
         for server in "${servers[@]}"; do MESH_DIR=${fabrics[$server]} fairness_round "$server" "$round"; done
     done
 
-    say "11 tenants at $((RATE / 12)) messages/s each; the flood offers $((200 * RATE / 12))/s; medians of $ROUNDS rounds"
-    for server in "${servers[@]}"; do
-        say "$server, alone: $(latencies "$server.alone")"
-        for size in "${FLOOD_SIZES[@]}"; do
-            say "$server, while the flood stores $(result "$server.flood.$size" per_s 0)/s of $size B: $(latencies "$server.flooded.$size")"
-        done
-    done
-    judge fairness.p99_ratio "$(p99_ratio glocal.flooded.256 glocal.alone)" most 2
+    report_fairness fairness "${servers[@]}"
+    MESH_DIR=${fabrics[glocal]} beside_one_tenant
     [ -n "$BASELINE" ] || return 0
     for size in "${FLOOD_SIZES[@]}"; do
         judge "fairness.$size.p99_to_baseline" "$(p99_ratio "glocal.flooded.$size" "baseline.flooded.$size")" most 1

@@ -85,6 +85,9 @@ impl Headers {
     /// Decodes the block of another client. Skips malformed lines, so that the message is not lost.
     #[must_use]
     pub fn decode(block: &[u8]) -> Self {
+        if block.is_empty() {
+            return Self::new();
+        }
         let text = String::from_utf8_lossy(block);
         let lines = text.lines().skip(1).filter_map(|line| line.split_once(':'));
         Self(lines.map(|(name, value)| (name.to_owned(), value.trim().to_owned())).collect())

@@ -10,6 +10,7 @@ mod host;
 mod label;
 pub(crate) mod prefix;
 mod site;
+mod tokens;
 
 pub(crate) use destination::flat_inbox;
 pub use destination::{
@@ -19,6 +20,8 @@ pub use filter::{Filter, RawFilter, TenantPattern};
 pub use host::{HostPort, check_host};
 pub use label::{Label, NodeId, QueueGroup, TenantId};
 pub use site::SiteName;
+pub use tokens::Tokens;
+pub(crate) use tokens::split_token;
 
 /// Reason for which a text is not a valid name. The messages never quote the input; the caller escapes and adds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]

@@ -11,8 +11,8 @@
 
 use std::borrow::Cow;
 
-use crate::name::SiteName;
 use crate::name::prefix::{ACK_PREFIX, API_PREFIX, FLOW_PREFIX, STREAMS_PREFIX};
+use crate::name::{SiteName, Tokens};
 
 /// Beginning of the requests of a copy to its origin, in the home's form. `<stream>` follows.
 pub const COPY_PREFIX: &str = "$JS.API.GLOCAL.COPY.";
@@ -51,7 +51,7 @@ impl<'n> Addressed<'n> {
             ("API" | "FC", _) => return None,
             ("ACK", (store, rest)) => {
                 let (_account, rest) = rest.split_once('.')?;
-                rest.split('.').nth(ACK_TOKENS - 1)?;
+                Tokens::of(rest).nth(ACK_TOKENS - 1)?;
                 Self { store, prefix: ACK_PREFIX, rest }
             }
             (_, ("API", rest)) if is_of_bucket(rest) => Self { store, prefix: "", rest },

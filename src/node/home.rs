@@ -49,6 +49,8 @@ struct Task {
     /// Term that the mesh was told last, or 0.
     announced_term: u64,
     is_announcing_term: bool,
+    /// True while a job waits until the store has caught up.
+    is_behind: bool,
     /// Actions that wait until the lease is renewed.
     withheld: Vec<Action>,
     /// Tenants whose home or site names this broker, but does not fit its store, each with the reason.
@@ -149,6 +151,7 @@ impl Task {
             roles,
             announced_term: 0,
             is_announcing_term: false,
+            is_behind: false,
             withheld: Vec::new(),
             unfit: Vec::new(),
             cell: None,

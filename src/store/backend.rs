@@ -9,6 +9,7 @@ use glocal_stream::store::{KeyRange, Row, Rows};
 use crate::edit::Edits;
 use crate::embedded::Embedded;
 use crate::heads::{Entry, TenantHead};
+use crate::lag::Lag;
 use crate::postgres::{self, Changes, Postgres};
 use crate::snapshot::{self, Scan};
 use crate::{Keys, StoreError};
@@ -100,7 +101,22 @@ impl Backend {
         }
     }
 
-    /// Makes a checkpoint if the log has an old commit.
+    pub(crate) fn lag(&self) -> &Lag {
+        match self {
+            Self::Embedded(files) => &files.lag,
+            Self::Postgres(cell) => &cell.lag,
+        }
+    }
+
+    /// Runs the checkpoint that [`Lag::is_due`] announces. It needs no turn as the writer.
+    pub(crate) fn move_frozen(&self) {
+        match self {
+            Self::Embedded(files) => files.move_frozen(),
+            Self::Postgres(cell) => cell.move_frozen(),
+        }
+    }
+
+    /// Causes a checkpoint if the log has an old commit.
     pub(crate) fn checkpoint_if_due(&self) -> Result<(), StoreError> {
         match self {
             Self::Embedded(files) => files.checkpoint_if_due(),

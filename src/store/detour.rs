@@ -6,8 +6,6 @@
 //!
 //! A detour exists only if one row explains all disorder, and if its value shows that it belongs to another tenant.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use glocal_stream::key::Key;
 use glocal_stream::store::{KeyRange, Row};
@@ -17,6 +15,7 @@ use crate::edit::Edit;
 use crate::keys::Keys;
 use crate::limits::{DETOUR_BYTES_MAX, DETOUR_ROWS_MAX};
 use crate::memtable::Memtable;
+use crate::memtables::Memtables;
 use crate::segment::{self, Pointer};
 use crate::snapshot::{Address, Found, Snapshot, View, address, is_possible, key_in, space_of};
 
@@ -55,8 +54,8 @@ impl Snapshot<'_> {
             return None;
         }
         let mut memtable = Memtable::of(edits);
-        memtable.apply(Memtable::clone(&self.view.memtable).into_edits());
-        let view = View { memtable: Arc::new(memtable), ..self.view.clone() };
+        memtable.apply(self.view.memtable.to_edits());
+        let view = View { memtable: Memtables::of(memtable), ..self.view.clone() };
         Some(Self { store: self.store, view, searched: Some(searched) })
     }
 

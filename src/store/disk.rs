@@ -5,12 +5,14 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, IoSlice, Seek, SeekFrom, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use glocal_core::limits::{STORE_DISK_PERCENT_MAX, STORE_RESERVE_BYTES};
 use redb::{BackendError, StorageBackend};
 use rustix::fs::{Advice, FallocateFlags};
+
+use crate::limits::FREED_BYTES_MAX;
 
 const PIECE_BYTES: u64 = 64 * 1024;
 
@@ -71,7 +73,10 @@ impl Disk {
     /// Deletes segments durably. They need not exist.
     pub(crate) fn remove_segments(&self, numbers: &[u64]) -> io::Result<()> {
         for number in numbers {
-            match std::fs::remove_file(self.segment(*number)) {
+            let path = self.segment(*number);
+            // If this fails, the deletion frees the rest.
+            let _ = shorten(&path);
+            match std::fs::remove_file(path) {
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
@@ -85,6 +90,20 @@ impl Disk {
         #[cfg(not(test))]
         File::open(self.values())?.sync_all()
     }
+}
+
+/// Frees most of a file in small steps. A file system can hold up the syncs of other files while it frees many blocks at once:
+/// ext4 with `discard` takes 20 ms for a segment.
+fn shorten(path: &Path) -> io::Result<()> {
+    let metadata = path.symlink_metadata()?;
+    // Another name may still need the content.
+    if metadata.is_file() && metadata.nlink() == 1 {
+        let file = options().open(path)?;
+        for steps in (1..metadata.len() / FREED_BYTES_MAX).rev() {
+            file.set_len(steps * FREED_BYTES_MAX)?;
+        }
+    }
+    Ok(())
 }
 
 /// Reserve file. Its length is the space that it holds.

@@ -4,44 +4,52 @@
 //! replace or drop all rows of a tenant.
 //!
 //! A commit appends its changes to the [log](crate::log), syncs once, and puts them into the [memtable](crate::memtable). Readers merge
-//! the memtable with the tables of `streams.redb`. A [checkpoint] moves it into the tables. Large values are in
-//! [segments](crate::segment), whose dead space a [compaction] gives back.
+//! the memtable with the tables of `streams.redb`. A [checkpoint] moves it into the tables, while a new one takes the [commits](commit).
+//! Large values are in [segments](crate::segment), whose dead space a [compaction] gives back.
+//!
+//! Locks are taken in the order of the fields of [`Embedded`]: the database, the other files, the view.
 //!
 //! **After any failed write,** the state in memory counts for nothing, and the store is [opened](opening) again from its files.
 
 mod belonging;
 mod checkpoint;
+mod commit;
 mod compaction;
 mod opening;
+mod tables;
+mod values;
 
+use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use glocal_core::limits::{STORE_CACHE_BYTES, STORE_RESERVE_BYTES};
 use glocal_core::name::TenantId;
-use glocal_stream::key::Kind;
 use glocal_stream::store::Row;
 use parking_lot::Mutex;
 use redb::Database;
 
+use self::checkpoint::Checkpoint;
 use self::compaction::Compactor;
+pub(crate) use self::values::Batch;
 use crate::StoreError;
 use crate::disk::{self, Disk, DiskUse};
-use crate::edit::{self, Edit, Edits};
+use crate::edit::Edits;
 use crate::fences::Fences;
 use crate::heads::TenantHead;
-use crate::ledger::Ledger;
-use crate::limits::{Limits, MEMTABLE_MS_MAX};
+use crate::lag::Lag;
+use crate::ledger::{self, Ledger};
+use crate::limits::Limits;
 use crate::log::Log;
-use crate::memtable::{Load, Memtable};
 use crate::ordered::Signals;
 use crate::segment::Appender;
-use crate::snapshot::{Snapshot, Tables, View, damaged};
+use crate::snapshot::{Snapshot, View, damaged};
 use crate::stamp::Stamper;
+use crate::version::Layout;
 
 /// Name of a file with which a broker can note in `state_dir` that it has no store. The creation of a store deletes it, so a store
 /// beside this file was put there by an operator.
@@ -55,6 +63,8 @@ struct Changes<'a> {
     mark: Option<Mark>,
     /// True if the commit must be a checkpoint, although the log could take it.
     is_checkpoint: bool,
+    /// True if no further commit is expected.
+    is_last: bool,
 }
 
 /// Change of the list of garbage.
@@ -72,45 +82,56 @@ struct Sizes {
     free: u64,
 }
 
-/// Open files, and the state that only their writer needs.
+/// Open files besides the database, and the state that commits and checkpoints share.
 #[derive(Debug)]
 struct Files {
-    database: Database,
     sizes: Sizes,
+    layout: Layout,
     log: Log,
     ledger: Ledger,
-    /// Segment for new values.
+    /// Segment for the values that commits write, unless one has borrowed it.
     appender: Option<Appender>,
+    /// The same for checkpoints.
+    spill: Option<Appender>,
+    /// Counter of each segment's [`Batch`]es.
+    pins: BTreeMap<u64, Arc<()>>,
     logged: Logged,
+    checkpoint: Checkpoint,
     stamper: Stamper,
-    /// True if the database has the version for sources and mirrors.
-    has_sources: bool,
+    /// True if the files have taken new space since a commit last looked at the disk. The log takes none.
+    has_grown: bool,
 }
 
 impl Files {
-    fn new_segment(&mut self, disk: &Disk) -> Result<Appender, StoreError> {
-        let number = self.ledger.begin();
-        Appender::create(disk, number)?.stamped(self.stamper.last())
-    }
-
     fn note_growth(&mut self, segment: u64, bytes: u64) {
         self.ledger.set_length(segment, bytes);
         self.stamper.note_segment(segment);
+        self.has_grown = true;
+    }
+
+    /// Notes the pointers among changes that enter the active memtable.
+    fn note_pointers(&mut self, edits: &Edits) {
+        for pointer in ledger::pointers(edits) {
+            self.ledger.note_pending(pointer);
+            self.stamper.note_segment(pointer.segment);
+            self.logged.segment_bytes += pointer.entry_bytes();
+        }
     }
 }
 
-/// Commits since the last checkpoint.
+/// Commits in the active memtable.
 #[derive(Debug, Default)]
 struct Logged {
     /// Time of the first one.
     since: Option<Instant>,
     /// Bytes that they have written to segments.
     segment_bytes: u64,
-    /// Part of the memtable's load that the checkpoint has left in it.
-    held: Load,
+    /// True if they should reach the tables although the memtable is not full.
+    is_urgent: bool,
 }
 
 /// Store of encrypted rows. Its *writer* is the caller of `open`, `write`, `checkpoint` and `measure`: no two may run at once.
+/// [`Self::move_frozen`] and [`Self::separate`] run beside it.
 #[derive(Debug)]
 pub(crate) struct Embedded {
     /// Path of the database.
@@ -119,7 +140,11 @@ pub(crate) struct Embedded {
     pub(crate) limits: Limits,
     /// Memory for pages of the database, in bytes.
     cache_bytes: usize,
-    /// `None` until the first commit creates the files. Readers never take this lock.
+    /// `None` until the first commit creates the files. A checkpoint holds this lock from its start to its end.
+    database: Mutex<Option<Database>>,
+    /// A commit holds this lock while it writes to a segment.
+    separating: Mutex<()>,
+    /// A commit holds this lock until its record is synced. Readers never take it.
     files: Mutex<Option<Files>>,
     /// State after the last commit, shared by all readers. A new read transaction would wait for a commit that enlarges the file.
     view: Mutex<View>,
@@ -133,6 +158,7 @@ pub(crate) struct Embedded {
     unknown: Mutex<Vec<u64>>,
     had_files: AtomicBool,
     is_full: AtomicBool,
+    pub(crate) lag: Lag,
     signals: Arc<Signals>,
 }
 
@@ -144,6 +170,8 @@ impl Embedded {
             disk,
             limits: Limits::DEFAULT,
             cache_bytes: STORE_CACHE_BYTES,
+            database: Mutex::default(),
+            separating: Mutex::default(),
             files: Mutex::default(),
             view: Mutex::default(),
             failure: Mutex::new(Some(StoreError::NotOpen)),
@@ -153,6 +181,7 @@ impl Embedded {
             unknown: Mutex::default(),
             had_files: AtomicBool::new(false),
             is_full: AtomicBool::new(false),
+            lag: Lag::default(),
             signals: Arc::default(),
         }
     }
@@ -212,136 +241,8 @@ impl Embedded {
         if self.fences.lock().refuses(space, rows) { Err(self.damaged_page()) } else { Ok(()) }
     }
 
-    /// Stores heads and changes of spaces durably, all or none.
-    pub(crate) fn write(&self, heads: &[(TenantId, TenantHead)], edits: Edits) -> Result<(), StoreError> {
-        self.commit(Changes { heads, edits, mark: None, is_checkpoint: !heads.is_empty() })
-    }
-
-    /// Stores changes of a space, and notes whether the space is garbage afterwards.
-    pub(crate) fn write_marked(&self, space: u64, edits: Edits, is_garbage: bool) -> Result<(), StoreError> {
-        self.commit(Changes { heads: &[], edits, mark: Some(Mark { space, is_garbage }), is_checkpoint: true })
-    }
-
-    /// Makes a checkpoint if the log has a commit.
-    pub(crate) fn checkpoint(&self) -> Result<(), StoreError> {
-        self.checkpoint_after(Duration::ZERO)
-    }
-
-    /// Makes a checkpoint if the log has an old commit, or if the disk needs the space of deleted rows.
-    pub(crate) fn checkpoint_if_due(&self) -> Result<(), StoreError> {
-        self.checkpoint_after(Duration::from_millis(if self.is_full() { 0 } else { MEMTABLE_MS_MAX }))
-    }
-
-    fn checkpoint_after(&self, age: Duration) -> Result<(), StoreError> {
-        let since = self.files.lock().as_ref().and_then(|files| files.logged.since);
-        if since.is_some_and(|since| since.elapsed() >= age) {
-            self.commit(Changes { is_checkpoint: true, ..Changes::default() })?;
-        }
-        Ok(())
-    }
-
-    fn commit(&self, mut changes: Changes<'_>) -> Result<(), StoreError> {
-        self.health()?;
-        loop {
-            let fences = self.fences.lock().count();
-            // An import must not replace a tenant's rows with ones that nobody can read.
-            let is_fenced = |(space, edit): &(u64, Edit)| self.fences.lock().contains_any(*space, &edit.written);
-            if changes.mark.is_some() && changes.edits.iter().any(is_fenced) {
-                return Err(self.damaged_page());
-            }
-            let Err(error) = self.try_commit(&mut changes) else { return Ok(()) };
-            // An I/O error of the database has left its own reason already.
-            self.failure.lock().get_or_insert_with(|| StoreError::EarlierFailure(Box::new(error.clone())));
-            // With a new fence, the next attempt gets further.
-            if self.fences.lock().count() == fences || self.open().is_err() {
-                self.measure();
-                return Err(error);
-            }
-        }
-    }
-
-    fn try_commit(&self, changes: &mut Changes<'_>) -> Result<(), StoreError> {
-        let mut files = self.files.lock();
-        let files = match &mut *files {
-            Some(files) => files,
-            absent => absent.insert(self.create()?),
-        };
-        let has_batch = self.separate(files, &mut changes.edits, self.limits.batch_bytes)?;
-        let is_checkpoint = changes.is_checkpoint || self.needs_checkpoint(files, &changes.edits);
-        if is_checkpoint {
-            let memtable = Arc::clone(&self.view.lock().memtable);
-            let held = self.write_checkpoint(files, Memtable::clone(&memtable), changes)?;
-            self.publish(files, held).map_err(StoreError::unknown_outcome)?;
-        } else {
-            files.log.append(&changes.edits).map_err(StoreError::unknown_outcome)?;
-            files.stamper.on_log_synced();
-            files.logged.since.get_or_insert_with(Instant::now);
-            files.logged.segment_bytes += files.ledger.note_pending(&changes.edits);
-            // This copies the memtable only while a reader has it.
-            Arc::make_mut(&mut self.view.lock().memtable).apply(std::mem::take(&mut changes.edits));
-        }
-        // The log takes no new space.
-        if has_batch || is_checkpoint {
-            self.measure_with(files.sizes);
-        }
-        Ok(())
-    }
-
-    fn needs_checkpoint(&self, files: &Files, edits: &[(u64, Edit)]) -> bool {
-        let mut load = self.view.lock().memtable.load();
-        load.subtract(files.logged.held);
-        let load = load.with(edits);
-        load.bytes >= self.limits.memtable_bytes
-            || load.rows >= self.limits.memtable_rows
-            || !files.log.has_room(edits)
-            // Only a checkpoint shows which entries of segments are dead.
-            || files.logged.segment_bytes >= 2 * self.limits.segment_bytes
-            // A full disk must not be promised more than the reserve can keep.
-            || self.is_full()
-            // Only a checkpoint changes the version.
-            || (!files.has_sources && edit::has_sources(edits))
-    }
-
-    /// Moves the large values of `edits` to a segment, if they have at least `bytes_min` together. Returns true if it did.
-    fn separate(&self, files: &mut Files, edits: &mut Edits, bytes_min: usize) -> Result<bool, StoreError> {
-        let mut rows = Vec::new();
-        for (space, edit) in edits {
-            let is_large =
-                |row: &Row| row.key.kind == Kind::Message && row.value.len() >= self.limits.large_value_bytes;
-            rows.extend(edit.written.iter_mut().filter(|row| is_large(row)).map(|row| (*space, row)));
-        }
-        if rows.is_empty() || rows.iter().map(|(_, row)| row.value.len()).sum::<usize>() < bytes_min {
-            return Ok(false);
-        }
-        let mut appender = match files.appender.take() {
-            Some(appender) => appender,
-            None => files.new_segment(&self.disk)?,
-        };
-        appender.append(&mut rows)?;
-        files.note_growth(appender.number, appender.end);
-        files.appender = (appender.end < self.limits.segment_bytes).then_some(appender);
-        Ok(true)
-    }
-
-    /// Shows the last checkpoint to readers.
-    fn publish(&self, files: &Files, held: Memtable) -> Result<(), StoreError> {
-        let tables = self.attempt(|| Tables::open(&files.database))?;
-        self.replace_view(Some(tables), held);
-        self.incomplete.lock().retain_mut(|(number, live)| {
-            *live = files.ledger.segment(*number).map_or(0, |segment| segment.live);
-            *live > 0
-        });
-        Ok(())
-    }
-
-    fn replace_view(&self, tables: Option<Tables>, memtable: Memtable) {
-        let mut view = self.view.lock();
-        let new =
-            View { tables: tables.map(Arc::new), memtable: Arc::new(memtable), readers: Arc::clone(&view.readers) };
-        let old = std::mem::replace(&mut *view, new);
-        // Readers need not wait until the old memtable is freed.
-        drop(view);
-        drop(old);
+    fn with_files<T>(&self, work: impl FnOnce(&mut Files) -> T) -> Result<T, StoreError> {
+        self.files.lock().as_mut().map(work).ok_or(StoreError::NotOpen)
     }
 
     /// Refills the reserve, and finds out if the disk is full.
@@ -426,7 +327,7 @@ impl Embedded {
 
     /// Returns the live bytes of each segment by the ledger.
     #[cfg(test)]
-    pub(crate) fn live_bytes(&self) -> std::collections::BTreeMap<u64, u64> {
+    pub(crate) fn live_bytes(&self) -> BTreeMap<u64, u64> {
         let files = self.files.lock();
         files.iter().flat_map(|files| files.ledger.segments()).map(|(number, segment)| (number, segment.live)).collect()
     }

@@ -6,6 +6,7 @@
 
 mod check;
 mod chores;
+mod commit;
 mod handover;
 mod orphans;
 mod rotation;
@@ -13,15 +14,14 @@ mod transfer;
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use glocal_core::guard::{self, Guard};
 use glocal_core::limits::STORE_RETRY_MS;
 use glocal_core::name::TenantId;
-use glocal_stream::key::{Key, Kind};
-use glocal_stream::store::{CommitError, KeyRange, Row, Rows, TenantChanges, Term};
+use glocal_stream::key::Key;
+use glocal_stream::store::{KeyRange, Row, Rows, Term};
 use parking_lot::{FairMutex, FairMutexGuard, Mutex};
 
 pub use self::check::Inspection;
@@ -32,7 +32,6 @@ use self::rotation::Rotation;
 use self::transfer::Backlog;
 pub use self::transfer::Import;
 use crate::backend::{Backend, Snapshot};
-use crate::edit::Edit;
 use crate::heads::TenantHead;
 use crate::master::Master;
 use crate::{Keys, StoreError};
@@ -122,14 +121,6 @@ impl Writer {
     }
 }
 
-/// Tenants that get their first rows in one commit.
-#[derive(Debug, Default)]
-struct Newcomers {
-    heads: HashMap<TenantId, TenantHead>,
-    /// Result of reading the key file. The commit reads it once, and only if it has such a tenant.
-    master: Option<Result<Arc<Keys>, StoreError>>,
-}
-
 impl EncryptedStore {
     pub(crate) fn new(tables: Backend, key_file: PathBuf) -> Self {
         Self {
@@ -216,92 +207,6 @@ impl EncryptedStore {
         let keys = self.master.open(tenant, &head)?;
         let scan = Space { tenant, head: &head, keys: &keys }.scan(&snapshot, ranges, bytes_max)?;
         open_rows(&keys, tenant, scan.rows)
-    }
-
-    pub(crate) fn commit(&self, changes: &[TenantChanges]) -> Result<(), CommitError> {
-        let mut writer = self.writer()?;
-        let has_messages =
-            || changes.iter().flat_map(|change| &change.written).any(|row| row.key.kind == Kind::Message);
-        if self.tables.is_at_reserve() && has_messages() {
-            return Err(CommitError::Full);
-        }
-        let result = self.seal_and_write(&mut writer, changes);
-        self.tenants.lock().writing.clear();
-        result
-    }
-
-    fn seal_and_write(&self, writer: &mut Writer, changes: &[TenantChanges]) -> Result<(), CommitError> {
-        let snapshot = self.tables.snapshot()?;
-        let mut newcomers = Newcomers::default();
-        let mut edits = Vec::new();
-        let mut deposed = Vec::new();
-        for change in changes {
-            let tenant = &change.tenant;
-            // The term is read under the same lock that marks the tenant as writing, so no new term can begin unnoticed.
-            let state = *self.tenants.lock().begin_write(tenant);
-            let stored = match snapshot.head(tenant) {
-                Err(StoreError::DamagedHead(..)) => {
-                    deposed.push(tenant.clone());
-                    continue;
-                }
-                stored => stored?,
-            };
-            if !state.is_owned || state.term != change.term {
-                deposed.push(tenant.clone());
-                continue;
-            }
-            let head = self.head_for_commit(writer, &mut newcomers, tenant, stored, state.generation);
-            match head.and_then(|head| self.seal_changes(&head, change)) {
-                Ok(edit) => edits.push(edit),
-                // The next call of `own` tells the reason.
-                Err(_) => deposed.push(tenant.clone()),
-            }
-        }
-        // While a snapshot exists, the commit cannot reuse freed pages.
-        drop(snapshot);
-
-        if !deposed.is_empty() {
-            return Err(CommitError::Deposed(deposed));
-        }
-        let spaces: Vec<_> = edits.iter().map(|(space, _)| *space).collect();
-        self.tables.write(&Vec::from_iter(newcomers.heads), edits)?;
-        for (space, change) in spaces.iter().zip(changes) {
-            if let Some(backlog) = writer.exports.get_mut(space) {
-                backlog.push(change);
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns the head under which a commit stores the rows of a tenant. A tenant without rows gets a new one.
-    fn head_for_commit(
-        &self,
-        writer: &mut Writer,
-        newcomers: &mut Newcomers,
-        tenant: &TenantId,
-        stored: Option<TenantHead>,
-        generation: u32,
-    ) -> Result<TenantHead, StoreError> {
-        // A commit may name a tenant twice, and must not give it two spaces.
-        let known = newcomers.heads.get(tenant).cloned().or(stored);
-        if let Some(head) = admit(tenant, known, generation)? {
-            return Ok(head);
-        }
-        let master = newcomers.master.get_or_insert_with(|| self.master.durable(&self.tables)).clone()?;
-        let head = writer.new_head(tenant, generation, &master)?;
-        newcomers.heads.insert(tenant.clone(), head.clone());
-        Ok(head)
-    }
-
-    /// Encrypts the changes of a tenant. Returns them with the number of its space.
-    fn seal_changes(&self, head: &TenantHead, changes: &TenantChanges) -> Result<(u64, Edit), StoreError> {
-        if let Err(error) = self.tables.admit(head.space, &changes.written) {
-            self.tenants.lock().entry(&changes.tenant).has_met_damage = true;
-            return Err(error);
-        }
-        let keys = self.master.open(&changes.tenant, head)?;
-        let written = seal_rows(&keys, &changes.tenant, &changes.written)?;
-        Ok((head.space, Edit { deleted: changes.deleted.clone(), written }))
     }
 
     /// Ends the term of a tenant, and stores its new head.
@@ -442,7 +347,9 @@ fn seal_rows(keys: &Keys, tenant: &TenantId, rows: &[Row]) -> Result<Vec<Row>, S
     let mut associated = associated_data(tenant, KeyRange::ALL.start);
     let mut sealed = Vec::with_capacity(rows.len());
     for row in rows {
-        associated.splice(..Key::BYTES, row.key.encode());
+        if let Some(key) = associated.first_chunk_mut() {
+            *key = row.key.encode();
+        }
         sealed.push(Row { key: row.key, value: sealer.seal(&associated, &row.value)? });
     }
     Ok(sealed)

@@ -125,6 +125,11 @@ impl StoreError {
         Self::UnknownOutcome(Box::new(self))
     }
 
+    /// Undoes [`Self::unknown_outcome`].
+    pub(crate) fn with_known_outcome(self) -> Self {
+        if let Self::UnknownOutcome(cause) = self { *cause } else { self }
+    }
+
     pub(crate) fn thread(source: impl Error + Send + Sync + 'static) -> Self {
         Self::Thread(Arc::new(source))
     }

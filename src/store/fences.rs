@@ -18,11 +18,13 @@ pub(crate) struct Fences {
     ranges: Vec<(u64, KeyRange)>,
     /// Spaces whose held changes have reached their limit.
     exhausted: Vec<u64>,
+    has_new: bool,
 }
 
 impl Fences {
-    pub(crate) const fn count(&self) -> usize {
-        self.ranges.len()
+    /// Returns true if a fence was added since the last call. A checkpoint that has failed then gets further.
+    pub(crate) fn take_news(&mut self) -> bool {
+        std::mem::take(&mut self.has_new)
     }
 
     /// Adds a fence around the keys of a change that has failed.
@@ -38,6 +40,7 @@ impl Fences {
             KeyRange::ALL
         };
         self.ranges.push((space, range));
+        self.has_new = true;
     }
 
     pub(crate) fn contains(&self, space: u64, key: Key) -> bool {

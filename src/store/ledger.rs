@@ -29,14 +29,53 @@ pub(crate) struct Segment {
     pub(crate) bytes: u64,
     /// Bytes to which the tables point.
     pub(crate) live: u64,
-    /// Bytes to which the memtable points, or has pointed.
+    /// Bytes to which the active memtable points, or has pointed.
     pending: u64,
+    /// The same for the frozen memtable.
+    frozen: u64,
+}
+
+/// Growth of the live bytes of each segment in one checkpoint.
+#[derive(Debug, Default)]
+pub(crate) struct Growth(BTreeMap<u64, i64>);
+
+impl Growth {
+    /// Counts a pointer that enters the tables.
+    pub(crate) fn add(&mut self, pointer: Pointer) {
+        *self.0.entry(pointer.segment).or_default() += pointer.entry_bytes().cast_signed();
+    }
+
+    /// Counts a pointer that leaves the tables.
+    pub(crate) fn remove(&mut self, pointer: Pointer) {
+        *self.0.entry(pointer.segment).or_default() -= pointer.entry_bytes().cast_signed();
+    }
+}
+
+/// Counts that a checkpoint stores.
+#[derive(Debug)]
+pub(crate) struct Counts {
+    /// Live bytes of the changed segments. `None` deletes a count.
+    live: BTreeMap<u64, Option<u64>>,
+    pub(crate) next_segment: u64,
+}
+
+impl Counts {
+    pub(crate) fn write(&self, transaction: &WriteTransaction) -> Result<(), redb::Error> {
+        let mut table = transaction.open_table(SEGMENTS)?;
+        for (&number, &live) in &self.live {
+            match live {
+                Some(live) => table.insert(number, (live, checksum(number, live)))?,
+                None => table.remove(number)?,
+            };
+        }
+        Ok(())
+    }
 }
 
 impl Segment {
     /// Returns the most bytes that can be in use.
     pub(crate) const fn used(self) -> u64 {
-        self.live + self.pending
+        self.live + self.pending + self.frozen
     }
 
     const fn dead(self) -> u64 {
@@ -80,20 +119,39 @@ impl Ledger {
         Ok(ledger)
     }
 
-    /// Writes the changed counts in a checkpoint, after which the memtable has only `held`. Returns the number of the next segment.
-    pub(crate) fn write(&mut self, transaction: &WriteTransaction, held: &[(u64, Edit)]) -> Result<u64, redb::Error> {
-        let mut table = transaction.open_table(SEGMENTS)?;
-        for number in std::mem::take(&mut self.changed) {
-            match self.segments.get(&number) {
-                Some(segment) => table.insert(number, (segment.live, checksum(number, segment.live)))?,
-                None => table.remove(number)?,
-            };
+    /// Notes that the memtable was frozen.
+    pub(crate) fn freeze(&mut self) {
+        for segment in self.segments.values_mut() {
+            segment.frozen += std::mem::take(&mut segment.pending);
+        }
+    }
+
+    /// Returns the counts after a checkpoint. They hold only after [`Self::settle`], so that no segment is deleted before.
+    pub(crate) fn count(&mut self, Growth(growth): &Growth) -> Counts {
+        // The number of a file that was lost must not name another one.
+        self.next = self.next.max(growth.keys().last().map_or(0, |last| last.saturating_add(1)));
+        let changed = std::mem::take(&mut self.changed).into_iter().chain(growth.keys().copied());
+        // Only damage makes a count negative.
+        let live = |number| self.segment(number)?.live.checked_add_signed(growth.get(&number).copied().unwrap_or(0));
+        Counts { live: changed.map(|number| (number, live(number))).collect(), next_segment: self.next }
+    }
+
+    /// Takes the counts of a stored checkpoint, after which the frozen memtable has only `held`.
+    pub(crate) fn settle(&mut self, counts: &Counts, held: &[(u64, Edit)]) {
+        for (number, live) in &counts.live {
+            match (self.segments.get_mut(number), live) {
+                (Some(segment), Some(live)) => segment.live = *live,
+                _ => _ = self.segments.remove(number),
+            }
         }
         for segment in self.segments.values_mut() {
-            segment.pending = 0;
+            segment.frozen = 0;
         }
-        self.note_pending(held);
-        Ok(self.next)
+        for pointer in pointers(held) {
+            if let Some(segment) = self.segments.get_mut(&pointer.segment) {
+                segment.frozen += pointer.entry_bytes();
+            }
+        }
     }
 
     /// Adds an empty segment, and returns its number.
@@ -111,39 +169,11 @@ impl Ledger {
         }
     }
 
-    /// Notes the pointers among changes that enter the memtable. Returns the bytes of their entries.
-    pub(crate) fn note_pending(&mut self, edits: &[(u64, Edit)]) -> u64 {
-        let mut bytes = 0;
-        for (space, edit) in edits {
-            for pointer in edit.written.iter().filter_map(|row| Pointer::of_row(*space, row.key, &row.value)) {
-                bytes += pointer.entry_bytes();
-                if let Some(segment) = self.segments.get_mut(&pointer.segment) {
-                    segment.pending += pointer.entry_bytes();
-                }
-            }
-        }
-        bytes
-    }
-
-    /// Counts a pointer that enters the tables.
-    pub(crate) fn add(&mut self, pointer: Pointer) {
-        // The number of a file that was lost must not name another one.
-        self.next = self.next.max(pointer.segment.saturating_add(1));
+    /// Notes a pointer that enters the active memtable.
+    pub(crate) fn note_pending(&mut self, pointer: Pointer) {
         if let Some(segment) = self.segments.get_mut(&pointer.segment) {
-            segment.live += pointer.entry_bytes();
-            self.changed.insert(pointer.segment);
+            segment.pending += pointer.entry_bytes();
         }
-    }
-
-    /// Counts a pointer that leaves the tables.
-    pub(crate) fn remove(&mut self, pointer: Pointer) {
-        let Some(segment) = self.segments.get_mut(&pointer.segment) else { return };
-        match segment.live.checked_sub(pointer.entry_bytes()) {
-            Some(live) => segment.live = live,
-            // Damage has made the count wrong.
-            None => _ = self.segments.remove(&pointer.segment),
-        }
-        self.changed.insert(pointer.segment);
     }
 
     /// Forgets a segment whose file is deleted.
@@ -176,6 +206,12 @@ impl Ledger {
         let candidates = self.segments().filter(|(number, segment)| is_worth(*segment) && may_take(*number, *segment));
         candidates.min_by_key(|(_, segment)| segment.used() * 1000 / segment.bytes.max(1)).map(|(number, _)| number)
     }
+}
+
+/// Returns the sound pointers among changes.
+pub(crate) fn pointers(edits: &[(u64, Edit)]) -> impl Iterator<Item = Pointer> {
+    let rows = edits.iter().flat_map(|(space, edit)| edit.written.iter().map(|row| (*space, row)));
+    rows.filter_map(|(space, row)| Pointer::of_row(space, row.key, &row.value))
 }
 
 fn checksum(number: u64, live: u64) -> u64 {

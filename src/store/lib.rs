@@ -9,7 +9,7 @@
 //! | `backend`, `role` | the choice between the two databases below, and the role of a broker for its store |
 //! | `postgres` | the database of a cell: lease, takeover, commits and reads |
 //! | `embedded`, `snapshot` | commits, checkpoints in redb, compaction, and reads, which see only encrypted values |
-//! | `edit`, `memtable`, `log` | changes since the last checkpoint: in memory, and on the disk |
+//! | `edit`, `memtable`, `memtables`, `log`, `lag` | changes since the last checkpoint: in memory, on the disk, and whether they pile up |
 //! | `segment`, `ledger` | files with large values, and the count of their live bytes |
 //! | `fences`, `detour`, `bookkeeping` | damage in redb: changes that a page cannot take, keys of neighbours, and redb's own tables |
 //! | `heads`, `version`, `stamp` | the owners of rows, the version of the file, and the proof that the files belong together |
@@ -31,12 +31,14 @@ mod fences;
 pub mod fuzz;
 mod heads;
 mod keys;
+mod lag;
 mod ledger;
 mod limits;
 mod local;
 mod log;
 mod master;
 mod memtable;
+mod memtables;
 mod ordered;
 mod postgres;
 mod role;

@@ -4,6 +4,8 @@
 pub(crate) const BLOCK_BYTES: usize = 4096;
 /// Longest time that a change stays in the memtable, in milliseconds. The space of deleted messages returns only afterwards.
 pub(crate) const MEMTABLE_MS_MAX: u64 = 30_000;
+/// Multiple of a full memtable from which commits wait for the running checkpoint. The home slows large writers before that.
+pub(crate) const MEMTABLE_OVERFILL: u64 = 2;
 /// Weight of a row with a random key, in rows: a checkpoint writes a page for it alone.
 pub(crate) const SCATTERED_ROW_WEIGHT: u64 = 16;
 /// Weight of a deleted range besides its rows, in rows. It keeps the pages that one checkpoint copies well below the reserve.
@@ -16,6 +18,10 @@ pub(crate) const START_COMPACTION_BYTES_MAX: u64 = 128 * 1024 * 1024;
 pub(crate) const APPENDED_ROWS_MIN: usize = 16;
 /// Maximum number of reads in one step of a compaction. A step ends earlier when it has found as many live bytes as one read has.
 pub(crate) const COMPACTION_READS_MAX: usize = 8;
+/// Maximum part of a segment that the file system must free at once, in bytes.
+pub(crate) const FREED_BYTES_MAX: u64 = 1024 * 1024;
+/// Amount by which the thread of checkpoints has a lower priority than the others. It then gets a quarter of a shared core.
+pub(crate) const CHECKPOINT_NICENESS: i32 = 5;
 /// Number of fences from which each further one takes a whole space. To find a fence, the database must be opened again.
 pub(crate) const FENCES_MAX: usize = 64;
 /// Maximum number of rows that a detour walks in each direction. A page has at most 66, and the walk must reach well beyond it.
@@ -28,9 +34,9 @@ pub(crate) const DOUBTS_STEP_MAX: usize = 8;
 /// Sizes that tests make small.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    /// Length of the log, in bytes. It is part of the format.
+    /// Length of the log, in bytes. It is part of the format. In a cell, this many bytes of commits cause a checkpoint.
     pub(crate) log_bytes: usize,
-    /// Size of the memtable's values that causes a checkpoint, in bytes. Commits wait for a checkpoint, so it must be short.
+    /// Size of the memtable's values that causes a checkpoint, in bytes.
     pub(crate) memtable_bytes: u64,
     /// Weight of the memtable that causes a checkpoint, in rows.
     pub(crate) memtable_rows: u64,
@@ -60,6 +66,13 @@ impl Limits {
         dead_bytes: 128 * 1024 * 1024,
         compaction_step_bytes: 1024 * 1024,
     };
+
+    /// Returns the limits of a cell that may use this much memory. A row costs PostgreSQL far more than redb, and most jobs of a queue
+    /// end before a large memtable is full. The memory holds both memtables, the buffers of their commits, and the statement of a move.
+    pub(crate) const fn of_cell(memory_bytes: usize) -> Self {
+        let memtable_bytes = memory_bytes as u64 / 8;
+        Self { memtable_bytes, memtable_rows: memtable_bytes / 128, log_bytes: memory_bytes / 4, ..Self::DEFAULT }
+    }
 }
 
 /// Time for which the active broker of a cell may answer after it sent a successful write, in milliseconds.

@@ -1,4 +1,4 @@
-//! Threads of a store: one for commits, one for chores, two for the lease and for vacuums in a cell, and a few of the runtime's blocking threads for reads.
+//! Threads of a store: two for commits, one for checkpoints, one for chores, two for the lease and for vacuums in a cell, and a few of the runtime's blocking threads for reads.
 
 use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
@@ -8,11 +8,13 @@ use std::time::{Duration, Instant};
 
 use glocal_core::limits::{STORE_CACHE_BYTES, STORE_READS_MAX, STORE_RETRY_MS};
 use glocal_core::name::TenantId;
+use glocal_stream::home::Track;
 use glocal_stream::store::{CommitError, KeyRange, OwnError, ReadError, Rows, Store, TenantChanges, Term};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 
 use crate::backend::Backend;
 use crate::embedded::Embedded;
+use crate::limits::Limits;
 use crate::postgres::Postgres;
 use crate::{CellStatus, Database, DiskUse, EncryptedStore, Role, StoreError};
 
@@ -24,8 +26,8 @@ pub struct Local {
     pub(crate) encrypted: Arc<EncryptedStore>,
     /// The threads start at the first use.
     threads: OnceLock<Result<Threads, StoreError>>,
-    /// One permit, for the single slot in the queue of commits.
-    commits: Arc<Semaphore>,
+    /// One permit for each track, for the single slot in its queue of commits.
+    commits: [Arc<Semaphore>; 2],
     reads: Semaphore,
     /// Calls of `own` can wait for a commit, so they must not take the threads of reads.
     owns: Semaphore,
@@ -34,7 +36,7 @@ pub struct Local {
 
 #[derive(Debug)]
 struct Threads {
-    queue: SyncSender<Commit>,
+    queues: [SyncSender<Commit>; 2],
     /// A message ends the pause of the chores. They end when this is dropped.
     chores: SyncSender<()>,
     handles: Vec<JoinHandle<()>>,
@@ -63,9 +65,10 @@ impl Local {
 
     /// Returns the store of a cell for the broker with this name, without I/O. It stands by until after [`Self::start`].
     #[must_use]
-    pub fn in_cell(database: Database, broker: String, key_file: &Path) -> Self {
+    pub fn in_cell(database: Database, broker: String, key_file: &Path, memory_bytes: usize) -> Self {
         let role = watch::Sender::new(Role::Standby);
-        let cell = Postgres::new(database, broker, key_file.to_owned(), role.clone());
+        let mut cell = Postgres::new(database, broker, key_file.to_owned(), role.clone());
+        cell.limits = Limits::of_cell(memory_bytes);
         Self::with(Backend::Postgres(Box::new(cell)), key_file, role)
     }
 
@@ -73,7 +76,7 @@ impl Local {
         Self {
             encrypted: Arc::new(EncryptedStore::new(tables, key_file.to_owned())),
             threads: OnceLock::new(),
-            commits: Arc::new(Semaphore::new(1)),
+            commits: std::array::from_fn(|_| Arc::new(Semaphore::new(1))),
             reads: Semaphore::new(STORE_READS_MAX),
             owns: Semaphore::new(STORE_READS_MAX),
             role,
@@ -86,7 +89,7 @@ impl Local {
     /// The lack of a thread.
     pub fn start(&self) -> Result<(), StoreError> {
         if self.encrypted.tables.cell().is_some() {
-            self.queue()?;
+            self.queues()?;
         }
         Ok(())
     }
@@ -131,6 +134,16 @@ impl Local {
     /// Returns true if the home must refuse new messages, without I/O. The value is at most a second old.
     pub fn is_full(&self) -> bool {
         self.encrypted.tables.is_full()
+    }
+
+    /// Returns true if checkpoints lag so far that all commits will soon wait, without I/O. The home should slow large writers.
+    pub fn is_behind(&self) -> bool {
+        self.encrypted.tables.lag().is_behind()
+    }
+
+    /// Waits until [`Self::is_behind`] has been false.
+    pub async fn caught_up(&self) {
+        self.encrypted.tables.lag().caught_up().await;
     }
 
     /// Returns true while the files of the embedded store are damaged, unreadable or of a later release. It does no I/O.
@@ -183,31 +196,53 @@ impl Local {
         work: impl FnOnce(&EncryptedStore) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         // The work may leave chores, which need their thread.
-        self.queue()?;
+        self.queues()?;
         let encrypted = Arc::clone(&self.encrypted);
         tokio::task::spawn_blocking(move || work(&encrypted)).await.map_err(StoreError::thread)?
     }
 
-    fn queue(&self) -> Result<&SyncSender<Commit>, StoreError> {
+    /// Same as [`Store::commit`]. A commit on the other track can run meanwhile.
+    ///
+    /// # Errors
+    /// [`CommitError`].
+    pub async fn commit_in(&self, track: Track, changes: Vec<TenantChanges>) -> Result<(), CommitError> {
+        // The permit travels with the commit, so the slot stays taken even if this future is dropped.
+        let permit = Arc::clone(of_track(&self.commits, track)).acquire_owned().await.map_err(StoreError::thread)?;
+        let (result, outcome) = oneshot::channel();
+        let commit = Commit { changes, result, _permit: permit };
+        of_track(self.queues()?, track).try_send(commit).map_err(|error| match error {
+            // The error must not keep the permit.
+            TrySendError::Full(_) => StoreError::thread(TrySendError::Full(())),
+            TrySendError::Disconnected(_) => StoreError::thread(TrySendError::Disconnected(())),
+        })?;
+        outcome.await.map_err(|error| CommitError::Unknown(Arc::new(StoreError::thread(error))))?
+    }
+
+    fn queues(&self) -> Result<&[SyncSender<Commit>; 2], StoreError> {
         match self.threads.get_or_init(|| self.start_threads()) {
-            Ok(threads) => Ok(&threads.queue),
+            Ok(threads) => Ok(&threads.queues),
             Err(error) => Err(error.clone()),
         }
     }
 
     fn start_threads(&self) -> Result<Threads, StoreError> {
-        let (queue, commits) = sync_channel(1);
+        let (sparse_queue, sparse) = sync_channel(1);
+        let (backlog_queue, backlogs) = sync_channel(1);
         let (chores, end) = sync_channel(1);
+        let (announcer, checkpoints) = sync_channel(1);
+        let [after_sparse, after_backlog, after_chore] = std::array::from_fn(|_| announcer.clone());
         let mut handles = vec![
-            self.spawn("store", move |store| serve(store, &commits))?,
-            self.spawn("store-chores", move |store| tend(store, &end))?,
+            self.spawn("store", move |store| serve(store, &sparse, &after_sparse))?,
+            self.spawn("store-backlog", move |store| serve(store, &backlogs, &after_backlog))?,
+            self.spawn("store-chores", move |store| tend(store, &end, &after_chore))?,
+            self.spawn("store-move", move |store| move_frozen(store, &checkpoints))?,
         ];
         if self.encrypted.tables.cell().is_some() {
             let chores = chores.clone();
             handles.push(self.spawn("store-lease", move |store| hold(store, &chores))?);
             handles.push(self.spawn("store-vacuum", vacuum)?);
         }
-        Ok(Threads { queue, chores, handles })
+        Ok(Threads { queues: [sparse_queue, backlog_queue], chores, handles })
     }
 
     fn spawn(
@@ -245,27 +280,18 @@ impl Store for Local {
     }
 
     async fn commit(&self, changes: &[TenantChanges]) -> Result<(), CommitError> {
-        // The permit travels with the commit, so the slot stays taken even if this future is dropped.
-        let permit = Arc::clone(&self.commits).acquire_owned().await.map_err(StoreError::thread)?;
-        let (result, outcome) = oneshot::channel();
-        let commit = Commit { changes: changes.to_vec(), result, _permit: permit };
-        self.queue()?.try_send(commit).map_err(|error| match error {
-            // The error must not keep the permit.
-            TrySendError::Full(_) => StoreError::thread(TrySendError::Full(())),
-            TrySendError::Disconnected(_) => StoreError::thread(TrySendError::Disconnected(())),
-        })?;
-        outcome.await.map_err(|error| CommitError::Unknown(Arc::new(StoreError::thread(error))))?
+        self.commit_in(Track::Sparse, changes.to_vec()).await
     }
 }
 
 impl Drop for Local {
     fn drop(&mut self) {
-        if let Some(Ok(Threads { queue, chores, handles })) = self.threads.take() {
+        if let Some(Ok(Threads { queues, chores, handles })) = self.threads.take() {
             if let Some(cell) = self.encrypted.tables.cell() {
                 cell.stop();
             }
             // The other threads end when their channels are closed.
-            drop(queue);
+            drop(queues);
             drop(chores);
             for handle in handles {
                 let _ = handle.join();
@@ -275,12 +301,39 @@ impl Drop for Local {
     }
 }
 
+const fn of_track<T>([sparse, backlog]: &[T; 2], track: Track) -> &T {
+    match track {
+        Track::Sparse => sparse,
+        Track::Backlog => backlog,
+    }
+}
+
 /// Runs commits until the store is dropped.
-fn serve(encrypted: &EncryptedStore, commits: &Receiver<Commit>) {
+fn serve(encrypted: &EncryptedStore, commits: &Receiver<Commit>, checkpoints: &SyncSender<()>) {
     for commit in commits {
         let result = encrypted.commit(&commit.changes);
         // The caller may have stopped waiting.
         let _ = commit.result.send(result);
+        announce_checkpoint(encrypted, checkpoints);
+    }
+}
+
+fn announce_checkpoint(encrypted: &EncryptedStore, checkpoints: &SyncSender<()>) {
+    if encrypted.tables.lag().is_due() {
+        // A full channel has the announcement already.
+        let _ = checkpoints.try_send(());
+    }
+}
+
+/// Runs checkpoints until the threads of commits and chores have ended.
+fn move_frozen(encrypted: &EncryptedStore, announcements: &Receiver<()>) {
+    // Only on Linux does this concern the thread alone.
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::nice(crate::limits::CHECKPOINT_NICENESS);
+    for () in announcements {
+        while encrypted.tables.lag().is_due() {
+            encrypted.tables.move_frozen();
+        }
     }
 }
 
@@ -299,11 +352,12 @@ fn vacuum(encrypted: &EncryptedStore) {
 }
 
 /// Runs chores until the store is dropped. They take at most a quarter of the time, however busy the home is.
-fn tend(encrypted: &EncryptedStore, end: &Receiver<()>) {
+fn tend(encrypted: &EncryptedStore, end: &Receiver<()>, checkpoints: &SyncSender<()>) {
     let rest = Duration::from_millis(STORE_RETRY_MS);
     let mut pause = Duration::ZERO;
     while end.recv_timeout(pause) != Err(RecvTimeoutError::Disconnected) {
         let began = Instant::now();
         pause = if encrypted.tend() { rest.min(3 * began.elapsed()) } else { rest };
+        announce_checkpoint(encrypted, checkpoints);
     }
 }

@@ -4,12 +4,17 @@
 //! record   checksum u64 · id u64 · number u32 · length u32 · edits · zeros to the end of the block
 //! ```
 //!
-//! The file is filled with zeros when it is created and never grows, so a sync writes no metadata. Each checkpoint stores a new
-//! random id, and the log starts again at its first byte. Records with other ids mean nothing. The last block has a [`Stamp`].
+//! The file is filled with zeros when it is created and never grows, so a sync writes no metadata. It is a ring, and its last block has
+//! a [`Stamp`].
+//!
+//! The records of one memtable are a *generation*: they have one id, and numbers from 0. Each checkpoint stores the id of the generation
+//! that follows it. The next generation can begin before that checkpoint has ended, so its id follows from the id and the number of the
+//! records before it. Records with other ids mean nothing.
 //!
 //! A record is synced before the next one is written. So a crash can tear only the last one, which was not answered. A sound record
-//! behind a bad one shows that the bad one was answered, and is damaged.
+//! after a bad one shows that the bad one was answered, and is damaged.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -30,12 +35,16 @@ pub(crate) struct Log {
     file: DataFile,
     path: PathBuf,
     file_bytes: usize,
-    /// Id of the last checkpoint.
+    /// Id of the generation that takes records.
     id: u64,
     /// Number of records with this id.
     records: u32,
-    /// Offset of the next record.
-    end: usize,
+    /// Start of the first record that no checkpoint has stored. Positions grow without end, and wrap only in the file.
+    tail: u64,
+    /// Start of the generation.
+    start: u64,
+    /// End of the last record.
+    end: u64,
     buffer: Vec<u8>,
 }
 
@@ -71,7 +80,20 @@ impl Log {
         file.evict();
 
         let edits = replay(&content.into(), ids).ok_or_else(|| unusable(&path, "is damaged", file_bytes))?;
-        Ok((Self { file, path, file_bytes, id: 0, records: 0, end: file_bytes, buffer: Vec::new() }, edits))
+        Ok((
+            Self {
+                file,
+                path,
+                file_bytes,
+                id: 0,
+                records: 0,
+                tail: 0,
+                start: 0,
+                end: file_bytes as u64,
+                buffer: Vec::new(),
+            },
+            edits,
+        ))
     }
 
     /// Returns the stamp of the log. A log that is missing or too short has none, and [`Self::open`] refuses it.
@@ -86,11 +108,26 @@ impl Log {
         }
     }
 
-    /// Forgets all records. The checkpoint with this id and stamp must be on stable storage. The next sync stores the stamp.
-    pub(crate) fn restart(&mut self, id: u64, stamp: Stamp) -> Result<(), StoreError> {
+    /// Forgets all records, and begins a generation. It may take records once a checkpoint has stored this id.
+    pub(crate) const fn restart(&mut self, id: u64) {
         self.id = id;
         self.records = 0;
+        self.tail = 0;
+        self.start = 0;
         self.end = 0;
+    }
+
+    /// Begins the next generation, and returns its id. The last one keeps its place until [`Self::release`].
+    pub(crate) fn turn(&mut self) -> u64 {
+        self.id = successor(self.id, self.records);
+        self.records = 0;
+        self.start = self.end;
+        self.id
+    }
+
+    /// Frees the place of the last generation. The checkpoint with this stamp must be on stable storage. The next sync stores the stamp.
+    pub(crate) fn release(&mut self, stamp: Stamp) -> Result<(), StoreError> {
+        self.tail = self.start;
         let written = self.file.write((self.file_bytes - BLOCK_BYTES) as u64, &stamp.encode());
         written.map_err(|error| StoreError::file(&self.path, error))
     }
@@ -99,20 +136,49 @@ impl Log {
         self.file.sync().map_err(|error| StoreError::file(&self.path, error))
     }
 
+    /// Returns true if the generation should end, so that the next one has room while a checkpoint runs.
+    pub(crate) const fn is_half_full(&self) -> bool {
+        self.end - self.start >= self.ring_bytes() / 2
+    }
+
+    /// Returns true if the generation has taken half of the room that the last one has left.
+    pub(crate) const fn is_crowded(&self) -> bool {
+        self.end - self.start >= self.ring_bytes().saturating_sub(self.start - self.tail) / 2
+    }
+
     pub(crate) fn has_room(&self, edits: &[(u64, Edit)]) -> bool {
-        self.end + HEADER_BYTES + edit::encoded_bytes(edits) <= self.file_bytes - BLOCK_BYTES
+        let bytes = (HEADER_BYTES + edit::encoded_bytes(edits)) as u64;
+        self.place(bytes) + bytes - self.tail <= self.ring_bytes()
+    }
+
+    /// Returns the position for the next record, which must not wrap.
+    const fn place(&self, bytes: u64) -> u64 {
+        let ring_bytes = self.ring_bytes();
+        if self.end % ring_bytes + bytes <= ring_bytes { self.end } else { self.end.next_multiple_of(ring_bytes) }
+    }
+
+    const fn ring_bytes(&self) -> u64 {
+        (self.file_bytes - BLOCK_BYTES) as u64
     }
 
     /// Stores one commit durably. It must have room. After an error, the record may be stored or not.
     pub(crate) fn append(&mut self, edits: &[(u64, Edit)]) -> Result<(), StoreError> {
-        let record = &mut self.buffer;
-        write_record(record, self.id, self.records, edit::encoded_bytes(edits), |body| edit::encode(edits, body));
-        let written = self.file.write(self.end as u64, record).and_then(|()| self.file.sync());
+        write_record(&mut self.buffer, self.id, self.records, edit::encoded_bytes(edits), |body| {
+            edit::encode(edits, body);
+        });
+        let bytes = self.buffer.len() as u64;
+        let position = self.place(bytes);
+        let written = self.file.write(position % self.ring_bytes(), &self.buffer).and_then(|()| self.file.sync());
         written.map_err(|error| StoreError::file(&self.path, error))?;
         self.records += 1;
-        self.end += record.len();
+        self.end = position + bytes;
         Ok(())
     }
+}
+
+/// Returns the id of the generation after one with this id and number of records. So a replay notices if the last of them is damaged.
+fn successor(id: u64, records: u32) -> u64 {
+    edit::checksum(&id.to_be_bytes()).wrapping_add(records.into())
 }
 
 /// Replaces the contents of `record`. `append_body` must append `body_bytes` bytes.
@@ -134,37 +200,60 @@ pub(crate) fn write_record(
     record.resize(record.len().next_multiple_of(BLOCK_BYTES), 0);
 }
 
-/// Returns the changes of all records in their order, or `None` if one before the last is damaged.
+/// Returns the changes of the generation with one of these ids and of the next one, in their order. Returns `None` if a record
+/// before the last is damaged.
 pub(crate) fn replay(content: &Bytes, ids: [u64; 2]) -> Option<Edits> {
-    let mut edits = Vec::new();
-    let mut expected = 0;
-    let mut offset = 0;
-    let mut end = 0;
-    while offset < content.len() {
-        let Some((number, body)) = record(content.slice(offset..), ids) else {
-            offset += BLOCK_BYTES;
-            continue;
-        };
-        if number != expected {
-            return None;
-        }
-        expected += 1;
-        offset += (HEADER_BYTES + body.len()).next_multiple_of(BLOCK_BYTES);
-        end = offset;
-        edits.extend(edit::decode(body)?);
+    let first = Generation::find(content, |id| ids.contains(&id))?;
+    let blocks = content.len().div_ceil(BLOCK_BYTES) as u64;
+    let origins = ids.map(|id| successor(id, 0));
+    let second = Generation::find(content, |id| origins.iter().any(|origin| id.wrapping_sub(*origin) <= blocks))?;
+
+    let records = u32::try_from(first.bodies.len()).ok()?;
+    if second.id.is_some_and(|found| !ids.map(|id| successor(id, records)).contains(&found)) {
+        return None;
     }
-    let next_id = content.get(end + CHECKSUM_BYTES..).and_then(|mut next| next.try_get_u64().ok());
-    if next_id.is_some_and(|id| ids.contains(&id)) {
+    if first.has_torn || second.has_torn {
         tracing::warn!("the last commit in streams.log is incomplete or damaged, and is dropped");
     }
-    Some(edits)
+    let bodies = first.bodies.into_values().chain(second.bodies.into_values());
+    Some(bodies.map(edit::decode).collect::<Option<Vec<_>>>()?.concat())
+}
+
+/// Records of one generation, as the file has them.
+#[derive(Default)]
+struct Generation {
+    id: Option<u64>,
+    bodies: BTreeMap<u32, Bytes>,
+    has_torn: bool,
+}
+
+impl Generation {
+    /// Collects the sound records with a wanted id. Returns `None` if their numbers have a gap, or if their ids differ.
+    fn find(content: &Bytes, is_wanted: impl Fn(u64) -> bool) -> Option<Self> {
+        let mut found = Self::default();
+        let mut next = 0;
+        while next < content.len() {
+            let rest = content.slice(next..);
+            next += BLOCK_BYTES;
+            let id = rest.get(CHECKSUM_BYTES..).and_then(|mut header| header.try_get_u64().ok());
+            let Some(id) = id.filter(|id| is_wanted(*id)) else { continue };
+            let Some((number, body)) = record(rest) else {
+                found.has_torn = true;
+                continue;
+            };
+            next += (HEADER_BYTES + body.len()).next_multiple_of(BLOCK_BYTES) - BLOCK_BYTES;
+            if *found.id.get_or_insert(id) != id || found.bodies.insert(number, body).is_some() {
+                return None;
+            }
+        }
+        found.bodies.keys().zip(0..).all(|(number, expected)| *number == expected).then_some(found)
+    }
 }
 
 /// Returns the number and the body of a sound record at the start of `bytes`.
-fn record(mut bytes: Bytes, ids: [u64; 2]) -> Option<(u32, Bytes)> {
+fn record(mut bytes: Bytes) -> Option<(u32, Bytes)> {
     let checksum = bytes.try_get_u64().ok()?;
-    let mut header = bytes.as_ref();
-    header.try_get_u64().ok().filter(|id| ids.contains(id))?;
+    let mut header = bytes.get(8..)?;
     let number = header.try_get_u32().ok()?;
     let length = header.try_get_u32().ok()? as usize;
     let body_at = HEADER_BYTES - CHECKSUM_BYTES;

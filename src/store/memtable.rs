@@ -10,7 +10,7 @@ use glocal_stream::key::{Key, Kind};
 use glocal_stream::store::{KeyRange, Row};
 
 use crate::edit::{Edit, Edits};
-use crate::limits::{RANGE_WEIGHT, SCATTERED_ROW_WEIGHT, UNCOUNTED_RANGE_ROWS};
+use crate::limits::{Limits, RANGE_WEIGHT, SCATTERED_ROW_WEIGHT, UNCOUNTED_RANGE_ROWS};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Memtable {
@@ -39,6 +39,10 @@ impl Memtable {
 
     pub(crate) const fn load(&self) -> Load {
         self.load
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.rows.is_empty() && self.deleted.is_empty()
     }
 
     pub(crate) fn apply(&mut self, edits: Edits) {
@@ -80,9 +84,11 @@ impl Memtable {
         self.rows.get(&(space, key))
     }
 
-    /// Returns the rows of a range that is not inverted, from the first to the last.
-    pub(crate) fn rows(&self, space: u64, range: KeyRange) -> impl DoubleEndedIterator<Item = (Key, &Bytes)> {
-        self.rows.range((space, range.start)..(space, range.end)).map(|((_, key), value)| (*key, value))
+    /// Returns the rows of a range that is not inverted, in its direction.
+    pub(crate) fn rows(&self, space: u64, range: KeyRange) -> impl Iterator<Item = (Key, &Bytes)> {
+        let mut rows = self.rows.range((space, range.start)..(space, range.end));
+        let next = move || if range.is_backward { rows.next_back() } else { rows.next() };
+        std::iter::from_fn(next).map(|((_, key), value)| (*key, value))
     }
 
     /// Returns true if a stored row with this key is replaced or deleted.
@@ -115,13 +121,13 @@ impl Memtable {
     }
 
     /// Returns one edit for each space, in the order of the keys.
-    pub(crate) fn into_edits(self) -> Edits {
+    pub(crate) fn to_edits(&self) -> Edits {
         let mut edits = BTreeMap::<u64, Edit>::new();
-        for ((space, start), end) in self.deleted {
-            edits.entry(space).or_default().deleted.push(KeyRange::new(start, end));
+        for ((space, start), end) in &self.deleted {
+            edits.entry(*space).or_default().deleted.push(KeyRange::new(*start, *end));
         }
-        for ((space, key), value) in self.rows {
-            edits.entry(space).or_default().written.push(Row { key, value });
+        for ((space, key), value) in &self.rows {
+            edits.entry(*space).or_default().written.push(Row { key: *key, value: value.clone() });
         }
         edits.into_iter().collect()
     }
@@ -139,6 +145,11 @@ impl Load {
             }
         }
         self
+    }
+
+    /// Returns true if the load is at least `times` as large as that of a full memtable.
+    pub(crate) const fn reaches(self, times: u64, limits: &Limits) -> bool {
+        self.bytes >= times * limits.memtable_bytes || self.rows >= times * limits.memtable_rows
     }
 
     fn of_row(key: Key, value: &[u8]) -> Self {
@@ -164,7 +175,7 @@ impl Load {
         self.rows += other.rows;
     }
 
-    pub(crate) const fn subtract(&mut self, other: Self) {
+    const fn subtract(&mut self, other: Self) {
         self.bytes = self.bytes.saturating_sub(other.bytes);
         self.rows = self.rows.saturating_sub(other.rows);
     }

@@ -1,7 +1,7 @@
 //! Rows of all tenants in the PostgreSQL database of a *cell*. This module sees only encrypted values.
 //!
 //! One broker of the cell is active, and the others stand by: see [`lease`]. A commit is one statement, which adds a row to the log.
-//! Readers merge the [memtable](crate::memtable) with the table of rows, and a checkpoint moves it there. `schema.sql` has the layout.
+//! Readers merge the [memtable](crate::memtable) with the table of rows, and a [checkpoint] moves it there. `schema.sql` has the layout.
 //!
 //! **Each statement has a [`Fence`].** The database refuses it in another term, or if it has lost commits. It stores each number once,
 //! so a commit without an answer is simply sent again. If its outcome stays unknown, the state in memory counts for nothing. Opening
@@ -9,6 +9,7 @@
 
 mod address;
 mod catalog;
+mod checkpoint;
 mod connection;
 mod failure;
 mod holder;
@@ -34,7 +35,8 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
 pub use self::address::{Database, DatabaseUrl, TlsSource};
-use self::catalog::{Batch, Catalog};
+use self::catalog::Catalog;
+use self::checkpoint::Move;
 use self::failure::{Failure, column, number};
 pub use self::holder::CellStatus;
 use self::lease::{Fence, Lease};
@@ -48,14 +50,17 @@ use self::statement::Call;
 use self::vacuum::{Churn, Group};
 use crate::edit::{self, Edits};
 use crate::heads::TenantHead;
+use crate::lag::Lag;
 use crate::limits::{
-    LOG_ROWS_MAX, Limits, MEMTABLE_MS_MAX, RETRIES_MS_MAX, SILENCE_MS_MAX, STATEMENT_MS_MAX, TUPLE_BYTES,
+    LOG_ROWS_MAX, Limits, MEMTABLE_MS_MAX, MEMTABLE_OVERFILL, RETRIES_MS_MAX, SILENCE_MS_MAX, STATEMENT_MS_MAX,
+    TUPLE_BYTES,
 };
 use crate::memtable::Memtable;
+use crate::memtables::Memtables;
 use crate::{Role, StoreError};
 
 const COMMIT: Call = Call::to("glocal_commit");
-const CHECKPOINT: Call = Call::to("glocal_checkpoint");
+const COMMIT_AFTER: Call = Call::to("glocal_commit_after");
 const REPLAY: Call = Call { function: "glocal_replay", columns: "number, value" };
 
 /// Store of encrypted rows. Its *writer* is the caller of `open` and `write`: no two may run at once.
@@ -70,6 +75,9 @@ pub(crate) struct Postgres {
     /// Age of the log that causes a checkpoint.
     pub(crate) log_age_max: Duration,
     pub(crate) pool: Pool,
+    pub(crate) lag: Lag,
+    /// A checkpoint holds this lock from its start to its end, and so does an opening.
+    moving: Mutex<()>,
     /// This lock is never held during a statement.
     state: Mutex<State>,
     changed: Condvar,
@@ -103,7 +111,8 @@ struct State {
 pub(crate) struct View {
     fence: Fence,
     pub(crate) catalog: Catalog,
-    memtable: Arc<Memtable>,
+    memtable: Memtables,
+    moving: Move,
     logged: Logged,
     /// Label of the master key that encrypts all data keys.
     pub(crate) master_id: Bytes,
@@ -115,7 +124,7 @@ pub(crate) struct View {
     has_sources: bool,
 }
 
-/// Commits since the last checkpoint.
+/// Commits in the active memtable.
 #[derive(Clone, Copy, Debug, Default)]
 struct Logged {
     rows: u64,
@@ -171,6 +180,8 @@ impl Postgres {
             limits: Limits::DEFAULT,
             retries_ms: AtomicU64::new(RETRIES_MS_MAX),
             log_age_max: Duration::from_millis(MEMTABLE_MS_MAX),
+            lag: Lag::default(),
+            moving: Mutex::default(),
             state: Mutex::new(state),
             changed: Condvar::new(),
             role,
@@ -195,6 +206,7 @@ impl Postgres {
 
     /// Loads the catalog and the log. Returns true if another broker may have used the store since it was last open.
     pub(crate) fn open(&self) -> Result<bool, StoreError> {
+        let _moving = self.moving.lock();
         let fence = self.fence()?;
         let loaded = self.load(fence);
         self.update(|state| {
@@ -251,7 +263,8 @@ impl Postgres {
             fence,
             catalog,
             last_space: last_space.into_iter().chain(memtable.spaces()).max().unwrap_or(0),
-            memtable: Arc::new(memtable),
+            memtable: Memtables::of(memtable),
+            moving: self.prepare_moves(&patience),
             logged,
             master_id: owner.master_id.into(),
             readers: Arc::default(),
@@ -273,32 +286,52 @@ impl Postgres {
 
     /// Stores changes durably, all or none.
     pub(crate) fn write(&self, changes: Changes<'_>) -> Result<(), StoreError> {
-        let mut view = self.snapshot()?.view;
+        let view = self.snapshot()?.view;
         if !view.has_sources && edit::has_sources(&changes.edits) {
             self.raise_version(view.fence)?;
-            view.has_sources = true;
         }
-        let load = view.memtable.load().with(&changes.edits);
-        let fits = load.bytes < self.limits.memtable_bytes
-            && load.rows < self.limits.memtable_rows
-            && view.logged.rows < LOG_ROWS_MAX
-            && view.logged.bytes + edit::encoded_bytes(&changes.edits) < self.limits.log_bytes;
-        if !fits || !changes.heads.is_empty() || changes.mark.is_some() || changes.master_id.is_some() {
-            return self.checkpoint(view, changes);
+        let is_plain = changes.heads.is_empty() && changes.mark.is_none() && changes.master_id.is_none();
+        if is_plain && self.has_room(&view, &changes.edits) {
+            return self.log(view, changes.edits);
         }
-
-        let entry = encode_entry(view.fence.number, &changes.edits);
-        let fence = self.submit(view.fence, COMMIT, &[(&entry, Type::BYTEA)], Length::Short)?;
         drop(view);
+        let _moving = self.moving.lock();
+        self.checkpoint(self.snapshot()?.view, changes)
+    }
+
+    fn has_room(&self, view: &View, edits: &Edits) -> bool {
+        !view.memtable.load().with(edits).reaches(MEMTABLE_OVERFILL, &self.limits)
+            && view.logged.rows < MEMTABLE_OVERFILL * LOG_ROWS_MAX
+            && (view.logged.bytes + edit::encoded_bytes(edits)) as u64
+                <= MEMTABLE_OVERFILL * self.limits.log_bytes as u64
+    }
+
+    fn log(&self, view: View, edits: Edits) -> Result<(), StoreError> {
+        let View { fence, moving, .. } = view;
+        let entry = encode_entry(fence.number, &edits);
+        let fence = match moving {
+            Move::Done(end) => {
+                let values: &Parameters<'_> = &[(&entry, Type::BYTEA), (&end.cast_signed(), Type::INT8)];
+                self.submit(fence, COMMIT_AFTER, values, Length::Short)?
+            }
+            _ => self.submit(fence, COMMIT, &[(&entry, Type::BYTEA)], Length::Short)?,
+        };
+        drop(view.memtable);
+
         let mut state = self.state.lock();
         self.note_written(&mut state, Group::Log, entry.len() + 2 * TUPLE_BYTES);
         // Only the writer opens the store, so the view is still the same one, or none.
-        if let Some(view) = &mut state.view {
-            view.fence = fence;
-            view.logged.add(entry.len());
-            // This copies the memtable only while a reader has it.
-            Arc::make_mut(&mut view.memtable).apply(changes.edits);
-        }
+        let Some(view) = &mut state.view else { return Ok(()) };
+        view.fence = fence;
+        view.logged.add(entry.len());
+        view.memtable.apply(edits);
+        let moved = matches!(moving, Move::Done(_)).then(|| {
+            view.moving = Move::Idle;
+            view.memtable.release(Memtable::default())
+        });
+        self.freeze_if_due(view);
+        drop(state);
+        drop(moved);
         Ok(())
     }
 
@@ -317,52 +350,6 @@ impl Postgres {
         Ok(())
     }
 
-    /// Makes a checkpoint if the log has an old commit.
-    pub(crate) fn checkpoint_if_due(&self) -> Result<(), StoreError> {
-        let view = self.snapshot()?.view;
-        let is_due = view.logged.since.is_some_and(|since| since.elapsed() >= self.log_age_max);
-        if is_due { self.checkpoint(view, Changes::default()) } else { Ok(()) }
-    }
-
-    fn checkpoint(&self, mut view: View, changes: Changes<'_>) -> Result<(), StoreError> {
-        let mut memtable = Arc::unwrap_or_clone(std::mem::take(&mut view.memtable));
-        memtable.apply(changes.edits);
-        let mut batch = Batch::of(memtable.into_edits());
-        let replaces_head = changes.heads.iter().any(|(tenant, _)| view.catalog.heads.contains_key(tenant.as_str()));
-        for (tenant, head) in changes.heads {
-            view.catalog.put(tenant.as_str(), head, &mut batch);
-        }
-        if let Some((space, is_garbage)) = changes.mark {
-            view.catalog.mark(space, is_garbage, &mut batch);
-        }
-        if let Some(id) = changes.master_id {
-            view.master_id = Bytes::copy_from_slice(id);
-        }
-
-        let (keys, values): (Vec<_>, Vec<_>) = batch.written.iter().map(|(key, value)| (&key[..], &value[..])).unzip();
-        let master_id = &view.master_id[..];
-        let values: &Parameters<'_> = &[
-            (&master_id, Type::BYTEA),
-            (&batch.starts, Type::BYTEA_ARRAY),
-            (&batch.ends, Type::BYTEA_ARRAY),
-            (&keys, Type::BYTEA_ARRAY),
-            (&values, Type::BYTEA_ARRAY),
-        ];
-        view.fence = self.submit(view.fence, CHECKPOINT, values, Length::Long)?;
-        let bytes = batch.written.iter().map(|(key, value)| key.len() + value.len() + TUPLE_BYTES).sum();
-        self.note_written(&mut self.state.lock(), Group::Rows, bytes);
-        view.logged = Logged::default();
-
-        let old_readers = replaces_head.then(|| std::mem::take(&mut view.readers));
-        let old_view = self.state.lock().view.as_mut().map(|current| std::mem::replace(current, view));
-        drop(old_view);
-        // Later commits may use a new key or sweep the old space. A reader with the old head would take that for damage.
-        while old_readers.as_ref().is_some_and(|readers| Arc::strong_count(readers) > 1) {
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        Ok(())
-    }
-
     /// Runs a statement that stores the commit with the number of `fence`. Returns the position after it.
     fn submit(&self, fence: Fence, call: Call, values: &Parameters<'_>, length: Length) -> Result<Fence, StoreError> {
         let sent = now();
@@ -376,7 +363,7 @@ impl Postgres {
                 Ok(next)
             }
             Err(failure) if failure.is_in_doubt => {
-                self.state.lock().view = None;
+                self.update(|state| state.view = None);
                 Err(self.error(failure).unknown_outcome())
             }
             Err(failure) if failure.code == Some(SqlState::DISK_FULL) => {
@@ -439,6 +426,9 @@ impl Postgres {
     fn publish(&self, state: &mut State) {
         let term = state.lease.fence().map(|fence| fence.term);
         state.view.take_if(|view| Some(view.fence.term) != term);
+        if state.view.is_none() {
+            self.lag.set(false, false);
+        }
         if term.is_none() {
             state.active.take_if(|active| *active == self.broker);
         } else if state.active.as_ref() != Some(&self.broker) {

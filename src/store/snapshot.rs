@@ -17,7 +17,7 @@ use redb::{AccessGuard, Database, ReadOnlyTable, ReadableDatabase, ReadableTable
 use crate::StoreError;
 use crate::embedded::Embedded;
 use crate::heads::{Entry, Heads, TenantHead};
-use crate::memtable::Memtable;
+use crate::memtables::Memtables;
 use crate::segment::{Pointer, Values};
 
 /// Length of the key of a row in the database: the number of its space, and its [`Key`].
@@ -46,7 +46,7 @@ impl Tables {
 pub(crate) struct View {
     /// `None` if the store has no files yet.
     pub(crate) tables: Option<Arc<Tables>>,
-    pub(crate) memtable: Arc<Memtable>,
+    pub(crate) memtable: Memtables,
     /// Counter of the copies of this view. It keeps the segments to which they point.
     pub(crate) readers: Arc<()>,
 }
@@ -141,7 +141,7 @@ impl Snapshot<'_> {
         bytes_max: usize,
         size: &dyn Fn(&Row) -> usize,
     ) -> Result<Scan, StoreError> {
-        let memtable = &*self.view.memtable;
+        let memtable = &self.view.memtable;
         self.look(|tables| {
             let mut reader = Reader { space, memtable, size, bytes: 0, bytes_max, scan: Scan::default() };
             let mut ranges = ranges.iter().copied().filter(|range| range.start < range.end);
@@ -154,7 +154,7 @@ impl Snapshot<'_> {
                 let stored = stored.into_iter().flatten();
                 let recent = memtable.rows(space, range);
                 let rest = if range.is_backward {
-                    reader.read(range, stored.rev(), recent.rev())
+                    reader.read(range, stored.rev(), recent)
                 } else {
                     reader.read(range, stored, recent)
                 }?;
@@ -208,7 +208,7 @@ impl Snapshot<'_> {
 /// Progress of one read.
 struct Reader<'a> {
     space: u64,
-    memtable: &'a Memtable,
+    memtable: &'a Memtables,
     size: &'a dyn Fn(&Row) -> usize,
     bytes: usize,
     bytes_max: usize,

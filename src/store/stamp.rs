@@ -100,6 +100,12 @@ impl Misfit {
 }
 
 impl Lineage {
+    pub(crate) fn write(self, transaction: &WriteTransaction) -> Result<(), redb::Error> {
+        let Self { store, run, count, log_count } = self;
+        transaction.open_table(LINEAGE)?.insert((), (store, run, count, log_count, self.checksum()))?;
+        Ok(())
+    }
+
     fn checksum(self) -> u64 {
         edit::checksum([self.store, self.run, self.count, self.log_count].map(u64::to_be_bytes).as_flattened())
     }
@@ -143,7 +149,7 @@ pub(crate) struct Stamper {
     run: u64,
     /// Stamp of the last checkpoint. `None` before the first one, because the disk may lack the state that the kernel shows.
     last: Option<Stamp>,
-    /// Segments that have grown since.
+    /// Segments that have grown since the memtable was frozen.
     grown_segments: BTreeSet<u64>,
 }
 
@@ -173,20 +179,23 @@ impl Stamper {
         self.grown_segments.insert(number);
     }
 
-    /// Counts a checkpoint in its transaction.
-    pub(crate) fn write(&mut self, transaction: &WriteTransaction) -> Result<(), redb::Error> {
-        self.lineage.count += 1;
-        let Lineage { store, run, count, log_count } = self.lineage;
-        transaction.open_table(LINEAGE)?.insert((), (store, run, count, log_count, self.lineage.checksum()))?;
-        Ok(())
+    /// Returns the segments that need the stamp of the checkpoint that begins. Without it, the database from before this checkpoint
+    /// would take their new entries for dead.
+    pub(crate) fn take_grown(&mut self) -> BTreeSet<u64> {
+        std::mem::take(&mut self.grown_segments)
     }
 
-    /// Returns the stamp of the checkpoint that has been stored, and the segments that need it besides the log. Without it, the
-    /// database from before this checkpoint would take their new entries for dead.
-    pub(crate) fn on_checkpoint(&mut self) -> (Stamp, BTreeSet<u64>) {
+    /// Counts a checkpoint, and returns the lineage that it must store.
+    pub(crate) const fn count_checkpoint(&mut self) -> Lineage {
+        self.lineage.count += 1;
+        self.lineage
+    }
+
+    /// Returns the stamp of the checkpoint that has been stored.
+    pub(crate) const fn on_checkpoint(&mut self) -> Stamp {
         let stamp = Stamp { store: self.lineage.store, run: self.run, count: self.lineage.count };
         self.last = Some(stamp);
-        (stamp, std::mem::take(&mut self.grown_segments))
+        stamp
     }
 
     /// Notes that the log's stamp is on stable storage. From the next checkpoint on, no earlier log is accepted.

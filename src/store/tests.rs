@@ -1,5 +1,6 @@
 //! Tests of the store on real files and on a real PostgreSQL. `tests/it/stream_store.rs` has those with brokers.
 
+mod checkpoints;
 mod cluster;
 mod commands;
 mod conformance;
@@ -11,6 +12,7 @@ mod log;
 mod losses;
 mod memory;
 mod mixes;
+mod moves;
 mod neighbours;
 mod postgres;
 mod power;
@@ -150,6 +152,16 @@ impl Site {
         self.recorder().syncs.load(Ordering::SeqCst)
     }
 
+    fn is_checkpoint_due(&self) -> bool {
+        self.store.tables.lag().is_due()
+    }
+
+    /// Does some work while the checkpoint that is due waits for its first sync of the database.
+    fn during_checkpoint<T>(&self, work: impl FnOnce() -> T) -> T {
+        assert!(self.is_checkpoint_due());
+        self.recorder().database.hold(|| self.store.tables.move_frozen(), work)
+    }
+
     /// Returns the lengths of the segments by their numbers.
     fn segments(&self) -> BTreeMap<u64, u64> {
         segment::list(&self.store.files().disk).unwrap().unwrap_or_default()
@@ -209,8 +221,10 @@ impl Site {
 
     /// Finishes all chores. Returns the number of spaces with rows.
     fn settle(&self) -> usize {
-        self.store.finish();
-        while self.store.tend() {}
+        let _ = self.store.files().checkpoint();
+        while self.store.tend() {
+            self.store.files().move_frozen();
+        }
         self.store.files().snapshot().unwrap().spaces().unwrap().len()
     }
 

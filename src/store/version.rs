@@ -8,6 +8,9 @@
 //!
 //! Version 4 adds only the rows of sources and mirrors. A database gets it with the first such row, so that a store without them
 //! still opens in earlier releases.
+//!
+//! Versions 5 and 6 are 3 and 4 with a log of two generations, of which an earlier release would replay only one. A database has them
+//! only while it is in use: its last checkpoint before a stop sets the version back.
 
 use std::panic::catch_unwind;
 use std::path::Path;
@@ -30,7 +33,34 @@ const SECOND_SIZES: TableDefinition<(), (u64, u64)> = TableDefinition::new("size
 /// Version of a new or upgraded database.
 pub(crate) const CURRENT: u64 = 3;
 /// Version of a database that has had a row of a source or mirror.
-pub(crate) const WITH_SOURCES: u64 = 4;
+const WITH_SOURCES: u64 = 4;
+/// [`CURRENT`] for a database in use.
+const IN_USE: u64 = 5;
+/// [`WITH_SOURCES`] for a database in use.
+const IN_USE_WITH_SOURCES: u64 = 6;
+
+/// Properties that the version of an upgraded database tells.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Layout {
+    pub(crate) has_sources: bool,
+    /// True if the log may have records.
+    pub(crate) is_in_use: bool,
+}
+
+impl Layout {
+    pub(crate) const fn of(version: u64) -> Self {
+        Self { has_sources: matches!(version, WITH_SOURCES | IN_USE_WITH_SOURCES), is_in_use: version >= IN_USE }
+    }
+
+    pub(crate) const fn version(self) -> u64 {
+        match (self.is_in_use, self.has_sources) {
+            (false, false) => CURRENT,
+            (false, true) => WITH_SOURCES,
+            (true, false) => IN_USE,
+            (true, true) => IN_USE_WITH_SOURCES,
+        }
+    }
+}
 
 /// Makes a new database an empty one of version 1.
 pub(crate) fn create_first(database: &Database) -> Result<(), redb::Error> {
@@ -72,6 +102,6 @@ pub(crate) fn of_file(path: &Path) -> Option<u64> {
 
 /// Refuses the version of a later release.
 pub(crate) fn check(path: &Path, version: u64) -> Result<(), StoreError> {
-    format::check(version, WITH_SOURCES)
+    format::check(version, IN_USE_WITH_SOURCES)
         .map_err(|newer| StoreError::NewerVersion(format!("{} {newer}; {UPGRADE_HINT}", path.display())))
 }

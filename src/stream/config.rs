@@ -9,8 +9,8 @@ mod origin;
 mod stream;
 mod transform;
 
-pub(crate) use consumer::is_group_name;
 pub use consumer::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy};
+pub(crate) use consumer::{Synced, is_group_name};
 pub use ignored::find_mistake;
 pub(crate) use ignored::{name_ignored, unknown_settings};
 pub(crate) use mapping::Mappings;

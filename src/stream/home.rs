@@ -1,11 +1,13 @@
 //! Commit cycles of a home: the broker that stores the streams of some tenants.
 //!
-//! [`Home`] passes operations to the keepers of their tenants, reads missing rows, and collects changes for one commit at a time. It
+//! [`Home`] passes operations to the keepers of their tenants, reads missing rows, and collects changes for commits on two [`Track`]s. It
 //! does no I/O: the caller carries out its [`Action`]s and reports the results.
 //!
-//! - No answer leaves before all changes of its tenant up to that answer are stored. Only heartbeats and refusals do not wait.
+//! - No answer leaves before all changes of its tenant up to that answer are stored. Only heartbeats and refusals do not wait,
+//!   and nothing waits for the changes that a consumer's setting exempts.
 //! - Tenants share the cycles by weight. The cost of a step is known only afterwards, so the order is that of [`Turns`].
 //! - A tenant that waits for rows delays no other tenant. A tenant without work is never visited.
+//! - While the store is behind, only the tenants that fill it wait.
 //! - After a failed commit, its tenants begin again with their stored rows.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,8 +17,8 @@ use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{
-    COMMIT_BYTES_MAX, COMMIT_DELAY_MS_MAX, COMMIT_LATE_TENANTS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_QUANTUM_BYTES,
-    COMMIT_SLOW_MS, HOME_TURN_BYTES_MAX, STREAM_RETRY_MS,
+    COMMIT_DELAY_MS_MAX, COMMIT_QUANTUM_BYTES, HOME_SHARED_TURN_BYTES_MAX, HOME_TURN_BYTES_MAX, SPARSE_BYTES_MAX,
+    STREAM_RETRY_MS,
 };
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{RawFilter, SiteName};
@@ -31,15 +33,20 @@ use crate::keeper::{Address, Answer, Keeper, Operation, Quota, Sites, Step};
 pub use crate::keeper::{Lost, Totals};
 use crate::store::{CommitError, KeyRange, OwnError, ReadError, Row, Rows, Term, report};
 
+mod brake;
+mod cycle;
 mod member;
 mod pace;
 mod survey;
 
+use brake::Brake;
+pub use cycle::Track;
+use cycle::{Cycle, Tracks, Unconfirmed};
 use member::{Access, Member};
 use pace::CommitPace;
 pub use survey::Survey;
 
-/// Time for which a tenant without a backlog keeps cycles small after a commit that it has shared, in milliseconds.
+/// Time for which a sparse commit beside a backlog keeps the cycles and turns of backlogs short, in milliseconds.
 const SHARING_MS: u64 = 1000;
 
 /// Work for the caller of [`Home::poll`].
@@ -50,7 +57,7 @@ pub enum Action {
     /// Read at most [`glocal_core::limits::STREAM_READ_BYTES`] of these rows, and call [`Home::read`].
     Read(TenantKey, Vec<KeyRange>),
     /// Store all changes in one transaction, and call [`Home::stored`].
-    Commit(Vec<Changes>),
+    Commit(Track, Vec<Changes>),
     /// Subscribe to exactly these subjects, besides the requests of the API.
     Subscribe(TenantKey, Vec<RawFilter>),
     /// Tell all brokers that these subjects are deliver subjects of push consumers (true), or are none (false).
@@ -101,13 +108,10 @@ pub struct Home {
     timers: Timers<TenantKey>,
     /// Tenants with an unanswered [`Action::Own`] or [`Action::Read`].
     asked: BTreeSet<TenantKey>,
-    next: Cycle,
-    /// Operations and answers of the running commit. It is empty if no commit runs.
-    running: BTreeMap<TenantKey, Unconfirmed>,
-    /// Start of the last commit.
-    commit_began: Time,
+    tracks: Tracks,
     pace: CommitPace,
-    /// Time until which cycles are [shared](Cycle::is_shared).
+    brake: Brake,
+    /// Time until which the cycles of backlogs are [short](Cycle::is_short).
     shared_until: Time,
     /// Time of the last call of [`Self::poll`]. Operations that are offered have arrived after it, or little before.
     polled_at: Time,
@@ -117,48 +121,11 @@ pub struct Home {
     actions: Vec<Action>,
 }
 
-/// Share of one tenant in the running commit.
-#[derive(Debug)]
-struct Unconfirmed {
-    /// Operations that are refused or decided again if the commit fails.
-    operations: Vec<Operation>,
-    /// Answers that leave if it succeeds.
-    answers: Vec<Answer>,
-}
-
 /// Result of a tenant's turn.
 #[derive(Clone, Copy, Debug, Default)]
 struct Spent {
     weight: u32,
     cost: u64,
-}
-
-/// Work that was done for the next commit.
-#[derive(Debug, Default)]
-struct Cycle {
-    /// Tenants with changes.
-    tenants: BTreeSet<TenantKey>,
-    operations: usize,
-    cost: u64,
-    /// True if the cycle before had tenants with and without a backlog. The latter wait less if cycles have half the size.
-    is_short: bool,
-    /// True if a tenant without a backlog has lately shared a commit. Large messages then count in full towards a short cycle:
-    /// they cost little processor time, but the disk can need 10 ms for a full cycle of them.
-    is_shared: bool,
-    /// Size of the operations.
-    bytes: u64,
-    /// Cost of the tenants that have joined the cycle when it was full, see [`Home::join_late`].
-    late: BTreeMap<TenantKey, u64>,
-    /// Time at which the most urgent change should be stored.
-    due: Option<Time>,
-}
-
-impl Cycle {
-    const fn is_full(&self) -> bool {
-        let bytes_max = if self.is_short { COMMIT_BYTES_MAX / 2 } else { COMMIT_BYTES_MAX };
-        let is_bulky = self.is_shared && self.bytes >= COMMIT_BYTES_MAX / 2;
-        self.operations >= COMMIT_OPERATIONS_MAX || self.cost >= bytes_max || is_bulky
-    }
 }
 
 impl Default for Home {
@@ -169,10 +136,9 @@ impl Default for Home {
             woken: BTreeSet::new(),
             timers: Timers::default(),
             asked: BTreeSet::new(),
-            next: Cycle::default(),
-            running: BTreeMap::new(),
-            commit_began: Time::default(),
+            tracks: Tracks::default(),
             pace: CommitPace::default(),
+            brake: Brake::default(),
             shared_until: Time::default(),
             polled_at: Time::default(),
             is_full: false,
@@ -244,6 +210,15 @@ impl Home {
     /// Says if the disk is full. Then new messages are refused, and messages can still be acknowledged and deleted.
     pub const fn set_full(&mut self, is_full: bool) {
         self.is_full = is_full;
+    }
+
+    /// Says if the store's checkpoints lag behind its commits. Then the tenants that write much wait, and the others continue.
+    pub fn set_behind(&mut self, is_behind: bool) {
+        if is_behind {
+            self.brake.apply();
+        } else {
+            self.woken.extend(self.brake.release());
+        }
     }
 
     /// Adds an operation to the queue of its tenant.
@@ -331,8 +306,9 @@ impl Home {
     }
 
     /// Takes the result of [`Action::Commit`].
-    pub fn stored(&mut self, result: &Result<(), CommitError>, now: Now) {
-        for (tenant, Unconfirmed { operations, answers }) in std::mem::take(&mut self.running) {
+    pub fn stored(&mut self, track: Track, result: &Result<(), CommitError>, now: Now) {
+        for (tenant, Unconfirmed { operations, answers, .. }) in std::mem::take(&mut self.tracks.of_mut(track).running)
+        {
             let answers = match (self.member(tenant), result) {
                 (Some(member), Ok(())) => {
                     member.keeper.committed();
@@ -355,31 +331,25 @@ impl Home {
     /// Makes steps for about [`HOME_TURN_BYTES_MAX`], and returns the work for the caller.
     pub fn poll(&mut self, now: Now) -> Vec<Action> {
         self.polled_at = now.time;
-        self.next.is_shared = now.time < self.shared_until;
         while let Some(tenant) = self.timers.pop(now.time) {
             self.woken.insert(tenant);
         }
         while let Some(tenant) = self.woken.pop_first() {
-            self.join_late(tenant, now);
-            self.visit(tenant, now.time);
+            self.serve_sparse(tenant, now);
+            self.visit(tenant, Track::Sparse, now.time);
         }
+        self.serve_backlogs(now);
 
-        let end = self.next.cost + HOME_TURN_BYTES_MAX;
-        while !self.next.is_full()
-            && self.next.cost < end
-            && let Some(tenant) = self.turns.admit()
-        {
-            let Spent { weight, cost } = self.turn(tenant, now).unwrap_or_default();
-            self.visit(tenant, now.time);
-            self.turns.finish(Some(tenant), Usage { payer: Some(tenant), weight, nanos: cost }, None);
-            self.turns.release();
-        }
-
-        if self.next.tenants.is_empty() {
-            // Work without changes gets no commit, so nothing else would ever empty the cycle.
-            self.next = Cycle::default();
-        } else if self.commit_at().is_some_and(|time| time <= now.time) {
-            self.begin_commit(now.time);
+        // Both tracks look at the pace before one of them moves it.
+        let due = [Track::Sparse, Track::Backlog].map(|track| (track, self.commit_at(track)));
+        for (track, begins_at) in due {
+            let next = &mut self.tracks.of_mut(track).next;
+            if next.tenants.is_empty() {
+                // Work without changes gets no commit, so nothing else would ever empty the cycle.
+                *next = Cycle::default();
+            } else if begins_at.is_some_and(|time| time <= now.time) {
+                self.begin_commit(track, now.time);
+            }
         }
         std::mem::take(&mut self.actions)
     }
@@ -401,11 +371,11 @@ impl Home {
 
     /// Returns the time at which [`Self::poll`] must be called again, even if nothing happens.
     pub fn wakes_at(&self) -> Option<Time> {
-        let can_step = !self.turns.is_idle() && !self.next.is_full();
+        let can_step = !self.turns.is_idle() && !self.tracks.backlog.next.is_full();
         if can_step || !self.woken.is_empty() || !self.actions.is_empty() {
             return Some(Time::IMMEDIATELY);
         }
-        earliest(self.timers.first(), self.commit_at())
+        earliest(self.timers.first(), earliest(self.commit_at(Track::Sparse), self.commit_at(Track::Backlog)))
     }
 
     /// Returns the usage of all tenants together.
@@ -452,47 +422,65 @@ impl Home {
         }
     }
 
-    /// Gives one quantum of a full cycle to a tenant that was idle and has little work, as fq_codel does (RFC 8290). A flood
-    /// fills each cycle at once. Without this rule, other tenants would lose one cycle for each row that they must read.
-    fn join_late(&mut self, tenant: TenantKey, now: Now) {
+    /// Lets a tenant that was idle and has little work make its steps at once, for the sparse track.
+    fn serve_sparse(&mut self, tenant: TenantKey, now: Now) {
         // More work would only lengthen the wait for a slow disk.
-        if !self.next.is_full() || self.is_slow(now.time) {
+        if self.tracks.backlog.has(tenant) || self.tracks.is_slow(now.time) {
             return;
         }
-        let has_room = match self.next.late.get(&tenant) {
-            Some(cost) => *cost < COMMIT_QUANTUM_BYTES,
-            None => self.next.late.len() < COMMIT_LATE_TENANTS_MAX,
-        };
-        if has_room
+        let has_room =
+            |cycle: &Cycle| !cycle.is_full() && cycle.costs.get(&tenant).is_none_or(|cost| *cost < SPARSE_BYTES_MAX);
+        while has_room(&self.tracks.sparse.next)
             && self.members.get(&tenant).is_some_and(|member| member.is_sparse(now.time))
-            && let Some(Spent { weight, cost }) = self.turn(tenant, now)
+            && let Some(Spent { weight, cost }) = self.turn(tenant, Track::Sparse, now)
         {
-            *self.next.late.entry(tenant).or_default() += cost;
+            *self.tracks.sparse.next.costs.entry(tenant).or_default() += cost;
             self.turns.charge(Usage { payer: Some(tenant), weight, nanos: cost });
+            // A turn ends earlier only if the tenant has no more work.
+            if cost < COMMIT_QUANTUM_BYTES {
+                break;
+            }
         }
     }
 
-    fn is_slow(&self, now: Time) -> bool {
-        !self.running.is_empty() && self.commit_began.plus_millis(COMMIT_SLOW_MS) <= now
+    /// Gives turns to the other tenants, by their weights.
+    fn serve_backlogs(&mut self, now: Now) {
+        let is_shared = now.time < self.shared_until;
+        self.tracks.backlog.next.is_short = is_shared;
+        let mut left = if is_shared { HOME_SHARED_TURN_BYTES_MAX } else { HOME_TURN_BYTES_MAX };
+        while !self.tracks.backlog.next.is_full()
+            && left > 0
+            && let Some(tenant) = self.turns.admit()
+        {
+            if let Some(member) = self.members.get_mut(&tenant) {
+                member.has_turn = false;
+            }
+            let Spent { weight, cost } = self.turn(tenant, Track::Backlog, now).unwrap_or_default();
+            left = left.saturating_sub(cost);
+            self.visit(tenant, Track::Backlog, now.time);
+            self.turns.finish(Some(tenant), Usage { payer: Some(tenant), weight, nanos: cost }, None);
+            self.turns.release();
+        }
     }
 
     /// Lets a tenant make steps for one quantum. Returns `None` if it cannot use its rows now.
-    fn turn(&mut self, tenant: TenantKey, now: Now) -> Option<Spent> {
+    fn turn(&mut self, tenant: TenantKey, track: Track, now: Now) -> Option<Spent> {
         let member = self.members.get_mut(&tenant)?;
-        member.has_turn = false;
         member.keeper.is_full = self.is_full;
         let Access::Owned(term) = member.access else { return None };
-        let began = self.next.cost;
-        let was_full = self.next.is_full();
-        // A turn ends when it fills the cycle. One that joins a full cycle gets its whole quantum.
-        while self.next.cost - began < COMMIT_QUANTUM_BYTES && self.next.is_full() == was_full {
-            let bytes = member.first_bytes();
+        if self.brake.holds(tenant) {
+            return None;
+        }
+        let cycle = &mut self.tracks.of_mut(track).next;
+        let began = cycle.cost;
+        while cycle.cost - began < COMMIT_QUANTUM_BYTES && !cycle.is_full() {
+            let cell_bytes = if member.keeper.quota.is_replicated { member.first_bytes() } else { 0 };
             let step = member.step(now);
-            self.next.cost += member.keeper.take_cost();
+            cycle.cost += member.keeper.take_cost();
             match step {
                 Step::Decided => {
-                    self.next.operations += 1;
-                    self.next.bytes += bytes;
+                    cycle.operations += 1;
+                    cycle.cell_bytes += cell_bytes;
                 }
                 Step::Worked | Step::SetAside => {}
                 Step::Idle => break,
@@ -504,13 +492,15 @@ impl Home {
                 }
             }
         }
-        Some(Spent { weight: member.weight, cost: self.next.cost - began })
+        Some(Spent { weight: member.weight, cost: cycle.cost - began })
     }
 
     /// Passes on a tenant's results, and notes when it needs a turn, a commit or the next visit.
-    fn visit(&mut self, tenant: TenantKey, now: Time) {
-        let is_running = self.running.contains_key(&tenant);
-        let is_slow = self.is_slow(now);
+    fn visit(&mut self, tenant: TenantKey, track: Track, now: Time) {
+        let running = self.tracks.running(tenant);
+        let is_running = running.is_some();
+        let awaits_running = running.is_some_and(|share| share.is_awaited);
+        let is_slow = self.tracks.is_slow(now);
         let Some(member) = self.members.get_mut(&tenant) else { return };
         if member.refusal.is_some() {
             send(&mut self.actions, tenant, member.shed(Operation::can_be_refused));
@@ -523,19 +513,19 @@ impl Home {
         pass_on(&mut self.actions, &mut self.faults, tenant, member, now);
 
         let keeper = &mut member.keeper;
+        if !awaits_running && !keeper.has_awaited_changes() {
+            // All that these answers must wait for is stored.
+            member.decided = Vec::new();
+            send(&mut self.actions, tenant, std::mem::take(&mut keeper.output.answers));
+        }
         if keeper.has_changes() {
             // Changes for which nobody waits can share a later commit.
             let due = if keeper.output.answers.is_empty() { now.plus_millis(COMMIT_DELAY_MS_MAX) } else { now };
-            self.next.due = earliest(self.next.due, Some(due));
-            self.next.tenants.insert(tenant);
-        } else if !is_running {
-            // All that these answers have seen is stored.
-            member.decided = Vec::new();
-            send(&mut self.actions, tenant, std::mem::take(&mut keeper.output.answers));
+            let cycle = self.tracks.join(tenant, track);
+            cycle.due = earliest(cycle.due, Some(due));
         } else if !keeper.output.answers.is_empty() || !member.decided.is_empty() {
             // These wait for the running commit. The size of the next cycle limits their memory.
-            self.next.tenants.insert(tenant);
-            self.next.due.get_or_insert(now.plus_millis(COMMIT_DELAY_MS_MAX));
+            self.tracks.join(tenant, track).due.get_or_insert(now.plus_millis(COMMIT_DELAY_MS_MAX));
         }
 
         let mut next = None;
@@ -548,14 +538,14 @@ impl Home {
                 self.asked.insert(tenant);
                 self.actions.push(Action::Own(tenant));
             }
-            Access::Owned(_) if !member.has_turn => match member.wakes_at() {
+            Access::Owned(_) if !member.has_turn && !self.brake.holds(tenant) => match member.wakes_at() {
                 Some(time) if time <= now => {
                     member.has_turn = true;
                     self.turns.wait(Some(tenant), tenant);
                 }
                 later => next = later,
             },
-            // The turn, or the result from the store, leads to the next visit.
+            // The turn, the end of the brake, or the result from the store leads to the next visit.
             Access::Owned(_) | Access::Asked | Access::Reading(..) => {}
         }
         let stalls_at = member.stalls_at(now).filter(|time| *time > now);
@@ -563,47 +553,48 @@ impl Home {
         self.timers.set(tenant, next);
     }
 
-    /// Returns the time at which the next commit begins. Returns `None` while one runs, and if nothing has changed.
-    fn commit_at(&self) -> Option<Time> {
-        if !self.running.is_empty() {
-            return None;
-        }
-        let due = self.next.due?;
-        if self.next.is_full() {
-            return Some(Time::IMMEDIATELY);
-        }
-        Some(due.max(self.pace.next()))
+    /// Returns the time at which the next commit of a track begins. Returns `None` while it must wait for one, and if nothing has changed.
+    fn commit_at(&self, track: Track) -> Option<Time> {
+        let next = &self.tracks.of(track).next;
+        let due = next.due.filter(|_| self.tracks.is_free(track))?;
+        Some(if next.is_full() { Time::IMMEDIATELY } else { due.max(self.pace.next()) })
     }
 
-    fn begin_commit(&mut self, now: Time) {
+    fn begin_commit(&mut self, track: Track, now: Time) {
         let mut commit = Vec::new();
-        let mut backlogs = 0;
-        let cycle = std::mem::take(&mut self.next);
+        let commits = self.tracks.of_mut(track);
+        let cycle = std::mem::take(&mut commits.next);
+        let is_full = cycle.is_full();
         for tenant in cycle.tenants {
             let Some(member) = self.members.get_mut(&tenant).filter(|member| member.keeper.has_changes()) else {
                 continue;
             };
             let (Access::Owned(term) | Access::Reading(term, _)) = member.access else { continue };
 
+            let is_awaited = member.keeper.has_awaited_changes();
             let (deleted, written) = member.keeper.changes();
             self.turns.charge(Usage { payer: Some(tenant), weight: member.weight, nanos: member.keeper.take_cost() });
             let answers = std::mem::take(&mut member.keeper.output.answers);
             let operations = std::mem::take(&mut member.decided);
-            self.running.insert(tenant, Unconfirmed { operations, answers });
-            if member.has_turn {
-                backlogs += 1;
-            }
-            commit.push(Changes { tenant, term, deleted, written });
+            // Answers keep their order.
+            let is_awaited = is_awaited || !answers.is_empty();
+            commits.running.insert(tenant, Unconfirmed { operations, answers, is_awaited });
+            let changes = Changes { tenant, term, deleted, written };
+            self.brake.charge(&changes);
+            commit.push(changes);
         }
-        if !commit.is_empty() {
-            self.commit_began = now;
+        if commit.is_empty() {
+            return;
+        }
+        commits.began = now;
+        // A flood must not set the pace of the other track.
+        if !is_full {
             self.pace.begin(cycle.operations, now);
-            self.next.is_short = (1..commit.len()).contains(&backlogs);
-            if commit.len() > backlogs.max(1) {
-                self.shared_until = now.plus_millis(SHARING_MS);
-            }
-            self.actions.push(Action::Commit(commit));
         }
+        if track == Track::Sparse && !self.tracks.backlog.is_idle() {
+            self.shared_until = now.plus_millis(SHARING_MS);
+        }
+        self.actions.push(Action::Commit(track, commit));
     }
 }
 

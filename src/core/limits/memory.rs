@@ -33,7 +33,9 @@ pub const HANDSHAKES_NODE_PARTS: usize = 32;
 pub const HANDSHAKES_MIN: usize = 16;
 /// Memory of one lane of a sealed tenant from one origin, in bytes: its replay window and its derived key.
 pub const SEALED_LANE_RESERVED_BYTES: usize = 9 * 1024;
-/// Divisor of a node's memory: the cache of its store takes at most that part.
-pub const STORE_CACHE_NODE_PARTS: usize = 16;
-/// Memory of an open store, as a multiple of its cache. The rest is for the memtable, a checkpoint, and running commits and reads.
+/// Divisor of a node's memory: its store takes at most that part.
+pub const STORE_NODE_PARTS: usize = 8;
+/// Maximum memory of a cell's store, in bytes. Its memtables then hold the jobs of a busy queue until they are finished.
+pub const CELL_MEMORY_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Memory of an embedded store, as a multiple of its cache. The rest is for the memtables, a checkpoint, and running commits and reads.
 pub const STORE_CACHES: usize = 2;

@@ -84,6 +84,16 @@ pub const COMMIT_BYTES_MAX: u64 = 128 * 1024;
 pub const COMMIT_OPERATIONS_MAX: usize = 512;
 /// Cost of the steps in one turn of a tenant at its home, in bytes: a small part of a commit.
 pub const COMMIT_QUANTUM_BYTES: u64 = 4 * 1024;
+/// Maximum size of the messages in one commit of a cell at other times, in bytes.
+pub const CELL_COMMIT_BYTES_MAX: u64 = 1024 * 1024;
+/// Multiple of the usual cost and number of operations that such a commit may have: a statement takes far longer than a local sync.
+pub const CELL_COMMIT_FACTOR: u64 = 4;
+/// Room that a store has left when it falls behind, in bytes: about one memtable.
+pub const BEHIND_ROOM_BYTES: u64 = 1024 * 1024;
+/// Divisor of the part of this room that is still free. A tenant that has written as much waits for the checkpoint.
+pub const BEHIND_ROOM_PARTS: u64 = 4;
+/// Room that a small row or a deletion takes, in bytes: a memtable also has a limit of rows.
+pub const BEHIND_ROW_BYTES_MIN: u64 = 256;
 /// Maximum number of long requests of a tenant that have left its queue. A further one stays there, and the others wait for it.
 pub const LONG_REQUESTS_MAX: usize = 64;
 /// Number of these requests that run in turns: each may hold [`SUBJECT_LIST_BYTES_MAX`].
@@ -100,8 +110,12 @@ pub const DAMAGED_ROWS_MAX: usize = 1000;
 pub const LOST_LOG_MS: u64 = 60_000;
 /// Cost of the steps after which a home leaves the processor to sessions, in bytes: about as long as the turn of a session.
 pub const HOME_TURN_BYTES_MAX: u64 = 32 * 1024;
-/// Maximum number of tenants with little work that join a full commit: with one quantum each, they can double its size.
-pub const COMMIT_LATE_TENANTS_MAX: usize = 32;
+/// The same while tenants with little work use the home beside a backlog, in bytes: their sessions get the processor sooner.
+pub const HOME_SHARED_TURN_BYTES_MAX: u64 = 8 * 1024;
+/// Size of the waiting operations, and cost in one commit, up to which a tenant takes the track for little work, in bytes.
+pub const SPARSE_BYTES_MAX: u64 = 16 * 1024;
+/// Maximum size of the messages in one commit of a cell while that track is in use, in bytes: its commits wait for such a statement.
+pub const CELL_SHARED_COMMIT_BYTES_MAX: u64 = 256 * 1024;
 /// Size of the operations of one tenant that wait at its home, in bytes. Further ones wait in lanes, and slow their publishers.
 pub const UNDECIDED_BYTES_MAX: u64 = 256 * 1024;
 /// Size of the rows that a home reads at once, in bytes. The home decodes them in one step.

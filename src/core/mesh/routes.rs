@@ -261,6 +261,9 @@ impl Routes {
     /// Groups target brokers by their next hop. Unreachable brokers are left out.
     #[must_use]
     pub fn by_edge(&self, brokers: &[BrokerIndex]) -> Vec<EdgeTargets> {
+        if brokers.is_empty() {
+            return Vec::new();
+        }
         let mut out: BTreeMap<EdgeKey, EdgeTargets> = BTreeMap::new();
         for broker in brokers {
             if let Some(hop) = self.hop(*broker) {

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use super::{NameError, TenantId, check_raw, qualified_rest};
+use super::{NameError, TenantId, Tokens, check_raw, qualified_rest};
 use crate::guard::{Guard, off};
 
 /// Quality of service of a message (MsgQoS tier).
@@ -160,8 +160,8 @@ impl<'a> RawName<'a> {
     }
 
     /// Returns the name's tokens.
-    pub fn tokens(self) -> std::str::Split<'a, char> {
-        self.0.split('.')
+    pub const fn tokens(self) -> Tokens<'a> {
+        Tokens::of(self.0)
     }
 
     /// Returns true for the names that only brokers write.
@@ -187,7 +187,7 @@ pub(crate) fn flat_inbox(raw: &str) -> Option<String> {
 
 /// Returns the two tokens after `inbox`.
 pub(super) fn inbox_owner(text: &str) -> Option<(&str, &str)> {
-    let mut tokens = text.split('.');
+    let mut tokens = Tokens::of(text);
     if tokens.next() != Some(INBOX_TOKEN) {
         return None;
     }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::destination::inbox_owner;
-use super::{Class, ClassSet, NameError, NameForm, RawName, TenantId, check_raw, qualified_rest};
+use super::{Class, ClassSet, NameError, NameForm, RawName, TenantId, Tokens, check_raw, qualified_rest};
 use crate::guard::{Guard, off};
 
 /// Tenants that a filter covers.
@@ -41,8 +41,8 @@ impl RawFilter {
     }
 
     /// Returns the filter's tokens. `*` and a final `>` are wildcards.
-    pub fn tokens(&self) -> std::str::Split<'_, char> {
-        self.0.split('.')
+    pub fn tokens(&self) -> Tokens<'_> {
+        Tokens::of(&self.0)
     }
 
     /// Returns true if the filter has no wildcard.

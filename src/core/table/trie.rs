@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::leaf::Leaf;
 use super::tree::{Key, Tree, Value};
-use crate::name::RawFilter;
+use crate::name::{RawFilter, split_token};
 
 mod search;
 mod walk;
@@ -122,15 +122,10 @@ impl Child {
     }
 }
 
-/// Returns the first token of a text, and the rest.
-fn split(text: &str) -> (&str, Option<&str>) {
-    text.split_once('.').map_or((text, None), |(token, rest)| (token, Some(rest)))
-}
-
 impl Node {
     fn update(&mut self, rest: Option<&str>, change: &mut dyn FnMut(&mut Leaf)) {
         let Some(rest) = rest else { return change(&mut self.here) };
-        match split(rest) {
+        match split_token(rest) {
             (">", None) => change(&mut self.tail),
             ("*", rest) => self.star.update(rest, change),
             (word, rest) => {

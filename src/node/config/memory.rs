@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use glocal_core::limits::{MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MIN, STORE_CACHE_BYTES, STORE_CACHE_NODE_PARTS};
+use glocal_core::limits::{
+    CELL_MEMORY_BYTES_MAX, MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MIN, STORE_CACHE_BYTES, STORE_CACHES, STORE_NODE_PARTS,
+};
 use glocal_core::quota::memory::MemoryBounds;
 
 use crate::config::Config;
@@ -16,9 +18,10 @@ pub(crate) fn bounds(config: &Config) -> MemoryBounds {
     MemoryBounds { tenant_bytes: config.tenant_memory_bytes.unwrap_or(by_half.tenant_bytes), ..by_half }
 }
 
-/// Returns the size of the store's cache for a configuration.
-pub(crate) fn store_cache_bytes(config: &Config) -> usize {
-    (bounds(config).node_bytes / STORE_CACHE_NODE_PARTS).min(STORE_CACHE_BYTES)
+/// Returns the memory of the open store for a configuration.
+pub(crate) fn store_bytes(config: &Config) -> usize {
+    let most = if config.stream_store.is_some() { CELL_MEMORY_BYTES_MAX } else { STORE_CACHES * STORE_CACHE_BYTES };
+    (bounds(config).node_bytes / STORE_NODE_PARTS).min(most)
 }
 
 /// Returns a quarter of the machine's memory.

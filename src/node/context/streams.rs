@@ -35,7 +35,7 @@ pub struct Streams {
     pub(crate) missing: MissingStreams,
     pub(crate) left: LeftStreams,
     pub(crate) growth: Mutex<Growth>,
-    cache_bytes: usize,
+    store_bytes: usize,
     requests: mpsc::Sender<Request>,
     /// Commits that have succeeded.
     pub(crate) commits: Counter,
@@ -95,7 +95,7 @@ impl Streams {
             missing: MissingStreams::load(&config.state_dir),
             left: LeftStreams::default(),
             growth: Mutex::default(),
-            cache_bytes: memory::store_cache_bytes(config),
+            store_bytes: memory::store_bytes(config),
             requests,
             commits: Counter::default(),
             failed_commits: Counter::default(),
@@ -124,7 +124,7 @@ impl Streams {
 
     /// Sets the memory of the open store aside.
     pub(crate) fn set_aside(&self, shared: &Shared) -> Aside {
-        shared.tenants().memory().set_aside(STORE_CACHES * self.cache_bytes)
+        shared.tenants().memory().set_aside(self.store_bytes)
     }
 
     /// Makes the home forget what it knows of a tenant, and read the rows again. Returns when the subjects of the tenant's streams
@@ -175,9 +175,10 @@ impl Streams {
 
 /// Returns the store of a configuration, without I/O.
 pub(crate) fn store(config: &Config) -> Local {
+    let memory_bytes = memory::store_bytes(config);
     match database(config) {
-        Some(database) => Local::in_cell(database, config.node.to_string(), &key_file(config)),
-        None => Local::with_cache(&config.state_dir, &key_file(config), memory::store_cache_bytes(config)),
+        Some(database) => Local::in_cell(database, config.node.to_string(), &key_file(config), memory_bytes),
+        None => Local::with_cache(&config.state_dir, &key_file(config), memory_bytes / STORE_CACHES),
     }
 }
 

@@ -8,7 +8,7 @@ use glocal_core::name::TenantId;
 use glocal_engine::deliver::reliable;
 use glocal_engine::driver::Command;
 use glocal_stream::Now;
-use glocal_stream::home::{Action, Changes};
+use glocal_stream::home::{Action, Changes, Track};
 use glocal_stream::keeper::Answer;
 use glocal_stream::store::{CommitError, OwnError, ReadError, Rows, Store as _, TenantChanges, Term};
 
@@ -23,7 +23,9 @@ pub(super) enum Done {
     Unmarked,
     Owned(TenantKey, Result<Term, OwnError>),
     Read(TenantKey, Result<Rows, ReadError>),
-    Stored(Result<(), CommitError>),
+    Stored(Track, Result<(), CommitError>),
+    /// The store is not behind any more.
+    CaughtUp,
     /// The subscriptions that these answers need are in force on this broker.
     Subscribed(TenantKey, Vec<Answer>),
     /// Other brokers know them, too.
@@ -36,6 +38,7 @@ impl Task {
     /// Lets the home decide, and carries out its actions.
     pub(super) fn act(&mut self, now: Now) {
         self.home.set_full(self.context.streams.store().is_full());
+        self.follow_lag();
         let mut actions = self.allowed_actions(now);
         // The disk works while the answers are sent. Answers may also wait for new subscriptions.
         actions.sort_by_key(|action| matches!(action, Action::Send(..)));
@@ -54,6 +57,21 @@ impl Task {
         }
     }
 
+    /// Tells the home if the store has fallen behind, and waits for the end of that.
+    fn follow_lag(&mut self) {
+        let store = self.context.streams.store();
+        if self.is_behind || !store.is_behind() {
+            return;
+        }
+        self.is_behind = true;
+        self.home.set_behind(true);
+        let store = Arc::clone(store);
+        self.jobs.spawn(async move {
+            store.caught_up().await;
+            Done::CaughtUp
+        });
+    }
+
     fn carry_out(&mut self, action: Action) {
         let store = Arc::clone(self.context.streams.store());
         match action {
@@ -66,13 +84,13 @@ impl Task {
                 let Some(id) = self.id(tenant) else { return };
                 self.jobs.spawn(async move { Done::Read(tenant, store.read(&id, &ranges, STREAM_READ_BYTES).await) });
             }
-            Action::Commit(changes) => {
+            Action::Commit(track, changes) => {
                 let named = |Changes { tenant, term, deleted, written }| {
                     Some(TenantChanges { tenant: self.id(tenant)?, term, deleted, written })
                 };
                 // A tenant keeps its number until the node ends, so each has an id.
                 let changes: Vec<_> = changes.into_iter().filter_map(named).collect();
-                self.jobs.spawn(async move { Done::Stored(store.commit(&changes).await) });
+                self.jobs.spawn(async move { Done::Stored(track, store.commit_in(track, changes).await) });
             }
             Action::Subscribe(tenant, filters) => self.subscribe(tenant, Subjects::Known(filters)),
             Action::Announce(tenant, subjects) => self.announce_deliver_subjects(tenant, subjects),
@@ -113,7 +131,7 @@ impl Task {
                 self.home.read(tenant, rows, self.now());
                 self.count(tenant);
             }
-            Done::Stored(result) => {
+            Done::Stored(track, result) => {
                 let streams = &self.context.streams;
                 if result.is_ok() {
                     streams.commits.add(1);
@@ -122,7 +140,11 @@ impl Task {
                     // The home is about to forget the counts of the tenants in the commit.
                     self.count_all();
                 }
-                self.home.stored(&result, self.now());
+                self.home.stored(track, &result, self.now());
+            }
+            Done::CaughtUp => {
+                self.is_behind = false;
+                self.home.set_behind(false);
             }
             Done::Subscribed(tenant, answers) => {
                 self.await_interest(tenant, answers);

@@ -11,7 +11,7 @@ use glocal_core::name::{RawFilter, RawName};
 use glocal_core::quota::memory::{MemoryBounds, Pool};
 use glocal_core::time::Time;
 use glocal_stream::Now;
-use glocal_stream::home::{Action, Changes, Home};
+use glocal_stream::home::{Action, Changes, Home, Track};
 use glocal_stream::keeper::{Address, Answer, Operation, Quota, Rights, Sites, Target};
 use glocal_stream::key::Key;
 use glocal_stream::store::{CommitError, KeyRange, OwnError, ReadError, Row, Rows, Source, Term};
@@ -23,6 +23,7 @@ mod copies;
 mod cycles;
 mod guarantees;
 mod stores;
+mod syncs;
 mod watchers;
 
 const QUOTA: Quota = Quota {
@@ -44,7 +45,7 @@ enum Event {
     Read(TenantKey, Vec<KeyRange>),
     Rows(TenantKey, Result<Rows, ReadError>),
     Apply(Vec<Changes>),
-    Stored(Result<(), CommitError>),
+    Stored(Track, Result<(), CommitError>),
 }
 
 /// Message that a client has received.
@@ -54,6 +55,7 @@ struct Received {
     token: u64,
     /// Number of commits that had ended before.
     commits: u64,
+    time: Time,
     answer: Answer,
 }
 
@@ -77,6 +79,8 @@ struct World {
     /// Share of the store's actions that fail, in percent. With faults, all delays are random.
     faults: usize,
     commit_ms: u64,
+    /// Further time of a commit on the track of backlogs.
+    backlog_ms: u64,
     /// Tenant with reads that take ten seconds.
     slow_reader: Option<TenantKey>,
     /// Tenant that the store refuses.
@@ -135,6 +139,7 @@ impl World {
             commits: 0,
             faults: 0,
             commit_ms: 2,
+            backlog_ms: 0,
             slow_reader: None,
             keyless: None,
         };
@@ -229,10 +234,10 @@ impl World {
                 let millis = if self.slow_reader == Some(tenant) { 10_000 } else { 0 };
                 self.later(now.plus_millis(millis), Event::Read(tenant, ranges));
             }
-            Action::Commit(changes) if changes.iter().any(|changes| Some(changes.tenant) == self.keyless) => {
-                self.later(now, Event::Stored(Err(CommitError::Deposed(Vec::new()))));
+            Action::Commit(track, changes) if changes.iter().any(|changes| Some(changes.tenant) == self.keyless) => {
+                self.later(now, Event::Stored(track, Err(CommitError::Deposed(Vec::new()))));
             }
-            Action::Commit(changes) if self.random.chance(self.faults) => {
+            Action::Commit(track, changes) if self.random.chance(self.faults) => {
                 let error = match self.random.below(5) {
                     0 => CommitError::Full,
                     1 => CommitError::Refused(fault("simulated")),
@@ -244,17 +249,24 @@ impl World {
                         CommitError::Unknown(fault("simulated"))
                     }
                 };
-                self.later(now, Event::Stored(Err(error)));
+                self.later(now, Event::Stored(track, Err(error)));
             }
-            Action::Commit(changes) => {
-                let applied = self.later(now.plus_millis(self.commit_ms), Event::Apply(changes));
-                self.later(applied, Event::Stored(Ok(())));
+            Action::Commit(track, changes) => {
+                let millis = self.commit_ms + if track == Track::Backlog { self.backlog_ms } else { 0 };
+                let applied = self.later(now.plus_millis(millis), Event::Apply(changes));
+                self.later(applied, Event::Stored(track, Ok(())));
             }
             Action::Send(tenant, answers) => {
                 for answer in answers {
                     match &answer.target {
                         Target::Requester { to, .. } => {
-                            self.received.push(Received { tenant, token: to.token, commits: self.commits, answer });
+                            self.received.push(Received {
+                                tenant,
+                                token: to.token,
+                                commits: self.commits,
+                                time: now,
+                                answer,
+                            });
                         }
                         Target::Store { .. } => self.requests.push((tenant, answer)),
                         Target::Subject(_) | Target::Republished { .. } => {}
@@ -296,9 +308,9 @@ impl World {
                     self.rows.extend(written.into_iter().map(|row| ((tenant, row.key), row.value)));
                 }
             }
-            Event::Stored(result) => {
+            Event::Stored(track, result) => {
                 self.commits += 1;
-                self.home.stored(&result, now);
+                self.home.stored(track, &result, now);
             }
         }
     }

@@ -65,8 +65,9 @@ impl Embedded {
         let is_worth = |number: u64, segment: Segment| {
             !is_open(compactor, files, number) || segment.bytes >= self.limits.compaction_step_bytes
         };
+        let is_empty = |number: u64, segment: Segment| segment.used() == 0 && !files.is_pinned(number);
         let empty =
-            files.ledger.segments().filter(|(number, segment)| segment.used() == 0 && is_worth(*number, *segment));
+            files.ledger.segments().filter(|&(number, segment)| is_empty(number, segment) && is_worth(number, segment));
         let numbers: Vec<_> = empty.map(|(number, _)| number).collect();
         if numbers.is_empty() {
             return;
@@ -87,6 +88,7 @@ impl Embedded {
         let room = disk::available_bytes(&self.path).saturating_sub(self.limits.compaction_step_bytes);
         let may_take = |number: u64, segment: Segment| {
             (1..=room).contains(&segment.used())
+                && !files.is_pinned(number)
                 && !compactor.passed.contains(&number)
                 && (is_full || !is_open(compactor, files, number))
         };
@@ -138,8 +140,11 @@ impl Embedded {
             let snapshot = self.snapshot()?;
             entries.retain(|entry| self.may_move(&snapshot, entry));
             drop(snapshot);
-            // The checkpoint at the end brings the segment's count to 0.
-            self.commit(Changes { edits: edits(entries), is_checkpoint: next.is_none(), ..Changes::default() })?;
+            self.commit(Changes { edits: edits(entries), ..Changes::default() })?;
+            if next.is_none() {
+                // A checkpoint brings the segment's count to 0.
+                self.hasten_checkpoint();
+            }
         }
         match next {
             Some(offset) => compactor.pass = Some(Pass { offset, ..pass }),
@@ -202,18 +207,15 @@ impl Embedded {
         compactor.survivors = (survivors.end < self.limits.segment_bytes).then_some(survivors);
         Ok(Some(grown))
     }
-
-    fn with_files<T>(&self, work: impl FnOnce(&mut Files) -> T) -> Result<T, StoreError> {
-        self.files.lock().as_mut().map(work).ok_or(StoreError::NotOpen)
-    }
 }
 
 fn is_open(compactor: &Compactor, files: &Files, number: u64) -> bool {
-    files.appender.iter().chain(&compactor.survivors).any(|appender| appender.number == number)
+    files.appender.iter().chain(&files.spill).chain(&compactor.survivors).any(|appender| appender.number == number)
 }
 
 fn close(compactor: &mut Compactor, files: &mut Files, number: u64) {
     files.appender.take_if(|appender| appender.number == number);
+    files.spill.take_if(|appender| appender.number == number);
     compactor.survivors.take_if(|appender| appender.number == number);
 }
 

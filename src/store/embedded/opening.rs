@@ -12,16 +12,19 @@ use std::sync::atomic::Ordering;
 use parking_lot::Mutex;
 use redb::{Database, ReadableDatabase, ReadableTable, StorageBackend};
 
-use super::checkpoint::{Stored, new_id};
+use super::checkpoint::{Checkpoint, new_id};
+use super::tables::Stored;
 use super::{Changes, Embedded, Files, Logged, NO_STORE_FILE};
 use crate::disk::{self, Backend};
 use crate::ledger::Ledger;
 use crate::limits::START_COMPACTION_BYTES_MAX;
 use crate::log::Log;
 use crate::memtable::Memtable;
+use crate::memtables::Memtables;
 use crate::ordered::Ordered;
 use crate::snapshot::{ROWS, damaged};
 use crate::stamp::{Misfit, Recorded};
+use crate::version::Layout;
 use crate::{StoreError, bookkeeping, segment, version};
 
 const UNUSABLE_HINT: &str = "stop the broker, move streams.redb, streams.log and streams.values away, start the broker, and \
@@ -32,10 +35,9 @@ impl Embedded {
     pub(crate) fn open(&self) -> Result<(), StoreError> {
         self.failure.lock().get_or_insert(StoreError::NotOpen);
         let opened = loop {
-            let fences = self.fences.lock().count();
             let opened = self.try_open();
-            // With a new fence, the next attempt gets further.
-            if opened.is_ok() || self.fences.lock().count() == fences {
+            let has_new_fence = self.fences.lock().take_news();
+            if opened.is_ok() || !has_new_fence {
                 break opened;
             }
         };
@@ -44,16 +46,11 @@ impl Embedded {
     }
 
     fn try_open(&self) -> Result<(), StoreError> {
-        let has_database = self.attempt(|| {
-            // Closing writes to the file and can panic, so it takes place here, and without the locks.
-            let files = self.files.lock().take();
-            self.replace_view(None, Memtable::default());
-            drop(files);
-            // A file that disappears while the broker runs is an error, not an empty store.
-            Ok(self.path.try_exists()? || self.had_files.load(Ordering::Relaxed))
-        })?;
-        if has_database {
-            *self.files.lock() = Some(self.open_files()?);
+        let mut database = self.database.lock();
+        self.close(&mut database)?;
+        // A file that disappears while the broker runs is an error, not an empty store.
+        if self.attempt(|| Ok(self.path.try_exists()?))? || self.had_files.load(Ordering::Relaxed) {
+            self.open_files(&mut database)?;
         } else if self.has_segments()? || !self.is_absent() {
             let path = self.path.display();
             return Err(StoreError::Corrupted(format!(
@@ -63,8 +60,21 @@ impl Embedded {
         Ok(())
     }
 
+    fn close(&self, database: &mut Option<Database>) -> Result<(), StoreError> {
+        let files = self.files.lock().take();
+        self.lag.set(false, false);
+        let mut view = self.view.lock();
+        let old = (view.tables.take(), std::mem::take(&mut view.memtable));
+        drop(view);
+        // Closing writes to the file, and can panic.
+        self.attempt(|| {
+            drop((old, files, database.take()));
+            Ok(())
+        })
+    }
+
     /// Creates an empty database of the first version, and upgrades it. So there is never a log without its database.
-    pub(super) fn create(&self) -> Result<Files, StoreError> {
+    pub(super) fn create(&self) -> Result<(), StoreError> {
         let note = self.path.with_file_name(NO_STORE_FILE);
         match std::fs::remove_file(&note).and_then(|()| disk::sync_name(&note)) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(StoreError::file(&note, error)),
@@ -78,27 +88,25 @@ impl Embedded {
                 Ok(database.close()?)
             })
         })?;
-        self.open_files()
+        self.open_files(&mut self.database.lock())
     }
 
-    fn open_files(&self) -> Result<Files, StoreError> {
+    fn open_files(&self, slot: &mut Option<Database>) -> Result<(), StoreError> {
         // Opening for writing changes the file, so a newer one is refused before. After a crash, redb must repair it first.
         let closed_version = version::of_file(&self.path);
         if let Some(version) = closed_version {
             version::check(&self.path, version)?;
         }
-        let database = self.attach_stored().map_err(with_hint)?;
-        let mut slot = Some(database);
-        let opened = self.adopt(&mut slot, closed_version.is_some());
-        // Closing can panic.
-        let _ = self.attempt(|| Ok(slot.take().map(drop)));
+        let database = slot.insert(self.attach_stored().map_err(with_hint)?);
+        let opened = self.adopt(database, closed_version.is_some()).and_then(|()| self.recover(database));
+        if opened.is_err() {
+            let _ = self.close(slot);
+        }
         opened
     }
 
-    /// Upgrades a database if necessary, replays its log, and shows it to readers. After an error, `slot` may still have it.
-    /// `was_closed` is false after a crash.
-    fn adopt(&self, slot: &mut Option<Database>, was_closed: bool) -> Result<Files, StoreError> {
-        let database = slot.as_ref().ok_or(StoreError::NotOpen)?;
+    /// Upgrades a database if necessary, and replays its log into the memtable. `was_closed` is false after a crash.
+    fn adopt(&self, database: &Database, was_closed: bool) -> Result<(), StoreError> {
         let version = self.attempt(|| version::of_database(database))?;
         version::check(&self.path, version)?;
         if version < version::CURRENT {
@@ -140,39 +148,45 @@ impl Embedded {
         *self.incomplete.lock() = incomplete.map(|(number, segment)| (number, segment.live)).collect();
         *self.unknown.lock() = lengths.keys().copied().filter(|number| ledger.segment(*number).is_none()).collect();
 
-        let database = slot.take().ok_or(StoreError::NotOpen)?;
-        let (sizes, stamper) = (stored.sizes, found.stamper);
-        let has_sources = version >= version::WITH_SOURCES;
-        let logged = Logged::default();
-        let mut files = Files { database, sizes, log, ledger, appender: None, logged, stamper, has_sources };
-        match self.recover(&mut files, Memtable::of(changes)) {
-            Ok(()) => Ok(files),
-            Err(error) => {
-                *slot = Some(files.database);
-                Err(error)
-            }
-        }
+        *self.files.lock() = Some(Files {
+            sizes: stored.sizes,
+            layout: Layout::of(version),
+            log,
+            ledger,
+            appender: None,
+            spill: None,
+            pins: BTreeMap::new(),
+            logged: Logged::default(),
+            checkpoint: Checkpoint::Idle,
+            stamper: found.stamper,
+            has_grown: false,
+        });
+        self.view.lock().memtable = Memtables::of(Memtable::of(changes));
+        Ok(())
     }
 
-    fn recover(&self, files: &mut Files, memtable: Memtable) -> Result<(), StoreError> {
-        let mut held = self.write_checkpoint(files, memtable, &Changes::default())?;
+    fn recover(&self, database: &mut Database) -> Result<(), StoreError> {
+        let nothing = &Changes::default();
+        self.checkpoint_now(database, nothing)?;
         // With this second checkpoint, the database accepts no log from before this opening.
-        files.log.sync()?;
-        files.stamper.on_log_synced();
-        held = self.write_checkpoint(files, held, &Changes::default())?;
+        self.with_files(|files| files.log.sync().map(|()| files.stamper.on_log_synced()))??;
+        self.checkpoint_now(database, nothing)?;
 
-        let is_full = self.lacks_room(files.sizes);
-        if self.needs_shrinking(files.sizes, is_full) && (is_full || files.sizes.live < START_COMPACTION_BYTES_MAX) {
+        let sizes = self.with_files(|files| files.sizes)?;
+        let is_full = self.lacks_room(sizes);
+        if self.needs_shrinking(sizes, is_full) && (is_full || sizes.live < START_COMPACTION_BYTES_MAX) {
             tracing::info!("compacting {}", self.path.display());
             // The count is reset first, so that a compaction that fails is not repeated for ever.
-            files.sizes.free = 0;
-            held = self.write_checkpoint(files, held, &Changes::default())?;
-            self.attempt_write(|| Ok(files.database.compact(redb::CompactionMode::Balanced)?))?;
+            self.with_files(|files| files.sizes.free = 0)?;
+            self.checkpoint_now(database, nothing)?;
+            // redb compacts only without readers.
+            self.view.lock().tables = None;
+            self.attempt_write(|| Ok(database.compact(redb::CompactionMode::Balanced)?))?;
             // The commits of a compaction do not allow a quick start after a crash.
-            held = self.write_checkpoint(files, held, &Changes::default())?;
+            self.checkpoint_now(database, nothing)?;
         }
         self.had_files.store(true, Ordering::Relaxed);
-        self.publish(files, held)
+        Ok(())
     }
 
     /// Creates the other files, and then changes the version. Until that commit, the older release can still use the database.

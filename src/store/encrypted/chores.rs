@@ -126,7 +126,7 @@ impl EncryptedStore {
     pub(crate) fn finish(&self) {
         let _writer = self.writer.lock();
         if let Some(files) = self.tables.embedded() {
-            let _ = files.checkpoint();
+            let _ = files.finish();
         }
     }
 

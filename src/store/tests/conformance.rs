@@ -220,7 +220,7 @@ async fn only_the_next_term_of_its_tenants_waits_for_a_commit() {
 }
 
 #[test]
-fn readers_find_every_row_while_other_threads_commit_and_compact() {
+fn readers_find_every_row_while_other_threads_commit_checkpoint_and_compact() {
     let site = Site::with(SMALL);
     let kept = site.fill("a", 10);
     let term = site.store.own(&tenant("a")).unwrap();
@@ -233,6 +233,7 @@ fn readers_find_every_row_while_other_threads_commit_and_compact() {
     };
     std::thread::scope(|threads| {
         threads.spawn(|| repeat(&|| _ = site.store.tend()));
+        threads.spawn(|| repeat(&|| site.store.tables.move_frozen()));
         threads.spawn(|| {
             repeat(&|| {
                 let read = site.store.read(&tenant("a"), &[KeyRange::new(key(0), key(10))], usize::MAX).unwrap();

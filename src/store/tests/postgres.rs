@@ -297,7 +297,7 @@ async fn on_postgres_work_is_bounded_and_no_checkpoint_costs_the_lease() {
         a.commit(&[TenantChanges { deleted, ..writes("t", term, &[row(number, "job")]) }]).await.unwrap();
     }
     assert_eq!(cluster.number("SELECT number FROM glocal_owner") - numbers, LOG_ROWS_MAX + 10);
-    assert!(cluster.number("SELECT count(*) FROM glocal_log") < LOG_ROWS_MAX);
+    await_that(|| cluster.number("SELECT count(*) FROM glocal_log") < LOG_ROWS_MAX);
 
     // The checkpoint waits until the test opens the gate.
     cluster.sql(

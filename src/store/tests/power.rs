@@ -52,6 +52,50 @@ fn a_replay_survives_a_fault_and_a_power_cut_at_each_sync() {
     assert!(syncs >= 4, "{syncs}");
 }
 
+/// Returns a store with a frozen memtable, of which some values are large, and the rows of its tenants.
+fn with_frozen_memtable() -> (Site, State) {
+    let site = Site::with(SMALL);
+    site.fill("a", 1);
+    site.fill("b", 1);
+    let state = [site.fill("a", 2), site.fill("b", 1)];
+    while !site.is_checkpoint_due() {
+        site.fill("b", 0);
+    }
+    (site, state)
+}
+
+#[test]
+fn commits_beside_a_checkpoint_survive_its_faults_and_a_power_cut_at_each_sync() {
+    let mut trial = Trial::default();
+    for seed in super::seeds_from_first(seeds().into()) {
+        // The last round has no fault.
+        for (good_syncs, fault) in
+            [0, 1, 9].into_iter().flat_map(|number| [Fault::Sync, Fault::Full].map(|fault| (number, fault)))
+        {
+            let (site, mut state) = with_frozen_memtable();
+            // The platter takes all files for synced, and so they are.
+            record(&site, seed + good_syncs);
+            site.during_checkpoint(|| {
+                let before = state.clone();
+                let changes = TenantChanges {
+                    deleted: vec![KeyRange::new(super::key(0), super::key(1))],
+                    ..writes("a", Term(0), &[row(5, "new")])
+                };
+                apply(&mut state[0], &changes);
+                site.commit(changes).unwrap();
+                trial.check_cuts(&site, "checkpoint", &[&before, &state]);
+                *site.recorder().fault.lock() = Some(fault(site.syncs() + good_syncs));
+            });
+            *site.recorder().fault.lock() = None;
+            trial.check_until_now(&site, "checkpoint", &state);
+            site.store.tend();
+            assert!(TENANTS.map(|name| site.rows(name)) == state);
+            trial.check_until_now(&site, "checkpoint", &state);
+        }
+    }
+    println!("{} power cuts, nothing lost: {:?}", trial.cuts.values().sum::<usize>(), trial.cuts);
+}
+
 #[test]
 fn a_compaction_survives_a_fault_and_a_power_cut_at_each_sync() {
     let site = Site::with(SMALL);
@@ -59,7 +103,9 @@ fn a_compaction_survives_a_fault_and_a_power_cut_at_each_sync() {
     site.delete("b", 4..11);
     let state = [site.fill("a", 2), site.rows("b")];
     let syncs = fail_each_sync("compaction", &site.stop(), &state, |site| {
-        while site.store.tend() {}
+        while site.store.tend() {
+            site.store.tables.move_frozen();
+        }
         assert!(site.recorder().fault.lock().is_some() || site.segments().values().sum::<u64>() < 90_000);
     });
     assert!(syncs >= 10, "{syncs}");
@@ -192,9 +238,23 @@ impl Trial {
                 6 | 16 => self.commit(&site, &mut state, "full disk", Some(Fault::Full)),
                 _ => self.commit(&site, &mut state, "commit", None),
             }
+            if self.random.below(2) == 0 {
+                self.move_frozen(&site, &state);
+            }
             let image = site.recorder().with(Platter::cut).unwrap();
             self.check("after the answer", &image, &[&state]);
         }
+    }
+
+    /// Runs the checkpoint that is due, sometimes with a fault.
+    fn move_frozen(&mut self, site: &Site, state: &State) {
+        let fault = self.random.pick::<fn(u64) -> Fault>(&[Fault::Sync, Fault::Full]);
+        if with_fault(site, fault, self.random.below(10), || site.store.tables.move_frozen()) {
+            // The chores notice a failure, and the next use opens the store again.
+            site.store.tend();
+        }
+        assert!(TENANTS.map(|name| site.rows(name)) == *state);
+        self.check_cuts(site, "commit", &[state]);
     }
 
     /// Commits for both tenants at once, and checks the cuts during this commit.

@@ -25,6 +25,33 @@ pub(crate) struct Recorder {
     pub(super) written_bytes: AtomicU64,
     /// Syncs wait while a test holds this lock.
     pub(super) gate: Mutex<()>,
+    pub(super) database: Gate,
+    pub(super) segments: Gate,
+}
+
+/// Gate for the syncs of some files.
+#[derive(Debug, Default)]
+pub(super) struct Gate {
+    lock: Mutex<()>,
+    arrivals: AtomicU64,
+}
+
+impl Gate {
+    /// Runs `held` on another thread, and does `work` while that waits for its first sync at this gate.
+    pub(super) fn hold<T>(&self, held: impl FnOnce() + Send, work: impl FnOnce() -> T) -> T {
+        std::thread::scope(|threads| {
+            let _closed = self.lock.lock();
+            let before = self.arrivals.load(Ordering::SeqCst);
+            threads.spawn(held);
+            super::cluster::await_that(|| self.arrivals.load(Ordering::SeqCst) > before);
+            work()
+        })
+    }
+
+    fn pass(&self) {
+        self.arrivals.fetch_add(1, Ordering::SeqCst);
+        drop(self.lock.lock());
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -204,6 +231,11 @@ impl Tap {
     }
 
     pub(crate) fn sync(&self) -> io::Result<()> {
+        if self.path.ends_with("streams.redb") {
+            self.recorder.database.pass();
+        } else if self.path.parent().is_some_and(|directory| directory.ends_with("streams.values")) {
+            self.recorder.segments.pass();
+        }
         self.recorder.sync(|platter, fails| {
             let mut random = Random(platter.random.next());
             platter.file(&self.path).sync(fails, &mut random);

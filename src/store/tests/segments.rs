@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::Ordering;
 
-use glocal_stream::store::{KeyRange, TenantChanges, Term};
+use glocal_stream::store::{CommitError, KeyRange, TenantChanges, Term};
 use redb::ReadableTable;
 
 use super::{Limits, Model, Random, SMALL, Site, apply, key, refused, row, tenant, writes};
@@ -47,6 +47,7 @@ fn rows_and_counts_agree_with_a_model_through_compactions_and_restarts() {
             1 => site.store.rotate(&tenant(name)).unwrap(),
             2 => site.recount(),
             3..12 => _ = site.store.tend(),
+            12..17 => site.store.tables.move_frozen(),
             _ => {}
         }
         assert!(site.rows(name) == *model, "step {step}");
@@ -162,9 +163,53 @@ fn commits_do_not_wait_while_a_compaction_copies_or_deletes() {
         changed_between_turns.update(|sum| sum + after_turn.get().cast_signed() - stored_bytes(&site).cast_signed());
         Ok(Turn(&site, &after_turn))
     };
-    while site.store.files().reclaim(writer).unwrap() {}
+    while site.store.files().reclaim(writer).unwrap() {
+        site.store.tables.move_frozen();
+    }
     assert!(stored_bytes(&site) < before / 2);
     assert_eq!(changed_between_turns.get(), (before - stored_bytes(&site)).cast_signed());
+}
+
+/// Does some work while a commit of `a` waits for the sync of its large values. Returns the result of that commit.
+fn beside_a_batch(site: &Site, work: impl FnOnce()) -> Result<(), CommitError> {
+    let changes = [writes("a", site.store.own(&tenant("a")).unwrap(), &[row(1, vec![1; 100_000])])];
+    let mut result = Ok(());
+    site.recorder().segments.hold(|| result = site.store.commit(&changes), work);
+    result
+}
+
+#[test]
+fn a_batch_delays_no_other_commit_and_survives_what_happens_before_its_turn() {
+    let events: [&dyn Fn(&Site); 3] = [
+        &|site| site.commit(writes("b", Term(0), &[row(1, "small")])).unwrap(),
+        &|site| site.store.files().open().unwrap(),
+        &|site| site.store.rotate(&tenant("a")).unwrap(),
+    ];
+    for event in events {
+        let site = Site::with(SMALL);
+        site.fill("a", 0);
+        // The segment is long enough to be deleted as soon as it counts as empty.
+        site.fill("a", 5);
+        site.delete("a", 0..5);
+        let result = beside_a_batch(&site, || {
+            event(&site);
+            site.settle();
+        });
+        result.unwrap();
+        site.settle();
+        site.recount();
+        assert_eq!(site.restart().rows("a")[&key(1)], vec![1; 100_000]);
+    }
+}
+
+#[test]
+fn a_batch_of_a_term_that_ends_before_its_turn_is_not_stored() {
+    let site = Site::with(SMALL);
+    site.fill("a", 0);
+    let result = beside_a_batch(&site, || _ = site.store.own(&tenant("a")));
+    assert!(matches!(result, Err(CommitError::Deposed(_))), "{result:?}");
+    site.settle();
+    assert!(site.rows("a").is_empty() && site.segments().is_empty());
 }
 
 /// `GLOCAL_FLIPS` sets the number of bits.

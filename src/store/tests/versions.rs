@@ -7,7 +7,7 @@ use redb::{ReadableDatabase, TableDefinition};
 use super::{INLINE, Image, Limits, REPLACE, SMALL, Site, refused, tenant, writes};
 use crate::version::FORMAT;
 
-const REFUSAL: &str = "has format version 5; this release reads up to version 4";
+const REFUSAL: &str = "has format version 7; this release reads up to version 6";
 
 const fn table(name: &str) -> TableDefinition<'_, (), (u64, u64)> {
     TableDefinition::new(name)
@@ -56,7 +56,7 @@ fn an_upgrade_keeps_rows_in_place_continues_an_erasure_and_locks_out_older_relea
         assert_eq!(site.rows("acme"), rows);
 
         // The release of version 1 needs its table of sizes, and that of version 2 reads the version.
-        let site = site.restart();
+        let site = site.stop().site(SMALL);
         let database = redb::Database::open(site.path("streams.redb")).unwrap();
         assert!(database.begin_read().unwrap().open_table(table("sizes")).is_err());
         assert_eq!(crate::version::of_database(&database).unwrap(), 3);
@@ -84,7 +84,7 @@ fn newer_store(crashes: bool) -> tempfile::TempDir {
     let path = site.dir.path().join("streams.redb");
     let database = redb::Database::open(&path).unwrap();
     let transaction = database.begin_write().unwrap();
-    transaction.open_table(FORMAT).unwrap().insert((), 5).unwrap();
+    transaction.open_table(FORMAT).unwrap().insert((), 7).unwrap();
     transaction.commit().unwrap();
     let while_open = std::fs::read(&path).unwrap();
     drop(database);
@@ -131,9 +131,14 @@ fn a_newer_export_is_refused_and_replaces_nothing() {
 #[test]
 fn store_and_export_get_their_next_version_with_the_first_source() {
     let version = |site: Site| {
-        let site = site.restart();
-        let version = crate::version::of_database(&redb::Database::open(site.path("streams.redb")).unwrap()).unwrap();
-        (version, site)
+        let of = |site: &Site| crate::version::of_file(&site.path("streams.redb")).unwrap();
+        // An earlier release would replay only a part of the log, so it must refuse a store that was not stopped.
+        let killed = site.restart();
+        let in_use = of(&killed);
+        killed.store.tenants().unwrap();
+        killed.store.finish();
+        let stopped = killed.restart();
+        ([in_use, of(&stopped)], stopped)
     };
     let site = Site::new();
     site.fill("beta", 3);
@@ -143,7 +148,7 @@ fn store_and_export_get_their_next_version_with_the_first_source() {
     let (before, site) = version(site);
     site.commit(writes("acme", Term(0), &rows_of_a_source())).unwrap();
     let (after, site) = version(site);
-    assert_eq!([before, after], [3, 4]);
+    assert_eq!([before, after], [[5, 3], [6, 4]]);
 
     let export = site.export("acme");
     assert!(export.starts_with(b"glocal-streams-3") && site.export("beta").starts_with(b"glocal-streams-2"));
@@ -151,5 +156,5 @@ fn store_and_export_get_their_next_version_with_the_first_source() {
     let other = Site::new();
     other.store.import(&tenant("acme"), crate::Import { key: Some(&key), ..REPLACE }, &mut &export[..]).unwrap();
     assert_eq!(other.rows("acme"), site.rows("acme"));
-    assert_eq!(version(other).0, 4);
+    assert_eq!(version(other).0, [6, 4]);
 }

@@ -160,6 +160,29 @@ const DEAD_LETTER: &str = "glocal.dead_letter";
 const PER_SUBJECT: &str = "glocal.max_ack_pending_per_subject";
 /// Key of the metadata with which only the latest delivery of a message can acknowledge it.
 const FENCED: &str = "glocal.fenced";
+/// Key of the metadata for [`Synced`].
+const SYNC: &str = "glocal.sync";
+
+/// Answers of a consumer that wait until their changes are on stable storage. The other changes are stored a moment after their answers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Synced {
+    /// Deliveries, and the answers to acknowledgements.
+    All,
+    /// Only the answers to acknowledgements.
+    Acknowledgements,
+    Nothing,
+}
+
+impl Synced {
+    fn parse(text: &str) -> Option<Self> {
+        match text {
+            "all" => Some(Self::All),
+            "acks" => Some(Self::Acknowledgements),
+            "none" => Some(Self::Nothing),
+            _ => None,
+        }
+    }
+}
 
 impl ConsumerConfig {
     /// Reads the configuration in a request.
@@ -284,6 +307,9 @@ impl ConsumerConfig {
         }
         if self.dead_letter().is_some_and(|text| literal(text).is_none()) {
             return Err(ApiError::consumer_config(format!("the metadata '{DEAD_LETTER}' is not a subject")));
+        }
+        if self.metadata.get(SYNC).is_some_and(|text| Synced::parse(text).is_none()) {
+            return Err(ApiError::consumer_config(format!("the metadata '{SYNC}' must be 'all', 'acks' or 'none'")));
         }
         Ok(())
     }
@@ -423,6 +449,10 @@ impl ConsumerConfig {
         self.per_subject().is_some() || self.metadata.get(FENCED).is_some_and(is_on)
     }
 
+    pub(crate) fn synced(&self) -> Synced {
+        self.metadata.get(SYNC).and_then(|text| Synced::parse(text)).unwrap_or(Synced::All)
+    }
+
     /// Returns true if the consumer is deleted when it is not used.
     pub(crate) const fn is_ephemeral(&self) -> bool {
         self.inactive_threshold > 0
@@ -495,6 +525,7 @@ mod tests {
             (r#""deliver_policy":"by_start_sequence""#, LOG, 10094),
             (r#""opt_start_seq":2"#, LOG, 10094),
             (r#""metadata":{"glocal.dead_letter":"a b"}"#, LOG, 10012),
+            (r#""metadata":{"glocal.sync":"never"}"#, LOG, 10012),
         ] {
             let error = read(&format!(r#"{{"name":"C",{settings}}}"#), stream).unwrap_err();
             assert_eq!(error.err_code, number, "{settings}: {error}");

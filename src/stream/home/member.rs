@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{
-    COMMIT_DELAY_MS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_QUANTUM_BYTES, COMMIT_SLOW_MS, DAMAGED_ROWS_MAX, LOST_LOG_MS,
+    COMMIT_DELAY_MS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_SLOW_MS, DAMAGED_ROWS_MAX, LOST_LOG_MS, SPARSE_BYTES_MAX,
     UNDECIDED_BYTES_MAX,
 };
 use glocal_core::quota::memory::Reserved;
@@ -100,7 +100,7 @@ impl Member {
 
     /// Returns true if the tenant has work, and no backlog.
     pub(super) fn is_sparse(&self, now: Time) -> bool {
-        !self.has_turn && self.queue_bytes <= COMMIT_QUANTUM_BYTES && self.wakes_at().is_some_and(|time| time <= now)
+        !self.has_turn && self.queue_bytes <= SPARSE_BYTES_MAX && self.wakes_at().is_some_and(|time| time <= now)
     }
 
     /// Reserves the keeper's memory in the tenant's account, and tells the keeper its present limit.

@@ -22,7 +22,7 @@ impl CommitPace {
     pub(super) fn begin(&mut self, operations: usize, now: Time) {
         // Timed work has no operations, but its commits need a pace, too.
         let pause = (COMMIT_PAUSE_US_PER_OPERATION * operations.max(1) as u64).min(COMMIT_PAUSE_US_MAX);
-        // Full commits do not wait. They leave no debt, or the first client after a flood would pay it.
+        // Commits of both tracks can begin at once. They leave one pause.
         let from = self.next.clamp(Time(now.0.saturating_sub(COMMIT_BURST_US)), now);
         self.next = from.plus_micros(pause);
     }
@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_of_full_commits_leaves_one_pause() {
+    fn commits_that_have_not_waited_leave_one_pause() {
         let mut pace = CommitPace::default();
         for round in 0..1000 {
             pace.begin(512, START.plus_micros(round * SYNC_US));

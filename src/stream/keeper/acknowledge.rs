@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use glocal_core::jetstream::StatusLine;
 use glocal_core::limits::{FINISHED_DELIVERIES_MAX, ROW_CACHE_MS};
+use glocal_core::name::Tokens;
 use glocal_core::site::{Addressed, home_form};
 
 use serde::Deserialize;
@@ -14,7 +15,7 @@ use super::advisory::Event;
 use super::headers::raw_value;
 use super::{Address, Answer, ConsumerId, Finished, Keeper, Operation, Owner, Progress, StepError, done};
 use crate::clock::duration_ns;
-use crate::config::{AckPolicy, read_json};
+use crate::config::{AckPolicy, Synced, read_json};
 use crate::rows::{Open, Phase};
 
 /// Body of an acknowledgement.
@@ -137,7 +138,7 @@ impl Keeper {
         }
         let subject = home_form(subject);
         // The tenth token is empty if the subject has no more than nine.
-        let mut tokens = subject.split('.');
+        let mut tokens = Tokens::of(&subject);
         let tokens: [&str; 10] = std::array::from_fn(|_| tokens.next().unwrap_or_default());
         let ["$JS", "ACK", stream, consumer, _, seq, number, _, _, ""] = tokens else { return None };
         let id = self.catalog.consumer_id(stream, consumer).ok().filter(|id| !self.is_of_copy(*id))?;
@@ -247,7 +248,9 @@ impl Keeper {
             }
         }
         if let Some(&open) = consumer.open().get(&seq) {
+            let is_awaited = self.cache.is_awaited || consumer.row.config.synced() != Synced::Nothing;
             self.count_done(id, seq, open.delivery)?;
+            self.cache.is_awaited &= is_awaited;
         }
         Ok(Progress::Done(()))
     }

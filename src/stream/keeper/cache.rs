@@ -9,6 +9,7 @@ use std::fmt::Debug;
 use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{ROWS_AHEAD_MAX, SUBJECT_ROW_COST_BYTES};
+use hashbrown::HashMap;
 
 use super::{STEP_COST, StepError, StreamId};
 use crate::key::{Key, Kind};
@@ -43,9 +44,13 @@ pub(super) struct Cache {
     /// Ranges, as start and end, that have no rows besides those in `rows`.
     known: BTreeMap<Key, Key>,
     /// Rows that were written or deleted, with the number of their commit.
-    written: BTreeMap<Key, u64>,
-    /// Rows for the next commit, of all kinds.
-    changed: BTreeSet<Key>,
+    written: HashMap<Key, u64>,
+    /// Those of these rows that belong to the next commit.
+    changed: Vec<Key>,
+    /// Rows of the catalog for the next commit.
+    touched: BTreeSet<Key>,
+    /// True if answers must wait for the next commit. It is false if that has only changes which their consumers allow to be lost.
+    pub(super) is_awaited: bool,
     /// Ranges of the catalog that the next commit deletes.
     cleared: Vec<KeyRange>,
     /// Values that are freed one in each step.
@@ -183,18 +188,20 @@ impl Cache {
 
     fn note_written(&mut self, key: Key, bytes: usize) {
         self.added_bytes += (bytes + OVERHEAD_BYTES) as u64;
-        if self.touch(key) {
-            self.written.insert(key, self.commits_begun + 1);
+        self.is_awaited = true;
+        let commit = self.commits_begun + 1;
+        if self.written.insert(key, commit) != Some(commit) {
+            self.changed.push(key);
+            self.cost += if key.kind == Kind::Subject { SUBJECT_ROW_COST_BYTES } else { STEP_COST };
         }
     }
 
-    /// Adds a row to the next commit. Returns false if the commit has it already.
-    pub(super) fn touch(&mut self, key: Key) -> bool {
-        let is_new = self.changed.insert(key);
-        if is_new {
-            self.cost += if key.kind == Kind::Subject { SUBJECT_ROW_COST_BYTES } else { STEP_COST };
+    /// Adds a row of the catalog to the next commit.
+    pub(super) fn touch(&mut self, key: Key) {
+        self.is_awaited = true;
+        if self.touched.insert(key) {
+            self.cost += STEP_COST;
         }
-        is_new
     }
 
     /// Charges the work of looking at some things in memory.
@@ -271,13 +278,17 @@ impl Cache {
     }
 
     pub(super) fn has_changes(&self) -> bool {
-        !self.changed.is_empty()
+        !self.changed.is_empty() || !self.touched.is_empty()
     }
 
-    /// Returns the keys of the rows in a new commit.
-    pub(super) fn begin_commit(&mut self) -> BTreeSet<Key> {
+    /// Returns the keys of the rows in a new commit, in order.
+    pub(super) fn begin_commit(&mut self) -> Vec<Key> {
         self.commits_begun += 1;
-        std::mem::take(&mut self.changed)
+        self.is_awaited = false;
+        let mut keys = std::mem::take(&mut self.changed);
+        keys.extend(std::mem::take(&mut self.touched));
+        keys.sort_unstable();
+        keys
     }
 
     /// Returns the value to store for a changed row, or `None` if the row is deleted.

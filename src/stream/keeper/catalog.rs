@@ -278,7 +278,8 @@ impl Catalog {
         let text = name.as_str();
         let mut compared = 0;
         // A filter can match only if its prefix consists of the first tokens of the subject. No filter begins with a wildcard.
-        let prefixes = text.match_indices('.').filter_map(|(end, _)| text.get(..end)).chain([text]);
+        let dots = text.bytes().enumerate().filter(|(_, byte)| *byte == b'.');
+        let prefixes = dots.filter_map(|(end, _)| text.get(..end)).chain([text]);
         for prefix in prefixes {
             let (_, rest) = self.filters.split_at(self.filters.partition_point(|stored| stored.prefix() < prefix));
             for candidate in rest.iter().take_while(|stored| stored.prefix() == prefix) {

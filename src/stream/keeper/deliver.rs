@@ -15,7 +15,7 @@ use super::priority::{Choice, PIN_HEADER, pin_text};
 use super::pull::{Pull, Pulls};
 use super::search::check_subject;
 use super::{Answer, ConsumerId, Keeper, Owner, Progress, StepError, Target, done};
-use crate::config::{AckPolicy, PriorityPolicy};
+use crate::config::{AckPolicy, PriorityPolicy, Synced};
 use crate::rows::{Open, Phase};
 
 /// Reason why a consumer delivers nothing now.
@@ -311,6 +311,7 @@ impl Keeper {
             awaits_interest: false,
         });
 
+        let is_awaited = self.cache.is_awaited || consumer.row.config.synced() == Synced::All;
         if acknowledges {
             let phase = Phase::Leased(consumer.lease_end(deliveries, self.now));
             self.set_open(id, seq, Some(Open { deliveries, delivery, phase, ..open }))?;
@@ -336,6 +337,7 @@ impl Keeper {
         if is_deleted {
             self.remove(id.stream, seq)?;
         }
+        self.cache.is_awaited &= is_awaited;
         Ok(())
     }
 

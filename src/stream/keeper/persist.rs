@@ -205,14 +205,20 @@ impl Keeper {
         self.cache.has_changes()
     }
 
+    /// Returns true if no answer may leave before the changes are stored.
+    pub(crate) const fn has_awaited_changes(&self) -> bool {
+        self.cache.is_awaited
+    }
+
     /// Returns the ranges to delete and the rows to write. [`Self::committed`] or [`Self::reset`] must precede the next call.
     pub(crate) fn changes(&mut self) -> (Vec<KeyRange>, Vec<Row>) {
         self.catalog.tenant.clock_ns = self.rescheduling.stored_ns(self.clock.ns);
         self.cache.touch(TENANT_KEY);
 
         let mut deleted = self.cache.take_cleared();
-        let mut written = Vec::new();
-        for key in self.cache.begin_commit() {
+        let keys = self.cache.begin_commit();
+        let mut written = Vec::with_capacity(keys.len());
+        for key in keys {
             if let Some(value) = self.value(key) {
                 // The step that stored a message has paid for it. The size of other rows is known only now.
                 if key.kind != Kind::Message {

@@ -114,11 +114,11 @@ impl Site {
             match action {
                 Action::Own(_) => self.home.owned(TENANT, Ok(Term(1)), now),
                 Action::Read(_, ranges) => self.home.read(TENANT, Ok(read(&self.rows, &ranges)), now),
-                Action::Commit(changes) => {
+                Action::Commit(track, changes) => {
                     for change in changes {
                         apply(&mut self.rows, &change.deleted, &change.written);
                     }
-                    self.home.stored(&Ok(()), now);
+                    self.home.stored(track, &Ok(()), now);
                 }
                 Action::Send(_, answers) => sent.extend(answers),
                 Action::Subscribe(..) | Action::Announce(..) | Action::Report(..) => {}

@@ -77,5 +77,5 @@ fn check_memtable(edits: &Edits) {
         }
         spaces
     };
-    assert_eq!(after(&Memtable::of(edits.clone()).into_edits()), after(edits));
+    assert_eq!(after(&Memtable::of(edits.clone()).to_edits()), after(edits));
 }

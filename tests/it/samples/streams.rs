@@ -119,9 +119,9 @@ impl Site {
                     Action::Read(_, ranges) => {
                         self.home.read(TENANT, self.store.read(&self.tenant, &ranges, STREAM_READ_BYTES).await, now);
                     }
-                    Action::Commit(changes) => {
+                    Action::Commit(track, changes) => {
                         let changes: Vec<_> = changes.into_iter().map(|changes| self.named(changes)).collect();
-                        self.home.stored(&self.store.commit(&changes).await, now);
+                        self.home.stored(track, &self.store.commit(&changes).await, now);
                     }
                     Action::Send(_, answers) => sent.extend(answers),
                     Action::Subscribe(..) | Action::Announce(..) => {}

@@ -2,8 +2,8 @@
 
 use std::ops::ControlFlow;
 
-use super::{Child, Trie, split};
-use crate::name::RawName;
+use super::{Child, Trie};
+use crate::name::{RawName, split_token};
 use crate::table::leaf::Leaf;
 use crate::table::tree::Value;
 
@@ -90,7 +90,7 @@ impl<'t, V: Visitor<'t>> Search<'_, V> {
             }
         }
         let (Child::Node(node), Some(rest)) = (child, rest) else { return ControlFlow::Continue(()) };
-        let (token, rest) = split(rest);
+        let (token, rest) = split_token(rest);
         let star = 1 << tokens;
         if back.is_none_or(|way| way.stars & star == 0) {
             self.stars &= !star;

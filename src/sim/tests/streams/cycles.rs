@@ -9,11 +9,12 @@ const FIRST: TenantKey = TenantKey(0);
 const SECOND: TenantKey = TenantKey(1);
 const NEXT: &str = "$JS.API.CONSUMER.MSG.NEXT.Q.w";
 
-/// Returns the highest number of commits that end while a publish of an honest tenant waits. `flood` is a subject and a payload.
+/// Returns the longest wait of an honest tenant's publish, in microseconds. `flood` is a subject and a payload.
 fn longest_wait(flood: Option<(&str, &str)>) -> u64 {
     let mut world = World::new(1, 6, &json!({}));
     (0..2000).for_each(|number| _ = world.send(FIRST, &format!("q.{number}"), "", ""));
     world.pass(1000);
+    world.backlog_ms = 10;
     let mut sent = Vec::new();
     for round in 0..100 {
         // An honest tenant publishes once in five rounds. The flood keeps its queue full, however fast the home takes it.
@@ -21,33 +22,33 @@ fn longest_wait(flood: Option<(&str, &str)>) -> u64 {
             world.send(FIRST, subject, "", payload);
             world.send(FIRST, "q.a", "", "");
         }
-        sent.push((world.send(TenantKey(1 + round % 5), "q.a", "", "honest"), world.commits));
+        sent.push((world.send(TenantKey(1 + round % 5), "q.a", "", "honest"), world.time));
         world.pass(1);
     }
     world.pass(20);
-    sent.into_iter().map(|(token, commits)| world.take(token).unwrap().commits - commits).max().unwrap()
+    sent.into_iter().map(|(token, time)| world.take(token).unwrap().time.micros_since(time)).max().unwrap()
 }
 
 #[test]
-fn a_flood_delays_other_tenants_by_at_most_one_commit() {
+fn a_small_tenant_waits_for_no_commit_of_a_flood() {
     let alone = longest_wait(None);
     let large = "x".repeat(500_000);
     for flood in [("q.a", &large[..256]), ("q.a", &large), ("$JS.API.STREAM.INFO.Q", ""), (NEXT, "100")] {
         let beside = longest_wait(Some(flood));
-        println!("{} of {} bytes: {beside} commits, {alone} without the flood", flood.0, flood.1.len());
-        assert!(beside <= alone + 1);
+        println!("{} of {} bytes: {beside} µs, {alone} without the flood", flood.0, flood.1.len());
+        assert!(beside <= alone + glocal_core::limits::COMMIT_PAUSE_US_MAX);
     }
 }
 
 #[test]
-fn large_messages_fill_a_commit_only_while_their_tenant_has_the_home_to_itself() {
-    let mut world = World::new(1, 2, &json!({}));
+fn a_small_tenant_leaves_a_flood_of_large_messages_its_large_commits() {
     let large = "x".repeat(40_000);
     // Returns the most large messages that one commit has stored.
-    let mut flood = |has_company: bool| {
-        world.pass(2000);
-        world.received.clear();
-        for round in 0..40 {
+    let flood = |is_replicated: bool, has_company: bool| {
+        let mut world = World::new(1, 2, &json!({}));
+        world.quota.is_replicated = is_replicated;
+        world.crash();
+        for round in 0..60 {
             while world.home.has_room(FIRST) {
                 world.send(FIRST, "q.a", "", &large);
             }
@@ -58,10 +59,35 @@ fn large_messages_fill_a_commit_only_while_their_tenant_has_the_home_to_itself()
         }
         let commits: Vec<_> = world.received.iter().filter(|got| got.tenant == FIRST).map(|got| got.commits).collect();
         // The first commits come before the home has met the other tenant.
-        commits.chunk_by(|a, b| a == b).skip(4).map(<[_]>::len).max().unwrap()
+        commits.chunk_by(|a, b| a == b).skip(6).map(<[_]>::len).max().unwrap()
     };
-    assert!(flood(false) > 4);
-    assert_eq!(flood(true), 2);
+    assert!(flood(false, true) > 7 && flood(true, false) > 7);
+    assert_eq!(flood(true, true), 7, "the database of a cell takes one commit at a time");
+}
+
+#[test]
+fn while_the_store_is_behind_only_the_tenants_that_fill_it_wait() {
+    for (floods, size) in [(1, 256), (1, 64_000), (20, 256)] {
+        let mut world = World::new(1, floods + 1, &json!({}));
+        let small = TenantKey(floods);
+        let payload = "x".repeat(size);
+        world.home.set_behind(true);
+        for _ in 0..20 {
+            for tenant in (0..floods).map(TenantKey) {
+                while world.home.has_room(tenant) {
+                    world.send(tenant, "q.a", "", &payload);
+                }
+            }
+            let publish = world.send(small, "q.a", "", "");
+            world.pass(15);
+            assert!(world.take(publish).is_some(), "{floods} floods of {size} B");
+        }
+        let held = world.home.totals();
+        assert!(held.bytes < 2 << 20, "{floods} floods of {size} B have stored {} B", held.bytes);
+        world.home.set_behind(false);
+        world.pass(20);
+        assert!(world.home.totals().bytes > held.bytes + 64_000);
+    }
 }
 
 #[test]

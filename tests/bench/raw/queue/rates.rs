@@ -15,8 +15,6 @@ use serde_json::json;
 use super::jetstream::{INBOX, ask, connect, receive};
 use super::link::{Link, Tenants};
 
-/// Subject of all messages. It is the filter of the first consumer.
-const SUBJECT: &[u8] = b"rates.0";
 /// Number of publishes in flight while the stream is filled for a worker.
 const FILL_WINDOW: usize = 1000;
 
@@ -39,6 +37,12 @@ pub(crate) struct Rates {
     /// Number of publishes in flight. With 1, the client awaits each one.
     #[arg(long, default_value = "1")]
     window: NonZeroUsize,
+    /// Number of subjects, which the messages have in turn.
+    #[arg(long, default_value = "100")]
+    subjects: NonZeroUsize,
+    /// Value of the consumers' metadata `glocal.sync`.
+    #[arg(long, default_value = "all")]
+    sync: String,
     /// Durable consumers, each with a filter of its own. Only the first matches.
     #[arg(long, default_value_t = 0)]
     consumers: usize,
@@ -50,7 +54,7 @@ pub(crate) struct Rates {
 pub(crate) async fn rates(options: Rates) -> Result<()> {
     let agent = options.tenants.authority()?.agent(options.tenants.numbers().start)?;
     let link = &mut connect(&agent, INBOX).await?;
-    create(link, options.consumers).await?;
+    create(link, &options).await?;
 
     let mut stored = 0;
     if options.work {
@@ -74,12 +78,16 @@ pub(crate) async fn rates(options: Rates) -> Result<()> {
     report.print()
 }
 
-async fn create(link: &mut Link, consumers: usize) -> Result<()> {
-    ask(link, &[("STREAM.CREATE.RATES", r#"{"name":"RATES","subjects":["rates.*"]}"#)]).await?;
-    for number in 0..consumers {
+async fn create(link: &mut Link, options: &Rates) -> Result<()> {
+    ask(link, &[("STREAM.CREATE.RATES", r#"{"name":"RATES","subjects":["rates.>"]}"#)]).await?;
+    for number in 0..options.consumers {
         let name = format!("c{number}");
-        let config =
-            json!({"durable_name": name, "ack_policy": "explicit", "filter_subject": format!("rates.{number}")});
+        let config = json!({
+            "durable_name": name,
+            "ack_policy": "explicit",
+            "filter_subject": format!("rates.{number}.*"),
+            "metadata": {"glocal.sync": options.sync},
+        });
         let body = json!({"stream_name": "RATES", "config": config});
         ask(link, &[(format!("CONSUMER.CREATE.RATES.{name}"), body.to_string())]).await?;
     }
@@ -89,13 +97,14 @@ async fn create(link: &mut Link, consumers: usize) -> Result<()> {
 /// Publishes for a time, and returns the number of stored messages.
 async fn publish(link: &mut Link, options: &Rates, window: usize, length: Duration) -> Result<usize> {
     let payload = vec![b'x'; options.size];
+    let subjects: Vec<_> = (0..options.subjects.get()).map(|number| format!("rates.0.{number}")).collect();
     let began = Instant::now();
     let mut sent = 0;
     let mut answered = 0;
     loop {
         let end = if began.elapsed() < length { options.count.min(answered + window) } else { sent };
         while sent < end {
-            encode_pub_into(&mut link.output, SUBJECT, INBOX.as_bytes(), &payload)?;
+            encode_pub_into(&mut link.output, subjects[sent % subjects.len()].as_bytes(), INBOX.as_bytes(), &payload)?;
             sent += 1;
         }
         if answered == sent {

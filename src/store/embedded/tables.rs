@@ -1,0 +1,183 @@
+//! Changes of the tables in the transaction of a [checkpoint](super::checkpoint).
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use glocal_stream::store::{KeyRange, Row};
+use redb::{CursorError, ReadTransaction, ReadableTable, Table, TableDefinition, WriteTransaction};
+
+use super::{Changes, Mark, Sizes};
+use crate::edit::{self, Edit, Edits};
+use crate::heads::HeadsMut;
+use crate::ledger::{Growth, SEGMENTS};
+use crate::limits::APPENDED_ROWS_MIN;
+use crate::segment::Pointer;
+use crate::snapshot::{ADDRESS_BYTES, Address, ROWS, address, damaged};
+use crate::version::SIZES;
+
+/// Id of the log's generation twice, and the number of the next segment. With one copy, a flipped bit would hide the whole log.
+const LAST: TableDefinition<(), (u64, u64, u64)> = TableDefinition::new("checkpoint");
+/// Checksum and encoding of the [held changes](crate::fences), if there are any.
+const HELD: TableDefinition<(), (u64, &[u8])> = TableDefinition::new("held");
+
+/// State that the last checkpoint has stored beside the rows.
+pub(super) struct Stored {
+    pub(super) ids: [u64; 2],
+    pub(super) next_segment: u64,
+    pub(super) sizes: Sizes,
+    pub(super) held: Edits,
+}
+
+impl Stored {
+    pub(super) fn read(transaction: &ReadTransaction) -> Result<Self, redb::Error> {
+        let (live, free) = transaction.open_table(SIZES)?.get(())?.map_or((0, 0), |sizes| sizes.value());
+        let last = transaction.open_table(LAST)?.get(())?.map(|last| last.value());
+        let (id, copy, next_segment) = last.ok_or_else(|| damaged("the id of the log"))?;
+        let held = match transaction.open_table(HELD)?.get(())? {
+            Some(row) => {
+                let (checksum, encoded) = row.value();
+                let held =
+                    edit::decode(Bytes::copy_from_slice(encoded)).filter(|_| edit::checksum(encoded) == checksum);
+                held.ok_or_else(|| damaged("the list of held changes"))?
+            }
+            None => Vec::new(),
+        };
+        Ok(Self { ids: [id, copy], next_segment, sizes: Sizes { live, free }, held })
+    }
+
+    pub(super) fn write(&self, transaction: &WriteTransaction) -> Result<(), redb::Error> {
+        let [id, copy] = self.ids;
+        transaction.open_table(LAST)?.insert((), (id, copy, self.next_segment))?;
+        transaction.open_table(SIZES)?.insert((), (self.sizes.live, self.sizes.free))?;
+        let mut table = transaction.open_table(HELD)?;
+        if self.held.is_empty() {
+            table.remove(())?;
+        } else {
+            let mut encoded = Vec::new();
+            edit::encode(&self.held, &mut encoded);
+            table.insert((), (edit::checksum(&encoded), encoded.as_slice()))?;
+        }
+        Ok(())
+    }
+
+    /// Creates the tables for a database that has had no log and no segments.
+    pub(super) fn create(transaction: &WriteTransaction, id: u64) -> Result<(), redb::Error> {
+        transaction.open_table(LAST)?.insert((), (id, id, 1))?;
+        transaction.open_table(HELD)?;
+        transaction.open_table(SEGMENTS)?;
+        Ok(())
+    }
+}
+
+pub(super) fn write_heads(transaction: &WriteTransaction, changes: &Changes<'_>) -> Result<(), redb::Error> {
+    if changes.heads.is_empty() && changes.mark.is_none() {
+        return Ok(());
+    }
+    let mut table = HeadsMut::open(transaction)?;
+    for (tenant, head) in changes.heads {
+        table.put(tenant, head)?;
+    }
+    if let Some(Mark { space, is_garbage }) = changes.mark {
+        table.mark(space, is_garbage)?;
+    }
+    Ok(())
+}
+
+/// Changes the table of rows. After an error or a panic, `culprit` has the space and the keys of the change that caused it.
+pub(super) fn write_rows(
+    transaction: &WriteTransaction,
+    edits: &[(u64, Edit)],
+    tally: &mut Tally,
+    culprit: &mut Option<(u64, KeyRange)>,
+) -> Result<(), redb::Error> {
+    let mut rows = transaction.open_table(ROWS)?;
+    for (space, edit) in edits {
+        for range in &edit.deleted {
+            *culprit = Some((*space, *range));
+            let doomed = address(*space, range.start)..address(*space, range.end);
+            rows.retain_in(&doomed.start..&doomed.end, |address, value| {
+                // A damaged key can lead the search to other rows.
+                let is_doomed = doomed.contains(address);
+                if is_doomed {
+                    tally.remove(address, value);
+                }
+                !is_doomed
+            })?;
+        }
+        for run in edit.written.chunk_by(|a, b| (a.key.kind, a.key.stream) == (b.key.kind, b.key.stream)) {
+            let mut rest = run;
+            if let [first, .., last] = run
+                && run.len() >= APPENDED_ROWS_MIN
+            {
+                *culprit = Some((*space, KeyRange::new(first.key, last.key)));
+                rest = append(&mut rows, *space, run, tally)?;
+            }
+            for row in rest {
+                *culprit = Some((*space, KeyRange::new(row.key, row.key)));
+                let address = address(*space, row.key);
+                tally.add(&address, &row.value);
+                if let Some(old) = rows.insert(&address, &*row.value)? {
+                    tally.remove(&address, old.value());
+                }
+            }
+        }
+    }
+    drop(rows);
+    *culprit = None;
+    Ok(())
+}
+
+/// Inserts the first rows of an ascending run that fit between two stored rows, as new messages do. Returns the other rows.
+///
+/// This builds each page once. Single inserts would search and shift it for each row.
+fn append<'r>(
+    rows: &mut Table<'_, &'static Address, &'static [u8]>,
+    space: u64,
+    mut run: &'r [Row],
+    tally: &mut Tally,
+) -> Result<&'r [Row], redb::Error> {
+    let Some(first) = run.first() else { return Ok(run) };
+    let mut cursor = rows.lower_bound_mut(Bound::Included(&address(space, first.key)))?;
+    while let [row, rest @ ..] = run {
+        let address = address(space, row.key);
+        match cursor.insert_before(&address, &*row.value) {
+            Err(CursorError::UnorderedKey) => break,
+            inserted => inserted?,
+        }
+        tally.add(&address, &row.value);
+        run = rest;
+    }
+    cursor.close()?;
+    Ok(run)
+}
+
+/// Count of the rows that enter and leave the table.
+#[derive(Debug, Default)]
+pub(super) struct Tally {
+    pub(super) segments: Growth,
+    added: u64,
+    removed: u64,
+}
+
+impl Tally {
+    fn add(&mut self, address: &Address, value: &[u8]) {
+        self.added += (ADDRESS_BYTES + value.len()) as u64;
+        if let Some(pointer) = Pointer::decode(address, value) {
+            self.segments.add(pointer);
+        }
+    }
+
+    fn remove(&mut self, address: &Address, value: &[u8]) {
+        self.removed += (ADDRESS_BYTES + value.len()) as u64;
+        if let Some(pointer) = Pointer::decode(address, value) {
+            self.segments.remove(pointer);
+        }
+    }
+
+    pub(super) const fn applied_to(&self, Sizes { live, free }: Sizes) -> Sizes {
+        Sizes {
+            live: live.saturating_add(self.added).saturating_sub(self.removed),
+            free: free.saturating_add(self.removed).saturating_sub(self.added),
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Writing of large values to [segments](crate::segment). It takes no turn as the writer, and holds the lock of the files only to borrow
+//! a segment and to give it back.
+
+use std::sync::Arc;
+
+use glocal_stream::key::Kind;
+use glocal_stream::store::Row;
+
+use super::{Embedded, Files};
+use crate::StoreError;
+use crate::edit::Edits;
+use crate::segment::Appender;
+
+/// Values in a segment to which no stored row points yet. The segment is neither deleted nor compacted while this exists.
+#[derive(Debug)]
+pub(crate) struct Batch<'s> {
+    store: &'s Embedded,
+    pub(super) segment: u64,
+    pin: Arc<()>,
+}
+
+impl Batch<'_> {
+    /// Returns false if the store was opened again, which takes these values for dead.
+    pub(crate) fn is_kept(&self) -> bool {
+        self.store.with_files(|files| self.is_of(files)).unwrap_or(false)
+    }
+
+    fn is_of(&self, files: &Files) -> bool {
+        files.pins.get(&self.segment).is_some_and(|pin| Arc::ptr_eq(pin, &self.pin))
+    }
+}
+
+impl Files {
+    /// Returns true while a segment has a [`Batch`].
+    pub(super) fn is_pinned(&self, segment: u64) -> bool {
+        self.pins.get(&segment).is_some_and(|pin| Arc::strong_count(pin) > 1)
+    }
+}
+
+impl Embedded {
+    /// Moves the large values of a commit to a segment, if they are enough for a sync of their own.
+    pub(crate) fn separate(&self, edits: &mut Edits) -> Result<Option<Batch<'_>>, StoreError> {
+        let mut rows = self.large_rows(edits);
+        if rows.iter().map(|(_, row)| row.value.len()).sum::<usize>() < self.limits.batch_bytes {
+            return Ok(None);
+        }
+        let _turn = self.separating.lock();
+        self.append(&mut rows, |files| &mut files.appender)
+    }
+
+    /// Moves the large values of a checkpoint to a segment. It is another one than that of the commits, so they do not wait.
+    pub(super) fn spill(&self, edits: &mut Edits) -> Result<Option<Batch<'_>>, StoreError> {
+        let mut rows = self.large_rows(edits);
+        if rows.is_empty() { Ok(None) } else { self.append(&mut rows, |files| &mut files.spill) }
+    }
+
+    /// Returns the rows whose values belong in a segment, with their spaces.
+    fn large_rows<'e>(&self, edits: &'e mut Edits) -> Vec<(u64, &'e mut Row)> {
+        let is_large = |row: &Row| row.key.kind == Kind::Message && row.value.len() >= self.limits.large_value_bytes;
+        let mut rows = Vec::new();
+        for (space, edit) in edits {
+            rows.extend(edit.written.iter_mut().filter(|row| is_large(row)).map(|row| (*space, row)));
+        }
+        rows
+    }
+
+    /// Replaces the values of rows with pointers. Returns `None` and changes nothing while the store is not open.
+    fn append(
+        &self,
+        rows: &mut [(u64, &mut Row)],
+        place: fn(&mut Files) -> &mut Option<Appender>,
+    ) -> Result<Option<Batch<'_>>, StoreError> {
+        let Ok(borrowed) = self.with_files(|files| self.borrow(files, place)) else { return Ok(None) };
+        let (mut appender, batch) = borrowed?;
+        appender.append(rows)?;
+        if let Some(files) = self.files.lock().as_mut().filter(|files| batch.is_of(files)) {
+            files.note_growth(appender.number, appender.end);
+            *place(files) = (appender.end < self.limits.segment_bytes).then_some(appender);
+        }
+        Ok(Some(batch))
+    }
+
+    fn borrow(
+        &self,
+        files: &mut Files,
+        place: fn(&mut Files) -> &mut Option<Appender>,
+    ) -> Result<(Appender, Batch<'_>), StoreError> {
+        let appender = match place(files).take() {
+            Some(appender) => appender,
+            // The file is created under the lock, so that no opening can give its number away.
+            None => Appender::create(&self.disk, files.ledger.begin())?.stamped(files.stamper.last())?,
+        };
+        files.pins.retain(|_, pin| Arc::strong_count(pin) > 1);
+        let pin = Arc::clone(files.pins.entry(appender.number).or_default());
+        let batch = Batch { store: self, segment: appender.number, pin };
+        Ok((appender, batch))
+    }
+}

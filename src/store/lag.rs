@@ -1,0 +1,40 @@
+//! State of the checkpoint that runs beside the commits, for those who must not take the store's locks.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tokio::sync::watch;
+
+#[derive(Debug, Default)]
+pub(crate) struct Lag {
+    is_due: AtomicBool,
+    is_behind: watch::Sender<bool>,
+}
+
+impl Lag {
+    /// Notes whether a frozen memtable awaits the end of its checkpoint, and whether the active one should take no more.
+    pub(crate) fn set(&self, is_due: bool, is_crowded: bool) {
+        self.is_due.store(is_due, Ordering::SeqCst);
+        let is_behind = is_due && is_crowded;
+        if self.is_behind() != is_behind {
+            self.is_behind.send_replace(is_behind);
+        }
+    }
+
+    pub(crate) fn is_due(&self) -> bool {
+        self.is_due.load(Ordering::SeqCst)
+    }
+
+    /// Returns true if commits will soon have to wait for the checkpoint.
+    pub(crate) fn is_behind(&self) -> bool {
+        *self.is_behind.borrow()
+    }
+
+    /// Waits until [`Self::is_behind`] is false, or has been.
+    pub(crate) async fn caught_up(&self) {
+        let mut is_behind = self.is_behind.subscribe();
+        if *is_behind.borrow_and_update() {
+            // The sender outlives this call.
+            let _ = is_behind.changed().await;
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! The two [memtables](crate::memtable) of a store, as readers see them.
+//!
+//! Commits change the *active* one. A checkpoint *freezes* it, and stores it while a new one takes the commits.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use glocal_stream::key::Key;
+use glocal_stream::store::KeyRange;
+
+use crate::edit::Edits;
+use crate::memtable::{Load, Memtable};
+
+/// All changes that the stored rows lack. The methods for readers are those of [`Memtable`].
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Memtables {
+    active: Arc<Memtable>,
+    /// Changes from before those of `active`.
+    frozen: Arc<Memtable>,
+}
+
+impl Memtables {
+    pub(crate) fn of(active: Memtable) -> Self {
+        Self { active: Arc::new(active), frozen: Arc::default() }
+    }
+
+    /// Returns the load of the active memtable.
+    pub(crate) fn load(&self) -> Load {
+        self.active.load()
+    }
+
+    pub(crate) fn apply(&mut self, edits: Edits) {
+        // This copies the memtable only while a reader has it.
+        Arc::make_mut(&mut self.active).apply(edits);
+    }
+
+    /// Moves all changes to the frozen memtable, and returns that one.
+    pub(crate) fn freeze(&mut self) -> Arc<Memtable> {
+        let active = std::mem::take(&mut self.active);
+        if self.frozen.is_empty() {
+            self.frozen = active;
+        } else {
+            Arc::make_mut(&mut self.frozen).apply(active.to_edits());
+        }
+        Arc::clone(&self.frozen)
+    }
+
+    /// Replaces the frozen memtable with the changes that its checkpoint has left out. Returns the old one, so that the caller can
+    /// free it outside its locks.
+    #[must_use]
+    pub(crate) fn release(&mut self, rest: Memtable) -> Arc<Memtable> {
+        std::mem::replace(&mut self.frozen, Arc::new(rest))
+    }
+
+    pub(crate) fn into_frozen(self) -> Arc<Memtable> {
+        self.frozen
+    }
+
+    /// Returns all changes in their order.
+    pub(crate) fn to_edits(&self) -> Edits {
+        [self.frozen.to_edits(), self.active.to_edits()].concat()
+    }
+
+    pub(crate) fn value(&self, space: u64, key: Key) -> Option<&Bytes> {
+        if self.active.hides(space, key) { self.active.value(space, key) } else { self.frozen.value(space, key) }
+    }
+
+    pub(crate) fn rows(&self, space: u64, range: KeyRange) -> impl Iterator<Item = (Key, &Bytes)> {
+        let mut older =
+            self.frozen.rows(space, range).filter(move |(key, _)| !self.active.hides(space, *key)).peekable();
+        let mut newer = self.active.rows(space, range).peekable();
+        std::iter::from_fn(move || {
+            let is_first = |key: Key| newer.peek().is_none_or(|(other, _)| (key < *other) != range.is_backward);
+            let comes_first = older.peek().map(|(key, _)| *key).is_some_and(is_first);
+            if comes_first { older.next() } else { newer.next() }
+        })
+    }
+
+    pub(crate) fn hides(&self, space: u64, key: Key) -> bool {
+        self.active.hides(space, key) || self.frozen.hides(space, key)
+    }
+
+    pub(crate) fn hides_all(&self, space: u64, range: KeyRange) -> bool {
+        self.active.hides_all(space, range) || self.frozen.hides_all(space, range)
+    }
+
+    pub(crate) fn unhidden(&self, space: u64, range: KeyRange) -> Option<KeyRange> {
+        self.active.unhidden(space, self.frozen.unhidden(space, range)?)
+    }
+
+    pub(crate) fn spaces(&self) -> impl Iterator<Item = u64> {
+        self.frozen.spaces().chain(self.active.spaces())
+    }
+}

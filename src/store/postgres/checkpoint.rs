@@ -1,0 +1,168 @@
+//! Checkpoints of a cell.
+//!
+//! A *move* stores the frozen memtable beside the commits, with the functions of `moving.sql`. It takes no number, so a database that
+//! has lost it would pass every [`Fence`]. Therefore readers keep the frozen memtable until the next commit has found the move stored.
+//!
+//! A commit is a checkpoint itself only if it changes the catalog or the master key, or if the memtables have no room for it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio_postgres::types::Type;
+
+use super::catalog::Batch;
+use super::failure::column;
+use super::lease::Fence;
+use super::pool::{Parameters, Patience};
+use super::statement::{self, Call};
+use super::vacuum::Group;
+use super::{Changes, Length, Logged, Postgres, View};
+use crate::StoreError;
+use crate::limits::{LOG_ROWS_MAX, TUPLE_BYTES};
+
+const CHECKPOINT: Call = Call::to("glocal_checkpoint");
+const MOVE: Call = Call::to("glocal_move");
+const FUNCTIONS: &str = include_str!("moving.sql");
+const HAS_FUNCTIONS: &str = "SELECT EXISTS (SELECT FROM pg_catalog.pg_proc \
+     WHERE proname = 'glocal_move' AND pronamespace = $1::pg_catalog.regnamespace)";
+
+/// State of the checkpoint that runs beside the commits. Each number is that of the first commit after the frozen memtable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Move {
+    Idle,
+    /// It has not begun, or is running.
+    Due(u64),
+    /// The next commit must confirm it.
+    Done(u64),
+    /// The commit that finds no more room makes the checkpoint, and so gets the error if there still is one.
+    Failed,
+    /// The database lacks the functions.
+    Unavailable,
+}
+
+impl Postgres {
+    /// Creates the functions for moves if they are missing. Returns the first state.
+    pub(super) fn prepare_moves(&self, patience: &Patience<'_>) -> Move {
+        let Err(error) = self.create_functions(patience) else { return Move::Idle };
+        let reason = error.report();
+        tracing::warn!(
+            "cell: commits will wait for checkpoints, because the function glocal_move cannot be created: {reason}"
+        );
+        Move::Unavailable
+    }
+
+    fn create_functions(&self, patience: &Patience<'_>) -> Result<(), StoreError> {
+        let schema = self.pool.schema(patience)?;
+        let found = self.pool.query(HAS_FUNCTIONS, &[(&schema, Type::TEXT)], patience)?;
+        if !found.first().map_or(Ok(false), |row| column(row, 0))? {
+            let functions = FUNCTIONS.replace("CREATE FUNCTION ", &format!("CREATE FUNCTION {schema}."));
+            let path = statement::search_path(&schema);
+            self.pool.script(&format!("SET LOCAL search_path = {path}; {functions}"), patience)?;
+        }
+        Ok(())
+    }
+
+    /// Freezes the memtable if it is full or old, and no move is under way.
+    pub(super) fn freeze_if_due(&self, view: &mut View) {
+        let is_full = view.memtable.load().reaches(1, &self.limits)
+            || view.logged.rows >= LOG_ROWS_MAX
+            || view.logged.bytes >= self.limits.log_bytes;
+        if view.moving == Move::Idle && (is_full || self.is_old(view)) {
+            view.memtable.freeze();
+            view.logged = Logged::default();
+            view.moving = Move::Due(view.fence.number);
+            self.lag.set(true, false);
+        } else {
+            self.lag.set(matches!(view.moving, Move::Due(_)), is_full);
+        }
+    }
+
+    fn is_old(&self, view: &View) -> bool {
+        view.logged.since.is_some_and(|since| since.elapsed() >= self.log_age_max)
+    }
+
+    /// Causes a checkpoint if the log has an old commit.
+    pub(crate) fn checkpoint_if_due(&self) -> Result<(), StoreError> {
+        let view = self.snapshot()?.view;
+        match view.moving {
+            Move::Idle | Move::Done(_) if self.is_old(&view) => self.log(view, Vec::new()),
+            Move::Failed | Move::Unavailable if view.moving == Move::Failed || self.is_old(&view) => {
+                let _moving = self.moving.lock();
+                self.checkpoint(view, Changes::default())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Runs the move that is due, if there is one.
+    pub(crate) fn move_frozen(&self) {
+        let _moving = self.moving.lock();
+        let Ok(View { fence, moving: Move::Due(end), memtable, .. }) = self.snapshot().map(|snapshot| snapshot.view)
+        else {
+            return;
+        };
+        let batch = Batch::of(memtable.into_frozen().to_edits());
+        let fence = Fence { number: end, ..fence };
+        let moved = self.with_rows(&batch, |rows| self.call(fence, MOVE, rows, Length::Long));
+        if let Err(failure) = &moved {
+            tracing::warn!("cell: a checkpoint has failed: {}", failure.text);
+        }
+        // No opening can have replaced the view, because it needs the lock of moves.
+        if let Some(view) = &mut self.state.lock().view {
+            view.moving = if moved.is_ok() { Move::Done(end) } else { Move::Failed };
+            self.lag.set(false, false);
+        }
+    }
+
+    /// Stores both memtables and then `changes`, as one commit. The caller must be the writer, and must hold the lock of moves.
+    pub(super) fn checkpoint(&self, mut view: View, changes: Changes<'_>) -> Result<(), StoreError> {
+        let mut memtable = Arc::unwrap_or_clone(std::mem::take(&mut view.memtable).freeze());
+        memtable.apply(changes.edits);
+        let mut batch = Batch::of(memtable.to_edits());
+        let replaces_head = changes.heads.iter().any(|(tenant, _)| view.catalog.heads.contains_key(tenant.as_str()));
+        for (tenant, head) in changes.heads {
+            view.catalog.put(tenant.as_str(), head, &mut batch);
+        }
+        if let Some((space, is_garbage)) = changes.mark {
+            view.catalog.mark(space, is_garbage, &mut batch);
+        }
+        if let Some(id) = changes.master_id {
+            view.master_id = Bytes::copy_from_slice(id);
+        }
+
+        let master_id = &view.master_id[..];
+        view.fence = self.with_rows(&batch, |rows| {
+            let first: &Parameters<'_> = &[(&master_id, Type::BYTEA)];
+            self.submit(view.fence, CHECKPOINT, &[first, rows].concat(), Length::Long)
+        })?;
+        if view.moving != Move::Unavailable {
+            view.moving = Move::Idle;
+        }
+        self.lag.set(false, false);
+        view.logged = Logged::default();
+
+        let old_readers = replaces_head.then(|| std::mem::take(&mut view.readers));
+        let old_view = self.state.lock().view.as_mut().map(|current| std::mem::replace(current, view));
+        drop(old_view);
+        // Later commits may use a new key or sweep the old space. A reader with the old head would take that for damage.
+        while old_readers.as_ref().is_some_and(|readers| Arc::strong_count(readers) > 1) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        Ok(())
+    }
+
+    /// Runs a statement with the deleted ranges and the written rows of a batch, and counts them for the next vacuum.
+    fn with_rows<T, E>(&self, batch: &Batch, run: impl FnOnce(&Parameters<'_>) -> Result<T, E>) -> Result<T, E> {
+        let (keys, values): (Vec<_>, Vec<_>) = batch.written.iter().map(|(key, value)| (&key[..], &value[..])).unzip();
+        let result = run(&[
+            (&batch.starts, Type::BYTEA_ARRAY),
+            (&batch.ends, Type::BYTEA_ARRAY),
+            (&keys, Type::BYTEA_ARRAY),
+            (&values, Type::BYTEA_ARRAY),
+        ])?;
+        let bytes = batch.written.iter().map(|(key, value)| key.len() + value.len() + TUPLE_BYTES).sum();
+        self.note_written(&mut self.state.lock(), Group::Rows, bytes);
+        Ok(result)
+    }
+}

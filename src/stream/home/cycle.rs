@@ -1,0 +1,139 @@
+//! Work on its way into the store.
+//!
+//! A home has two *tracks*, each with one running commit and one cycle that collects the next. A tenant with little work takes the
+//! sparse track, as a new flow does in fq_codel (RFC 8290). So it does not wait while the store encrypts and writes a flood.
+//! A tenant is on one track at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::{
+    CELL_COMMIT_BYTES_MAX, CELL_COMMIT_FACTOR, CELL_SHARED_COMMIT_BYTES_MAX, COMMIT_BYTES_MAX, COMMIT_OPERATIONS_MAX,
+    COMMIT_SLOW_MS,
+};
+use glocal_core::time::Time;
+
+use crate::keeper::{Answer, Operation};
+
+/// One of the two commits that can run at once. They have no tenant in common.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Track {
+    /// For the tenants with little work.
+    Sparse,
+    /// For those that have waited for their turn.
+    Backlog,
+}
+
+/// State of one track.
+#[derive(Debug, Default)]
+pub(super) struct Commits {
+    pub(super) next: Cycle,
+    /// Operations and answers of the running commit. It is empty if no commit runs.
+    pub(super) running: BTreeMap<TenantKey, Unconfirmed>,
+    /// Start of the last commit.
+    pub(super) began: Time,
+}
+
+impl Commits {
+    pub(super) fn has(&self, tenant: TenantKey) -> bool {
+        self.next.tenants.contains(&tenant) || self.running.contains_key(&tenant)
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.next.tenants.is_empty() && self.running.is_empty()
+    }
+
+    pub(super) fn is_slow(&self, now: Time) -> bool {
+        !self.running.is_empty() && self.began.plus_millis(COMMIT_SLOW_MS) <= now
+    }
+}
+
+/// State of both tracks.
+#[derive(Debug, Default)]
+pub(super) struct Tracks {
+    pub(super) sparse: Commits,
+    pub(super) backlog: Commits,
+}
+
+impl Tracks {
+    pub(super) const fn of(&self, track: Track) -> &Commits {
+        match track {
+            Track::Sparse => &self.sparse,
+            Track::Backlog => &self.backlog,
+        }
+    }
+
+    pub(super) const fn of_mut(&mut self, track: Track) -> &mut Commits {
+        match track {
+            Track::Sparse => &mut self.sparse,
+            Track::Backlog => &mut self.backlog,
+        }
+    }
+
+    /// Returns a tenant's share of a running commit.
+    pub(super) fn running(&self, tenant: TenantKey) -> Option<&Unconfirmed> {
+        self.sparse.running.get(&tenant).or_else(|| self.backlog.running.get(&tenant))
+    }
+
+    pub(super) fn is_slow(&self, now: Time) -> bool {
+        self.sparse.is_slow(now) || self.backlog.is_slow(now)
+    }
+
+    /// Adds a tenant to the next commit of a track. It leaves the track of backlogs only when all its changes are stored.
+    pub(super) fn join(&mut self, tenant: TenantKey, track: Track) -> &mut Cycle {
+        let cycle = if track == Track::Backlog || self.backlog.has(tenant) {
+            self.sparse.next.tenants.remove(&tenant);
+            &mut self.backlog.next
+        } else {
+            &mut self.sparse.next
+        };
+        cycle.tenants.insert(tenant);
+        cycle
+    }
+
+    /// Returns true if no running commit keeps a track from beginning its next one.
+    pub(super) fn is_free(&self, track: Track) -> bool {
+        let commits = self.of(track);
+        commits.running.is_empty() && !self.sparse.running.keys().any(|tenant| commits.next.tenants.contains(tenant))
+    }
+}
+
+/// Share of one tenant in a running commit.
+#[derive(Debug)]
+pub(super) struct Unconfirmed {
+    /// Operations that are refused or decided again if the commit fails.
+    pub(super) operations: Vec<Operation>,
+    /// Answers that leave if it succeeds.
+    pub(super) answers: Vec<Answer>,
+    /// True if later answers must wait for it, too.
+    pub(super) is_awaited: bool,
+}
+
+/// Work that was done for the next commit.
+#[derive(Debug, Default)]
+pub(super) struct Cycle {
+    /// Tenants with changes.
+    pub(super) tenants: BTreeSet<TenantKey>,
+    pub(super) operations: usize,
+    pub(super) cost: u64,
+    /// True if the other track is in use. Its answers wait less for the processor if this cycle has half the size.
+    pub(super) is_short: bool,
+    /// Size of the operations for a cell. Large messages cost little processor time, but its database takes one commit at a time.
+    pub(super) cell_bytes: u64,
+    /// Cost of each tenant, on the sparse track.
+    pub(super) costs: BTreeMap<TenantKey, u64>,
+    /// Time at which the most urgent change should be stored.
+    pub(super) due: Option<Time>,
+}
+
+impl Cycle {
+    pub(super) const fn is_full(&self) -> bool {
+        let (cost_max, operations_max, bytes_max) = if self.is_short {
+            (COMMIT_BYTES_MAX / 2, COMMIT_OPERATIONS_MAX as u64, CELL_SHARED_COMMIT_BYTES_MAX)
+        } else {
+            let factor = if self.cell_bytes > 0 { CELL_COMMIT_FACTOR } else { 1 };
+            (factor * COMMIT_BYTES_MAX, factor * COMMIT_OPERATIONS_MAX as u64, CELL_COMMIT_BYTES_MAX)
+        };
+        self.cost >= cost_max || self.operations as u64 >= operations_max || self.cell_bytes >= bytes_max
+    }
+}
