@@ -29,8 +29,8 @@ revoked at this broker.";
 const REFUSALS_SHOWN: usize = 5;
 
 /// Next step for a store that does not open.
-const STORE_ADVICE: &str = "next step: if streams.redb is from a later release, run that release. Otherwise check its owner and \
-    mode. If it is damaged, stop the broker, move it away with streams.log and streams.values, start the broker, and restore \
+const STORE_ADVICE: &str = "next step, unless the reason above names one: check the owner and mode of streams.redb. \
+    If it is damaged, stop the broker, move it away with streams.log and streams.values, start the broker, and restore \
     backups with 'glocal stream import'";
 
 /// Arguments for a report: the broker, the tenant and the format.

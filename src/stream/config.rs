@@ -12,7 +12,7 @@ mod transform;
 pub use consumer::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy};
 pub(crate) use consumer::{Synced, is_group_name};
 pub use ignored::find_mistake;
-pub(crate) use ignored::{name_ignored, unknown_settings};
+pub(crate) use ignored::{name_ignored, unknown_metadata, unknown_settings};
 pub(crate) use mapping::Mappings;
 pub(crate) use origin::{External, Origin};
 pub(crate) use stream::limit;

@@ -3,7 +3,7 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use glocal_client::{Acknowledgement, StreamError};
+use glocal_client::{Acknowledgement, ConsumerConfig, StreamError};
 use glocal_core::limits::COMMAND_BATCH_MAX;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -161,7 +161,9 @@ async fn changes_and_deletions_touch_only_the_named_parts() {
     shell.ok(create).await;
     assert_eq!(shell.ok(create).await, "stream log exists\nconsumer one exists\n");
     shell.ok("create log --max-bytes 4KiB -c one --lease 5m --update").await;
-    assert!(shell.ok("info log").await.contains("max-bytes\t4 KiB\nmax-age\t1h\n\none\t0\t0\t0\t5m\t5\t"));
+    assert!(
+        shell.ok("info log").await.contains("max-bytes\t4 KiB\nmax-age\t1h\nordered\tone\n\none\t0\t0\t0\t5m\t5\t")
+    );
     shell.run("put log.a --lines", b"1\n2\n3\n4\n5\n", 0).await;
     shell.ok("put log.b 6").await;
     shell.ok("create log -c two --filter log.b").await;
@@ -204,6 +206,23 @@ async fn the_library_reports_stale_leases_and_reads_all_pages() {
     futures_util::future::try_join_all((0..260).map(create)).await.unwrap();
     let all = streams.list("CONSUMER.LIST.jobs-dead", "consumers").await.unwrap();
     assert_eq!((all.len(), &all[259]["name"]), (260, &json!("c259")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_of_syncs_keeps_the_other_settings_and_adds_no_stream() {
+    let shell = Shell::start().await;
+    shell.ok("create jobs --queue --ordered").await;
+    shell.ok("create jobs --sync acks --update").await;
+    assert!(shell.ok("info jobs").await.contains("ordered\tworkers\nsync-acks\tworkers\n"));
+    let metadata =
+        json!({ "glocal.dead_letter": "jobs-dead", "glocal.max_ack_pending_per_subject": "1", "glocal.sync": "acks" });
+    assert_eq!(shell.json("info jobs").await[0]["consumers"][0]["config"]["metadata"], metadata);
+    shell.run("create jobs --sync never --update", b"", 2).await;
+
+    shell.ok("create plain --queue --no-consumer").await;
+    let streams = shell.fabric.client(shell.mesh.a.at(), "alice").await.streams(PATIENCE);
+    streams.create_consumer("plain", &ConsumerConfig::durable("workers")).await.unwrap();
+    assert!(!shell.ok("create plain --sync none --update").await.contains("plain-dead"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

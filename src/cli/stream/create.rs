@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use glocal_client::{ConsumerConfig, Discard, ErrorKind, Retention, Source, StreamConfig, StreamError};
+use glocal_client::{ConsumerConfig, ConsumerInfo, Discard, ErrorKind, Retention, Source, StreamConfig, StreamError};
 use glocal_core::limits::{DUPLICATE_WINDOW_NS_MAX, DUPLICATE_WINDOW_NS_MIN};
 use glocal_core::sender::SENDER_KEY;
 use serde::Serialize;
@@ -20,6 +20,10 @@ use super::report::{origins, subjects};
 use super::units::{duration, size};
 use crate::cli::failure::with_hint;
 use crate::cli::output::{complain, warn_of_topics};
+
+/// Keys of a consumer's metadata for `--ordered` and `--sync`.
+const ORDER_KEY: &str = "glocal.max_ack_pending_per_subject";
+pub(super) const SYNC_KEY: &str = "glocal.sync";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -54,7 +58,7 @@ pub(super) struct Args {
     #[arg(short, long)]
     queue: bool,
     /// With --queue: makes no consumer. A source can collect only the jobs that no consumer takes.
-    #[arg(long, requires = "queue", conflicts_with_all = ["consumer", "filter", "lease", "deliveries", "ordered"])]
+    #[arg(long, requires = "queue", conflicts_with_all = ["consumer", "filter", "lease", "deliveries", "ordered", "sync"])]
     no_consumer: bool,
     /// Changes the given settings if the stream or consumer exists.
     #[arg(long)]
@@ -125,6 +129,10 @@ struct Reader {
     /// Delivers a message only when the one before it on its subject is done.
     #[arg(long)]
     ordered: bool,
+    /// Answers that wait for the disk: 'all' by default, only those to 'acks', or 'none'. After a crash, the last two can repeat the
+    /// deliveries of 100 ms, and 'none' also finished jobs.
+    #[arg(long, value_name = "ANSWERS", value_parser = ["all", "acks", "none"], hide_possible_values = true)]
+    sync: Option<String>,
 }
 
 /// Parses a lease. The home would take 0 for its default.
@@ -256,14 +264,17 @@ async fn make_consumer(home: &Home, args: &Args, config: &StreamConfig, parts: &
     if config.sources.is_empty() {
         defaults = defaults.filter_subjects(config.subjects.iter().filter(|one| **one != schedules));
     }
+    let old = home.streams.consumer_info(stream, &defaults.name).await;
+    let old = home.found(&format!("consumer {}", defaults.name), old, ErrorKind::ConsumerNotFound)?;
+    let dead = format!("{stream}-dead");
+    let uses_dead = old.as_ref().is_none_or(|old| old.config.dead_letter_subject() == Some(&dead));
     // A log keeps dead messages in place. A redriven copy would reach its other consumers twice.
-    if config.retention == Retention::WorkQueue {
-        let dead = format!("{stream}-dead");
+    if config.retention == Retention::WorkQueue && uses_dead {
         let (part, _) = ensure_stream(home, StreamConfig::new(&dead), &Given::default(), false).await?;
         parts.push(part);
         defaults = defaults.dead_letter(dead);
     }
-    parts.push(ensure_consumer(home, args, defaults).await?);
+    parts.push(ensure_consumer(home, args, old, defaults).await?);
     Ok(())
 }
 
@@ -316,11 +327,14 @@ fn inputs(config: &StreamConfig) -> String {
 }
 
 /// Creates a consumer, or compares the existing one with the given settings.
-async fn ensure_consumer(home: &Home, args: &Args, defaults: ConsumerConfig) -> anyhow::Result<Part> {
+async fn ensure_consumer(
+    home: &Home,
+    args: &Args,
+    old: Option<ConsumerInfo>,
+    defaults: ConsumerConfig,
+) -> anyhow::Result<Part> {
     let stream = args.stream.clone();
     let about = format!("consumer {}", defaults.name);
-    let old = home.streams.consumer_info(&stream, &defaults.name).await;
-    let old = home.found(&about, old, ErrorKind::ConsumerNotFound)?;
     let config = args.reader.apply(old.as_ref().map_or(defaults, |info| info.config.clone()));
     if let Some(old) = &old
         && !needs_update(&about, &old.config, &config, args.update)?
@@ -452,8 +466,12 @@ impl Reader {
             config.backoff = if leases.len() > 1 { leases } else { Vec::new() };
         }
         config.max_deliver = self.deliveries.map(u64::from).or(config.max_deliver);
-        if self.ordered {
-            config.max_ack_pending_per_subject = Some(1);
+        if self.ordered && config.max_ack_pending_per_subject != Some(1) {
+            // NATS clients that read the configuration and write it back keep only the metadata.
+            config = config.max_ack_pending_per_subject(1).metadata(ORDER_KEY, "1");
+        }
+        if let Some(sync) = &self.sync {
+            config = config.metadata(SYNC_KEY, sync);
         }
         config
     }

@@ -3,12 +3,13 @@
 use std::process::ExitCode;
 use std::time::SystemTime;
 
-use glocal_client::{ConsumerInfo, Retention, Source, StreamConfig, StreamInfo};
+use glocal_client::{ConsumerConfig, ConsumerInfo, Retention, Source, StreamConfig, StreamInfo};
 use glocal_core::sender::SENDER_KEY;
 use serde_json::{Value, json};
 
 use super::consumer::state;
 use super::copies::{self, show_origin};
+use super::create::SYNC_KEY;
 use super::home::{Home, at, name, number};
 use super::units::{show_duration, show_period, show_size, show_time};
 use crate::cli::bucket::without_nulls;
@@ -90,6 +91,9 @@ pub(super) async fn info(home: &Home, Info { stream }: Info) -> anyhow::Result<E
         ("max-bytes", config.max_bytes.map(show_size)),
         ("max-age", config.max_age.map(show_period)),
         ("senders", config.metadata.get(SENDER_KEY).filter(|value| *value == "true").map(|_| "stored".to_owned())),
+        ("ordered", names_of(&consumers, |config| config.max_ack_pending_per_subject.is_some())),
+        ("sync-acks", names_of(&consumers, |config| has_sync(config, "acks"))),
+        ("sync-none", names_of(&consumers, |config| has_sync(config, "none"))),
     ];
     let facts: Vec<_> = facts.into_iter().filter_map(|(key, value)| Some(vec![key.to_owned(), value?])).collect();
     let answer = info.json();
@@ -108,6 +112,16 @@ pub(super) async fn info(home: &Home, Info { stream }: Info) -> anyhow::Result<E
         let header = ["CONSUMER", "PENDING", "OPEN", "PULLS", "LEASE", "DELIVERIES", "STATE", "SUBJECTS"];
         further_table(out, &header, &consumers.iter().map(consumer_row).collect::<Vec<_>>())
     })
+}
+
+/// Returns the names of the consumers that have a setting, if there are any.
+fn names_of(consumers: &[ConsumerInfo], has_it: impl Fn(&ConsumerConfig) -> bool) -> Option<String> {
+    let names: Vec<_> = consumers.iter().filter(|info| has_it(&info.config)).map(|info| &*info.name).collect();
+    (!names.is_empty()).then(|| escape(names.join(" ").as_bytes()))
+}
+
+fn has_sync(config: &ConsumerConfig, value: &str) -> bool {
+    config.metadata.get(SYNC_KEY).is_some_and(|sync| sync == value)
 }
 
 fn consumer_row(info: &ConsumerInfo) -> Vec<String> {

@@ -185,6 +185,21 @@ impl Synced {
 }
 
 impl ConsumerConfig {
+    /// Keys of the metadata that are settings.
+    pub(crate) const METADATA: [&str; 4] = [DEAD_LETTER, PER_SUBJECT, FENCED, SYNC];
+
+    /// Removes the order from the metadata of an update of this configuration, if `written` changes only the setting for it.
+    /// The metadata would otherwise override that change.
+    pub(crate) fn yield_order(&self, written: Option<&Value>, update: &mut Map<String, Value>) {
+        let is_changed = written.is_some_and(|max| max.as_i64().unwrap_or(0) != self.max_ack_pending_per_subject);
+        if let Some(metadata) = update.get_mut("metadata").and_then(Value::as_object_mut)
+            && is_changed
+            && metadata.get(PER_SUBJECT).and_then(Value::as_str) == self.metadata.get(PER_SUBJECT).map(String::as_str)
+        {
+            metadata.remove(PER_SUBJECT);
+        }
+    }
+
     /// Reads the configuration in a request.
     ///
     /// # Errors

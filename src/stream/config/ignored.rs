@@ -48,12 +48,27 @@ pub(crate) fn unknown_settings<T: Serialize + DeserializeOwned>(settings: &Map<S
             break;
         }
         let is_empty = value.as_object().is_some_and(Map::is_empty);
-        if is_used(value) && !is_empty && known.get(key).is_none() {
-            // The names go back in the answer, so their number and length are limited.
-            unknown.push(key.chars().take(UNKNOWN_SETTING_CHARS_MAX).collect());
+        // These words are defaults only of known settings, which refuse other words.
+        let is_choice = matches!(value.as_str(), Some("default" | "none"))
+            && T::deserialize(&Map::from_iter([(key.clone(), "?".into())])).is_ok();
+        if (is_used(value) || is_choice) && !is_empty && known.get(key).is_none() {
+            unknown.push(shortened(key));
         }
     }
     unknown
+}
+
+/// Returns the keys of the metadata that look like settings of Glocal, but are not among `known`.
+pub(crate) fn unknown_metadata(settings: &Map<String, Value>, known: &[&str]) -> Vec<String> {
+    let keys = settings.get("metadata").and_then(Value::as_object).into_iter().flat_map(Map::keys);
+    let is_ours = |key: &str| key.split_once('.').is_some_and(|(owner, _)| owner.eq_ignore_ascii_case("glocal"));
+    let unknown = keys.filter(|key| is_ours(key) && !is_from_server(key) && !known.contains(&key.as_str()));
+    unknown.take(UNKNOWN_SETTINGS_MAX).map(|key| shortened(key)).collect()
+}
+
+/// The names of unknown settings go back in the answer, so their number and length are limited.
+fn shortened(key: &str) -> String {
+    key.chars().take(UNKNOWN_SETTING_CHARS_MAX).collect()
 }
 
 /// Returns a text about the first setting that the configuration `T` does not have, or whose value it cannot read.

@@ -19,7 +19,8 @@ use super::search::{Search, check_filters};
 use super::{ConsumerId, Keeper, Operation, Owner, Progress, StepError, StreamId, done};
 use crate::clock::{self, text_of};
 use crate::config::{
-    ConsumerConfig, DeliverPolicy, PriorityPolicy, Retention, limit, literal, name_ignored, read_json, unknown_settings,
+    ConsumerConfig, DeliverPolicy, PriorityPolicy, Retention, limit, literal, name_ignored, read_json,
+    unknown_metadata, unknown_settings,
 };
 use crate::key::Kind;
 use crate::rows::{ConsumerRow, Entry, Pending};
@@ -128,17 +129,27 @@ impl Keeper {
         };
         done!(self.await_chosen(id)?);
         let info = name_ignored(self.consumer_info(id)?, replaced);
-        Ok(Progress::Done(name_ignored(info, unknown_settings::<ConsumerConfig>(&request.config))))
+        let info = name_ignored(info, unknown_settings::<ConsumerConfig>(&request.config));
+        Ok(Progress::Done(name_ignored(info, unknown_metadata(&request.config, &ConsumerConfig::METADATA))))
     }
 
     /// Reads the request to create or update a consumer. A patch is merged with the consumer's configuration.
     fn read_creation(&mut self, stream: &str, rest: &[&str], operation: &Operation) -> Result<Create, ApiError> {
-        let request: Create = read_json(&operation.payload)?;
-        let Some(patch) = patch_in(operation)? else { return Ok(request) };
-        let id = self.catalog.consumer_id(stream, rest.first().ok_or_else(ApiError::bad_request)?)?;
-        let old = &self.catalog.consumer(id)?.row.config;
+        const ORDER: &str = "max_ack_pending_per_subject";
+        let mut request: Create = read_json(&operation.payload)?;
+        let id = rest.first().ok_or_else(ApiError::bad_request).and_then(|name| self.catalog.consumer_id(stream, name));
+        let old = id.and_then(|id| Ok(&self.catalog.consumer(id)?.row.config));
+        let Some(patch) = patch_in(operation)? else {
+            if let Ok(old) = old {
+                old.yield_order(request.config.get(ORDER).cloned().as_ref(), &mut request.config);
+            }
+            return Ok(request);
+        };
+        let old = old?;
         let changes = patch.get("config").and_then(Value::as_object).unwrap_or(&request.config);
-        let body = Value::Object(patched(old, changes)).to_string();
+        let mut config = patched(old, changes);
+        old.yield_order(changes.get(ORDER), &mut config);
+        let body = Value::Object(config).to_string();
         self.cache.cost += body.len() as u64;
         // The limit on requests also holds for the result, or patches could grow a configuration without end.
         Ok(Create { config: read_json(body.as_bytes())?, action: "update".to_owned(), ..request })

@@ -19,7 +19,7 @@ use super::retained::check_configurable;
 use super::search::{Search, check_filters, check_subject, optional_filter};
 use super::{Keeper, Operation, Owner, Progress, Rights, StepError, StreamId, done};
 use crate::clock::text_of;
-use crate::config::{StreamConfig, limit, name_ignored, read_json, unknown_settings};
+use crate::config::{StreamConfig, limit, name_ignored, read_json, unknown_metadata, unknown_settings};
 use crate::key::Kind;
 use crate::rows::{Entry, StateRow, StreamRow};
 
@@ -93,7 +93,8 @@ impl Keeper {
         let settings = read_json(&operation.payload)?;
         let replaced = self.catalog.stream(stream_id)?.row.config.replaced(&settings);
         let info = name_ignored(self.stream_info(stream_id, Value::Null)?, replaced);
-        Ok(name_ignored(info, unknown_settings::<StreamConfig>(&settings)))
+        let info = name_ignored(info, unknown_settings::<StreamConfig>(&settings));
+        Ok(name_ignored(info, unknown_metadata(&settings, &[glocal_core::sender::SENDER_KEY])))
     }
 
     /// Refuses more replicas than before, unless the store or its operator allows them. A stream from a cell keeps its number.

@@ -40,3 +40,28 @@ fn a_patch_of_a_consumer_changes_only_what_it_names_and_creates_none() {
     );
     assert_eq!(patch(&mut home, "CONSUMER.CREATE.Q.other", &change)["error"]["err_code"], 10014);
 }
+
+#[test]
+fn an_update_changes_the_order_by_its_setting_or_by_its_metadata() {
+    const SETTING: &str = "max_ack_pending_per_subject";
+    let metadata = |max: &str| json!({ "glocal.max_ack_pending_per_subject": max });
+    for (is_patch, mut config, expected) in [
+        (true, json!({ SETTING: 0 }), Value::Null),
+        (true, json!({ SETTING: null }), Value::Null),
+        (true, json!({ "max_deliver": 3 }), json!(1)),
+        (false, json!({ SETTING: 2, "metadata": metadata("1") }), json!(2)),
+        (false, json!({ SETTING: 1, "metadata": metadata("3") }), json!(3)),
+        (false, json!({ "metadata": metadata("1") }), json!(1)),
+    ] {
+        let mut home = Home::new();
+        home.create("S", json!({}));
+        let ordered = json!({ "durable_name": "c", "ack_policy": "explicit", "metadata": metadata("1") });
+        home.ask("CONSUMER.CREATE.S.c", &json!({ "config": ordered }));
+        config["durable_name"] = "c".into();
+        config["ack_policy"] = "explicit".into();
+        let body = json!({ "config": config });
+        let request = "CONSUMER.CREATE.S.c";
+        let answer = if is_patch { patch(&mut home, request, &body) } else { home.ask(request, &body) };
+        assert_eq!((&answer["error"], &answer["config"][SETTING]), (&Value::Null, &expected), "{body}");
+    }
+}

@@ -30,6 +30,17 @@ fn settings_without_effect_are_named_and_can_be_sent_back() {
 }
 
 #[test]
+fn a_misspelt_key_is_named_also_in_the_metadata_and_with_the_value_none() {
+    let mut home = Home::new();
+    let metadata = json!({ "glocal.sync": "none", "glocal.sender": "true", "owner": "alice" });
+    let config = json!({ "name": "S", "compression": "none", "compresion": "none", "metadata": metadata });
+    assert_eq!(ignored(&home.ask("STREAM.CREATE.S", &config)), "compresion, glocal.sync");
+    let metadata = json!({ "glocal.sync": "none", "glocal.synch": "none", "Glocal.Sync": "none", "glocalize": "" });
+    let answer = consumer(&mut home, json!({ "sync": "none", "description": "none", "metadata": metadata }));
+    assert_eq!(ignored(&answer), "sync, Glocal.Sync, glocal.synch");
+}
+
+#[test]
 fn settings_that_results_depend_on_are_refused() {
     let mut home = Home::new();
     let owned = home.ask("STREAM.CREATE.S", &json!({ "name": "S", "template_owner": "t" }));
