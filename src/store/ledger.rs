@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use redb::{ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
+use redb::{ReadTransaction, ReadableTable, ReadableTableMetadata, TableDefinition, WriteTransaction};
 
 use crate::edit::{self, Edit};
 use crate::limits::Limits;
@@ -21,6 +21,8 @@ pub(crate) struct Ledger {
     changed: BTreeSet<u64>,
     /// Number of the next segment. Numbers never repeat.
     next: u64,
+    /// True if the table has another number of rows than redb has stored for it. Then redb panics at a removal.
+    is_miscounted: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,6 +59,7 @@ pub(crate) struct Counts {
     /// Live bytes of the changed segments. `None` deletes a count.
     live: BTreeMap<u64, Option<u64>>,
     pub(crate) next_segment: u64,
+    is_miscounted: bool,
 }
 
 impl Counts {
@@ -65,6 +68,8 @@ impl Counts {
         for (&number, &live) in &self.live {
             match live {
                 Some(live) => table.insert(number, (live, checksum(number, live)))?,
+                // A count with a wrong checksum is the same as none.
+                None if self.is_miscounted => table.insert(number, (0, !checksum(number, 0)))?,
                 None => table.remove(number)?,
             };
         }
@@ -90,9 +95,11 @@ impl Ledger {
         next: u64,
         files: &BTreeMap<u64, u64>,
     ) -> Result<Self, redb::Error> {
-        let mut ledger = Self { segments: BTreeMap::new(), changed: BTreeSet::new(), next };
-        for row in transaction.open_table(SEGMENTS)?.iter()? {
-            let (number, count) = row?;
+        let table = transaction.open_table(SEGMENTS)?;
+        let rows: Vec<_> = table.iter()?.collect::<Result<_, _>>()?;
+        let is_miscounted = rows.len() as u64 != table.len()?;
+        let mut ledger = Self { segments: BTreeMap::new(), changed: BTreeSet::new(), next, is_miscounted };
+        for (number, count) in rows {
             let number = number.value();
             let (live, stored_checksum) = count.value();
             if stored_checksum != checksum(number, live) {
@@ -133,7 +140,8 @@ impl Ledger {
         let changed = std::mem::take(&mut self.changed).into_iter().chain(growth.keys().copied());
         // Only damage makes a count negative.
         let live = |number| self.segment(number)?.live.checked_add_signed(growth.get(&number).copied().unwrap_or(0));
-        Counts { live: changed.map(|number| (number, live(number))).collect(), next_segment: self.next }
+        let live = changed.map(|number| (number, live(number))).collect();
+        Counts { live, next_segment: self.next, is_miscounted: self.is_miscounted }
     }
 
     /// Takes the counts of a stored checkpoint, after which the frozen memtable has only `held`.

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use glocal_client::{Acknowledgement, Pulled, StreamError, Streams};
+use glocal_client::{Acknowledgement, Pulled, RequestError, StreamError, Streams};
 
 use super::consumer::Consumer;
 use super::home::Home;
@@ -40,7 +40,8 @@ impl<'w> Worker<'w> {
             while let Some(pulled) = pull.next().await? {
                 batch.push(pulled);
             }
-            Ok(())
+            // Without the home's word, nobody knows that the consumer has no message.
+            if pull.is_unanswered() { Err(StreamError::from(RequestError::Timeout)) } else { Ok(()) }
         };
         match pulled.await {
             Ok(()) => self.home.note_answer(),

@@ -178,6 +178,17 @@ fn no_flipped_bit_in_the_count_of_a_page_hides_rows() {
     }
 }
 
+#[test]
+fn a_wrong_number_of_rows_in_the_table_of_segments_stops_no_checkpoint() {
+    let original = Original::new();
+    // A leaf of this table has a small number as its first key.
+    let is_of_segments = |page: &[u8]| page[0] == 1 && page[4] != 0 && page[5..12] == [0; 7];
+    let pages = original.file.chunks(4096).enumerate().filter(|(_, page)| is_of_segments(page));
+    let bits = pages.flat_map(|(number, _)| [16, 17].map(|offset| 8 * 4096 * number + offset));
+    let checked = bits.filter_map(|bit| Some(original.check(&original.flipped(bit)?, bit)));
+    assert!(checked.count() >= 2);
+}
+
 /// With another format, the check of redb's own tables would find nothing, and say nothing.
 #[test]
 fn redb_writes_the_format_whose_tables_are_checked() {

@@ -1,4 +1,4 @@
-//! `glocal stream pull --follow` at a broker that is not the home, while one of the two is down.
+//! `glocal stream pull` at a broker that is not the home, while one of the two is down.
 
 use std::process::Stdio;
 
@@ -56,4 +56,28 @@ async fn a_follower_waits_for_the_home_at_its_start_and_outlasts_its_own_broker(
     own = start_own();
     reach(&own).await.0.publish(Publish::new(SUBJECT, "after")).await.unwrap();
     assert_eq!(next(&mut jobs).await, "after");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pull_that_the_home_has_not_answered_reports_no_empty_queue() {
+    let fabric = Fabric::new();
+    fabric.edit_plan(|plan| plan.replace("id = \"tenantA\"", &format!("id = \"tenantA\"\nhome = \"{GLOBAL}\"")));
+    let bridge = reserved_address();
+    fabric.point(REGION_A, bridge);
+    let start_home = || Process::start_with(&fabric, GLOBAL, &[("bridge_port", &bridge.port().to_string())], &[]);
+    let mut home = start_home();
+    let own = Process::start(&fabric, REGION_A);
+    let alice = Queue::connect(&fabric, &own, "alice").await;
+    alice.served().await;
+    alice.create_stream().await.unwrap();
+    alice.set_lease(1000).await;
+
+    let mut command = as_alice(&fabric, &own, &format!("pull {STREAM} --count 2 --wait 10m"));
+    let puller = command.stderr(Stdio::piped()).spawn().unwrap();
+    let is_waiting = async || alice.0.list_consumers(STREAM).await.ok()?.pop().filter(|info| info.num_waiting == 1);
+    eventually("the pull", is_waiting).await;
+    home.kill();
+    let _home = start_home();
+    let printed = String::from_utf8(soon("its end", puller.wait_with_output()).await.unwrap().stderr).unwrap();
+    assert!(printed.contains("no reply in time"), "{printed}");
 }
