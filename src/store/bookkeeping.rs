@@ -86,11 +86,16 @@ pub(crate) fn find_damage(file: &impl StorageBackend) -> Result<Option<Header>, 
 /// Takes the type from a branch page whose count is damaged, so that redb fails on it.
 ///
 /// With a wrong count, redb takes other children for the first ones. The rows before them would be missing without an error.
+/// With a count far too high, all children are the page 0, and a write would change whatever that page holds.
 pub(crate) fn spoil_shifted_branch(page: &mut [u8]) {
     let Some([BRANCH, _, low, high]) = bytes_at(page, 0) else { return };
     let children = usize::from(u16::from_le_bytes([low, high])) + 1;
     let number = |child: usize| bytes_at(page, 8 + 16 * children + 8 * child).map(u64::from_le_bytes);
-    if (0..children).any(|child| number(child).is_none_or(|number| number & UNUSED_BITS != 0))
+    let is_wrong = |child: usize| {
+        number(child).is_none_or(|number| number & UNUSED_BITS != 0)
+            || (child > 0 && number(child) == number(child - 1))
+    };
+    if (0..children).any(is_wrong)
         && let Some(kind) = page.first_mut()
     {
         *kind = 0;

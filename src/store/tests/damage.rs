@@ -169,8 +169,9 @@ fn no_flipped_bit_in_the_count_of_a_page_hides_rows() {
     let offsets = if std::env::var_os("GLOCAL_FLIPS").is_some() { Vec::from_iter(16..32) } else { vec![22] };
     let original = Original::new();
     let pages = original.file.chunks(4096).enumerate().skip(1).filter(|(_, page)| page[0] != 0);
-    // A branch, of type 2, has few entries, so its low bits matter.
-    let offsets = |page: &[u8]| offsets.iter().copied().chain(if page[0] == 2 { 16..19 } else { 0..0 });
+    // A branch, of type 2, has few entries, so its low bits matter. With the bit 21, its children are read from empty space.
+    let of_branch = |page: &[u8]| if page[0] == 2 { &[16, 17, 18, 21][..] } else { &[] };
+    let offsets = |page: &[u8]| offsets.iter().chain(of_branch(page)).copied();
     for bit in pages.flat_map(|(number, page)| offsets(page).map(move |offset| 8 * 4096 * number + offset)) {
         if let Some(site) = original.flipped(bit) {
             original.check(&site, bit);
