@@ -20,7 +20,7 @@ new_cell() {
     {
         printf 'fabric = "streams"\noperator = "operator"\nsuperusers = []\n[[region]]\nname = "region-a"\n'
         for name in broker second; do
-            printf '[[node]]\nname = "region-a/%s"\nrole = "region"\nhosts = ["localhost"]\nlisten = "127.0.0.1"\n' "$name"
+            printf '[[node]]\nname = "region-a/%s"\nrole = "region"\nhosts = ["localhost", "127.0.0.1"]\nlisten = "127.0.0.1"\n' "$name"
             printf 'nats_port = 0\nhttp_port = 0\nstream_key_file = "%s"\n' "$MESH_DIR/stream-key"
             postgres_keys "$MESH_DIR/db"
         done
@@ -98,7 +98,7 @@ part_neighbours() {
     report_fairness neighbours cell
 }
 
-put_late() { client "$1/late@region-a" "${CELL_NODES[1]}" stream put idle0-0.late x >/dev/null 2>&1; }
+put_late() { client "$1/late@region-a" "${CELL_NODES[1]}" stream put idle0-0.late x >"$WORK/put.log" 2>&1; }
 
 # The last tenant is the last one that the new home would open by itself.
 part_takeover() {
@@ -107,7 +107,7 @@ part_takeover() {
     new_cell "$TENANTS"
     load cell tenants create-streams --tenants "$TENANTS"
     say "$(result tenants count 0) tenants have connected and created a stream in $(result tenants seconds) s"
-    put_late "$last" || die 'a publish at the standby has failed'
+    put_late "$last" || die "a publish at the standby has failed: $(<"$WORK/put.log")"
     # A tenant is idle one minute after its last publisher has gone.
     sleep 70
     began=$(now_ms)

@@ -151,9 +151,9 @@ serve_nats() {
 }
 
 serve_postgres() {
-    local port directory=$WORK/postgres log=$WORK/postgres.log as=(env -C /)
+    local port directory log=$WORK/postgres.log as=(env -C /)
     port=$(free_ports 1)
-    mkdir "$directory"
+    directory=$(mktemp -d "$WORK/postgres.XXXXXX")
     cp "$NODE"/{node.pem,node.key,root.pem} "$directory"
     # PostgreSQL refuses to run as root.
     if [ "$(id -u)" -eq 0 ]; then
@@ -442,16 +442,15 @@ part_idle() {
     kill -STOP "${FAR_PID[glocal]}"
     sleep 3
     kill -CONT "${FAR_PID[glocal]}"
-    await_bridge 2
     settle
     end_process "${PID[glocal]}"
     began=$SECONDS
     serve_glocal
-    await_bridge 3
+    await_bridge 2
     settle
     say "after a restart, the home is idle again in $((SECONDS - began)) s: $(($(resident) >> 20)) MiB"
-    # The start, the stopped neighbour and the restart need one bridge each.
-    judge idle.lost_bridges "$(($(bridges) - 3))" most 0
+    # The start and the restart need one bridge each. A neighbour that stalls keeps its own.
+    judge idle.lost_bridges "$(($(bridges) - 2))" most 0
 }
 
 # grow NAME OPTION…: gives each tenant 100 more streams, and appends the broker's memory after a restart to RESIDENT.

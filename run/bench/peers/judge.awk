@@ -86,7 +86,7 @@ END {
     for (m = 1; m <= manies; m++) {
         subjects = substr(many[m], 6)
         table(many[m], "1→1, 256 B, " subjects " subjects in turn", flow)
-        ratio("nats.cpu_" subjects "_subjects_vs_2.9", many[m], "glocal-nats", "nats-2.9", cpu, subjects <= 100 ? 0.3 : 0.4, -1)
+        ratio("nats.cpu_" subjects "_subjects_vs_2.9", many[m], "glocal-nats", "nats-2.9", cpu, subjects <= 100 ? 0.25 : 0.4, -1)
     }
     table("request", "request/reply, 256 B", "p99 µs=p99_us/1:%.0f;broker CPU µs each=" cpu "/1:%.0f;p50 µs=p50_us/1:%.0f")
     table("connect", "new mTLS connections", "each second=per_s/1:%.0f;load busy=load_busy/1:%.2f;broker CPU ms each=" cpu "/1000:%.3f")
