@@ -29,7 +29,7 @@ revoked at this broker.";
 const REFUSALS_SHOWN: usize = 5;
 
 /// Next step for a store that does not open.
-const STORE_ADVICE: &str = "next step, unless the reason above names one: check the owner and mode of streams.redb. \
+const STORE_ADVICE: &str = "next step: if the reason above names none, check the owner and mode of streams.redb. \
     If it is damaged, stop the broker, move it away with streams.log and streams.values, start the broker, and restore \
     backups with 'glocal stream import'";
 
