@@ -479,7 +479,7 @@ pub const SUBSCRIPTIONS_ENDED_MAX: usize = 50;
 /// Maximum number of names in the routing cache of a session or of a lane of a bridge: those that a busy publisher uses in turn.
 pub const CACHE_ENTRIES_MAX: usize = 16_384;
 /// Number of names that are cached at their first use. In a fuller cache, a new name stays only if it is used twice.
-pub const CACHE_ENTRIES_AT_ONCE: usize = 1_024;
+pub const CACHE_ENTRIES_AT_ONCE: usize = 128;
 /// Memory of one routing cache, in bytes: a name with many subscribers must not take its memory a thousand times.
 pub const CACHE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Maximum number of cache entries that are evicted for a new one. If that is not enough, all are.

@@ -4,7 +4,8 @@
 //! or the tenant has no memory left, it evicts as few entries as necessary, since evicting thousands would take long.
 //!
 //! Many names are used only once, such as reply subjects. So from [`CACHE_ENTRIES_AT_ONCE`] entries on, a new name stays only
-//! if it was seen before. Otherwise the next new name replaces it (as in `TinyLFU`, Einziger and Friedman 2014).
+//! if it was seen before. Otherwise the next new name replaces it (as in `TinyLFU`, Einziger and Friedman 2014). Some names
+//! are taken for known ones by mistake. Each new name therefore checks one entry, and evicts it if it has long been unused.
 //!
 //! A decision holds for one generation of the tenant's whole table, not for a part of it. This is simpler, but costs
 //! busy tenants with many short-lived subscriptions some time.
@@ -43,6 +44,8 @@ pub(crate) type Key<'k> = (u64, &'k [u8]);
 struct RecentNames {
     bits: Vec<u64>,
     count: usize,
+    /// Number of times that the filter has begun again. It is the cache's clock.
+    period: u32,
 }
 
 impl RecentNames {
@@ -55,6 +58,7 @@ impl RecentNames {
             self.bits.clear();
             self.bits.resize(Self::WORDS, 0);
             self.count = 0;
+            self.period = self.period.wrapping_add(1);
         }
         let name = 1 << (hash & 63) | 1 << (hash >> 6 & 63);
         let place = usize::try_from((hash >> 12) % Self::WORDS as u64).unwrap_or(0);
@@ -79,6 +83,8 @@ struct Entry<V> {
     text: Box<[u8]>,
     value: V,
     bytes: usize,
+    /// [`RecentNames::period`] of the last use.
+    used_in: u32,
 }
 
 impl<V> Entry<V> {
@@ -142,6 +148,7 @@ impl<V: Value> Cache<V> {
     fn look_up(&mut self, key: Key<'_>) -> Option<usize> {
         let is = |at: &usize| self.entries.get(*at).is_some_and(|entry| entry.key() == key);
         self.last = self.index.find(self.hasher.hash_one(key), is).copied()?;
+        self.entries.get_mut(self.last)?.used_in = self.recent_names.period;
         Some(self.last)
     }
 
@@ -170,12 +177,15 @@ impl<V: Value> Cache<V> {
         if std::mem::take(&mut self.is_last_on_trial) {
             self.forget(self.entries.len().saturating_sub(1));
         }
-        if let Some(place) = self.place(key) {
+        let replaced = self.place(key);
+        if let Some(place) = replaced {
             self.forget(place);
         }
+        self.forget_next_if_unused();
 
         let hash = self.hasher.hash_one(key);
-        let is_on_trial = self.entries.len() >= CACHE_ENTRIES_AT_ONCE && !self.recent_names.note(hash);
+        let may_stay = replaced.is_some() || self.entries.len() < CACHE_ENTRIES_AT_ONCE;
+        let is_on_trial = !may_stay && !self.recent_names.note(hash);
         // An entry on trial has a place of its own, so that a name that is used once does not evict one of a full cache.
         let entries_max = if is_on_trial { CACHE_ENTRIES_MAX + 1 } else { CACHE_ENTRIES_MAX };
         self.make_room(bytes, entries_max);
@@ -183,10 +193,20 @@ impl<V: Value> Cache<V> {
         self.bytes += bytes;
         self.last = self.entries.len();
         self.is_last_on_trial = is_on_trial;
-        self.entries.push(Entry { hash, number: key.0, text: Box::from(key.1), value, bytes });
+        let used_in = self.recent_names.period;
+        self.entries.push(Entry { hash, number: key.0, text: Box::from(key.1), value, bytes, used_in });
         let entries = &self.entries;
         self.index.insert_unique(hash, self.last, |at| entries.get(*at).map_or(0, |entry| entry.hash));
         self.last
+    }
+
+    /// Moves on to the next entry, and evicts it if it was not used during a whole period.
+    fn forget_next_if_unused(&mut self) {
+        self.next = if self.next + 1 < self.entries.len() { self.next + 1 } else { 0 };
+        let period = self.recent_names.period;
+        if self.entries.get(self.next).is_some_and(|entry| period.wrapping_sub(entry.used_in) > 1) {
+            self.forget(self.next);
+        }
     }
 
     /// Evicts entries until one more of `bytes` bytes fits. If a few evictions are not enough, all entries are removed.
@@ -320,6 +340,13 @@ mod tests {
         cache.put((1, n.to_string().as_bytes()), n, bytes)
     }
 
+    /// Adds this many names, so that all stay.
+    fn put_twice(cache: &mut Cache<usize>, count: usize) {
+        for n in (0..count).chain(0..count) {
+            put(cache, n, 10);
+        }
+    }
+
     fn get(cache: &mut Cache<usize>, n: usize) -> Option<usize> {
         cache.place((1, n.to_string().as_bytes())).and_then(|place| cache.get(place).copied())
     }
@@ -327,9 +354,7 @@ mod tests {
     #[test]
     fn everything_is_found_by_number_and_text_until_it_is_replaced() {
         let mut cache = Cache::new(None);
-        for n in 0..1_000 {
-            put(&mut cache, n, 10);
-        }
+        put_twice(&mut cache, 1_000);
         assert!((0..1_000).all(|n| get(&mut cache, n) == Some(n)));
         assert_eq!((get(&mut cache, 1_000), cache.place((2, b"1"))), (None, None));
         assert!(
@@ -342,11 +367,11 @@ mod tests {
     #[test]
     fn names_are_cached_from_their_second_use_on() {
         let mut cache = Cache::new(None);
-        for n in 0..100_000 {
+        for n in 0..2_000 {
             put(&mut cache, n, 0);
             assert_eq!(get(&mut cache, n), Some(n));
         }
-        assert!(cache.entries.len() < 5 * CACHE_ENTRIES_AT_ONCE, "{} stay", cache.entries.len());
+        assert!(cache.entries.len() < 2 * CACHE_ENTRIES_AT_ONCE, "{} stay", cache.entries.len());
         let mut cache = Cache::new(None);
         for n in (0..10_000).cycle().take(30_000) {
             if get(&mut cache, n).is_none() {
@@ -354,6 +379,18 @@ mod tests {
             }
         }
         assert!((0..10_000).all(|n| get(&mut cache, n) == Some(n)));
+    }
+
+    #[test]
+    fn names_that_never_repeat_neither_pile_up_nor_evict_those_in_use() {
+        const IN_USE: usize = 100;
+        let mut cache = Cache::new(None);
+        put_twice(&mut cache, IN_USE);
+        for n in IN_USE..400_000 {
+            put(&mut cache, n, 0);
+            assert_eq!(get(&mut cache, n % IN_USE), Some(n % IN_USE));
+        }
+        assert!(cache.entries.len() < CACHE_ENTRIES_MAX / 8, "{} stay", cache.entries.len());
     }
 
     #[test]
@@ -380,6 +417,7 @@ mod tests {
         put(&mut cache, 0, 100);
         assert_eq!(account.reserved(), 0, "a few names are part of the session");
         for n in 0..10_000 {
+            put(&mut cache, n, 1_000);
             put(&mut cache, n, 1_000);
             assert!(account.reserved() + CACHE_BYTES_FREE >= cache.bytes);
         }
@@ -419,18 +457,14 @@ mod tests {
     #[test]
     fn removed_entries_leave_no_memory_behind() {
         let mut cache = Cache::new(None);
-        for number in 0..1_000 {
-            put(&mut cache, number, 10);
-        }
+        put_twice(&mut cache, 1_000);
         for _ in 0..990 {
             cache.forget(0);
         }
         assert!(cache.entries.capacity() <= 128 && cache.index.capacity() <= 256);
         assert_eq!((0..1_000).filter_map(|number| get(&mut cache, number)).count(), 10);
 
-        for number in 0..1_000 {
-            put(&mut cache, number, 10);
-        }
+        put_twice(&mut cache, 1_000);
         cache.clear();
         while cache.drop_forgotten(&mut Work::default()) {}
         assert!(cache.forgotten.capacity() <= 128, "{}", cache.forgotten.capacity());
