@@ -1,8 +1,7 @@
 #!/usr/bin/env bash
 # Speed and memory of 'glocal migrate': it moves a log of 1,000,000 messages of 100 bytes from nats-server 2.15, and one with a tenth
 # of them. Each move has a new broker. The time is that of the whole command, with the second in which it watches for clients.
-# Ends with lines "goal <name> <measured> <bound> ok|short"; fails when one is short, unless CHECK_BOUNDS=0. MESH_BIN names another
-# binary than the one that this script builds in target/release. MESSAGES changes the size of the log.
+# Ends with lines "goal <name> <measured> <bound> ok|short"; fails when one is short, unless CHECK_BOUNDS=0.
 set -euo pipefail
 BUILD=true
 [ -z "${MESH_BIN:-}" ] || BUILD=false
@@ -12,6 +11,22 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 source "$REPO/run/join-lib.sh"
 # shellcheck source=run/migrate-lib.sh
 source "$REPO/run/migrate-lib.sh"
+
+usage() {
+    cat <<'END'
+usage: run/bench/migrate.sh
+
+Measures the speed and memory of 'glocal migrate', for a log of messages of 100 B and for one with a tenth of them.
+
+MESSAGES (1000000) changes the size of the log. MESH_BIN names another binary than the one that this script builds in target/release.
+END
+}
+
+case ${1:-} in
+    '') ;;
+    -h | --help) usage && exit 0 ;;
+    *) usage >&2 && exit 2 ;;
+esac
 
 MESSAGES=${MESSAGES:-1000000}
 if $BUILD; then (cd "$REPO" && cargo build --release --quiet --bin glocal); fi

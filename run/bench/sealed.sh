@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # What sealing from edge to edge costs: processor time of the origin broker for a message of 1 KiB, clear and sealed in turns.
-# Ends with a line "goal <name> <measured> <bound> ok|short"; fails when it is short. MESH_BIN names another binary than the one
-# that this script builds in target/release. MESSAGES, RATE and ROUNDS change the load.
+# Ends with a line "goal <name> <measured> <bound> ok|short"; fails when it is short.
 set -euo pipefail
 BUILD=true
 [ -z "${MESH_BIN:-}" ] || BUILD=false
@@ -9,6 +8,23 @@ BUILD=true
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 # shellcheck source=run/join-lib.sh
 source "$REPO/run/join-lib.sh"
+
+usage() {
+    cat <<'END'
+usage: run/bench/sealed.sh
+
+Measures the processor time of the origin broker for a message of 1 KiB, clear and sealed in turns.
+
+MESSAGES (200000), RATE (50000 per second) and ROUNDS (3) change the load. MESH_BIN names another binary than the one that this script
+builds in target/release.
+END
+}
+
+case ${1:-} in
+    '') ;;
+    -h | --help) usage && exit 0 ;;
+    *) usage >&2 && exit 2 ;;
+esac
 
 MESSAGES=${MESSAGES:-200000}
 RATE=${RATE:-50000}

@@ -98,7 +98,8 @@ part_neighbours() {
     report_fairness neighbours cell
 }
 
-put_late() { client "$1/late@region-a" "${CELL_NODES[1]}" stream put idle0-0.late x >"$WORK/put.log" 2>&1; }
+# put_late TENANT OPTION…
+put_late() { client "$1/late@region-a" "${CELL_NODES[1]}" stream put idle0-0.late x "${@:2}" >"$WORK/put.log" 2>&1; }
 
 # The last tenant is the last one that the new home would open by itself.
 part_takeover() {
@@ -112,6 +113,7 @@ part_takeover() {
     sleep 70
     began=$(now_ms)
     kill -KILL "${PID[cell]}"
-    poll_for 120 put_late "$last" || die 'no publish has succeeded after the takeover'
+    # A publish that is on its way to the dead broker gets no answer. With the default timeout, that wait would be the result.
+    poll_for 120 put_late "$last" --id after --timeout 500ms || die 'no publish has succeeded after the takeover'
     judge takeover.ms "$(($(now_ms) - began))" most 5000
 }
