@@ -13,6 +13,13 @@ use crate::limits::STREAM_NAME_BYTES_MAX;
 /// Level of the API that clients are told: that of nats-server 2.14. They check it before they use a feature.
 pub const API_LEVEL: u32 = 4;
 
+/// Key of a consumer's metadata that names the subject for messages that were given up.
+pub const DEAD_LETTER_KEY: &str = "glocal.dead_letter";
+/// Key of a consumer's metadata for clients without the setting `max_ack_pending_per_subject`.
+pub const ORDER_KEY: &str = "glocal.max_ack_pending_per_subject";
+/// Key of a consumer's metadata that names the answers that wait for a sync.
+pub const SYNC_KEY: &str = "glocal.sync";
+
 /// Returns true if a stream or consumer may have this name: one token of a subject, without wildcards and slashes.
 #[must_use]
 pub fn is_name(text: &str) -> bool {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use glocal_client::{ConsumerConfig, ConsumerInfo, Discard, ErrorKind, Retention, Source, StreamConfig, StreamError};
+use glocal_core::jetstream::{ORDER_KEY, SYNC_KEY};
 use glocal_core::limits::{DUPLICATE_WINDOW_NS_MAX, DUPLICATE_WINDOW_NS_MIN};
 use glocal_core::sender::SENDER_KEY;
 use serde::Serialize;
@@ -20,10 +21,6 @@ use super::report::{origins, subjects};
 use super::units::{duration, size};
 use crate::cli::failure::with_hint;
 use crate::cli::output::{complain, warn_of_topics};
-
-/// Keys of a consumer's metadata for `--ordered` and `--sync`.
-const ORDER_KEY: &str = "glocal.max_ack_pending_per_subject";
-pub(super) const SYNC_KEY: &str = "glocal.sync";
 
 const EXAMPLES: &str = "\
 Examples:

@@ -4,12 +4,12 @@ use std::process::ExitCode;
 use std::time::SystemTime;
 
 use glocal_client::{ConsumerConfig, ConsumerInfo, Retention, Source, StreamConfig, StreamInfo};
+use glocal_core::jetstream::SYNC_KEY;
 use glocal_core::sender::SENDER_KEY;
 use serde_json::{Value, json};
 
 use super::consumer::state;
 use super::copies::{self, show_origin};
-use super::create::SYNC_KEY;
 use super::home::{Home, at, name, number};
 use super::units::{show_duration, show_period, show_size, show_time};
 use crate::cli::bucket::without_nulls;

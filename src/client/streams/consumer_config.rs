@@ -3,13 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
+use glocal_core::jetstream::DEAD_LETTER_KEY;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::json::{duration, durations, is_default, is_unset, positive, timestamp};
-
-/// Key of the metadata that names the subject for dead letters.
-const DEAD_LETTER: &str = "glocal.dead_letter";
 
 /// First message of a new consumer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,8 +94,9 @@ pub struct ConsumerConfig {
     /// Maximum number of messages that are delivered and not acknowledged. The default is 1000.
     #[serde(deserialize_with = "positive", skip_serializing_if = "is_unset")]
     pub max_ack_pending: Option<u64>,
-    /// Maximum number of such messages of one subject. With 1, each subject is processed in order.
-    #[serde(deserialize_with = "positive", skip_serializing_if = "is_unset")]
+    /// Maximum number of such messages of one subject. With 1, each subject is processed in order. In an update, `Some(0)`
+    /// also ends an order that `metadata` has, such as that of `glocal stream create --ordered`.
+    #[serde(deserialize_with = "positive", skip_serializing_if = "Option::is_none")]
     pub max_ack_pending_per_subject: Option<u64>,
     /// Maximum number of waiting pulls.
     #[serde(deserialize_with = "positive", skip_serializing_if = "is_unset")]
@@ -175,7 +174,7 @@ impl ConsumerConfig {
     /// Moves dead letters to a subject, which another stream must store.
     #[must_use]
     pub fn dead_letter(self, subject: impl Into<String>) -> Self {
-        self.metadata(DEAD_LETTER, subject)
+        self.metadata(DEAD_LETTER_KEY, subject)
     }
 
     /// Adds a key to `metadata`.
@@ -201,6 +200,6 @@ impl ConsumerConfig {
     /// Returns the subject for dead letters. Without one, they stay in their stream.
     #[must_use]
     pub fn dead_letter_subject(&self) -> Option<&str> {
-        self.metadata.get(DEAD_LETTER).map(String::as_str)
+        self.metadata.get(DEAD_LETTER_KEY).map(String::as_str)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use glocal_core::jetstream::{ApiError, ErrorKind, is_name};
+use glocal_core::jetstream::{ApiError, DEAD_LETTER_KEY, ErrorKind, ORDER_KEY, SYNC_KEY, is_name};
 use glocal_core::limits::{ACK_PENDING_MAX, LEASE_MS_MIN, PULLS_WAITING_DEFAULT, PULLS_WAITING_MAX};
 use glocal_core::name::RawFilter;
 use serde::{Deserialize, Serialize};
@@ -154,14 +154,8 @@ pub struct ConsumerConfig {
     pub priority_timeout: i64,
 }
 
-/// Key of the metadata that names the subject for messages that were given up.
-const DEAD_LETTER: &str = "glocal.dead_letter";
-/// Key of the metadata for clients without the setting `max_ack_pending_per_subject`.
-const PER_SUBJECT: &str = "glocal.max_ack_pending_per_subject";
 /// Key of the metadata with which only the latest delivery of a message can acknowledge it.
-const FENCED: &str = "glocal.fenced";
-/// Key of the metadata for [`Synced`].
-const SYNC: &str = "glocal.sync";
+const FENCED_KEY: &str = "glocal.fenced";
 
 /// Answers of a consumer that wait until their changes are on stable storage. The other changes are stored a moment after their answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -186,7 +180,7 @@ impl Synced {
 
 impl ConsumerConfig {
     /// Keys of the metadata that are settings.
-    pub(crate) const METADATA: [&str; 4] = [DEAD_LETTER, PER_SUBJECT, FENCED, SYNC];
+    pub(crate) const METADATA: [&str; 4] = [DEAD_LETTER_KEY, ORDER_KEY, FENCED_KEY, SYNC_KEY];
 
     /// Removes the order from the metadata of an update of this configuration, if `written` changes only the setting for it.
     /// The metadata would otherwise override that change.
@@ -194,9 +188,9 @@ impl ConsumerConfig {
         let is_changed = written.is_some_and(|max| max.as_i64().unwrap_or(0) != self.max_ack_pending_per_subject);
         if let Some(metadata) = update.get_mut("metadata").and_then(Value::as_object_mut)
             && is_changed
-            && metadata.get(PER_SUBJECT).and_then(Value::as_str) == self.metadata.get(PER_SUBJECT).map(String::as_str)
+            && metadata.get(ORDER_KEY).and_then(Value::as_str) == self.metadata.get(ORDER_KEY).map(String::as_str)
         {
-            metadata.remove(PER_SUBJECT);
+            metadata.remove(ORDER_KEY);
         }
     }
 
@@ -270,8 +264,8 @@ impl ConsumerConfig {
                 _ => ACK_PENDING_MAX,
             };
         }
-        if let Some(text) = self.metadata.get(PER_SUBJECT) {
-            let reason = || ApiError::consumer_config(format!("the metadata '{PER_SUBJECT}' is not a number"));
+        if let Some(text) = self.metadata.get(ORDER_KEY) {
+            let reason = || ApiError::consumer_config(format!("the metadata '{ORDER_KEY}' is not a number"));
             self.max_ack_pending_per_subject = text.parse().map_err(|_| reason())?;
         }
         self.max_ack_pending_per_subject = self.max_ack_pending_per_subject.max(0);
@@ -321,10 +315,12 @@ impl ConsumerConfig {
             }
         }
         if self.dead_letter().is_some_and(|text| literal(text).is_none()) {
-            return Err(ApiError::consumer_config(format!("the metadata '{DEAD_LETTER}' is not a subject")));
+            return Err(ApiError::consumer_config(format!("the metadata '{DEAD_LETTER_KEY}' is not a subject")));
         }
-        if self.metadata.get(SYNC).is_some_and(|text| Synced::parse(text).is_none()) {
-            return Err(ApiError::consumer_config(format!("the metadata '{SYNC}' must be 'all', 'acks' or 'none'")));
+        if self.metadata.get(SYNC_KEY).is_some_and(|text| Synced::parse(text).is_none()) {
+            return Err(ApiError::consumer_config(format!(
+                "the metadata '{SYNC_KEY}' must be 'all', 'acks' or 'none'"
+            )));
         }
         Ok(())
     }
@@ -446,7 +442,7 @@ impl ConsumerConfig {
 
     /// Returns the subject for messages that are given up.
     pub(crate) fn dead_letter(&self) -> Option<&str> {
-        self.metadata.get(DEAD_LETTER).map(String::as_str)
+        self.metadata.get(DEAD_LETTER_KEY).map(String::as_str)
     }
 
     /// Returns the maximum number of unacknowledged messages of one subject.
@@ -461,11 +457,11 @@ impl ConsumerConfig {
     /// acknowledgement would release the next message while another worker still has this one.
     pub(crate) fn is_fenced(&self) -> bool {
         let is_on = |value: &String| !["false", "0"].contains(&value.as_str());
-        self.per_subject().is_some() || self.metadata.get(FENCED).is_some_and(is_on)
+        self.per_subject().is_some() || self.metadata.get(FENCED_KEY).is_some_and(is_on)
     }
 
     pub(crate) fn synced(&self) -> Synced {
-        self.metadata.get(SYNC).and_then(|text| Synced::parse(text)).unwrap_or(Synced::All)
+        self.metadata.get(SYNC_KEY).and_then(|text| Synced::parse(text)).unwrap_or(Synced::All)
     }
 
     /// Returns true if the consumer is deleted when it is not used.

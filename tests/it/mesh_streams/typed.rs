@@ -80,6 +80,10 @@ async fn every_setting_reaches_the_home(streams: &Streams) {
     assert_eq!(streams.update_consumer("all", &changed).await.unwrap().config.max_deliver, Some(9));
     let fixed = changed.start_at_sequence(1);
     assert_eq!(refusal(streams.update_consumer("all", &fixed).await), ErrorKind::InvalidConsumerConfig);
+
+    let ordered = config.metadata(glocal_core::jetstream::ORDER_KEY, "1");
+    let unordered = streams.update_consumer("all", &ordered).await.unwrap().config.max_ack_pending_per_subject(0);
+    assert_eq!(streams.update_consumer("all", &unordered).await.unwrap().config.max_ack_pending_per_subject, None);
 }
 
 async fn consumers_move_and_pause(streams: &Streams) {
