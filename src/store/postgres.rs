@@ -296,7 +296,16 @@ impl Postgres {
         }
         drop(view);
         let _moving = self.moving.lock();
-        self.checkpoint(self.snapshot()?.view, changes)
+        let mut view = self.snapshot()?.view;
+        if is_plain && matches!(view.moving, Move::Done(_)) {
+            // An empty commit confirms the move that has just ended, and freezes the full memtable. That is far less than a checkpoint.
+            self.log(view, Vec::new())?;
+            view = self.snapshot()?.view;
+            if self.has_room(&view, &changes.edits) {
+                return self.log(view, changes.edits);
+            }
+        }
+        self.checkpoint(view, changes)
     }
 
     fn has_room(&self, view: &View, edits: &Edits) -> bool {

@@ -63,6 +63,27 @@ async fn on_postgres_commits_and_reads_continue_beside_a_checkpoint() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn on_postgres_a_commit_without_room_waits_for_one_checkpoint_and_makes_none() {
+    let cluster = Cluster::new();
+    let (a, term) = active(&cluster).await;
+    cluster.sql(GATE);
+    a.commit(&[writes("t", term, &memtable(0))]).await.unwrap();
+    await_gate(&cluster);
+    a.commit(&[writes("t", term, &memtable(1000))]).await.unwrap();
+    cluster.sql("INSERT INTO gate DEFAULT VALUES");
+    await_move(&a);
+
+    // The move has ended, but the second memtable is still full.
+    cluster.sql("DELETE FROM gate");
+    a.commit(&[writes("t", term, &memtable(2000))]).await.unwrap();
+    cluster.sql("INSERT INTO gate DEFAULT VALUES");
+    a.retire().await;
+    let b = cluster.broker("r/b");
+    await_active(&b);
+    assert!(rows(&b, "t").await == [memtable(0), memtable(1000), memtable(2000)].concat());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn on_postgres_a_checkpoint_of_an_earlier_term_stores_nothing() {
     let cluster = Cluster::new();
     let (a, term) = active(&cluster).await;
