@@ -14,7 +14,7 @@ mod transfer;
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::{Duration, Instant};
 
 use glocal_core::guard::{self, Guard};
@@ -44,6 +44,8 @@ pub struct EncryptedStore {
     tenants: Mutex<Tenants>,
     writer: FairMutex<Writer>,
     has_orphans: AtomicBool,
+    /// Number of handovers that are being prepared.
+    leavings: AtomicUsize,
 }
 
 #[derive(Debug, Default)]
@@ -129,6 +131,7 @@ impl EncryptedStore {
             tenants: Mutex::default(),
             writer: FairMutex::default(),
             has_orphans: AtomicBool::new(false),
+            leavings: AtomicUsize::new(0),
         }
     }
 

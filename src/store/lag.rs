@@ -29,7 +29,7 @@ impl Lag {
         *self.is_behind.borrow()
     }
 
-    /// Waits until [`Self::is_behind`] is false, or has been.
+    /// Waits until the store has caught up. It may be behind again when this returns.
     pub(crate) async fn caught_up(&self) {
         let mut is_behind = self.is_behind.subscribe();
         if *is_behind.borrow_and_update() {

@@ -6,12 +6,6 @@ pub(crate) const BLOCK_BYTES: usize = 4096;
 pub(crate) const MEMTABLE_MS_MAX: u64 = 30_000;
 /// Multiple of a full memtable from which commits wait for the running checkpoint. The home slows large writers before that.
 pub(crate) const MEMTABLE_OVERFILL: u64 = 2;
-/// Weight of a row with a random key, in rows: a checkpoint writes a page for it alone.
-pub(crate) const SCATTERED_ROW_WEIGHT: u64 = 16;
-/// Weight of a deleted range besides its rows, in rows. It keeps the pages that one checkpoint copies well below the reserve.
-pub(crate) const RANGE_WEIGHT: u64 = 4;
-/// Assumed number of rows in a deleted range whose keys do not tell it.
-pub(crate) const UNCOUNTED_RANGE_ROWS: u64 = 64;
 /// Size of the rows above which a start does not compact the database, in bytes: all tenants would wait for it.
 pub(crate) const START_COMPACTION_BYTES_MAX: u64 = 128 * 1024 * 1024;
 /// Number of rows of one kind and stream from which a checkpoint tries to build their pages at once.

@@ -126,6 +126,11 @@ impl Local {
         self.encrypted.tables.cell().is_none_or(Postgres::may_answer)
     }
 
+    /// Returns true shortly before a handover, without I/O. The home must then answer nothing before its commit.
+    pub fn is_leaving(&self) -> bool {
+        self.encrypted.is_leaving()
+    }
+
     /// Sets the generation of a tenant's home, from the bundle. The store refuses rows of other generations.
     pub fn set_generation(&self, tenant: &TenantId, generation: u32) {
         self.encrypted.set_generation(tenant, generation);
@@ -141,7 +146,7 @@ impl Local {
         self.encrypted.tables.lag().is_behind()
     }
 
-    /// Waits until [`Self::is_behind`] has been false.
+    /// Waits until the store has caught up. It may be behind again when this returns.
     pub async fn caught_up(&self) {
         self.encrypted.tables.lag().caught_up().await;
     }

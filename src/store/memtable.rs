@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use glocal_stream::key::{Key, Kind};
+use glocal_stream::key::Key;
 use glocal_stream::store::{KeyRange, Row};
 
 use crate::edit::{Edit, Edits};
-use crate::limits::{Limits, RANGE_WEIGHT, SCATTERED_ROW_WEIGHT, UNCOUNTED_RANGE_ROWS};
+use crate::limits::Limits;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Memtable {
@@ -152,22 +152,12 @@ impl Load {
         self.bytes >= times * limits.memtable_bytes || self.rows >= times * limits.memtable_rows
     }
 
-    fn of_row(key: Key, value: &[u8]) -> Self {
-        Self { bytes: value.len() as u64, rows: weight(key.kind) }
+    const fn of_row(key: Key, value: &[u8]) -> Self {
+        Self { bytes: value.len() as u64, rows: key.kind.weight() }
     }
 
-    fn of_range(KeyRange { start, end, .. }: KeyRange) -> Self {
-        let rows = if (start.kind, start.stream) != (end.kind, end.stream) {
-            u64::MAX
-        } else if start.kind == Kind::Message {
-            end.a - start.a
-        } else if start.next() == end {
-            weight(start.kind)
-        } else {
-            UNCOUNTED_RANGE_ROWS
-        };
-        // The bound keeps sums from overflow.
-        Self { bytes: 0, rows: RANGE_WEIGHT + rows.min(u32::MAX.into()) }
+    fn of_range(range: KeyRange) -> Self {
+        Self { bytes: 0, rows: range.weight() }
     }
 
     const fn add(&mut self, other: Self) {
@@ -179,8 +169,4 @@ impl Load {
         self.bytes = self.bytes.saturating_sub(other.bytes);
         self.rows = self.rows.saturating_sub(other.rows);
     }
-}
-
-fn weight(kind: Kind) -> u64 {
-    if kind == Kind::Subject { SCATTERED_ROW_WEIGHT } else { 1 }
 }

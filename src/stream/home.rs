@@ -4,7 +4,7 @@
 //! does no I/O: the caller carries out its [`Action`]s and reports the results.
 //!
 //! - No answer leaves before all changes of its tenant up to that answer are stored. Only heartbeats and refusals do not wait,
-//!   and nothing waits for the changes that a consumer's setting exempts.
+//!   and nothing waits for the changes that a consumer's setting exempts, until they are [`UNSYNCED_MS_MAX`] old.
 //! - Tenants share the cycles by weight. The cost of a step is known only afterwards, so the order is that of [`Turns`].
 //! - A tenant that waits for rows delays no other tenant. A tenant without work is never visited.
 //! - While the store is behind, only the tenants that fill it wait.
@@ -18,7 +18,7 @@ use glocal_core::jetstream::ApiError;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{
     COMMIT_DELAY_MS_MAX, COMMIT_QUANTUM_BYTES, HOME_SHARED_TURN_BYTES_MAX, HOME_TURN_BYTES_MAX, SPARSE_BYTES_MAX,
-    STREAM_RETRY_MS,
+    STREAM_RETRY_MS, UNSYNCED_MS_MAX,
 };
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{RawFilter, SiteName};
@@ -116,6 +116,7 @@ pub struct Home {
     /// Time of the last call of [`Self::poll`]. Operations that are offered have arrived after it, or little before.
     polled_at: Time,
     is_full: bool,
+    is_leaving: bool,
     /// Faults without the losses of present members.
     faults: Faults,
     actions: Vec<Action>,
@@ -142,6 +143,7 @@ impl Default for Home {
             shared_until: Time::default(),
             polled_at: Time::default(),
             is_full: false,
+            is_leaving: false,
             faults: Faults::default(),
             actions: Vec::new(),
         }
@@ -210,6 +212,11 @@ impl Home {
     /// Says if the disk is full. Then new messages are refused, and messages can still be acknowledged and deleted.
     pub const fn set_full(&mut self, is_full: bool) {
         self.is_full = is_full;
+    }
+
+    /// Says if this broker is about to hand its store over. Then all answers wait for their commits, so that the successor forgets none.
+    pub const fn set_leaving(&mut self, is_leaving: bool) {
+        self.is_leaving = is_leaving;
     }
 
     /// Says if the store's checkpoints lag behind its commits. Then the tenants that write much wait, and the others continue.
@@ -500,6 +507,7 @@ impl Home {
         let running = self.tracks.running(tenant);
         let is_running = running.is_some();
         let awaits_running = running.is_some_and(|share| share.is_awaited);
+        let running_since = running.map(|share| share.changed_at);
         let is_slow = self.tracks.is_slow(now);
         let Some(member) = self.members.get_mut(&tenant) else { return };
         if member.refusal.is_some() {
@@ -513,7 +521,10 @@ impl Home {
         pass_on(&mut self.actions, &mut self.faults, tenant, member, now);
 
         let keeper = &mut member.keeper;
-        if !awaits_running && !keeper.has_awaited_changes() {
+        member.changed_at = keeper.has_changes().then(|| member.changed_at.unwrap_or(now));
+        let unstored_since = running_since.or(member.changed_at);
+        let is_overdue = unstored_since.is_some_and(|time| self.is_leaving || time.plus_millis(UNSYNCED_MS_MAX) <= now);
+        if !awaits_running && !keeper.has_awaited_changes() && !is_overdue {
             // All that these answers must wait for is stored.
             member.decided = Vec::new();
             send(&mut self.actions, tenant, std::mem::take(&mut keeper.output.answers));
@@ -578,7 +589,8 @@ impl Home {
             let operations = std::mem::take(&mut member.decided);
             // Answers keep their order.
             let is_awaited = is_awaited || !answers.is_empty();
-            commits.running.insert(tenant, Unconfirmed { operations, answers, is_awaited });
+            let changed_at = member.changed_at.take().unwrap_or(now);
+            commits.running.insert(tenant, Unconfirmed { operations, answers, is_awaited, changed_at });
             let changes = Changes { tenant, term, deleted, written };
             self.brake.charge(&changes);
             commit.push(changes);

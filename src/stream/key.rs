@@ -1,6 +1,7 @@
 //! Keys of stored rows.
 
 use bytes::BufMut as _;
+use glocal_core::limits::SCATTERED_ROW_WEIGHT;
 
 /// Kind of a row: the first part of its key.
 ///
@@ -79,6 +80,11 @@ impl Kind {
             Self::Summary => "summary",
             Self::Source => "source",
         }
+    }
+
+    /// Returns the work that a row of this kind causes in a checkpoint, as a number of adjacent rows.
+    pub const fn weight(self) -> u64 {
+        if matches!(self, Self::Subject) { SCATTERED_ROW_WEIGHT } else { 1 }
     }
 
     /// Returns true if a home reads all rows of this kind when it opens a tenant. It cannot serve the tenant without one.

@@ -5,6 +5,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use glocal_core::limits::{RANGE_WEIGHT, UNCOUNTED_RANGE_ROWS};
 use glocal_core::name::TenantId;
 
 use crate::key::{Key, Kind};
@@ -72,6 +73,23 @@ impl KeyRange {
     #[must_use]
     pub fn contains(&self, key: &Key) -> bool {
         self.start <= *key && *key < self.end
+    }
+
+    /// Returns the work that the deletion of this range causes in a checkpoint, in the unit of [`Kind::weight`].
+    #[must_use]
+    pub fn weight(&self) -> u64 {
+        let Self { start, end, .. } = *self;
+        let rows = if (start.kind, start.stream) != (end.kind, end.stream) {
+            u64::MAX
+        } else if start.kind == Kind::Message {
+            end.a.saturating_sub(start.a)
+        } else if start.next() == end {
+            start.kind.weight()
+        } else {
+            UNCOUNTED_RANGE_ROWS
+        };
+        // The bound keeps sums from overflow.
+        RANGE_WEIGHT + rows.min(u32::MAX.into())
     }
 }
 

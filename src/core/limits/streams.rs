@@ -84,7 +84,7 @@ pub const COMMIT_BYTES_MAX: u64 = 128 * 1024;
 pub const COMMIT_OPERATIONS_MAX: usize = 512;
 /// Cost of the steps in one turn of a tenant at its home, in bytes: a small part of a commit.
 pub const COMMIT_QUANTUM_BYTES: u64 = 4 * 1024;
-/// Maximum size of the messages in one commit of a cell at other times, in bytes.
+/// Maximum size of the messages in one commit of a cell, in bytes. See also [`CELL_SHARED_COMMIT_BYTES_MAX`].
 pub const CELL_COMMIT_BYTES_MAX: u64 = 1024 * 1024;
 /// Multiple of the usual cost and number of operations that such a commit may have: a statement takes far longer than a local sync.
 pub const CELL_COMMIT_FACTOR: u64 = 4;
@@ -92,8 +92,14 @@ pub const CELL_COMMIT_FACTOR: u64 = 4;
 pub const BEHIND_ROOM_BYTES: u64 = 1024 * 1024;
 /// Divisor of the part of this room that is still free. A tenant that has written as much waits for the checkpoint.
 pub const BEHIND_ROOM_PARTS: u64 = 4;
-/// Room that a small row or a deletion takes, in bytes: a memtable also has a limit of rows.
+/// Room that a row of weight 1 takes, in bytes: a memtable also has a limit of rows.
 pub const BEHIND_ROW_BYTES_MIN: u64 = 256;
+/// Weight of a row with a random key, in rows: a checkpoint writes a page for it alone.
+pub const SCATTERED_ROW_WEIGHT: u64 = 16;
+/// Weight of a deleted range besides its rows, in rows. It keeps the pages that one checkpoint copies well below the reserve.
+pub const RANGE_WEIGHT: u64 = 4;
+/// Assumed number of rows in a deleted range whose keys do not tell it.
+pub const UNCOUNTED_RANGE_ROWS: u64 = 64;
 /// Maximum number of long requests of a tenant that have left its queue. A further one stays there, and the others wait for it.
 pub const LONG_REQUESTS_MAX: usize = 64;
 /// Number of these requests that run in turns: each may hold [`SUBJECT_LIST_BYTES_MAX`].
@@ -110,7 +116,7 @@ pub const DAMAGED_ROWS_MAX: usize = 1000;
 pub const LOST_LOG_MS: u64 = 60_000;
 /// Cost of the steps after which a home leaves the processor to sessions, in bytes: about as long as the turn of a session.
 pub const HOME_TURN_BYTES_MAX: u64 = 32 * 1024;
-/// The same while tenants with little work use the home beside a backlog, in bytes: their sessions get the processor sooner.
+/// Cost of one such turn while tenants with little work share the home with a backlog, in bytes. Their sessions then run sooner.
 pub const HOME_SHARED_TURN_BYTES_MAX: u64 = 8 * 1024;
 /// Size of the waiting operations, and cost in one commit, up to which a tenant takes the track for little work, in bytes.
 pub const SPARSE_BYTES_MAX: u64 = 16 * 1024;
@@ -140,6 +146,9 @@ pub const COMMIT_PAUSE_US_MAX: u64 = 2000;
 pub const COMMIT_BURST_US: u64 = 20_000;
 /// Longest time that a change without an answer waits for a commit, in milliseconds. With the commit itself, 100 ms are enough.
 pub const COMMIT_DELAY_MS_MAX: u64 = 50;
+/// Age of a tenant's oldest unstored change from which all its answers wait for a commit, in milliseconds. It bounds what a crash
+/// forgets with the consumer's setting `glocal.sync`.
+pub const UNSYNCED_MS_MAX: u64 = 100;
 /// Time after which a running commit counts as slow, in milliseconds. New operations are then refused, because their publishers
 /// would otherwise wait until the mesh closes the home as a slow reader.
 pub const COMMIT_SLOW_MS: u64 = 1000;

@@ -41,6 +41,8 @@ pub struct Streams {
     pub(crate) commits: Counter,
     /// Commits that have failed, or whose outcome is unknown.
     pub(crate) failed_commits: Counter,
+    /// Checkpoints that the commits have outrun, so that large writers wait.
+    pub(crate) late_checkpoints: Counter,
     /// Usage at the last request that the task has answered.
     pub(crate) figures: Mutex<Figures>,
 }
@@ -99,6 +101,7 @@ impl Streams {
             requests,
             commits: Counter::default(),
             failed_commits: Counter::default(),
+            late_checkpoints: Counter::default(),
             figures: Mutex::default(),
         };
         (Arc::new(streams), received)

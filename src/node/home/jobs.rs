@@ -38,6 +38,7 @@ impl Task {
     /// Lets the home decide, and carries out its actions.
     pub(super) fn act(&mut self, now: Now) {
         self.home.set_full(self.context.streams.store().is_full());
+        self.home.set_leaving(self.context.streams.store().is_leaving());
         self.follow_lag();
         let mut actions = self.allowed_actions(now);
         // The disk works while the answers are sent. Answers may also wait for new subscriptions.
@@ -65,6 +66,7 @@ impl Task {
         }
         self.is_behind = true;
         self.home.set_behind(true);
+        self.context.streams.late_checkpoints.add(1);
         let store = Arc::clone(store);
         self.jobs.spawn(async move {
             store.caught_up().await;

@@ -1,5 +1,6 @@
 //! Changes of the active broker in a cell.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use glocal_core::limits::COMMIT_DELAY_MS_MAX;
@@ -35,11 +36,17 @@ impl EncryptedStore {
                 std::thread::sleep(Duration::from_millis(ms));
             }
         };
-        // Acknowledgements without an answer, which the home has taken already, wait this long for their commit.
+        self.leavings.fetch_add(1, Ordering::SeqCst);
+        // Changes for which nobody waits, and which the home has made already, wait this long for their commit.
         pause(2 * COMMIT_DELAY_MS_MAX);
         let _writer = self.writer.try_lock_for(Duration::from_millis(RELEASE_MS_MAX));
         pause(HANDOVER_PAUSE_MS);
         leave();
+        self.leavings.fetch_sub(1, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.leavings.load(Ordering::SeqCst) > 0
     }
 
     pub(super) fn stands_by(&self) -> bool {

@@ -4,7 +4,7 @@ use glocal_stream::key::{Key, Kind};
 use glocal_stream::store::{Row, Term};
 
 use super::{Image, Model, SMALL, Site, refused, row, tenant, writes};
-use crate::limits::{BLOCK_BYTES, SCATTERED_ROW_WEIGHT};
+use crate::limits::BLOCK_BYTES;
 
 /// Returns the files after a kill with three records in the log, and the rows after none to all of them.
 fn killed() -> (Image, Vec<Model>) {
@@ -39,7 +39,7 @@ fn each_limit_of_the_memtable_causes_a_checkpoint() {
         site.commit(writes("a", Term(0), rows)).unwrap();
         site.is_checkpoint_due()
     };
-    let scattered = SMALL.memtable_rows / SCATTERED_ROW_WEIGHT;
+    let scattered = SMALL.memtable_rows / Kind::Subject.weight();
     assert!(!freezes(&rows(Kind::Message, 255, 1)) && freezes(&rows(Kind::Message, 256, 1)));
     assert!(!freezes(&rows(Kind::Subject, scattered - 1, 1)) && freezes(&rows(Kind::Subject, scattered, 1)));
     assert!(!freezes(&rows(Kind::Index, 2, 11_000)) && freezes(&rows(Kind::Index, 4, 11_000)));

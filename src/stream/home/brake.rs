@@ -9,11 +9,12 @@ use glocal_core::keys::TenantKey;
 use glocal_core::limits::{BEHIND_ROOM_BYTES, BEHIND_ROOM_PARTS, BEHIND_ROW_BYTES_MIN};
 
 use super::Changes;
+use crate::store::KeyRange;
 
 #[derive(Debug, Default)]
 pub(super) struct Brake {
     is_on: bool,
-    /// Bytes that each tenant has written since the store fell behind.
+    /// Room that each tenant has taken since the store fell behind.
     written: BTreeMap<TenantKey, u64>,
     total: u64,
     held: BTreeSet<TenantKey>,
@@ -38,8 +39,7 @@ impl Brake {
         if !self.is_on {
             return;
         }
-        let rows = changes.written.iter().map(|row| (row.value.len() as u64).max(BEHIND_ROW_BYTES_MIN));
-        let bytes = rows.sum::<u64>() + changes.deleted.len() as u64 * BEHIND_ROW_BYTES_MIN;
+        let bytes = room_for(changes);
         let written = self.written.entry(changes.tenant).or_default();
         *written += bytes;
         self.total += bytes;
@@ -48,5 +48,43 @@ impl Brake {
         if *written >= free / BEHIND_ROOM_PARTS {
             self.held.insert(changes.tenant);
         }
+    }
+}
+
+/// Returns the room that changes take in a memtable, in bytes. It is full by the size of its values, or by the weight of its rows.
+fn room_for(changes: &Changes) -> u64 {
+    let size: u64 = changes.written.iter().map(|row| row.value.len() as u64).sum();
+    let written: u64 = changes.written.iter().map(|row| row.key.kind.weight()).sum();
+    let deleted: u64 = changes.deleted.iter().map(KeyRange::weight).sum();
+    size.max((written + deleted) * BEHIND_ROW_BYTES_MIN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::key::{Key, Kind};
+    use crate::store::{Row, Term};
+
+    const TENANT: TenantKey = TenantKey(0);
+
+    fn is_held_after(deleted: Vec<KeyRange>, written: Vec<Row>) -> bool {
+        let mut brake = Brake::default();
+        brake.apply();
+        brake.charge(&Changes { tenant: TENANT, term: Term(1), deleted, written });
+        brake.holds(TENANT)
+    }
+
+    #[test]
+    fn scattered_rows_take_the_room_that_the_memtable_gives_them() {
+        let rows = |kind| (0..64).map(|a| Row { key: Key::new(kind, 1, a, 0), value: "x".into() }).collect();
+        assert!(!is_held_after(Vec::new(), rows(Kind::Message)));
+        assert!(is_held_after(Vec::new(), rows(Kind::Subject)));
+    }
+
+    #[test]
+    fn a_deletion_takes_room_for_each_of_its_messages() {
+        let up_to = |end| vec![KeyRange::new(Key::new(Kind::Message, 1, 0, 0), Key::new(Kind::Message, 1, end, 0))];
+        assert!(!is_held_after(up_to(10), Vec::new()));
+        assert!(is_held_after(up_to(1024), Vec::new()));
     }
 }

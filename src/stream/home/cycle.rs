@@ -107,6 +107,8 @@ pub(super) struct Unconfirmed {
     pub(super) answers: Vec<Answer>,
     /// True if later answers must wait for it, too.
     pub(super) is_awaited: bool,
+    /// Time of the oldest change.
+    pub(super) changed_at: Time,
 }
 
 /// Work that was done for the next commit.

@@ -50,6 +50,8 @@ pub(super) struct Member {
     waits_since: Option<Time>,
     /// Operations that were decided, and are in no commit yet.
     pub(super) decided: Vec<Operation>,
+    /// Time of the oldest change that is in no commit yet.
+    pub(super) changed_at: Option<Time>,
     /// True if the last commit failed with [`CommitError::Deposed`].
     pub(super) was_deposed: bool,
     /// True if the tenant waits for a turn.
@@ -75,6 +77,7 @@ impl Member {
             backlog_since: None,
             waits_since: None,
             decided: Vec::new(),
+            changed_at: None,
             was_deposed: false,
             has_turn: false,
             lost_logged: 0,

@@ -77,6 +77,31 @@ fn without_syncs_a_job_is_stored_within_100_ms() {
 }
 
 #[test]
+fn a_commit_that_hangs_stops_the_answers_without_syncs_after_100_ms() {
+    let mut world = with_jobs("none");
+    world.received.clear();
+    world.commit_ms = 800;
+    let mut pulls = Vec::new();
+    for _ in 0..JOBS {
+        pulls.push(world.send(TENANT, NEXT, "", ""));
+        world.pass(30);
+    }
+    assert_eq!(world.received.len(), 4, "after 0, 30, 60 and 90 ms");
+    world.pass(2000);
+    assert!(pulls.into_iter().all(|pull| world.take(pull).is_some()));
+}
+
+#[test]
+fn a_home_that_hands_over_answers_only_what_is_stored() {
+    let mut world = with_jobs("none");
+    world.home.set_leaving(true);
+    let job = exchange(&mut world, NEXT, "");
+    exchange(&mut world, &job.reply, "+ACK");
+    world.crash();
+    assert_eq!(exchange(&mut world, NEXT, "").payload, "1");
+}
+
+#[test]
 fn no_setting_delivers_or_confirms_a_message_before_it_is_stored() {
     for delay_ms in [0, 10] {
         let mut world = World::new(1, 1, &json!({ "metadata": { "glocal.sync": "none" } }));
