@@ -147,7 +147,11 @@ part_messages() {
             done
             for broker in "${BROKERS[@]}"; do
                 cpu=$(figure 1 "$broker" "${load[@]}")
-                [ "$cpu" != 0 ] || die "$broker has finished no round"
+                if [ "$cpu" = 0 ]; then
+                    [ "$broker" != glocal ] || die 'Glocal has finished no round'
+                    printf '%-10s %4d %10d   has finished no round\n' "$broker" "$qos" "$batch"
+                    continue
+                fi
                 printf '%-10s %4d %10d %15.2f %12.0f\n' "$broker" "$qos" "$batch" "$cpu" "$(figure 2 "$broker" "${load[@]}")"
                 if [ "$broker" = glocal ]; then own=$cpu; else best=$(printf '%s\n' "$cpu" ${best:+"$best"} | sort -g | sed -n 1p); fi
             done

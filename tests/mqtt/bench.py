@@ -22,6 +22,8 @@ PAIRS = 4
 # Messages of one pair that may be on their way. No broker drops any then.
 WINDOW = 500
 PATIENCE_SECONDS = 60
+# Time without any message or answer after which a round has failed.
+SILENCE_SECONDS = 10
 
 
 def cpu_seconds(pid):
@@ -116,8 +118,8 @@ def pump(pairs, seconds):
         while (is_sending := time.monotonic() < until) or any(pair.done() < pair.sent for pair in pairs):
             for pair in pairs if is_sending else ():
                 pair.send()
-            if not (events := selector.select(PATIENCE_SECONDS)):
-                raise TimeoutError("the broker has lost messages")
+            if not (events := selector.select(SILENCE_SECONDS)):
+                raise SystemExit("the broker has stalled, or has lost messages")
             for key, _ in events:
                 if not (data := read_record(key.fileobj)) and data is not None:
                     raise ConnectionError("closed by the broker")

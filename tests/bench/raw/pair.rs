@@ -76,8 +76,8 @@ fn publish(publisher: &mut Client, one: &[u8], pair: &Pair, progress: &Progress)
     let per_write = (BUFFER_BYTES / one.len()).max(1) as u64;
     let window = (WINDOW_BYTES / one.len() as u64).clamp(per_write, WINDOW_MESSAGES.max(per_write));
     let mut batch: Vec<u8> = one.repeat(usize::try_from(per_write)?);
-    let name = one.windows(SUBJECT.len()).position(|part| part == SUBJECT.as_bytes()).context("no subject")?;
-    let digits = name + SUBJECT.len() - DIGITS;
+    // The rest of the subject has another spelling in MQTT.
+    let digits = one.windows(DIGITS).position(|part| part == [b'0'; DIGITS]).context("no subject")?;
     let mut sent = 0;
     let mut seen = 0;
     let mut moved = Instant::now();

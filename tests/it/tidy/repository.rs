@@ -31,6 +31,16 @@ fn the_top_level_matches_the_map() {
     assert_eq!(found, wanted);
 }
 
+/// No test builds this program, and its benchmark builds it with `--locked`.
+#[test]
+fn the_load_for_zenohd_locks_this_version() {
+    let lock = text("tests/bench/zenoh-load/Cargo.lock").unwrap();
+    for name in ["glocal-core", "glocal-load"] {
+        let entry = format!("name = \"{name}\"\nversion = \"{}\"", env!("CARGO_PKG_VERSION"));
+        assert!(lock.contains(&entry), "run 'cargo update --workspace' in tests/bench/zenoh-load");
+    }
+}
+
 /// A private key is its header line followed by a line of base64. Sources may contain the header's words alone.
 #[test]
 fn no_private_key_is_committed() {

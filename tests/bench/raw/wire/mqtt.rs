@@ -92,5 +92,5 @@ fn text(text: &str) -> Result<Vec<u8>> {
 }
 
 fn topic(name: &str) -> String {
-    name.replace('.', "/")
+    name.replace('.', "/").replace('*', "+")
 }
