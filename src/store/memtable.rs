@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use glocal_stream::key::Key;
+use glocal_stream::load::Load;
 use glocal_stream::store::{KeyRange, Row};
 
 use crate::edit::{Edit, Edits};
-use crate::limits::Limits;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Memtable {
@@ -19,15 +19,6 @@ pub(crate) struct Memtable {
     /// Ends of ranges by space and start. No two ranges touch.
     deleted: BTreeMap<(u64, Key), Key>,
     load: Load,
-}
-
-/// Estimate of the work that changes cause in a checkpoint.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Load {
-    /// Size of the values.
-    pub(crate) bytes: u64,
-    /// Written and deleted rows, by their weights.
-    pub(crate) rows: u64,
 }
 
 impl Memtable {
@@ -51,9 +42,9 @@ impl Memtable {
                 self.delete(space, range);
             }
             for Row { key, value } in edit.written {
-                self.load.add(Load::of_row(key, &value));
+                self.load += Load::of_row(key, &value);
                 if let Some(old) = self.rows.insert((space, key), value) {
-                    self.load.subtract(Load::of_row(key, &old));
+                    self.load -= Load::of_row(key, &old);
                 }
             }
         }
@@ -62,16 +53,16 @@ impl Memtable {
     fn delete(&mut self, space: u64, mut range: KeyRange) {
         while let Some(((_, key), value)) = self.rows.range((space, range.start)..(space, range.end)).next() {
             let key = *key;
-            self.load.subtract(Load::of_row(key, value));
+            self.load -= Load::of_row(key, value);
             self.rows.remove(&(space, key));
         }
         while let Some(touched) = self.last_deleted(space, range.end).filter(|other| other.end >= range.start) {
             self.deleted.remove(&(space, touched.start));
-            self.load.subtract(Load::of_range(touched));
+            self.load -= Load::of_range(touched);
             range = KeyRange::new(range.start.min(touched.start), range.end.max(touched.end));
         }
         self.deleted.insert((space, range.start), range.end);
-        self.load.add(Load::of_range(range));
+        self.load += Load::of_range(range);
     }
 
     /// Returns the last deleted range that starts at a key or before it.
@@ -130,43 +121,5 @@ impl Memtable {
             edits.entry(*space).or_default().written.push(Row { key: *key, value: value.clone() });
         }
         edits.into_iter().collect()
-    }
-}
-
-impl Load {
-    /// Returns the load with these changes, as if they replaced nothing.
-    pub(crate) fn with(mut self, edits: &[(u64, Edit)]) -> Self {
-        for (_, edit) in edits {
-            for range in edit.deleted.iter().filter(|range| range.start < range.end) {
-                self.add(Self::of_range(*range));
-            }
-            for row in &edit.written {
-                self.add(Self::of_row(row.key, &row.value));
-            }
-        }
-        self
-    }
-
-    /// Returns true if the load is at least `times` as large as that of a full memtable.
-    pub(crate) const fn reaches(self, times: u64, limits: &Limits) -> bool {
-        self.bytes >= times * limits.memtable_bytes || self.rows >= times * limits.memtable_rows
-    }
-
-    const fn of_row(key: Key, value: &[u8]) -> Self {
-        Self { bytes: value.len() as u64, rows: key.kind.weight() }
-    }
-
-    fn of_range(range: KeyRange) -> Self {
-        Self { bytes: 0, rows: range.weight() }
-    }
-
-    const fn add(&mut self, other: Self) {
-        self.bytes += other.bytes;
-        self.rows += other.rows;
-    }
-
-    const fn subtract(&mut self, other: Self) {
-        self.bytes = self.bytes.saturating_sub(other.bytes);
-        self.rows = self.rows.saturating_sub(other.rows);
     }
 }

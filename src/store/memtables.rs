@@ -6,10 +6,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use glocal_stream::key::Key;
+use glocal_stream::load::Load;
 use glocal_stream::store::KeyRange;
 
-use crate::edit::Edits;
-use crate::memtable::{Load, Memtable};
+use crate::edit::{Edit, Edits};
+use crate::limits::{Limits, MEMTABLE_OVERFILL};
+use crate::memtable::Memtable;
 
 /// All changes that the stored rows lack. The methods for readers are those of [`Memtable`].
 #[derive(Clone, Debug, Default)]
@@ -24,9 +26,15 @@ impl Memtables {
         Self { active: Arc::new(active), frozen: Arc::default() }
     }
 
-    /// Returns the load of the active memtable.
-    pub(crate) fn load(&self) -> Load {
-        self.active.load()
+    /// Returns true if the active memtable should be frozen.
+    pub(crate) fn is_full(&self, limits: &Limits) -> bool {
+        reaches(self.active.load(), 1, limits)
+    }
+
+    /// Returns true if the active memtable can take these changes without a checkpoint before them.
+    pub(crate) fn has_room(&self, edits: &[(u64, Edit)], limits: &Limits) -> bool {
+        let load = edits.iter().fold(self.active.load(), |load, (_, edit)| load.with(&edit.deleted, &edit.written));
+        !reaches(load, MEMTABLE_OVERFILL, limits)
     }
 
     pub(crate) fn apply(&mut self, edits: Edits) {
@@ -91,4 +99,9 @@ impl Memtables {
     pub(crate) fn spaces(&self) -> impl Iterator<Item = u64> {
         self.frozen.spaces().chain(self.active.spaces())
     }
+}
+
+/// Returns true if a load is at least `times` as large as that of a full memtable.
+const fn reaches(load: Load, times: u64, limits: &Limits) -> bool {
+    load.bytes >= times * limits.memtable_bytes || load.rows >= times * limits.memtable_rows
 }

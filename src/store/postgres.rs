@@ -309,7 +309,7 @@ impl Postgres {
     }
 
     fn has_room(&self, view: &View, edits: &Edits) -> bool {
-        !view.memtable.load().with(edits).reaches(MEMTABLE_OVERFILL, &self.limits)
+        view.memtable.has_room(edits, &self.limits)
             && view.logged.rows < MEMTABLE_OVERFILL * LOG_ROWS_MAX
             && (view.logged.bytes + edit::encoded_bytes(edits)) as u64
                 <= MEMTABLE_OVERFILL * self.limits.log_bytes as u64

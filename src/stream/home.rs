@@ -3,8 +3,8 @@
 //! [`Home`] passes operations to the keepers of their tenants, reads missing rows, and collects changes for commits on two [`Track`]s. It
 //! does no I/O: the caller carries out its [`Action`]s and reports the results.
 //!
-//! - No answer leaves before all changes of its tenant up to that answer are stored. Only heartbeats and refusals do not wait,
-//!   and nothing waits for the changes that a consumer's setting exempts, until they are [`UNSYNCED_MS_MAX`] old.
+//! - An answer leaves only after all earlier changes of its tenant are stored. Heartbeats and refusals do not wait.
+//! - A consumer's setting can exempt its changes from that rule, for at most [`UNSYNCED_MS_MAX`].
 //! - Tenants share the cycles by weight. The cost of a step is known only afterwards, so the order is that of [`Turns`].
 //! - A tenant that waits for rows delays no other tenant. A tenant without work is never visited.
 //! - While the store is behind, only the tenants that fill it wait.
@@ -506,8 +506,6 @@ impl Home {
     fn visit(&mut self, tenant: TenantKey, track: Track, now: Time) {
         let running = self.tracks.running(tenant);
         let is_running = running.is_some();
-        let awaits_running = running.is_some_and(|share| share.is_awaited);
-        let running_since = running.map(|share| share.changed_at);
         let is_slow = self.tracks.is_slow(now);
         let Some(member) = self.members.get_mut(&tenant) else { return };
         if member.refusal.is_some() {
@@ -520,15 +518,12 @@ impl Home {
         member.account();
         pass_on(&mut self.actions, &mut self.faults, tenant, member, now);
 
-        let keeper = &mut member.keeper;
-        member.changed_at = keeper.has_changes().then(|| member.changed_at.unwrap_or(now));
-        let unstored_since = running_since.or(member.changed_at);
-        let is_overdue = unstored_since.is_some_and(|time| self.is_leaving || time.plus_millis(UNSYNCED_MS_MAX) <= now);
-        if !awaits_running && !keeper.has_awaited_changes() && !is_overdue {
-            // All that these answers must wait for is stored.
+        member.changed_at = member.keeper.has_changes().then(|| member.changed_at.unwrap_or(now));
+        if may_answer(member, running, self.is_leaving, now) {
             member.decided = Vec::new();
-            send(&mut self.actions, tenant, std::mem::take(&mut keeper.output.answers));
+            send(&mut self.actions, tenant, std::mem::take(&mut member.keeper.output.answers));
         }
+        let keeper = &member.keeper;
         if keeper.has_changes() {
             // Changes for which nobody waits can share a later commit.
             let due = if keeper.output.answers.is_empty() { now.plus_millis(COMMIT_DELAY_MS_MAX) } else { now };
@@ -608,6 +603,16 @@ impl Home {
         }
         self.actions.push(Action::Commit(track, commit));
     }
+}
+
+/// Returns true if a tenant's answers need no further commit. `running` is its share of a running one.
+fn may_answer(member: &Member, running: Option<&Unconfirmed>, is_leaving: bool, now: Time) -> bool {
+    if member.keeper.has_awaited_changes() || running.is_some_and(|share| share.is_awaited) {
+        return false;
+    }
+    let Some(unstored_since) = running.map(|share| share.changed_at).or(member.changed_at) else { return true };
+    // Only exempt changes are not stored yet.
+    !is_leaving && now < unstored_since.plus_millis(UNSYNCED_MS_MAX)
 }
 
 /// Passes on the results of a tenant that depend on no commit.

@@ -41,7 +41,7 @@ pub struct Streams {
     pub(crate) commits: Counter,
     /// Commits that have failed, or whose outcome is unknown.
     pub(crate) failed_commits: Counter,
-    /// Checkpoints that the commits have outrun, so that large writers wait.
+    /// Times that the store has fallen behind.
     pub(crate) late_checkpoints: Counter,
     /// Usage at the last request that the task has answered.
     pub(crate) figures: Mutex<Figures>,

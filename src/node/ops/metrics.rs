@@ -201,7 +201,7 @@ impl NodeCollector {
         counters(e, "stream_damaged", "Damaged rows that the home has met", one(faults.damaged))?;
         counters(e, "stream_commits", "Commits of the store", one(streams.commits.value()))?;
         let late = one(streams.late_checkpoints.value());
-        counters(e, "stream_checkpoints_late", "Checkpoints for which large writers had to wait", late)?;
+        counters(e, "stream_checkpoints_late", "Checkpoints that still ran when the next one was due", late)?;
         counters(e, "stream_commits_failed", "Commits that failed", one(streams.failed_commits.value()))
     }
 

@@ -53,7 +53,7 @@ pub(super) fn new_id() -> Result<u64, StoreError> {
 impl Embedded {
     /// Freezes the memtable if it is full and no checkpoint runs.
     pub(super) fn freeze_if_due(&self, files: &mut Files) {
-        let is_full = self.view.lock().memtable.load().reaches(1, &self.limits);
+        let is_full = self.view.lock().memtable.is_full(&self.limits);
         // Only a checkpoint shows which entries of segments are dead.
         let has_many_values = files.logged.segment_bytes >= 2 * self.limits.segment_bytes;
         let is_due = is_full || has_many_values || files.log.is_half_full() || files.logged.is_urgent;

@@ -12,7 +12,7 @@ use super::{Changes, Embedded, Files, Mark};
 use crate::StoreError;
 use crate::edit::{self, Edit, Edits};
 use crate::heads::TenantHead;
-use crate::limits::{MEMTABLE_MS_MAX, MEMTABLE_OVERFILL};
+use crate::limits::MEMTABLE_MS_MAX;
 
 impl Embedded {
     /// Stores heads and changes of spaces durably, all or none.
@@ -129,9 +129,9 @@ impl Embedded {
     }
 
     fn may_log(&self, files: &Files, edits: &[(u64, Edit)]) -> bool {
-        let load = self.view.lock().memtable.load().with(edits);
+        let fits_memtable = self.view.lock().memtable.has_room(edits, &self.limits);
         files.log.has_room(edits)
-            && !load.reaches(MEMTABLE_OVERFILL, &self.limits)
+            && fits_memtable
             // A full disk must not be promised more than the reserve can keep.
             && !self.is_full()
             // Only a checkpoint changes the version.

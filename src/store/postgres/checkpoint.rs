@@ -65,7 +65,7 @@ impl Postgres {
 
     /// Freezes the memtable if it is full or old, and no move is under way.
     pub(super) fn freeze_if_due(&self, view: &mut View) {
-        let is_full = view.memtable.load().reaches(1, &self.limits)
+        let is_full = view.memtable.is_full(&self.limits)
             || view.logged.rows >= LOG_ROWS_MAX
             || view.logged.bytes >= self.limits.log_bytes;
         if view.moving == Move::Idle && (is_full || self.is_old(view)) {

@@ -63,7 +63,7 @@ async fn on_postgres_commits_and_reads_continue_beside_a_checkpoint() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn on_postgres_a_commit_without_room_waits_for_one_checkpoint_and_makes_none() {
+async fn on_postgres_a_commit_to_a_full_memtable_makes_no_checkpoint_itself() {
     let cluster = Cluster::new();
     let (a, term) = active(&cluster).await;
     cluster.sql(GATE);

@@ -9,7 +9,7 @@ use glocal_core::keys::TenantKey;
 use glocal_core::limits::{BEHIND_ROOM_BYTES, BEHIND_ROOM_PARTS, BEHIND_ROW_BYTES_MIN};
 
 use super::Changes;
-use crate::store::KeyRange;
+use crate::load::Load;
 
 #[derive(Debug, Default)]
 pub(super) struct Brake {
@@ -53,17 +53,15 @@ impl Brake {
 
 /// Returns the room that changes take in a memtable, in bytes. It is full by the size of its values, or by the weight of its rows.
 fn room_for(changes: &Changes) -> u64 {
-    let size: u64 = changes.written.iter().map(|row| row.value.len() as u64).sum();
-    let written: u64 = changes.written.iter().map(|row| row.key.kind.weight()).sum();
-    let deleted: u64 = changes.deleted.iter().map(KeyRange::weight).sum();
-    size.max((written + deleted) * BEHIND_ROW_BYTES_MIN)
+    let load = Load::default().with(&changes.deleted, &changes.written);
+    load.bytes.max(load.rows * BEHIND_ROW_BYTES_MIN)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::key::{Key, Kind};
-    use crate::store::{Row, Term};
+    use crate::store::{KeyRange, Row, Term};
 
     const TENANT: TenantKey = TenantKey(0);
 

@@ -1,0 +1,55 @@
+//! Estimate of the work that changes cause in a checkpoint. The home's brake and the store's memtable must agree on it.
+
+use std::ops::{AddAssign, SubAssign};
+
+use crate::key::Key;
+use crate::store::{KeyRange, Row};
+
+/// Load of some changes. A memtable is full by either number.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Load {
+    /// Size of the values, in bytes.
+    pub bytes: u64,
+    /// Written and deleted rows, in the unit of [`crate::key::Kind::weight`].
+    pub rows: u64,
+}
+
+impl Load {
+    /// Returns the load with these changes, as if they replaced nothing.
+    #[must_use]
+    pub fn with(mut self, deleted: &[KeyRange], written: &[Row]) -> Self {
+        for range in deleted.iter().filter(|range| range.start < range.end) {
+            self += Self::of_range(*range);
+        }
+        for row in written {
+            self += Self::of_row(row.key, &row.value);
+        }
+        self
+    }
+
+    /// Returns the load of a written row.
+    #[must_use]
+    pub const fn of_row(key: Key, value: &[u8]) -> Self {
+        Self { bytes: value.len() as u64, rows: key.kind.weight() }
+    }
+
+    /// Returns the load of a deleted range.
+    #[must_use]
+    pub fn of_range(range: KeyRange) -> Self {
+        Self { bytes: 0, rows: range.weight() }
+    }
+}
+
+impl AddAssign for Load {
+    fn add_assign(&mut self, other: Self) {
+        self.bytes += other.bytes;
+        self.rows += other.rows;
+    }
+}
+
+impl SubAssign for Load {
+    fn sub_assign(&mut self, other: Self) {
+        self.bytes = self.bytes.saturating_sub(other.bytes);
+        self.rows = self.rows.saturating_sub(other.rows);
+    }
+}
