@@ -19,7 +19,7 @@ Without options, it runs one round of each fault, and then each scenario (about 
   --only       runs these faults and scenarios
 
 Faults:    kill freeze cut-middle cut-sync cut-answer late-commit handover stop restart crash promote
-Scenarios: long-freeze no-database wrong-key restore shrink move
+Scenarios: long-freeze no-database wrong-key restore shrink move late-checkpoint unsynced
 
 Publishes must succeed again within 5 s of a broker's failure, unless CHECK_BOUNDS=0.
 END

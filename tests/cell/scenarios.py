@@ -1,14 +1,28 @@
 """Situations that an operator causes or must repair. They run without load, each with a stream of its own."""
 
 import asyncio
+import collections
+import contextlib
 import shutil
 
-from mesh import DIRECTORY, helper, require, run, until
+from mesh import DIRECTORY, PATIENCE_SECONDS, helper, require, run, until
+from nats.errors import NoRespondersError
 from nats.js.errors import ServiceUnavailableError
 from workload import UNAVAILABLE, patiently, read_all
 
 # Longer than a standby waits before it takes over.
 VACANT_SECONDS = 5
+# Makes each checkpoint wait until the table 'gate' has a row.
+GATE = """CREATE TABLE gate (); GRANT SELECT ON gate TO glocal;
+    CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+      WHILE NOT EXISTS (TABLE gate) LOOP PERFORM pg_sleep(0.05); END LOOP; RETURN NULL; END $$;
+    CREATE TRIGGER slow AFTER INSERT ON glocal_rows EXECUTE FUNCTION wait()"""
+LARGE = bytes(64 * 1024)
+# Four times what both memtables take.
+FLOOD_BYTES_MAX = 32 * 1024 * 1024
+HANDOVERS = 4
+# More than the worker finishes during one handover.
+JOBS_PER_HANDOVER = 3000
 
 
 class Log:
@@ -140,4 +154,73 @@ async def move(mesh, active, standby):
     return log
 
 
-ALL = {"no-database": no_database, "wrong-key": wrong_key, "restore": restore, "shrink": shrink, "move": move}
+async def late_checkpoint(mesh, active, standby):
+    """A checkpoint hangs. Only the tenant that fills the store waits for it, and a metric shows that."""
+    small = await Log.create(mesh, "small", "quiet")
+    large = await Log.create(mesh, "large")
+    await helper("postgres_sql", mesh.clusters[0], GATE)
+    published = 0
+
+    async def late_checkpoints():
+        [count] = (await active.metrics("stream_checkpoints_late_total")).values()
+        return count
+
+    before = await late_checkpoints()
+    while True:
+        publish = asyncio.create_task(large.streams.publish(large.name, LARGE, timeout=PATIENCE_SECONDS))
+        is_done, _ = await asyncio.wait([publish], timeout=1)
+        published += 1
+        if not is_done and await late_checkpoints() > before:
+            break
+        await publish
+        require(published * len(LARGE) < FLOOD_BYTES_MAX, "the large tenant never waits, or the metric does not show it")
+
+    await small.append("second")
+    require(not publish.done(), "the large tenant has not waited for the checkpoint")
+    await helper("postgres_sql", mesh.clusters[0], "INSERT INTO gate DEFAULT VALUES")
+    require((await publish).seq == 1 + published, "the large tenant has lost a message")
+    await helper("postgres_sql", mesh.clusters[0], "DROP FUNCTION wait CASCADE; DROP TABLE gate")
+    await large.connection.close()
+    return small
+
+
+async def unsynced(mesh, active, standby):
+    """A worker gets its answers before their commits. Planned handovers must not make it finish a job twice."""
+    log = await Log.create(mesh, "unsynced")
+    settings = {"durable_name": "worker", "metadata": {"glocal.sync": "none"}}
+    await patiently(lambda: log.streams.add_consumer(log.name, **settings))
+    worker = await log.streams.pull_subscribe_bind("worker", log.name)
+    finished = collections.Counter()
+
+    async def work():
+        while True:
+            with contextlib.suppress(TimeoutError, ServiceUnavailableError, NoRespondersError):
+                [job] = await worker.fetch(timeout=1)
+                await job.ack_sync()
+                finished[job.metadata.sequence.stream] += 1
+
+    for _ in range(HANDOVERS):
+        # A publish beside the worker would make its answers wait.
+        await asyncio.gather(*(patiently(lambda: log.streams.publish(log.name)) for _ in range(JOBS_PER_HANDOVER)))
+        before = len(finished)
+        working = asyncio.create_task(work())
+        await until("the worker is busy", lambda before=before: len(finished) > before)
+        await active.command("stream", "handover")
+        before = len(finished)
+        await until("the worker resumes", lambda before=before: len(finished) > before)
+        working.cancel()
+        active, _ = await mesh.settle()
+    repeated = [seq for seq, count in finished.items() if count > 1]
+    require(not repeated, f"the jobs {repeated} were finished twice")
+    return log
+
+
+ALL = {
+    "no-database": no_database,
+    "wrong-key": wrong_key,
+    "restore": restore,
+    "shrink": shrink,
+    "move": move,
+    "late-checkpoint": late_checkpoint,
+    "unsynced": unsynced,
+}
