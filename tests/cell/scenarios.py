@@ -19,7 +19,7 @@ GATE = """CREATE TABLE gate (); GRANT SELECT ON gate TO glocal;
     CREATE TRIGGER slow AFTER INSERT ON glocal_rows EXECUTE FUNCTION wait()"""
 LARGE = bytes(64 * 1024)
 # Four times what both memtables take.
-FLOOD_BYTES_MAX = 32 * 1024 * 1024
+FLOOD_MESSAGES_MAX = 512
 HANDOVERS = 4
 # More than the worker finishes during one handover.
 JOBS_PER_HANDOVER = 3000
@@ -159,26 +159,25 @@ async def late_checkpoint(mesh, active, standby):
     small = await Log.create(mesh, "small", "quiet")
     large = await Log.create(mesh, "large")
     await helper("postgres_sql", mesh.clusters[0], GATE)
-    published = 0
 
     async def late_checkpoints():
         [count] = (await active.metrics("stream_checkpoints_late_total")).values()
         return count
 
     before = await late_checkpoints()
-    while True:
-        publish = asyncio.create_task(large.streams.publish(large.name, LARGE, timeout=PATIENCE_SECONDS))
-        is_done, _ = await asyncio.wait([publish], timeout=1)
-        published += 1
-        if not is_done and await late_checkpoints() > before:
-            break
-        await publish
-        require(published * len(LARGE) < FLOOD_BYTES_MAX, "the large tenant never waits, or the metric does not show it")
-
+    confirmed = 1
+    # The home refuses a publish that has waited for some seconds.
+    with contextlib.suppress(ServiceUnavailableError):
+        while confirmed < FLOOD_MESSAGES_MAX:
+            await large.streams.publish(large.name, LARGE, timeout=PATIENCE_SECONDS)
+            confirmed += 1
+    require(confirmed < FLOOD_MESSAGES_MAX, "the large tenant has not waited for the checkpoint")
+    require(await late_checkpoints() > before, "the metric does not show the late checkpoint")
     await small.append("second")
-    require(not publish.done(), "the large tenant has not waited for the checkpoint")
+
     await helper("postgres_sql", mesh.clusters[0], "INSERT INTO gate DEFAULT VALUES")
-    require((await publish).seq == 1 + published, "the large tenant has lost a message")
+    answer = await patiently(lambda: large.streams.publish(large.name))
+    require(answer.seq == confirmed + 1, f"{confirmed} messages were confirmed, and the next one is {answer.seq}")
     await helper("postgres_sql", mesh.clusters[0], "DROP FUNCTION wait CASCADE; DROP TABLE gate")
     await large.connection.close()
     return small
