@@ -16,6 +16,7 @@ mod checkpoint;
 mod commit;
 mod compaction;
 mod opening;
+mod place;
 mod tables;
 mod values;
 

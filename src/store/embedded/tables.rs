@@ -4,8 +4,9 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use glocal_stream::store::{KeyRange, Row};
-use redb::{CursorError, ReadTransaction, ReadableTable, Table, TableDefinition, WriteTransaction};
+use redb::{CursorError, ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
 
+use super::place::{Rows, check_deleted, check_write};
 use super::{Changes, Mark, Sizes};
 use crate::edit::{self, Edit, Edits};
 use crate::heads::HeadsMut;
@@ -103,6 +104,7 @@ pub(super) fn write_rows(
                 }
                 !is_doomed
             })?;
+            check_deleted(&rows, &doomed)?;
         }
         for run in edit.written.chunk_by(|a, b| (a.key.kind, a.key.stream) == (b.key.kind, b.key.stream)) {
             let mut rest = run;
@@ -110,15 +112,12 @@ pub(super) fn write_rows(
                 && run.len() >= APPENDED_ROWS_MIN
             {
                 *culprit = Some((*space, KeyRange::new(first.key, last.key)));
+                check_write(&rows, &(address(*space, first.key)..address(*space, last.key.next())))?;
                 rest = append(&mut rows, *space, run, tally)?;
             }
             for row in rest {
                 *culprit = Some((*space, KeyRange::new(row.key, row.key)));
-                let address = address(*space, row.key);
-                tally.add(&address, &row.value);
-                if let Some(old) = rows.insert(&address, &*row.value)? {
-                    tally.remove(&address, old.value());
-                }
+                insert(&mut rows, *space, row, tally)?;
             }
         }
     }
@@ -127,11 +126,24 @@ pub(super) fn write_rows(
     Ok(())
 }
 
+fn insert(rows: &mut Rows<'_>, space: u64, row: &Row, tally: &mut Tally) -> Result<(), redb::Error> {
+    let written = address(space, row.key)..address(space, row.key.next());
+    let is_stored = check_write(rows, &written)?;
+    tally.add(&written.start, &row.value);
+    match rows.insert(&written.start, &*row.value)? {
+        Some(old) => tally.remove(&written.start, old.value()),
+        // A damaged branch has led to the end of the page before the stored row.
+        None if is_stored => return Err(damaged("a key")),
+        None => {}
+    }
+    Ok(())
+}
+
 /// Inserts the first rows of an ascending run that fit between two stored rows, as new messages do. Returns the other rows.
 ///
 /// This builds each page once. Single inserts would search and shift it for each row.
 fn append<'r>(
-    rows: &mut Table<'_, &'static Address, &'static [u8]>,
+    rows: &mut Rows<'_>,
     space: u64,
     mut run: &'r [Row],
     tally: &mut Tally,

@@ -128,6 +128,8 @@ impl Original {
                 let is_kept = read.is_err() || key.kind == Kind::Message || read.is_ok_and(|read| read.rows.len() == 1);
                 assert!(is_kept, "bit {bit}: {key} of {tenant} is gone");
             }
+            let left = site.store.read(&tenant(TENANTS[1]), &[doomed], usize::MAX);
+            assert!(!left.is_ok_and(|left| !left.rows.is_empty()), "bit {bit}: deleted rows are still there");
             self.rewrite(site, bit);
         }
         is_reported
@@ -142,6 +144,9 @@ impl Original {
                 site.commit(writes(name, Term(0), rows)).unwrap_or_else(|error| panic!("bit {bit}: {error:?}"));
                 site.store.files().checkpoint().unwrap_or_else(|error| panic!("bit {bit}: {error}"));
             }
+            let Ok(read) = site.store.read(&tenant(name), &reads(rows), usize::MAX) else { continue };
+            let old = read.rows.iter().find(|row| row.value != "new").map(|row| row.key);
+            assert_eq!(old, None, "bit {bit}: {name} reads a replaced value");
         }
     }
 }
@@ -161,6 +166,27 @@ fn no_flipped_bit_gives_wrong_data_or_deletes_anything_without_a_report() {
     }
     println!("{flips} flipped bits: {reported} were reported, and the others changed no read");
     assert!(reported > flips / 2);
+}
+
+/// Writes are misled as reads are. With `GLOCAL_FLIPS`, each key of the tenant is damaged, in more ways.
+#[test]
+fn a_damaged_key_makes_no_change_go_to_the_wrong_place() {
+    let is_long = std::env::var_os("GLOCAL_FLIPS").is_some();
+    let original = Original::new();
+    let keys: Vec<_> = original.rows[1].keys().copied().collect();
+    let first_message = keys.iter().position(|key| key.kind == Kind::Message).unwrap();
+    // The space becomes higher or lower, and the number of a message becomes that of a neighbour.
+    let flips = if is_long { &[(7, 2), (7, 1), (20, 1)][..] } else { &[(7, 2)] };
+    // The second of these keys is also in a branch.
+    let keys = if is_long { keys } else { vec![keys[first_message - 3], key(13)] };
+    for key in keys {
+        let address = crate::snapshot::address(2, key);
+        let copies =
+            (0..original.file.len()).filter(|at| original.file[*at] == 0 && original.file[*at..].starts_with(&address));
+        let bits = copies.flat_map(|at| flips.iter().map(move |(byte, bit)| 8 * (at + byte) + bit));
+        let checked = bits.filter_map(|bit| Some(original.check(&original.flipped(bit)?, bit)));
+        assert!(checked.count() > 0, "{key}");
+    }
 }
 
 /// The second pair of bytes of a page counts its entries. With `GLOCAL_FLIPS`, each of its bits is flipped.
