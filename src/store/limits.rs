@@ -18,7 +18,9 @@ pub(crate) const FREED_BYTES_MAX: u64 = 1024 * 1024;
 pub(crate) const CHECKPOINT_NICENESS: i32 = 5;
 /// Number of fences from which each further one takes a whole space. To find a fence, the database must be opened again.
 pub(crate) const FENCES_MAX: usize = 64;
-/// Maximum number of rows that a detour walks in each direction. A page has at most 66, and the walk must reach well beyond it.
+/// Maximum number of rows in one leaf of the database.
+pub(crate) const LEAF_ROWS_MAX: usize = 70;
+/// Maximum number of rows that a detour walks in each direction. The walk must reach well beyond a page.
 pub(crate) const DETOUR_ROWS_MAX: usize = 160;
 /// Size of the values after which a detour walks no further, in bytes. Such values have pages of their own.
 pub(crate) const DETOUR_BYTES_MAX: usize = 1024 * 1024;

@@ -13,9 +13,9 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use glocal_stream::store::KeyRange;
-use redb::{Database, WriteTransaction};
+use redb::{Database, ReadableDatabase, WriteTransaction};
 
-use super::tables::{Stored, Tally, write_heads, write_rows};
+use super::tables::{Stored, Tally, nearest_to_damage, write_heads, write_rows};
 use super::{Changes, Embedded, Files, Logged};
 use crate::edit::{self, Edits};
 use crate::ledger::Counts;
@@ -149,6 +149,10 @@ impl Embedded {
         self.signals.has_two_phases.store(true, Ordering::Relaxed);
         let committed = self.attempt_write(|| Ok(transaction.commit()?));
         self.signals.has_two_phases.store(false, Ordering::Relaxed);
+        if let Err(error @ StoreError::Corrupted(_)) = &committed {
+            let culprit = self.attempt(|| nearest_to_damage(&database.begin_read()?, &edits));
+            self.fence(culprit.unwrap_or_default(), error);
+        }
         let settled = committed.and_then(|()| self.settle(database, &frozen, stored, &counts));
         settled.map_err(StoreError::unknown_outcome)
     }

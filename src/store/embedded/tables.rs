@@ -1,6 +1,7 @@
 //! Changes of the tables in the transaction of a [checkpoint](super::checkpoint).
 
 use std::ops::Bound;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 use glocal_stream::store::{KeyRange, Row};
@@ -11,7 +12,7 @@ use super::{Changes, Mark, Sizes};
 use crate::edit::{self, Edit, Edits};
 use crate::heads::HeadsMut;
 use crate::ledger::{Growth, SEGMENTS};
-use crate::limits::APPENDED_ROWS_MIN;
+use crate::limits::{APPENDED_ROWS_MIN, LEAF_ROWS_MAX};
 use crate::segment::Pointer;
 use crate::snapshot::{ADDRESS_BYTES, Address, ROWS, address, damaged};
 use crate::version::SIZES;
@@ -161,6 +162,30 @@ fn append<'r>(
     }
     cursor.close()?;
     Ok(run)
+}
+
+/// Returns the written row that is nearest before an unreadable one, if both can be in one page.
+///
+/// redb replaces a value of equal size without a look at the rest of its page. Damage there fails only the commit, which names no row.
+pub(super) fn nearest_to_damage(
+    transaction: &ReadTransaction,
+    edits: &[(u64, Edit)],
+) -> Result<Option<(u64, KeyRange)>, redb::Error> {
+    let rows = transaction.open_table(ROWS)?;
+    let distance = |start: &Address| {
+        let mut sound = 0;
+        let walked = catch_unwind(AssertUnwindSafe(|| {
+            for row in rows.range(start..)?.take(LEAF_ROWS_MAX) {
+                row?.1.value();
+                sound += 1;
+            }
+            Ok::<_, redb::Error>(())
+        }));
+        (!matches!(walked, Ok(Ok(())))).then_some(sound)
+    };
+    let written = edits.iter().flat_map(|(space, edit)| edit.written.iter().map(|row| (*space, row.key)));
+    let suspects = written.filter_map(|(space, key)| Some((distance(&address(space, key))?, space, key)));
+    Ok(suspects.min().map(|(_, space, key)| (space, KeyRange::new(key, key))))
 }
 
 /// Count of the rows that enter and leave the table.

@@ -205,6 +205,18 @@ fn no_flipped_bit_in_the_count_of_a_page_hides_rows() {
     }
 }
 
+/// A leaf lists the ends of its values after its count. The last of them is also the length of the page.
+#[test]
+fn a_wrong_length_of_a_page_stops_no_checkpoint() {
+    let original = Original::new();
+    let has_messages =
+        |page: &[u8]| page[0] == 1 && page.windows(9).any(|bytes| bytes == &crate::snapshot::address(2, key(1))[..9]);
+    let pages = original.file.chunks(4096).enumerate().filter(|(_, page)| has_messages(page));
+    let bits = pages.map(|(number, page)| 8 * (4096 * number + 4 * usize::from(page[2]) + 3));
+    let checked = bits.filter_map(|bit| Some(original.check(&original.flipped(bit)?, bit)));
+    assert!(checked.count() >= 2);
+}
+
 #[test]
 fn a_wrong_number_of_rows_in_the_table_of_segments_stops_no_checkpoint() {
     let original = Original::new();
