@@ -168,7 +168,7 @@ fn no_flipped_bit_gives_wrong_data_or_deletes_anything_without_a_report() {
     assert!(reported > flips / 2);
 }
 
-/// Writes are misled as reads are. With `GLOCAL_FLIPS`, each key of the tenant is damaged, in more ways.
+/// Writes are misled as reads are. With `GLOCAL_FLIPS`, each key of the tenant is damaged.
 #[test]
 fn a_damaged_key_makes_no_change_go_to_the_wrong_place() {
     let is_long = std::env::var_os("GLOCAL_FLIPS").is_some();
@@ -176,9 +176,9 @@ fn a_damaged_key_makes_no_change_go_to_the_wrong_place() {
     let keys: Vec<_> = original.rows[1].keys().copied().collect();
     let first_message = keys.iter().position(|key| key.kind == Kind::Message).unwrap();
     // The space becomes higher or lower, and the number of a message becomes that of a neighbour.
-    let flips = if is_long { &[(7, 2), (7, 1), (20, 1)][..] } else { &[(7, 2)] };
-    // The second of these keys is also in a branch.
-    let keys = if is_long { keys } else { vec![keys[first_message - 3], key(13)] };
+    let flips = [(7, 2), (7, 1), (20, 1)];
+    // Searches in a leaf compare with the first of these keys early. The second one ends its leaf, so a branch has it, too.
+    let keys = if is_long { keys } else { vec![keys[first_message - 14], key(13)] };
     for key in keys {
         let address = crate::snapshot::address(2, key);
         let copies =
