@@ -10,7 +10,7 @@ use std::ops::{Bound, Range};
 
 use redb::{ReadableTable, Table};
 
-use crate::snapshot::{Address, Found, damaged};
+use crate::snapshot::{Address, Found, damaged, is_possible};
 
 pub(super) type Rows<'t> = Table<'t, &'static Address, &'static [u8]>;
 
@@ -45,7 +45,10 @@ impl Place<Address> {
             cursor.next()?;
         }
         let next = address_of(cursor.next()?);
-        Ok(Self { before, after: [next, address_of(cursor.peek_next()?)] })
+        let after = [next, address_of(cursor.peek_next()?)];
+        // A wrong count shifts all keys of a page. If that page were split, one of them would mislead the searches for other pages.
+        let impossible = before.iter().chain(&after).flatten().filter(|address| !is_possible(address));
+        if impossible.count() > 1 { Err(damaged("a page")) } else { Ok(Self { before, after }) }
     }
 }
 

@@ -192,7 +192,7 @@ fn a_damaged_key_makes_no_change_go_to_the_wrong_place() {
 /// The second pair of bytes of a page counts its entries. With `GLOCAL_FLIPS`, each of its bits is flipped.
 #[test]
 fn no_flipped_bit_in_the_count_of_a_page_hides_rows() {
-    let offsets = if std::env::var_os("GLOCAL_FLIPS").is_some() { Vec::from_iter(16..32) } else { vec![22] };
+    let offsets = if std::env::var_os("GLOCAL_FLIPS").is_some() { Vec::from_iter(16..32) } else { vec![18, 22] };
     let original = Original::new();
     let pages = original.file.chunks(4096).enumerate().skip(1).filter(|(_, page)| page[0] != 0);
     // A branch, of type 2, has few entries, so its low bits matter. With the bit 21, its children are read from empty space.
