@@ -118,7 +118,7 @@ prepare() {
 # Prints filters for the workspace's tests that have bounds: modules of tests/it, two of the node, and tests of the benchmarks' proxy.
 tests_with_bounds() {
     grep -rl 'bounds::' tests/it | sed -E 's|^tests/it/([^/.]*).*|\1::|' | grep -vx support:: | sort -u
-    printf '%s\n' turns::tests:: fine_timer:: streams_are_as_fast a_stream_that_is_not_read datagrams_beyond_the_rate
+    printf '%s\n' _by_measurement turns::tests:: fine_timer:: streams_are_as_fast a_stream_that_is_not_read datagrams_beyond_the_rate
 }
 
 # Scripts that measure neither time nor memory. They run beside the soak test, which takes two minutes on any machine.

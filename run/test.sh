@@ -147,7 +147,8 @@ lints_and_doc_tests() {
 }
 
 tests() {
-    local skipped=()
+    # These check nothing but a bound, so 'run/long.sh release' runs them.
+    local skipped=(--skip _by_measurement)
     can_run 'the commands and charts in the documents' python curl jq mosquitto || skipped+=(--skip documents_show_the_real_output --skip charts_show_their_figures)
     can_run "systemd's check of the service" systemd-analyze || skipped+=(--skip systemd_accepts_the_unit)
     can_run 'the store of a cell' postgres || skipped+=(--skip on_postgres)

@@ -23,9 +23,13 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     # The scripts install Debian's packages as root, and make network namespaces.
+    # The emulator of links needs a TUN device and a higher priority.
     container:
       image: rust:1.95-bookworm
-      options: --init --shm-size 2g --cap-add SYS_ADMIN --cap-add NET_ADMIN --cap-add SYS_PTRACE --security-opt apparmor=unconfined
+      options: >-
+        --init --shm-size 2g --device /dev/net/tun
+        --cap-add SYS_ADMIN --cap-add NET_ADMIN --cap-add SYS_PTRACE --cap-add SYS_NICE
+        --security-opt apparmor=unconfined
     steps:
       - uses: actions/checkout@v5
         with:

@@ -151,7 +151,7 @@ async fn gaps_in_streams_hold_no_more_than_the_connections_window() {
 
 /// Case RB-61, for a peer without a certificate: gaps before each byte in the handshake's own stream.
 #[tokio::test(flavor = "multi_thread")]
-async fn gaps_in_an_unauthenticated_handshake_hold_little() {
+async fn gaps_in_an_unauthenticated_handshake_hold_little_by_measurement() {
     let fabric = Fabric::new();
     let global = Process::start(&fabric, GLOBAL);
     let before = resident(global.child.id());
@@ -175,7 +175,7 @@ async fn gaps_in_an_unauthenticated_handshake_hold_little() {
     a.up(EDGE).await;
     most = most.max(resident(global.child.id()).saturating_sub(before));
     println!("{} KiB more resident", most / 1024);
-    bounds::check!(most < 32 * MIB, "{} MiB more for a hundred strangers", most / MIB);
+    assert!(most < 32 * MIB, "{} MiB more for a hundred strangers", most / MIB);
 }
 
 /// Returns one or more garbage datagrams for a QUIC port.

@@ -68,7 +68,7 @@ async fn a_reader_that_never_reads_slows_no_publisher_and_holds_little() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sizes_that_are_only_announced_cost_nothing() {
+async fn sizes_that_are_only_announced_cost_nothing_by_measurement() {
     let fabric = Fabric::new();
     let node = Process::start(&fabric, REGION_A);
     let before = resident(node.child.id());
@@ -88,5 +88,5 @@ async fn sizes_that_are_only_announced_cost_nothing() {
     let client = fabric.client(&node.at, "alice").await;
     client.flush().await.unwrap();
     let got = resident(node.child.id()).saturating_sub(before);
-    bounds::check!(got < 32 * 1024 * 1024, "{} MiB for fifty announcements of 1 MiB", got / 1024 / 1024);
+    assert!(got < 32 * 1024 * 1024, "{} MiB for fifty announcements of 1 MiB", got / 1024 / 1024);
 }

@@ -129,3 +129,18 @@ fn test_tools_do_not_retry_and_no_test_is_left_out() {
         files().into_iter().filter(|f| f.ends_with(".rs") && text(f).is_some_and(|t| t.contains(ignored))).collect();
     report("a test that is not run tests nothing", &breaches);
 }
+
+/// `.ci/run` fails at once if the machine lacks something, and no package gives a container these.
+#[test]
+fn the_container_of_each_commit_has_the_rights_that_the_tests_need() {
+    let workflow = text(".github/workflows/tests.yml").unwrap();
+    let job = workflow.split_once("\n  commit:\n").unwrap().1.split_once("steps:").unwrap().0;
+    let script = text("run/test.sh").unwrap();
+    let needs: Vec<_> =
+        script.lines().filter(|line| line.contains("others")).flat_map(|line| line.split([' ', '(', ')'])).collect();
+    for (need, option) in
+        [("tun", "--device /dev/net/tun"), ("namespaces", "--cap-add SYS_ADMIN"), ("namespaces", "--cap-add NET_ADMIN")]
+    {
+        assert_eq!(job.contains(option), needs.contains(&need), "{need}: {option}");
+    }
+}
