@@ -44,8 +44,9 @@ spec:
             - { name: nats, containerPort: 4222 }
             - { name: ops, containerPort: 32080 }
           # There is no probe of liveness: a broker that waits for its controller has no open port yet, and one that fails ends.
+          # The streams of one tenant must not take the only pod from all others.
           readinessProbe:
-            httpGet: { path: /readyz, port: ops }
+            httpGet: { path: "/readyz?exclude=streams", port: ops }
           # The broker derives its own limits from this one.
           resources:
             requests: { cpu: 100m, memory: 1Gi }

@@ -161,6 +161,9 @@ check "a site's growth is a metric" wait_for 30 grows
 http_get "$(node_key $NEAR ops_listen)" /metrics >"$MESH_DIR/site.metrics"
 http_get "$(node_key $HOME_NODE ops_listen)" /metrics >"$MESH_DIR/home.metrics"
 check 'they use only metrics and labels that brokers have' "$REPO/tests/page/monitoring.py" "$REPO/run/package/monitoring" "$MESH_DIR"/*.metrics
+# promtool also advises other units in some names, which must stay.
+has_all_help() { ! { promtool check metrics <"$1" 2>&1 || true; } | grep -v 'use base unit' | grep . && grep -q '_total' "$1"; }
+for page in site home; do check "promtool finds help for each metric of the $page" has_all_help "$MESH_DIR/$page.metrics"; done
 check 'promtool accepts the rules' promtool test rules "$REPO/tests/page/alerts-test.yml"
 "$REPO/tests/page/dashboard.py" "$REPO/run/package/monitoring/dashboard.json" >"$MESH_DIR/dashboard-test.json"
 check 'the dashboard has rates with one scrape a minute, and no values without any' promtool test rules "$MESH_DIR/dashboard-test.json"

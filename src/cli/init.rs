@@ -17,7 +17,9 @@ use glocal_enroll::api::Purpose;
 use glocal_fabric::Plan;
 use glocal_fabric::diff::join;
 use glocal_fabric::pki::{self, PublicKey};
-use glocal_fabric::plan::{Away, ENROLL_PORT_DEFAULT, NodePlan, label_name, loopback, node_name, tenant_name};
+use glocal_fabric::plan::{
+    Away, ENROLL_PORT_DEFAULT, NodePlan, label_name, loopback, node_name, tenant_name, without_final_dot,
+};
 use glocal_node::context::missing_streams;
 use serde_json::json;
 
@@ -158,6 +160,7 @@ impl Args {
 /// Parses a host that others can dial.
 pub(crate) fn host(text: &str) -> Result<String, String> {
     let host = check_host(text).map_err(|_| "a host name or an IP address is needed, without a port or a scheme")?;
+    let host = without_final_dot(host);
     if host.parse().is_ok_and(|address: IpAddr| address.is_unspecified()) {
         return Err(
             "nobody can dial this address; give this machine's name or address, and it listens on all".to_owned()
@@ -168,8 +171,7 @@ pub(crate) fn host(text: &str) -> Result<String, String> {
 
 fn address(text: &str) -> Result<HostPort, String> {
     let address = HostPort::parse(text).map_err(|_| "<host>:<port> is needed, such as hq.example:443")?;
-    host(address.host())?;
-    Ok(address)
+    HostPort::new(&host(address.host())?, address.port()).map_err(|error| error.to_string())
 }
 
 /// Runs the command.

@@ -39,8 +39,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let Received::<Invitation> { report, json } = args.broker.ask(&Request::Page, DEADLINE)?;
     let (Some(url), Some(address)) = (report.url, report.address) else {
         let error = anyhow::anyhow!("{} has no page, because its ops_listen is off", report.node);
-        let hint =
-            "set ops_listen = \"127.0.0.1:32080\" for this broker in the plan or in its node.toml, and restart it";
+        let hint = "set ops_listen = \"127.0.0.1:32080\" in this broker's node.toml, and restart it";
         return Err(with_hint(error, hint));
     };
     let code = output::print(args.json, &json, |out| out.line(&url))?;

@@ -165,7 +165,8 @@ fn tenant(text: &str) -> Result<TenantId, String> {
 
 fn host(text: &str) -> Result<String, String> {
     let name = rustls_pki_types::ServerName::try_from(text);
-    name.map(|_| text.to_owned()).map_err(|_| "is neither a host name nor an IP address".to_owned())
+    name.map(|_| plan::without_final_dot(text).to_owned())
+        .map_err(|_| "is neither a host name nor an IP address".to_owned())
 }
 
 /// Runs the command.

@@ -1,15 +1,19 @@
 //! `glocal run`: runs a broker until a signal stops it.
 
+use std::cell::RefCell;
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use glocal_controller::follower::Wait;
 use glocal_node::Node;
 use glocal_node::config::{self, Config};
 use glocal_node::ops::service::ServiceManager;
 use glocal_node::ops::telemetry;
+use glocal_node::ops::waiting::WaitingSocket;
 use glocal_node::os::descriptors;
 
 use super::check::key_value;
@@ -136,18 +140,18 @@ fn caught_up(
 ) -> anyhow::Result<Option<Config>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut has_waited = false;
-    let extend_start = async {
-        let Some(manager) = manager else { return std::future::pending().await };
+    let wait = RefCell::default();
+    let shown = async {
         has_waited = true;
-        manager.waiting("the controller to renew this broker's files").await
+        show_wait(&config, &wait, manager).await
     };
     let has_changed = runtime.block_on(async {
         tokio::select! {
-            // Without anything to wait for, no signal is taken from the running broker.
+            // Without anything to wait for, no signal is taken from the running broker, and no socket is opened.
             biased;
-            result = glocal_controller::catch_up(&config) => result.map(Some),
+            result = glocal_controller::catch_up(&config, &wait) => anyhow::Ok(Some(result?)),
             () = signals.leave() => Ok(None),
-            never = extend_start => match never {},
+            failed = shown => match failed? {},
         }
     })?;
     if let Some(manager) = manager.filter(|_| has_waited) {
@@ -158,6 +162,23 @@ fn caught_up(
         Some(false) => Some(config),
         None => None,
     })
+}
+
+/// Tells commands and the service manager that the broker waits. Returns only if the operators' socket cannot be opened.
+async fn show_wait(
+    config: &Config,
+    wait: &RefCell<Wait>,
+    manager: Option<&ServiceManager>,
+) -> anyhow::Result<Infallible> {
+    let socket = WaitingSocket::open(&config.state_dir)?;
+    let extend_start = async {
+        let Some(manager) = manager else { return std::future::pending().await };
+        manager.waiting("the controller to renew this broker's files").await
+    };
+    tokio::select! {
+        never = socket.serve(|| wait.borrow().to_string()) => Ok(never),
+        never = extend_start => Ok(never),
+    }
 }
 
 /// Returns the time limit of the service manager's watchdog for this process, as in sd_watchdog_enabled(3).

@@ -217,6 +217,10 @@ impl Site {
             note("The service 'glocal' is running. 'glocal status' shows its state.");
             return Ok(ExitCode::SUCCESS);
         }
+        if let Some(reason) = super::socket::reason_to_wait(&self.socket()) {
+            let error = anyhow::anyhow!("a broker is already in '{}', but {reason}", self.dir.display());
+            return Err(error).hint(format!("it starts by itself; 'glocal stop{}' ends it", self.flag()));
+        }
         if self.is_running() {
             note("The broker is already running.");
             return Ok(ExitCode::SUCCESS);

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use glocal_node::ops::protocol::{Refusal, Request};
+use glocal_node::ops::protocol::{Refusal, RefusalCode, Request};
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::failure::outcome_unknown;
+use super::failure::{outcome_unknown, with_hint};
 use super::{WithHint, usage};
 
 /// Maximum time for a broker's answer, unless a command has its own.
@@ -20,6 +20,7 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(5);
 
 /// Advice after a failed connection to the socket.
 pub(crate) const NOT_RUNNING_HINT: &str = "is the broker running, and is this its state_dir? 'glocal start' starts the broker of 'glocal init' or 'glocal join'";
+const WAITING_HINT: &str = "check this machine's clock, and that it reaches the controller. The broker then starts by itself; 'glocal stop' ends it";
 const NO_BROKER_HINT: &str = "name a broker's directory with --dir, or its socket with --socket; on a client, 'glocal whoami' tests the connection";
 
 /// Arguments that name a broker on this machine.
@@ -74,7 +75,9 @@ impl<T: DeserializeOwned> Received<T> {
     /// Reads an answer. A refusal is the error [`Refused`].
     pub(crate) fn read(json: Value) -> anyhow::Result<Self> {
         if let Ok(refusal) = Refusal::deserialize(&json) {
-            return Err(Refused(refusal).into());
+            let is_waiting = refusal.code == Some(RefusalCode::Waiting);
+            let error = Refused(refusal).into();
+            return Err(if is_waiting { with_hint(error, WAITING_HINT) } else { error });
         }
         let report = T::deserialize(&json)
             .context("the broker's answer is malformed")
@@ -100,6 +103,13 @@ pub(crate) fn ask<T: DeserializeOwned>(socket: &Path, request: &Request) -> anyh
     Ok(Received::read(exchange(socket, request, DEADLINE)?)?.report)
 }
 
+/// Returns the reason if the broker with this socket waits before its start.
+pub(crate) fn reason_to_wait(socket: &Path) -> Option<String> {
+    let answer = exchange(socket, &Request::Status(None), DEADLINE).ok()?;
+    let refusal = Refusal::deserialize(answer).ok()?;
+    (refusal.code == Some(RefusalCode::Waiting)).then_some(refusal.error)
+}
+
 /// Writes the line of a request.
 pub(crate) fn send(stream: &mut UnixStream, request: &Request) -> io::Result<()> {
     stream.write_all(format!("{request}\n").as_bytes())
@@ -117,7 +127,6 @@ fn exchange(socket: &Path, request: &Request, deadline: Duration) -> io::Result<
 
 #[cfg(test)]
 mod tests {
-    use glocal_node::ops::protocol::RefusalCode;
     use glocal_node::ops::protocol::routes::Routes;
     use serde_json::json;
 

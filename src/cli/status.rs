@@ -22,8 +22,8 @@ Examples:
   glocal status --state-dir state --json | jq '.edges[] | {name, state}'
   glocal status --state-dir state --revoked carol@region-a.pem
 
-Exit codes: 0 the broker answered, 1 it did not, 2 wrong usage. With --revoked, 0 also means that the certificate is
-revoked at this broker.";
+Exit codes: 0 the broker answered, 1 it did not or has not started yet, 2 wrong usage. With --revoked, 0 also means that
+the certificate is revoked at this broker.";
 
 /// Maximum number of tenants whose refused streams are listed. A store that does not open refuses all tenants.
 const REFUSALS_SHOWN: usize = 5;
@@ -159,6 +159,7 @@ fn troubles(status: &Status) -> Vec<String> {
     lines.extend(status.left_streams.iter().take(REFUSALS_SHOWN).cloned());
     lines.extend(stream_troubles(&status.refused_streams, status.store_failed));
     lines.extend(stopped_copies(status.waiting_copies.as_deref().unwrap_or_default()));
+    lines.extend_from_slice(&status.system_advice);
     for refused in &status.bundle.refused {
         // A refused file that is tried again is in both lists.
         if !status.pending.contains(&refused.to_string()) {

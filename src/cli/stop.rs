@@ -1,6 +1,8 @@
 //! `glocal stop`: stops the broker of this machine, and waits for its end.
 
+use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -23,6 +25,8 @@ If the broker does not run, the exit code is 0, too.";
 
 /// Maximum wait for the broker's end, which takes `lame_duck_ms` at most.
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
+/// Maximum wait for a broker that starts or ends, and so has no socket.
+const SOCKET_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// File that each start of a broker writes.
 const INCARNATION: &str = "incarnation";
@@ -54,12 +58,37 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the process that listens on the operators' socket. Unlike a file with a process id, the socket cannot be out of date.
+/// Returns the process of the broker, or `None` if it is stopped.
 async fn process_of(site: &Site) -> anyhow::Result<Option<Pid>> {
     let dir = site.dir.display();
+    let deadline = Instant::now() + SOCKET_TIMEOUT;
+    loop {
+        if let Some(pid) = listener_of(site).await? {
+            return Ok(Some(pid));
+        }
+        if !is_locked(&site.dir) {
+            break;
+        }
+        if Instant::now() > deadline {
+            let error = anyhow::anyhow!("a process holds the lock of '{dir}', but has no socket there");
+            return Err(error).hint("if the socket was deleted, end the process 'glocal run' with 'kill'");
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
     // Without this check, a wrong directory would pass for a broker that is stopped.
     let has_run = site.dir.join(INCARNATION).metadata();
     has_run.with_context(|| format!("no broker has run in '{dir}'")).hint("pass its directory as --dir")?;
+    Ok(None)
+}
+
+/// Returns true if a broker holds the lock of its directory. It does so before it opens its socket, and after it has closed it.
+fn is_locked(dir: &Path) -> bool {
+    File::open(dir).is_ok_and(|directory| matches!(directory.try_lock_shared(), Err(TryLockError::WouldBlock)))
+}
+
+/// Returns the process that listens on the operators' socket. Unlike a file with a process id, the socket cannot be out of date.
+async fn listener_of(site: &Site) -> anyhow::Result<Option<Pid>> {
+    let dir = site.dir.display();
     let stream = match UnixStream::connect(site.socket()).await {
         Ok(stream) => stream,
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => return Ok(None),

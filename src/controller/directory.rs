@@ -4,6 +4,7 @@
 //! above the controller's bundle in force. The controller then reads the result like any bundle file.
 
 pub mod agents;
+pub mod configured;
 pub(crate) mod removed;
 pub mod reports;
 mod restored;
@@ -303,6 +304,10 @@ impl Turn<'_> {
             glocal_fabric::apply_at(&plan, &directory.fabric, options, now(), &mut |event| events.push(event))?;
         if new_text.is_some() {
             applied.warnings.extend(plan.gap_warnings());
+        }
+        if let Some(old) = &old {
+            let has_own_file = |node: &NodePlan| node.is_controller() || reports::may_have_joined(directory, node);
+            applied.warnings.extend(configured::warnings(old, &plan, has_own_file));
         }
         // A broker that this change adds cannot have joined yet.
         directory.renew_stamp(old.as_ref().unwrap_or(&plan))?;

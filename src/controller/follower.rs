@@ -2,6 +2,8 @@
 //!
 //! A failed call stops nothing. A broker never fetches configuration, so its site can always narrow the rules.
 
+use std::cell::RefCell;
+use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -26,6 +28,29 @@ use crate::directory::{write, write_addresses};
 const LOOK: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(glocal_core::limits::FETCH_PAUSE_SECONDS_MAX);
 
+/// Reason why a broker waits for its controller before its start.
+#[derive(Debug, Default)]
+pub struct Wait {
+    /// Defect of the file that the controller must replace.
+    cause: String,
+    /// Error of the last call.
+    failure: Option<String>,
+}
+
+impl Wait {
+    fn begin(&mut self, cause: String) {
+        tracing::warn!("{cause}: asking the controller for a new one");
+        self.cause = cause;
+    }
+}
+
+impl fmt::Display for Wait {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "it has not started, and waits for its controller, because {}", self.cause)?;
+        self.failure.as_ref().map_or(Ok(()), |failure| write!(f, "; the last call has failed: {failure}"))
+    }
+}
+
 /// Returns the bundle file in an answer.
 ///
 /// # Errors
@@ -35,15 +60,16 @@ pub fn bundle_of(files: &NodeFiles) -> Result<Vec<u8>, EnrollError> {
 }
 
 /// Renews and fetches while the certificate is not valid or all bundles have expired. Returns true if that was so.
-pub(crate) async fn catch_up(config: &Config) -> Result<bool, EnrollError> {
+pub(crate) async fn catch_up(config: &Config, wait: &RefCell<Wait>) -> Result<bool, EnrollError> {
     let mut pause = LOOK;
     let mut has_waited = false;
     loop {
         // Each attempt reads the clock again. The files may be right, and the clock not yet set.
-        match replace_invalid_files(config).await {
+        match replace_invalid_files(config, wait).await {
             Ok(has_changed) => return Ok(has_changed || has_waited),
             Err(error) if error.is_transient() || may_pass(&error) => {
                 tracing::warn!("{error}; trying again in {} s", pause.as_secs());
+                wait.borrow_mut().failure = Some(error.to_string());
             }
             Err(error) => return Err(error),
         }
@@ -58,7 +84,7 @@ const fn may_pass(error: &EnrollError) -> bool {
     matches!(error, EnrollError::Untrusted { .. } | EnrollError::NotValidYet { .. } | EnrollError::Duplicate(_))
 }
 
-async fn replace_invalid_files(config: &Config) -> Result<bool, EnrollError> {
+async fn replace_invalid_files(config: &Config, wait: &RefCell<Wait>) -> Result<bool, EnrollError> {
     // The start itself reports files that cannot be read.
     let Ok(mut options) = credentials(config) else { return Ok(false) };
     let Some(chain) = Chain::of(&options).ok().filter(|chain| chain.controller().is_some()) else { return Ok(false) };
@@ -66,14 +92,14 @@ async fn replace_invalid_files(config: &Config) -> Result<bool, EnrollError> {
     let needs_certificate = !(begins..=ends).contains(&unix_now());
     let needs_bundle = has_only_expired_bundles(config);
     if needs_certificate {
-        tracing::warn!("the certificate is valid only from {begins} to {ends}: asking the controller for a new one");
+        wait.borrow_mut().begin(format!("the certificate is valid only from {begins} to {ends}"));
         let chain = new_certificate(config, &options).await?;
         if let Some(identity) = &mut options.identity {
             identity.certificate = PemSource::Text(chain.to_pem());
         }
     }
     if needs_bundle {
-        tracing::warn!("the bundle has expired: asking the controller for a new one");
+        wait.borrow_mut().begin("the bundle has expired".to_owned());
         let files: NodeFiles = Controller::of(&options)?.get(api::NODE).await?;
         let bundle = bundle_of(&files)?;
         write(&config.state_dir.join("bundle.glocal"), &bundle).map_err(of_file)?;
@@ -160,7 +186,7 @@ async fn fetch(context: &Context, fetched: &mut Fetched) -> Result<(), EnrollErr
 
     let config = context.config();
     let bytes = bundle_of(&files)?;
-    let refused = |error: &dyn std::fmt::Display| EnrollError::BadAnswer(format!("its bundle is refused: {error}"));
+    let refused = |error: &dyn fmt::Display| EnrollError::BadAnswer(format!("its bundle is refused: {error}"));
     let file = read_bundle(&bytes, context.trust().configured_roots(), config.bundle_min_version, unix_now());
     let file = file.map_err(|error| refused(&error))?;
     let version = file.signed.head.version;

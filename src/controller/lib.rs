@@ -25,6 +25,7 @@ mod server;
 mod tests;
 mod upkeep;
 
+use std::cell::RefCell;
 use std::sync::Arc;
 
 use glocal_node::config::Config;
@@ -58,14 +59,14 @@ pub enum StartError {
 }
 
 /// Replaces a certificate or a bundle that has expired while the broker was off, or a certificate from a clock that was ahead. Waits
-/// for the controller as long as needed. Returns true if a file has changed.
+/// for the controller as long as needed. Returns true if a file has changed. Meanwhile, `wait` has the reason.
 ///
 /// # Errors
 /// [`StartError`].
-pub async fn catch_up(config: &Config) -> Result<bool, StartError> {
+pub async fn catch_up(config: &Config, wait: &RefCell<follower::Wait>) -> Result<bool, StartError> {
     match Directory::of(config) {
         Some(directory) => upkeep::catch_up(&directory, config),
-        None => Ok(follower::catch_up(config).await?),
+        None => Ok(follower::catch_up(config, wait).await?),
     }
 }
 

@@ -40,7 +40,7 @@ pub use names::{BadName, label_name, node_name, site_name, tenant_name};
 pub use omitted::Omitted;
 pub use part::{parse_part, render_part};
 pub use public::PublicAddresses;
-pub use topology::loopback;
+pub use topology::{loopback, without_final_dot};
 
 /// Default validity of leaves, in days.
 pub const LEAF_DAYS_DEFAULT: u32 = 90;

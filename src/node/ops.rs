@@ -10,3 +10,4 @@ pub mod protocol;
 mod reports;
 pub mod service;
 pub mod telemetry;
+pub mod waiting;

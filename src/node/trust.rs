@@ -72,12 +72,14 @@ pub enum TrustError {
         reason: Deny,
     },
     /// Clients without a certificate may not belong to this tenant.
-    #[error("'{tenant}' may not be used without a certificate: {}", reason.template())]
+    #[error("'{tenant}' may not be used without a certificate: {}", anonymous_obstacle(*reason, *is_superuser))]
     Anonymous {
         /// Tenant id.
         tenant: TenantId,
         /// Reason for the refusal.
         reason: Deny,
+        /// True if the bundle lists the tenant as a superuser.
+        is_superuser: bool,
     },
     /// The fabric has too many tenants for a broker without checks.
     #[error("the bundle has {0} tenants besides superusers; only a fabric with one tenant can do without these checks")]
@@ -101,6 +103,17 @@ pub enum TrustError {
         /// Version of both bundles.
         version: u64,
     },
+}
+
+/// Returns the cause of [`TrustError::Anonymous`] with the next step.
+fn anonymous_obstacle(reason: Deny, is_superuser: bool) -> String {
+    let cause = match reason {
+        Deny::Role if is_superuser => "it is a superuser",
+        Deny::Role => "its clients have certificates, and anybody could read and write their messages",
+        Deny::UnknownTenant => reason.template(),
+        other => return other.template().to_owned(),
+    };
+    format!("{cause}; add a [[tenant]] with regions = [] and without ca to the plan, apply it, and name that tenant")
 }
 
 /// Trust epoch of this node.
@@ -195,10 +208,13 @@ impl Trust {
             }
         }
         match &self.options.anonymous {
-            Some(tenant) => self
-                .bundle
-                .admit_anonymous(tenant.as_str(), Connection::New, now)
-                .map_err(|reason| TrustError::Anonymous { tenant: tenant.clone(), reason }),
+            Some(tenant) => self.bundle.admit_anonymous(tenant.as_str(), Connection::New, now).map_err(|reason| {
+                TrustError::Anonymous {
+                    tenant: tenant.clone(),
+                    reason,
+                    is_superuser: self.bundle.is_superuser(tenant.as_str()),
+                }
+            }),
             None => Ok(()),
         }
     }

@@ -32,6 +32,8 @@ pub struct Local {
     /// Calls of `own` can wait for a commit, so they must not take the threads of reads.
     owns: Semaphore,
     role: watch::Sender<Role>,
+    /// Set if the system has refused to lower the priority of checkpoints.
+    priority_error: Arc<OnceLock<std::io::Error>>,
 }
 
 #[derive(Debug)]
@@ -80,7 +82,13 @@ impl Local {
             reads: Semaphore::new(STORE_READS_MAX),
             owns: Semaphore::new(STORE_READS_MAX),
             role,
+            priority_error: Arc::default(),
         }
+    }
+
+    /// Returns the system's error if checkpoints run with the priority of commits.
+    pub fn priority_error(&self) -> Option<&std::io::Error> {
+        self.priority_error.get()
     }
 
     /// Joins the cell, so that this broker takes over when it is needed. An embedded store needs no start.
@@ -236,11 +244,12 @@ impl Local {
         let (chores, end) = sync_channel(1);
         let (announcer, checkpoints) = sync_channel(1);
         let [after_sparse, after_backlog, after_chore] = std::array::from_fn(|_| announcer.clone());
+        let priority_error = Arc::clone(&self.priority_error);
         let mut handles = vec![
             self.spawn("store", move |store| serve(store, &sparse, &after_sparse))?,
             self.spawn("store-backlog", move |store| serve(store, &backlogs, &after_backlog))?,
             self.spawn("store-chores", move |store| tend(store, &end, &after_chore))?,
-            self.spawn("store-move", move |store| move_frozen(store, &checkpoints))?,
+            self.spawn("store-move", move |store| move_frozen(store, &checkpoints, &priority_error))?,
         ];
         if self.encrypted.tables.cell().is_some() {
             let chores = chores.clone();
@@ -331,10 +340,12 @@ fn announce_checkpoint(encrypted: &EncryptedStore, checkpoints: &SyncSender<()>)
 }
 
 /// Runs checkpoints until the threads of commits and chores have ended.
-fn move_frozen(encrypted: &EncryptedStore, announcements: &Receiver<()>) {
+fn move_frozen(encrypted: &EncryptedStore, announcements: &Receiver<()>, priority_error: &OnceLock<std::io::Error>) {
     // Only on Linux does this concern the thread alone.
     #[cfg(target_os = "linux")]
-    let _ = rustix::process::nice(crate::limits::CHECKPOINT_NICENESS);
+    if let Err(error) = rustix::process::nice(crate::limits::CHECKPOINT_NICENESS) {
+        priority_error.get_or_init(|| error.into());
+    }
     for () in announcements {
         while encrypted.tables.lag().is_due() {
             encrypted.tables.move_frozen();

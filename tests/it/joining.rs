@@ -5,6 +5,7 @@ mod away;
 mod clocks;
 mod est;
 mod machine;
+mod operation;
 mod protocols;
 mod sites;
 

@@ -295,7 +295,11 @@ fn edges_that_the_bundle_does_not_have_are_named_and_keep_no_broker_from_startin
 #[test]
 fn a_tenant_of_certificates_is_no_anonymous_tenant() {
     let fabric = Fabric::new();
-    for (tenant, reason) in [("tenantA", "role may not do this"), ("nobody", "tenant is not in the fabric")] {
+    let step = "add a [[tenant]] with regions = [] and without ca to the plan, apply it, and name that tenant";
+    for (tenant, reason) in [
+        ("tenantA", "its clients have certificates, and anybody could read and write their messages"),
+        ("nobody", "tenant is not in the fabric"),
+    ] {
         let define = ["broker_require_client_auth=false".to_owned(), format!("anonymous_tenant={tenant}")];
         let mut command = run_command(&fabric.config(REGION_A));
         for value in &define {
@@ -305,7 +309,8 @@ fn a_tenant_of_certificates_is_no_anonymous_tenant() {
         let text = String::from_utf8(output.stderr).unwrap();
         // Warnings about other settings may precede it.
         let last = text.lines().last().unwrap();
-        let expected = format!("error: anonymous_tenant: '{tenant}' may not be used without a certificate: {reason}");
+        let expected =
+            format!("error: anonymous_tenant: '{tenant}' may not be used without a certificate: {reason}; {step}");
         assert_eq!(last, expected);
         assert_eq!(output.status.code(), Some(1));
     }

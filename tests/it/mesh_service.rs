@@ -54,6 +54,17 @@ async fn systemd_accepts_the_unit_and_rates_it_as_hardened() {
 }
 
 #[tokio::test]
+async fn systemd_accepts_the_unit_with_bbr_and_a_lower_priority() {
+    let file = crate::tidy::root().join("run/package/glocal.service");
+    let output = Command::new("systemd-analyze").args(["security", "--offline=yes"]).arg(&file).output().await.unwrap();
+    assert!(String::from_utf8_lossy(&output.stdout).contains("setpriority is allowed"), "{output:?}");
+    let unit = std::fs::read_to_string(file).unwrap();
+    for key in ["Wants=", "After="] {
+        assert!(unit.lines().any(|line| line.starts_with(key) && line.contains("modprobe@tcp_bbr.service")), "{key}");
+    }
+}
+
+#[tokio::test]
 async fn the_commands_of_the_unit_start_reload_and_stop_a_broker() {
     let fabric = Fabric::new();
     let unit = unit(&fabric);

@@ -23,7 +23,7 @@ def read_metrics(files):
     labels = {}
     for line in (line for file in files for line in pathlib.Path(file).read_text().splitlines()):
         if declared := re.fullmatch(r"# TYPE (\w+) (\w+)", line):
-            labels.setdefault(declared[1] + ("_total" if declared[2] == "counter" else ""), set())
+            labels.setdefault(declared[1].removesuffix("_total") + ("_total" if declared[2] == "counter" else ""), set())
         elif sample := METRIC.match(line):
             labels[sample[1]].update(LABEL.findall(sample[2] or ""))
     return labels

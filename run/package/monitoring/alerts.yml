@@ -199,6 +199,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses to store messages, because its disk is full"
           description: "Free some space, or purge a stream."
+      - alert: GlocalStreamsRefused
+        expr: glocal_stream_refusals > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} refuses the streams of a tenant"
+          description: "'glocal status' names the tenant, the reason and the next step."
       - alert: GlocalCommitsFail
         expr: increase(glocal_stream_commits_failed_total[5m]) > 0
         for: 6m

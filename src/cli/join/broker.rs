@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use glocal_client::dial::Proxy;
-use glocal_controller::directory::{write, write_addresses};
+use glocal_controller::directory::{configured, write, write_addresses};
 use glocal_controller::follower::bundle_of;
 use glocal_core::name::NodeId;
 use glocal_enroll::Applicant;
@@ -83,10 +83,13 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&
 
     drop(turn);
 
-    let warnings = block_on(async {
+    let mut warnings = block_on(async {
         let (of_renewal, of_edges) = tokio::join!(checks::renewal(&enrolled), checks::edges(&files, proxy));
         Ok(of_renewal.into_iter().chain(of_edges).collect::<Vec<_>>())
     })?;
+    if !is_first {
+        warnings.extend(kept_settings(&site, &files));
+    }
     // After a revocation, the certificate starts at the controller's time, which may be a little ahead.
     while now() < chain.name().not_before {
         std::thread::sleep(Duration::from_millis(200));
@@ -103,6 +106,16 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&
         return Err(with_hint(anyhow::anyhow!("{node} has joined, but another program uses its port {number}"), hint));
     }
     start(&site, args, true, &warnings)
+}
+
+/// Returns a warning if the configuration from an earlier join differs from the plan.
+fn kept_settings(site: &Site, files: &NodeFiles) -> Option<String> {
+    let config = Config::load(&site.config(), &[], []).ok()?.config;
+    let edits = configured::missing_edits(&config, &files.settings)?;
+    Some(format!(
+        "{} stays as it is; to follow the plan, {edits} there, and restart the broker",
+        quoted(&site.config())
+    ))
 }
 
 /// Returns the proxy in the configuration of the broker that has joined here before.

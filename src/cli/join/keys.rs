@@ -127,12 +127,21 @@ impl Keys {
         let _ = std::fs::remove_dir_all(self.unfinished(token));
     }
 
-    /// Refuses a name that the context of another agent has. `agent` is `<tenant>/<region>/<name>`.
+    /// Refuses a name that the context of another agent has, or whose files one uses. `agent` is `<tenant>/<region>/<name>`.
     pub(crate) fn check_name(&self, name: &str, root: &str, agent: &str) -> anyhow::Result<()> {
-        if self.is_free_for(name, root, agent) {
-            return Ok(());
-        }
-        Err(usage(format!("context '{name}' belongs to another agent"), "choose another --name; the token is not used"))
+        let Some(other) = self.obstacle(name, root, agent) else { return Ok(()) };
+        let text = if other == name {
+            format!("context '{name}' belongs to another agent, or to another fabric")
+        } else {
+            format!(
+                "context '{other}' uses the files in '{}', which are of another agent",
+                self.dir.join(name).display()
+            )
+        };
+        Err(usage(
+            text,
+            format!("choose another --name, or run 'glocal context remove {other}'; the token is not used"),
+        ))
     }
 
     /// Stores the certificate for a token's key, and makes it the current context.
@@ -186,7 +195,7 @@ impl Keys {
 
         let name = name.map_or_else(|| self.free_name(root, chain), str::to_owned);
         let dir = self.dir.join(&name);
-        // The same agent joins again, for example after a revocation. Its programs keep their paths.
+        // The same agent joins again, for example after a revocation, or the context was removed. Programs keep their paths.
         if dir.exists() {
             let kept = self.set_aside(&name).with_context(|| format!("cannot replace '{}'", dir.display()))?;
             note(&format!("the earlier key is in '{}'; delete it if no sealed message needs it", kept.display()));
@@ -217,14 +226,27 @@ impl Keys {
         name
     }
 
-    /// Returns true if a name is unused, or that of the same agent of the same fabric.
+    /// Returns true if a join may choose this name by itself. Programs may still use the files of a removed context, so these must be
+    /// of an agent with the same name.
     fn is_free_for(&self, name: &str, root: &str, agent: &str) -> bool {
         let dir = self.dir.join(name);
-        let is_context_ours =
-            !self.contexts.exists(name) || self.contexts.load(name).is_ok_and(|saved| saved.key == Some(dir.join(KEY)));
+        (!dir.exists() || is_of_agent(&dir, agent)) && self.obstacle(name, root, agent).is_none()
+    }
+
+    /// Returns a context that would change its agent or its fabric if this agent got the name.
+    fn obstacle(&self, name: &str, root: &str, agent: &str) -> Option<String> {
+        let dir = self.dir.join(name);
+        let has_these_files =
+            |context: &str| self.contexts.load(context).is_ok_and(|saved| saved.key == Some(dir.join(KEY)));
+        if self.contexts.exists(name) && !has_these_files(name) {
+            return Some(name.to_owned());
+        }
         let is_same_fabric = std::fs::read_to_string(dir.join(ROOT)).is_ok_and(|known| known == root);
-        let is_same_agent = chain_in(&dir).is_ok_and(|known| agent_name(&known) == agent);
-        is_context_ours && (!dir.exists() || (is_same_fabric && is_same_agent))
+        if !dir.exists() || (is_same_fabric && is_of_agent(&dir, agent)) {
+            return None;
+        }
+        let mut contexts = std::iter::once(name.to_owned()).chain(self.contexts.names().unwrap_or_default());
+        contexts.find(|context| has_these_files(context))
     }
 
     fn stored(&self, name: String, origin: Origin) -> anyhow::Result<Stored> {
@@ -273,6 +295,10 @@ pub(super) fn urls(addresses: &[String]) -> Vec<String> {
 
 fn origin(dir: &Path) -> Option<Origin> {
     serde_json::from_slice(&std::fs::read(dir.join(ORIGIN)).ok()?).ok()
+}
+
+fn is_of_agent(dir: &Path, agent: &str) -> bool {
+    chain_in(dir).is_ok_and(|known| agent_name(&known) == agent)
 }
 
 fn chain_in(dir: &Path) -> anyhow::Result<Chain> {

@@ -38,7 +38,8 @@ pub(super) fn start(site: &Site, mut broker: Command) -> anyhow::Result<()> {
 
     let Ok(is_ready) = receiver.recv_timeout(START_TIMEOUT) else {
         let error = anyhow::anyhow!("the broker is not ready after {} s, and keeps trying", START_TIMEOUT.as_secs());
-        return Err(error).hint(format!("{log_name} has the reason; 'kill {}' ends the broker", child.id()));
+        return Err(error)
+            .hint(format!("'glocal status{}' and {log_name} have the reason; '{stop}' ends the broker", site.flag()));
     };
     if !is_ready {
         let status = child.wait()?;

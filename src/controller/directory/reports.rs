@@ -91,6 +91,11 @@ fn shown_start(directory: &Directory, node: &NodeId) -> Option<UnixTime> {
     Some(certificate_facts(chain.first()?).ok()?.not_before)
 }
 
+/// Returns true if a broker may have written its configuration in a join. A revocation leaves that file as it is.
+pub(super) fn may_have_joined(directory: &Directory, node: &NodePlan) -> bool {
+    node.join && (shown_start(directory, &node.id).is_some() || is_unknown(directory, node))
+}
+
 /// Returns true if a broker without a report may have joined after the backup from which the directory was restored.
 pub(crate) fn is_unknown(directory: &Directory, node: &NodePlan) -> bool {
     node.join && (unknown_path(directory, &node.id).exists() || !directory.is_stamped())

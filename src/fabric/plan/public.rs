@@ -7,12 +7,17 @@ use glocal_core::name::HostPort;
 use glocal_settings::Reader;
 
 use super::NodePlan;
+use super::topology::without_final_dot;
 
 /// Public addresses of one broker.
 pub type PublicAddresses = BTreeMap<Listener, HostPort>;
 
 pub(super) fn read_addresses(table: &Reader<'_>) -> PublicAddresses {
-    let parse = |text: &String| HostPort::parse(text).map_err(|_| "is not <host>:<port> with a port from 1 to 65535");
+    let parse = |text: &String| {
+        let address =
+            HostPort::parse(text).and_then(|given| HostPort::new(without_final_dot(given.host()), given.port()));
+        address.map_err(|_| "is not <host>:<port> with a port from 1 to 65535")
+    };
     let read = |listener: Listener| Some((listener, table.string(listener.address_key()?)?.parse(parse)?.value));
     Listener::ALL.into_iter().filter_map(read).collect()
 }

@@ -80,6 +80,13 @@ pub fn loopback(host: &str) -> Option<IpAddr> {
     host.parse().ok().filter(IpAddr::is_loopback)
 }
 
+/// Returns a host without the final dot of an absolute name. No certificate may have this dot (RFC 5280 section 4.2.1.6), and some
+/// clients refuse every certificate if they dial a name with it.
+#[must_use]
+pub fn without_final_dot(host: &str) -> &str {
+    host.strip_suffix('.').filter(|rest| !rest.is_empty() && !rest.ends_with('.')).unwrap_or(host)
+}
+
 /// Returns a loopback address if all hosts are loopback, otherwise all addresses of both families.
 fn default_listen(hosts: &[At<'_, String>]) -> IpAddr {
     // `None` is less than any address, and IPv4 less than IPv6.
@@ -131,7 +138,9 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
             for host in list.iter().filter(|h| ServerName::try_from(h.value.as_str()).is_err()) {
                 host.report(format!("'{}' is neither a host name nor an IP address", host.value.escape_debug()));
             }
-            distinct(list, "host")
+            let mut seen = BTreeSet::new();
+            let plain = distinct(list, "host").into_iter().map(|host| without_final_dot(&host).to_owned());
+            plain.filter(|host| seen.insert(host.clone())).collect()
         }
         None if listen.is_loopback() => vec!["localhost".to_owned(), listen.to_string()],
         None => Vec::new(),

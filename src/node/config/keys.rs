@@ -116,8 +116,8 @@ pub const KEYS: &[Key] = &[
         "anonymous_tenant",
         Kind::Tenant,
         Presence::Absent("clients without a certificate are refused"),
-        "Tenant of clients without a certificate, if `broker_require_client_auth = false`. It cannot be a superuser \
-         tenant. The broker warns of it at start.",
+        "Tenant of clients without a certificate, if `broker_require_client_auth = false`. The plan must give it \
+         `regions = []` and no `ca`, and it cannot be a superuser tenant. The broker warns of it at start.",
     ),
     Key::new(
         "broker_superuser_tenants",

@@ -25,6 +25,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use self::outer::Outer;
+pub(crate) use self::outer::congestion_advice;
 use self::socket::Socket;
 use super::congestion::Window;
 

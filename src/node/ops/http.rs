@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use axum::extract::State;
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Router, middleware};
@@ -30,6 +30,8 @@ use crate::trust::unix_now;
 
 /// Content type of the OpenMetrics text format.
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+/// Content type of the text format of Prometheus, which every reader of metrics knows.
+const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Answers requests until the node ends.
 pub(crate) async fn serve(context: Context, listener: TcpListener) {
@@ -67,24 +69,33 @@ pub(crate) async fn serve(context: Context, listener: TcpListener) {
 }
 
 /// Renders one page at a time, outside the threads of sessions: the work grows with the number of tenants.
-async fn metrics_page(State(context): State<Context>) -> Response {
+async fn metrics_page(State(context): State<Context>, headers: HeaderMap) -> Response {
     static RENDERING: Semaphore = Semaphore::const_new(1);
+    let mut accepted = headers.get_all(header::ACCEPT).into_iter().filter_map(|value| value.to_str().ok());
+    let is_open = accepted.any(|types| types.contains("application/openmetrics-text"));
+    let content_type = if is_open { OPENMETRICS } else { PROMETHEUS };
     let permit = RENDERING.acquire().await;
-    let (figures, survey, outlook) =
-        tokio::join!(context.streams.figures(), context.streams.survey(), outlook(&context, None));
+    let streams = &context.streams;
+    let (figures, survey, refusals, outlook) =
+        tokio::join!(streams.figures(), streams.survey(), streams.refusals(), outlook(&context, None));
     // The job holds the permit, because it continues if the client disconnects.
-    let render = move || (metrics::render(&context, figures, survey.unwrap_or_default(), outlook), permit);
+    let render = move || {
+        let page = metrics::render(&context, figures, survey.unwrap_or_default(), outlook, refusals.len());
+        (page.map(|page| if is_open { page } else { metrics::for_prometheus(&page) }), permit)
+    };
     match tokio::task::spawn_blocking(render).await {
-        Ok((Ok(text), _)) => ([(header::CONTENT_TYPE, OPENMETRICS)], text).into_response(),
+        Ok((Ok(text), _)) => ([(header::CONTENT_TYPE, content_type)], text).into_response(),
         _ => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }
 }
 
 /// Reports that the node is ready while it accepts sessions. The answer also lists edges that are down, and tenants whose
 /// newer sections have not arrived. Neither makes the node unready, because its own clients can still reach each other.
-/// A home that refuses the streams of a tenant is not ready, nor is a node whose certificate has expired, nor a broker of
-/// a cell that could not serve its streams. A standby is ready.
-async fn ready(State(context): State<Context>) -> Response {
+/// A node whose certificate has expired is not ready.
+///
+/// Nor is a home that refuses the streams of a tenant, or a broker of a cell that could not serve its streams. A standby is ready.
+/// The query `exclude=streams` leaves these checks out, for a probe that takes all clients away from a broker that is not ready.
+async fn ready(State(context): State<Context>, uri: Uri) -> Response {
     if context.lame_duck.is_cancelled() {
         return (StatusCode::SERVICE_UNAVAILABLE, "leaving\n").into_response();
     }
@@ -93,19 +104,25 @@ async fn ready(State(context): State<Context>) -> Response {
         return (StatusCode::SERVICE_UNAVAILABLE, format!("certificate expired at {}\n", trust.identity_ends()))
             .into_response();
     }
+    let excludes_streams = uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "exclude=streams"));
+    // A busy home must not delay such a probe either.
+    let streams = if excludes_streams { Ok(String::new()) } else { streams_ready(&context).await };
+    let cell = match streams {
+        Ok(cell) => cell,
+        Err(lines) => return (StatusCode::SERVICE_UNAVAILABLE, lines).into_response(),
+    };
+    let down = context.edges.list().iter().filter(|s| !s.edge().is_up()).count();
+    let awaited = awaited(&context).iter().map(|section| format!("section awaited: {section}\n")).collect::<String>();
+    (StatusCode::OK, format!("ready, edges down: {down}\n{cell}{awaited}")).into_response()
+}
+
+/// Returns the line about the cell, if there is one. An error has a line for each reason why streams are not served.
+async fn streams_ready(context: &Context) -> Result<String, String> {
     let cell = match context.streams.store().cell_status() {
-        Some(CellStatus { problem: Some(problem), .. }) => {
-            return (StatusCode::SERVICE_UNAVAILABLE, format!("cell: {problem}\n")).into_response();
-        }
+        Some(CellStatus { problem: Some(problem), .. }) => return Err(format!("cell: {problem}\n")),
         Some(cell) => format!("cell: {cell}\n"),
         None => String::new(),
     };
     let refusals = context.streams.refusals().await;
-    if !refusals.is_empty() {
-        let lines: String = refusals.iter().map(|refusal| format!("{refusal}\n")).collect();
-        return (StatusCode::SERVICE_UNAVAILABLE, lines).into_response();
-    }
-    let down = context.edges.list().iter().filter(|s| !s.edge().is_up()).count();
-    let awaited = awaited(&context).iter().map(|section| format!("section awaited: {section}\n")).collect::<String>();
-    (StatusCode::OK, format!("ready, edges down: {down}\n{cell}{awaited}")).into_response()
+    if refusals.is_empty() { Ok(cell) } else { Err(refusals.iter().map(|refusal| format!("{refusal}\n")).collect()) }
 }

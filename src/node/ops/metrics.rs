@@ -39,12 +39,35 @@ pub(crate) fn render(
     streams: Figures,
     survey: Survey,
     outlook: Option<Outlook>,
+    refusals: usize,
 ) -> Result<String, fmt::Error> {
     let mut registry = Registry::with_prefix("glocal");
-    registry.register_collector(Box::new(NodeCollector { context: context.clone(), streams, survey, outlook }));
+    registry.register_collector(Box::new(NodeCollector {
+        context: context.clone(),
+        streams,
+        survey,
+        outlook,
+        refusals,
+    }));
     let mut out = String::new();
     text::encode(&mut out, &registry)?;
     Ok(out)
+}
+
+/// Converts a page to the text format of Prometheus, in which a counter is described under its name with `_total`. The descriptions
+/// under the shorter name stay for programs that read them. Parsers drop these, because they have no samples.
+pub(crate) fn for_prometheus(page: &str) -> String {
+    let mut out = String::with_capacity(page.len());
+    let mut help = "";
+    for line in page.lines() {
+        out.extend([line, "\n"]);
+        if let Some((_, text)) = line.strip_prefix("# HELP ").and_then(|rest| rest.split_once(' ')) {
+            help = text;
+        } else if let Some(name) = line.strip_prefix("# TYPE ").and_then(|rest| rest.strip_suffix(" counter")) {
+            out += &format!("# HELP {name}_total {help}\n# TYPE {name}_total counter\n");
+        }
+    }
+    out
 }
 
 #[derive(Debug)]
@@ -53,6 +76,7 @@ struct NodeCollector {
     streams: Figures,
     survey: Survey,
     outlook: Option<Outlook>,
+    refusals: usize,
 }
 
 type Labels = Vec<(&'static str, String)>;
@@ -179,6 +203,7 @@ impl NodeCollector {
     fn streams(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let streams = &self.context.streams;
         let Figures { totals, faults } = self.streams;
+        gauges(e, "stream_refusals", "Tenants, or a whole cell, whose streams are refused", one(self.refusals as u64))?;
         gauges(e, "streams", "Stored streams", one(totals.streams))?;
         gauges(e, "stream_consumers", "Consumers of streams", one(totals.consumers))?;
         gauges(e, "stream_messages", "Stored messages", one(totals.messages))?;

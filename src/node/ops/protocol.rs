@@ -40,6 +40,8 @@ pub enum RefusalCode {
     UnknownRequest,
     /// The asker's role does not allow the question.
     Role,
+    /// The broker has not started yet. The text says what it waits for.
+    Waiting,
     /// A reason of a later release.
     #[serde(other)]
     Other,

@@ -74,6 +74,14 @@ impl Machine {
         serde_json::from_str(&self.ok(words)).unwrap()
     }
 
+    /// Returns the standard error of a command that must end with this exit code.
+    #[track_caller]
+    pub(super) fn remarks(&self, code: i32, words: &[&str]) -> String {
+        let output = self.command(words).output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    }
+
     /// Starts the broker, and does not wait for it.
     pub(super) fn spawn(&self, define: &[&str], env: &[(&str, &Path)]) -> Broker {
         let _ = std::fs::remove_file(self.path("ready"));
@@ -146,9 +154,17 @@ impl Broker {
         });
     }
 
-    pub(super) fn metric(&self, name: &str, labels: &[&str]) -> u64 {
+    pub(super) fn ops(&self) -> SocketAddr {
         let ready: Value = serde_json::from_slice(&std::fs::read(self.home.join("ready")).unwrap()).unwrap();
-        node::metric(ready["ops"].as_str().unwrap().parse().unwrap(), name, labels)
+        ready["ops"].as_str().unwrap().parse().unwrap()
+    }
+
+    pub(super) fn metric(&self, name: &str, labels: &[&str]) -> u64 {
+        node::metric(self.ops(), name, labels)
+    }
+
+    pub(super) fn has_ended(&mut self) -> bool {
+        self.child.try_wait().unwrap().is_some()
     }
 
     pub(super) fn kill(&mut self) {

@@ -7,7 +7,7 @@ use glocal_client::Publish;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use super::{Queue, STREAM, SUBJECT, UNAVAILABLE, as_alice, code, operate, printed, readiness, single, state_dir};
-use crate::support::node::{Process, REGION_A, metric};
+use crate::support::node::{Process, REGION_A, http, metric};
 use crate::support::soon;
 
 /// Flips one bit at `offset` behind each place in a file or directory of a stopped broker that has these bytes. There are old copies.
@@ -51,6 +51,11 @@ async fn a_damaged_job_is_set_aside_and_a_damaged_head_refuses_only_its_tenant()
     let alice = Queue::connect(&fabric, &node, "alice").await;
     let bob = Queue::connect(&fabric, &node, "bob").await;
     readiness(&node, 503, "the head of 'tenantB' in streams.redb is damaged").await;
+    let manifest = include_str!("../../../run/package/kubernetes.yaml");
+    let probe = manifest.split_once("httpGet: { path: ").unwrap().1.split_once(',').unwrap().0.trim_matches('"');
+    let ops = node.at.ops.unwrap();
+    assert_eq!(tokio::task::block_in_place(|| http(ops, probe)).unwrap().0, 200, "the pod still serves tenantA");
+    assert_eq!(tokio::task::block_in_place(|| metric(ops, "glocal_stream_refusals", &[])), 1);
     assert_eq!(code(bob.put(7).await), UNAVAILABLE);
     for which in ["", " 4", " --last"] {
         let mut get = as_alice(&fabric, &node, &format!("get {STREAM}{which}"));

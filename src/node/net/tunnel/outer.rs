@@ -12,6 +12,37 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
+/// Congestion control of a link without and with losses, each with the effect of its lack.
+const FOR_CLEAN_LINKS: (&str, &str) = ("cubic", "may add delay");
+const FOR_LOSSY_LINKS: (&str, &str) = ("bbr", "are slow on a link that loses packets");
+
+/// Returns a line with the next step for each congestion control that the kernel refuses this process now.
+pub(crate) fn congestion_advice() -> Vec<String> {
+    let Ok(socket) = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None) else {
+        return Vec::new();
+    };
+    let advice = |(name, effect): (&str, &str)| {
+        let error = set_congestion_control(&socket, name).err()?;
+        let step = if error.kind() == io::ErrorKind::PermissionDenied {
+            format!("add {name} to the sysctl net.ipv4.tcp_allowed_congestion_control")
+        } else {
+            format!("run 'modprobe tcp_{name}', and add tcp_{name} to a file in /etc/modules-load.d")
+        };
+        Some(format!("tunnels {effect}, because the kernel refuses {name}: {error}; on the host, {step}"))
+    };
+    [FOR_CLEAN_LINKS, FOR_LOSSY_LINKS].into_iter().filter_map(advice).collect()
+}
+
+#[cfg(target_os = "linux")]
+fn set_congestion_control(socket: &socket2::Socket, name: &str) -> io::Result<()> {
+    socket.set_tcp_congestion(name.as_bytes())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn set_congestion_control(_: &socket2::Socket, _: &str) -> io::Result<()> {
+    Ok(())
+}
+
 /// TCP connection that applies a change of `is_lossy` with its next write.
 #[derive(Debug)]
 pub(crate) struct Outer {
@@ -31,9 +62,8 @@ impl Outer {
 
     /// Asks the kernel, which may lack an algorithm or reserve it for root. The connection then keeps the one that it has.
     fn choose_congestion_control(&self) {
-        let name = if self.was_lossy { "bbr" } else { "cubic" };
-        #[cfg(target_os = "linux")]
-        if let Err(error) = socket2::SockRef::from(&self.stream).set_tcp_congestion(name.as_bytes()) {
+        let (name, _) = if self.was_lossy { FOR_LOSSY_LINKS } else { FOR_CLEAN_LINKS };
+        if let Err(error) = set_congestion_control(&socket2::SockRef::from(&self.stream), name) {
             tracing::debug!("a tunnel cannot use {name}: {error}");
         }
     }

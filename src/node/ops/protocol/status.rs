@@ -62,6 +62,9 @@ pub struct Status {
     /// Absent unless the broker is a site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outlook: Option<Outlook>,
+    /// A line for each refusal of the operating system that makes this broker slower, with the next step.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub system_advice: Vec<String>,
     /// Number of sessions.
     pub sessions: usize,
     /// Number of MQTT sessions without a connection, which `sessions` leaves out. Absent if there is none.

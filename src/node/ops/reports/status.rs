@@ -15,6 +15,7 @@ use glocal_stream::keeper::CopyState;
 
 use super::{bridge, names, permitted, planned};
 use crate::context::Context;
+use crate::net::tunnel::congestion_advice;
 use crate::ops::outlook::outlook;
 use crate::ops::protocol::edges::Bridge;
 use crate::ops::protocol::status::{
@@ -63,6 +64,7 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
         left_streams: context.streams.left.warnings(&trust, only),
         waiting_copies,
         outlook,
+        system_advice: system_advice(context),
         sessions: context.counters.sessions.value(),
         sessions_parked: Some(context.parking.count(one.map(|tenant| tenant.key()))).filter(|count| *count > 0),
         memory_used_bytes: one.map_or_else(|| memory.used(), |tenant| tenant.memory().used()),
@@ -86,6 +88,17 @@ pub(in crate::ops) fn cell(status: &CellStatus) -> Cell {
         summary: status.to_string(),
         problem: status.problem.clone(),
     }
+}
+
+fn system_advice(context: &Context) -> Vec<String> {
+    let mut lines = if context.tunnels.open() > 0 { congestion_advice() } else { Vec::new() };
+    lines.extend(context.streams.store().priority_error().map(|error| {
+        format!(
+            "checkpoints delay commits, because their thread cannot lower its priority: {error}; allow the system call \
+             setpriority, in a unit of systemd with SystemCallFilter=setpriority, and restart the broker"
+        )
+    }));
+    lines
 }
 
 async fn waiting_copies(context: &Context, only: Option<&TenantId>) -> Option<Vec<WaitingCopy>> {

@@ -1,0 +1,70 @@
+//! The operators' socket of a broker that waits before its start.
+//!
+//! Commands find a broker by its socket. Without one, `glocal stop` would miss this broker, and `glocal start` would add a second.
+
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use glocal_core::limits::ADMIN_REQUEST_BYTES_MAX;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::{UnixListener, UnixStream};
+
+use crate::config::SOCKET;
+use crate::ops::admin;
+use crate::ops::protocol::{Refusal, RefusalCode, encode};
+use crate::os::state::{self, StateLock};
+use crate::start::StartError;
+
+/// Time limit for one request. Requests are answered one after the other, so it is well below the time for which a command waits.
+const DEADLINE: Duration = Duration::from_secs(1);
+
+/// Socket and lock of a state directory. Drop them before the node starts.
+#[derive(Debug)]
+pub struct WaitingSocket {
+    listener: UnixListener,
+    path: PathBuf,
+    _lock: StateLock,
+}
+
+impl WaitingSocket {
+    /// Locks the directory, and opens its socket.
+    ///
+    /// # Errors
+    /// The directory or the socket is not available, for example because another broker uses it.
+    pub fn open(state_dir: &Path) -> Result<Self, StartError> {
+        let lock = state::prepare(state_dir)?;
+        let path = state_dir.join(SOCKET);
+        let failed = |source| StartError::Listen { key: "state_dir", address: path.display().to_string(), source };
+        let listener = admin::bind(&path).map_err(failed)?;
+        Ok(Self { listener, path, _lock: lock })
+    }
+
+    /// Refuses each request with the present `reason` of the wait. Never returns: drop it when the wait is over.
+    pub async fn serve(&self, reason: impl Fn() -> String) -> Infallible {
+        loop {
+            let Ok((stream, _)) = self.listener.accept().await else {
+                // An error such as a lack of file descriptors would return at once, again and again.
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                continue;
+            };
+            let refusal = Refusal::new(RefusalCode::Waiting, reason());
+            // The operator may have disconnected.
+            let _ = tokio::time::timeout(DEADLINE, refuse(stream, &refusal)).await;
+        }
+    }
+}
+
+impl Drop for WaitingSocket {
+    fn drop(&mut self) {
+        // The next broker replaces a file that stays.
+        let _ = std::fs::remove_file(&self.path);
+    }
+}
+
+async fn refuse(stream: UnixStream, refusal: &Refusal) -> std::io::Result<()> {
+    let mut stream = BufReader::new(stream);
+    // A command would get an error instead of the answer if the socket closed before its request.
+    (&mut stream).take(ADMIN_REQUEST_BYTES_MAX).read_line(&mut String::new()).await?;
+    stream.write_all(format!("{}\n", encode(refusal)).as_bytes()).await
+}
