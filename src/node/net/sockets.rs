@@ -58,14 +58,21 @@ pub(crate) fn endpoint(
     // The system may grant less. quinn then loses more packets in a burst.
     let _ = buffers.set_recv_buffer_size(UDP_BUFFER_BYTES);
     let _ = buffers.set_send_buffer_size(UDP_BUFFER_BYTES);
-    // Most systems do so by default, and it matters only on fast links. So it is no warning.
     if let Some(granted) = buffers.recv_buffer_size().ok().filter(|granted| *granted < UDP_BUFFER_BYTES) {
-        tracing::info!(
-            "a UDP port has a buffer of only {granted} bytes, so bursts lose packets; for fast links, set the sysctls \
-             net.core.rmem_max and net.core.wmem_max to {UDP_BUFFER_BYTES}, and restart the broker"
-        );
+        log_small_buffer(granted);
     }
     quinn::Endpoint::new(config, server, socket, Arc::new(runtime))
+}
+
+/// Logs only once, because each dial of a dedicated edge opens an endpoint. Most systems grant less by default, so it is no warning.
+fn log_small_buffer(granted: usize) {
+    static LOGGED: std::sync::Once = std::sync::Once::new();
+    LOGGED.call_once(|| {
+        tracing::info!(
+            "UDP ports have buffers of only {granted} bytes, so bursts lose packets; for fast links, set the sysctls \
+             net.core.rmem_max and net.core.wmem_max to {UDP_BUFFER_BYTES}, and restart the broker"
+        );
+    });
 }
 
 fn bind(address: SocketAddr, kind: Type) -> io::Result<Socket> {
