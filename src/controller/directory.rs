@@ -5,7 +5,6 @@
 
 pub mod agents;
 pub mod configured;
-pub(crate) mod removed;
 pub mod reports;
 mod restored;
 pub mod tokens;
@@ -17,17 +16,18 @@ use std::path::{Path, PathBuf};
 use glocal_core::access::bundle::Bundle;
 use glocal_core::limits::PLAN_BYTES_MAX;
 use glocal_core::name::{HostPort, Label, NodeId, TenantId};
+use glocal_core::time::UnixTime;
 use glocal_enroll::api::NodeSettings;
 use glocal_fabric::apply::{APPLIED_PLAN, now};
 use glocal_fabric::bundle::{self, Revocations};
 use glocal_fabric::files;
 use glocal_fabric::pki::Ca;
 use glocal_fabric::plan::NodePlan;
+use glocal_fabric::removed::{self, Removed};
 use glocal_fabric::{Above, Applied, ApplyError, Event, FileError, Options, Plan, Renew, Running, issue};
 use glocal_files::{SECRET, SECRET_DIRECTORY, make_directory};
 use glocal_node::config::{ADDRESSES, Config, ConfigErrors, TUNNELS};
 
-use self::removed::Removed;
 pub use self::restored::Missed;
 use crate::edit::{CaFile, Draft, EditError};
 
@@ -221,6 +221,11 @@ impl Directory {
         Ok(Turn { directory: self, _lock: lock(&self.fabric, ".change")? })
     }
 
+    /// Returns the tenants and brokers that have left the plan.
+    pub(crate) fn removed(&self) -> Result<Removed, FileError> {
+        Removed::read(&self.fabric)
+    }
+
     fn in_force(&self) -> Option<PathBuf> {
         Some(self.state.join("bundle.glocal")).filter(|path| path.exists())
     }
@@ -269,16 +274,17 @@ impl Turn<'_> {
         {
             return Err(ChangeError::OtherController(controller.id.clone()));
         }
-        let mut removed = Removed::read(directory)?;
-        let missed = self.check_age(old.as_ref(), &above, is_repair)?;
-        let mut revokes = removed.add(missed, now());
-        revokes |= !revocations.of_brokers.is_empty() || !revocations.of_agents.is_empty();
+        let mut removed = directory.removed()?;
+        let mut gone = self.check_age(old.as_ref(), &above, is_repair)?;
         if let Some(old) = &old {
-            revokes |= removed.add(removed::lacking(old, &plan), now());
+            gone.extend(removed::lacking(old, &plan));
             if !is_upgraded {
                 reports::check_extensions(directory, old, &plan)?;
             }
         }
+        let revokes = !gone.is_empty() || !revocations.of_brokers.is_empty() || !revocations.of_agents.is_empty();
+        // A certificate of this second must be covered, too.
+        removed.add(gone, UnixTime(now().0 + 1));
         revocations.add(&removed.revocations(&plan));
         let options = Options {
             above,
@@ -290,7 +296,9 @@ impl Turn<'_> {
 
         // The plan comes first, so that no later change can undo a bundle that was signed before a crash.
         directory.write(UNFINISHED, "")?;
-        removed.write(directory)?;
+        if let Some(text) = removed.render() {
+            directory.write(removed::FILE, &text)?;
+        }
         if is_repair {
             // The plan may repeat brokers that were added, and have joined, after the backup.
             reports::mark_unknown(directory, &plan)?;

@@ -12,7 +12,7 @@ use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, Value, value};
 
 pub use self::config::controller_config;
 pub use self::own_cas::{CaFile, with_own_cas};
-pub use self::removals::{dropped_cas, removals};
+pub use self::removals::{dropped_cas, dropped_grants, removals};
 pub use self::stores::NewSite;
 use crate::names::edge_name;
 

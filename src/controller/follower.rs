@@ -14,12 +14,16 @@ use glocal_core::access::bundle::KNOWN_EXTENSIONS;
 use glocal_core::time::Time;
 use glocal_enroll::api::{self, NodeFiles};
 use glocal_enroll::{Chain, Controller, EnrollError, replace_file, request_renewal, with_proxy};
-use glocal_fabric::FileError;
 use glocal_fabric::diff::join;
+use glocal_fabric::issue::{read_certificates, read_roots};
 use glocal_fabric::plan::Away;
+use glocal_fabric::{FileError, pki};
 use glocal_node::config::{Config, RENEWED_CERTIFICATE};
 use glocal_node::context::Context;
-use glocal_node::trust::{BundleFileError, load_roots, read_bundle, read_bundle_file, unix_now};
+use glocal_node::start::signers;
+use glocal_node::trust::{
+    BundleFileError, Roots, head_signed_under, load_roots, read_bundle, read_bundle_file, unix_now,
+};
 use rustls_pki_types::ServerName;
 
 use crate::directory::{write, write_addresses};
@@ -86,11 +90,13 @@ const fn may_pass(error: &EnrollError) -> bool {
 
 async fn replace_invalid_files(config: &Config, wait: &RefCell<Wait>) -> Result<bool, EnrollError> {
     // The start itself reports files that cannot be read.
-    let Ok(mut options) = credentials(config) else { return Ok(false) };
+    let Ok(configured) = read_roots(&config.fabric_root) else { return Ok(false) };
+    let roots = signers(config, &configured, unix_now());
+    let Ok(mut options) = credentials(config, &roots) else { return Ok(false) };
     let Some(chain) = Chain::of(&options).ok().filter(|chain| chain.controller().is_some()) else { return Ok(false) };
     let (begins, ends) = (chain.name().not_before, chain.ends());
     let needs_certificate = !(begins..=ends).contains(&unix_now());
-    let needs_bundle = has_only_expired_bundles(config);
+    let needs_bundle = has_only_expired_bundles(config, &roots);
     if needs_certificate {
         wait.borrow_mut().begin(format!("the certificate is valid only from {begins} to {ends}"));
         let chain = new_certificate(config, &options).await?;
@@ -102,16 +108,21 @@ async fn replace_invalid_files(config: &Config, wait: &RefCell<Wait>) -> Result<
         wait.borrow_mut().begin("the bundle has expired".to_owned());
         let files: NodeFiles = Controller::of(&options)?.get(api::NODE).await?;
         let bundle = bundle_of(&files)?;
+        if head_signed_under(&roots, &bundle, unix_now()).is_none() {
+            return Err(EnrollError::BadAnswer("its bundle is not signed under a root of this fabric".to_owned()));
+        }
         write(&config.state_dir.join("bundle.glocal"), &bundle).map_err(of_file)?;
         store_files(config, &files, &bundle)?;
     }
     Ok(needs_certificate || needs_bundle)
 }
 
-fn has_only_expired_bundles(config: &Config) -> bool {
+fn has_only_expired_bundles(config: &Config, roots: &Roots) -> bool {
     let now = unix_now();
-    let Ok(roots) = load_roots(&config.fabric_root, now) else { return false };
-    let read = |path: &Path| read_bundle_file(path, &roots, 0, now).map_err(|error| error.source);
+    if load_roots(&config.fabric_root, now).is_err() {
+        return false;
+    }
+    let read = |path: &Path| read_bundle_file(path, roots, 0, now).map_err(|error| error.source);
     let has_expired = |path: &Path| matches!(read(path), Err(BundleFileError::Expired(_) | BundleFileError::Head(_)));
     let stored = config.state_dir.join("bundle.glocal");
     has_expired(&config.bundle) && (has_expired(&stored) || !stored.exists())
@@ -175,7 +186,8 @@ async fn keep_fetching(context: &Context) {
 
 /// Reports the last answer, waits for the next one, and puts it into force.
 async fn fetch(context: &Context, fetched: &mut Fetched) -> Result<(), EnrollError> {
-    let controller = Controller::of(&credentials(&context.config())?)?;
+    let options = credentials(&context.config(), context.trust().roots())?;
+    let controller = Controller::of(&options)?;
     let Fetched { tag, version } = &*fetched;
     let path = format!(
         "{}?tag={tag}&version={version}&extensions={}",
@@ -255,7 +267,8 @@ async fn keep_renewing(context: &Context) {
 
 async fn renew(context: &Context) -> Result<(), EnrollError> {
     let config = context.config();
-    let chain = new_certificate(&config, &credentials(&config)?).await?;
+    let options = credentials(&config, context.trust().roots())?;
+    let chain = new_certificate(&config, &options).await?;
     context.reloader.reload(context).await;
     tracing::info!("the certificate was renewed until {}", chain.ends());
     Ok(())
@@ -281,9 +294,13 @@ fn store_certificate(config: &Config, chain: &Chain) -> Result<(), EnrollError> 
     write(&config.state_dir.join(RENEWED_CERTIFICATE), pem.as_bytes()).map_err(of_file)
 }
 
-fn credentials(config: &Config) -> Result<ConnectOptions, EnrollError> {
+/// Returns the options for calls that trust only `roots`. A further root in `fabric_root` could otherwise play the controller.
+fn credentials(config: &Config, roots: &Roots) -> Result<ConnectOptions, EnrollError> {
     let key = config.node_key.read().map_err(|error| EnrollError::Key(error.to_string()))?;
-    let options = ConnectOptions::new(Vec::new(), PemSource::File(config.fabric_root.clone()));
+    let mut trusted = read_certificates(&config.fabric_root).map_err(of_file)?;
+    trusted.retain(|root| roots.keys().any(|key| glocal_pki::key_of(root) == Some(key)));
+    let options =
+        ConnectOptions::new(Vec::new(), PemSource::Text(trusted.iter().map(|root| pki::to_pem(root)).collect()));
     let options =
         options.identity(PemSource::File(config.node_certificate.clone()), PemSource::Text(key.reveal().to_owned()));
     Ok(with_proxy(options, config.proxy.as_ref()))

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use aws_lc_rs::hmac;
 use glocal_core::access::bundle::{
-    Bundle, BundleError, ClientAddresses, EdgeEntry, Head, IssuerEntry, LINEAGE_BYTES, Member, NodeEntry, Revocation,
-    Sealing, Section, SectionDigest, SectionId, TenantKeyId, operator_version,
+    Bundle, BundleError, ClientAddresses, EdgeEntry, Grant, Head, IssuerEntry, LINEAGE_BYTES, Member, NodeEntry,
+    Revocation, Sealing, Section, SectionDigest, SectionId, TenantKeyId, operator_version,
 };
 use glocal_core::access::identity::KeyId;
 use glocal_core::limits::BUNDLE_BYTES_MAX;
@@ -129,29 +129,52 @@ impl Contents {
         Ok(())
     }
 
-    /// Keeps the parts of sections that the tenants' administrators have changed. Returns the tenants for which the plan has
-    /// other rules or grants, which have no effect.
-    pub(crate) fn keep_parts(&mut self, changed: &Changed) -> Result<Vec<TenantId>, BundleFileError> {
-        let mut overruled = Vec::new();
+    /// Lists the tenants that have the name of a removed one, each with the time of that removal.
+    pub(crate) fn list_successors(&mut self, successors: &BTreeMap<TenantId, UnixTime>) -> Result<(), BundleFileError> {
+        if successors.is_empty() {
+            return Ok(());
+        }
+        let mut sections = self.sections.iter().map(|bytes| decode_section(bytes)).collect::<Result<Vec<_>, _>>()?;
+        for section in &mut sections {
+            section.set_successors(successors);
+        }
+        self.list(sections)
+    }
+
+    /// Keeps the parts of sections that the tenants' administrators have changed, except their grants to tenants that were replaced,
+    /// or for which `is_gone` returns true.
+    pub(crate) fn keep_parts(
+        &mut self,
+        changed: &Changed,
+        is_gone: impl Fn(&TenantId) -> bool,
+    ) -> Result<Kept, BundleFileError> {
+        let mut result = Kept::default();
         let mut sections = self.sections.iter().map(|bytes| decode_section(bytes)).collect::<Result<Vec<_>, _>>()?;
         for planned in sections.iter_mut().filter(|section| !section.administrators.agents.is_empty()) {
-            let Some(held) = changed.sections.get(&planned.tenant) else { continue };
-            if changed.removed.contains(&planned.tenant) {
-                // With a lower revision, the re-signer would put the removed tenant's part back.
-                planned.administrators.revision = held.administrators.revision.saturating_add(1);
+            let Some(held) = changed.newest(planned, false) else {
+                if let Some(former) = changed.newest(planned, true) {
+                    // With a lower revision, a re-signer of 0.6.0 would put the removed tenant's part back.
+                    planned.administrators.revision = former.administrators.revision.saturating_add(1);
+                }
                 continue;
-            }
-            let kept = planned.with_part(held.part(), held.administrators.revision);
+            };
+            let mut part = planned.part_from(held);
+            part.grants.retain(|grant| !is_gone(&grant.tenant));
+            let kept = planned.with_part(part, held.administrators.revision);
             let has_effect = planned.grants.iter().all(|grant| kept.grants.contains(grant))
                 && planned.rules.iter().all(|rule| kept.rules.contains(rule))
                 && planned.owner_only_replies <= kept.owner_only_replies;
             if !has_effect {
-                overruled.push(planned.tenant.clone());
+                result.overruled.push(planned.tenant.clone());
+            }
+            for grant in &held.grants {
+                let list = if kept.grants.contains(grant) { &mut result.grants } else { &mut result.ended };
+                list.push((planned.tenant.clone(), grant.clone()));
             }
             *planned = kept;
         }
         self.list(sections)?;
-        Ok(overruled)
+        Ok(result)
     }
 
     /// Adds revocations. Those of tenants without a section have no effect.
@@ -259,20 +282,36 @@ fn merge(list: &mut Vec<Revocation>, added: &[Revocation]) {
 /// Changes of administrators in the known bundles.
 #[derive(Default)]
 pub(crate) struct Changed {
-    /// Newest section with such changes, by tenant.
-    sections: BTreeMap<TenantId, Arc<Section>>,
+    /// Sections with such changes, by tenant.
+    sections: BTreeMap<TenantId, Vec<Arc<Section>>>,
     /// Those of these tenants that were removed since. A new tenant of the same name does not inherit the changes.
     removed: BTreeSet<TenantId>,
+}
+
+/// Result of [`Contents::keep_parts`].
+#[derive(Default)]
+pub(crate) struct Kept {
+    /// Tenants for which the plan has other rules or grants, which have no effect.
+    pub(crate) overruled: Vec<TenantId>,
+    /// Grants of administrators that stay, each with the tenant that gives it.
+    pub(crate) grants: Vec<(TenantId, Grant)>,
+    /// Those that have ended with their receiver.
+    pub(crate) ended: Vec<(TenantId, Grant)>,
 }
 
 impl Changed {
     pub(crate) fn add(&mut self, bundle: &Bundle) {
         for section in bundle.sections().filter(|section| section.administrators.revision > 0) {
-            let known = self.sections.entry(section.tenant.clone()).or_insert_with(|| Arc::clone(section));
-            if known.administrators.revision < section.administrators.revision {
-                *known = Arc::clone(section);
-            }
+            self.sections.entry(section.tenant.clone()).or_default().push(Arc::clone(section));
         }
+    }
+
+    /// Returns the first section with the highest revision: of the planned tenant itself, or of a removed one with its name.
+    fn newest(&self, planned: &Section, of_predecessor: bool) -> Option<&Arc<Section>> {
+        let tenant = &planned.tenant;
+        let is_former = |known: &Section| self.removed.contains(tenant) || planned.has_replaced(tenant, known);
+        let known = self.sections.get(tenant)?.iter().filter(|known| is_former(known) == of_predecessor);
+        known.rev().max_by_key(|known| known.administrators.revision)
     }
 
     /// Notes the tenants that the newest bundle lacks. It must have all of its sections.

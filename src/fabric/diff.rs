@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use glocal_core::access::bundle::{Bundle, Head, KNOWN_EXTENSIONS, Member, Revocation, Section};
+use glocal_core::access::bundle::{Bundle, Grant, Head, KNOWN_EXTENSIONS, Member, Revocation, Section};
 use glocal_core::access::identity::KeyId;
+use glocal_core::name::TenantId;
 use glocal_core::text::hex;
 
 use crate::inspect::{Certificate, date};
@@ -130,6 +131,12 @@ pub fn sealing(section: &Section) -> String {
     let Some(sealing) = section.sealing() else { return "no".to_owned() };
     let text = |Member { node, copy }: &Member| format!("{node}{}", if copy.is_some() { "" } else { " (no key)" });
     format!("at {} with key {}", join(sealing.members.iter().map(text)), hex(&sealing.key_id.0))
+}
+
+/// Returns a grant with the tenant that gives it, in words.
+#[must_use]
+pub fn grant_text(giver: &TenantId, grant: &Grant) -> String {
+    format!("grant {} of tenant {giver} ({grant})", grant.name)
 }
 
 /// Returns the certificates that a revocation covers, in words.

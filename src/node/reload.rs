@@ -29,7 +29,7 @@ use crate::config::{Config, EdgeConfig, EdgeMode};
 use crate::context::Context;
 use crate::context::reloader::{BundleRefusal, Held, Refused, Reloader};
 use crate::start::{self, stored};
-use crate::trust::{Trust, TrustError, unix_now};
+use crate::trust::{Trust, TrustError, check_signer, unix_now};
 
 pub use administration::request::answer_administrator;
 pub use awaited::{AwaitedSection, awaited, sources};
@@ -122,6 +122,9 @@ impl Held {
         pieces: Vec<Piece>,
         complete: bool,
     ) -> Result<bool, Refused> {
+        // This comes first, because a stranger's version must not stop the re-signer.
+        let is_listed = check_signer(&signed, context.trust().roots(), unix_now());
+        is_listed.map_err(|error| Refused::new(BundleRefusal::of_file(&error), error))?;
         let standing = self.holding.standing(&signed.head, &signed.digest);
         if standing != Standing::Foreign {
             self.newest_seen = self.newest_seen.max((signed.head.epoch, signed.head.version));

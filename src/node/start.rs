@@ -40,6 +40,7 @@ use crate::trust::{
 pub use check::{Findings, check_files};
 pub(crate) use edges::{remarks, with_known_edges};
 pub use error::StartError;
+pub use stored::signers;
 
 /// Node that has read all its files but not opened any port.
 #[derive(Debug)]
@@ -166,7 +167,9 @@ pub(crate) fn signer(config: &Config, roots: &Roots, head: &Head) -> Result<Opti
     }
     let secret = signing.key.read().map_err(|error| failed(Flaw::KeyUnreadable(error).of(&name)))?;
     let key = NamedPem { name: &name, pem: secret.reveal().as_bytes() };
-    let signer = BundleSigner::load(&signing.certificate, key, roots, head, unix_now());
+    // Other brokers would refuse a key of a root that the bundle does not list.
+    let listed = roots.listed_in(&head.roots);
+    let signer = BundleSigner::load(&signing.certificate, key, listed.as_ref().unwrap_or(roots), head, unix_now());
     signer.map(Some).map_err(failed)
 }
 

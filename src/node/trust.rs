@@ -13,6 +13,7 @@ mod peer;
 mod provider;
 mod refusal;
 mod signed;
+mod signers;
 mod signing;
 mod tenant_leaf;
 #[cfg(test)]
@@ -40,6 +41,8 @@ pub use refusal::{Refusals, Side, deny_of_alert, deny_of_quic};
 pub use signed::{
     BundleFile, BundleFileError, BundleLoadError, Unsigned, read_bundle, read_bundle_file, section_piece, verify_head,
 };
+pub use signers::head_signed_under;
+pub(crate) use signers::{check_signer, first_signers};
 pub use signing::BundleSigner;
 pub(crate) use signing::check_private;
 pub use tenant_leaf::{ServerCertificates, load_tenant_leaf};
@@ -219,9 +222,15 @@ impl Trust {
         }
     }
 
-    /// Returns all locally configured roots, including those that the bundle does not list. They verify new bundles.
+    /// Returns all locally configured roots, including those that the bundle does not list. They verify signatures before a head is
+    /// decoded, but only [`Self::roots`] may sign a bundle that comes into force.
     pub const fn configured_roots(&self) -> &Roots {
         &self.configured_roots
+    }
+
+    /// Returns the configured roots that the bundle lists.
+    pub const fn roots(&self) -> &Roots {
+        &self.roots
     }
 
     /// Returns the bundle.

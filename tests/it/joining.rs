@@ -7,6 +7,7 @@ mod est;
 mod machine;
 mod operation;
 mod protocols;
+mod removals;
 mod sites;
 
 use std::net::UdpSocket;

@@ -58,6 +58,7 @@ mod mesh_renewal;
 mod mesh_reserved;
 mod mesh_resign;
 mod mesh_revocation;
+mod mesh_roots;
 mod mesh_service;
 mod mesh_single_port;
 mod mesh_slow;

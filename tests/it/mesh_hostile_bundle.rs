@@ -16,7 +16,7 @@ const EDGE: &str = "global-region-a";
 const REGION: Opening<'static> = Opening { node: REGION_A, edge: EDGE, tenants: &["tenantA"] };
 
 /// Starts the global broker, and opens a bridge to it as hostile region a.
-async fn attacked(fabric: &Fabric) -> (Local, Hostile) {
+pub(crate) async fn attacked(fabric: &Fabric) -> (Local, Hostile) {
     let global = Local::start(fabric, GLOBAL).await;
     let hostile = Hostile::open(fabric, GLOBAL, global.at().bridge, &REGION).await;
     global.up(EDGE).await;
@@ -28,7 +28,7 @@ fn digest(bytes: &[u8]) -> [u8; 32] {
 }
 
 /// Returns the signed head for the global broker in its wire form, and its digest.
-fn head_of(fabric: &Fabric) -> (Vec<u8>, [u8; 32]) {
+pub(crate) fn head_of(fabric: &Fabric) -> (Vec<u8>, [u8; 32]) {
     let file = std::fs::read(fabric.node_dir(GLOBAL).join("bundle.glocal")).unwrap();
     let envelope = Envelope { sections: Vec::new(), ..Envelope::decode(&file).unwrap() };
     let digest = digest(&envelope.head);
@@ -36,7 +36,7 @@ fn head_of(fabric: &Fabric) -> (Vec<u8>, [u8; 32]) {
 }
 
 /// Announces `version` as the version in use, and sends `bytes` as its head without waiting for the request.
-async fn tell(hostile: &Hostile, version: u64, digest: [u8; 32], bytes: Vec<u8>) {
+pub(crate) async fn tell(hostile: &Hostile, version: u64, digest: [u8; 32], bytes: Vec<u8>) {
     hostile.control.send(frame(BundleNotice { epoch: 1, version, digest }).freeze()).await.unwrap();
     let total = u32::try_from(bytes.len()).unwrap();
     for (part, offset) in bytes.chunks(1000).zip((0u32..).step_by(1000)) {
@@ -45,7 +45,7 @@ async fn tell(hostile: &Hostile, version: u64, digest: [u8; 32], bytes: Vec<u8>)
     }
 }
 
-async fn refused(global: &Local, reason: &str) {
+pub(crate) async fn refused(global: &Local, reason: &str) {
     global.counts("glocal_bundle_refused_total", &[&format!("reason=\"{reason}\"")], 1).await;
 }
 

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use glocal_controller::directory::Change;
-use glocal_controller::edit::{CaFile, Draft, NewTenant, dropped_cas, removals, with_own_cas};
+use glocal_controller::edit::{CaFile, Draft, NewTenant, dropped_cas, dropped_grants, removals, with_own_cas};
 use glocal_controller::names::opaque_id;
 use glocal_core::name::{Label, NodeId};
 use glocal_fabric::apply::now;
@@ -108,7 +108,8 @@ Examples:
   glocal fabric remove edge plant/b1 lab/b2              or by the name that 'glocal edges' shows
   glocal fabric remove site beta plant                   warns of messages that the home has not copied
 
-The certificates of a tenant or a broker end for good, even if you add it again. Stored messages stay at their home or site.")]
+The certificates of a tenant or a broker end for good, even if you add it again. So do the grants to a tenant.
+Stored messages stay at their home or site.")]
 pub(super) struct RemoveArgs {
     /// Kind of the thing to remove.
     #[arg(value_parser = ["tenant", "broker", "edge", "site"])]
@@ -239,7 +240,8 @@ pub(super) fn remove(args: &RemoveArgs) -> anyhow::Result<ExitCode> {
         let mut draft = control.turn()?.draft().map_err(advised)?;
         edit(&mut draft)?;
         let new = control.directory.parse(&draft.text()).map_err(advised)?;
-        let lost = removals(draft.before(), &new);
+        let mut lost = removals(draft.before(), &new);
+        lost.extend(control.directory.bundle().iter().flat_map(|bundle| dropped_grants(bundle, &new)));
         warn_of_backlogs(&control, draft.before(), &new);
         if !args.yes && is_interactive() {
             confirm(&lost)?;
@@ -319,7 +321,10 @@ pub(super) fn apply(file: Option<&Path>, options: Options, yes: bool, common: &C
         let list_lost = || {
             let mut lost = removals(&directory.applied()?, &new);
             // The first apply may have ended before it signed a bundle.
-            lost.extend(directory.bundle().iter().flat_map(|bundle| dropped_cas(bundle, &new)));
+            if let Ok(bundle) = directory.bundle() {
+                lost.extend(dropped_cas(&bundle, &new));
+                lost.extend(dropped_grants(&bundle, &new));
+            }
             anyhow::Ok(lost)
         };
         let lost = list_lost()?;

@@ -19,10 +19,10 @@ use glocal_enroll::api::Purpose;
 use glocal_fabric::FileError;
 use glocal_fabric::files;
 use glocal_fabric::issue::read_certificates;
+use glocal_fabric::removed::Removed;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::removed::Removed;
 use super::{Directory, lock, write};
 
 const TOKENS: &str = "tokens";

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::access::bundle::{Bundle, Site};
 use glocal_core::access::identity::KeyId;
-use glocal_fabric::diff::some;
+use glocal_fabric::diff::{grant_text, some};
 use glocal_fabric::issue::read_certificates;
 use glocal_fabric::plan::{CaPlan, TenantPlan};
 use glocal_fabric::{Plan, own_ca};
@@ -18,6 +18,7 @@ pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
         let id = &tenant.id;
         let Some(next) = tenants.get(id) else {
             lost.push(format!("tenant {id}"));
+            lost.extend(old.superusers.contains(id).then(|| format!("superuser {id}")));
             continue;
         };
         for region in tenant.regions.iter().filter(|region| !next.regions.contains(region)) {
@@ -78,6 +79,20 @@ pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
     let which = if before.len() > 1 { "certificates" } else { "all certificates" };
     for address in before.iter().filter(|address| !after.contains(address)) {
         lost.push(format!("the controller's address {address}, at which {which} renew"));
+    }
+    lost
+}
+
+/// Returns the grants that other tenants have given to those which the `new` plan removes, in words. Only the `bundle` has the
+/// grants of administrators.
+#[must_use]
+pub fn dropped_grants(bundle: &Bundle, new: &Plan) -> Vec<String> {
+    let staying: BTreeSet<_> = new.tenants.iter().map(|tenant| &tenant.id).collect();
+    let mut lost = Vec::new();
+    for section in bundle.sections().filter(|section| staying.contains(&section.tenant)) {
+        let given = section.grants.iter().filter(|grant| bundle.section(grant.tenant.as_str()).is_some());
+        let ended = given.filter(|grant| !staying.contains(&grant.tenant));
+        lost.extend(ended.map(|grant| grant_text(&section.tenant, grant)));
     }
     lost
 }

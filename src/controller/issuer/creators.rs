@@ -7,7 +7,6 @@ use glocal_enroll::api::TokenInfo;
 use glocal_fabric::own_ca;
 
 use super::{Issuer, Refusal};
-use crate::directory::removed::Removed;
 use crate::directory::tokens::{self, Creator};
 use crate::names::{Holder, holder_of};
 
@@ -18,7 +17,7 @@ impl Issuer<'_> {
     /// # Errors
     /// [`Refusal::File`].
     pub fn end_orphaned_tokens(&self) -> Result<Vec<TokenInfo>, Refusal> {
-        let removed = Removed::read(self.directory)?;
+        let removed = self.directory.removed()?;
         let mut ended = Vec::new();
         for record in tokens::list(self.directory)? {
             let (Some(by), Ok(Holder::Agent(tenant, _))) = (&record.terms.by, holder_of(&record.terms.purpose)) else {

@@ -8,7 +8,6 @@ use glocal_fabric::pki::{self, PkiError, PublicKey};
 
 use super::tokens::State;
 use super::{Issuer, Refusal, key_id};
-use crate::directory::removed::Removed;
 use crate::directory::tokens::{self, Record, Use};
 use crate::names::holder_of;
 
@@ -96,7 +95,7 @@ impl Issuer<'_> {
     }
 
     fn require_open(&self, record: &Record, count: usize) -> Result<(), Refusal> {
-        let text = match self.state(record, count, &Removed::read(self.directory)?)? {
+        let text = match self.state(record, count, &self.directory.removed()?)? {
             State::Open => return Ok(()),
             State::Used => used_up(record)?,
             State::Expired => format!("the token expired at {}", UnixTime(record.terms.expires)),

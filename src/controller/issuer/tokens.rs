@@ -13,9 +13,9 @@ use glocal_fabric::diff::some;
 use glocal_fabric::inspect::date;
 use glocal_fabric::issue::read_certificates;
 use glocal_fabric::pki::{self, PkiError};
+use glocal_fabric::removed::Removed;
 
 use super::{Issuer, Refusal};
-use crate::directory::removed::Removed;
 use crate::directory::tokens::{self, Creator, Record, Terms};
 use crate::names::{Holder, holder_of};
 
@@ -66,7 +66,7 @@ impl Issuer<'_> {
         let holder = holder_of(&purpose).map_err(Refusal::Invalid)?;
         self.check_region(&holder, by.is_none())?;
         self.check(&holder)?;
-        let removed = Removed::read(self.directory)?;
+        let removed = self.directory.removed()?;
         let mut expires = self.now.0.saturating_add_unsigned(ttl_s);
         if let (Some(by), Holder::Agent(tenant, place)) = (&by, &holder) {
             if self.is_administrator(tenant, place) {
@@ -87,7 +87,7 @@ impl Issuer<'_> {
     /// # Errors
     /// [`Refusal::File`].
     pub fn tokens(&self, tenant: Option<&TenantId>) -> Result<Vec<TokenInfo>, Refusal> {
-        let removed = Removed::read(self.directory)?;
+        let removed = self.directory.removed()?;
         self.records(tenant, &removed)?.iter().map(|record| self.info(record, &removed)).collect()
     }
 
@@ -96,7 +96,7 @@ impl Issuer<'_> {
     /// # Errors
     /// [`Refusal::NotFound`] also for a token of another tenant.
     pub fn delete_token(&self, tenant: Option<&TenantId>, id: &str) -> Result<TokenInfo, Refusal> {
-        let removed = Removed::read(self.directory)?;
+        let removed = self.directory.removed()?;
         let record = self.records(tenant, &removed)?.into_iter().find(|record| record.id() == id);
         let mut record = record.ok_or_else(|| Refusal::NotFound("there is no token with this id".to_owned()))?;
         let turn = tokens::turn(self.directory)?;

@@ -25,6 +25,7 @@ mod rules;
 mod sealing;
 mod sites;
 mod streams;
+mod successors;
 mod tenant_changes;
 mod terms;
 mod versions;
@@ -36,7 +37,9 @@ pub use admission::Connection;
 pub use checked::{Bundle, BundleState};
 pub use elsewhere::ClientAddresses;
 pub use error::BundleError;
-pub use extensions::{CELL, EXCLUDED_BROKERS, Extension, KNOWN_EXTENSIONS, LINEAGE_BYTES, OWN_CAS, SEALED, SITES};
+pub use extensions::{
+    CELL, EXCLUDED_BROKERS, Extension, KNOWN_EXTENSIONS, LINEAGE_BYTES, OWN_CAS, SEALED, SITES, SUCCESSORS,
+};
 pub use holding::{Awaited, Earlier, Holding, Piece, SignedHead, Standing};
 pub use home::{Cell, Home};
 pub use older::NotInForce;

@@ -30,6 +30,7 @@ mod defaults;
 mod extensions;
 mod leaves;
 mod lifted;
+mod removals;
 mod revoked;
 mod sealed;
 mod signing;

@@ -21,6 +21,7 @@ mod certificates;
 mod defaults;
 mod homes;
 mod own_ca;
+mod removals;
 mod sealed;
 mod sites;
 mod versions;

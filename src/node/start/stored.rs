@@ -10,13 +10,21 @@ use glocal_wire::bundle::{EarlierSections, Envelope};
 use super::older_file::{is_only_old, read_superseded, refusal_of_older, unreadable};
 use crate::config::Config;
 use crate::context::reloader::{BundleRefusal, Refused, Reloader};
-use crate::trust::{BundleFile, BundleFileError, BundleLoadError, Roots, read_bundle_file};
+use crate::trust::{
+    BundleFile, BundleFileError, BundleLoadError, Roots, check_signer, first_signers, read_bundle_file,
+};
 
 /// Name of the newest bundle in `state_dir`.
 const FILE: &str = "bundle.glocal";
 
 fn path(config: &Config) -> PathBuf {
     config.state_dir.join(FILE)
+}
+
+/// Returns those of the configured roots that the broker's files show to be the fabric's.
+#[must_use]
+pub fn signers(config: &Config, roots: &Roots, now: UnixTime) -> Roots {
+    first_signers(roots, &config.node_certificate, &path(config), &config.bundle, now)
 }
 
 /// Results of the comparison of the configured file with the stored bundle, for the reloader.
@@ -35,8 +43,8 @@ pub(crate) struct Findings {
 /// Combines the configured file with the bundle in `state_dir`, as if the file had arrived while the node was running.
 ///
 /// # Errors
-/// The error of the configured file. If the file is only too old, the stored bundle is used alone. Also fails if a later release
-/// wrote the stored bundle.
+/// The error of the configured file. If the file is only too old, or of another root, the stored bundle is used alone. Also fails if a
+/// later release wrote the stored bundle.
 pub(crate) fn newest(config: &Config, roots: &Roots, now: UnixTime) -> Result<Holding, BundleLoadError> {
     newest_with_findings(config, roots, now).map(|(holding, _)| holding)
 }
@@ -50,7 +58,15 @@ pub(crate) fn newest_with_findings(
     roots: &Roots,
     now: UnixTime,
 ) -> Result<(Holding, Findings), BundleLoadError> {
-    let read = |file: &Path| read_bundle_file(file, roots, config.bundle_min_version, now);
+    let signers = signers(config, roots, now);
+    let read = |path: &Path| -> Result<BundleFile, BundleLoadError> {
+        let mut file = read_bundle_file(path, roots, config.bundle_min_version, now)?;
+        let is_listed = check_signer(&file.signed, &signers, now);
+        is_listed.map_err(|source| BundleLoadError { file: path.display().to_string(), source })?;
+        // Each group of older sections has a signature of its own.
+        file.earlier.retain(|earlier| check_signer(&earlier.signed, &signers, now).is_ok());
+        Ok(file)
+    };
     let failed = |file: &Path| {
         let file = file.display().to_string();
         move |error| BundleLoadError { file, source: BundleFileError::Contents(error) }
@@ -66,7 +82,9 @@ pub(crate) fn newest_with_findings(
             hold(file, now)
         }
         (Ok(file), Some(held)) => join(held, file, config, now, &mut findings),
-        (Err(error), Some(held)) if is_only_old(&error.source) => {
+        (Err(error), Some(held))
+            if is_only_old(&error.source) || matches!(error.source, BundleFileError::UnlistedRoot) =>
+        {
             tracing::warn!("{error}: {}; the newer one in state_dir is used", error.source);
             match read_superseded(config, roots, &error.source, &held, now) {
                 Some(file) => findings.compare(&held, &file),

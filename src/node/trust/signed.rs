@@ -30,6 +30,11 @@ pub enum BundleFileError {
     /// The bundle key, its signature or the head is invalid.
     #[error(transparent)]
     Head(#[from] HeadError),
+    /// A configured root has certified the bundle key, but it is no root of the fabric.
+    #[error(
+        "its key is certified by a root in fabric_root that the fabric's bundle does not list; use a bundle of this broker's own fabric"
+    )]
+    UnlistedRoot,
     /// A section was changed, or belongs to another bundle.
     #[error("section {index} of the bundle file is not one the head lists")]
     SectionDigest {

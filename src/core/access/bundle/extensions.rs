@@ -30,8 +30,11 @@ pub const EXCLUDED_BROKERS: u16 = 4;
 /// Type of the critical extension with a tenant's [sites](super::Site).
 pub const SITES: u16 = 5;
 
+/// Type of the extension with the tenants that have the name of a removed one. It is not critical, because only signers use it.
+pub const SUCCESSORS: u16 = 6;
+
 /// Types of extensions that this release knows, in ascending order.
-pub const KNOWN_EXTENSIONS: &[u16] = &[OWN_CAS, SEALED, CELL, EXCLUDED_BROKERS, SITES];
+pub const KNOWN_EXTENSIONS: &[u16] = &[OWN_CAS, SEALED, CELL, EXCLUDED_BROKERS, SITES, SUCCESSORS];
 
 /// Number of bytes at the start of a section's id that do not depend on its critical types.
 pub const LINEAGE_BYTES: usize = 8;

@@ -141,3 +141,48 @@ fn an_older_bundle_is_compared_by_its_contents() {
     assert_eq!(lacks(&[revokes(&[revoking("alice", 8), revoking("bob", 1)])]), Some(2));
     assert_eq!(lacks(&[]), Some(0), "the older one removes the tenant");
 }
+
+fn granting(section: &Section, receivers: &[&str]) -> Section {
+    let grant = |to: &&str| Grant {
+        name: label(to),
+        tenant: tenant(to),
+        read: false,
+        write: false,
+        request: true,
+        filter: filter("quote"),
+        expires: None,
+    };
+    let part = TenantPart { grants: receivers.iter().map(grant).collect(), ..TenantPart::default() };
+    section.with_part(part, section.administrators.revision + 1)
+}
+
+/// Returns the operator's section after a tenant was removed at this time, and added again.
+fn with_successor(name: &str, removed: i64) -> Section {
+    let mut section = administered();
+    section.set_successors(&[(tenant(name), UnixTime(removed))].into());
+    section
+}
+
+#[test]
+fn a_grant_returns_only_for_the_tenant_that_it_was_given_to() {
+    let receivers = |given_in: &Section, planned: Section| {
+        let mut changes = TenantChanges::default();
+        changes.follow(&bundle(2, &[granting(given_in, &["c1", "c2"])]));
+        let applied = bundle(STEP, &[planned]);
+        changes.follow(&applied);
+        let grants = changes.restored(&applied).remove(0).section.grants;
+        grants.iter().map(|grant| grant.tenant.to_string()).collect::<Vec<_>>()
+    };
+    assert_eq!(receivers(&administered(), with_successor("c1", 50)), ["c2"]);
+    assert_eq!(receivers(&with_successor("c1", 50), with_successor("c1", 50)), ["c1", "c2"]);
+    assert_eq!(receivers(&with_successor("c1", 50), with_successor("c1", 40)), ["c2"], "whatever the clock shows");
+}
+
+#[test]
+fn a_successor_gets_no_changes_of_its_predecessor_even_if_the_removal_was_missed() {
+    let mut changes = TenantChanges::default();
+    changes.follow(&bundle(2, &[changed(&administered())]));
+    let again = bundle(2 * STEP, &[with_successor("acme", 50)]);
+    changes.follow(&again);
+    assert_eq!(changes.undone(&again).count(), 0);
+}

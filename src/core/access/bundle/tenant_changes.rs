@@ -23,14 +23,14 @@ pub struct Restored {
 }
 
 impl TenantChanges {
-    /// Takes the changes of a bundle that has come into force. Forgets tenants that were removed or have no administrators.
+    /// Takes the changes of a bundle that has come into force. Forgets tenants that were removed or replaced, or have no administrators.
     pub fn follow(&mut self, bundle: &Bundle) {
         if !self.0.is_empty() {
             // A section with other critical extensions has another id, and may arrive after its head.
             let ids = bundle.head().sections.iter().filter_map(|entry| entry.id);
             let listed: BTreeSet<_> = ids.map(|id| id.lineage()).collect();
             self.0.retain(|tenant, known| match bundle.section(tenant.as_str()) {
-                Some(section) => !section.administrators.agents.is_empty(),
+                Some(section) => !section.administrators.agents.is_empty() && !section.has_replaced(tenant, known),
                 None => listed.contains(&known.id().lineage()),
             });
         }
@@ -53,7 +53,7 @@ impl TenantChanges {
             let known = self.0.get(tenant)?;
             let entry = bundle.tenant(tenant)?;
             bundle.head().section(&entry.digest)?;
-            let section = entry.section.with_part(known.part(), known.administrators.revision);
+            let section = entry.section.with_part(entry.section.part_from(known), known.administrators.revision);
             bundle.check_section(&section).ok()?;
             Some(Restored { base: entry.digest, section })
         };

@@ -12,9 +12,7 @@ use glocal_wire::bundle::{Envelope, decode_head};
 
 use super::super::{Above, ApplyError};
 use super::{Authority, Pair, Planned, RENEWAL_BY_ROOT, Work};
-use crate::bundle::{
-    self, BundleFileError, Changed, Contents, EPOCH, Issuers, Revocations, administered, may_lack_changes,
-};
+use crate::bundle::{self, BundleFileError, Contents, EPOCH, Issuers, Revocations, administered, may_lack_changes};
 use crate::files::{self, FileError};
 use crate::homes::Homes;
 use crate::inspect::date;
@@ -54,7 +52,7 @@ impl Known {
         self.held().or(self.given.first())
     }
 
-    fn held(&self) -> Option<&Bundle> {
+    pub(super) fn held(&self) -> Option<&Bundle> {
         self.held.as_ref().map(|held| &held.bundle)
     }
 
@@ -69,7 +67,7 @@ impl Known {
     }
 
     /// Returns the highest version besides that of the directory's bundle.
-    fn highest(&self) -> u64 {
+    pub(super) fn highest(&self) -> u64 {
         self.given.iter().map(|bundle| bundle.head().version).fold(self.above, u64::max)
     }
 
@@ -175,20 +173,9 @@ impl Work<'_> {
             return Ok(None);
         };
         let Some(salt) = self.salt()? else { return Ok(None) };
-        let mut changed = Changed::default();
-        for bundle in known.bundles() {
-            changed.add(bundle);
-        }
-        // A controller that is stopped has not seen a removal.
-        if let Some(held) = known.held().filter(|held| held.head().version > known.highest()) {
-            changed.note_removals(held);
-        }
+        let Some(removed) = self.removed(known)? else { return Ok(None) };
         let mut contents = Contents::of(self.plan, pki::key_id(&root.der)?, keys, &salt, generations)?;
-        for tenant in contents.keep_parts(&changed)? {
-            self.notes.push(format!(
-                "tenant '{tenant}': its administrators have changed its rules; those in the plan have no effect"
-            ));
-        }
+        self.inherit(&mut contents, known, &removed)?;
 
         let path = PathBuf::from(BUNDLE);
         if let Some(running) = &self.options.running {
@@ -202,6 +189,8 @@ impl Work<'_> {
             }
             revocations.add(&running.revocations);
             contents.revoke(&revocations)?;
+        } else {
+            contents.revoke(&removed.revocations(self.plan))?;
         }
         self.seal(&mut contents, keys, known.newest())?;
 

@@ -8,7 +8,7 @@ use super::*;
 use crate::fixtures::filter;
 
 /// Writes the bundle that a re-signer makes after a change of tenantA, with this version, to a file.
-fn changed(fabric: &Fabric, version: u64, revision: u64, part: &TenantPart) -> PathBuf {
+pub(super) fn changed(fabric: &Fabric, version: u64, revision: u64, part: &TenantPart) -> PathBuf {
     let envelope = fabric.envelope("nodes/region-a-broker-a/bundle.glocal");
     let mut head = decode_head(&envelope.head).unwrap();
     head.version = version;
@@ -131,5 +131,5 @@ fn a_tenant_that_comes_back_before_the_resigner_has_seen_its_removal_inherits_no
     }
     let bundle = fabric.bundle("bundle/bundle.glocal");
     let section = bundle.section("tenantA").unwrap();
-    assert_eq!((section.part(), section.administrators.revision), (rules(&[]), 4));
+    assert_eq!((section.rules.len(), section.administrators.revision), (0, 4));
 }

@@ -65,7 +65,7 @@ impl BundleRefusal {
             | BundleFileError::Head(HeadError::Codec(_))
             | BundleFileError::SectionDigest { .. }
             | BundleFileError::Contents(_) => Self::Malformed,
-            BundleFileError::Head(_) => Self::Signature,
+            BundleFileError::Head(_) | BundleFileError::UnlistedRoot => Self::Signature,
             BundleFileError::BelowMinimum { .. } => Self::BelowMinimum,
             BundleFileError::Expired(_) => Self::Expired,
         }

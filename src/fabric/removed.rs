@@ -1,61 +1,75 @@
 //! Tenants and brokers that have left the plan. If one is added again, its certificates from before the removal are revoked.
 //!
 //! The file `bundle/removed` has a line for each: `<tenant or broker> <seconds since 1970>`. Only names of brokers have a slash.
+//! Only a controller notes brokers.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use glocal_core::access::bundle::Revocation;
 use glocal_core::limits::PLAN_BYTES_MAX;
 use glocal_core::time::UnixTime;
-use glocal_fabric::bundle::Revocations;
-use glocal_fabric::files::{self, state_lines};
-use glocal_fabric::{FileError, Plan};
 
-use super::Directory;
+use crate::bundle::Revocations;
+use crate::files::{self, state_lines};
+use crate::{FileError, Plan};
 
-const FILE: &str = "bundle/removed";
+/// Path of the file in the fabric's directory.
+pub const FILE: &str = "bundle/removed";
 
 /// Time of the last removal, by name.
-pub(crate) struct Removed(BTreeMap<String, UnixTime>);
+#[derive(Clone, Debug, Default)]
+pub struct Removed(BTreeMap<String, UnixTime>);
 
 impl Removed {
-    pub(crate) fn read(directory: &Directory) -> Result<Self, FileError> {
-        let path = directory.path(FILE);
+    /// Reads the file in a fabric's directory, if there is one.
+    ///
+    /// # Errors
+    /// [`FileError`].
+    pub fn read(directory: &Path) -> Result<Self, FileError> {
+        let path = directory.join(FILE);
         let bytes = files::read(&path, PLAN_BYTES_MAX).map_err(FileError::at(&path))?.unwrap_or_default();
+        Self::parse(&bytes).map_err(FileError::at(&path))
+    }
+
+    pub(crate) fn parse(file: &[u8]) -> Result<Self, String> {
         let mut removed = BTreeMap::new();
-        for (number, line) in state_lines(&bytes).map_err(FileError::at(&path))? {
+        for (number, line) in state_lines(file)? {
             let entry = line.split_once(' ').and_then(|(name, time)| Some((name.to_owned(), time.parse().ok()?)));
             let Some((name, time)) = entry else {
-                return Err(FileError::at(&path)(format!("line {number} is not '<name> <time>'; restore the file")));
+                return Err(format!("line {number} is not '<name> <time>'; restore the file"));
             };
             removed.insert(name, UnixTime(time));
         }
         Ok(Self(removed))
     }
 
+    /// Returns the text of the file, or `None` if nothing was ever removed.
+    #[must_use]
+    pub fn render(&self) -> Option<String> {
+        let lines = self.0.iter().map(|(name, time)| format!("{name} {}\n", time.0));
+        (!self.0.is_empty()).then(|| lines.collect())
+    }
+
+    /// Returns the time of the last removal of a tenant or a broker.
+    pub(crate) fn time_of(&self, name: &str) -> Option<UnixTime> {
+        self.0.get(name).copied()
+    }
+
     /// Returns true if a tenant or a broker was removed after this time.
-    pub(crate) fn is_since(&self, name: &str, time: UnixTime) -> bool {
-        self.0.get(name).is_some_and(|removal| time < *removal)
+    #[must_use]
+    pub fn is_since(&self, name: &str, time: UnixTime) -> bool {
+        self.time_of(name).is_some_and(|removal| time < removal)
     }
 
-    pub(super) fn write(&self, directory: &Directory) -> Result<(), FileError> {
-        if self.0.is_empty() {
-            return Ok(());
-        }
-        directory.write(FILE, &self.0.iter().map(|(name, time)| format!("{name} {}\n", time.0)).collect::<String>())
-    }
-
-    /// Notes the removal of tenants and brokers. Returns true if there are any.
-    pub(super) fn add(&mut self, gone: Vec<String>, now: UnixTime) -> bool {
-        for name in &gone {
-            // A certificate of this second must be covered, too.
-            self.0.insert(name.clone(), UnixTime(now.0 + 1));
-        }
-        !gone.is_empty()
+    /// Notes the removal of tenants and brokers. It ends their certificates that begin before `time`.
+    pub fn add(&mut self, gone: impl IntoIterator<Item = String>, time: UnixTime) {
+        self.0.extend(gone.into_iter().map(|name| (name, time)));
     }
 
     /// Returns the revocations for those that are in the plan again.
-    pub(super) fn revocations(&self, plan: &Plan) -> Revocations {
+    #[must_use]
+    pub fn revocations(&self, plan: &Plan) -> Revocations {
         let mut revocations = Revocations::default();
         for node in &plan.nodes {
             if let Some(&before) = self.0.get(&node.id.to_string()) {
@@ -79,7 +93,8 @@ impl Removed {
 }
 
 /// Returns the tenants and brokers of the old plan that the new one lacks.
-pub(super) fn lacking(old: &Plan, new: &Plan) -> Vec<String> {
+#[must_use]
+pub fn lacking(old: &Plan, new: &Plan) -> Vec<String> {
     let staying: std::collections::BTreeSet<_> = names(new).collect();
     names(old).filter(|name| !staying.contains(name)).collect()
 }

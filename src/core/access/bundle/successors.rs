@@ -1,0 +1,63 @@
+//! Tenants that have the name of a removed tenant. Such a *successor* inherits nothing that administrators have signed.
+//!
+//! Grants name their receiver, and the re-signer puts an administrator's grants back into each section of the operator. The operator
+//! may not know these grants, and the re-signer may miss the bundle without the tenant. So the operator lists the successors in
+//! their own sections, and in those with administrators. A change by administrators keeps this list, and thus shows which tenant
+//! of a name they meant.
+//!
+//! An entry has a hash in place of the name, because a section must not list other tenants.
+
+use std::collections::BTreeMap;
+
+use super::{Extension, SUCCESSORS, Section, SectionId, TenantPart};
+use crate::hash::fnv1a;
+use crate::name::TenantId;
+use crate::time::UnixTime;
+
+/// Size of each half of an entry: the hash of the name, and the time of the removal.
+const HALF_BYTES: usize = 8;
+
+impl Section {
+    /// Returns the time at which the last earlier tenant of this name was removed, if the section lists one.
+    #[must_use]
+    pub fn predecessor_removed(&self, name: &TenantId) -> Option<UnixTime> {
+        let tag = self.tag(name);
+        let mut entries = self.extension(SUCCESSORS)?.chunks_exact(2 * HALF_BYTES);
+        let time = entries.find_map(|entry| entry.strip_prefix(&tag))?;
+        Some(UnixTime(i64::from_le_bytes(time.try_into().ok()?)))
+    }
+
+    /// Lists those of the fabric's successors that this section needs. Each has the time at which its predecessor was removed.
+    pub fn set_successors(&mut self, successors: &BTreeMap<TenantId, UnixTime>) {
+        let has_administrators = !self.administrators.agents.is_empty();
+        let needed = successors.iter().filter(|(name, _)| has_administrators || **name == self.tenant);
+        let mut entries: Vec<_> = needed.map(|(name, removed)| [self.tag(name), removed.0.to_le_bytes()]).collect();
+        entries.sort_unstable();
+        self.extensions.retain(|extension| extension.kind != SUCCESSORS);
+        if entries.is_empty() {
+            return;
+        }
+        let bytes = entries.as_flattened().as_flattened().to_vec();
+        self.extensions.push(Extension { kind: SUCCESSORS, critical: false, bytes });
+        self.extensions.sort_by_key(|extension| extension.kind);
+    }
+
+    /// Returns true if `name` stands for another tenant here than in an `earlier` section of this name.
+    #[must_use]
+    pub fn has_replaced(&self, name: &TenantId, earlier: &Self) -> bool {
+        self.predecessor_removed(name).is_some_and(|removed| earlier.predecessor_removed(name) != Some(removed))
+    }
+
+    /// Returns the tenant's part of an `earlier` section, without its grants to tenants that were replaced since.
+    #[must_use]
+    pub fn part_from(&self, earlier: &Self) -> TenantPart {
+        let mut part = earlier.part();
+        part.grants.retain(|grant| !self.has_replaced(&grant.tenant, earlier));
+        part
+    }
+
+    fn tag(&self, name: &TenantId) -> [u8; HALF_BYTES] {
+        let secret = self.nonce.iter().copied().skip(size_of::<SectionId>());
+        fnv1a(secret.chain(name.as_str().bytes())).to_le_bytes()
+    }
+}

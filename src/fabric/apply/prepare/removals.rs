@@ -1,0 +1,112 @@
+//! Tenants that leave the plan, and later tenants with their names. These inherit neither certificates nor grants.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use glocal_core::access::bundle::{Bundle, Revocation};
+use glocal_core::limits::PLAN_BYTES_MAX;
+use glocal_core::name::TenantId;
+use glocal_core::time::UnixTime;
+use glocal_files::SECRET;
+
+use super::Work;
+use super::signing::Known;
+use crate::apply::ApplyError;
+use crate::bundle::{Changed, Contents};
+use crate::diff::grant_text;
+use crate::plan::TenantPlan;
+use crate::removed::{FILE, Removed};
+
+impl Work<'_> {
+    /// Reads the earlier removals, and adds those of this plan. Returns `None` after a conflict.
+    pub(super) fn removed(&mut self, known: &Known) -> Result<Option<Removed>, ApplyError> {
+        let path = Path::new(FILE);
+        let existing = self.read(path, PLAN_BYTES_MAX)?;
+        let mut removed = match Removed::parse(existing.as_deref().unwrap_or_default()) {
+            Ok(removed) => removed,
+            Err(text) => return self.refuse(path, text),
+        };
+        // A controller notes its removals before the apply.
+        if self.options.running.is_some() {
+            return Ok(Some(removed));
+        }
+        let before = known.last().into_iter().flat_map(Bundle::sections).map(|section| section.tenant.to_string());
+        removed.add(before.filter(|tenant| self.plan.tenant(tenant).is_none()), self.now);
+        if let Some(text) = removed.render() {
+            self.put(path.to_owned(), "tenants that were removed".to_owned(), existing, text.into_bytes(), SECRET);
+        }
+        Ok(Some(removed))
+    }
+
+    /// Keeps the changes of administrators, as far as they concern today's tenants.
+    pub(super) fn inherit(
+        &mut self,
+        contents: &mut Contents,
+        known: &Known,
+        removed: &Removed,
+    ) -> Result<(), ApplyError> {
+        let plan = self.plan;
+        let successor = |tenant: &TenantPlan| Some((tenant.id.clone(), predecessor_removed(tenant, known, removed)?));
+        let successors: BTreeMap<_, _> = plan.tenants.iter().filter_map(successor).collect();
+        contents.list_successors(&successors)?;
+
+        let mut changed = Changed::default();
+        for bundle in known.bundles() {
+            changed.add(bundle);
+        }
+        // A controller that is stopped has not seen a removal.
+        if let Some(held) = known.held().filter(|held| held.head().version > known.highest()) {
+            changed.note_removals(held);
+        }
+        let is_gone =
+            |name: &TenantId| removed.time_of(name.as_str()).is_some() && plan.tenant(name.as_str()).is_none();
+        let kept = contents.keep_parts(&changed, is_gone)?;
+
+        for tenant in &kept.overruled {
+            self.notes.push(format!(
+                "tenant '{tenant}': its administrators have changed its rules; those in the plan have no effect"
+            ));
+        }
+        for (giver, grant) in &kept.ended {
+            self.notes.push(format!("{} has ended with the removal of '{}'", grant_text(giver, grant), grant.tenant));
+        }
+        let was_absent = |name: &TenantId| known.last().is_some_and(|last| last.section(name.as_str()).is_none());
+        let is_new = |name: &TenantId| was_absent(name) && plan.tenant(name.as_str()).is_some();
+        // The name may be that of a tenant whose removal was not noted.
+        for (giver, grant) in kept.grants.iter().filter(|(_, grant)| is_new(&grant.tenant)) {
+            self.warnings.push(format!(
+                "the new tenant '{}' gets the older {}",
+                grant.tenant,
+                grant_text(giver, grant)
+            ));
+        }
+        for name in successors.keys().filter(|name| was_absent(name) && known.homes.last(name).is_some()) {
+            self.warnings.push(format!(
+                "the new tenant '{name}' can read the streams of the removed one, unless 'glocal stream erase {name}' has \
+                 deleted them at its home and its sites"
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the time at which an earlier tenant of this name was removed.
+///
+/// A tenant that 0.6.0 has added again is no successor, because its grants may have been given to itself.
+fn predecessor_removed(tenant: &TenantPlan, known: &Known, removed: &Removed) -> Option<UnixTime> {
+    let id = &tenant.id;
+    let mut bundles: Vec<_> = known.bundles().collect();
+    bundles.sort_by_key(|bundle| Reverse(bundle.head().version));
+    let mut sections = bundles.iter().filter_map(|bundle| bundle.section(id.as_str()));
+    let is_new = |time: &UnixTime| {
+        // After a crash or a restore, the last bundle may still have the predecessor. It then lacks the revocation of the removal.
+        let is_of_removal =
+            |one: &Revocation| matches!(one, Revocation::IssuedBefore { agent: None, before, .. } if before == time);
+        let is_revoked = sections.clone().any(|section| section.revocations.iter().any(is_of_removal));
+        let was_absent = known.last().is_none_or(|last| last.section(id.as_str()).is_none());
+        was_absent || !(is_revoked || tenant.regions.is_empty())
+    };
+    let noted = removed.time_of(id.as_str()).filter(is_new);
+    noted.or_else(|| sections.find_map(|section| section.predecessor_removed(id)))
+}

@@ -1,0 +1,72 @@
+//! Roots that may certify the key of the next bundle: the configured ones that the bundle in force lists.
+//!
+//! `fabric_root` may have further roots, such as a partner's. Every bundle lists the root of its own key, so that list proves nothing.
+//! A fabric changes its root with a bundle that the old root certifies, and that lists both.
+//!
+//! Before a start, no bundle is in force, and each file could be a stranger's. The root of the broker's own certificate then decides.
+
+use std::path::Path;
+
+use glocal_core::access::bundle::{Head, SignedHead};
+use glocal_core::access::identity::certificate_facts;
+use glocal_core::limits::BUNDLE_BYTES_MAX;
+use glocal_core::time::UnixTime;
+use glocal_pki::{BundleKey, Roots, Usage};
+use glocal_wire::bundle::Envelope;
+use rustls_pki_types::CertificateDer;
+
+use super::credential::{own_chain, read_file};
+use super::signed::BundleFileError;
+use crate::os::state::read_bounded;
+
+/// Checks that one of `signers` has certified the key of a head. Its signature is verified already.
+///
+/// # Errors
+/// [`BundleFileError::UnlistedRoot`].
+pub(crate) fn check_signer(signed: &SignedHead, signers: &Roots, now: UnixTime) -> Result<(), BundleFileError> {
+    let certificate = CertificateDer::from(signed.certificate.as_ref());
+    let is_certified = BundleKey::verify(&certificate, signers, now).is_ok();
+    if is_certified { Ok(()) } else { Err(BundleFileError::UnlistedRoot) }
+}
+
+/// Returns the roots that may have signed the bundles of a broker that does not run yet. Expired files count, too.
+pub(crate) fn first_signers(
+    configured: &Roots,
+    certificate: &Path,
+    stored: &Path,
+    file: &Path,
+    now: UnixTime,
+) -> Roots {
+    if configured.keys().count() == 1 {
+        return configured.clone();
+    }
+    // Without a valid certificate, the start fails anyway.
+    let Some(own) = own_roots(configured, certificate, now) else { return configured.clone() };
+    let listed_in = |path: &Path, roots: &Roots| {
+        let head = read_bounded(path, BUNDLE_BYTES_MAX).ok().and_then(|bytes| head_signed_under(roots, &bytes, now));
+        head.map(|head| head.roots).unwrap_or_default()
+    };
+    let listed = [listed_in(stored, &own), listed_in(file, &own)].concat();
+    // While the root changes, the broker's certificate may be ahead of its bundles.
+    let of_stored = || configured.listed_in(&listed_in(stored, configured));
+    configured.listed_in(&listed).or_else(of_stored).unwrap_or(own)
+}
+
+/// Returns the head of a bundle file if one of `roots` has certified its key, however old both are.
+#[must_use]
+pub fn head_signed_under(roots: &Roots, file: &[u8], now: UnixTime) -> Option<Head> {
+    let Envelope { bundle_key_cert, head, signature, .. } = Envelope::decode(file).ok()?;
+    let begins = certificate_facts(&bundle_key_cert).ok()?.not_before;
+    let verify = |at| glocal_pki::verify_head(&bundle_key_cert, &head, &signature, roots, at).ok();
+    verify(now).or_else(|| verify(begins))
+}
+
+/// Returns the roots to which the broker's certificate leads, now or when it began.
+fn own_roots(configured: &Roots, certificate: &Path, now: UnixTime) -> Option<Roots> {
+    let chain = own_chain(&read_file(certificate).ok()?).ok()?;
+    let begins = chain.iter().filter_map(|der| certificate_facts(der).ok()).map(|facts| facts.not_before).max()?;
+    let leads_to =
+        |root: Roots| [now, begins].iter().any(|at| glocal_pki::verify(&root, &chain, Usage::Server, *at).is_ok());
+    let keys: Vec<_> = configured.keys().filter(|key| configured.listed_in(&[*key]).is_some_and(leads_to)).collect();
+    configured.listed_in(&keys)
+}
