@@ -4,10 +4,12 @@ mod applies;
 mod bundles;
 mod cell;
 mod directories;
+mod features;
 mod frames;
 mod joined;
 mod running;
 mod sealed;
+mod sites;
 mod streams;
 
 use std::os::unix::fs::PermissionsExt as _;
@@ -28,6 +30,8 @@ const FIRST: &str = "ccba7be";
 const SECOND: &str = "5abe148";
 /// The first release with buckets, sealing, a controller and cells.
 const THIRD: &str = "b3699769";
+/// The first release with sites, grants for requests, MQTT and tunnels.
+const FOURTH: &str = "1dc15fc1";
 
 /// Fields of answers that depend on the time of the question.
 const VOLATILE: [&str; 2] = ["ts", "pause_remaining"];
@@ -49,7 +53,7 @@ impl Sample {
         Self::copied(release, "fabric", "keys.txt")
     }
 
-    /// Returns the sample `cell` or `joined`.
+    /// Returns the sample `cell`, `joined` or `sites`.
     fn further(release: &str, name: &str) -> Self {
         Self::copied(release, name, &format!("{name}-keys.txt"))
     }
@@ -71,6 +75,13 @@ impl Sample {
     /// Returns the samples of all releases.
     fn all() -> Vec<Self> {
         releases().iter().map(|release| Self::of(release)).collect()
+    }
+
+    /// Puts a saved store into a broker's `state_dir`.
+    fn unpack(&self, archive: &str, state_dir: &str) {
+        let archive = saved(&self.release, &format!("{archive}.tar.gz"));
+        let unpacked = Command::new("tar").arg("-xzf").arg(archive).current_dir(self.path(state_dir)).status();
+        assert!(unpacked.unwrap().success());
     }
 
     fn dir(&self) -> &Path {
@@ -98,7 +109,7 @@ fn saved_json(release: &str, file: &str) -> Value {
     serde_json::from_str(&saved_text(release, file)).unwrap()
 }
 
-/// Returns the value that the third release has stored in segments.
+/// Returns the value that releases have stored in segments.
 fn large_value() -> String {
     (1..=300).map(|number| format!("{number}\n")).collect()
 }

@@ -2,8 +2,8 @@
 
 usage: make_samples.py COMMIT BINARY
 
-Write fabric/fabric.toml and cell/fabric.toml in that folder first. The program needs `faketime`, `openssl`, PostgreSQL,
-and the ports from 31400 to 31510.
+Write fabric.toml in its folders fabric, cell and sites first. The program needs `faketime`, `openssl`, `strace`,
+`mosquitto_pub`, PostgreSQL, and the ports from 31400 to 31510.
 """
 
 import gzip
@@ -25,6 +25,7 @@ from contents import (
     fill_readings,
     fill_streams,
 )
+from features import SITE, fill_features, fill_site, record_features, steady
 from joined import make_joined_sample
 from mesh import BROKERS, EAST, HUB, REPOSITORY, SAMPLES, WEST, Mesh, shell, wait_for
 from sample_keys import kinds_of_keys, save, write_keys
@@ -80,42 +81,72 @@ def restart(mesh, binary, broker):
         wait_for("the home answers", lambda listing=listing: mesh.run(binary, *listing, check=False).returncode == 0)
 
 
+def delete_store(mesh, broker):
+    shell('cd "$1" && rm -rf "${@:2}"', DIRECTORY / mesh.state_dir(broker), *STORE)
+
+
 def store_readings(mesh, binary, export):
     """Moves the readings into a new store, because the free pages of the first one would make a large sample."""
     fill_readings(mesh, binary)
     mesh.run(binary, "stream", "export", "acme", export, *EXPORT_KEY, *HUB_STATE)
     mesh.stop(HUB)
-    shell('cd "$1" && rm -rf "${@:2}"', DIRECTORY / mesh.state_dir(HUB), *STORE)
+    delete_store(mesh, HUB)
     restart(mesh, binary, HUB)
     mesh.run(binary, "stream", "import", "acme", export, "--replace", *EXPORT_KEY, *HUB_STATE)
 
 
 def record_answers(mesh, binary, lease, file):
     answers = [
-        {"request": request, "body": body, "answer": mesh.jetstream(binary, request, body)}
+        {"request": request, "body": body, "answer": steady(mesh.jetstream(binary, request, body))}
         for request, body in QUESTIONS + QUESTIONS_OF_READINGS + QUESTIONS_OF_BUCKETS
     ]
     file.write_text(json.dumps({"lease": lease, "answers": answers}, indent=1) + "\n")
 
 
-def pack_store(mesh, archive):
+def pack_store(mesh, archive, broker=HUB):
     """Packs the files of the store, because most of the log is zeros."""
-    options = ["--owner=0", "--group=0", "--numeric-owner", "-C", mesh.state_dir(HUB)]
+    options = ["--owner=0", "--group=0", "--numeric-owner", "-C", mesh.state_dir(broker)]
     mesh.run("tar", "-czf", archive, *options, *STORE)
+
+
+def hold_checkpoints(mesh):
+    """Makes the hub's next checkpoint wait before its first write. Returns a function that tells if it waits, and the tracer."""
+    threads = Path(f"/proc/{mesh.brokers[HUB].pid}/task").iterdir()
+    (thread,) = [thread for thread in threads if (thread / "comm").read_text() == "store-move\n"]
+    writes = "pwrite64,pwritev,fdatasync"
+    options = ["-e", f"trace={writes}", "-e", f"inject={writes}:delay_enter=600s"]
+    tracer = mesh.spawn("strace", "-p", thread.name, *options, log="strace.log")
+    log = DIRECTORY / "strace.log"
+    wait_for("strace has the thread", lambda: "attached" in log.read_text())
+    return lambda: "(" in log.read_text(), tracer
+
+
+def kill_in_checkpoint(mesh, binary, sample):
+    """Fills the streams, and kills the hub while its log has two generations. tests/it/samples checks that it has both."""
+    is_held, tracer = hold_checkpoints(mesh)
+    mesh.run(binary, "stream", "put", "events.older", "first generation", "--context", "bob")
+    record_answers(mesh, binary, fill_streams(mesh, binary), sample / "streams.json")
+    # The checkpoint begins 30 s after the first commit.
+    wait_for("a checkpoint begins", is_held)
+    mesh.run(binary, "stream", "put", "events.last", LARGE, "--context", "bob")
+    # The hub ends only when the tracer has released its thread.
+    mesh.brokers[HUB].kill()
+    tracer.kill()
+    mesh.kill(HUB)
 
 
 def save_stores(mesh, binary, sample, readings):
     """Saves the store after a kill and after a stop. After the kill, the newest changes are only in the log."""
     store_readings(mesh, binary, readings)
     fill_buckets(mesh, binary)
+    # A tenant's first stream is a checkpoint.
+    mesh.run(binary, "stream", "create", "events", "--context", "bob")
     mesh.stop(HUB)
     restart(mesh, binary, HUB)
-    record_answers(mesh, binary, fill_streams(mesh, binary), sample / "streams.json")
-    mesh.run(binary, "stream", "export", "acme", sample / "acme.streams", *EXPORT_KEY, *HUB_STATE)
-    mesh.run(binary, "stream", "put", "events.last", LARGE, "--context", "bob")
-    mesh.kill(HUB)
+    kill_in_checkpoint(mesh, binary, sample)
     pack_store(mesh, sample / "killed.tar.gz")
     restart(mesh, binary, HUB)
+    mesh.run(binary, "stream", "export", "acme", sample / "acme.streams", *EXPORT_KEY, *HUB_STATE)
     for broker in BROKERS:
         mesh.stop(broker)
     pack_store(mesh, sample / "stopped.tar.gz")
@@ -145,6 +176,59 @@ def make_fabric_sample(binary, sample, readings):
         save(DIRECTORY, kinds, sample / "fabric", sample / "keys.txt", STORE)
 
 
+def apply_after_removed_site(mesh, binary):
+    """Leaves a site of `beta` that only bundle/stores remembers."""
+    file = DIRECTORY / "fabric.toml"
+    plan = file.read_text()
+    # The last table 'tenant' is that of beta.
+    file.write_text(plan + '[[tenant.site]]\nname = "gone"\nbroker = "east/broker"\n')
+    mesh.apply(binary)
+    file.write_text(plan)
+    mesh.apply(binary)
+
+
+def save_home_and_site(mesh, binary, sample):
+    """Saves an export and the store of each. The home is killed, and the site is stopped."""
+    for broker, name in [(HUB, "home"), (EAST, SITE)]:
+        state = ["--state-dir", mesh.state_dir(broker)]
+        mesh.run(binary, "stream", "export", "acme", sample / f"sites-{name}.streams", *EXPORT_KEY, *state)
+    subjects = DIRECTORY / mesh.state_dir(EAST) / "stream-subjects"
+    wait_for("the site has stored the subjects of the home", lambda: "plans.>" in subjects.read_text())
+    mesh.kill(HUB)
+    mesh.stop(EAST)
+    pack_store(mesh, sample / "sites-home.tar.gz")
+    pack_store(mesh, sample / f"sites-{SITE}.tar.gz", EAST)
+
+
+def lose_store(mesh, binary):
+    """Starts the hub without its store, and confirms the loss only for `beta`."""
+    delete_store(mesh, HUB)
+    mesh.start(binary, HUB)
+    mesh.run(binary, "stream", "confirm", "beta", *HUB_STATE)
+    mesh.stop(HUB)
+
+
+def make_sites_sample(binary, sample):
+    with empty_directory(), Mesh(DIRECTORY) as mesh:
+        shutil.copy(sample / "sites" / "fabric.toml", DIRECTORY)
+        stream_keys = [f"{mesh.state_dir(broker)}/stream-key" for broker in [HUB, EAST]]
+        kinds = keys_of_plan(mesh, binary) | dict.fromkeys([*stream_keys, "export.key"], "streams")
+        write_keys(DIRECTORY, kinds)
+        apply_after_removed_site(mesh, binary)
+        mesh.add_contexts(binary)
+        mesh.start(binary, HUB)
+        restart(mesh, binary, EAST)
+        fill_buckets(mesh, binary)
+        created = fill_features(mesh, binary) + fill_site(mesh, binary)
+        # The keys are older than the stores, which looks like a loss.
+        for broker in [HUB, EAST]:
+            mesh.run(binary, "stream", "confirm", "--state-dir", mesh.state_dir(broker))
+        record_features(mesh, binary, created, ["home", SITE], sample / "sites-features.json")
+        save_home_and_site(mesh, binary, sample)
+        lose_store(mesh, binary)
+        save(DIRECTORY, kinds, sample / "sites", sample / "sites-keys.txt", STORE)
+
+
 def make_own_ca(mesh):
     """Makes the CA of a tenant, and its agent `olga`. Returns the kinds of their keys."""
     kinds = {"own-ca.key": "p256", "olga.key": "p256"}
@@ -164,7 +248,9 @@ def fill_cell(mesh, binary, sample, readings):
     state = ["--state-dir", mesh.state_dir(EAST)]
     mesh.run(binary, "stream", "import", "acme", readings, "--replace", *EXPORT_KEY, *state)
     fill_buckets(mesh, binary)
-    record_answers(mesh, binary, fill_streams(mesh, binary), sample / "cell.json")
+    lease = fill_streams(mesh, binary)
+    record_features(mesh, binary, fill_features(mesh, binary), ["home"], sample / "cell-features.json")
+    record_answers(mesh, binary, lease, sample / "cell.json")
     mesh.run(binary, "stream", "put", "events.last", LARGE, "--context", "bob")
     mesh.kill(EAST)
 
@@ -201,6 +287,7 @@ def main(commit, binary):
         readings = Path(scratch) / "readings.streams"
         make_fabric_sample(binary, sample, readings)
         make_cell_sample(binary, sample, readings)
+    make_sites_sample(binary, sample)
     with empty_directory():
         make_joined_sample(binary, DIRECTORY, sample)
     save_frames(commit, sample)

@@ -22,6 +22,7 @@ BROKERS = [HUB, EAST, WEST]
 AGENTS = {
     "alice": ("acme", "east", EAST),
     "anna": ("acme", "west", WEST),
+    "nina": ("acme", "east", EAST),
     "bob": ("beta", "east", EAST),
     "lena": ("local", "east", EAST),
     "admin": ("system", "global", HUB),
@@ -45,6 +46,11 @@ def wait_for(what, condition):
     return result
 
 
+def copies_of(stream):
+    """Returns the sources or the mirror in the information about a stream."""
+    return [stream["mirror"]] if "mirror" in stream else stream.get("sources", [])
+
+
 def shell(script, *arguments):
     """Runs a script with the helpers in run/, and returns its output."""
     script = f"set -eo pipefail; source run/lib.sh; source run/join-lib.sh; source run/postgres-lib.sh; {script}"
@@ -55,9 +61,9 @@ def shell(script, *arguments):
 def plan_with_free_ports(release):
     """Returns the sample plan of a release, with other ports."""
     plan = (SAMPLES / release / "fabric" / "fabric.toml").read_text()
-    ports = shell("free_ports 18").split()
+    ports = shell("free_ports 24").split()
     for broker in range(3):
-        for listener in range(6):
+        for listener in range(8):
             plan = plan.replace(f"314{broker}{listener}", ports.pop())
     return plan
 
@@ -188,7 +194,21 @@ class Mesh:
     def has_streams(self, binary):
         return self.has_command(binary, "stream")
 
-    def jetstream(self, binary, request, body="", agent="alice"):
+    def has_sites(self, binary):
+        return "--site" in self.run(binary, "stream", "list", "--help", check=False).stdout
+
+    def jetstream(self, binary, request, body="", agent="alice", site=None):
         """Sends a request of the JetStream API, and returns its answer."""
-        arguments = [f"$JS.API.{request}", body, "--raw", "--timeout", "30", "--context", agent]
+        prefix = f"$JS.{site}.API" if site else "$JS.API"
+        arguments = [f"{prefix}.{request}", body, "--raw", "--timeout", "30", "--context", agent]
         return json.loads(self.run(binary, "request", *arguments).stdout)
+
+    def await_copies(self, binary, site, agent="alice"):
+        """Waits until a store of `acme` answers, and all its sources and mirrors are current."""
+
+        def are_current():
+            done = self.run(binary, "request", f"$JS.{site}.API.STREAM.LIST", "", "--raw", "--context", agent, check=False)
+            streams = json.loads(done.stdout or "{}").get("streams")
+            return streams and all(copy["state"] == "current" for stream in streams for copy in copies_of(stream))
+
+        wait_for("all copies are current", are_current)

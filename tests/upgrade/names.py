@@ -13,7 +13,7 @@ import tomllib
 from pathlib import Path
 
 from documents import fields_of_output, metrics
-from mesh import EAST, HUB, REPOSITORY, SAMPLES, Mesh, plan_with_free_ports, releases, wait_for
+from mesh import EAST, HUB, REPOSITORY, SAMPLES, WEST, Mesh, plan_with_free_ports, releases, wait_for
 from routes import names_of_http, names_of_joined
 
 ALICE = "--context alice"
@@ -106,6 +106,31 @@ COMMANDS_SINCE_BUCKETS = [
     f"page {HUB_STATE}",
 ]
 
+COMMANDS_THAT_MAKE_COPIES = [
+    f"stream create meters --site plant --sender {ALICE}",
+    "stream put meters.value 1 --site plant --context anna",
+    f"stream create collected --source meters@plant=meters.> {ALICE}",
+    f"stream create mirrored --site plant --mirror collected@home=meters.> {ALICE}",
+]
+
+COMMANDS_SINCE_SITES = [
+    f"stream info collected {ALICE}",
+    f"stream info mirrored --site plant {ALICE}",
+    f"stream list --site plant {ALICE}",
+    f"stream put jobs.new again --every 1h {ALICE}",
+    f"stream schedules {ALICE}",
+    f"kv compact config --yes {ALICE}",
+    f"object compact files --yes {ALICE}",
+    f"stream confirm {HUB_STATE}",
+    f"status --state-dir nodes/{WEST}/state",
+]
+
+# Only some runs have these names: they need a drop, a cut, a warning, or time to measure a growth. So no list of a release has them.
+INCIDENTAL = re.compile(
+    r"json status .*(\.(drops|cut_off|duplicates|left_streams)\[\]|_lasts_s|growth_bytes_per_hour)"
+    r"|\w+ glocal_site_(growth|\w+_lasts)_"
+)
+
 COMMANDS_WITH_SUBCOMMANDS = {"fabric", "pki", "context", "stream", "tenant", "bench", "kv", "object"}
 
 
@@ -132,7 +157,7 @@ def documented_keys(source):
     plan = source / "docs/PLAN.md"
     table = ""
     for line in plan.read_text().splitlines() if plan.exists() else []:
-        if found := re.match(r"## `\[\[(\w+)\]\]`", line):
+        if found := re.match(r"## `\[\[([\w.]+)\]\]`", line):
             table = f"{found[1]}."
         elif found := re.match(r"\| `([a-z_]+)` \|", line):
             yield f"key plan {table}{found[1]}"
@@ -184,11 +209,24 @@ def names_of_fabric(mesh, binary):
         for command in COMMANDS_SINCE_BUCKETS:
             yield from fields_of_command(mesh, binary, command)
         yield from names_of_http(mesh)
+    if mesh.has_sites(binary):
+        yield from names_of_site(mesh, binary)
     for broker in [HUB, EAST]:
         yield from metrics(mesh.http_get(broker, "/metrics"))
     for route in ["/metrics", "/healthz", "/readyz"]:
         mesh.http_get(EAST, route)
         yield f"route {route}"
+
+
+def names_of_site(mesh, binary):
+    """Yields the fields and metrics of a site and of copies. A new copy has other fields at each moment, so they are left out."""
+    for command in COMMANDS_THAT_MAKE_COPIES:
+        mesh.run(binary, *command.split())
+    for site in ["home", "plant"]:
+        mesh.await_copies(binary, site)
+    for command in COMMANDS_SINCE_SITES:
+        yield from fields_of_command(mesh, binary, command)
+    yield from metrics(mesh.http_get(WEST, "/metrics"))
 
 
 def re_signer_answers(mesh, binary):
@@ -234,7 +272,8 @@ def main(arguments):
     with_slow = "--all" in arguments
     match [argument for argument in arguments if argument != "--all"]:
         case ["list", binary, source, release]:
-            print("\n".join(sorted(collect(str(Path(binary).resolve()), Path(source), release, with_slow))))
+            names = collect(str(Path(binary).resolve()), Path(source), release, with_slow)
+            print("\n".join(sorted(name for name in names if not INCIDENTAL.match(name))))
         case ["check", binary]:
             check(str(Path(binary).resolve()), with_slow)
         case _:

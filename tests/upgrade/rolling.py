@@ -15,7 +15,7 @@ from joined import B1, HQ
 from mesh import BROKERS, EAST, HUB, WEST, Mesh, plan_with_free_ports, wait_for
 from rolling_cell import upgrade_cell
 from rolling_joined import upgrade_joined
-from traffic import Jobs, Messages
+from traffic import Copies, Jobs, Messages
 
 # The first step makes a new broker dial an old one, and the second step an old broker dial a new one.
 ORDER = [EAST, HUB, WEST]
@@ -118,6 +118,8 @@ def upgrade(mesh, old, new):
     if mesh.has_command(old, "seal"):
         messages.append(Messages(mesh, binaries, "vera", "victor"))
     traffic = messages if is_first_release else [*messages, Jobs(mesh, binaries)]
+    if mesh.has_sites(old):
+        traffic.append(Copies(mesh, binaries))
     loops = [loop for kind in traffic for loop in kind.loops]
 
     def await_traffic():

@@ -133,6 +133,14 @@ def names_of_joined(binary):
         yield from shown("fabric tenants")
         yield from shown("fabric seal", "gamma", "--at", "hq/broker,plant/b1")
         yield from shown("fabric remove tenant", "gamma", "--yes")
+        if joined.has_sites(binary):
+            yield from shown("fabric add site", "acme", "plant/b1", "--upgraded")
+            joined.succeeds(binary, "kv", "create", "config", "--context", "press")
+            joined.succeeds(binary, "kv", "create", "config", "--site", "plant", "--mirror", "config@home", "--context", "press")
+            joined.await_copies(binary, "plant", "press")
+            yield from shown("kv info", "config", "--site", "plant", "--context", "press")
+            yield from shown("fabric away", "20")
+            yield from shown("fabric remove site", "acme", "plant", "--yes")
         for broker in [HQ, B1]:
             yield from fields(joined.status(binary, broker), "json status $")
         yield from (name for name in metrics(joined.http_get(HQ, "/metrics")) if "enrolment" in name)

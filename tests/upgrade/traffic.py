@@ -95,6 +95,42 @@ class Messages:
         return f"{len(self.promised)} messages of {self.sender} arrived once at an old and at a new subscriber"
 
 
+class Copies:
+    """Messages that the site in the west stores, the home collects, and the site mirrors again."""
+
+    def __init__(self, mesh, binaries):
+        self.mesh = mesh
+        self.binary = binaries["new"]
+        self.stored = []
+        create = [binaries["old"], "stream", "create", "--context", "anna"]
+        wait_for("the site answers", lambda: mesh.run(*create, "meters", "--site", "plant", check=False).returncode == 0)
+        # A rule denies one name to all agents, so a copy needs a filter.
+        mesh.run(*create, "collected", "--source", "meters@plant=meters.>")
+        mesh.run(*create, "mirrored", "--site", "plant", "--mirror", "collected@home=meters.>")
+        self.loops = [Loop(f"{age}-meter", self.producer(binary)) for age, binary in binaries.items()]
+
+    def producer(self, binary):
+        def put(text):
+            options = ["--site", "plant", "--context", "anna"]
+            done = self.mesh.run(binary, "stream", "put", "meters.value", text, *options, check=False)
+            if done.returncode == 0:
+                self.stored.append(text)
+            return done.returncode == 0
+
+        return put
+
+    def payloads(self, stream, site):
+        shown = self.mesh.run(self.binary, "stream", "get", stream, "--json", "--site", site, "--context", "anna")
+        return [json.loads(line)["payload"] for line in shown.stdout.splitlines()]
+
+    def verify(self):
+        original = self.payloads("meters", "plant")
+        assert set(self.stored) <= set(original), f"answered, but not stored: {set(self.stored) - set(original)}"
+        wait_for("the home has each message once", lambda: self.payloads("collected", "home") == original)
+        wait_for("the mirror has each message once", lambda: self.payloads("mirrored", "plant") == original)
+        return f"{len(original)} messages of a site were collected and mirrored once, and in order"
+
+
 class Jobs:
     """A work queue with producers in the east and workers in the west."""
 

@@ -3,7 +3,7 @@
 use glocal_core::access::bundle::Bundle;
 use glocal_fabric::{Action, Applied, Plan, apply_at, bundle};
 
-use super::{FIRST, Sample};
+use super::{FIRST, FOURTH, Sample};
 
 impl Sample {
     /// Applies a plan without the root key. Checks that no key or certificate is written.
@@ -38,6 +38,23 @@ fn an_unchanged_plan_gives_the_same_rules_above_the_renewals() {
         }
         assert_eq!(differences, [""; 0], "{}", sample.release);
         assert!(sample.apply(&plan).is_unchanged());
+    }
+}
+
+/// Only `bundle/stores` remembers the removed site of `beta`, whose streams the broker may still have.
+#[test]
+fn a_new_site_gets_a_generation_above_that_of_a_removed_one() {
+    for (has_file, generation) in [(true, 2), (false, 1)] {
+        let sample = Sample::further(FOURTH, "sites");
+        if !has_file {
+            std::fs::remove_file(sample.path("bundle/stores")).unwrap();
+        }
+        let plan = std::fs::read_to_string(sample.path("fabric.toml")).unwrap();
+        // The last table 'tenant' is that of beta.
+        sample.apply(&format!("{plan}[[tenant.site]]\nname = 'next'\nbroker = 'east/broker'\n"));
+        let bundle = sample.contents("bundle/bundle.glocal");
+        let generations = ["acme", "beta"].map(|id| bundle.section(id).unwrap().sites()[0].terms.generation);
+        assert_eq!(generations, [1, generation]);
     }
 }
 

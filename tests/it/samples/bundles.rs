@@ -1,16 +1,17 @@
 //! Bundles of both layouts have the contents of their plans.
 
 use glocal_core::access::bundle::{
-    AgentRule, EdgeEntry, EdgeTerms, Grant, Holding, Home, IssuerEntry, Revocation, Section, StreamTerms,
+    AgentRule, EdgeEntry, EdgeTerms, Grant, Holding, Home, IssuerEntry, Revocation, Section, Site, StreamTerms,
 };
 use glocal_core::access::identity::KeyId;
+use glocal_core::name::SiteName;
 use glocal_core::quota::rate::RateLimits;
 use glocal_core::time::UnixTime;
 use glocal_fabric::pki;
 use glocal_node::trust::{BundleFile, load_roots, read_bundle_file};
 use glocal_wire::bundle::encode_head;
 
-use super::{FIRST, SECOND, Sample, THIRD};
+use super::{FIRST, FOURTH, SECOND, Sample, THIRD};
 use crate::fixtures::{filter, grant, label, node, tenant};
 
 const MIB: u64 = 1024 * 1024;
@@ -27,6 +28,10 @@ impl Sample {
     pub(super) fn holding(&self, file: &str) -> Holding {
         let file = self.bundle_file(file);
         Holding::new(file.signed, file.pieces).unwrap().restored(file.earlier, self.now).unwrap()
+    }
+
+    fn has_vault(&self) -> bool {
+        ![FIRST, SECOND].contains(&self.release.as_str())
     }
 
     fn key(&self, certificate: &str) -> KeyId {
@@ -85,7 +90,7 @@ fn heads_have_the_contents_of_the_plan() {
         assert_eq!(head.superusers, [tenant("system")]);
         assert_eq!(head.resigner, Some(node("global/hub")));
         assert_eq!(head.expires.0 - head.issued.0, 30 * 86_400);
-        assert_eq!(head.sections.len(), if sample.release == THIRD { 5 } else { 4 });
+        assert_eq!(head.sections.len(), if sample.has_vault() { 5 } else { 4 });
         let revoked = Revocation::Serial { issuer: sample.issuer("west").key, serial: vec![0x0d, 0xea, 0xd0] };
         assert_eq!(head.revocations, [revoked]);
         let east = EdgeEntry { name: label("hub-east"), a: node("east/broker"), b: node("global/hub") };
@@ -128,7 +133,7 @@ fn sections_of_the_first_layout_have_the_contents_of_the_plan() {
 
 #[test]
 fn sections_of_the_second_layout_have_the_contents_of_the_plan() {
-    for release in [SECOND, THIRD] {
+    for release in [SECOND, THIRD, FOURTH] {
         has_the_sections_of_the_second_layout(&Sample::of(release));
     }
 }
@@ -151,13 +156,20 @@ fn has_the_sections_of_the_second_layout(sample: &Sample) {
         consumers_max: 50,
         ..StreamTerms::new(node("global/hub"))
     });
+    if sample.release == FOURTH {
+        acme.grants.insert(1, grant("prices", "beta", "request", "prices.>"));
+        let broker = StreamTerms::new(node("west/broker"));
+        let terms = StreamTerms { stream_bytes: 32 * MIB, streams_max: 10, consumers_max: 30, ..broker };
+        acme.set_sites(vec![Site { name: SiteName::parse("plant").unwrap(), terms }]);
+        assert_eq!(sample.section("acme").critical_types(), [5]);
+    }
     assert_eq!(sample.section("acme"), acme);
     assert_eq!(sample.section("local").administrators.agents, [node("east/lena")]);
 }
 
 #[test]
 fn a_stored_bundle_keeps_changes_of_administrators_and_awaited_sections() {
-    for release in [SECOND, THIRD] {
+    for release in [SECOND, THIRD, FOURTH] {
         has_the_change_of_lena(&Sample::of(release));
     }
 }
@@ -182,7 +194,7 @@ fn each_broker_has_its_sections_before_and_after_a_renewal() {
         assert!(renewed.signed().head.version > configured.signed().head.version);
         for holding in [configured, renewed] {
             let tenants: Vec<_> = holding.bundle().sections().map(|section| section.tenant.as_str()).collect();
-            let count = if sample.release == THIRD { 4 } else { 3 };
+            let count = if sample.has_vault() { 4 } else { 3 };
             assert_eq!(tenants, ["acme", "local", "system", "vault"][..count], "{}", sample.release);
         }
     }
@@ -190,8 +202,16 @@ fn each_broker_has_its_sections_before_and_after_a_renewal() {
 
 #[test]
 fn sections_with_extensions_have_the_contents_of_the_plan() {
-    let cell = Sample::further(THIRD, "cell");
-    let (acme, beta, vault) = (cell.section("acme"), cell.section("beta"), Sample::of(THIRD).section("vault"));
+    for release in [THIRD, FOURTH] {
+        has_own_cas_members_and_cells(release);
+    }
+    let gamma = Sample::further(FOURTH, "sites").section("gamma");
+    assert_eq!(gamma.excluded_brokers(), [node("east/broker")].into());
+}
+
+fn has_own_cas_members_and_cells(release: &str) {
+    let cell = Sample::further(release, "cell");
+    let (acme, beta, vault) = (cell.section("acme"), cell.section("beta"), Sample::of(release).section("vault"));
     assert_eq!(acme.critical_types(), [1, 2, 3]);
     assert_eq!(beta.critical_types(), [3]);
     assert_eq!(vault.critical_types(), [2]);

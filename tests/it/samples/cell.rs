@@ -6,7 +6,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::running::Running;
-use super::{Sample, THIRD, assert_keeps, large_value, saved, saved_json};
+use super::{FOURTH, Sample, THIRD, assert_keeps, features, large_value, saved, saved_json};
 use crate::tidy::root;
 
 const TURN_PORT: u16 = 31459;
@@ -34,10 +34,15 @@ impl Server {
     }
 
     /// Starts the server with the dump, and returns its URL.
-    fn restore(&self) -> String {
-        let output = self.shell(RESTORE).env("DUMP", saved(THIRD, "cell.sql.gz")).output().unwrap();
+    fn restore(&self, release: &str) -> String {
+        let output = self.shell(RESTORE).env("DUMP", saved(release, "cell.sql.gz")).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
+    }
+
+    fn schema(&self) -> String {
+        let query = r#"postgres_psql "$DB" glocal --command 'SELECT version FROM glocal_owner'"#;
+        String::from_utf8(self.shell(query).output().unwrap().stdout).unwrap().trim().to_owned()
     }
 }
 
@@ -53,16 +58,29 @@ fn request(cell: &Running, subject: &str, body: &str) -> String {
 
 #[test]
 fn on_postgres_a_dump_has_its_contents_and_continues_at_the_time_of_the_sample() {
-    let mut cell = Running::new(Sample::further(THIRD, "cell"), TURN_PORT);
-    let server = Server { dir: cell.sample.path("database"), offset_s: cell.offset_s };
-    let store = format!("stream_store={}", server.restore());
-    cell.start(&["-c", "nodes/east-broker/node.toml", "-D", &store]);
-    cell.await_success(&["stream", "list", "--context", "alice"]);
+    for (release, schema) in [(THIRD, "1"), (FOURTH, "2")] {
+        let mut cell = Running::new(Sample::further(release, "cell"), TURN_PORT);
+        let server = Server { dir: cell.sample.path("database"), offset_s: cell.offset_s };
+        let store = format!("stream_store={}", server.restore(release));
+        assert_eq!(server.schema(), schema);
+        cell.start(&["-c", "nodes/east-broker/node.toml", "-D", &store]);
+        cell.await_success(&["stream", "list", "--context", "alice"]);
 
-    let recorded = saved_json(THIRD, "cell.json");
+        if release == FOURTH {
+            features::have_their_contents(&cell, &saved_json(release, "cell-features.json"));
+        }
+        has_its_contents_and_continues(&cell);
+        if release == FOURTH {
+            features::a_local_source_continues(&cell);
+        }
+    }
+}
+
+fn has_its_contents_and_continues(cell: &Running) {
+    let recorded = saved_json(&cell.sample.release, "cell.json");
     for exchange in recorded["answers"].as_array().unwrap() {
         let name = exchange["request"].as_str().unwrap();
-        let answer = request(&cell, &format!("$JS.API.{name}"), exchange["body"].as_str().unwrap());
+        let answer = request(cell, &format!("$JS.API.{name}"), exchange["body"].as_str().unwrap());
         assert_keeps(&exchange["answer"], &serde_json::from_str(&answer).unwrap(), name);
     }
     assert!(cell.text(&["stream", "get", "events", "2", "--json", "--context", "bob"]).contains(r"299\n300\n"));
@@ -70,8 +88,8 @@ fn on_postgres_a_dump_has_its_contents_and_continues_at_the_time_of_the_sample()
     assert_eq!(cell.text(&["object", "get", "files", "numbers", "--output", "-", "--context", "alice"]), large_value());
     cell.text(&["stream", "check", "--state-dir", STATE]);
 
-    request(&cell, recorded["lease"].as_str().unwrap(), "+ACK");
-    let leased: Value = serde_json::from_str(&request(&cell, "$JS.API.STREAM.MSG.GET.orders", r#"{"seq":3}"#)).unwrap();
+    request(cell, recorded["lease"].as_str().unwrap(), "+ACK");
+    let leased: Value = serde_json::from_str(&request(cell, "$JS.API.STREAM.MSG.GET.orders", r#"{"seq":3}"#)).unwrap();
     assert_eq!(leased["error"]["err_code"], 10037, "{leased}");
     assert_eq!(cell.json(&["stream", "put", "events.door", "open", "--id", "4711", "--context", "alice"])["seq"], 1);
 

@@ -1,9 +1,9 @@
 //! A controller, a joined broker and joined agents continue with their files, and each token keeps its state.
 
-use serde_json::Value;
+use glocal_node::config::Config;
 
-use super::running::Running;
-use super::{Sample, THIRD, assert_keeps, saved_json};
+use super::running::{Running, move_paths};
+use super::{FOURTH, Sample, THIRD, assert_keeps, saved_json};
 
 const TURN_PORT: u16 = 31439;
 
@@ -13,10 +13,8 @@ fn identity(fabric: &Running, context: &str) -> String {
 }
 
 fn tokens_keep_their_states(fabric: &Running) {
-    let recorded = saved_json(THIRD, "joined.json");
-    let listed = fabric.text(&["token", "list", "--json"]);
-    let listed: Vec<Value> = listed.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert_keeps(&recorded["list"], &listed.into(), "token list");
+    let recorded = saved_json(&fabric.sample.release, "joined.json");
+    assert_keeps(&recorded["list"], &fabric.json_lines(&["token", "list"]), "token list");
 
     let token = |name: &str| recorded["tokens"][name].as_str().unwrap();
     let usable =
@@ -36,7 +34,21 @@ fn tokens_keep_their_states(fabric: &Running) {
 
 #[test]
 fn a_joined_fabric_continues_at_the_time_of_the_sample() {
-    let mut fabric = Running::new(Sample::further(THIRD, "joined"), TURN_PORT);
+    for release in [THIRD, FOURTH] {
+        continues(Running::new(Sample::further(release, "joined"), TURN_PORT));
+    }
+}
+
+#[test]
+fn a_joined_broker_keeps_the_address_of_its_tunnel() {
+    let sample = Sample::further(FOURTH, "joined");
+    move_paths(&sample);
+    let config = Config::load(&sample.path("b1/node.toml"), &[], []).unwrap().config;
+    let tunnels: Vec<_> = config.fetched_tunnels.iter().map(|(edge, address)| format!("{edge} {address}")).collect();
+    assert_eq!(tunnels, ["plant-b1--hq-broker 127.0.0.1:31433"]);
+}
+
+fn continues(mut fabric: Running) {
     fabric.start(&["-c", "hq/node.toml"]);
     fabric.start(&["-c", "b1/node.toml"]);
     // The controller answers an administrator once it has heard its neighbour.

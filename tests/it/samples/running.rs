@@ -27,12 +27,12 @@ pub(super) struct Running {
 impl Running {
     pub(super) fn new(sample: Sample, turn_port: u16) -> Self {
         let turn = eventually_blocking("the ports of the sample", || TcpListener::bind(("127.0.0.1", turn_port)).ok());
-        move_paths(sample.dir(), sample.dir().to_str().unwrap());
+        move_paths(&sample);
         let now_s = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()).unwrap();
         Self { brokers: Vec::new(), offset_s: sample.now.0 - now_s, sample, _turn: turn }
     }
 
-    fn command(&self, arguments: &[&str]) -> Command {
+    pub(super) fn command(&self, arguments: &[&str]) -> Command {
         let binary = std::env::var_os("MESH_BIN").unwrap_or_else(|| env!("CARGO_BIN_EXE_glocal").into());
         let mut command = Command::new(binary);
         command.args(arguments).current_dir(self.sample.dir()).stdin(Stdio::null()).env_clear();
@@ -64,6 +64,12 @@ impl Running {
         serde_json::from_str(&self.text(&[arguments, &["--json"]].concat())).unwrap()
     }
 
+    /// Returns the output of a command with `--json` as a list of its lines.
+    pub(super) fn json_lines(&self, arguments: &[&str]) -> Value {
+        let text = self.text(&[arguments, &["--json"]].concat());
+        text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect()
+    }
+
     /// Returns the error of a command that must fail.
     pub(super) fn error(&self, arguments: &[&str]) -> String {
         let output = self.output(arguments);
@@ -73,7 +79,15 @@ impl Running {
 
     /// Waits until a command that changes nothing succeeds.
     pub(super) fn await_success(&self, arguments: &[&str]) {
-        eventually_blocking(&arguments.join(" "), || self.output(arguments).status.success().then_some(()));
+        self.await_output(arguments, |_| true);
+    }
+
+    /// Waits until a command that changes nothing succeeds with a wanted output, and returns that.
+    pub(super) fn await_output(&self, arguments: &[&str], is_wanted: impl Fn(&str) -> bool) -> String {
+        eventually_blocking(&arguments.join(" "), || {
+            let output = Some(self.output(arguments)).filter(|output| output.status.success())?;
+            String::from_utf8(output.stdout).ok().filter(|text| is_wanted(text))
+        })
     }
 }
 
@@ -94,11 +108,15 @@ impl Drop for Running {
 }
 
 /// Makes the absolute paths in all TOML files point to the copy.
-fn move_paths(folder: &Path, copy: &str) {
+pub(super) fn move_paths(sample: &Sample) {
+    move_paths_in(sample.dir(), sample.dir().to_str().unwrap());
+}
+
+fn move_paths_in(folder: &Path, copy: &str) {
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            move_paths(&path, copy);
+            move_paths_in(&path, copy);
         } else if path.extension().is_some_and(|kind| kind == "toml") {
             let text = std::fs::read_to_string(&path).unwrap();
             std::fs::write(&path, text.replace(ORIGIN, copy)).unwrap();

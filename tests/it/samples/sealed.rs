@@ -2,7 +2,7 @@
 
 use glocal_client::{ConnectOptions, OpenError, PemSource, Sealer};
 
-use super::{Sample, THIRD, saved};
+use super::{FOURTH, Sample, THIRD, saved};
 
 fn sealer(sample: &Sample, agent: &str) -> Sealer {
     let file = |name: String| PemSource::File(sample.path(&name));
@@ -14,8 +14,14 @@ fn sealer(sample: &Sample, agent: &str) -> Sealer {
 
 #[test]
 fn an_envelope_opens_for_its_recipients() {
-    let sample = Sample::of(THIRD);
-    let envelope = std::fs::read(saved(THIRD, "may.sealed")).unwrap();
+    for release in [THIRD, FOURTH] {
+        opens_only_for_its_recipients(release);
+    }
+}
+
+fn opens_only_for_its_recipients(release: &str) {
+    let sample = Sample::of(release);
+    let envelope = std::fs::read(saved(release, "may.sealed")).unwrap();
     let alice = PemSource::File(sample.path("agents/acme/alice@east.pem"));
     let recipients = [sealer(&sample, "acme/anna@west"), sealer(&sample, "beta/bob@east").accepting(&[alice]).unwrap()];
     for recipient in recipients {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::process::Command;
 use std::sync::Arc;
 
 use base64::Engine as _;
@@ -21,12 +20,14 @@ use glocal_stream::key::Kind;
 use glocal_stream::store::{KeyRange, Store as _, TenantChanges};
 use serde_json::Value;
 
-use super::{SECOND, Sample, THIRD, assert_keeps, large_value, saved, saved_json};
+use super::{FOURTH, SECOND, Sample, THIRD, assert_keeps, large_value, saved, saved_json};
 use crate::fixtures::tenant;
 
 const TENANT: TenantKey = TenantKey(0);
 const HUB_STATE: &str = "nodes/global-hub/state";
 const MINUTE_MS: u64 = 60_000;
+/// Each record of `streams.log` begins at a block. The last block has the stamp.
+const BLOCK_BYTES: usize = 4096;
 
 struct Everything;
 
@@ -58,12 +59,10 @@ impl Site {
         Self::open(Sample::of(SECOND), HUB_STATE, id)
     }
 
-    /// Opens a store of version 3. `end` is `stopped` or `killed`.
-    fn unpacked(end: &str, id: &str) -> Self {
-        let sample = Sample::of(THIRD);
-        let archive = saved(THIRD, &format!("{end}.tar.gz"));
-        let unpacked = Command::new("tar").arg("-xzf").arg(archive).current_dir(sample.path(HUB_STATE)).status();
-        assert!(unpacked.unwrap().success());
+    /// Opens a store with a log and segments. `end` is `stopped` or `killed`.
+    fn unpacked(release: &str, end: &str, id: &str) -> Self {
+        let sample = Sample::of(release);
+        sample.unpack(end, HUB_STATE);
         let mut segments = std::fs::read_dir(sample.path(HUB_STATE).join("streams.values")).unwrap();
         assert!(segments.next().is_some());
         Self::open(sample, HUB_STATE, id)
@@ -214,17 +213,50 @@ async fn an_export_has_its_contents_and_continues() {
 
 #[tokio::test]
 async fn a_store_with_log_and_segments_continues_after_a_stop_and_after_a_kill() {
-    for end in ["stopped", "killed"] {
-        has_the_recorded_contents_and_continues(Site::unpacked(end, "acme")).await;
-        let last_answered = Site::unpacked(end, "beta").last_payload("events", "events.last").await;
-        assert_eq!(last_answered.unwrap(), large_value().as_bytes(), "{end}");
+    for (release, end) in [(THIRD, "stopped"), (THIRD, "killed"), (FOURTH, "stopped"), (FOURTH, "killed")] {
+        has_the_recorded_contents_and_continues(Site::unpacked(release, end, "acme")).await;
+        let last_answered = Site::unpacked(release, end, "beta").last_payload("events", "events.last").await;
+        assert_eq!(last_answered.unwrap(), large_value().as_bytes(), "{release} {end}");
+    }
+}
+
+/// Returns the offset of the first record with another id than the one at the start of the log. It must have the number 0.
+fn start_of_second_generation(log: &[u8]) -> usize {
+    let id = |record: usize| &log[record + 8..record + 16];
+    let word = |offset: usize| u32::from_be_bytes(log[offset..offset + 4].try_into().unwrap()) as usize;
+    let mut record = 0;
+    while id(record) == id(0) {
+        record += (24 + word(record + 20)).next_multiple_of(BLOCK_BYTES);
+    }
+    assert_eq!(word(record + 16), 0);
+    record
+}
+
+/// Each message is lost with its generation, so no checkpoint has stored it.
+#[tokio::test]
+async fn both_generations_of_a_log_are_replayed() {
+    for (generations, expected) in [(2, [true, true]), (1, [true, false]), (0, [false, false])] {
+        let sample = Sample::of(FOURTH);
+        sample.unpack("killed", HUB_STATE);
+        let file = sample.path(HUB_STATE).join("streams.log");
+        let mut log = std::fs::read(&file).unwrap();
+        let ends = [0, start_of_second_generation(&log), log.len() - BLOCK_BYTES];
+        log[ends[generations]..ends[2]].fill(0);
+        std::fs::write(file, log).unwrap();
+
+        let mut site = Site::open(sample, HUB_STATE, "beta");
+        let older = site.last_payload("events", "events.older").await;
+        let last = site.last_payload("events", "events.last").await;
+        assert_eq!([older.is_some(), last.is_some()], expected, "{generations} generations");
     }
 }
 
 #[tokio::test]
 async fn an_export_of_version_2_has_its_contents_and_continues() {
-    assert!(std::fs::read(saved(THIRD, "acme.streams")).unwrap().starts_with(b"glocal-streams-2"));
-    has_the_recorded_contents_and_continues(Site::imported(THIRD).await).await;
+    for release in [THIRD, FOURTH] {
+        assert!(std::fs::read(saved(release, "acme.streams")).unwrap().starts_with(b"glocal-streams-2"));
+        has_the_recorded_contents_and_continues(Site::imported(release).await).await;
+    }
 }
 
 #[tokio::test]
@@ -237,9 +269,12 @@ async fn the_samples_have_every_kind_of_row() {
     let sites = [
         (Site::stored("acme"), Kind::Schedule),
         (Site::imported(SECOND).await, Kind::Schedule),
-        (Site::unpacked("stopped", "acme"), Kind::Summary),
-        (Site::unpacked("killed", "acme"), Kind::Summary),
+        (Site::unpacked(THIRD, "stopped", "acme"), Kind::Summary),
+        (Site::unpacked(THIRD, "killed", "acme"), Kind::Summary),
         (Site::imported(THIRD).await, Kind::Summary),
+        (Site::unpacked(FOURTH, "stopped", "acme"), Kind::Summary),
+        (Site::unpacked(FOURTH, "killed", "acme"), Kind::Summary),
+        (Site::imported(FOURTH).await, Kind::Summary),
     ];
     for (site, last_kind) in sites {
         site.store.own(&site.tenant).await.unwrap();
