@@ -605,6 +605,8 @@ pub const NATS_TLS_MS_MAX: u64 = 2_000;
 pub const NATS_TLS_FIRST_MS_MAX: u64 = 1_500;
 /// Advisories per tenant and second. Omitted ones are counted in the next one.
 pub const ADVISORIES_PER_SECOND: u32 = 100;
+/// Size of the advisories about one tenant's sessions that wait for its turns, in bytes. Further ones are omitted.
+pub const SESSION_ADVISORIES_BYTES_MAX: usize = 256 * 1024;
 /// Highest configurable message rate, per second: no broker reaches it, and sums stay far from overflow.
 pub const RATE_MESSAGES_MAX: u64 = 1_000_000_000;
 /// Highest configurable byte rate, per second: a terabit per second.

@@ -11,7 +11,7 @@ use glocal_core::control::{Control, Outgoing, RecordError};
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{PRESENCE_PENDING_MAX, REPLY_ROUTE_MS};
+use glocal_core::limits::PRESENCE_PENDING_MAX;
 use glocal_core::mesh::edge::{EdgeKey, TenantSet};
 use glocal_core::mesh::interest::presence::Record;
 use glocal_core::mesh::routes::BrokerIndex;
@@ -32,6 +32,7 @@ use crate::shared::link_state::Outbox;
 
 mod change;
 pub(crate) mod interest;
+mod sweep;
 
 pub use change::{Change, NewIncarnation, Renewal};
 
@@ -213,6 +214,8 @@ pub struct Driver {
     shed_at: Time,
     /// Time at which expired reply routes are next removed.
     sweeps_at: Time,
+    /// Tables with expired entries, in the order of their turns.
+    unswept: VecDeque<sweep::Unswept>,
 }
 
 impl Driver {
@@ -227,6 +230,7 @@ impl Driver {
             denials: Vec::new(),
             shed_at: Time(0),
             sweeps_at: Time(0),
+            unswept: VecDeque::new(),
         }
     }
 
@@ -260,18 +264,9 @@ impl Driver {
     /// in milliseconds since 1970.
     pub fn tick(&mut self, now: Time, unix_ms: u64) {
         self.control.topology_mut().tick(now, unix_ms);
-        if now >= self.sweeps_at && self.tenants().sweeps.replies.take() {
-            // This visits every tenant. It only frees memory, since an expired route is never used.
-            self.sweeps_at = now.plus_millis(REPLY_ROUTE_MS / 2);
-            for tenant in self.tenants().iter() {
-                tenant.replies().sweep(now);
-                if !tenant.replies().is_empty() {
-                    self.tenants().sweeps.replies.request();
-                }
-            }
-        }
         self.shared.delivered.sweep();
-        self.shared.calls.sweep(now);
+        self.plan_sweeps(now);
+        self.sweep(now);
         loss_report::tick(&self.shared, now);
     }
 

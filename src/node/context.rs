@@ -68,7 +68,7 @@ pub struct Context {
     pub clock: Clock,
     /// Queue to the control task.
     pub control: ControlHandle,
-    /// Sender of advisories to the tenants.
+    /// Queues of advisories and republished messages.
     pub advisor: Arc<Advisor>,
     /// Home of streams.
     pub streams: Arc<Streams>,

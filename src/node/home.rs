@@ -13,7 +13,7 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use glocal_core::access::bundle;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{CELL_LEASE_CHECK_MS, COMMIT_DELAY_MS_MAX, HOME_RETRY_MS};
+use glocal_core::limits::{CELL_LEASE_CHECK_MS, COMMIT_DELAY_MS_MAX};
 use glocal_core::quota::memory::Aside;
 use glocal_core::time::Time;
 use glocal_engine::deliver::batch::Batch;
@@ -32,12 +32,14 @@ use crate::os::state::unix_ns;
 mod jobs;
 mod ledger;
 mod messages;
+mod retries;
 mod role;
 mod tenants;
 mod unopened;
 
 use jobs::Done;
 use ledger::Ledger;
+use retries::Retries;
 use tenants::Served;
 
 struct Task {
@@ -65,10 +67,7 @@ struct Task {
     backlog: BTreeSet<TenantKey>,
     /// Tenants with pulls from other brokers, or with copies. They follow the routes.
     routed: BTreeSet<TenantKey>,
-    /// Tenants with answers that wait for room.
-    congested: BTreeSet<TenantKey>,
-    /// Time of the next attempt to send these answers.
-    retry_at: Time,
+    retries: Retries,
     /// Tenants whose subjects are being read or subscribed to.
     opening: BTreeSet<TenantKey>,
     /// Tenants with stored rows that are opened next.
@@ -160,8 +159,7 @@ impl Task {
             served: BTreeMap::new(),
             backlog: BTreeSet::new(),
             routed: BTreeSet::new(),
-            congested: BTreeSet::new(),
-            retry_at: Time::default(),
+            retries: Retries::default(),
             opening: BTreeSet::new(),
             unopened: BTreeSet::new(),
             marked: BTreeSet::new(),
@@ -193,11 +191,8 @@ impl Task {
             self.settles_at = now.time.plus_millis(2 * COMMIT_DELAY_MS_MAX);
             self.take_messages();
         }
-        if now.time >= self.retry_at {
-            self.retry_at = now.time.plus_millis(HOME_RETRY_MS);
-            for tenant in std::mem::take(&mut self.congested) {
-                self.retry(tenant);
-            }
+        for tenant in self.retries.take_due(now.time) {
+            self.retry(tenant);
         }
 
         self.act(now);
@@ -211,11 +206,10 @@ impl Task {
 
         // The queues of the mesh announce only new messages, not those that were left for lack of room.
         let takes_at = self.backlog.iter().any(|tenant| self.has_room(*tenant)).then_some(now.time);
-        let retries_at = (!self.congested.is_empty()).then_some(self.retry_at);
         let is_withholding = !self.withheld.is_empty();
         let acts_at =
             if is_withholding { Some(now.time.plus_millis(CELL_LEASE_CHECK_MS)) } else { self.home.wakes_at() };
-        [acts_at, takes_at, retries_at].into_iter().flatten().min()
+        [acts_at, takes_at, self.retries.wakes_at()].into_iter().flatten().min()
     }
 
     fn on_joined(&mut self, done: Result<Done, JoinError>) {

@@ -32,7 +32,7 @@ use crate::os::state::StateLock;
 use crate::reload;
 use crate::start::{Listening, Prepared, StartError};
 use crate::tasks::stream_subjects::{SubjectsFile, Unwritten};
-use crate::tasks::{control_task, incarnation, log_summary, reliable_task};
+use crate::tasks::{control_task, incarnation, log_summary, reliable_task, voices};
 use crate::trust::ServerCertificates;
 
 /// Maximum time that tasks have to end after the stop signal.
@@ -192,10 +192,11 @@ async fn start_owners(
     broken
 }
 
-/// Starts the tasks that maintain edges, acknowledged messages, files and the incarnation.
+/// Starts the tasks that maintain edges, acknowledged messages, advisories, files and the incarnation.
 fn start_maintenance(context: &Context) {
     bridge::start_diallers(context);
     context.tasks.spawn(reliable_task::run(context.clone()));
+    context.tasks.spawn(voices::run(context.clone()));
     context.tasks.spawn(reload::watch(context.clone()));
     context.tasks.spawn(log_summary::run(context.clone()));
     context.tasks.spawn(log_summary::write_withheld(context.clone()));

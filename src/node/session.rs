@@ -448,8 +448,7 @@ where
             Some(_) => return,
         };
         self.reported_losses = Some(lost);
-        let commands = self.context.advisor.report(self.machine.principal(), self.machine.id(), &event, now);
-        self.effects.commands.extend(commands);
+        self.context.advisor.report(self.machine.principal(), self.machine.id(), &event, now);
     }
 
     /// Returns the number of messages for the client that were dropped, if there are any.
@@ -547,8 +546,7 @@ where
             count_drops(&self.context, handle, self.pump.drops());
             let event = Advisory::Disconnect { reason: end.to_string() };
             let now = self.context.clock.now();
-            let commands = self.context.advisor.report(self.machine.principal(), self.machine.id(), &event, now);
-            self.context.control_for(self.machine.principal(), commands).await;
+            self.context.advisor.report(self.machine.principal(), self.machine.id(), &event, now);
         }
     }
 }

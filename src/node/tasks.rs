@@ -5,3 +5,4 @@ pub(crate) mod incarnation;
 pub(crate) mod log_summary;
 pub(crate) mod reliable_task;
 pub(crate) mod stream_subjects;
+pub(crate) mod voices;

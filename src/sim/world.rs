@@ -384,7 +384,7 @@ impl World {
     fn retransmit(&mut self, node: usize) {
         let Some(broker) = self.brokers.get_mut(node).and_then(Option::as_mut) else { return };
         let mut batch = Batch::default();
-        reliable::tick(&broker.shared, self.now, &mut batch);
+        while reliable::tick(&broker.shared, self.now, &mut batch) {}
         reliable::flush(&mut batch, &broker.shared, self.now);
         broker.end(&mut batch);
     }

@@ -8,6 +8,7 @@
 //! - Tenants share the cycles by weight. The cost of a step is known only afterwards, so the order is that of [`Turns`].
 //! - A tenant that waits for rows delays no other tenant. A tenant without work is never visited.
 //! - While the store is behind, only the tenants that fill it wait.
+//! - A tenant whose republished messages, advisories or answers pile up waits until they have left. None of them is dropped.
 //! - After a failed commit, its tenants begin again with their stored rows.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +39,7 @@ mod cycle;
 mod member;
 mod pace;
 mod survey;
+mod unsent;
 
 use brake::Brake;
 pub use cycle::Track;
@@ -244,6 +246,21 @@ impl Home {
         }
     }
 
+    /// Says if so many of a tenant's operations are not offered yet that its timed work must wait for them.
+    pub fn set_overfull(&mut self, tenant: TenantKey, is_overfull: bool) {
+        if let Some(member) = self.member(tenant) {
+            member.keeper.prefers_operations = is_overfull;
+        }
+    }
+
+    /// Notes the size of the messages of [`Action::Send`] that wait for a tenant's turns on the processor. The tenant makes no step
+    /// while there are too many.
+    pub fn set_unsent(&mut self, tenant: TenantKey, bytes: usize) {
+        if self.members.get_mut(&tenant).is_some_and(|member| member.unsent.set_outside(bytes as u64)) {
+            self.woken.insert(tenant);
+        }
+    }
+
     /// Returns true if a tenant's queue is short, so that the caller should pass on more operations.
     #[must_use]
     pub fn has_room(&self, tenant: TenantKey) -> bool {
@@ -320,6 +337,7 @@ impl Home {
                 (Some(member), Ok(())) => {
                     member.keeper.committed();
                     member.was_deposed = false;
+                    member.unsent.remove(&answers);
                     answers
                 }
                 (Some(member), Err(error)) => member.fail(error, operations, answers, now.time),
@@ -480,7 +498,7 @@ impl Home {
         }
         let cycle = &mut self.tracks.of_mut(track).next;
         let began = cycle.cost;
-        while cycle.cost - began < COMMIT_QUANTUM_BYTES && !cycle.is_full() {
+        while cycle.cost - began < COMMIT_QUANTUM_BYTES && !cycle.is_full() && !member.is_held() {
             let cell_bytes = if member.keeper.quota.is_replicated { member.first_bytes() } else { 0 };
             let step = member.step(now);
             cycle.cost += member.keeper.take_cost();
@@ -521,6 +539,7 @@ impl Home {
         member.changed_at = member.keeper.has_changes().then(|| member.changed_at.unwrap_or(now));
         if may_answer(member, running, self.is_leaving, now) {
             member.decided = Vec::new();
+            member.unsent.remove(&member.keeper.output.answers);
             send(&mut self.actions, tenant, std::mem::take(&mut member.keeper.output.answers));
         }
         let keeper = &member.keeper;
@@ -544,14 +563,16 @@ impl Home {
                 self.asked.insert(tenant);
                 self.actions.push(Action::Own(tenant));
             }
-            Access::Owned(_) if !member.has_turn && !self.brake.holds(tenant) => match member.wakes_at() {
-                Some(time) if time <= now => {
-                    member.has_turn = true;
-                    self.turns.wait(Some(tenant), tenant);
+            Access::Owned(_) if !member.has_turn && !self.brake.holds(tenant) && !member.is_held() => {
+                match member.wakes_at() {
+                    Some(time) if time <= now => {
+                        member.has_turn = true;
+                        self.turns.wait(Some(tenant), tenant);
+                    }
+                    later => next = later,
                 }
-                later => next = later,
-            },
-            // The turn, the end of the brake, or the result from the store leads to the next visit.
+            }
+            // The turn, the end of the brake or of the hold, or the result from the store leads to the next visit.
             Access::Owned(_) | Access::Asked | Access::Reading(..) => {}
         }
         let stalls_at = member.stalls_at(now).filter(|time| *time > now);

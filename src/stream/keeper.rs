@@ -222,6 +222,8 @@ pub(crate) struct Keeper {
     pub(crate) is_full: bool,
     /// Arrival of the oldest operation that is not decided. A lease that ends later waits, because its acknowledgement may wait too.
     pub(crate) undecided_since: Option<Time>,
+    /// True if timed work must wait while an operation does, because it could republish faster than the streams take that.
+    pub(crate) prefers_operations: bool,
     /// Losses since the start.
     pub(crate) lost: Lost,
     pub(crate) output: Output,
@@ -267,6 +269,7 @@ impl Keeper {
             memory_bytes_max: u64::MAX,
             is_full: false,
             undecided_since: None,
+            prefers_operations: false,
             lost: Lost::default(),
             output: Output::default(),
             catalog: Catalog::new(secret),
@@ -310,6 +313,9 @@ impl Keeper {
         self.end_dead_pulls();
         self.held_gets.release(now.time, &mut self.output.answers);
 
+        if self.prefers_operations {
+            self.agenda.give_way();
+        }
         // An operation that has begun relies on its earlier steps, so nothing else may run before it ends or steps aside.
         let due = if self.has_begun() { None } else { self.agenda.next(now.time, operation.is_some()) };
         let cost_before = self.cache.cost;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 
-use crate::limits::{REPLY_ROUTE_MS, REPLY_ROUTE_RESERVED_BYTES, REPLY_ROUTES_MAX};
+use crate::limits::{REPLY_ROUTE_MS, REPLY_ROUTE_RESERVED_BYTES, REPLY_ROUTES_MAX, SWEPT_ENTRIES_MAX};
 use crate::mesh::routes::BrokerIndex;
 use crate::quota::memory::{Account, Reserved, Trim as _};
 use crate::time::Time;
@@ -140,13 +140,23 @@ impl ReplyRoutes {
         Some(*route)
     }
 
-    /// Removes expired routes.
-    pub fn sweep(&self, now: Time) {
-        if self.len.load(Ordering::Acquire) > 0 {
-            let mut held = self.held.lock();
-            held.sweep(now);
-            self.len.store(held.routes.len(), Ordering::Release);
+    /// Removes at most [`SWEPT_ENTRIES_MAX`] expired routes. Returns true if more may be left.
+    pub fn sweep(&self, now: Time) -> bool {
+        if self.is_empty() {
+            return false;
         }
+        let held = &mut *self.held.lock();
+        let before = held.routes.len();
+        for (subject, _) in held.routes.extract_if(|_, (_, expires)| *expires <= now).take(SWEPT_ENTRIES_MAX) {
+            held.bytes -= held_bytes(&subject);
+        }
+        let is_left = !held.routes.is_empty() && before - held.routes.len() == SWEPT_ENTRIES_MAX;
+        if !is_left {
+            held.routes.trim();
+        }
+        let _ = held.reserve(0);
+        self.len.store(held.routes.len(), Ordering::Release);
+        is_left
     }
 }
 
@@ -178,7 +188,7 @@ mod tests {
         assert!((1_000..4_000).contains(&remembered), "{remembered}");
         assert!(pool.reserved() <= 4 << 20);
         assert_eq!(routes.find(&subject(4_999), Time(5_000)), Some(ROUTE));
-        routes.sweep(Time::from_millis(2 * REPLY_ROUTE_MS));
+        while routes.sweep(Time::from_millis(2 * REPLY_ROUTE_MS)) {}
         assert_eq!(pool.reserved(), 0);
     }
 
@@ -192,10 +202,13 @@ mod tests {
     }
 
     #[test]
-    fn expired_routes_leave_no_memory_behind() {
+    fn expired_routes_go_in_pieces_and_leave_no_memory_behind() {
         let routes = ReplyRoutes::default();
         assert!((0..5_000).all(|number| routes.remember(&number.to_string(), ROUTE, Time(0))));
-        routes.sweep(Time::from_millis(REPLY_ROUTE_MS));
+        let end = Time::from_millis(REPLY_ROUTE_MS);
+        assert!(routes.sweep(end));
+        assert_eq!(routes.len.load(Ordering::Acquire), 5_000 - SWEPT_ENTRIES_MAX);
+        while routes.sweep(end) {}
         assert_eq!(routes.held.lock().routes.allocation_size(), 0);
     }
 }

@@ -6,3 +6,5 @@ pub const CALL_MS: u64 = 30_000;
 pub const SESSION_CALLS_MAX: usize = 8_192;
 /// Memory reserved for one open call beside its subject and its reply subject, in bytes.
 pub const CALL_RESERVED_BYTES: usize = 320;
+/// Number of its tenant's expired calls that a new call frees. So a busy tenant frees them in its own turns.
+pub const CALLS_FREED_PER_CALL: usize = 4;

@@ -2,6 +2,15 @@
 
 /// Maximum size of one tenant's messages of one class that wait for its home, in bytes. Above it, their publishers wait.
 pub const HOME_QUEUE_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Size of these messages above which the tenant's timed work waits for them, in bytes. Only republished messages get so far.
+pub const HOME_OVERFULL_BYTES: usize = 2 * HOME_QUEUE_BYTES_MAX;
+/// Size of these messages above which republished ones wait, too, in bytes. It has room for a batch and for all unsent messages.
+pub const HOME_REPUBLISHED_BYTES_MAX: usize = 8 * HOME_QUEUE_BYTES_MAX;
+/// Size of one tenant's republished messages, advisories and answers that wait for the processor, in bytes, and at most an eighth of
+/// the tenant's memory. Above it, the tenant's streams wait.
+pub const HOME_UNSENT_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// Work after which a home sends the rest of a tenant's answers in later turns, in units: about the answers of a full commit.
+pub const HOME_SEND_WORK_MAX: u32 = 40_000;
 /// Memory of a message for or from a home besides its names, headers and payload, in bytes.
 pub const HOME_MESSAGE_OVERHEAD_BYTES: usize = 256;
 /// Bytes that a home takes from each class of a tenant's queue at once, so that publishes do not starve pulls.

@@ -13,6 +13,8 @@ pub const TURN_REPLIES_BYTES_MAX: usize = 8 * 1024;
 pub const TURNS_NANOS_MAX: u64 = 100_000;
 /// Number of running connections beyond one for each thread, so that no thread waits for the next one.
 pub const TURN_PLACES_SPARE: usize = 1;
+/// Number of expired calls or reply routes that the control task frees between two rounds.
+pub const SWEPT_ENTRIES_MAX: usize = 256;
 /// Number of bytes of a name that are compared with one sink for one unit of work.
 pub const SINK_BYTES_PER_WORK: usize = 2;
 /// Number of bytes that are parsed or copied for one unit of work.

@@ -1,131 +1,216 @@
-//! Advisories: messages from the node to a tenant about the tenant's own sessions
-//! (`T.<tenant>.ctrl.advisory.<event>[.<region>.<agent>]`).
+//! Messages that the node itself publishes in a tenant: advisories about the tenant's sessions
+//! (`T.<tenant>.ctrl.advisory.<event>[.<region>.<agent>]`), and the advisories and republished messages of its streams.
 //!
-//! The node publishes each advisory as INTERNAL, through the same policy and routing as all messages. Their rate is
-//! limited per tenant. The next advisory reports how many were left out.
+//! One such message can have as many copies as the tenant has subscriptions. So its author only queues it. A [`Voice`] publishes
+//! the queue in order and in the tenant's own turns, as a client would: through the same policy and routing, with pauses in the
+//! middle of a large fan-out, and waiting for room. The queues are charged to the tenant's memory.
+//!
+//! - Advisories about sessions are limited in rate and memory. The next one reports how many were left out.
+//! - The queue of the streams takes every message. The home limits it: it lets the tenant's streams wait while
+//!   [`Advisor::unsent_bytes`] is large.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use glocal_core::access::identity::Principal;
-use glocal_core::count::Drop as DropReason;
-use glocal_core::deny::Deny;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::ADVISORIES_PER_SECOND;
+use glocal_core::limits::{ADVISORIES_PER_SECOND, SESSION_ADVISORIES_BYTES_MAX};
 use glocal_core::name::{Class, Label};
-use glocal_core::queue::session::Dialect;
+use glocal_core::queue::inbox::{Inbox, Lanes};
+use glocal_core::quota::memory::{Charge, Trim as _};
 use glocal_core::quota::rate::LineLimit;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use hashbrown::HashMap;
-use parking_lot::Mutex;
 
-use crate::driver::Command;
-use crate::session::client::{Client, Effects, Identity, Outgoing, Unpublished};
+use crate::session::client::Effects;
 use crate::session::event::Event;
 use crate::shared::Shared;
 
-/// Publisher of advisories.
+mod voice;
+
+use voice::Unsaid;
+pub use voice::Voice;
+
+/// Queues of all tenants.
 #[derive(Debug)]
 pub struct Advisor {
     shared: Arc<Shared>,
-    /// Publishing session for each tenant. Each has its own lock, so that no tenant waits for another one.
-    voices: Mutex<HashMap<TenantKey, Arc<Mutex<Voice>>>>,
+    queues: Inbox<Queues>,
+}
+
+/// Result of a turn of a [`Voice`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Next {
+    /// Work is left for another turn.
+    Turn,
+    /// A receiver has no room. The next turn is due at this time, or when the voice's session is woken.
+    Wait(Time),
+    /// The queue is empty. The caller must pass the voice to [`Advisor::rest`].
+    Rest,
+}
+
+/// Subject matter of a queue. A flood of republished messages delays no advisory about a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Topic {
+    Sessions,
+    Streams,
+}
+
+#[derive(Debug, Default)]
+struct Queues {
+    all: HashMap<(TenantKey, Topic), Box<Queue>>,
+    /// Voices that have got messages since the last poll.
+    woken: Vec<Voice>,
+}
+
+impl Lanes for Queues {
+    fn is_empty(&self) -> bool {
+        self.woken.is_empty()
+    }
 }
 
 #[derive(Debug)]
-struct Voice {
-    identity: Identity,
-    client: Client,
+struct Queue {
+    messages: VecDeque<Unsaid>,
+    /// Size of these messages and of the voice's current one, in bytes.
+    bytes: usize,
+    charge: Charge,
+    /// `None` while the voice has turns.
+    voice: Option<Voice>,
+    /// Rate of advisories about sessions.
     limiter: LineLimit,
+    /// Number of those that had no room since the last one.
+    unqueued: u64,
+}
+
+impl Queue {
+    /// Returns the number of omitted advisories about sessions if one more may be queued. Otherwise counts that one.
+    fn admit(&mut self, now: Time) -> Option<u64> {
+        if self.bytes >= SESSION_ADVISORIES_BYTES_MAX {
+            self.unqueued += 1;
+            return None;
+        }
+        self.limiter.allow(now).then(|| self.limiter.take_left_out() + std::mem::take(&mut self.unqueued))
+    }
+
+    fn set_bytes(&mut self, bytes: usize) {
+        self.bytes = bytes;
+        self.charge.set_held(bytes);
+    }
 }
 
 impl Advisor {
     /// Returns an advisor that has not sent anything yet.
     #[must_use]
     pub fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, voices: Mutex::default() }
+        Self { shared, queues: Inbox::new(Queues::default()) }
     }
 
-    /// Sends the tenant of `principal` an advisory about one of its sessions, unless the tenant has no subscribers.
-    /// Returns commands for the control half, which end subscriptions after their last delivery.
-    #[must_use]
-    pub fn report(&self, principal: &Principal, session: u64, event: &Event, now: Time) -> Vec<Command> {
-        let id = principal.tenant();
-        let Some(tenant) = self.shared.tenant(id.as_str()) else { return Vec::new() };
+    /// Queues an advisory about a session for the tenant of `principal`, unless the tenant has no subscribers.
+    pub fn report(&self, principal: &Principal, session: u64, event: &Event, now: Time) {
+        let Some(tenant) = self.shared.tenant(principal.tenant().as_str()) else { return };
         let table = tenant.table();
         if table.filters() == 0 && table.unsynced().is_empty() {
-            return Vec::new();
+            return;
         }
         drop(table);
-        let voice = self.voice(&tenant, now);
-        let mut voice = voice.lock();
-        let voice = &mut *voice;
-        if !voice.limiter.allow(now) {
-            return Vec::new();
-        }
-        let name = name(principal, event);
-        let payload = payload(&self.shared, principal, session, event, voice.limiter.take_left_out()).to_string();
-        let outgoing = Outgoing { name: name.as_bytes(), payload: payload.as_bytes(), ..Outgoing::default() };
-        self.say(voice, &tenant, &outgoing, now)
+        let admitted = self.queues.with(|queues| self.queue(queues, &tenant, Topic::Sessions, now).admit(now));
+        let Some(left_out) = admitted else { return };
+        let payload = payload(&self.shared, principal, session, event, left_out).to_string().into();
+        let advisory = Unsaid { name: name(principal, event), class: Class::Ctrl, headers: Bytes::new(), payload };
+        self.push(&tenant, Topic::Sessions, advisory, now);
     }
 
-    /// Publishes an advisory of a tenant's home. Returns commands for the control half.
-    #[must_use]
-    pub fn publish(&self, tenant: &Arc<Tenant>, name: &str, payload: &[u8], now: Time) -> Vec<Command> {
-        let outgoing = Outgoing { name: name.as_bytes(), payload, ..Outgoing::default() };
-        self.say(&mut self.voice(tenant, now).lock(), tenant, &outgoing, now)
+    /// Queues an advisory of a tenant's home.
+    pub fn publish(&self, tenant: &Arc<Tenant>, name: String, payload: Bytes, now: Time) {
+        self.push(tenant, Topic::Streams, Unsaid { name, class: Class::Ctrl, headers: Bytes::new(), payload }, now);
     }
 
-    /// Publishes a message that a stream has stored, in the class `bulk`. Returns commands for the control half.
-    #[must_use]
-    pub fn republish(
-        &self,
-        tenant: &Arc<Tenant>,
-        name: &str,
-        headers: &[u8],
-        payload: &[u8],
-        now: Time,
-    ) -> Vec<Command> {
+    /// Queues a message that a stream has stored, for the class `bulk`.
+    pub fn republish(&self, tenant: &Arc<Tenant>, name: &str, headers: Bytes, payload: Bytes, now: Time) {
         // A raw name could be one that tenants share.
         let name = format!("T.{}.bulk.{name}", tenant.id());
-        let outgoing =
-            Outgoing { name: name.as_bytes(), headers, payload, class: Some(Class::Bulk), ..Outgoing::default() };
-        self.say(&mut self.voice(tenant, now).lock(), tenant, &outgoing, now)
+        self.push(tenant, Topic::Streams, Unsaid { name, class: Class::Bulk, headers, payload }, now);
     }
 
-    fn say(&self, voice: &mut Voice, tenant: &Tenant, outgoing: &Outgoing<'_>, now: Time) -> Vec<Command> {
-        let mut effects = Effects::default();
-        let published = loop {
-            // The caller has no later turn for this message, so it is published completely in this call.
-            effects.batch.work.begin();
-            let published = voice.client.publish(&voice.identity, outgoing, false, now, &mut effects);
-            if published.as_ref().err() != Some(&Unpublished::Later) {
-                break published;
-            }
-        };
-        voice.client.abandon();
-        if let Err(unpublished) = published {
-            let reason = match unpublished {
-                // The node never waits for room.
-                Unpublished::Wait(_) | Unpublished::Denied(_, Deny::Congested) => DropReason::Congested,
-                Unpublished::Denied(_, Deny::PayloadTooLarge) => DropReason::TooLarge,
-                _ => DropReason::Malformed,
-            };
-            tenant.counters().class(outgoing.class.unwrap_or(Class::Ctrl)).dropped(reason, 1);
+    /// Returns the size of the messages of a tenant's streams that are not published yet, in bytes.
+    #[must_use]
+    pub fn unsent_bytes(&self, tenant: TenantKey) -> usize {
+        self.queues.with(|queues| queues.all.get(&(tenant, Topic::Streams)).map_or(0, |queue| queue.bytes))
+    }
+
+    /// Waits for voices that have got messages. The caller must give each of them [turns](Self::turn).
+    pub fn poll_woken(&self, cx: &Context<'_>) -> Poll<Vec<Voice>> {
+        self.queues.poll_drain(cx, |queues| Some(std::mem::take(&mut queues.woken))).map(Option::unwrap_or_default)
+    }
+
+    /// Publishes messages for one turn. The caller must flush `effects`, and apply their commands.
+    pub fn turn(&self, voice: &mut Voice, now: Time, effects: &mut Effects) -> Next {
+        effects.begin(0);
+        let next = voice.owed.take().unwrap_or_else(|| self.speak(voice, now, effects));
+        // A voice that waits or rests must not keep a list of subscribers that is not charged.
+        if voice.client.settle(&mut effects.batch.work) {
+            voice.owed = Some(next);
+            return Next::Turn;
         }
-        effects.flush(&self.shared, now);
-        effects.commands
+        next
     }
 
-    fn voice(&self, tenant: &Arc<Tenant>, now: Time) -> Arc<Mutex<Voice>> {
-        let make = || {
-            let internal = Arc::new(Principal::internal(tenant.id().clone()));
-            let identity = Identity::new(Arc::clone(&self.shared), internal, None);
-            let client = Client::open(&identity, Arc::clone(tenant), Dialect::Native, Class::Ctrl, true, now);
-            let limiter = LineLimit::new(ADVISORIES_PER_SECOND);
-            Arc::new(Mutex::new(Voice { identity, client, limiter }))
-        };
-        Arc::clone(self.voices.lock().entry(tenant.key()).or_insert_with(make))
+    /// Takes a voice back. It is woken again at once if a message has come since its last turn.
+    pub fn rest(&self, voice: Voice) {
+        self.queues.push_batch(|queues| match queues.all.get_mut(&(voice.tenant().key(), voice.topic)) {
+            Some(queue) if queue.messages.is_empty() => queue.voice = Some(voice),
+            _ => queues.woken.push(voice),
+        });
+    }
+
+    fn push(&self, tenant: &Arc<Tenant>, topic: Topic, message: Unsaid, now: Time) {
+        self.queues.push_batch(|queues| {
+            let queue = self.queue(queues, tenant, topic, now);
+            queue.set_bytes(queue.bytes + message.bytes());
+            queue.messages.push_back(message);
+            let resting = queue.voice.take();
+            queues.woken.extend(resting);
+        });
+    }
+
+    fn queue<'q>(&self, queues: &'q mut Queues, tenant: &Arc<Tenant>, topic: Topic, now: Time) -> &'q mut Queue {
+        queues.all.entry((tenant.key(), topic)).or_insert_with(|| {
+            Box::new(Queue {
+                messages: VecDeque::new(),
+                bytes: 0,
+                charge: Charge::new(Arc::clone(tenant.memory())),
+                voice: Some(Voice::open(&self.shared, tenant, topic, now)),
+                limiter: LineLimit::new(ADVISORIES_PER_SECOND),
+                unqueued: 0,
+            })
+        })
+    }
+
+    fn speak(&self, voice: &mut Voice, now: Time, effects: &mut Effects) -> Next {
+        let mut next = voice.current.take().or_else(|| self.take(voice, 0));
+        while let Some(message) = next {
+            let said = if effects.ends_turn() { Err(Next::Turn) } else { voice.say(&message, now, effects) };
+            if let Err(pause) = said {
+                voice.current = Some(message);
+                return pause;
+            }
+            next = self.take(voice, message.bytes());
+        }
+        Next::Rest
+    }
+
+    /// Frees the charge for a voice's last message, and takes its next one.
+    fn take(&self, voice: &Voice, said_bytes: usize) -> Option<Unsaid> {
+        self.queues.with(|queues| {
+            let queue = queues.all.get_mut(&(voice.tenant().key(), voice.topic))?;
+            queue.set_bytes(queue.bytes - said_bytes);
+            queue.messages.trim();
+            queue.messages.pop_front()
+        })
     }
 }
 

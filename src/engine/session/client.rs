@@ -458,10 +458,15 @@ impl Client {
         self.cache.abandon();
     }
 
+    /// Drops the lists of subscribers that are not charged, unless a publish has begun. Returns true if another turn is needed.
+    pub(crate) fn settle(&mut self, work: &mut Work) -> bool {
+        self.begun.is_none() && self.cache.settle(work)
+    }
+
     /// Ends the processing of the input: updates the counters, and returns unused tokens to the tenant's rate limiter.
     pub(crate) fn finish_input(&mut self, effects: &mut Effects) {
         self.accepted.flush_counters();
-        if self.begun.is_none() && self.cache.settle(&mut effects.batch.work) {
+        if self.settle(&mut effects.batch.work) {
             // A session that waits must not keep a list of subscribers that is not charged.
             self.owes_wait = std::mem::take(&mut effects.waits);
             effects.more = true;

@@ -3,6 +3,9 @@
 //!
 //! The home never waits for room. Answers without room wait in an outbox for their broker and lane, so a slow broker delays no
 //! other.
+//!
+//! One answer can cost a search among the tenant's subscriptions, and one step of a keeper can make thousands. So a port sends
+//! only for [`HOME_SEND_WORK_MAX`] in one turn of the home, and keeps the rest in order.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -14,7 +17,7 @@ use glocal_core::delivery::replies::Address;
 use glocal_core::home::{HomeGroup, push_group};
 use glocal_core::limits::{
     GRANTED_SHARE_DIVISOR, HEADERS_BYTES_MAX, HOME_HELD_BYTES_MAX, HOME_MESSAGE_OVERHEAD_BYTES, HOME_OUTBOX_BYTES_MAX,
-    HOME_OUTBOX_MS_MAX,
+    HOME_OUTBOX_MS_MAX, HOME_SEND_WORK_MAX, WORK_KEPT, WORK_PUBLISH,
 };
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, Destination, Filter, QueueGroup, RawFilter, RawName, SiteName};
@@ -22,7 +25,7 @@ use glocal_core::policy::Read;
 use glocal_core::queue::inbox::Inbox;
 use glocal_core::queue::sched::SessionLanes;
 use glocal_core::queue::session::SessionHandle;
-use glocal_core::quota::memory::Charge;
+use glocal_core::quota::memory::{Charge, Trim as _};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 
@@ -104,8 +107,13 @@ pub struct Port {
     last_sid: u32,
     /// Answers that wait for room, each with the time at which it is given up.
     outboxes: BTreeMap<(BrokerIndex, Lane), VecDeque<(Time, Response)>>,
-    /// Size of all waiting answers in bytes.
+    /// Size of these answers in bytes.
     bytes: usize,
+    /// Answers for which the turn had no time left.
+    unsent: VecDeque<Response>,
+    unsent_bytes: usize,
+    /// True if the last [`Self::retry`] had no time for all outboxes.
+    is_retrying: bool,
     charge: Charge,
     /// Size of the answers that the caller holds back, in bytes.
     held_bytes: usize,
@@ -133,6 +141,9 @@ impl Port {
             last_sid: 0,
             outboxes: BTreeMap::new(),
             bytes: 0,
+            unsent: VecDeque::new(),
+            unsent_bytes: 0,
+            is_retrying: false,
             held_bytes: 0,
             charge: Charge::new(Arc::clone(tenant.memory())),
             origins: BTreeMap::new(),
@@ -211,13 +222,24 @@ impl Port {
         Caller::of_store(Arc::clone(&self.sender), Arc::clone(&self.tenant))
     }
 
-    /// Ends the session. Returns the command that removes its subscriptions.
-    pub fn close(self) -> Command {
-        Command::CloseSession { session: self.session.id() }
+    /// Ends the session. Returns the command that removes its subscriptions, and the answers for which there was no time.
+    pub fn close(self) -> (Command, VecDeque<Response>) {
+        (Command::CloseSession { session: self.session.id() }, self.unsent)
+    }
+
+    /// Sends an answer, or keeps it for a later turn. The caller begins a turn with [`Batch::work`].
+    pub fn send(&mut self, shared: &Shared, answer: Response, now: Time, batch: &mut Batch) {
+        if self.unsent.is_empty() && has_time(batch) {
+            return self.send_now(shared, answer, now, batch);
+        }
+        self.unsent_bytes += answer.bytes();
+        self.unsent.push_back(answer);
+        self.charge.set_held(self.bytes + self.unsent_bytes);
     }
 
     /// Sends an answer, after the waiting ones for the same broker and lane.
-    pub fn send(&mut self, shared: &Shared, answer: Response, now: Time, batch: &mut Batch) {
+    fn send_now(&mut self, shared: &Shared, answer: Response, now: Time, batch: &mut Batch) {
+        batch.work.add(WORK_PUBLISH);
         let lane = self.lane(&answer);
         let key = (answer.to.origin, lane);
         let is_first = !self.outboxes.contains_key(&key);
@@ -231,7 +253,7 @@ impl Port {
             self.reports.push(Report::Congested(answer.to.origin, true));
         }
         self.bytes += answer.bytes();
-        self.charge.set_held(self.bytes);
+        self.charge.set_held(self.bytes + self.unsent_bytes);
         self.outboxes.entry(key).or_default().push_back((now.plus_millis(HOME_OUTBOX_MS_MAX), answer));
     }
 
@@ -282,15 +304,46 @@ impl Port {
         self.reports.push(Report::Congested(origin, is_congested));
     }
 
-    /// Returns true if answers wait for room. Then [`Self::retry`] must be called soon.
+    /// Returns true if answers wait. Then [`Self::retry`] must be called soon.
     pub fn is_waiting(&self) -> bool {
-        !self.outboxes.is_empty()
+        !self.outboxes.is_empty() || !self.unsent.is_empty()
     }
 
-    /// Sends the waiting answers that have room now, and gives up those that have waited too long.
+    /// Returns true if answers wait only for the processor. Then [`Self::retry`] should follow without a pause.
+    pub fn is_behind(&self) -> bool {
+        self.is_retrying || !self.unsent.is_empty()
+    }
+
+    /// Returns the size of the answers for which there was no time, in bytes. The caller must limit it.
+    pub const fn unsent_bytes(&self) -> usize {
+        self.unsent_bytes
+    }
+
+    /// Sends waiting answers for one turn.
     pub fn retry(&mut self, shared: &Shared, now: Time, batch: &mut Batch) {
+        batch.work.begin();
+        let before = self.bytes;
+        self.retry_outboxes(shared, now, batch);
+        self.is_retrying = !has_time(batch) && (1..before).contains(&self.bytes);
+        // At least one answer leaves, however much the full outboxes have cost.
+        while let Some(answer) = self.unsent.pop_front() {
+            self.unsent_bytes -= answer.bytes();
+            self.send_now(shared, answer, now, batch);
+            if !has_time(batch) {
+                break;
+            }
+        }
+        self.unsent.trim();
+        self.charge.set_held(self.bytes + self.unsent_bytes);
+    }
+
+    /// Sends the answers that have room now, and gives up those that have waited too long.
+    fn retry_outboxes(&mut self, shared: &Shared, now: Time, batch: &mut Batch) {
         for ((origin, lane), mut outbox) in std::mem::take(&mut self.outboxes) {
-            while let Some((until, answer)) = outbox.pop_front() {
+            while has_time(batch)
+                && let Some((until, answer)) = outbox.pop_front()
+            {
+                batch.work.add(WORK_PUBLISH);
                 let lost = match self.try_send(shared, &answer, now, batch) {
                     Ok(lost) => lost,
                     Err(Full) if now >= until => Some(DropReason::Congested),
@@ -308,7 +361,6 @@ impl Port {
                 self.report_congestion(origin);
             }
         }
-        self.charge.set_held(self.bytes);
     }
 
     /// Returns the events since the last call.
@@ -348,6 +400,7 @@ impl Port {
         reliable::relieve(batch, shared, now);
         if to.origin == shared.own {
             let is_delivered = deliver(shared, &message, now, batch)?;
+            batch.work.add_bytes(payload.len());
             return Ok(if is_delivered { None } else { Some(DropReason::Gone) });
         }
         let table = self.tenant.table();
@@ -357,6 +410,8 @@ impl Port {
             return Ok(Some(DropReason::NoRoute));
         }
         publish_to_broker(shared, &self.session, routes, TargetBroker::plain(to.origin), &message, now, batch)?;
+        batch.work.add(WORK_KEPT);
+        batch.work.add_bytes(payload.len());
         Ok(None)
     }
 
@@ -369,4 +424,9 @@ impl Port {
             self.reports.push(Report::Undelivered(answer.to, answer.reply));
         }
     }
+}
+
+/// Returns true if a port may send one more answer in this turn.
+fn has_time(batch: &Batch) -> bool {
+    batch.work.units() < HOME_SEND_WORK_MAX
 }

@@ -1,4 +1,7 @@
 //! Open [calls](glocal_core::call) of the sessions on this broker. Their memory is charged to the callers' tenants.
+//!
+//! A tenant can have hundreds of thousands that expire together. An expired call is never answered, so it can be freed later, in
+//! small pieces: a few with each new call of its tenant, and the rest between the rounds of the control task.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,7 +10,7 @@ use glocal_core::call::Ticket;
 use glocal_core::deny::Deny;
 use glocal_core::guard::{Guard, off};
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{CALL_MS, CALL_RESERVED_BYTES, SESSION_CALLS_MAX};
+use glocal_core::limits::{CALL_MS, CALL_RESERVED_BYTES, CALLS_FREED_PER_CALL, SESSION_CALLS_MAX, SWEPT_ENTRIES_MAX};
 use glocal_core::name::OwnedName;
 use glocal_core::quota::memory::Reserved;
 use glocal_core::tenant::Tenant;
@@ -44,9 +47,22 @@ pub(crate) struct Calls(Mutex<Table>);
 #[derive(Debug, Default)]
 struct Table {
     calls: BTreeMap<Ticket, (Time, Call)>,
+    /// Tenants that have calls, or had some since the last [`Calls::expired`].
+    callers: BTreeMap<TenantKey, Account>,
+}
+
+/// Calls of one tenant.
+#[derive(Debug)]
+struct Account {
     ends: BTreeSet<(Time, Ticket)>,
-    /// Size of each tenant's calls in bytes, and their reservation.
-    memory: BTreeMap<TenantKey, (usize, Reserved)>,
+    bytes: usize,
+    reserved: Reserved,
+}
+
+impl Account {
+    fn first_expired(&self, now: Time) -> Option<Ticket> {
+        self.ends.first().filter(|(end, _)| *end <= now).map(|(_, ticket)| *ticket)
+    }
 }
 
 impl Calls {
@@ -56,13 +72,15 @@ impl Calls {
     /// [`Deny::OpenRequests`] or [`Deny::Memory`].
     pub(crate) fn open(&self, ticket: Ticket, call: Call, now: Time) -> Result<(), Deny> {
         let mut table = self.0.lock();
-        table.expire(now);
+        let tenant = call.tenant.key();
+        table.expire(tenant, CALLS_FREED_PER_CALL, now);
         // The session itself has one reference.
         if Arc::strong_count(&call.of_session) - 1 > SESSION_CALLS_MAX {
             return Err(Deny::OpenRequests);
         }
-        let first = || (0, Reserved::new(Arc::clone(call.tenant.memory())));
-        let (bytes, reserved) = table.memory.entry(call.tenant.key()).or_insert_with(first);
+        let memory = call.tenant.memory();
+        let first = || Account { ends: BTreeSet::new(), bytes: 0, reserved: Reserved::new(Arc::clone(memory)) };
+        let Account { ends, bytes, reserved } = table.callers.entry(tenant).or_insert_with(first);
         let wanted = *bytes + call.bytes();
         // The other half stays free for the tenant's sessions and subscriptions.
         if wanted > reserved.half_of_limit() || !reserved.cover(wanted) {
@@ -70,7 +88,7 @@ impl Calls {
         }
         *bytes = wanted;
         let end = now.plus_millis(CALL_MS);
-        table.ends.insert((end, ticket));
+        ends.insert((end, ticket));
         table.calls.insert(ticket, (end, call));
         Ok(())
     }
@@ -85,26 +103,36 @@ impl Calls {
         table.remove(ticket)
     }
 
-    /// Frees the calls whose time is over.
-    pub(crate) fn sweep(&self, now: Time) {
-        self.0.lock().expire(now);
+    /// Returns the tenants with expired calls.
+    pub(crate) fn expired(&self, now: Time) -> Vec<TenantKey> {
+        let mut table = self.0.lock();
+        table.callers.retain(|_, account| !account.ends.is_empty());
+        let expired = table.callers.iter().filter(|(_, account)| account.first_expired(now).is_some());
+        expired.map(|(tenant, _)| *tenant).collect()
+    }
+
+    /// Frees at most [`SWEPT_ENTRIES_MAX`] expired calls of a tenant. Returns true if more may be left.
+    pub(crate) fn sweep(&self, tenant: TenantKey, now: Time) -> bool {
+        self.0.lock().expire(tenant, SWEPT_ENTRIES_MAX, now)
     }
 }
 
 impl Table {
-    fn expire(&mut self, now: Time) {
-        while let Some(&(end, ticket)) = self.ends.first()
-            && end <= now
-        {
-            self.ends.pop_first();
-            self.remove(ticket);
+    /// Frees expired calls of a tenant. Returns true if it has found `count` of them.
+    fn expire(&mut self, tenant: TenantKey, count: usize, now: Time) -> bool {
+        for _ in 0..count {
+            let ticket = self.callers.get(&tenant).and_then(|account| account.first_expired(now));
+            if ticket.and_then(|ticket| self.remove(ticket)).is_none() {
+                return false;
+            }
         }
+        true
     }
 
     fn remove(&mut self, ticket: Ticket) -> Option<Call> {
         let (end, call) = self.calls.remove(&ticket)?;
-        self.ends.remove(&(end, ticket));
-        if let Some((bytes, reserved)) = self.memory.get_mut(&call.tenant.key()) {
+        if let Some(Account { ends, bytes, reserved }) = self.callers.get_mut(&call.tenant.key()) {
+            ends.remove(&(end, ticket));
             *bytes -= call.bytes();
             // A smaller reservation always fits.
             let _ = reserved.cover(*bytes);

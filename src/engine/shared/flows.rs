@@ -193,8 +193,8 @@ pub(crate) struct Flow {
     pub(crate) lists: Arc<Claims>,
     /// Sessions that wait for room.
     pub(crate) waiters: Mutex<Vec<Arc<SessionHandle>>>,
-    /// Copies for targets that have restarted. The next tick finds other targets for them.
-    pub(crate) orphans: Mutex<Vec<(BrokerIndex, Orphan<Arc<StoredMessage>>)>>,
+    /// Copies for targets that have restarted or were given up. The next ticks find other targets for them.
+    pub(crate) orphans: Mutex<VecDeque<(BrokerIndex, Orphan<Arc<StoredMessage>>)>>,
 }
 
 impl Flow {

@@ -1,15 +1,20 @@
 //! Messages that wait for the home on this broker. A tenant has a queue only while it has such messages.
+//!
+//! The tenant's streams wait until their republished messages are published, and one of these may be for another stream. If it waited
+//! for room here, both would wait in a circle. So such messages exceed the limit of a queue, and make its other publishers wait.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use glocal_core::access::identity::Role;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::replies::Address;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{
-    HOME_MESSAGE_OVERHEAD_BYTES, HOME_QUEUE_BYTES_MAX, HOME_TAKEN_BYTES_MAX, SLOW_CONSUMER_MS_MAX,
+    HOME_MESSAGE_OVERHEAD_BYTES, HOME_OVERFULL_BYTES, HOME_QUEUE_BYTES_MAX, HOME_REPUBLISHED_BYTES_MAX,
+    HOME_TAKEN_BYTES_MAX, SLOW_CONSUMER_MS_MAX,
 };
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
@@ -26,7 +31,8 @@ use super::caller::Caller;
 use crate::message::{Full, Message};
 
 /// Converts the number of a session to its token, and back. After a restart of its broker, an old token names no session.
-pub(crate) const fn token(session: u64, incarnation: u64) -> u64 {
+#[must_use]
+pub const fn token(session: u64, incarnation: u64) -> u64 {
     session ^ incarnation.rotate_left(32)
 }
 
@@ -73,6 +79,12 @@ pub struct Copied {
     pub(crate) token: u64,
 }
 
+impl Copied {
+    fn bytes(&self) -> usize {
+        self.key.len() + self.headers.len() + self.payload.len() + HOME_MESSAGE_OVERHEAD_BYTES
+    }
+}
+
 /// Events since the home last looked.
 #[derive(Debug, Default)]
 pub struct News {
@@ -80,7 +92,7 @@ pub struct News {
     pub tenants: Vec<TenantKey>,
     /// True if routes have changed.
     pub is_rerouted: bool,
-    /// Answers for copies, in their order. They pass the queues of publishers, and take no room there.
+    /// The first answers for each tenant's copies, in their order. They pass the queues of publishers, and take no room there.
     pub copied: Vec<Copied>,
 }
 
@@ -95,6 +107,8 @@ pub struct Taken {
     pub left_since: Option<Time>,
     /// True if any arrival is left.
     pub is_left: bool,
+    /// True if republished messages have filled the queue far beyond its limit. The home must not make more than it takes.
+    pub is_overfull: bool,
 }
 
 /// Queues of all tenants. Sessions and bridges fill them, and the task of the home takes from them.
@@ -105,15 +119,36 @@ pub struct Queues(Inbox<Tenants>);
 struct Tenants {
     queues: HashMap<TenantKey, Queue>,
     news: News,
-    /// Size of each tenant's answers in [`News::copied`], and their charge.
-    copied_bytes: HashMap<TenantKey, (usize, Charge)>,
+    /// Answers for copies, of the tenants that have some.
+    copied: BTreeMap<TenantKey, CopiedQueue>,
     /// Latest session with which each tenant's site on this broker has subscribed to the subjects of its streams.
     ports: HashMap<TenantKey, u64>,
 }
 
 impl Lanes for Tenants {
     fn is_empty(&self) -> bool {
-        self.news.tenants.is_empty() && !self.news.is_rerouted && self.news.copied.is_empty()
+        self.news.tenants.is_empty() && !self.news.is_rerouted && self.copied.is_empty()
+    }
+}
+
+#[derive(Debug)]
+struct CopiedQueue {
+    answers: VecDeque<Copied>,
+    bytes: usize,
+    charge: Charge,
+}
+
+impl CopiedQueue {
+    /// Moves as many answers to `taken` as [`Queues::take`] takes arrivals of both classes.
+    fn take(&mut self, taken: &mut Vec<Copied>) {
+        let rest = self.bytes.saturating_sub(2 * HOME_TAKEN_BYTES_MAX);
+        while self.bytes > rest
+            && let Some(answer) = self.answers.pop_front()
+        {
+            self.bytes -= answer.bytes();
+            taken.push(answer);
+        }
+        self.charge.set_held(self.bytes);
     }
 }
 
@@ -161,8 +196,12 @@ impl Queues {
     /// Waits for events.
     pub fn poll_news(&self, cx: &Context<'_>) -> Poll<News> {
         let take = |tenants: &mut Tenants| {
-            tenants.copied_bytes.clear();
-            Some(std::mem::take(&mut tenants.news))
+            let mut news = std::mem::take(&mut tenants.news);
+            tenants.copied.retain(|_, queue| {
+                queue.take(&mut news.copied);
+                !queue.answers.is_empty()
+            });
+            Some(news)
         };
         self.0.poll_drain(cx, take).map(Option::unwrap_or_default)
     }
@@ -210,6 +249,7 @@ impl Queues {
             queue.charge.set_held(left);
             taken.left_since = queue.ctrl.since();
             taken.is_left = left > 0;
+            taken.is_overfull = queue.bulk.bytes > HOME_OVERFULL_BYTES;
             if left == 0 {
                 tenants.queues.remove(&tenant);
             }
@@ -262,7 +302,6 @@ impl Queues {
             message.counters().dropped(DropReason::Gone, 1);
             return Ok(());
         }
-        let bytes = key.len() + headers.len() + payload.len() + HOME_MESSAGE_OVERHEAD_BYTES;
         let answer = Copied {
             tenant: tenant.key(),
             key: key.into(),
@@ -272,15 +311,16 @@ impl Queues {
             origin: sender.origin(),
             token: reply_token.unwrap_or(0),
         };
-        let added = self.0.push_batch(|Tenants { news, copied_bytes, .. }| {
-            let first = || (0, Charge::new(Arc::clone(tenant.memory())));
-            let (held, charge) = copied_bytes.entry(tenant.key()).or_insert_with(first);
-            if *held > 0 && *held + bytes > HOME_QUEUE_BYTES_MAX.min(tenant.memory().room()) {
+        let added = self.0.push_batch(|Tenants { copied, .. }| {
+            let memory = tenant.memory();
+            let first = || CopiedQueue { answers: VecDeque::new(), bytes: 0, charge: Charge::new(Arc::clone(memory)) };
+            let queue = copied.entry(tenant.key()).or_insert_with(first);
+            if queue.bytes > 0 && queue.bytes + answer.bytes() > HOME_QUEUE_BYTES_MAX.min(memory.room()) {
                 return Err(Full);
             }
-            *held += bytes;
-            charge.set_held(*held);
-            news.copied.push(answer);
+            queue.bytes += answer.bytes();
+            queue.charge.set_held(queue.bytes);
+            queue.answers.push_back(answer);
             Ok(())
         });
         added.unwrap_or(Ok(()))
@@ -305,6 +345,9 @@ impl Queues {
     ) -> Result<(), Full> {
         let key = tenant.key().own();
         let bytes = bytes + HOME_MESSAGE_OVERHEAD_BYTES;
+        let is_own = waiter.is_some_and(|session| session.principal().role() == Role::Internal);
+        let bytes_max =
+            if is_own { HOME_REPUBLISHED_BYTES_MAX } else { HOME_QUEUE_BYTES_MAX.min(tenant.memory().room()) };
         let added = self.0.push_batch(|Tenants { queues, news, .. }| {
             let queue = queues.entry(key).or_insert_with(|| {
                 news.tenants.push(key);
@@ -319,7 +362,7 @@ impl Queues {
             });
             let lane = if class == Class::Bulk { &mut queue.bulk } else { &mut queue.ctrl };
             // An empty lane takes any one message, so that a large one cannot wait for ever.
-            if lane.bytes == 0 || lane.bytes + bytes <= HOME_QUEUE_BYTES_MAX.min(tenant.memory().room()) {
+            if lane.bytes == 0 || lane.bytes + bytes <= bytes_max {
                 queue.newest += 1;
                 lane.bytes += bytes;
                 lane.arrivals.push_back(Queued { number: queue.newest, bytes, time: now, arrival: make() });

@@ -34,7 +34,7 @@ pub(crate) async fn carry_out(
         tracing::warn!(session, %remote, "{line}");
     }
     for event in effects.events.drain(..) {
-        effects.commands.extend(context.advisor.report(principal, *session, &event, now));
+        context.advisor.report(principal, *session, &event, now);
     }
     if !effects.allowances.is_empty() {
         let tenant = context.shared.tenant(principal.tenant().as_str());

@@ -13,13 +13,15 @@ use glocal_engine::shared::caller::Caller;
 use glocal_engine::shared::home_queues::{Arrival, Copied, News, Request, Taken};
 use glocal_stream::keeper::{Answer, Author, Operation, Rights, Target};
 
-use super::{Done, Task};
+use super::Task;
 use crate::context::Context;
 
 impl Task {
     /// Returns true if a tenant's messages can be taken: the home has room for them, or they are refused.
     pub(super) fn has_room(&self, tenant: TenantKey) -> bool {
-        self.home.has_room(tenant) || !self.served.contains_key(&tenant) || !self.may_answer()
+        // Refusals that wait for the processor have no other limit.
+        let is_behind = self.refusing.get(&tenant).is_some_and(Port::is_behind);
+        !is_behind && (self.home.has_room(tenant) || !self.served.contains_key(&tenant) || !self.may_answer())
     }
 
     pub(super) fn on_news(&mut self, news: News) {
@@ -62,16 +64,19 @@ impl Task {
             if !self.has_room(tenant) {
                 return true;
             }
-            let Taken { arrivals, since, left_since, is_left } = self.context.shared.reliable.home.take(tenant);
+            let Taken { arrivals, since, left_since, is_left, is_overfull } =
+                self.context.shared.reliable.home.take(tenant);
             // The tenant may have got another home since the messages were queued.
             let is_served = self.served.contains_key(&tenant) || self.open(tenant);
             let is_answering = is_served && self.may_answer();
             // The home dates each operation by the backlog, so that no lease ends while its acknowledgement is queued.
             self.home.set_backlog(tenant, since);
+            self.batch.work.begin();
             for arrival in arrivals {
                 self.offer(tenant, arrival, is_answering);
             }
             self.home.set_backlog(tenant, left_since);
+            self.home.set_overfull(tenant, is_overfull);
             is_left
         });
         self.backlog = backlog;
@@ -87,7 +92,7 @@ impl Task {
                 let operation = Operation { subject, headers, payload, reply, rights };
                 if !is_answering && (operation.can_be_refused() || !self.home.has_room(tenant)) {
                     let refusal = self.home.turn_away(&operation);
-                    return self.send_unserved(tenant, refusal);
+                    return self.send_unserved(tenant, refusal.and_then(response));
                 }
                 if let Some(origin) = origin
                     && origin != self.context.shared.own
@@ -110,16 +115,18 @@ impl Task {
     }
 
     pub(super) fn send(&mut self, tenant: TenantKey, answers: Vec<Answer>) {
-        let Some(served) = self.served.get_mut(&tenant) else { return self.send_unserved(tenant, answers) };
+        let Some(served) = self.served.get_mut(&tenant) else {
+            return self.send_unserved(tenant, answers.into_iter().filter_map(response));
+        };
         let shared = &self.context.shared;
         let now = self.context.clock.now();
-        let mut commands = Vec::new();
+        self.batch.work.begin();
         for answer in answers {
             match answer {
                 Answer { awaits_interest: true, .. } if served.port.hold(&answer.payload) => served.held.push(answer),
                 Answer { target: Target::Subject(name), payload, .. } => {
                     if let Some(tenant) = shared.tenants().by_key(tenant) {
-                        commands.extend(self.context.advisor.publish(tenant, &name, &payload, now));
+                        self.context.advisor.publish(tenant, name, payload, now);
                     }
                 }
                 Answer { target: Target::Republished { subject, stored_as, creator }, headers, payload, .. } => {
@@ -127,13 +134,7 @@ impl Task {
                     if store.may_republish(&creator, &stored_as)
                         && let Some(tenant) = shared.tenants().by_key(tenant)
                     {
-                        commands.extend(self.context.advisor.republish(
-                            tenant,
-                            &store.subject,
-                            &headers,
-                            &payload,
-                            now,
-                        ));
+                        self.context.advisor.republish(tenant, &store.subject, headers, payload, now);
                     }
                 }
                 Answer { target: Target::Store { site, stream }, reply, payload, .. } => {
@@ -148,19 +149,16 @@ impl Task {
                 }
             }
         }
-        if !commands.is_empty() {
-            self.command(tenant, commands, Done::Nothing);
-        }
         self.announce(tenant);
         self.report(tenant);
     }
 
     /// Sends answers that need no open tenant: refusals, and those of a commit that has ended after the tenant was closed.
-    fn send_unserved(&mut self, key: TenantKey, answers: impl IntoIterator<Item = Answer>) {
+    pub(super) fn send_unserved(&mut self, key: TenantKey, answers: impl IntoIterator<Item = Response>) {
         let shared = &self.context.shared;
         let Some(tenant) = shared.tenants().by_key(key).cloned() else { return };
         let now = self.context.clock.now();
-        for response in answers.into_iter().filter_map(response) {
+        for response in answers {
             let port = self.refusing.entry(key).or_insert_with(|| Port::open(shared, Arc::clone(&tenant)));
             port.send(shared, response, now, &mut self.batch);
         }
@@ -171,9 +169,7 @@ impl Task {
         let Some(port) = self.refusing.get_mut(&tenant) else { return };
         // No keeper here has leased these deliveries any more. Their leases expire.
         port.take_reports();
-        if port.is_waiting() {
-            self.congested.insert(tenant);
-        }
+        self.retries.note(tenant, port, false);
     }
 
     /// Sends answers that were held back until other brokers knew the subscriptions.
@@ -186,7 +182,7 @@ impl Task {
         self.send(tenant, answers);
     }
 
-    /// Sends the answers of a tenant that have waited for room.
+    /// Sends the answers of a tenant that have waited for room or for the processor, and looks at its other unsent messages.
     pub(super) fn retry(&mut self, tenant: TenantKey) {
         if let Some(port) = self.refusing.get_mut(&tenant) {
             port.retry(&self.context.shared, self.context.clock.now(), &mut self.batch);
@@ -197,12 +193,12 @@ impl Task {
         self.report(tenant);
     }
 
-    /// Tells the home about deliveries that wait or are lost, and about the origins of copies.
+    /// Tells the home about messages that wait or are lost, and about the origins of copies.
     fn report(&mut self, tenant: TenantKey) {
         let Some(served) = self.served.get_mut(&tenant) else { return };
-        if served.port.is_waiting() {
-            self.congested.insert(tenant);
-        }
+        let unpublished_bytes = self.context.advisor.unsent_bytes(tenant);
+        self.home.set_unsent(tenant, unpublished_bytes + served.port.unsent_bytes());
+        self.retries.note(tenant, &served.port, unpublished_bytes > 0);
         for report in served.port.take_reports() {
             match report {
                 Report::Undelivered(to, reply) => self.home.undelivered(tenant, &to, &reply),

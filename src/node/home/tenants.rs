@@ -76,7 +76,10 @@ impl Task {
         let mut closings = Vec::new();
         for tenant in left {
             self.opening.remove(&tenant);
-            closings.extend(self.served.remove(&tenant).map(|served| (tenant, served.port.close())));
+            let Some(served) = self.served.remove(&tenant) else { continue };
+            let (close, unsent) = served.port.close();
+            closings.push((tenant, close));
+            self.send_unserved(tenant, unsent);
         }
         self.mark_sites();
         self.close_ports(closings);

@@ -247,11 +247,11 @@ impl<S: Transport> Device<S> {
         };
         session.log_end(end, session.dropped());
 
-        let Session { mut pump, machine, mut effects, chain, remote, context, .. } = *session;
+        let Session { mut pump, machine, effects, chain, remote, context, .. } = *session;
         let clock = context.clock;
         if listed.is_some() {
             let event = Advisory::Disconnect { reason: end.to_string() };
-            effects.commands.extend(context.advisor.report(machine.principal(), machine.id(), &event, clock.now()));
+            context.advisor.report(machine.principal(), machine.id(), &event, clock.now());
         }
         let presence = Arc::new(presence);
         let stay = Stay::Connection(Arc::clone(&presence));

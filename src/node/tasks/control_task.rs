@@ -45,6 +45,7 @@ pub(crate) async fn run(
         control.driver.commit(clock.now());
     }
     let mut next = None;
+    let mut is_sweeping = false;
     loop {
         let waiting = control.driver.is_waiting();
         tokio::select! {
@@ -59,10 +60,11 @@ pub(crate) async fn run(
             is_open = queue.wait(&mut next) => if !is_open {
                 return;
             },
-            () = std::future::ready(()), if control.driver.control().has_void() => {}
+            () = std::future::ready(()), if is_sweeping || control.driver.control().has_void() => {}
             () = tokio::time::sleep(Duration::from_millis(PUMP_MS)), if waiting => {}
         }
         control.round(&mut queue, next.take());
+        is_sweeping = control.driver.sweep(clock.now());
         // A flood of requests must not delay other tasks.
         tokio::task::yield_now().await;
     }

@@ -15,13 +15,15 @@ pub(crate) async fn run(context: Context) {
     let mut batch = Batch::default();
     let mut ticks = tokio::time::interval(Duration::from_millis(RELIABLE_TICK_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut is_behind = false;
     loop {
         tokio::select! {
             () = context.stop.cancelled() => return,
+            () = tokio::task::yield_now(), if is_behind => {}
             _ = ticks.tick() => {}
         }
         let now = context.clock.now();
-        reliable::tick(&context.shared, now, &mut batch);
+        is_behind = reliable::tick(&context.shared, now, &mut batch);
         reliable::flush(&mut batch, &context.shared, now);
         while batch.is_behind() {
             tokio::task::yield_now().await;

@@ -182,7 +182,7 @@ impl Cell {
             self.serve()?;
         }
         if let Some(port) = self.ports.remove(&victim) {
-            self.command(victim, [Command::Term(0), port.close()]);
+            self.command(victim, [Command::Term(0), port.close().0]);
         }
         self.rest()?;
 

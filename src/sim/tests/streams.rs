@@ -76,6 +76,8 @@ struct World {
     received: Vec<Received>,
     /// Requests of sources and mirrors to their origins.
     requests: Vec<(TenantKey, Answer)>,
+    /// Sizes of republished messages and advisories that wait for their turn; `None` if they leave at once.
+    unsent: Option<Vec<usize>>,
     /// Share of the store's actions that fail, in percent. With faults, all delays are random.
     faults: usize,
     commit_ms: u64,
@@ -135,6 +137,7 @@ impl World {
             quota: QUOTA,
             sites: Sites::default(),
             requests: Vec::new(),
+            unsent: None,
             numbers: 0,
             commits: 0,
             faults: 0,
@@ -269,7 +272,12 @@ impl World {
                             });
                         }
                         Target::Store { .. } => self.requests.push((tenant, answer)),
-                        Target::Subject(_) | Target::Republished { .. } => {}
+                        Target::Subject(_) | Target::Republished { .. } => {
+                            if let Some(unsent) = &mut self.unsent {
+                                unsent.push(answer.payload.len());
+                                self.home.set_unsent(tenant, unsent.iter().sum());
+                            }
+                        }
                     }
                 }
             }

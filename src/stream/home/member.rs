@@ -4,12 +4,13 @@ use std::collections::{BTreeSet, VecDeque};
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{
-    COMMIT_DELAY_MS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_SLOW_MS, DAMAGED_ROWS_MAX, LOST_LOG_MS, SPARSE_BYTES_MAX,
-    UNDECIDED_BYTES_MAX,
+    COMMIT_DELAY_MS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_SLOW_MS, DAMAGED_ROWS_MAX, HOME_UNSENT_BYTES_MAX, LOST_LOG_MS,
+    SPARSE_BYTES_MAX, UNDECIDED_BYTES_MAX,
 };
 use glocal_core::quota::memory::Reserved;
 use glocal_core::time::Time;
 
+use super::unsent::Unsent;
 use crate::Now;
 use crate::keeper::{Answer, Keeper, Operation, Step};
 use crate::key::Key;
@@ -56,6 +57,7 @@ pub(super) struct Member {
     pub(super) was_deposed: bool,
     /// True if the tenant waits for a turn.
     pub(super) has_turn: bool,
+    pub(super) unsent: Unsent,
     /// Number of lost operations that the log has reported.
     lost_logged: u64,
     /// Earliest time for the next such line.
@@ -65,7 +67,7 @@ pub(super) struct Member {
 }
 
 impl Member {
-    pub(super) const fn new(keeper: Keeper, memory: Reserved) -> Self {
+    pub(super) fn new(keeper: Keeper, memory: Reserved) -> Self {
         Self {
             keeper,
             weight: 1,
@@ -80,6 +82,7 @@ impl Member {
             changed_at: None,
             was_deposed: false,
             has_turn: false,
+            unsent: Unsent::default(),
             lost_logged: 0,
             logs_lost_at: Time::IMMEDIATELY,
             damaged: BTreeSet::new(),
@@ -101,6 +104,11 @@ impl Member {
         self.queue.len() < 2 || (self.queue.len() < 2 * COMMIT_OPERATIONS_MAX && self.queue_bytes < UNDECIDED_BYTES_MAX)
     }
 
+    /// Returns true if the tenant must make no step before more of its messages have left.
+    pub(super) fn is_held(&self) -> bool {
+        self.unsent.bytes() > HOME_UNSENT_BYTES_MAX.min(self.keeper.memory_bytes_max / 4)
+    }
+
     /// Returns true if the tenant has work, and no backlog.
     pub(super) fn is_sparse(&self, now: Time) -> bool {
         !self.has_turn && self.queue_bytes <= SPARSE_BYTES_MAX && self.wakes_at().is_some_and(|time| time <= now)
@@ -115,7 +123,9 @@ impl Member {
     pub(super) fn step(&mut self, now: Now) -> Step {
         let first = self.queue.front();
         self.keeper.undecided_since = first.map(|queued| queued.arrival).or(self.backlog_since);
+        let known = self.keeper.output.answers.len();
         let step = self.keeper.step(first.map(|queued| &queued.operation), now);
+        self.unsent.add(self.keeper.output.answers.get(known..).unwrap_or_default());
         self.decided.append(&mut self.keeper.output.completed);
         match step {
             Step::Decided | Step::SetAside => {
@@ -279,6 +289,7 @@ impl Member {
             self.queue.push_front(Queued { arrival: Time::default(), operation });
         }
         self.access = Access::Wanted(from);
+        self.unsent.forget();
         self.keeper.reset(lost)
     }
 }

@@ -94,6 +94,11 @@ impl Agenda {
         self.behind.remove(&stream);
     }
 
+    /// Gives the next step to a waiting operation, unless a stream is unsettled.
+    pub(super) fn give_way(&mut self) {
+        self.lead = self.lead.max(COMMIT_QUANTUM_BYTES);
+    }
+
     pub(super) const fn charge(&mut self, is_timed: bool, cost: u64) {
         self.lead = if is_timed { self.lead + cost } else { self.lead.saturating_sub(cost) };
     }

@@ -407,6 +407,7 @@ impl Keeper {
         self.close_push(id);
         self.advise_consumer(id, Action::Deleted)?;
         let mut consumer = self.catalog.remove_consumer(id)?;
+        self.cache.visit(8 * consumer.pulls.queue.len());
         for pull in &consumer.pulls.queue {
             self.output.answers.push(pull.end(StatusLine::ConsumerDeleted));
         }

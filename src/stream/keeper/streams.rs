@@ -5,7 +5,7 @@ use std::num::NonZero;
 use std::sync::Arc;
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::{CONFIG_FILTERS_MAX, FILTERS_PER_STREAM, SUBJECT_LIST_BYTES_MAX};
+use glocal_core::limits::{COMMIT_QUANTUM_BYTES, CONFIG_FILTERS_MAX, FILTERS_PER_STREAM, SUBJECT_LIST_BYTES_MAX};
 use glocal_core::name::RawFilter;
 use serde_json::{Map, Value, json};
 
@@ -226,11 +226,20 @@ impl Keeper {
         self.output.filters_changed = true;
     }
 
-    pub(super) fn delete_stream(&mut self, name: &str) -> Result<Value, StepError> {
+    /// Deletes a stream. Its consumers go first, a few in each step.
+    pub(super) fn delete_stream(&mut self, name: &str) -> Result<Progress<Value>, StepError> {
         let stream_id = self.catalog.any_id(name).ok_or_else(ApiError::stream_not_found)?;
+        let cost_before = self.cache.cost;
+        let first_consumer = |keeper: &Self| keeper.catalog.consumers_of(stream_id).next().map(|consumer| consumer.id);
+        while let Some(id) = first_consumer(self) {
+            if self.cache.cost - cost_before >= COMMIT_QUANTUM_BYTES {
+                return Ok(Progress::More);
+            }
+            self.delete_consumer(id)?;
+        }
         self.discard_stream(stream_id)?;
         self.advise_stream(stream_id, Action::Deleted)?;
-        Ok(json!({ "success": true }))
+        Ok(Progress::Done(json!({ "success": true })))
     }
 
     /// Deletes a stream with its consumers and sources.

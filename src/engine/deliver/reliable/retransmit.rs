@@ -10,7 +10,7 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::reliable::outgoing::{AckError, Groups, Orphan, Receipt, ReceivedAck, Sending, Wanted, Way};
 use glocal_core::home::{self, HomeGroup};
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::QUALIFIED_BYTES_MAX;
+use glocal_core::limits::{QUALIFIED_BYTES_MAX, TURN_WORK, WORK_DECISION, WORK_FOUND, WORK_PUBLISH, WORK_TABLE_NODE};
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, Destination, NodeId, QueueGroup, RawName};
 use glocal_core::table::choose_local;
@@ -28,9 +28,10 @@ use crate::shared::Shared;
 use crate::shared::flows::{Flow, OwedAck, Requester, StoredMessage, TICK};
 
 /// Retransmits due messages, delivers messages that waited for room in a lane, and gives up messages that have waited
-/// too long.
-pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) {
+/// too long. Returns true if a tenant has work left, so that the next call should follow without a pause.
+pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) -> bool {
     batch.work.begin();
+    let mut is_behind = false;
     // Copied, because `rest` below takes the same lock for writing.
     let active = shared.reliable.active.read().clone();
     let tenants = shared.tenants();
@@ -39,7 +40,9 @@ pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) {
         let Some(tenant) = tenants.by_key(key) else { continue };
         let mut retransmitter = Retransmitter { shared, tenant, now, batch };
         for flow in flows.both() {
+            retransmitter.adopt_some(flow);
             retransmitter.send_due(flow);
+            is_behind |= !flow.orphans.lock().is_empty();
             retransmitter.wake_kept(flow);
             if flow.budget.take_short() {
                 // Room released by other flows of the tenant does not wake these sessions.
@@ -53,6 +56,7 @@ pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) {
             shared.reliable.rest(key);
         }
     }
+    is_behind
 }
 
 /// Retransmission of one tenant's messages.
@@ -64,13 +68,20 @@ pub(super) struct Retransmitter<'r> {
 }
 
 impl Retransmitter<'_> {
-    fn send_due(&mut self, flow: &Flow) {
-        let Self { shared, tenant, now, .. } = *self;
-        let orphans = std::mem::take(&mut *flow.orphans.lock());
-        for (broker, orphan) in orphans {
+    /// Handles copies without a target for about one turn. A lost broker can leave hundreds of thousands.
+    fn adopt_some(&mut self, flow: &Flow) {
+        let began = self.batch.work.units();
+        while self.batch.work.units() - began < TURN_WORK {
+            let mut orphans = flow.orphans.lock();
+            let Some((broker, orphan)) = orphans.pop_front() else { return orphans.shrink_to_fit() };
+            drop(orphans);
+            self.batch.work.add(WORK_PUBLISH);
             self.adopt(flow, broker, orphan);
         }
+    }
 
+    fn send_due(&mut self, flow: &Flow) {
+        let Self { shared, tenant, now, .. } = *self;
         let mut outgoing = flow.outgoing.lock();
         if outgoing.is_idle() {
             outgoing.sweep(now);
@@ -89,11 +100,9 @@ impl Retransmitter<'_> {
         for sending in &due.sendings {
             self.send(flow.class, sending);
         }
-        let given_up = !due.orphans.is_empty();
-        for (broker, orphan) in due.orphans {
-            self.adopt(flow, broker, orphan);
-        }
-        if given_up {
+        if !due.orphans.is_empty() {
+            flow.orphans.lock().extend(due.orphans);
+            self.adopt_some(flow);
             // The copies have left their windows, so publishers may have room now.
             flow.wake();
         }
@@ -299,6 +308,8 @@ impl Retransmitter<'_> {
     ) -> Option<Replacement> {
         let message: Message<'_> = stored.message(self.tenant, class, seq)?;
         let found = self.tenant.table().find(class, message.destination.raw(), &self.tenant.section());
+        self.batch.work.add(WORK_DECISION);
+        self.batch.work.add_many(found.weight(), WORK_FOUND);
         let members = found.group(group)?;
         self.batch.begin();
         if let Some(sub) = choose_local(members, seq, |sub| !sub.is_over())
@@ -453,11 +464,14 @@ pub(crate) fn no_responders(requester: &Requester, message: &Message<'_>, batch:
 
     // NATS clients expect a status message on the reply subject. Other subscribers of that subject do not get it.
     let Ok(raw) = RawName::parse(message.reply) else { return };
-    let found = tenant.table().find(Class::Live, raw, &tenant.section());
+    if tenant.section().check_delivery(requester.session.principal(), raw).is_err() {
+        return;
+    }
+    let table = tenant.table();
+    let (subs, nodes) = table.subscriptions_of(requester.session.id(), Class::Live, raw);
+    batch.work.add(nodes.saturating_mul(WORK_TABLE_NODE));
     let destination = Destination::of(tenant.id(), Class::Live, raw);
     let status = Message { destination, reply: b"", headers: &headers, payload: b"", ..*message };
     batch.begin();
-    for target in found.sessions.iter().filter(|target| target.session.id() == requester.session.id()) {
-        batch.deliver(&target.session, target.form, target.subs.iter(), &status);
-    }
+    batch.deliver_to_each(&subs, 0, &status);
 }

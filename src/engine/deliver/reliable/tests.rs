@@ -25,6 +25,7 @@ mod cell;
 mod fan_out;
 mod granted;
 mod home;
+mod home_turns;
 mod hostile;
 mod inquiry;
 mod largest;
@@ -122,7 +123,7 @@ impl Line {
             let mut batch = Batch::default();
             // The batch of the periodic task lasts.
             batch.work.add(u32::MAX);
-            tick(&node.shared, self.now, &mut batch);
+            while tick(&node.shared, self.now, &mut batch) {}
             flush(&mut batch, &node.shared, self.now);
         }
         self.carry();

@@ -331,7 +331,8 @@ fn advisories_are_delivered_only_to_filters_that_name_them() {
     let mut a = Nats::quiet(&mut node, "tenantA", "alice");
     a.say(&mut node, "SUB $ADV.> 1\r\nSUB advisory.> 2\r\n");
     let carol = principal("tenantA", "carol", Role::Tenant);
-    let _ = advisor.report(&carol, 1, &crate::session::event::Event::Connect, NOW);
+    advisor.report(&carol, 1, &crate::session::event::Event::Connect, NOW);
+    advisor.say_all(NOW);
     let got = a.read();
     assert!(got.contains("MSG $ADV.connect.region-a.carol 1 "), "{got}");
     assert!(got.contains("MSG advisory.connect.region-a.carol 2 "), "{got}");

@@ -311,3 +311,61 @@ fn publishes_that_are_dropped_without_an_answer_are_counted() {
     }
     assert_eq!(world.home.totals().lost, 3);
 }
+
+#[test]
+fn a_tenant_with_unsent_messages_waits_alone_and_loses_none() {
+    const MESSAGES: usize = 200;
+    let payload = "x".repeat(50_000);
+    let mut world = World::new(1, 2, &json!({}));
+    let stream = json!({ "name": "R", "subjects": ["r"], "republish": { "src": "r", "dest": "copy" } });
+    assert_eq!(world.ask(FIRST, "STREAM.CREATE.R", &stream)["did_create"], true);
+    world.unsent = Some(Vec::new());
+    let publishes: Vec<_> = (0..MESSAGES).map(|_| world.send(FIRST, "r", "", &payload)).collect();
+    let other = world.send(SECOND, "q.a", "", "");
+    world.pass(200);
+    assert!(world.take(other).is_some());
+
+    let mut published = 0;
+    let most = usize::try_from(glocal_core::limits::HOME_UNSENT_BYTES_MAX).unwrap() / payload.len();
+    while let Some(unsent) = world.unsent.replace(Vec::new()).filter(|unsent| !unsent.is_empty()) {
+        assert!(unsent.len() <= most + 10, "{} wait", unsent.len());
+        published += unsent.len();
+        world.home.set_unsent(FIRST, 0);
+        world.pass(200);
+    }
+    assert_eq!(published, MESSAGES);
+    assert!(publishes.into_iter().all(|publish| world.take(publish).unwrap().json()["seq"].is_u64()));
+}
+
+#[test]
+fn timed_work_waits_while_the_queue_is_overfull() {
+    let mut world = World::new(1, 1, &json!({}));
+    world.home.set_overfull(FIRST, true);
+    let pull = world.send(FIRST, NEXT, "", "1000");
+    (0..500).for_each(|_| _ = world.send(FIRST, "q.a", "", ""));
+    world.pass(200);
+    let first = world.received.iter().position(|got| got.token == pull).unwrap();
+    assert!(first >= 500, "a delivery follows {first} confirmations");
+}
+
+#[test]
+fn a_stream_with_many_consumers_is_deleted_in_many_steps() {
+    const CONSUMERS: usize = 300;
+    let mut world = World::new(1, 1, &json!({}));
+    world.quota.consumers = 1000;
+    world.crash();
+    world.ask(FIRST, "STREAM.CREATE.S", &json!({ "name": "S" }));
+    for number in 0..CONSUMERS {
+        let request = json!({ "config": { "durable_name": number.to_string() } }).to_string();
+        world.send(FIRST, &format!("$JS.API.CONSUMER.CREATE.S.{number}"), "", &request);
+    }
+    world.pass(1000);
+
+    let deletion = world.send(FIRST, "$JS.API.STREAM.DELETE.S", "", "");
+    let actions = world.home.poll(world.now());
+    let left = usize::try_from(world.home.totals().consumers).unwrap();
+    assert!((10..CONSUMERS).contains(&left), "{left} are left after one turn");
+    actions.into_iter().for_each(|action| world.act(action));
+    world.pass(1000);
+    assert_eq!((&world.take(deletion).unwrap().json()["success"], world.home.totals().consumers), (&json!(true), 1));
+}

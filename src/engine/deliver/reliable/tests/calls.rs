@@ -147,6 +147,7 @@ fn open_calls_have_a_limit_and_take_the_callers_memory_until_they_end() {
 
     cast.line.now = cast.line.now.plus_millis(CALL_MS);
     cast.line.nodes[A].driver.tick(cast.line.now, 0);
+    while cast.line.nodes[A].driver.sweep(cast.line.now) {}
     assert!(cast.reserved(A, "private") < before[1] + (64 << 10));
 
     cast.line.nodes[A].shared.tenants().memory().set(MemoryBounds::of_node(8 << 20));

@@ -99,3 +99,21 @@ fn without_memory_no_subscribers_are_kept_while_a_lane_is_full() {
     line.pass(RELIABLE_TIMEOUT_MS_FIRST);
     assert_eq!(messages(&slow.read()).len(), 1, "delivered when there is room");
 }
+
+#[test]
+fn the_copies_for_a_lost_broker_are_given_up_in_several_turns() {
+    const MESSAGES: u64 = 800;
+    let (mut line, mut alice, _far) = Line::subscribed();
+    line.cut = true;
+    (0..MESSAGES).for_each(|_| _ = alice.send(&mut line.nodes[A], &publish(Some(Class::Bulk), None, "x.y", "", b"")));
+    let edge = line.nodes[A].key(0);
+    line.nodes[A].driver.apply(Command::EdgeDown { edge });
+    line.nodes[A].driver.commit(line.now);
+    line.pass(RELIABLE_TICK_MS);
+
+    let later = line.now.plus_millis(RELIABLE_GIVE_UP_MS);
+    let lost = || line.drops(A, Class::Bulk, DropReason::TargetGone);
+    assert!(tick(&line.nodes[A].shared, later, &mut Batch::default()) && (1..MESSAGES).contains(&lost()), "{}", lost());
+    while tick(&line.nodes[A].shared, later, &mut Batch::default()) {}
+    assert_eq!(lost(), MESSAGES);
+}

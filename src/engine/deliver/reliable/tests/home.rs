@@ -392,7 +392,8 @@ fn messages_of_the_broker_above_the_maximum_payload_reach_no_edge() {
     let (mut alice, to) = line.puller(B);
     line.deliver(&mut port, &to, TOO_LARGE);
     let advisor = Advisor::new(Arc::clone(&line.nodes[B].shared));
-    assert!(advisor.publish(&line.nodes[B].tenant("tenantA"), "_INBOX.a", TOO_LARGE, NOW).is_empty());
+    advisor.publish(&line.nodes[B].tenant("tenantA"), "_INBOX.a".into(), Bytes::from_static(TOO_LARGE), NOW);
+    assert!(advisor.say_all(NOW).is_empty());
     assert!(alice.read().is_empty());
     assert_eq!([Class::Bulk, Class::Ctrl].map(|class| line.drops(B, class, DropReason::TooLarge)), [1, 1]);
 }

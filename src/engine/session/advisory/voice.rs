@@ -1,0 +1,92 @@
+//! Session through which the broker publishes in one tenant.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use glocal_core::access::identity::Principal;
+use glocal_core::count::Drop as DropReason;
+use glocal_core::deny::Deny;
+use glocal_core::limits::{HOME_MESSAGE_OVERHEAD_BYTES, RELIABLE_TICK_MS, WORK_OPERATION};
+use glocal_core::name::Class;
+use glocal_core::queue::session::{Dialect, SessionHandle};
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+
+use super::{Next, Topic};
+use crate::session::client::{Client, Effects, Identity, Outgoing, Unpublished};
+use crate::shared::Shared;
+
+/// Message that waits for its tenant's turn.
+#[derive(Debug)]
+pub(super) struct Unsaid {
+    pub(super) name: String,
+    pub(super) class: Class,
+    pub(super) headers: Bytes,
+    pub(super) payload: Bytes,
+}
+
+impl Unsaid {
+    pub(super) const fn bytes(&self) -> usize {
+        self.name.len() + self.headers.len() + self.payload.len() + HOME_MESSAGE_OVERHEAD_BYTES
+    }
+}
+
+/// Session with the role INTERNAL that publishes the messages of one queue. Its owner must give it turns.
+#[derive(Debug)]
+pub struct Voice {
+    pub(super) topic: Topic,
+    tenant: Arc<Tenant>,
+    identity: Identity,
+    pub(super) client: Client,
+    /// Message that has left the queue, and is not published yet.
+    pub(super) current: Option<Unsaid>,
+    /// Result of the last turn that has published, while lists of subscribers are dropped.
+    pub(super) owed: Option<Next>,
+}
+
+impl Voice {
+    pub(super) fn open(shared: &Arc<Shared>, tenant: &Arc<Tenant>, topic: Topic, now: Time) -> Self {
+        let internal = Arc::new(Principal::internal(tenant.id().clone()));
+        let identity = Identity::new(Arc::clone(shared), internal, None);
+        let client = Client::open(&identity, Arc::clone(tenant), Dialect::Native, Class::Ctrl, true, now);
+        Self { topic, tenant: Arc::clone(tenant), identity, client, current: None, owed: None }
+    }
+
+    /// Returns the tenant that pays for the turns.
+    #[must_use]
+    pub const fn tenant(&self) -> &Arc<Tenant> {
+        &self.tenant
+    }
+
+    /// Returns the session, which is woken when there may be room.
+    #[must_use]
+    pub const fn handle(&self) -> &Arc<SessionHandle> {
+        self.client.handle()
+    }
+
+    /// Publishes a message, or counts it as dropped.
+    ///
+    /// # Errors
+    /// The time of the next call, which must have the same message.
+    pub(super) fn say(&mut self, message: &Unsaid, now: Time, effects: &mut Effects) -> Result<(), Next> {
+        let Unsaid { name, class, headers, payload } = message;
+        let outgoing = Outgoing { name: name.as_bytes(), headers, payload, class: Some(*class), ..Outgoing::default() };
+        effects.batch.work.add(WORK_OPERATION);
+        effects.batch.work.add_bytes(message.bytes());
+        let lost = match self.client.publish(&self.identity, &outgoing, false, now, effects) {
+            Ok(_) => None,
+            Err(Unpublished::Later) => return Err(Next::Turn),
+            Err(Unpublished::Wait(until)) => {
+                return Err(Next::Wait(until.unwrap_or(now.plus_millis(RELIABLE_TICK_MS))));
+            }
+            Err(Unpublished::Denied(_, Deny::Congested)) => Some(DropReason::Congested),
+            Err(Unpublished::Denied(_, Deny::PayloadTooLarge)) => Some(DropReason::TooLarge),
+            Err(Unpublished::Denied(..) | Unpublished::Over { .. }) => Some(DropReason::Malformed),
+        };
+        self.client.done();
+        if let Some(reason) = lost {
+            self.tenant.counters().class(*class).dropped(reason, 1);
+        }
+        Ok(())
+    }
+}

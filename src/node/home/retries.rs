@@ -1,0 +1,56 @@
+//! Tenants whose messages have not all left, and the times at which the home looks at them again.
+
+use std::collections::BTreeSet;
+
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::HOME_RETRY_MS;
+use glocal_core::time::Time;
+use glocal_engine::session::home_port::Port;
+
+#[derive(Default)]
+pub(super) struct Retries {
+    /// Tenants with messages that wait for room, or for the tenant's own turns.
+    waiting: BTreeSet<TenantKey>,
+    /// Time of the next look at these tenants.
+    looks_at: Time,
+    /// Tenants with answers that wait for this task. One of them is served in each turn.
+    behind: BTreeSet<TenantKey>,
+    /// Tenant that was served last.
+    last: Option<TenantKey>,
+}
+
+impl Retries {
+    /// Plans the next look at a tenant. `is_publishing` is true while it has unsent advisories or republished messages.
+    pub(super) fn note(&mut self, tenant: TenantKey, port: &Port, is_publishing: bool) {
+        if port.is_behind() {
+            self.behind.insert(tenant);
+        } else if port.is_waiting() || is_publishing {
+            self.waiting.insert(tenant);
+        }
+    }
+
+    /// Takes the tenants of this turn.
+    pub(super) fn take_due(&mut self, now: Time) -> BTreeSet<TenantKey> {
+        let mut due = BTreeSet::new();
+        if now >= self.looks_at {
+            self.looks_at = now.plus_millis(HOME_RETRY_MS);
+            due = std::mem::take(&mut self.waiting);
+        }
+        let later = self.behind.iter().find(|tenant| Some(**tenant) > self.last);
+        if let Some(&tenant) = later.or_else(|| self.behind.first()) {
+            self.behind.remove(&tenant);
+            self.last = Some(tenant);
+            due.insert(tenant);
+        }
+        due
+    }
+
+    /// Returns the time of the next call of [`Self::take_due`].
+    pub(super) fn wakes_at(&self) -> Option<Time> {
+        if self.behind.is_empty() {
+            (!self.waiting.is_empty()).then_some(self.looks_at)
+        } else {
+            Some(Time::IMMEDIATELY)
+        }
+    }
+}
