@@ -23,9 +23,9 @@ for argument in "$@"; do
     case $argument in
         --long) ATTACK_S=20 ;;
         --short) WANTED+=(a5 c1) && export CHECK_BOUNDS=0 ;;
-        a[1-9] | a10 | a12 | c[1-6] | g1 | g3 | h[12] | j[12] | l1 | m[1-5] | s1 | w1) WANTED+=("$argument") ;;
-        -h | --help) say 'usage: run/tests/insider_test.sh [--long|--short] [a1…a10|a12|c1…c6|g1|g3|h1|h2|j1|j2|l1|m1…m5|s1|w1]…' && exit 0 ;;
-        *) say 'usage: run/tests/insider_test.sh [--long|--short] [a1…a10|a12|c1…c6|g1|g3|h1|h2|j1|j2|l1|m1…m5|s1|w1]…' >&2 && exit 2 ;;
+        a[1-9] | a10 | a12 | c[1-6] | g1 | g3 | h[12] | j[1-4] | l1 | m[1-5] | s1 | w1) WANTED+=("$argument") ;;
+        -h | --help) say 'usage: run/tests/insider_test.sh [--long|--short] [a1…a10|a12|c1…c6|g1|g3|h1|h2|j1…j4|l1|m1…m5|s1|w1]…' && exit 0 ;;
+        *) say 'usage: run/tests/insider_test.sh [--long|--short] [a1…a10|a12|c1…c6|g1|g3|h1|h2|j1…j4|l1|m1…m5|s1|w1]…' >&2 && exit 2 ;;
     esac
 done
 need_binary
@@ -141,6 +141,11 @@ attack s1 'a flood under the eyes of a superuser' "${FOR[@]}"
 attack w1 'unfinished messages over WebSocket'
 attack j1 'stored messages, and pulls that nobody reads' "${FOR[@]}"
 attack j2 'streams that come and go' "${FOR[@]}"
+# These two would stall the task of the home, so the honest messages pass through a stream.
+HONEST=(--at "$A" --beyond "$B" --stored)
+attack j3 'republished messages for 2,000 subscriptions' "${FOR[@]}"
+attack j4 '+TERM with 2,000 subscriptions of advisories' "${FOR[@]}"
+HONEST=(--at "$A" --beyond "$B")
 attack a12 'wildcards in every combination' "${FOR[@]}"
 attack m1 'MQTT: subscriptions that come and go' "${FOR[@]}"
 attack m2 'MQTT: takeovers of one session, with wills' "${FOR[@]}"

@@ -17,14 +17,17 @@ import sys
 import threading
 import time
 import urllib.request
+from collections.abc import Callable
 
 from device_attacks import m1, m2, m3, m4, m5
 
-from client import CREATE, INBOX, PULL, Client, connect, create_stream, process, request, settings
+from client import CREATE, INBOX, PULL, Client, ask, connect, create_stream, process, request, settings
 
-A, B = "region-a-broker-a", "region-b-broker-b"
+A, B, HOME = "region-a-broker-a", "region-b-broker-b", "global-broker-g"
 BOB, BERTA = "tenantB/bob@region-a", "tenantB/berta@region-b"
 ALICE, ADMIN = "tenantA/alice@region-a", "cresco-system/admin@global"
+# Longest wait for the next message of a burst.
+BURST_PATIENCE_S = 60
 
 
 # ── Common parts ──────────────────────────────────────────────────────────────
@@ -346,6 +349,56 @@ def j2(seconds=3.0, sessions=4):
     flood(seconds, [(Client(BOB, A), always(INBOX + burst)) for _ in range(sessions)])
 
 
+def with_crowd(subject: bytes, subscriptions: int) -> Client:
+    """Subscribes many times at the home's broker. Returns another session, which has one subscription."""
+    crowd, witness = Client(BOB, HOME), Client(BOB, HOME)
+    for client, count in ((crowd, subscriptions), (witness, 1)):
+        client.send(b"".join(b"SUB %b %d\r\n" % (subject, i) for i in range(count)))
+        client.round_trip()
+    in_background(discard, crowd)
+    return witness
+
+
+def repeat_burst(seconds: float, send: Callable[[], None], witness: Client, messages: int) -> None:
+    """Sends bursts, at least one. The witness must get each message that a burst causes."""
+    witness.socket.settimeout(BURST_PATIENCE_S)
+    until, bursts = time.monotonic() + seconds, 0
+    while not bursts or time.monotonic() < until:
+        send()
+        for count in range(messages):
+            try:
+                witness.next()
+            except TimeoutError:
+                sys.exit(f"only {count} of the store's {messages} messages have come")
+        bursts += 1
+    print(f"{bursts} bursts")
+
+
+def j3(seconds: float = 3.0, subscriptions: int = 2_000, messages: int = 1_000) -> None:
+    """Stores messages of one byte, which the stream republishes to many subscriptions."""
+    client = Client(BOB, HOME)
+    republish = {"src": "echo", "dest": "echoed"}
+    ask(client, b"STREAM.CREATE.echo", {"name": "echo", "subjects": ["echo"], "max_msgs": 10_000, "republish": republish})
+    witness = with_crowd(b"echoed", subscriptions)
+    repeat_burst(seconds, lambda: client.send(b"PUB echo 1\r\nx\r\n" * messages), witness, messages)
+
+
+def j4(seconds: float = 3.0, subscriptions: int = 2_000, messages: int = 1_000) -> None:
+    """Ends jobs with +TERM, whose advisories have many subscriptions."""
+    client = Client(BOB, HOME, BURST_PATIENCE_S)
+    ask(client, b"STREAM.CREATE.jobs", {"name": "jobs", "subjects": ["jobs"], "retention": "workqueue"})
+    worker = {"durable_name": "worker", "ack_policy": "explicit", "max_ack_pending": messages}
+    ask(client, b"CONSUMER.CREATE.jobs.worker", {"stream_name": "jobs", "config": worker})
+    witness = with_crowd(b"$JS.EVENT.ADVISORY.CONSUMER.MSG_TERMINATED.>", subscriptions)
+
+    def terminate() -> None:
+        client.send(INBOX + b"PUB jobs 1\r\nx\r\n" * messages + request(b"$JS.API.CONSUMER.MSG.NEXT.jobs.worker", messages))
+        replies = [client.next()[0][3] for _ in range(messages)]
+        client.send(b"".join(b"PUB %b 5\r\n+TERM\r\n" % reply for reply in replies))
+
+    repeat_burst(seconds, terminate, witness, messages)
+
+
 def l1(seconds=3.0):
     """Opens and closes sessions, of which the broker writes into its log. The test has stopped the reader of the log."""
     opened, until = 0, time.monotonic() + seconds
@@ -355,7 +408,7 @@ def l1(seconds=3.0):
     print(f"{opened} sessions opened and closed")
 
 
-ATTACKS = (a1, a2, a3, a4, a5, a6, a7, a8, a9, a10, a12, g1, g3, j1, j2, l1, m1, m2, m3, m4, m5, s1, w1)
+ATTACKS = (a1, a2, a3, a4, a5, a6, a7, a8, a9, a10, a12, g1, g3, j1, j2, j3, j4, l1, m1, m2, m3, m4, m5, s1, w1)
 
 
 def main():

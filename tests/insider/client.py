@@ -124,6 +124,14 @@ PULL = request(b"$JS.API.CONSUMER.MSG.NEXT.flood.all", 1_000_000)
 INBOX = b"SUB _INBOX.r r\r\n"
 
 
+def ask(client: Client, name: bytes, body: object) -> None:
+    """Sends a request of the JetStream API, and awaits its answer. Raises OSError if the home refuses."""
+    client.send(INBOX + request(b"$JS.API." + name, body))
+    answer = client.next()[1]
+    if b'"created"' not in answer:
+        raise OSError(f"{name.decode()} has failed: {answer!r}")
+
+
 def create_stream(client):
     """Creates the stream `flood` and its consumer `all`. Raises OSError if the home refuses."""
     consumer = {"stream_name": "flood", "config": {"durable_name": "all", "ack_policy": "none"}}

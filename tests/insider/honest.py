@@ -1,13 +1,13 @@
 #!/usr/bin/env python3
 """Measures what an honest tenant feels before and while a command runs.
 
-    honest.py [--at NODE] [--beyond NODE] COMMAND…
+    honest.py [--at NODE] [--beyond NODE] [--stored] COMMAND…
 
 tenantA publishes 200 messages/s at one broker to a subscriber there and to one behind a bridge, and opens a new session with a
 subscription four times a second. The command starts after a second. Prints one line: for each subscriber the 99th percentile of the
 latency before the command, then the median, the 99th percentile and the maximum from its start on; then the slowest new session, all
 in ms, with `inf` for a session that failed; the numbers of messages sent and of copies lost.
-The exit code is the command's.
+With --stored, a stream stores each message first, and republishes it. The exit code is the command's.
 """
 
 import argparse
@@ -19,7 +19,7 @@ import sys
 import threading
 import time
 
-from client import Client
+from client import Client, ask
 
 RATE_PER_S = 200
 BEFORE_S = 1
@@ -30,6 +30,7 @@ PATIENCE_S = 60 if os.environ.get("CHECK_BOUNDS") == "0" else 5
 # A message is its number and the time when it was due.
 MESSAGE = struct.Struct("<Qd")
 PROBE = 0
+STREAM = {"name": "honest", "subjects": ["honest.stored"], "republish": {"src": "honest.stored", "dest": "honest.news"}}
 
 
 class Subscriber:
@@ -46,7 +47,7 @@ class Subscriber:
     def read(self):
         try:
             while True:
-                number, due = MESSAGE.unpack(self.client.next()[1])
+                number, due = MESSAGE.unpack(self.client.next()[1][-MESSAGE.size :])
                 if number == PROBE:
                     self.connected = True
                 else:
@@ -96,8 +97,17 @@ class Newcomer:
         self.thread.join()
 
 
-def publish(client, number, due):
-    client.send(b"PUB honest.news %d\r\n%b\r\n" % (MESSAGE.size, MESSAGE.pack(number, due)))
+class Publisher:
+    """Publishes to the subscribers, directly or through a stream."""
+
+    def __init__(self, agent: str, node: str, is_stored: bool) -> None:
+        self.client = Client(agent, node)
+        self.subject = b"honest.stored" if is_stored else b"honest.news"
+        if is_stored:
+            ask(self.client, b"STREAM.CREATE.honest", STREAM)
+
+    def publish(self, number: int, due: float) -> None:
+        self.client.send(b"PUB %b %d\r\n%b\r\n" % (self.subject, MESSAGE.size, MESSAGE.pack(number, due)))
 
 
 def wait_until(condition, seconds):
@@ -109,7 +119,7 @@ def wait_until(condition, seconds):
 
 def connected(publisher, subscribers):
     """True once a message has reached both subscribers: interest takes a moment to cross a bridge."""
-    publish(publisher, PROBE, 0)
+    publisher.publish(PROBE, 0)
     return wait_until(lambda: all(subscriber.connected for subscriber in subscribers), 0.1)
 
 
@@ -119,14 +129,14 @@ def publish_while(goes_on, publisher, first):
     while goes_on():
         due = start + (number - first) / RATE_PER_S
         time.sleep(max(0, due - time.perf_counter()))
-        publish(publisher, number, due)
+        publisher.publish(number, due)
         number += 1
     return number
 
 
 def measure(options):
     near, far = Subscriber("tenantA/alice@region-a", options.at), Subscriber("tenantA/anna@region-b", options.beyond)
-    publisher = Client("tenantA/alice@region-a", options.at)
+    publisher = Publisher("tenantA/alice@region-a", options.at, options.stored)
     if not wait_until(lambda: connected(publisher, (near, far)), 2 * PATIENCE_S):
         sys.exit("no message crosses the bridge")
     began = time.monotonic()
@@ -149,6 +159,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--at", default="region-a-broker-a", metavar="NODE", help="broker of the publisher (%(default)s)")
     parser.add_argument("--beyond", default="region-b-broker-b", metavar="NODE", help="broker behind the bridge (%(default)s)")
+    parser.add_argument("--stored", action="store_true", help="publish through a stream at the home")
     parser.add_argument("command", nargs=argparse.REMAINDER, help="the attack")
     # A short turn for each thread: this measures the broker, not the interpreter.
     sys.setswitchinterval(0.0005)
