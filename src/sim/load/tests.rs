@@ -1,7 +1,7 @@
 //! Tests of the load with different shapes. The load itself checks that all messages arrive.
 
 use super::fanout::FanOut;
-use super::turns::{Input, Kind};
+use super::turns::{Input, Kind, store};
 use super::*;
 use crate::random::Random;
 
@@ -113,4 +113,25 @@ fn inputs_have_a_text_form_and_equal_ones_equal_turns() {
         assert!(first.iter().any(|(of, _)| *of == kind), "{kind:?}");
     }
     assert!(first.iter().any(|(kind, units)| *kind == Kind::Lane && *units > 100), "messages cross the edge");
+}
+
+#[test]
+fn inputs_of_a_home_have_a_text_form_and_reach_every_kind_of_turn() {
+    let mut random = Random::new(1);
+    for _ in 0..500 {
+        let input = store::Input::random(&mut random).mutated(&mut random);
+        assert_eq!(input.to_string().parse::<store::Input>().as_ref(), Ok(&input));
+    }
+    let text = "store 1 archive ; 1 stream republish=1 count=1 size=100 ; 1 copy ; 2 consumer ; 3 sub ; 9 pub kind=1 headers=1 ; \
+                1 batch count=3 ; 1 pull count=7 ; 2 ack kind=1 ; 2 retain ; 1 page ; 1 get ; 1 info kind=1 ; 1 list ; 1 restart ; \
+                1 update kind=3 ; 1 purge kind=1 ; 1 wait ; 1 delete";
+    let mut kinds = Vec::new();
+    let refusals = store::run(&text.parse().unwrap(), &mut |kind, turn| kinds.push((kind, turn()))).unwrap();
+    assert_eq!(refusals, 0);
+    for kind in [Kind::Steps, Kind::Rows, Kind::Stored, Kind::Copied, Kind::Reopen, Kind::Subjects] {
+        assert!(kinds.iter().any(|(of, _)| *of == kind), "{kind:?}");
+    }
+    for kind in [Kind::Answers, Kind::Voice] {
+        assert!(kinds.iter().any(|(of, units)| *of == kind && *units > 0), "{kind:?}");
+    }
 }

@@ -16,6 +16,7 @@ use crate::filters::site::COMMANDS;
 use crate::oracle::Violation;
 
 mod input;
+pub mod store;
 
 pub use input::{Input, Who};
 use input::{Step, Verb};
@@ -44,6 +45,22 @@ pub enum Kind {
     Lane,
     /// Session fills a write for its client.
     Write,
+    /// Home makes steps, and begins commits.
+    Steps,
+    /// Home takes rows that the store has read.
+    Rows,
+    /// Home takes the result of a commit.
+    Stored,
+    /// Home takes a batch for a source or mirror.
+    Copied,
+    /// Home forgets a tenant's state.
+    Reopen,
+    /// Home's port changes its subscriptions.
+    Subjects,
+    /// Home's port sends answers.
+    Answers,
+    /// Voice publishes advisories and republished messages.
+    Voice,
 }
 
 /// Callback that runs a turn. The turn returns its counted units of work, or zero if its work is not counted.

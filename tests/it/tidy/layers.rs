@@ -53,7 +53,7 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
             "glocal-node",
         ],
     ),
-    ("src/sim/", "glocal-sim", &["glocal-core", "glocal-wire", "glocal-engine"]),
+    ("src/sim/", "glocal-sim", &["glocal-core", "glocal-wire", "glocal-engine", "glocal-stream"]),
     (
         "",
         "glocal",

@@ -1,0 +1,351 @@
+//! Cost of single turns of a home for arbitrary input of one tenant. Runs an [`Input`] on one broker whose store is a map.
+//!
+//! It does what the node's tasks do with the home's actions: a port sends the answers, and a voice publishes advisories and
+//! republished messages. One session gets them all.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use bytes::Bytes;
+use glocal_core::limits::{CONSUMERS_DEFAULT, STREAM_BYTES_DEFAULT, STREAM_READ_BYTES, STREAMS_DEFAULT};
+use glocal_core::name::{Filter, RawFilter, RawName};
+use glocal_core::policy::Read;
+use glocal_core::queue::sched::Drops;
+use glocal_core::queue::session::SessionHandle;
+use glocal_core::site::COPY_PREFIX;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+use glocal_engine::driver::Command;
+use glocal_engine::session::advisory::{Advisor, Next, Voice};
+use glocal_engine::session::client::Effects;
+use glocal_engine::session::home_port::{Port, Response};
+use glocal_engine::shared::home_queues::token;
+use glocal_stream::Now;
+use glocal_stream::home::{Action, Changes, Home};
+use glocal_stream::keeper::{Address, Answer, Operation, Quota, Rights, Target};
+use glocal_stream::key::Key;
+use glocal_stream::store::{KeyRange, Row, Rows, Term};
+
+use super::{Kind, Meter};
+use crate::filters::site::{Site, sites};
+use crate::oracle::Violation;
+
+mod input;
+mod messages;
+
+pub use input::{Input, PREFIX};
+use input::{Step, Verb};
+use messages::{Message, Repetition};
+
+/// Maximum size of one step in bytes. Later repetitions are left out.
+const STEP_BYTES: usize = 8 * 1000 * 1000;
+/// Number of rounds after which an input ends.
+const ROUNDS: usize = 20_000;
+/// Number of tokens in the session's inbox, before the last one.
+const INBOX_TOKENS: usize = 10;
+/// Token of the requests of copies.
+const COPY_TOKEN: u64 = u64::MAX;
+/// Time without work after which a step is complete, in milliseconds.
+const REST_MS: u64 = 100;
+const QUOTA: Quota = Quota {
+    bytes: STREAM_BYTES_DEFAULT,
+    streams: STREAMS_DEFAULT,
+    consumers: CONSUMERS_DEFAULT,
+    payload_bytes: 1 << 20,
+    is_replicated: false,
+    ignores_replicas: false,
+};
+
+struct Run<'r, 'm> {
+    site: Site,
+    tenant: Arc<Tenant>,
+    home: Home,
+    rows: BTreeMap<Key, Bytes>,
+    port: Port,
+    advisor: Advisor,
+    voices: Vec<Voice>,
+    effects: Effects,
+    session: Arc<SessionHandle>,
+    /// Address of that session.
+    address: Address,
+    last_sid: u32,
+    /// Reply subjects of the deliveries that are not answered.
+    delivered: Vec<String>,
+    /// Number of answers that were refusals.
+    refusals: usize,
+    now: Time,
+    rounds: usize,
+    meter: &'r mut Meter<'m>,
+}
+
+/// Agent that may do everything.
+struct Owner;
+
+impl Rights for Owner {
+    fn is_own(&self) -> bool {
+        true
+    }
+
+    fn is_store(&self) -> bool {
+        true
+    }
+
+    fn of_agent(&self, _: &str) -> Option<Arc<dyn Rights>> {
+        Some(Arc::new(Self))
+    }
+
+    fn writes_all(&self, _: &RawFilter) -> bool {
+        true
+    }
+
+    fn may_read(&self, _: &RawFilter) -> bool {
+        true
+    }
+
+    fn may_write(&self, _: RawName<'_>) -> bool {
+        true
+    }
+}
+
+/// Runs an input from the beginning. Returns the number of operations that the home has refused.
+///
+/// # Errors
+/// Fails if the broker cannot be built.
+pub fn run(input: &Input, meter: &mut Meter<'_>) -> Result<usize, Violation> {
+    let mut run = Run::new(meter).ok_or_else(|| Violation("the home cannot be built".to_owned()))?;
+    let inbox = Arc::clone(&run.address.inbox);
+    run.subscribe(&inbox);
+    for step in &input.steps {
+        run.step(step);
+    }
+    Ok(run.refusals)
+}
+
+impl<'r, 'm> Run<'r, 'm> {
+    fn new(meter: &'r mut Meter<'m>) -> Option<Self> {
+        let mut site = sites(1, &[], 1).ok()?.pop()?;
+        site.driver.apply(Command::EndStartup);
+        let tenant = site.tenant(0)?;
+        let session = site.session(0)?;
+        let shared = &site.shared;
+        let inbox = format!("{}z", "a.".repeat(INBOX_TOKENS)).into();
+        let address = Address { inbox, origin: shared.own, token: token(session.id(), shared.incarnation()) };
+        let mut home = Home::default();
+        home.set(tenant.key(), QUOTA, 1, tenant.memory(), 1);
+        Some(Self {
+            port: Port::open(shared, Arc::clone(&tenant)),
+            advisor: Advisor::new(Arc::clone(shared)),
+            site,
+            tenant,
+            home,
+            rows: BTreeMap::new(),
+            voices: Vec::new(),
+            effects: Effects::default(),
+            session,
+            address,
+            last_sid: 0,
+            delivered: Vec::new(),
+            refusals: 0,
+            now: Time::from_millis(1),
+            rounds: 0,
+            meter,
+        })
+    }
+
+    fn step(&mut self, step: &Step) {
+        let tenant = self.tenant.key();
+        match step.verb {
+            Verb::Sub => (0..step.times).for_each(|at| self.subscribe(&Repetition { step, at }.filter())),
+            Verb::Wait => self.now = self.now.plus_millis(60_000),
+            Verb::Restart => once(self.meter, Kind::Reopen, || self.home.reopen(tenant)),
+            _ => {}
+        }
+        self.site.commit(self.now);
+        let mut bytes = 0;
+        for at in 0..step.times {
+            for Message { subject, headers, payload } in (Repetition { step, at }).messages(&mut self.delivered) {
+                bytes += subject.len() + headers.len() + payload.len();
+                while !self.home.has_room(tenant) && self.round() {}
+                let reply = Some(self.address.clone());
+                self.offer(&subject, headers.into(), payload.into(), reply);
+            }
+            if bytes >= STEP_BYTES || self.rounds >= ROUNDS {
+                break;
+            }
+        }
+        while self.round() {}
+    }
+
+    fn subscribe(&mut self, filter: &str) {
+        let principal = self.session.principal();
+        let Ok(filter) = Filter::qualify(principal.tenant(), filter.as_bytes()) else { return };
+        let Ok(permit) = self.site.shared.policy().authorize(principal, Read(filter)) else { return };
+        self.last_sid += 1;
+        let session = Arc::clone(&self.session);
+        let tag = Box::default();
+        self.site.driver.apply(Command::Subscribe {
+            session,
+            sid: self.last_sid,
+            tag,
+            permit,
+            queue: None,
+            local_only: false,
+        });
+    }
+
+    fn offer(&mut self, subject: &str, headers: Bytes, payload: Bytes, reply: Option<Address>) {
+        let operation = Operation { subject: subject.into(), headers, payload, reply, rights: Arc::new(Owner) };
+        self.home.offer(self.tenant.key(), operation);
+    }
+
+    const fn clock(&self) -> Now {
+        Now { time: self.now, unix_ns: 1_800_000_000_000_000_000 + self.now.0 * 1000 }
+    }
+
+    /// Gives a turn to the home, its port and its voice. Returns false if none has work soon.
+    fn round(&mut self) -> bool {
+        let is_sending = self.port.is_waiting() || !self.voices.is_empty();
+        let wakes_at = if is_sending { Some(self.now) } else { self.home.wakes_at() };
+        let Some(time) = wakes_at.filter(|time| *time <= self.now.plus_millis(REST_MS) && self.rounds < ROUNDS) else {
+            return false;
+        };
+        self.rounds += 1;
+        self.now = time.max(self.now.plus_micros(100));
+
+        let now = self.clock();
+        let mut actions = Vec::new();
+        once(self.meter, Kind::Steps, || actions = self.home.poll(now));
+        actions.into_iter().for_each(|action| self.carry_out(action));
+        if self.port.is_waiting() {
+            (self.meter)(Kind::Answers, &mut || {
+                self.port.retry(&self.site.shared, now.time, &mut self.effects.batch);
+                self.effects.flush(&self.site.shared, now.time);
+                self.effects.batch.work.units()
+            });
+        }
+        self.speak();
+        self.port.take_reports();
+        let tenant = self.tenant.key();
+        self.home.set_unsent(tenant, self.advisor.unsent_bytes(tenant) + self.port.unsent_bytes());
+        self.session.inbox().with(|lanes| lanes.fill(usize::MAX, now.time, &mut Vec::new(), &mut Drops::new()));
+        true
+    }
+
+    fn carry_out(&mut self, action: Action) {
+        let now = self.clock();
+        match action {
+            Action::Own(tenant) => self.home.owned(tenant, Ok(Term(1)), now),
+            Action::Read(tenant, ranges) => {
+                let rows = self.read(&ranges);
+                once(self.meter, Kind::Rows, || self.home.read(tenant, Ok(rows), now));
+            }
+            Action::Commit(track, changes) => {
+                changes.into_iter().for_each(|changes| self.apply(changes));
+                once(self.meter, Kind::Stored, || self.home.stored(track, &Ok(()), now));
+            }
+            Action::Subscribe(_, filters) => {
+                once(self.meter, Kind::Subjects, || drop(self.port.subscribe(&self.site.shared, Some(&filters))));
+            }
+            Action::Send(_, answers) => self.send(answers),
+            Action::Announce(..) | Action::Report(..) => {}
+        }
+    }
+
+    fn read(&self, ranges: &[KeyRange]) -> Rows {
+        let mut left = STREAM_READ_BYTES;
+        let mut rows = Rows::default();
+        let mut ranges = ranges.iter();
+        while let Some(range) = ranges.next() {
+            for (&key, value) in self.rows.range(range.start..range.end) {
+                if left == 0 {
+                    rows.rest.push(KeyRange::new(key, range.end));
+                    rows.rest.extend(ranges);
+                    return rows;
+                }
+                left = left.saturating_sub(value.len());
+                rows.rows.push(Row { key, value: value.clone() });
+            }
+        }
+        rows
+    }
+
+    fn apply(&mut self, Changes { deleted, written, .. }: Changes) {
+        let keys = deleted.iter().flat_map(|range| self.rows.range(range.start..range.end)).map(|(key, _)| *key);
+        for key in keys.collect::<Vec<_>>() {
+            self.rows.remove(&key);
+        }
+        self.rows.extend(written.into_iter().map(|row| (row.key, row.value)));
+    }
+
+    fn send(&mut self, answers: Vec<Answer>) {
+        let is_of_copy = |answer: &Answer| match &answer.target {
+            Target::Store { .. } => true,
+            Target::Requester { to, .. } => to.token == COPY_TOKEN,
+            Target::Subject(_) | Target::Republished { .. } => false,
+        };
+        let (of_copies, answers): (Vec<_>, Vec<_>) = answers.into_iter().partition(is_of_copy);
+        of_copies.into_iter().for_each(|answer| self.copy(answer));
+        self.delivered.extend(answers.iter().map(|answer| answer.reply.clone()).filter(|reply| !reply.is_empty()));
+        let is_refusal = |answer: &&Answer| answer.payload.windows(10).take(100).any(|text| text == b"\"error\":{\"");
+        self.refusals += answers.iter().filter(is_refusal).count();
+
+        let Self { site, tenant, port, advisor, effects, now, .. } = self;
+        let mut answers = answers.into_iter();
+        (self.meter)(Kind::Answers, &mut || {
+            effects.batch.work.begin();
+            for Answer { target, reply, headers, payload, is_delivery, .. } in answers.by_ref() {
+                match target {
+                    Target::Requester { to, shown } => {
+                        let response = Response { to, shown, reply, headers, payload, is_delivery };
+                        port.send(&site.shared, response, *now, &mut effects.batch);
+                    }
+                    Target::Subject(name) => advisor.publish(tenant, name, payload, *now),
+                    Target::Republished { subject, .. } => advisor.republish(tenant, &subject, headers, payload, *now),
+                    Target::Store { .. } => {}
+                }
+            }
+            effects.flush(&site.shared, *now);
+            effects.batch.work.units()
+        });
+    }
+
+    /// Passes the request of a copy to its origin, or the answer back. Both are in this home.
+    fn copy(&mut self, Answer { target, reply, headers, payload, .. }: Answer) {
+        let tenant = self.tenant.key();
+        match target {
+            Target::Store { stream, .. } => {
+                let reply = Address { inbox: reply.into(), origin: self.site.shared.own, token: COPY_TOKEN };
+                self.offer(&format!("{COPY_PREFIX}{stream}"), headers, payload, Some(reply));
+            }
+            Target::Requester { to, .. } => {
+                once(self.meter, Kind::Copied, || self.home.copied(tenant, None, &to.inbox, &headers, payload));
+            }
+            Target::Subject(_) | Target::Republished { .. } => {}
+        }
+    }
+
+    /// Gives the voice a turn, if it has messages.
+    fn speak(&mut self) {
+        if let Poll::Ready(woken) = self.advisor.poll_woken(&Context::from_waker(Waker::noop())) {
+            self.voices.extend(woken);
+        }
+        let Some(mut voice) = self.voices.pop() else { return };
+        let mut next = Next::Rest;
+        (self.meter)(Kind::Voice, &mut || {
+            next = self.advisor.turn(&mut voice, self.now, &mut self.effects);
+            self.effects.flush(&self.site.shared, self.now);
+            self.effects.batch.work.units()
+        });
+        if next == Next::Rest { self.advisor.rest(voice) } else { self.voices.push(voice) }
+    }
+}
+
+/// Runs a turn whose work is not counted.
+fn once(meter: &mut Meter<'_>, kind: Kind, turn: impl FnOnce()) {
+    let mut turn = Some(turn);
+    meter(kind, &mut || {
+        turn.take().into_iter().for_each(|turn| turn());
+        0
+    });
+}

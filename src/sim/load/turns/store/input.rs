@@ -1,0 +1,204 @@
+//! Input of a home, as a value with a text form.
+//!
+//! An input is the word `store` and a list of steps, `TIMES VERB [OPTION=NUMBER…]`, separated by `;`:
+//! `store 1 stream republish=1 ; 2000 sub ; 1000 pub size=1`. A step concerns the first stream or consumer, or with `each=1` the one
+//! with the number of the repetition. [`Verb`] says what `kind` and `count` mean.
+
+use std::fmt;
+use std::str::FromStr;
+
+use crate::oracle::Violation;
+use crate::random::Random;
+
+/// Beginning of the text form.
+pub const PREFIX: &str = "store ";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verb {
+    /// Creates a stream with `count` more subjects. Kinds: log, work queue, interest, bucket, with small limits.
+    Stream,
+    /// Creates a stream with `count` sources, or with kind 1 a mirror.
+    Copy,
+    /// Creates a stream that stores advisories.
+    Archive,
+    /// Creates a consumer with `count` filters. Kinds: of all, of one subject, of last values, short-lived, with one delivery.
+    Consumer,
+    /// Subscribes. Kinds: to republished messages, to advisories, to wildcards that nearly match the inbox.
+    Sub,
+    /// Publishes on `count` subjects in turn. Kinds: plain, with an id, a roll-up, a time to live, a condition.
+    Pub,
+    /// Publishes an atomic batch of `count` messages, with the kinds of `Pub`.
+    Batch,
+    /// Asks for `count` messages.
+    Pull,
+    /// Answers a delivery. Kinds: `+ACK`, `+TERM`, `-NAK`.
+    Ack,
+    /// Stores a retained message on `count` topics in turn.
+    Retain,
+    /// Reads retained messages.
+    Page,
+    /// Reads `count` messages directly. Kinds: from the start, the last of each subject.
+    Get,
+    /// Asks about a stream. Kinds: plain, with its subjects, with its deleted messages.
+    Info,
+    /// Asks for a list. Kinds: streams, their names, consumers, their names, figures.
+    List,
+    /// Purges a stream. Kinds: all, by subject, all but `count`.
+    Purge,
+    /// Gives a stream the settings of `Stream`.
+    Update,
+    /// Deletes a stream, or with kind 1 a consumer.
+    Delete,
+    /// Lets a minute pass.
+    Wait,
+    /// Makes the home read all rows again.
+    Restart,
+}
+
+const VERBS: [(&str, Verb); 19] = [
+    ("stream", Verb::Stream),
+    ("copy", Verb::Copy),
+    ("archive", Verb::Archive),
+    ("consumer", Verb::Consumer),
+    ("sub", Verb::Sub),
+    ("pub", Verb::Pub),
+    ("batch", Verb::Batch),
+    ("pull", Verb::Pull),
+    ("ack", Verb::Ack),
+    ("retain", Verb::Retain),
+    ("page", Verb::Page),
+    ("get", Verb::Get),
+    ("info", Verb::Info),
+    ("list", Verb::List),
+    ("purge", Verb::Purge),
+    ("update", Verb::Update),
+    ("delete", Verb::Delete),
+    ("wait", Verb::Wait),
+    ("restart", Verb::Restart),
+];
+
+/// Options with the values that a search tries. `size` is that of a payload or of metadata, and `headers` a number of lines.
+const OPTIONS: [(&str, &[usize]); 6] = [
+    ("kind", &[0, 1, 2, 3, 4]),
+    ("count", &[0, 1, 7, 127, 1000, 100_000]),
+    ("each", &[0, 1]),
+    ("size", &[0, 1, 1000, 20_000, 1_000_000]),
+    ("headers", &[0, 1, 100, 2000]),
+    ("republish", &[0, 1]),
+];
+
+/// Operation that is repeated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Step {
+    pub(super) times: usize,
+    pub(super) verb: Verb,
+    /// Values in the order of [`OPTIONS`].
+    options: [usize; OPTIONS.len()],
+}
+
+/// Input of a home, as described in the module.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Input {
+    pub(super) steps: Vec<Step>,
+}
+
+impl Step {
+    /// Returns the value of an option, or 0.
+    pub(super) fn option(&self, name: &str) -> usize {
+        OPTIONS.iter().zip(self.options).find(|((known, _), _)| *known == name).map_or(0, |(_, value)| value)
+    }
+
+    fn name(&self) -> &'static str {
+        VERBS.iter().find(|(_, verb)| *verb == self.verb).map_or("", |(name, _)| name)
+    }
+
+    /// Returns a step with one of `verbs`, or with any verb if there are none.
+    fn random(random: &mut Random, verbs: &[Verb]) -> Self {
+        let verb = random.pick(verbs).copied().or_else(|| random.pick(&VERBS).map(|(_, verb)| *verb));
+        let times = if random.chance(40) { 1 } else { 1 << random.below(13) };
+        let mut step = Self { times, verb: verb.unwrap_or(Verb::Pub), options: Default::default() };
+        (0..random.below(6)).for_each(|_| step.change_option(random));
+        step
+    }
+
+    fn change_option(&mut self, random: &mut Random) {
+        let at = random.below(OPTIONS.len());
+        if let Some(((_, values), value)) = OPTIONS.get(at).zip(self.options.get_mut(at)) {
+            *value = random.pick(values).copied().unwrap_or(0);
+        }
+    }
+}
+
+impl Input {
+    /// Returns random streams, their readers, messages, and further operations.
+    pub fn random(random: &mut Random) -> Self {
+        let phases: [&[Verb]; 5] = [
+            &[Verb::Stream],
+            &[Verb::Consumer, Verb::Consumer, Verb::Sub, Verb::Copy, Verb::Archive],
+            &[Verb::Pub, Verb::Pub, Verb::Batch, Verb::Retain],
+            &[Verb::Pull, Verb::Pub, Verb::Copy, Verb::Consumer],
+            &[],
+        ];
+        Self { steps: phases.iter().map(|verbs| Step::random(random, verbs)).collect() }
+    }
+
+    /// Returns a copy with one to three random changes.
+    #[must_use]
+    pub fn mutated(&self, random: &mut Random) -> Self {
+        let mut steps = self.steps.clone();
+        for _ in 0..random.between(1, 3) {
+            let at = random.below(steps.len());
+            let length = steps.len();
+            match (random.below(7), steps.get_mut(at)) {
+                (0, Some(step)) => step.times = (step.times * 2).min(1 << 16),
+                (1, Some(step)) => step.times = step.times.div_ceil(2),
+                (2, _) if length < 8 => steps.insert(at + 1, Step::random(random, &[])),
+                (3, _) if length > 1 => drop(steps.remove(at)),
+                (_, Some(step)) => step.change_option(random),
+                (_, None) => {}
+            }
+        }
+        Self { steps }
+    }
+
+    /// Returns the last verb, which classifies an input.
+    pub fn kind(&self) -> String {
+        self.steps.last().map_or("", Step::name).to_owned()
+    }
+}
+
+impl fmt::Display for Input {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (at, step) in self.steps.iter().enumerate() {
+            write!(f, "{}{} {}", if at > 0 { " ; " } else { PREFIX }, step.times, step.name())?;
+            for ((option, _), value) in OPTIONS.iter().zip(step.options).filter(|(_, value)| *value > 0) {
+                write!(f, " {option}={value}")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl FromStr for Input {
+    type Err = Violation;
+
+    fn from_str(text: &str) -> Result<Self, Violation> {
+        let bad = |what: &str| Violation(format!("an input has '{what}', see src/sim/load/turns/store/input.rs"));
+        let steps = text.strip_prefix(PREFIX).ok_or_else(|| bad(text))?.split(';');
+        Ok(Self { steps: steps.map(|text| step(text).ok_or_else(|| bad(text))).collect::<Result<_, _>>()? })
+    }
+}
+
+fn step(text: &str) -> Option<Step> {
+    let mut tokens = text.split_whitespace();
+    let times = tokens.next()?.parse().ok()?;
+    let name = tokens.next()?;
+    let (_, verb) = VERBS.iter().find(|(known, _)| *known == name)?;
+    let mut step = Step { times, verb: *verb, options: Default::default() };
+    for token in tokens {
+        let (name, value) = token.split_once('=')?;
+        let at = OPTIONS.iter().position(|(known, _)| *known == name)?;
+        *step.options.get_mut(at)? = value.parse().ok()?;
+    }
+    Some(step)
+}
