@@ -55,6 +55,9 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              (MESH_TRANSPORT=tcp; 15 min, needs root)
   matrix     no message leaks and none is refused without a reason, in all 68,000 cells of the isolation matrix
              (run/tests/isolation_matrix_test.sh)
+  interference
+             no agent with narrow rules and no guest changes or learns anything outside its names, with random requests to a home
+             and a site (run/tests/interference_test.sh; as many seeds as fit 10 min)
   models     the mesh keeps its promises for 120 seeds of the simulator, and streams theirs for 2,000 seeds and 10,000 random histories;
              copies keep theirs for 500 seeds; no two brokers of a cell may answer at once, for 5,000 seeds;
              all unit tests with the full number of random cases
@@ -85,7 +88,7 @@ END
 }
 
 PARTS=(release clients upgrade failover links cuts join firewall turns power flips cost kills cell sites mqtt migrate timing modes tunnels matrix
-    models http soak cellsoak differential fuzz package manual rustdoc deny workflow msrv)
+    interference models http soak cellsoak differential fuzz package manual rustdoc deny workflow msrv)
 
 # Targets of the release build for which no binary is named.
 UNBUILT=()
@@ -306,6 +309,11 @@ part_tunnels() {
 
 # shellcheck disable=SC2329
 part_matrix() { prepare python openssl && run/tests/isolation_matrix_test.sh --cells all; }
+
+# shellcheck disable=SC2329
+part_interference() {
+    prepare python && MESH_BIN=$MESH_BIN run/tests/interference_test.sh --seeds "$TEST_SEED..$((TEST_SEED + 1000000))" --minutes 10
+}
 
 # shellcheck disable=SC2329
 part_models() {

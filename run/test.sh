@@ -164,7 +164,7 @@ declare -A OPTIONS=(
     [insider_test]=--short [federation_failover_test]=--short
     [enrolment_test]=--short [on_call_test]=--short
     [cell_test]=--short [http_test]=--short [firewall_test]=--short [sites_test]=--short [mqtt_test]=--short
-    [migrate_test]=--short
+    [migrate_test]=--short [interference_test]=--short
     [tenant_namespacing_test]='--mode namespaced' [tenant_isolation_mesh_test]='--mode flat'
 )
 declare -A NEEDS=(
@@ -181,11 +181,12 @@ declare -A NEEDS=(
     [security_foundation_test]='openssl jq' [sealed_messages_test]=jq [buckets_test]=python [sealed_test]='python jq'
     [http_test]='python curl jq' [released_names_test]='python openssl' [mqtt_test]='python node openssl mosquitto'
     [migrate_test]='python jq' [proxy_test]='python openssl jq' [atomic_test]=python [services_test]='python curl jq mosquitto'
+    [interference_test]=python
 )
 
 # Scripts that repeat other tests; tests/README.md names these. 'run/long.sh' runs the scripts in its parts 'release' and 'clients'.
 REPEATS=(isolation_matrix_test federation_ring_test dedicated_bridge_test edge_tenants_test nats_matrix_test nats_programs_test
-    memory_limit_test lifetimes_test streams_soak cross_global_test migration_test)
+    memory_limit_test lifetimes_test streams_soak cross_global_test migration_test interference_test)
 # The longest scripts start first, so that the run does not end with one of them alone.
 LONGEST=(enrolment_test http_test nats_streams_test page_test insider_test join_test nats_clients_test migrate_test cell_test sites_test)
 

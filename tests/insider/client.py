@@ -28,11 +28,13 @@ def process(node):
 
 
 @functools.cache
-def credentials(agent):
+def credentials(agent, alpn=None):
     """The TLS settings of an agent."""
     context = ssl.create_default_context(cafile=MESH / "agents" / agent.partition("/")[0] / "root.pem")
     certificate = f"{MESH}/agents/{agent}"
     context.load_cert_chain(f"{certificate}.pem", f"{certificate}.key")
+    if alpn:
+        context.set_alpn_protocols([alpn])
     return context
 
 
@@ -49,11 +51,11 @@ def dial(port: int, patience_s: float | None = None, buffer_bytes: int | None = 
     return plain
 
 
-def connect(agent, port, patience_s=None, buffer_bytes=None):
+def connect(agent, port, patience_s=None, buffer_bytes=None, alpn=None):
     """A TLS connection to a port of this machine."""
     plain = dial(port, patience_s, buffer_bytes)
     plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    return credentials(agent).wrap_socket(plain, server_hostname="127.0.0.1")
+    return credentials(agent, alpn).wrap_socket(plain, server_hostname="127.0.0.1")
 
 
 class Client:

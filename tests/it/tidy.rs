@@ -12,6 +12,7 @@ mod links;
 mod repository;
 mod scan;
 mod summary;
+mod vocabulary;
 mod writes;
 
 pub(crate) use cases::{every_test, sources_of};

@@ -5,6 +5,7 @@
 //! line numbers stay the same.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 pub(crate) struct Source {
     /// Path from the root of the repository.
@@ -19,6 +20,29 @@ impl Source {
     /// Returns the line number of an offset, from 1.
     pub(crate) fn line(&self, offset: usize) -> usize {
         1 + self.text.as_bytes()[..offset].iter().filter(|b| **b == b'\n').count()
+    }
+
+    /// Returns the strings of the production code, each with the range that it takes in the text.
+    pub(crate) fn strings(&self) -> Vec<(Range<usize>, &str)> {
+        let (bytes, production) = (self.text.as_bytes(), self.production.as_bytes());
+        let mut strings = Vec::new();
+        let (mut at, mut is_production) = (0, false);
+        while at < bytes.len() {
+            let Some(end) = end_of_opaque(bytes, at) else {
+                // A string belongs to the same item as the code before it.
+                if !bytes[at].is_ascii_whitespace() {
+                    is_production = production[at] == bytes[at];
+                }
+                at += word_length(bytes, at).max(1);
+                continue;
+            };
+            let contents = self.text[at..end].split_once('"').and_then(|(_, rest)| rest.rsplit_once('"'));
+            if let Some((contents, _)) = contents.filter(|_| is_production && bytes[at] != b'/') {
+                strings.push((at..end, contents));
+            }
+            at = end;
+        }
+        strings
     }
 }
 
