@@ -49,6 +49,7 @@ pub struct Table {
     unsynced: Arc<[BrokerIndex]>,
     is_unopened: bool,
     far_streams: FarStreams,
+    far_subjects: Arc<[RawFilter]>,
     /// Number of the current list of interest of each origin, if it is not zero. Searches ignore entries of all other lists,
     /// which are added and removed step by step.
     lists: Arc<BTreeMap<BrokerIndex, u8>>,
@@ -80,6 +81,11 @@ impl Table {
     /// Returns what this broker remembers about the tenant's streams at another one.
     pub const fn far_streams(&self) -> FarStreams {
         self.far_streams
+    }
+
+    /// Returns the subjects that these streams had when they were last listed.
+    pub const fn far_subjects(&self) -> &Arc<[RawFilter]> {
+        &self.far_subjects
     }
 
     /// Returns the next hops of this tenant.
@@ -143,6 +149,10 @@ impl Table {
 
     pub(crate) const fn set_far_streams(&mut self, far_streams: FarStreams) {
         self.far_streams = far_streams;
+    }
+
+    pub(crate) fn set_far_subjects(&mut self, subjects: Arc<[RawFilter]>) {
+        self.far_subjects = subjects;
     }
 
     /// Adds a subject of a stream at another broker. It stays when the interest of that broker ends.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use glocal_core::count::ClassCounters;
 use glocal_core::delivery::reliable::outgoing::{Groups, Step};
+use glocal_core::home::may_be_stored;
 use glocal_core::limits::QUEUED_FRAME_OVERHEAD_BYTES;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, Destination, QueueGroup};
@@ -91,9 +92,13 @@ impl<'m> Message<'m> {
         self.tenant.counters().class(self.destination.class())
     }
 
-    /// Returns true if a store of the tenant delivers or republishes the message. Its header then has the stored sender, or none.
-    pub(crate) fn is_of_store(&self) -> bool {
-        self.shown.is_some() || (self.sender.is_nameless() && self.sender.info.tenant == self.tenant.id().as_str())
+    /// Returns true if a subscriber may take the header that a store has written for the sender: the stored one, or none.
+    pub(crate) fn keeps_stored_sender(&self) -> bool {
+        match self.shown {
+            // Any reader can push a message to the subject of a service, to which its author has never written.
+            Some(subject) => subject.is_empty() || !may_be_stored(self.destination.raw()),
+            None => self.sender.is_nameless() && self.sender.info.tenant == self.tenant.id().as_str(),
+        }
     }
 
     /// Returns the size in bytes that counts against windows and budgets while the message is stored.

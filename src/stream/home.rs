@@ -30,7 +30,7 @@ use glocal_core::time::{Time, Timers};
 
 use crate::Now;
 use crate::clock::earliest;
-use crate::keeper::{Address, Answer, Keeper, Operation, Quota, Sites, Step};
+use crate::keeper::{Address, Answer, Keeper, Operation, Quota, Rights, Sites, Step};
 pub use crate::keeper::{Lost, Totals};
 use crate::store::{CommitError, KeyRange, OwnError, ReadError, Row, Rows, Term, report};
 
@@ -168,6 +168,14 @@ impl Home {
     pub fn set_rates(&mut self, tenant: TenantKey, limits: RateLimits) {
         if let Some(member) = self.member(tenant) {
             member.keeper.set_rates(limits);
+        }
+    }
+
+    /// Gives a tenant's store its own rights, through which it finds those of the agents on whose behalf it works. Without them, it
+    /// refuses copies, mappings, and new schedules and dead letters when they are due.
+    pub fn set_rights(&mut self, tenant: TenantKey, store: Arc<dyn Rights>) {
+        if let Some(member) = self.member(tenant) {
+            member.keeper.set_rights(store);
         }
     }
 

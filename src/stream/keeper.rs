@@ -12,15 +12,15 @@
 //! # Map of the folder
 //!
 //! The methods of `Keeper` are in the files of `keeper/`, by topic. This file has its state and its steps. To follow one message, read
-//! `operation`, `publish`, `messages`, `pull`, `deliver` and `acknowledge`, in this order.
+//! `operation`, `publish`, `gate`, `messages`, `pull`, `deliver` and `acknowledge`, in this order.
 //!
 //! | topic | files |
 //! | --- | --- |
-//! | input and output | `operation`, `api`, `answers`, `headers`, `advisory` |
+//! | input and output | `operation`, `api`, `answers`, `headers`, `directives`, `advisory` |
 //! | work in steps | `progress`, `job`, `aside`, `agenda`, `owner` |
 //! | state and its rows | `catalog`, `consumer`, `persist`, `cache`, `ahead`, `damage`, `resumption` |
 //! | requests about streams and consumers | `streams`, `consumers`, `patch`, `strict` |
-//! | storing a message | `publish`, `room`, `ids`, `duplicates`, `results`, `messages`, `subjects`, `counter`, `mapping` |
+//! | storing a message | `publish`, `room`, `ids`, `duplicates`, `results`, `messages`, `subjects`, `counter`, `mapping`, `republish` |
 //! | storing several | `atomic`, `fast` |
 //! | delivering it | `routes`, `pending`, `pull`, `priority`, `deliver`, `push`, `listeners`, `flow` |
 //! | finishing it | `acknowledge`, `dead`, `retention` |
@@ -31,7 +31,7 @@
 //! | streams from another server | `migration` |
 //! | searches | `walk`, `search`, `count`, `spans` |
 //! | time | `expiry`, `overdue`, `schedule`, `schedule_list`, `jumps` |
-//! | rights, limits and figures | `reach`, `budget`, `usage`, `survey` |
+//! | rights, limits and figures | `gate`, `reach`, `budget`, `usage`, `survey` |
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -67,11 +67,13 @@ mod counter;
 mod damage;
 mod dead;
 mod deliver;
+mod directives;
 mod domain;
 mod duplicates;
 mod expiry;
 mod fast;
 mod flow;
+mod gate;
 mod get;
 mod headers;
 mod held_gets;
@@ -98,6 +100,7 @@ mod publish;
 mod pull;
 mod push;
 mod reach;
+mod republish;
 mod results;
 mod resumption;
 mod retained;
@@ -129,6 +132,7 @@ use damage::Rebuild;
 pub use domain::Sites;
 use fast::FastBatches;
 use flow::Flow;
+use gate::Gate;
 pub use glocal_core::delivery::replies::Address;
 use held_gets::HeldGets;
 use ids::Ids;
@@ -139,6 +143,7 @@ use listeners::Listeners;
 pub use operation::{Answer, Author, Operation, Rights, Target};
 use owner::{ConsumerId, Owner, SourceId, StreamId};
 use progress::{MissingRows, Progress, StepError, done};
+use republish::Outbox;
 use source::Sources;
 pub use source::{CopyReport, CopyState, CopySums};
 pub use survey::{Backlog, Queue, QueueState, Storage, StreamReport};
@@ -246,7 +251,9 @@ pub(crate) struct Keeper {
     /// Acknowledged deliveries by number.
     finished: BTreeMap<u64, Finished>,
     flow: Flow,
+    gate: Gate,
     budget: Budget,
+    outbox: Outbox,
     held_gets: HeldGets,
     atomic_batches: AtomicBatches,
     fast_batches: FastBatches,
@@ -287,7 +294,9 @@ impl Keeper {
             ahead: Vec::new(),
             finished: BTreeMap::new(),
             flow: Flow::default(),
+            gate: Gate::default(),
             budget: Budget::default(),
+            outbox: Outbox::default(),
             held_gets: HeldGets::default(),
             atomic_batches: AtomicBatches::default(),
             fast_batches: FastBatches::default(),
@@ -447,6 +456,7 @@ impl Keeper {
             Owner::Stream(stream) => self.maintain_stream(stream),
             Owner::Consumer(consumer) => self.maintain_consumer(consumer),
             Owner::Source(source) => self.maintain_source(source),
+            Owner::Outbox => Ok(self.send_from_outbox()),
             Owner::LongRequests => self.continue_aside(),
         };
         let next = match result {
@@ -488,6 +498,7 @@ impl Keeper {
         }
         self.cache.evict();
         self.drop_useless_rescan();
+        self.gate.free_memory();
         while let Some(oldest) = self.finished.first_entry()
             && oldest.get().until <= self.now
         {

@@ -161,6 +161,9 @@ pub(crate) struct ConsumerRow {
     /// Source or mirror to which the consumer belongs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) copy: Option<Box<CopyRow>>,
+    /// Agent with whose rights the consumer writes its dead letters. Releases up to 0.6.0 have not stored it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) letters_by: Option<Box<str>>,
 }
 
 /// State of an origin for one copy, besides the position of its consumer.

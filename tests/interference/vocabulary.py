@@ -329,6 +329,8 @@ HEADERS = {
     "Glocal-Dead-Sequence": NUMBERS,
     "Glocal-Dead-Deliveries": NUMBERS,
     "Glocal-Dead-Reason": ["none"],
+    "Glocal-Dead-Redrive": ["denied"],
+    "Glocal-Dead-Sender": ["acme/hq/anna"],
     "Glocal-Expected-Site": ["home", "plant"],
     "Glocal-Headers-Dropped": ["true"],
     "Glocal-Merge": ["true"],

@@ -106,6 +106,7 @@ impl StreamSubjects {
         self.changed.insert(tenant);
         let Some(table) = tables.change(tenant) else { return };
         table.set_far_streams(remembered.state());
+        table.set_far_subjects(Arc::clone(&subjects));
         for ended in before.iter().filter(|subject| subjects.binary_search(subject).is_err()) {
             table.forget_stream_subject(ended);
         }

@@ -40,6 +40,8 @@ pub const COPY_HELD_BYTES_MAX: u64 = 32 * 1024 * 1024;
 pub const COPY_PAUSE_MS_MIN: u64 = 250;
 /// Time between two looks of a full copy for room, in milliseconds. A look reads no row and sends nothing.
 pub const COPY_ROOM_MS: u64 = 200;
+/// Longest time that a site waits for the home's consent to the subjects of a stream, in milliseconds. Clients wait for 5 s.
+pub const CLAIM_WAIT_MS_MAX: u64 = 3_000;
 /// Time between two requests of a full copy, in milliseconds. They keep its lag true, and each costs the link one window.
 pub const COPY_FULL_MS: u64 = 30_000;
 /// Interval at which a publisher looks whether its site has read the subjects of its streams, in milliseconds.

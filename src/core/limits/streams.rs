@@ -162,6 +162,10 @@ pub const SCHEDULE_PAGE_MAX: usize = 256;
 pub const SCHEDULE_PAGE_SCANNED_MAX: usize = 1 << 20;
 /// Maximum size of the answers to a tenant's gets that wait for its rate limit, in bytes. Further gets are refused.
 pub const HELD_GETS_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// Maximum size of a tenant's republished messages that wait for its rate limit, in bytes. Then no stream that republishes takes more.
+pub const OUTBOX_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// Time between two looks of a copy or a redrive for room among these messages, in milliseconds.
+pub const OUTBOX_ROOM_MS: u64 = 200;
 /// Longest time that a rate limit keeps a served pull with `no_wait` open, in milliseconds. Clients wait five times as long.
 pub const PACED_PULL_MS_MAX: u64 = 1000;
 /// Longest time that a request for information waits until its stream has deleted expired messages, in milliseconds.
@@ -189,5 +193,5 @@ pub const PRIORITY_GROUP_BYTES_MAX: usize = 16;
 pub const PULL_PRIORITY_MAX: i64 = 9;
 /// Time for which a pinned worker may pause its pulls, in nanoseconds, as in nats-server.
 pub const PIN_NS_DEFAULT: i64 = 120_000_000_000;
-/// Maximum number of advisories that wait for one stream. Only the deletion of a stream with many consumers causes that many.
+/// Maximum number of advisories that wait for one stream, besides one for each consumer that the tenant may have.
 pub const WAITING_ADVISORIES_MAX: usize = 4096;

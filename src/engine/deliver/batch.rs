@@ -139,7 +139,7 @@ impl Batch {
             self.work.add_many(subs.len() - 1, WORK_NAMED);
             self.work.add_bytes(copied);
             let delivery = encoder::Delivery { session, form, subs, message };
-            let encoded = if subs.iter().any(|sub| sub.wants_sender()) && !message.is_of_store() {
+            let encoded = if subs.iter().any(|sub| sub.wants_sender()) && !message.keeps_stored_sender() {
                 // This copy cannot share its payload.
                 self.work.add_bytes(message.headers.len() + message.payload.len());
                 self.held += message.payload.len() - copied;

@@ -88,6 +88,12 @@ impl Caller {
         self.sender.principal().ok().map(|principal| sender::value_of(principal))
     }
 
+    /// Returns the subjects of the streams at the tenant's home, as far as this broker remembers them.
+    #[must_use]
+    pub fn subjects_of_home(&self) -> Arc<[RawFilter]> {
+        Arc::clone(self.tenant.table().far_subjects())
+    }
+
     /// Returns the part of a filter's names that the tenant's rules let the sender use. They give other tenants nothing.
     #[must_use]
     pub fn extent(&self, access: Access, filter: &RawFilter) -> Extent {

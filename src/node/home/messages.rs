@@ -129,12 +129,9 @@ impl Task {
                         self.context.advisor.publish(tenant, name, payload, now);
                     }
                 }
-                Answer { target: Target::Republished { subject, stored_as, creator }, headers, payload, .. } => {
-                    let store = Checks { context: Arc::clone(&self.context), caller: served.port.caller(), subject };
-                    if store.may_republish(&creator, &stored_as)
-                        && let Some(tenant) = shared.tenants().by_key(tenant)
-                    {
-                        self.context.advisor.republish(tenant, &store.subject, headers, payload, now);
+                Answer { target: Target::Republished(subject), headers, payload, .. } => {
+                    if let Some(tenant) = shared.tenants().by_key(tenant) {
+                        self.context.advisor.republish(tenant, &subject, headers, payload, now);
                     }
                 }
                 Answer { target: Target::Store { site, stream }, reply, payload, .. } => {
@@ -216,6 +213,11 @@ fn response(Answer { target, reply, headers, payload, is_delivery, .. }: Answer)
     Some(Response { to, shown, reply, headers, payload, is_delivery })
 }
 
+/// Returns the rights of the store that has this port.
+pub(super) fn rights_of(context: &Arc<Context>, port: &Port) -> Arc<dyn Rights> {
+    Arc::new(Checks { context: Arc::clone(context), caller: port.caller(), subject: Arc::default() })
+}
+
 /// Rights of the sender of one message. Each refusal of a check is counted and logged.
 struct Checks {
     context: Arc<Context>,
@@ -224,13 +226,6 @@ struct Checks {
 }
 
 impl Checks {
-    /// Returns true if an agent may read a stored message, and write the subject of these checks.
-    fn may_republish(&self, creator: &str, stored_as: &str) -> bool {
-        let Some(agent) = self.of_agent(creator) else { return false };
-        RawFilter::parse(stored_as.as_bytes()).is_ok_and(|filter| agent.may_read(&filter))
-            && RawName::parse(self.subject.as_bytes()).is_ok_and(|name| agent.may_write(name))
-    }
-
     fn passes(&self, access: Access, name: &str, checked: Result<(), Deny>) -> bool {
         let Err(reason) = checked else { return true };
         if let Some(line) = self.caller.refuse(access, name, reason, self.context.clock.now()) {
@@ -260,6 +255,10 @@ impl Rights for Checks {
     fn of_agent(&self, creator: &str) -> Option<Arc<dyn Rights>> {
         let caller = self.caller.as_agent(&self.context.shared, creator)?;
         Some(Arc::new(Self { context: Arc::clone(&self.context), caller, subject: Arc::clone(&self.subject) }))
+    }
+
+    fn subjects_of_home(&self) -> Arc<[RawFilter]> {
+        self.caller.subjects_of_home()
     }
 
     fn may_read(&self, filter: &RawFilter) -> bool {

@@ -13,6 +13,7 @@ use glocal_engine::session::home_port::Port;
 use glocal_store::Role;
 use glocal_stream::keeper::{Answer, Quota, Sites};
 
+use super::messages::rights_of;
 use super::{Done, Task};
 use crate::context::streams::served_store;
 use crate::os::random::rand_u64;
@@ -150,6 +151,7 @@ impl Task {
                 held: Vec::new(),
             })
         });
+        self.home.set_rights(key, rights_of(&self.context, &served.port));
         // The store admits rows by generation, so it must be asked again.
         if served.generation != generation {
             served.generation = generation;

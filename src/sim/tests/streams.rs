@@ -166,6 +166,7 @@ impl World {
         (0..self.tenants).for_each(|tenant| {
             let tenant = TenantKey(tenant);
             self.home.set(tenant, self.quota, 1, &self.pool.open(tenant), self.random.bits().into());
+            self.home.set_rights(tenant, Arc::new(Owner));
             self.home.set_sites(tenant, self.sites.clone());
         });
     }
@@ -272,7 +273,7 @@ impl World {
                             });
                         }
                         Target::Store { .. } => self.requests.push((tenant, answer)),
-                        Target::Subject(_) | Target::Republished { .. } => {
+                        Target::Subject(_) | Target::Republished(_) => {
                             if let Some(unsent) = &mut self.unsent {
                                 unsent.push(answer.payload.len());
                                 self.home.set_unsent(tenant, unsent.iter().sum());

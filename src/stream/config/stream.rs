@@ -225,6 +225,11 @@ impl StreamConfig {
         Some(filters)
     }
 
+    /// Returns the subjects among the [`Self::filters`].
+    pub(crate) fn subjects_in<'f>(&self, filters: &'f [RawFilter]) -> &'f [RawFilter] {
+        filters.get(..self.subjects.len()).unwrap_or_default()
+    }
+
     /// Parses `subject_transform` and `republish`.
     pub(crate) fn mappings(&self) -> Result<Mappings, ApiError> {
         Ok(Mappings {

@@ -12,15 +12,16 @@ use glocal_core::limits::{DEAD_LETTER_RESERVE_BYTES, DEAD_REASON_CHARS_MAX, WAIT
 use serde_json::{Value, json};
 
 use super::answers::merged;
+use super::gate::Admission;
 use super::room::Allowance;
 use super::{Answer, ConsumerId, Keeper, Progress, StepError, StreamId, Target};
 use crate::clock::text_of;
-use crate::rows::{Open, Stored};
+use crate::rows::{Entry, Open};
 
 /// Advisories that wait for their streams.
 #[derive(Debug, Default)]
 pub(super) struct Advisories {
-    waiting: BTreeMap<StreamId, VecDeque<Stored>>,
+    waiting: BTreeMap<StreamId, VecDeque<Admission>>,
     bytes: u64,
 }
 
@@ -29,23 +30,30 @@ impl Advisories {
         self.bytes
     }
 
-    /// Returns false if too many wait.
-    fn push(&mut self, stream: StreamId, advisory: Stored) -> bool {
-        let waiting = self.waiting.entry(stream).or_default();
-        let has_room = waiting.len() < WAITING_ADVISORIES_MAX;
+    /// Returns false if `waiting_max` wait already.
+    fn push(&mut self, advisory: Admission, waiting_max: usize) -> bool {
+        let waiting = self.waiting.entry(advisory.stream()).or_default();
+        let has_room = waiting.len() < waiting_max;
         if has_room {
-            self.bytes += advisory.size();
+            self.bytes += advisory.message().size();
             waiting.push_back(advisory);
         }
         has_room
     }
 
-    fn pop(&mut self, stream: StreamId) {
-        let Some(waiting) = self.waiting.get_mut(&stream) else { return };
-        self.bytes -= waiting.pop_front().map_or(0, |advisory| advisory.size());
+    fn pop(&mut self, stream: StreamId) -> Option<Admission> {
+        let waiting = self.waiting.get_mut(&stream)?;
+        let first = waiting.pop_front()?;
+        self.bytes -= first.message().size();
         if waiting.is_empty() {
             self.waiting.remove(&stream);
         }
+        Some(first)
+    }
+
+    fn put_back(&mut self, advisory: Admission) {
+        self.bytes += advisory.message().size();
+        self.waiting.entry(advisory.stream()).or_default().push_front(advisory);
     }
 }
 
@@ -109,7 +117,7 @@ impl Keeper {
         });
 
         let facts = merged(merged(facts, details), json!({ "domain": self.site() }));
-        self.send_advisory(&format!("CONSUMER.{token}.{stream}.{consumer}"), &facts);
+        self.send_advisory(&format!("CONSUMER.{token}.{stream}.{consumer}"), &facts, Some(id));
         Ok(())
     }
 
@@ -159,19 +167,20 @@ impl Keeper {
             "timestamp": text_of(self.clock.ns),
             "stream": row.config.name,
         });
-        self.send_advisory(name, &merged(merged(facts, details), json!({ "domain": self.site() })));
+        self.send_advisory(name, &merged(merged(facts, details), json!({ "domain": self.site() })), None);
         Ok(())
     }
 
-    /// Publishes an advisory, and passes it to its stream. `name` is the subject after `$JS.EVENT.ADVISORY.`.
-    pub(super) fn send_advisory(&mut self, name: &str, facts: &Value) {
+    /// Publishes an advisory, and passes it to its stream. `name` is the subject after `$JS.EVENT.ADVISORY.`. `failed` is
+    /// the consumer, if the advisory is about a delivery.
+    pub(super) fn send_advisory(&mut self, name: &str, facts: &Value, failed: Option<ConsumerId>) {
         let subject = format!("{EVENT_PREFIX}ADVISORY.{name}");
         let payload = Bytes::from(facts.to_string());
         self.cache.cost += payload.len() as u64;
-        if let Some(stream) = self.stream_for(&subject).filter(|stream| self.takes_any_payload(*stream)) {
-            let advisory =
-                Stored { subject: subject.as_str().into(), ns: 0, headers: Bytes::new(), payload: payload.clone() };
-            if self.advisories.push(stream, advisory) {
+        if let Some(advisory) = self.admit_advisory(&subject, &payload, failed) {
+            let stream = advisory.stream();
+            // The deletion of a stream has one for each of its consumers.
+            if self.advisories.push(advisory, WAITING_ADVISORIES_MAX + self.quota.consumers as usize) {
                 self.agenda.unsettle(stream, 1);
             } else {
                 self.lost.refused += 1;
@@ -182,20 +191,20 @@ impl Keeper {
 
     /// Stores the waiting advisories of a stream, one in each step.
     pub(super) fn store_advisory(&mut self, stream: StreamId) -> Result<Progress, StepError> {
-        let Some(first) = self.advisories.waiting.get(&stream).and_then(VecDeque::front) else {
-            return Ok(Progress::Done(()));
-        };
-        let advisory = Stored { ns: self.clock.ns, ..first.clone() };
+        let Some(mut advisory) = self.advisories.pop(stream) else { return Ok(Progress::Done(())) };
+        advisory.set_time(self.clock.ns);
         if !self.catalog.stream(stream)?.row.is_deleted {
             // A full tenant must still learn which jobs have failed.
-            let room = self.check_room(stream, &advisory, Allowance::credit(DEAD_LETTER_RESERVE_BYTES));
-            match room.and_then(|()| self.append_copy(stream, &advisory, None)) {
-                Ok(()) => self.note_moved(stream),
+            let room = self.check_room(stream, advisory.message(), Allowance::credit(DEAD_LETTER_RESERVE_BYTES));
+            match room.and_then(|()| self.append(&advisory, Entry::default())) {
+                Ok(_) => self.note_moved(stream),
                 Err(StepError::Refused(_)) => self.lost.refused += 1,
-                Err(missing) => return Err(missing),
+                Err(missing) => {
+                    self.advisories.put_back(advisory);
+                    return Err(missing);
+                }
             }
         }
-        self.advisories.pop(stream);
         Ok(Progress::More)
     }
 }

@@ -22,8 +22,8 @@ pub(super) struct Agenda {
     lead: u64,
 }
 
-/// Order of the owners whose work is due at the same time: the tenant, each stream before its consumers and then its sources, the
-/// long requests.
+/// Order of the owners whose work is due at the same time: the tenant, its outbox, each stream before its consumers and then its
+/// sources, the long requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     stream: u32,
@@ -34,6 +34,7 @@ struct Rank {
 
 impl Rank {
     const FIRST: Self = Self { stream: 0, is_source: false, number: 0 };
+    const OUTBOX: Self = Self { is_source: true, ..Self::FIRST };
     const LAST: Self = Self { stream: u32::MAX, is_source: true, number: u32::MAX };
 
     const fn of(owner: Owner) -> Self {
@@ -42,6 +43,7 @@ impl Rank {
             Owner::Stream(stream) => Self { stream: stream.0, is_source: false, number: 0 },
             Owner::Consumer(id) => Self { stream: id.stream.0, is_source: false, number: id.number },
             Owner::Source(id) => Self { stream: id.stream.0, is_source: true, number: id.number },
+            Owner::Outbox => Self::OUTBOX,
             Owner::LongRequests => Self::LAST,
         }
     }
@@ -49,6 +51,7 @@ impl Rank {
     const fn owner(self) -> Owner {
         match self {
             Self::FIRST => Owner::Tenant,
+            Self::OUTBOX => Owner::Outbox,
             Self::LAST => Owner::LongRequests,
             Self { stream, is_source: true, number } => Owner::Source(SourceId { stream: StreamId(stream), number }),
             Self { stream, number: 0, .. } => Owner::Stream(StreamId(stream)),

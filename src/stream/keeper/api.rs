@@ -29,8 +29,6 @@ pub(super) struct Query {
 impl Keeper {
     /// Answers a request. `request` is the subject after `$JS.API.`.
     pub(super) fn request(&mut self, request: &str, operation: &Operation) -> Result<Progress, StepError> {
-        let about_retained = operation.about_retained();
-        let operation = about_retained.as_ref().unwrap_or(operation);
         if let Some(origin) = operation.subject.strip_prefix(COPY_PREFIX) {
             return self.serve_copy(origin, operation);
         }

@@ -5,9 +5,12 @@
 //!
 //! A publish steps aside while it waits for the rows of its stream's subjects. Later publishes to that stream must not overtake
 //! it, so they are *held* behind it.
+//!
+//! A request that waits for the tenant's rate or for another store *pauses*. It leaves the queue at once, and makes no steps.
 
 use std::collections::{BTreeMap, VecDeque};
 
+use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{
     COMMIT_QUANTUM_BYTES, HELD_PUBLISHES_BYTES_MAX, LONG_REQUESTS_MAX, LONG_REQUESTS_RUNNING_MAX,
 };
@@ -30,6 +33,8 @@ struct LongRequest {
 pub(super) struct Aside {
     /// Queue of requests. The first ones run in turns.
     requests: VecDeque<LongRequest>,
+    /// Requests that continue at [`Job::resumes_at`].
+    paused: Vec<LongRequest>,
     /// Held publishes, for each stream with a publish among the requests.
     held: BTreeMap<StreamId, VecDeque<Operation>>,
     pub(super) held_bytes: u64,
@@ -49,6 +54,19 @@ impl Aside {
         self.requests.iter_mut().map(|request| &mut *request.job)
     }
 
+    /// Returns the jobs of the paused requests, too.
+    pub(super) fn all_jobs_mut(&mut self) -> impl Iterator<Item = &mut Job> {
+        self.requests.iter_mut().chain(&mut self.paused).map(|request| &mut *request.job)
+    }
+
+    /// Puts the paused requests back into the queue whose time has come.
+    fn resume(&mut self, now: Time) {
+        for mut request in self.paused.extract_if(.., |request| request.job.resumes_at <= Some(now)) {
+            request.job.resumes_at = None;
+            self.requests.push_back(request);
+        }
+    }
+
     /// Lets the next held publish of a stream begin, after the one before it is complete.
     fn release(&mut self, stream: StreamId) {
         let Some(operation) = self.held.get_mut(&stream).and_then(VecDeque::pop_front) else {
@@ -65,10 +83,33 @@ impl Aside {
 }
 
 impl Keeper {
+    /// Ends the step of a request, and repeats it at this time or earlier. Other operations run meanwhile.
+    pub(super) fn pause_until<T>(&mut self, time: Time) -> Result<Progress<T>, StepError> {
+        // In the queue, it would stop the tenant for the whole time.
+        if self.aside.requests.len() + self.aside.paused.len() >= 2 * LONG_REQUESTS_MAX {
+            return Err(ApiError::unavailable().into());
+        }
+        self.job().resumes_at = Some(time);
+        Ok(Progress::More)
+    }
+
+    /// Lets all paused requests look again if they must wait.
+    pub(super) fn resume_paused(&mut self) {
+        if !self.aside.paused.is_empty() {
+            self.aside.resume(Time(u64::MAX));
+            self.agenda.wake(Owner::LongRequests, self.now);
+        }
+    }
+
     /// Takes over an operation that has begun, if it is long and may step aside. Returns true if it has.
     pub(super) fn set_aside(&mut self, operation: &Operation, step_cost: u64) -> bool {
         if let Some(job) = &mut self.job {
             job.cost += step_cost;
+        }
+        if let Some(job) = self.job.take_if(|job| job.resumes_at.is_some()) {
+            self.agenda.wake(Owner::LongRequests, job.resumes_at.unwrap_or(self.now));
+            self.aside.paused.push(LongRequest { operation: operation.clone(), job });
+            return true;
         }
         let has_room = self.aside.requests.len() < LONG_REQUESTS_MAX;
         let Some(job) = self.job.take_if(|job| job.may_step_aside && job.cost > COMMIT_QUANTUM_BYTES && has_room)
@@ -103,10 +144,12 @@ impl Keeper {
         true
     }
 
-    /// Makes one step of a long request. The work is done when there is none, and then needs no time for a next call.
+    /// Makes one step of a long request. When none can run, returns the time at which the first paused one does.
     pub(super) fn continue_aside(&mut self) -> Result<Progress<Option<Time>>, StepError> {
+        self.cache.visit(self.aside.paused.len() / 8);
+        self.aside.resume(self.now);
         let Some(LongRequest { operation, job }) = self.aside.requests.pop_front() else {
-            return Ok(Progress::Done(None));
+            return Ok(Progress::Done(self.aside.paused.iter().filter_map(|paused| paused.job.resumes_at).min()));
         };
         let publishes_to = job.publishes_to;
         // No other operation has begun, so the request can use the keeper's job for one step.
@@ -126,13 +169,17 @@ impl Keeper {
             self.aside.take_turn(request, 0);
             return Err(StepError::Missing(range));
         }
-        self.aside.take_turn(request, LAST_TURN);
+        if request.job.resumes_at.is_some() {
+            self.aside.paused.push(request);
+        } else {
+            self.aside.take_turn(request, LAST_TURN);
+        }
         Ok(Progress::More)
     }
 
     /// Gives up the progress of all long requests. Returns them, and then the held publishes.
     pub(crate) fn take_aside(&mut self) -> impl Iterator<Item = Operation> + use<> {
-        let Aside { requests, held, .. } = std::mem::take(&mut self.aside);
-        requests.into_iter().map(|request| request.operation).chain(held.into_values().flatten())
+        let Aside { requests, paused, held, .. } = std::mem::take(&mut self.aside);
+        requests.into_iter().chain(paused).map(|request| request.operation).chain(held.into_values().flatten())
     }
 }

@@ -8,8 +8,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::headers::Headers;
-use glocal_core::home::{BATCH_COMMIT_HEADER, BATCH_ID_HEADER, BATCH_SEQUENCE_HEADER};
+use glocal_core::home::{BATCH_COMMIT_HEADER, BATCH_ID_HEADER};
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::{
     ATOMIC_BATCH_BYTES_MAX, ATOMIC_BATCH_MESSAGES_MAX, ATOMIC_BATCHES_MAX, BATCH_ID_BYTES_MAX, BATCH_IDLE_MS_MAX,
@@ -22,8 +21,9 @@ use super::answers::rewrite;
 use super::api::check_api_level;
 use super::catalog::{Hash, matches};
 use super::counter::Counter;
+use super::directives::{Directives, Header};
 use super::headers::raw_value;
-use super::publish::{Admitted, BatchEnd, Receipt, Rollup, value};
+use super::publish::{BatchEnd, Prepared, Receipt, Rollup};
 use super::results::Results;
 use super::room::Ahead;
 use super::{Author, Keeper, Operation, Owner, Progress, StepError, StreamId, done};
@@ -32,7 +32,6 @@ use super::{Author, Keeper, Operation, Owner, Progress, StepError, StreamId, don
 const MESSAGE_BYTES: u64 = 512;
 /// Number of messages that one step checks.
 const STEP_MESSAGES: usize = 16;
-const SUBJECT_CONDITION: &str = "Nats-Expected-Last-Subject-Sequence";
 
 /// Identity of a batch. It covers the publisher, so that no other agent can add to a batch, or end it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,6 +56,8 @@ struct Batch {
     messages: Vec<Operation>,
     /// Size of their subjects, headers and payloads.
     content_bytes: u64,
+    /// Index of the first message that has a condition about a subject.
+    first_condition: Option<usize>,
     ends_at: Time,
 }
 
@@ -71,19 +72,17 @@ enum Ending {
 #[derive(Debug)]
 pub(super) struct Commit {
     batch: Batch,
-    /// Index of the first message that has a condition about a subject.
-    first_condition: Option<usize>,
     results: Results,
     /// Number of messages whose jobs are in `results`.
     collected: usize,
     has_read_jobs: bool,
-    admitted: Vec<Admitted>,
-    admitted_bytes: u64,
+    prepared: Vec<Prepared>,
+    prepared_bytes: u64,
     subjects: BTreeMap<Arc<str>, Written>,
     ids: BTreeSet<Hash>,
 }
 
-/// Effect of the admitted messages on one subject.
+/// Effect of the prepared messages on one subject.
 #[derive(Debug, Default)]
 struct Written {
     messages: u64,
@@ -115,15 +114,13 @@ impl Batch {
 
 impl Commit {
     fn new(batch: Batch) -> Self {
-        let has_condition = |message: &Operation| raw_value(&message.headers, SUBJECT_CONDITION).is_some();
         Self {
-            first_condition: batch.messages.iter().position(has_condition),
             batch,
             results: Results::default(),
             collected: 0,
             has_read_jobs: false,
-            admitted: Vec::new(),
-            admitted_bytes: 0,
+            prepared: Vec::new(),
+            prepared_bytes: 0,
             subjects: BTreeMap::new(),
             ids: BTreeSet::new(),
         }
@@ -134,40 +131,40 @@ impl Commit {
     }
 
     /// Refuses the headers whose meaning would depend on earlier messages of the batch. Those are not stored yet.
-    fn check_independent(&self, headers: &Headers, subject: &str) -> Result<(), ApiError> {
-        let unsupported = ["Nats-Expected-Last-Msg-Id", "Nats-Schedule-Next"];
-        if let Some(name) = unsupported.into_iter().find(|name| value(headers, name).is_some()) {
-            return Err(ApiError::header_in_batch(name));
+    fn check_independent(&self, directives: &Directives<'_>, subject: &str) -> Result<(), ApiError> {
+        let has = |header| directives.text(header).is_some();
+        if let Some(header) = [Header::ExpectedId, Header::ScheduleNext].into_iter().find(|header| has(*header)) {
+            return Err(ApiError::header_in_batch(header.name()));
         }
-        let other = value(headers, "Nats-Expected-Last-Subject-Sequence-Subject");
+        let other = directives.text(Header::ExpectedSubject);
         let is_written = |text: &str| match RawFilter::parse(text.as_bytes()) {
             Ok(filter) if other.is_some() => {
                 self.subjects.keys().any(|one| matches(std::slice::from_ref(&filter), one))
             }
             _ => self.subjects.contains_key(text),
         };
-        let is_outdated = (value(headers, "Nats-Expected-Last-Sequence").is_some() && !self.admitted.is_empty())
-            || (value(headers, SUBJECT_CONDITION).is_some() && is_written(other.unwrap_or(subject)));
+        let is_outdated = (has(Header::ExpectedSequence) && !self.prepared.is_empty())
+            || (has(Header::ExpectedSubjectSequence) && is_written(other.unwrap_or(subject)));
         if is_outdated { Err(ErrorKind::ConditionInBatch.into()) } else { Ok(()) }
     }
 
     /// Refuses a roll-up that would delete an earlier message of the batch.
-    fn check_rollup(&self, admitted: &Admitted) -> Result<(), ApiError> {
-        let kind = match admitted.rollup {
-            Some(Rollup::Subject) if self.subjects.contains_key(&admitted.message.subject) => "sub",
-            Some(Rollup::All) if !self.admitted.is_empty() => "all",
+    fn check_rollup(&self, prepared: &Prepared) -> Result<(), ApiError> {
+        let kind = match prepared.rollup {
+            Some(Rollup::Subject) if self.subjects.contains_key(&prepared.admission.message().subject) => "sub",
+            Some(Rollup::All) if !self.prepared.is_empty() => "all",
             _ => return Ok(()),
         };
         Err(ApiError::new(ErrorKind::NoRollup, format!("batch rollup {kind} invalid")))
     }
 
-    fn add(&mut self, admitted: Admitted, id: Option<Hash>) {
-        let written = self.subjects.entry(Arc::clone(&admitted.message.subject)).or_default();
+    fn add(&mut self, prepared: Prepared, id: Option<Hash>) {
+        let written = self.subjects.entry(Arc::clone(&prepared.admission.message().subject)).or_default();
         written.messages += 1;
-        written.counter.clone_from(&admitted.counter);
+        written.counter.clone_from(&prepared.counter);
         self.ids.extend(id);
-        self.admitted_bytes += admitted.message.size();
-        self.admitted.push(admitted);
+        self.prepared_bytes += prepared.admission.message().size();
+        self.prepared.push(prepared);
     }
 }
 
@@ -192,11 +189,12 @@ impl Keeper {
         &mut self,
         stream: StreamId,
         id: &[u8],
+        directives: &Directives<'_>,
         operation: &Operation,
     ) -> Result<Progress, StepError> {
         let mut commit = match self.job.as_mut().and_then(|job| job.commit.take()) {
             Some(commit) => commit,
-            None => match self.stage(stream, id, operation)? {
+            None => match self.stage(stream, id, directives, operation)? {
                 Some(batch) => Box::new(Commit::new(batch)),
                 None => return Ok(Progress::Done(())),
             },
@@ -221,7 +219,13 @@ impl Keeper {
     }
 
     /// Keeps a message, and returns its batch if that is complete. After an error, the batch is gone.
-    fn stage(&mut self, stream: StreamId, id: &[u8], operation: &Operation) -> Result<Option<Batch>, ApiError> {
+    fn stage(
+        &mut self,
+        stream: StreamId,
+        id: &[u8],
+        directives: &Directives<'_>,
+        operation: &Operation,
+    ) -> Result<Option<Batch>, ApiError> {
         let config = &self.catalog.stream(stream)?.row.config;
         let is_answered = !config.no_ack;
         if config.sealed {
@@ -236,13 +240,13 @@ impl Keeper {
         }
         let id =
             str::from_utf8(id).ok().filter(|id| id.len() <= BATCH_ID_BYTES_MAX).ok_or(ErrorKind::InvalidBatchId)?;
-        let seq = raw_value(&operation.headers, BATCH_SEQUENCE_HEADER);
+        let seq = directives.raw(Header::BatchSequence);
         let seq =
             seq.and_then(|text| str::from_utf8(text).ok()?.parse().ok()).ok_or(ErrorKind::BatchSequenceMissing)?;
         let key = self.batch_key(stream, id, operation)?;
 
         let mut batch = self.resume_batch(key, id, seq)?;
-        match self.extend_batch(&mut batch, seq, operation) {
+        match self.extend_batch(&mut batch, seq, directives, operation) {
             Ok(Some(_)) => return Ok(Some(batch)),
             Ok(None) => {}
             Err(error) => {
@@ -275,11 +279,17 @@ impl Keeper {
         if self.atomic_batches.open.range(BatchKey::all_of(key.0)).count() >= ATOMIC_BATCHES_MAX {
             return Err(ErrorKind::TooManyAtomicBatches.into());
         }
-        Ok(Batch { id: id.to_owned(), messages: Vec::new(), content_bytes: 0, ends_at })
+        Ok(Batch { id: id.to_owned(), messages: Vec::new(), content_bytes: 0, first_condition: None, ends_at })
     }
 
-    fn extend_batch(&self, batch: &mut Batch, seq: usize, operation: &Operation) -> Result<Option<Ending>, ApiError> {
-        let ending = match raw_value(&operation.headers, BATCH_COMMIT_HEADER) {
+    fn extend_batch(
+        &self,
+        batch: &mut Batch,
+        seq: usize,
+        directives: &Directives<'_>,
+        operation: &Operation,
+    ) -> Result<Option<Ending>, ApiError> {
+        let ending = match directives.raw(Header::BatchCommit) {
             None => None,
             Some(b"1") => Some(Ending::WithMessage),
             Some(b"eob") => Some(Ending::WithoutMessage),
@@ -306,6 +316,9 @@ impl Keeper {
         }
         self.check_memory(batch.bytes() + message.bytes() + MESSAGE_BYTES)?;
         batch.content_bytes += message.bytes();
+        if directives.raw(Header::ExpectedSubjectSequence).is_some() {
+            batch.first_condition.get_or_insert(batch.messages.len());
+        }
         batch.messages.push(message);
         Ok(ending)
     }
@@ -343,11 +356,11 @@ impl Keeper {
             commit.has_read_jobs = true;
         }
         for _ in 0..STEP_MESSAGES {
-            let Some(message) = commit.batch.messages.get(commit.admitted.len()).cloned() else { break };
-            done!(self.admit_to_batch(stream, commit, &message)?);
+            let Some(message) = commit.batch.messages.get(commit.prepared.len()).cloned() else { break };
+            done!(self.prepare_staged(stream, commit, &message)?);
             self.job().forget_searches();
         }
-        if commit.admitted.len() < commit.batch.messages.len() {
+        if commit.prepared.len() < commit.batch.messages.len() {
             return Ok(Progress::More);
         }
 
@@ -357,25 +370,26 @@ impl Keeper {
         self.read_jobs(&mut commit.results)?;
         self.finish_jobs(&commit.results)?;
         let mut receipt = Receipt::default();
-        for admitted in &mut commit.admitted {
-            admitted.message.ns = self.clock.ns;
-            receipt = self.append_admitted(stream, admitted, &*operation.rights)?;
+        for prepared in &mut commit.prepared {
+            prepared.admission.set_time(self.clock.ns);
+            receipt = self.append_prepared(prepared, &*operation.rights)?;
         }
         self.cache.cost += commit.batch.messages.iter().map(Operation::cost).sum::<u64>();
-        let end = BatchEnd { id: &commit.batch.id, count: commit.admitted.len() as u64 };
-        self.confirm(stream, receipt, Some(end), operation)?;
+        let end = BatchEnd { id: &commit.batch.id, count: commit.prepared.len() as u64 };
+        self.confirm(stream, &receipt, Some(end), operation)?;
         Ok(Progress::Done(()))
     }
 
     /// Lets the stream make all deletions that are due, so that none follows a check. Then reads the jobs of all messages.
     fn prepare_commit(&mut self, stream: StreamId, commit: &mut Commit) -> Result<Progress, StepError> {
-        if let Some(message) = commit.first_condition.and_then(|index| commit.batch.messages.get(index)) {
-            done!(self.expire_before_publish(stream, message)?);
+        if let Some(message) = commit.batch.first_condition.and_then(|index| commit.batch.messages.get(index)) {
+            done!(self.expire_before_publish(stream, &Directives::parse(&message.headers))?);
         }
         done!(self.settle(stream)?);
         for message in commit.batch.messages.iter().skip(commit.collected).take(STEP_MESSAGES) {
             self.cache.cost += message.headers.len() as u64;
-            self.add_results(&mut commit.results, &Headers::decode(&message.headers), message)?;
+            let acknowledgements = self.clear_acknowledgements(message, &Directives::parse(&message.headers))?;
+            self.add_results(&mut commit.results, acknowledgements)?;
             if commit.results.named > ATOMIC_BATCH_MESSAGES_MAX {
                 return Err(ApiError::too_many_batch_acks().into());
             }
@@ -387,41 +401,40 @@ impl Keeper {
         self.read_jobs(&mut commit.results).map(Progress::Done)
     }
 
-    fn admit_to_batch(
+    fn prepare_staged(
         &mut self,
         stream: StreamId,
         commit: &mut Commit,
         message: &Operation,
     ) -> Result<Progress, StepError> {
         self.cache.cost += message.headers.len() as u64;
-        let headers = Headers::decode(&message.headers);
-        self.check_headers(stream, &headers, message)?;
-        let renamed = self.renamed(stream, message)?;
-        let message = renamed.as_ref().unwrap_or(message);
+        let directives = Directives::parse(&message.headers);
+        self.check_form(stream, &directives, message)?;
+        let publish = self.clear_staged(stream, message, &directives)?;
 
-        let id = self.id_of(stream, message)?;
-        let id_hash = raw_value(&message.headers, "Nats-Msg-Id").map(|id| self.catalog.hash(id));
+        let id = self.id_of(&publish)?;
+        let id_hash = directives.raw(Header::MessageId).map(|id| self.catalog.hash(id));
         if let Some((id, hash)) = id.zip(id_hash) {
             if commit.ids.contains(&hash) || self.repeated(stream, id, &*message.rights)?.is_some() {
                 return Err(ApiError::from(ErrorKind::DuplicateInBatch).into());
             }
             self.check_memory(0)?;
         }
-        if commit.first_condition.is_some() {
+        if commit.batch.first_condition.is_some() {
             self.cache.visit(commit.subjects.len());
         }
-        commit.check_independent(&headers, &message.subject)?;
-        let written = commit.subjects.get(&message.subject);
+        commit.check_independent(&directives, publish.subject())?;
+        let written = commit.subjects.get(publish.subject());
         let counter = written.and_then(|written| written.counter.as_deref());
-        let admitted = done!(self.admit(stream, &headers, message, id, counter)?);
-        commit.check_rollup(&admitted)?;
+        let prepared = done!(self.prepare(&publish, id, counter)?);
+        commit.check_rollup(&prepared)?;
         let ahead = Ahead {
-            messages: commit.admitted.len() as u64,
-            bytes: commit.admitted_bytes,
+            messages: commit.prepared.len() as u64,
+            bytes: commit.prepared_bytes,
             of_subject: written.map_or(0, |written| written.messages),
         };
-        self.check_room_of(stream, &admitted, &commit.results, ahead, &*message.rights)?;
-        commit.add(admitted, id_hash);
+        self.check_room_of(&prepared, &commit.results, ahead, &*message.rights)?;
+        commit.add(prepared, id_hash);
         Ok(Progress::Done(()))
     }
 }

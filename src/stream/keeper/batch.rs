@@ -13,7 +13,7 @@ use glocal_core::name::RawFilter;
 use super::get::{Place, Which, time_ns};
 use super::latest::{Latest, are_literal};
 use super::messages::READ_AHEAD;
-use super::search::{check_subject, optional_filter};
+use super::search::optional_filter;
 use super::walk::Walk;
 use super::{Address, Answer, Keeper, Operation, Owner, Progress, Rights, StepError, StreamId, done};
 use crate::key::Kind;
@@ -53,11 +53,9 @@ impl Batch {
         self.messages.len() >= self.messages_max || self.bytes >= self.bytes_max
     }
 
-    fn add(&mut self, seq: u64, message: Stored, rights: &dyn Rights) -> Result<(), ApiError> {
-        check_subject(rights, &message.subject)?;
+    fn add(&mut self, seq: u64, message: Stored) {
         self.bytes += content_bytes(&message);
         self.messages.insert(seq, message);
-        Ok(())
     }
 }
 
@@ -157,7 +155,8 @@ impl Keeper {
             && let Some(entry) = done!(walk.find(&mut self.cache, &mut batch.next)?)
         {
             let ahead = READ_AHEAD.min((batch.messages_max - batch.messages.len()) as u64);
-            batch.add(entry.seq, self.message(stream, entry.seq, ahead)?, rights)?;
+            let message = self.message(stream, entry.seq, ahead)?;
+            batch.add(entry.seq, self.release_to_request(message, rights)?);
             batch.next = entry.seq + 1;
             if self.cache.cost - cost_before >= COMMIT_QUANTUM_BYTES {
                 return Ok(Progress::More);
@@ -240,8 +239,7 @@ impl Keeper {
                 break;
             }
             if let Some(message) = known.remove(&seq) {
-                batch.bytes += content_bytes(&message);
-                batch.messages.insert(seq, message);
+                batch.add(seq, message);
                 continue;
             }
             if read == STEP_MESSAGES {
@@ -257,7 +255,7 @@ impl Keeper {
                 }
                 Ok(message) => message,
             };
-            batch.add(seq, message, rights)?;
+            batch.add(seq, self.release_to_request(message, rights)?);
             read += 1;
         }
         Ok(Progress::Done(()))

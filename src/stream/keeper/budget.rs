@@ -5,7 +5,7 @@
 //! neither gets nor heartbeats.
 //!
 //! Work is paid afterwards, and its owner then pauses until the debt is gone. The debt includes that of all earlier owners, so
-//! consumers and schedules take turns without a queue.
+//! consumers and schedules take turns without a queue. Copies are too many for that, so they pay before, see [`Budget::await_turn`].
 
 use std::collections::BTreeMap;
 
@@ -27,6 +27,11 @@ pub(super) enum Work {
     Get,
     /// A message of a repeating schedule.
     Schedule,
+    /// A message that a source or mirror stores.
+    Copy,
+    Republish,
+    /// A dead letter, its redrive, or a stored advisory about a failed delivery.
+    Failure,
     Heartbeat,
 }
 
@@ -64,6 +69,13 @@ struct Bucket {
     burst: u64,
 }
 
+/// Message that an owner has paid for in advance.
+#[derive(Clone, Copy, Debug)]
+struct Turn {
+    at: Time,
+    bytes: u64,
+}
+
 /// Buckets of one tenant. A full one needs no entry.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
@@ -71,6 +83,7 @@ pub(super) struct Budget {
     /// Smallest burst for the bytes of gets. Clients read a large message in several parts, and must get them all.
     get_bytes_min: u64,
     buckets: BTreeMap<Meter, Bucket>,
+    turns: BTreeMap<(Work, Owner), Turn>,
 }
 
 impl Budget {
@@ -102,6 +115,36 @@ impl Budget {
             micros = micros.max(bucket.take(0, now).err().unwrap_or(0));
         });
         now.plus_micros(micros)
+    }
+
+    /// Checks that an owner may move a message now. Otherwise it pays for the message, and gets the time of its turn: after those of
+    /// all owners that have asked before.
+    pub(super) fn await_turn(&mut self, work: Work, owner: Owner, bytes: u64, now: Time) -> Result<(), Time> {
+        if !self.is_limited() {
+            return Ok(());
+        }
+        let known = self.turns.get(&(work, owner)).map(|turn| turn.at);
+        let at = known.unwrap_or_else(|| self.paid_at(work, None, Amount::message(bytes), now));
+        if at <= now {
+            return Ok(());
+        }
+        if known.is_none() {
+            self.charge(work, None, Amount::message(bytes), now);
+            self.turns.insert((work, owner), Turn { at, bytes });
+        }
+        Err(at)
+    }
+
+    /// Charges a message that an owner has moved, as far as it has not paid in advance.
+    pub(super) fn use_turn(&mut self, work: Work, owner: Owner, bytes: u64, now: Time) {
+        if !self.is_limited() {
+            return;
+        }
+        let amount = match self.turns.remove(&(work, owner)) {
+            Some(turn) => Amount { messages: 0, bytes: bytes.saturating_sub(turn.bytes) },
+            None => Amount::message(bytes),
+        };
+        self.charge(work, None, amount, now);
     }
 
     fn each_bucket(
@@ -150,9 +193,15 @@ impl Keeper {
         }
         // Base64 and the envelopes of the parts make a message larger.
         let get_bytes_min = 2 * u64::from(self.quota.payload_bytes);
-        self.budget = Budget { limits, get_bytes_min, buckets: BTreeMap::new() };
-        for consumer in self.catalog.consumers.values_mut().filter(|consumer| consumer.repeats_at > self.now) {
+        let old = std::mem::replace(&mut self.budget, Budget { limits, get_bytes_min, ..Budget::default() });
+        for (_, owner) in old.turns.into_keys() {
+            self.agenda.wake(owner, self.now);
+        }
+        self.resume_paused();
+        let is_paused = |consumer: &&mut Box<Consumer>| consumer.repeats_at.max(consumer.failures_paid_at) > self.now;
+        for consumer in self.catalog.consumers.values_mut().filter(is_paused) {
             consumer.repeats_at = self.now;
+            consumer.failures_paid_at = self.now;
             self.agenda.wake(Owner::Consumer(consumer.id), self.now);
         }
     }
@@ -172,10 +221,11 @@ impl Keeper {
         }
     }
 
-    /// Forgets full buckets. Returns the time of the next call, while sessions have buckets.
+    /// Forgets full buckets, and turns that their owners have not used. Returns the time of the next call, while sessions have buckets.
     pub(super) fn forget_full_buckets(&mut self) -> Option<Time> {
-        let buckets = &mut self.budget.buckets;
-        self.cache.visit(buckets.len());
+        let Budget { buckets, turns, .. } = &mut self.budget;
+        self.cache.visit(buckets.len() + turns.len());
+        turns.retain(|_, turn| turn.at.plus_millis(ROW_CACHE_MS) > self.now);
         buckets.retain(|_, bucket| bucket.tokens.tokens(self.now) < bucket.burst);
         buckets.keys().any(|meter| meter.session.is_some()).then_some(self.now)
     }

@@ -65,7 +65,7 @@ impl Stream {
 
     /// Returns the filters of the publishes that the stream stores.
     pub(super) fn subjects(&self) -> &[RawFilter] {
-        self.filters.get(..self.row.config.subjects.len()).unwrap_or_default()
+        self.row.config.subjects_in(&self.filters)
     }
 
     /// Returns the maximum number of messages of one subject. A closed stream has none.
@@ -151,6 +151,8 @@ pub(super) struct Catalog {
     pub(super) run_bytes: usize,
     /// Number of times that a consumer was added or replaced.
     pub(super) consumer_changes: u64,
+    /// Number of times that a stream was added or replaced.
+    pub(super) stream_changes: u64,
     /// Number of the latest consumer without rows, or 0.
     pub(super) transient_number: u32,
     /// Number of invalid acknowledgements since the catalog was read.
@@ -294,6 +296,7 @@ impl Catalog {
     }
 
     pub(super) fn insert_stream(&mut self, id: StreamId, mut stream: Stream) {
+        self.stream_changes += 1;
         let mappings = stream.row.config.mappings().ok();
         stream.mappings = mappings.filter(|mappings| mappings.iter().next().is_some()).map(Box::new);
         // A deleted stream stays until its rows are swept, but its name and its subjects are free at once.

@@ -50,6 +50,8 @@ pub(super) struct Consumer {
     pub(super) replay_end: u64,
     /// Time from which the tenant's rates allow the next repeat.
     pub(super) repeats_at: Time,
+    /// Time until which it pauses, because its dead letters and stored advisories are above the tenant's rate.
+    pub(super) failures_paid_at: Time,
     /// Time of the last redelivery.
     pub(super) retried_at: Option<Time>,
     pub(super) counted: Counted,
@@ -113,6 +115,7 @@ impl Consumer {
             late_at: None,
             replay_end: 0,
             repeats_at: Time::default(),
+            failures_paid_at: Time::default(),
             retried_at: None,
             counted: Counted::default(),
             closed: 0,

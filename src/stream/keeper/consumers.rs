@@ -15,7 +15,8 @@ use super::budget::{Amount, Work};
 use super::catalog::config_bytes;
 use super::consumer::Consumer;
 use super::patch::{patch_in, patched};
-use super::search::{Search, check_filters};
+use super::reach::check_filters_in;
+use super::search::Search;
 use super::{ConsumerId, Keeper, Operation, Owner, Progress, StepError, StreamId, done};
 use crate::clock::{self, text_of};
 use crate::config::{
@@ -105,7 +106,7 @@ impl Keeper {
         self.check_reach(stream, &config, &filters, operation)?;
 
         let mut replaced = config.replaced(&request.config);
-        let id = match self.catalog.consumer_id(name, &config.name) {
+        let (id, is_changed) = match self.catalog.consumer_id(name, &config.name) {
             Ok(id) => {
                 self.check_not_of_copy(id)?;
                 let old = &self.catalog.consumer(id)?.row.config;
@@ -114,7 +115,8 @@ impl Keeper {
                     replaced.push("pause_until");
                 }
                 config.pause_until.clone_from(&old.pause_until);
-                if *old != config {
+                let is_changed = *old != config;
+                if is_changed {
                     if request.action == "create" {
                         return Err(ApiError::consumer_exists().into());
                     }
@@ -122,11 +124,12 @@ impl Keeper {
                     self.check_reader(id, operation)?;
                     done!(self.update_consumer(id, config, filters)?);
                 }
-                id
+                (id, is_changed)
             }
             Err(_) if request.action == "update" => return Err(ApiError::consumer_missing().into()),
-            Err(_) => done!(self.add_consumer(stream, config, filters, None)?),
+            Err(_) => (done!(self.add_consumer(stream, config, filters, None)?), true),
         };
+        self.adopt_letters(id, &*operation.rights, is_changed)?;
         done!(self.await_chosen(id)?);
         let info = name_ignored(self.consumer_info(id)?, replaced);
         let info = name_ignored(info, unknown_settings::<ConsumerConfig>(&request.config));
@@ -192,9 +195,9 @@ impl Keeper {
         if !filters.iter().all(|filter| stream.filters.iter().any(|subject| subject.overlaps(filter))) {
             return Err(ApiError::filter_outside());
         }
-        check_filters(&*operation.rights, if filters.is_empty() { &stream.filters } else { filters })?;
+        check_filters_in(stream, &*operation.rights, if filters.is_empty() { &stream.filters } else { filters })?;
 
-        // Dead letters are stored later without a sender, so this is the only check of their subject.
+        // The gate checks each dead letter again, but only here can the agent be told.
         if let Some(subject) = config.dead_letter().and_then(literal)
             && !operation.rights.may_write(subject)
         {
@@ -281,7 +284,7 @@ impl Keeper {
         let number =
             if is_transient { self.catalog.next_transient_number(stream) } else { self.catalog.next_number()? };
         let id = ConsumerId { stream, number };
-        let row = ConsumerRow { config, created_ns: self.clock.ns, copy: None };
+        let row = ConsumerRow { config, created_ns: self.clock.ns, copy: None, letters_by: None };
         let mut consumer = Consumer::new(id, row, filters, self.now);
         consumer.is_transient = is_transient;
         consumer.restart(looked, pending, &mut self.cache);

@@ -2,76 +2,76 @@
 //!
 //! A publish has the header `Nats-Incr` and no payload, and the home stores `{"val":"<sum>"}`. A stream with sources adds up the
 //! counters of its origins. It keeps their last values in a header, so a message that is missed or repeated does no harm.
+//!
+//! No increment is refused because of the sum or its size: the right to add to a counter is no right to read it.
 
 use std::collections::BTreeMap;
 
-use glocal_core::access::bundle::Extent;
-use glocal_core::headers::Headers;
 use glocal_core::home::PATH_HEADER;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::HEADERS_BYTES_MAX;
-use glocal_core::name::RawFilter;
+use num_bigint::BigInt;
 use serde::Deserialize;
 
 use super::answers::rewrite;
+use super::directives::{Directives, Header};
+use super::gate::Publish;
 use super::headers::raw_value;
-use super::publish::value;
-use super::{Keeper, Operation, Progress, Rights, StepError, StreamId, done};
+use super::{Keeper, Progress, StepError, StreamId, done};
 use crate::rows::Stored;
 
-/// Header with the number to add.
-pub(super) const INCREMENT: &str = "Nats-Incr";
 /// Header with [`Counter::sources`] as JSON.
 const SOURCES: &str = "Nats-Counter-Sources";
+/// Room that the headers of a counter leave for the line of [`SOURCES`] and for the sender, besides the value, in bytes.
+const SPARE_BYTES: usize = 512;
+/// Longest value that is read, in characters. It bounds the time for parsing.
+const VALUE_CHARS_MAX: usize = 100;
+/// Longest sum that an origin may cause, in characters. Increments of 128 bits cannot add another digit to it.
+const COPIED_CHARS_MAX: usize = 80;
 
 /// Value of one subject.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Counter {
-    total: i128,
+    total: BigInt,
     /// Last value of each origin, by its stream and its subject.
     sources: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 impl Counter {
-    fn of(message: &Stored) -> Option<Self> {
+    pub(super) fn of(message: &Stored) -> Option<Self> {
         let sources = raw_value(&message.headers, SOURCES).map(serde_json::from_slice).transpose().ok()?;
         Some(Self { total: total_in(&message.payload)?, sources: sources.unwrap_or_default() })
     }
 
-    /// Gives a message the payload and the header of this value.
-    pub(super) fn write_to(&self, message: &mut Stored) -> Result<(), ApiError> {
-        const LINE_BYTES: usize = SOURCES.len() + 16;
+    pub(super) fn total(&self) -> String {
+        self.total.to_string()
+    }
+
+    /// Gives a message the payload and the header of this value. It loses its own headers if they leave no room.
+    pub(super) fn write_to(&self, message: &mut Stored) {
         message.payload = format!(r#"{{"val":"{}"}}"#, self.total).into();
         // The header of a publisher must never count as the values of origins.
         message.headers = rewrite(&message.headers, &[], &[SOURCES]);
-        if self.sources.is_empty() {
-            return Ok(());
+        if !self.sources.is_empty() {
+            let sources = serde_json::to_string(&self.sources).unwrap_or_default();
+            let fits = message.headers.len() + sources.len() + SPARE_BYTES <= HEADERS_BYTES_MAX;
+            message.headers = rewrite(if fits { &message.headers } else { &[] }, &[(SOURCES, &sources)], &[]);
         }
-        let sources = serde_json::to_string(&self.sources).unwrap_or_default();
-        if message.headers.len() + sources.len() + LINE_BYTES > HEADERS_BYTES_MAX {
-            return Err(ApiError::message_too_large());
-        }
-        message.headers = rewrite(&message.headers, &[(SOURCES, &sources)], &[]);
-        Ok(())
-    }
-
-    /// Returns the sum for the answer to a publisher. The right to add to a counter is no right to read it.
-    pub(super) fn total_for(&self, rights: &dyn Rights, subject: &str) -> Option<i128> {
-        let filter = RawFilter::parse(subject.as_bytes()).ok()?;
-        (rights.readable(&filter) == Extent::All).then_some(self.total)
     }
 
     /// Replaces the share of one origin, and the contents of its message. Returns `None` if that is no counter, or too large.
     fn take_over(mut self, message: &mut Stored, origin: &str, subject: &str) -> Option<()> {
-        raw_value(&message.headers, INCREMENT)?;
+        let name = Header::Increment.name();
+        raw_value(&message.headers, name)?;
         let new = total_in(&message.payload)?;
         let old = self.sources.entry(origin.to_owned()).or_default().insert(subject.to_owned(), new.to_string());
-        let increment = new.checked_sub(old.map_or(Some(0), |text| text.parse().ok())?)?;
-        self.total = self.total.checked_add(increment)?;
-        let headers = rewrite(&message.headers, &[(INCREMENT, &increment.to_string())], &[]);
-        // `rewrite` drops the other headers if they do not fit, and a message without its path could go round for ever.
-        message.headers = Some(headers).filter(|headers| raw_value(headers, PATH_HEADER).is_some())?;
-        self.write_to(message).ok()
+        let increment = new - old.map_or(Some(BigInt::ZERO), |text| parse(&text))?;
+        self.total += &increment;
+        message.headers = rewrite(&message.headers, &[(name, &increment.to_string())], &[]);
+        self.write_to(message);
+        // Large headers are dropped, and a message without its path could go round for ever.
+        raw_value(&message.headers, PATH_HEADER)?;
+        (self.total().len() <= COPIED_CHARS_MAX).then_some(())
     }
 }
 
@@ -80,22 +80,21 @@ impl Keeper {
     /// if that is not stored yet.
     pub(super) fn incremented(
         &mut self,
-        stream: StreamId,
-        headers: &Headers,
-        operation: &Operation,
+        publish: &Publish<'_>,
         known: Option<&Counter>,
     ) -> Result<Progress<Option<Box<Counter>>>, StepError> {
+        let stream = publish.stream();
         let has_counters = self.catalog.stream(stream)?.row.config.allow_msg_counter;
-        let Some(increment) = read_increment(has_counters, headers, operation).map_err(ApiError::from)? else {
+        let Some(increment) =
+            read_increment(has_counters, publish.directives(), publish.has_payload()).map_err(ApiError::from)?
+        else {
             return Ok(Progress::Done(None));
         };
         let mut counter = match known {
             Some(counter) => counter.clone(),
-            None => done!(self.counter(stream, &operation.subject)?).ok_or(ApiError::from(ErrorKind::BrokenCounter))?,
+            None => done!(self.counter(stream, publish.subject())?).ok_or(ApiError::from(ErrorKind::BrokenCounter))?,
         };
-        counter.total = counter.total.checked_add(increment).ok_or_else(|| {
-            ApiError::new(ErrorKind::InvalidIncrement, "message counter increment is invalid: the sum exceeds 128 bits")
-        })?;
+        counter.total += increment;
         Ok(Progress::Done(Some(Box::new(counter))))
     }
 
@@ -119,7 +118,7 @@ impl Keeper {
             Some(&seq) => {
                 let message = self.message(stream, seq, 1)?;
                 self.cache.cost += message.size();
-                Counter::of(&message)
+                message.counter()
             }
             None => (row.messages == 0).then(Counter::default),
         };
@@ -127,29 +126,35 @@ impl Keeper {
     }
 }
 
-fn read_increment(has_counters: bool, headers: &Headers, operation: &Operation) -> Result<Option<i128>, ErrorKind> {
-    let Some(text) = value(headers, INCREMENT) else {
+fn read_increment(
+    has_counters: bool,
+    directives: &Directives<'_>,
+    has_payload: bool,
+) -> Result<Option<i128>, ErrorKind> {
+    let Some(text) = directives.text(Header::Increment) else {
         return if has_counters { Err(ErrorKind::IncrementMissing) } else { Ok(None) };
     };
     let increment = text.parse().map_err(|_| ErrorKind::InvalidIncrement)?;
-    let is_condition = |(name, value): (&str, &str)| {
-        !value.is_empty() && (name.starts_with("Nats-Expected-") || name == "Nats-Rollup")
-    };
+    let is_condition = |header: &Header| header.name().starts_with("Nats-Expected-") || *header == Header::Rollup;
     if !has_counters {
         Err(ErrorKind::NoCounters)
-    } else if !operation.payload.is_empty() {
+    } else if has_payload {
         Err(ErrorKind::IncrementWithPayload)
-    } else if headers.iter().any(is_condition) {
+    } else if directives.present().filter(is_condition).any(|header| directives.text(header).is_some()) {
         Err(ErrorKind::InvalidIncrement)
     } else {
         Ok(Some(increment))
     }
 }
 
-fn total_in(payload: &[u8]) -> Option<i128> {
+fn total_in(payload: &[u8]) -> Option<BigInt> {
     #[derive(Deserialize)]
     struct Payload<'p> {
         val: &'p str,
     }
-    serde_json::from_slice::<Payload<'_>>(payload).ok()?.val.parse().ok()
+    parse(serde_json::from_slice::<Payload<'_>>(payload).ok()?.val)
+}
+
+fn parse(text: &str) -> Option<BigInt> {
+    if text.len() <= VALUE_CHARS_MAX { text.parse().ok() } else { None }
 }

@@ -1,26 +1,18 @@
 //! Messages that were given up, and their second chance.
 
-use std::sync::Arc;
-
-use glocal_core::headers::Headers;
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::DEAD_LETTER_RESERVE_BYTES;
 use serde_json::{Value, json};
 
 use super::advisory::{Event, reason_text};
-use super::answers::{Page, rewrite};
+use super::answers::Page;
+use super::directives::Header;
+use super::gate::Stop;
 use super::job::Scope;
 use super::messages::READ_AHEAD;
 use super::room::Allowance;
-use super::search::check_subject;
-use super::{ConsumerId, Keeper, Operation, Progress, StepError, StreamId, done};
-use crate::config::literal;
-use crate::rows::{Open, Phase, Stored};
-
-/// Header with the original subject of a dead letter.
-pub(super) const DEAD_SUBJECT: &str = "Glocal-Dead-Subject";
-/// Header with the stream that has given the message up.
-const DEAD_STREAM: &str = "Glocal-Dead-Stream";
+use super::{ConsumerId, Keeper, Operation, Progress, Rights, StepError, StreamId, done};
+use crate::rows::{Entry, Open, Phase};
 
 impl Keeper {
     /// Moves a message to the dead letters. If no stream takes it, it stays as a dead message, and an advisory says so.
@@ -43,28 +35,28 @@ impl Keeper {
     }
 
     fn move_to_dead_letters(&mut self, id: ConsumerId, seq: u64, open: Open, reason: &[u8]) -> Result<(), StepError> {
-        let subject: Arc<str> = self.catalog.consumer(id)?.row.config.dead_letter().unwrap_or_default().into();
-        // A letter in its own stream could fail again, without end.
-        let target = self.stream_for(&subject).filter(|target| *target != id.stream && self.takes_any_payload(*target));
-        let target = target.ok_or_else(ApiError::stream_not_found)?;
+        let config = &self.catalog.consumer(id)?.row.config;
+        config.dead_letter().ok_or_else(ApiError::stream_not_found)?;
+        let consumer = config.name.clone();
+        let stream = self.catalog.stream(id.stream)?.row.config.name.clone();
         let message = self.message(id.stream, seq, 1)?;
+        let subject = message.subject().clone();
         let facts = [
-            (DEAD_SUBJECT, &*message.subject),
-            (DEAD_STREAM, &self.catalog.stream(id.stream)?.row.config.name),
-            ("Glocal-Dead-Consumer", &self.catalog.consumer(id)?.row.config.name),
+            (Header::DeadSubject.name(), &*subject),
+            (Header::DeadStream.name(), &stream),
+            ("Glocal-Dead-Consumer", &consumer),
             ("Glocal-Dead-Sequence", &seq.to_string()),
             ("Glocal-Dead-Deliveries", &open.deliveries.to_string()),
             ("Glocal-Dead-Reason", &reason_text(reason)),
         ];
-        let headers = rewrite(&message.headers, &facts, &[]);
-        let letter = Stored { subject, ns: self.clock.ns, headers, payload: message.payload };
+        // A step that misses a row after the copy would be repeated, and store the letter twice.
+        let is_deleted = self.prepare_finish(id, seq)?;
+        let letter = self.admit_letter(id, message, &facts, !is_deleted)?;
 
         // Letters may exceed the quota a little, so that a full tenant can still get rid of failed messages.
-        self.check_room(target, &letter, Allowance::credit(DEAD_LETTER_RESERVE_BYTES))?;
-        // A step that misses a row after the copy would be repeated, and store the letter twice.
-        self.prepare_finish(id, seq)?;
-        self.append_copy(target, &letter, None)?;
-        self.note_moved(target);
+        self.check_room(letter.stream(), letter.message(), Allowance::credit(DEAD_LETTER_RESERVE_BYTES))?;
+        self.append(&letter, Entry::default())?;
+        self.note_moved(letter.stream());
         self.finish(id, seq)
     }
 
@@ -90,6 +82,8 @@ impl Keeper {
     }
 
     /// Moves the dead letters of a stream back to their subjects, one in each step. Other messages stay.
+    ///
+    /// A letter that is refused stays, too, and holds up no later one. The answer is then the first refusal.
     pub(super) fn redrive_letters(&mut self, name: &str, operation: &Operation) -> Result<Progress<Value>, StepError> {
         // Letters that fail again during the redrive lie beyond its scope, so it ends.
         let Scope { stream, last } = self.scope(name)?;
@@ -100,46 +94,48 @@ impl Keeper {
         }
         let seq = match self.entries(stream, cursor)?.first() {
             Some(entry) if entry.seq <= last => entry.seq,
-            _ => return Ok(Progress::Done(json!({ "redriven": self.job().done }))),
+            _ => return self.end_redrive().map(Progress::Done),
         };
 
-        let letter = self.message(stream, seq, READ_AHEAD)?;
-        let facts = Headers::decode(&letter.headers);
-        if let Some(subject) = facts.value(DEAD_SUBJECT).and_then(literal)
-            && let Some(target) = self.collector_of(&facts).or_else(|| self.stream_for(subject.as_str()))
-            && target != stream
-            && self.takes_any_payload(target)
-        {
-            check_subject(&*operation.rights, &letter.subject)?;
-            if !operation.rights.may_write(subject) {
-                return Err(ApiError::not_permitted().into());
-            }
-            // The limits of the target must see the effects of the letter before this one.
-            done!(self.settle(target)?);
-            let headers = rewrite(&letter.headers, &[], &["Glocal-Dead-"]);
-            let message = Stored { subject: Arc::from(subject.as_str()), ns: self.clock.ns, headers, ..letter };
-            // The message is smaller than its letter, so the quota does not apply.
-            self.check_room(target, &message, Allowance::credit(u64::MAX))?;
-            self.prepare_removal(stream, seq)?;
-            self.append_copy(target, &message, None)?;
-            self.note_moved(target);
-            self.remove(stream, seq)?;
-            self.job().done += 1;
+        match self.redrive_letter(stream, seq, &*operation.rights) {
+            Ok(progress) => done!(progress),
+            Err(StepError::Refused(error)) => _ = self.job().refusal.get_or_insert(error),
+            Err(missing) => return Err(missing),
         }
         self.job().cursor = seq + 1;
         Ok(Progress::More)
     }
 
-    /// Returns the stream of a dead letter, if it has sources or renames subjects. The subject of such a message does not lead back to it.
-    fn collector_of(&self, letter: &Headers) -> Option<StreamId> {
-        let id = self.catalog.stream_id(letter.value(DEAD_STREAM)?).ok()?;
-        let stream = self.catalog.stream(id).ok()?;
-        let has_sources = stream.row.config.is_copy() && stream.row.config.mirror.is_none();
-        (has_sources || stream.mappings.as_ref().is_some_and(|mappings| mappings.input.is_some())).then_some(id)
+    fn redrive_letter(&mut self, stream: StreamId, seq: u64, rights: &dyn Rights) -> Result<Progress, StepError> {
+        let letter = self.message(stream, seq, READ_AHEAD)?;
+        let admission = match self.admit_redriven(stream, seq, letter, rights) {
+            Ok(Some(admission)) => admission,
+            Ok(None) => return Ok(Progress::Done(())),
+            Err(Stop::Refused(error)) => return Err(error.into()),
+            Err(Stop::Waits(until)) => return self.pause_until(until),
+        };
+        let target = admission.stream();
+        // The limits of the target must see the effects of the letter before this one.
+        done!(self.settle(target)?);
+        // The message is smaller than its letter, so the quota does not apply.
+        self.check_room(target, admission.message(), Allowance::credit(u64::MAX))?;
+        self.prepare_removal(stream, seq)?;
+        self.append(&admission, Entry::default())?;
+        self.note_moved(target);
+        self.remove(stream, seq)?;
+        self.job().done += 1;
+        Ok(Progress::Done(()))
     }
 
-    /// Returns false for a stream of counters. A message that the home moves there would replace a sum.
-    pub(super) fn takes_any_payload(&self, stream: StreamId) -> bool {
-        self.catalog.stream(stream).is_ok_and(|stream| !stream.row.config.allow_msg_counter)
+    fn end_redrive(&mut self) -> Result<Value, StepError> {
+        let job = self.job();
+        match job.refusal.take() {
+            None => Ok(json!({ "redriven": job.done })),
+            Some(error) if job.done == 0 => Err(error.into()),
+            Some(error) => {
+                let description = format!("{} (other letters were redriven: {})", error.description, job.done);
+                Err(ApiError { description, ..error }.into())
+            }
+        }
     }
 }

@@ -1,19 +1,15 @@
 //! Work of a consumer: deliveries to waiting pulls, and the ends of leases.
 
 use std::fmt::Write as _;
-use std::sync::Arc;
 
-use bytes::Bytes;
 use glocal_core::jetstream::{ErrorKind, StatusLine};
 use glocal_core::limits::{ACK_PENDING_MAX, LEASE_MS_MIN, PACED_PULL_MS_MAX, STREAM_RETRY_MS};
 use glocal_core::time::Time;
 
 use super::answers::rewrite;
-use super::budget::{Amount, Work};
 use super::messages::READ_AHEAD;
 use super::priority::{Choice, PIN_HEADER, pin_text};
 use super::pull::{Pull, Pulls};
-use super::search::check_subject;
 use super::{Answer, ConsumerId, Keeper, Owner, Progress, StepError, Target, done};
 use crate::config::{AckPolicy, PriorityPolicy, Synced};
 use crate::rows::{Open, Phase};
@@ -58,7 +54,10 @@ impl Keeper {
         self.expire_pin(id)?;
 
         // Leases end first, so that their messages are delivered before new ones.
-        done!(self.end_wait(id)?);
+        let paid_at = Some(self.catalog.consumer(id)?.failures_paid_at).filter(|time| *time > now);
+        if paid_at.is_none() {
+            done!(self.end_wait(id)?);
+        }
         done!(self.choose_again(id)?);
         self.catalog.recount(id);
         let standstill = if resumes_at.is_some() { Standstill::Idle } else { done!(self.feed(id)?) };
@@ -101,12 +100,13 @@ impl Keeper {
         // Nothing wakes the consumer when others free memory.
         let retries_at = (has_pulls && !has_memory).then(|| now.plus_millis(STREAM_RETRY_MS));
         let lease_end = match consumer.phases.waiting.first() {
+            Some(_) if paid_at.is_some() => paid_at,
             // A lease that is over waits for earlier operations.
             Some(&(end, _)) if end <= now => Some(now.plus_millis(LEASE_MS_MIN)),
             Some(&(end, _)) => Some(end),
             None => None,
         };
-        let repeats_at = (standstill == Standstill::Paced).then_some(consumer.repeats_at);
+        let repeats_at = paid_at.or((standstill == Standstill::Paced).then_some(consumer.repeats_at));
         let pulls = &consumer.pulls;
         let pin_end = consumer.pin.as_ref().map(|pin| pin.until);
         let times = [
@@ -198,6 +198,9 @@ impl Keeper {
     /// Returns the candidate if the tenant's rates allow its delivery. Otherwise returns a new message that can overtake it.
     fn within_rates(&mut self, id: ConsumerId, candidate: Candidate) -> Result<Progress<Option<Candidate>>, StepError> {
         let consumer = self.catalog.consumer(id)?;
+        if consumer.failures_paid_at > self.now {
+            return Ok(Progress::Done(None));
+        }
         if consumer.repeats_at <= self.now || !consumer.is_repeat(candidate.seq, candidate.open) {
             return Ok(Progress::Done(Some(candidate)));
         }
@@ -274,15 +277,15 @@ impl Keeper {
         let is_deleted = !acknowledges && self.prepare_finish(id, seq)?;
 
         let consumer = self.catalog.consumer(id)?;
-        let Some(pull) = consumer.pulls.queue.front() else { return Ok(()) };
-        check_subject(&*pull.rights, &message.subject)?;
+        let Some(to) = consumer.pulls.queue.front().map(|pull| pull.to.clone()) else { return Ok(()) };
+        let mut headers = message.headers().clone();
         if consumer.row.config.headers_only {
-            message.headers = rewrite(&message.headers, &[("Nats-Msg-Size", &message.payload.len().to_string())], &[]);
-            message.payload = Bytes::new();
+            headers = rewrite(&headers, &[("Nats-Msg-Size", &message.payload_bytes().to_string())], &[]);
+            message.drop_payload();
         }
         let pin = self.next_pin(consumer);
         if let Some(pin) = pin {
-            message.headers = rewrite(&message.headers, &[(PIN_HEADER, &pin_text(pin))], &[]);
+            headers = rewrite(&headers, &[(PIN_HEADER, &pin_text(pin))], &[]);
         }
 
         let deliveries = open.deliveries.saturating_add(1);
@@ -292,25 +295,17 @@ impl Keeper {
         let stream = &self.catalog.stream(id.stream)?.row.config.name;
         let name = &consumer.row.config.name;
         let mut reply = String::with_capacity(stream.len() + name.len() + 72);
-        let _ = write!(reply, "$JS.ACK.{stream}.{name}.{deliveries}.{seq}.{delivery}.{}.{pending}", message.ns);
+        let _ = write!(reply, "$JS.ACK.{stream}.{name}.{deliveries}.{seq}.{delivery}.{}.{pending}", message.ns());
         // The ordered consumers of nats-py read only the short form, and acknowledge nothing.
         let reply = if acknowledges { self.own_form(reply) } else { reply };
-        let bytes = (message.subject.len() + reply.len() + message.headers.len() + message.payload.len()) as u64;
-        if pull.bytes.is_some_and(|left| bytes > left) {
+        let bytes = (message.subject().len() + reply.len() + headers.len() + message.payload_bytes()) as u64;
+        let Some(message) = self.release_to_worker(id, message, bytes, consumer.is_repeat(seq, open))? else {
             return self.end_pull(id, false, |pull| pull.end(StatusLine::MaxBytes));
-        }
+        };
+        let target = Target::Requester { to, shown: Some(message.subject) };
+        self.output.answers.push(Answer { reply, headers, is_delivery: true, ..Answer::new(target, message.payload) });
 
-        let payer = (self.budget.is_limited() && consumer.is_repeat(seq, open)).then(|| pull.to.clone());
-        self.flow.send(pull, bytes, self.now);
-        self.output.answers.push(Answer {
-            target: Target::Requester { to: pull.to.clone(), shown: Some(Arc::clone(&message.subject)) },
-            reply,
-            headers: message.headers,
-            payload: message.payload,
-            is_delivery: true,
-            awaits_interest: false,
-        });
-
+        let consumer = self.catalog.consumer(id)?;
         let is_awaited = self.cache.is_awaited || consumer.row.config.synced() == Synced::All;
         if acknowledges {
             let phase = Phase::Leased(consumer.lease_end(deliveries, self.now));
@@ -323,9 +318,7 @@ impl Keeper {
         if let Some(pin) = pin {
             self.pin(id, pin)?;
         }
-        let repeats_at = payer.map(|to| self.charge(Work::Repeat, &to, Amount::message(bytes)));
         let consumer = self.catalog.consumer_mut(id)?;
-        consumer.repeats_at = repeats_at.unwrap_or(consumer.repeats_at);
         if open.deliveries > 0 {
             consumer.retried_at = Some(self.now);
         }

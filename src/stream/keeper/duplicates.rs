@@ -9,6 +9,8 @@
 //! | other agent of the tenant | messages of the tenant with the same subject, and the agent's own messages |
 //! | agent of another tenant | agents of this other tenant |
 
+use std::num::NonZero;
+
 use glocal_core::access::bundle::Extent;
 use glocal_core::jetstream::ApiError;
 use glocal_core::mqtt::RETAINED_PREFIX;
@@ -16,13 +18,10 @@ use glocal_core::name::RawFilter;
 use siphasher::sip128::SipHasher13;
 
 use super::catalog::Hash;
-use super::headers::raw_value;
+use super::directives::{Directives, Header};
+use super::gate::Publish;
 use super::ids::Id;
-use super::{Author, Keeper, Operation, Rights, StepError, StreamId};
-use crate::rows::Stored;
-
-/// Header with the id of a message.
-const MESSAGE_ID: &str = "Nats-Msg-Id";
+use super::{Author, Keeper, Rights, StepError, StreamId};
 
 /// Hashes of one sender's id. `all` is the hash in the scope of the whole tenant.
 #[derive(Clone, Copy, Debug)]
@@ -34,14 +33,15 @@ pub(super) enum Scoped {
 
 impl Keeper {
     /// Returns the id of a publish, if it has one.
-    pub(super) fn id_of(&self, stream: StreamId, operation: &Operation) -> Result<Option<Scoped>, ApiError> {
+    pub(super) fn id_of(&self, publish: &Publish<'_>) -> Result<Option<Scoped>, ApiError> {
         // The id is meant for the topic's own stream. Among all retained messages, another topic may have the same one.
-        let id = raw_value(&operation.headers, MESSAGE_ID).filter(|_| !operation.subject.starts_with(RETAINED_PREFIX));
-        id.map(|id| self.scoped(stream, id, operation)).transpose()
+        let id =
+            publish.directives().raw(Header::MessageId).filter(|_| !publish.subject().starts_with(RETAINED_PREFIX));
+        id.map(|id| self.scoped(id, publish)).transpose()
     }
 
-    fn scoped(&self, stream: StreamId, id: &[u8], operation: &Operation) -> Result<Scoped, ApiError> {
-        let rights = &*operation.rights;
+    fn scoped(&self, id: &[u8], publish: &Publish<'_>) -> Result<Scoped, ApiError> {
+        let rights = publish.rights();
         let all = self.catalog.hash(id);
         // Each scope has a key of its own, so no text of an id leads into another scope.
         let within = |kind: &str, name: &str| {
@@ -53,8 +53,8 @@ impl Keeper {
             Author::Guest(tenant) => return Ok(Scoped::Guest { all, tenant: within("tenant", tenant) }),
             Author::Agent(agent) => agent,
         };
-        let subject = within("subject", &operation.subject);
-        Ok(if self.catalog.stream(stream)?.subjects().iter().all(|filter| rights.writes_all(filter)) {
+        let subject = within("subject", publish.subject());
+        Ok(if self.catalog.stream(publish.stream())?.subjects().iter().all(|filter| rights.writes_all(filter)) {
             Scoped::Wide { all, subject }
         } else {
             Scoped::Narrow { all, subject, agent: within("agent", agent) }
@@ -76,8 +76,10 @@ impl Keeper {
             Scoped::Guest { all, tenant } => [find(all).filter(|used| used.is_shared), find(tenant), None],
             Scoped::Narrow { all, subject, agent } => {
                 let wide = match find(all) {
-                    // A deleted message may have had this subject, and a finished job must not be stored again.
-                    Some(used) if !used.is_shared && self.is_hidden(stream, used.seq, rights)? => None,
+                    Some(used) if used.is_shared || used.subject_tag == Some(tag_of(subject)) => Some(used),
+                    // Without a tag, the deleted message may have had this subject, and a finished job must not be stored again.
+                    Some(used) if used.subject_tag.is_some() && self.entry(stream, used.seq)?.is_none() => None,
+                    Some(used) if self.is_hidden(stream, used.seq, rights)? => None,
                     used => used,
                 };
                 [wide, find(subject), find(agent)]
@@ -94,10 +96,14 @@ impl Keeper {
     }
 
     /// Returns the id of a message from another server, if it is still within the duplicate window. It counts for the whole tenant.
-    pub(super) fn recent_id(&self, stream: StreamId, message: &Stored) -> Result<Option<Scoped>, ApiError> {
+    pub(super) fn recent_id(
+        &self,
+        stream: StreamId,
+        directives: &Directives<'_>,
+        ns: u64,
+    ) -> Result<Option<Scoped>, ApiError> {
         let window_ns = self.catalog.stream(stream)?.row.config.duplicate_window;
-        let id =
-            raw_value(&message.headers, MESSAGE_ID).filter(|_| self.clock.ns.saturating_sub(message.ns) < window_ns);
+        let id = directives.raw(Header::MessageId).filter(|_| self.clock.ns.saturating_sub(ns) < window_ns);
         let Some(all) = id.map(|id| self.catalog.hash(id)) else { return Ok(None) };
         self.check_memory(0)?;
         Ok(Some(Scoped::Wide { all, subject: all }))
@@ -110,28 +116,40 @@ impl Keeper {
             Scoped::Narrow { subject, agent, .. } => [Some(subject), Some(agent)],
             Scoped::Guest { tenant, .. } => [Some(tenant), None],
         };
+        // The id of a migrated message has no hash with its subject.
+        let subject_tag = match id {
+            Scoped::Wide { all, subject } if subject != all => Some(tag_of(subject)),
+            _ => None,
+        };
         for hash in hashes.into_iter().flatten() {
-            let row = self.ids.add(stream, Id { seq, ns, hash, is_shared: false });
+            let row = self.ids.add(stream, Id { seq, ns, hash, is_shared: false, subject_tag });
             self.cache.touch(row);
         }
     }
 
     /// Checks the publisher's expectation about the id of the last message. The id of a hidden message matches nothing.
-    pub(super) fn check_last_id(&mut self, stream: StreamId, operation: &Operation) -> Result<(), StepError> {
-        let Some(expected) = raw_value(&operation.headers, "Nats-Expected-Last-Msg-Id") else { return Ok(()) };
-        let rights = &*operation.rights;
+    pub(super) fn check_last_id(&mut self, publish: &Publish<'_>) -> Result<(), StepError> {
+        let Some(expected) = publish.directives().raw(Header::ExpectedId) else { return Ok(()) };
+        let stream = publish.stream();
+        let rights = publish.rights();
         let last = self.state(stream)?.last;
-        let id = self.scoped(stream, expected, operation)?;
+        let id = self.scoped(expected, publish)?;
         if self.latest_use(stream, id, rights)?.is_some_and(|used| used.seq == last) {
             return Ok(());
         }
         // The id may be of another scope, or may have left the duplicate window, while its message is still stored.
         if self.entry(stream, last)?.is_some() && !self.is_hidden(stream, last, rights)? {
             let message = self.message(stream, last, 1)?;
-            if raw_value(&message.headers, MESSAGE_ID) == Some(expected) {
+            if Directives::parse(message.headers()).raw(Header::MessageId) == Some(expected) {
                 return Ok(());
             }
         }
         Err(ApiError::wrong_last_id(&String::from_utf8_lossy(expected)).into())
     }
+}
+
+/// Returns the value for [`Id::subject_tag`] from the hash of an id in the scope of its subject.
+#[expect(clippy::cast_possible_truncation, reason = "a part of a keyed hash")]
+fn tag_of(subject: Hash) -> NonZero<u32> {
+    NonZero::<u32>::MIN | subject.low as u32
 }

@@ -3,26 +3,22 @@
 //! A message with a time to live has its end in [`Entry::due_ns`], and a row among the schedules with the value [`EXPIRES`]. If the
 //! last message of a subject expires, a *marker* can take its place, so that watchers of a bucket learn of it.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
-use glocal_core::headers::Headers;
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{DEAD_LETTER_RESERVE_BYTES, HEADERS_BYTES_MAX, TTL_NS_MIN};
 
 use super::answers::rewrite;
+use super::directives::{Directives, Header};
+use super::gate::Admission;
 use super::headers::raw_value;
 use super::messages::READ_AHEAD;
-use super::publish::value;
 use super::room::Allowance;
 use super::{Keeper, StepError, StreamId};
 use crate::clock::duration_ns;
 use crate::config::StreamConfig;
 use crate::key::{Key, Kind};
-use crate::rows::{Entry, Stored};
+use crate::rows::Entry;
 
-/// Header with the time to live of a message.
-pub(super) const TTL: &str = "Nats-TTL";
 /// Header that makes a message a marker.
 const MARKER_REASON: &str = "Nats-Marker-Reason";
 /// Value of the row among the schedules that deletes its message.
@@ -55,25 +51,34 @@ impl Ttl {
     ///
     /// # Errors
     /// The value is malformed, or the stream allows none.
-    pub(super) fn read(headers: &Headers, name: &str, config: &StreamConfig) -> Result<Option<Self>, ApiError> {
-        let Some(text) = value(headers, name) else { return Ok(None) };
+    pub(super) fn read(
+        directives: &Directives<'_>,
+        header: Header,
+        config: &StreamConfig,
+    ) -> Result<Option<Self>, ApiError> {
+        let Some(text) = directives.text(header) else { return Ok(None) };
         let ttl = Self::parse(text).ok_or_else(ApiError::invalid_ttl)?;
         if config.allow_msg_ttl { Ok(Some(ttl)) } else { Err(ApiError::no_ttl()) }
     }
 
-    /// Returns the time to live that a stream applies, and writes it into the message if it is another one.
+    /// Returns the time to live of a message from another stream. In a stream that allows none, the message stays.
+    pub(super) fn of_copy(directives: &Directives<'_>, config: &StreamConfig) -> Option<Self> {
+        directives.text(Header::Ttl).filter(|_| config.allow_msg_ttl).and_then(Self::parse)
+    }
+
+    /// Returns the time to live that a stream applies, and writes it into the headers if it is another one.
     ///
     /// In a subject with history, a message lives at least as long as a marker. Otherwise an older marker could outlive it, and
     /// its end would get no marker of its own.
-    pub(super) fn fit(self, config: &StreamConfig, message: &mut Stored) -> Self {
+    pub(super) fn fit(self, config: &StreamConfig, headers: &mut Bytes) -> Self {
         const LINE_BYTES: usize = 32;
         let marker_seconds = marker_seconds(config);
         if !matches!(self, Self::Seconds(seconds) if seconds < marker_seconds && config.max_msgs_per_subject != 1) {
             return self;
         }
         // Without room for a longer line, `rewrite` would drop the publisher's headers.
-        if message.headers.len() + LINE_BYTES <= HEADERS_BYTES_MAX {
-            message.headers = rewrite(&message.headers, &[(TTL, &marker_seconds.to_string())], &[]);
+        if headers.len() + LINE_BYTES <= HEADERS_BYTES_MAX {
+            *headers = rewrite(headers, &[(Header::Ttl.name(), &marker_seconds.to_string())], &[]);
         }
         Self::Seconds(marker_seconds)
     }
@@ -91,15 +96,14 @@ impl Keeper {
     /// Stores a message like [`Self::append`], and plans its end if it has a time to live.
     pub(super) fn append_expiring(
         &mut self,
-        stream: StreamId,
-        message: &Stored,
+        admission: &Admission,
         marks: Entry,
         ttl: Option<Ttl>,
     ) -> Result<u64, StepError> {
-        let Some(ttl) = ttl else { return self.append(stream, message, marks) };
-        let due_ns = ttl.end_ns(message.ns);
-        let seq = self.append(stream, message, Entry { due_ns, ..marks })?;
-        self.mark_expiring(stream.key(Kind::Schedule, due_ns, seq));
+        let Some(ttl) = ttl else { return self.append(admission, marks) };
+        let due_ns = ttl.end_ns(admission.message().ns);
+        let seq = self.append(admission, Entry { due_ns, ..marks })?;
+        self.mark_expiring(admission.stream().key(Kind::Schedule, due_ns, seq));
         Ok(seq)
     }
 
@@ -168,17 +172,13 @@ impl Keeper {
             return self.remove(stream, entry.seq).map(drop);
         }
 
-        let facts = [(MARKER_REASON, "MaxAge"), (TTL, &duration_text(seconds)), ("Nats-Rollup", "sub")];
-        let marker = Stored {
-            subject: Arc::clone(&entry.subject),
-            ns: self.clock.ns,
-            headers: rewrite(&[], &facts, &[]),
-            payload: Bytes::new(),
-        };
+        let ttl = duration_text(seconds);
+        let facts = [(MARKER_REASON, "MaxAge"), (Header::Ttl.name(), &ttl), (Header::Rollup.name(), "sub")];
+        let marker = self.admit_marker(stream, entry, rewrite(&[], &facts, &[]));
         // The marker takes the place of its message, but can be larger.
         let credit_bytes = DEAD_LETTER_RESERVE_BYTES + entry.bytes;
         let allowance = Allowance { replaces_message: true, is_rollup: true, ..Allowance::credit(credit_bytes) };
-        let has_room = match self.check_room(stream, &marker, allowance) {
+        let has_room = match self.check_room(stream, marker.message(), allowance) {
             Ok(()) => true,
             Err(StepError::Refused(_)) => false,
             Err(missing) => return Err(missing),
@@ -188,7 +188,7 @@ impl Keeper {
         self.cache.block(stream, self.state(stream)?.last)?;
         self.remove(stream, entry.seq)?;
         if has_room {
-            self.append_copy(stream, &marker, Some(Ttl::Seconds(seconds)))?;
+            self.append_expiring(&marker, Entry::default(), Some(Ttl::Seconds(seconds)))?;
         } else {
             self.lost.refused += 1;
         }
@@ -202,15 +202,15 @@ impl Keeper {
         }
         let headers = match self.message(stream, entry.seq, READ_AHEAD) {
             Err(StepError::Refused(_)) => return Ok(true),
-            result => result?.headers,
+            result => result?.headers().clone(),
         };
         Ok(raw_value(&headers, MARKER_REASON).is_none() && raw_value(&headers, "KV-Operation") != Some(b"PURGE"))
     }
 
     /// Lets a time to live begin again after the clock has jumped back, if its end has moved further away than that.
-    pub(super) fn restart_ttl(&mut self, key: Key, entry: Entry, headers: &Headers) -> Result<(), StepError> {
+    pub(super) fn restart_ttl(&mut self, key: Key, entry: Entry, directives: &Directives<'_>) -> Result<(), StepError> {
         let stream = StreamId::of(key);
-        let Some(ttl) = headers.value(TTL).and_then(Ttl::parse) else { return Ok(()) };
+        let Some(ttl) = directives.text(Header::Ttl).and_then(Ttl::parse) else { return Ok(()) };
         let due_ns = ttl.end_ns(self.clock.ns);
         if due_ns < entry.due_ns {
             self.cache.put(key, None);

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::answers::error_json;
 use super::atomic::BatchKey;
+use super::directives::Directives;
 use super::publish::{BatchEnd, Receipt};
 use super::{Keeper, Operation, Owner, Progress, StepError, StreamId, done};
 
@@ -23,7 +24,7 @@ const BATCH_BYTES: u64 = 128;
 #[derive(Debug, Default)]
 pub(super) struct FastBatches(BTreeMap<BatchKey, Batch>);
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Batch {
     /// Number of messages between two confirmations.
     flow: u64,
@@ -96,13 +97,14 @@ impl Keeper {
         // A step can be repeated, so this copy replaces the open batch only at the end.
         let mut batch = self.fast_batch(stream, key, reply)?;
         let message = operation.without_api_level().inspect_err(|_| _ = self.fast_batches.0.remove(&key))?;
+        let directives = Directives::parse(&message.headers);
 
         // A ping names the last message that was sent, and so reveals the loss of that one, too.
         let next = if reply.action == Action::Ping { reply.number.max(batch.last) + 1 } else { reply.number };
         let has_gap = next > batch.last + 1;
         let continues = next == batch.last + 1 || (has_gap && batch.allows_gaps);
         let has_message = continues && matches!(reply.action, Action::Append | Action::AppendAndEnd);
-        let outcome = match has_message.then(|| self.store(stream, &message)) {
+        let outcome = match has_message.then(|| self.store(stream, &directives, &message)) {
             Some(Ok(progress)) => Some(Ok(done!(progress))),
             Some(Err(StepError::Refused(error))) => Some(Err(error)),
             Some(Err(missing)) => return Err(missing),
@@ -139,7 +141,7 @@ impl Keeper {
         }
 
         if is_over {
-            self.confirm(stream, batch.receipt, Some(BatchEnd { id: reply.id, count: batch.last }), operation)?;
+            self.confirm(stream, &batch.receipt, Some(BatchEnd { id: reply.id, count: batch.last }), operation)?;
             return Ok(Progress::Done(()));
         }
         let periods = (batch.last - batch.confirmed) / batch.flow;
@@ -165,7 +167,7 @@ impl Keeper {
     fn fast_batch(&mut self, stream: StreamId, key: BatchKey, reply: Reply<'_>) -> Result<Batch, ApiError> {
         let ends_at = self.now.plus_millis(BATCH_IDLE_MS_MAX);
         if let Some(batch) = self.fast_batches.0.get(&key) {
-            return Ok(Batch { ends_at, ..*batch });
+            return Ok(Batch { ends_at, ..batch.clone() });
         }
         if reply.number != 1 {
             return Err(ErrorKind::UnknownFastBatch.into());

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::answers::{merged, rewrite};
-use super::search::{check_subject, optional_filter};
+use super::search::optional_filter;
 use super::{Address, Answer, Keeper, Operation, Owner, Progress, StepError, done};
 use crate::clock::{self, text_of};
 use crate::config::read_json;
@@ -181,8 +181,8 @@ impl Keeper {
             return Ok(Progress::More);
         }
 
-        let mut message = self.message(stream, seq, 1)?;
-        check_subject(&*operation.rights, &message.subject)?;
+        let message = self.message(stream, seq, 1)?;
+        let mut message = self.release_to_request(message, &*operation.rights)?;
         if which.no_hdr {
             message.headers.clear();
         }

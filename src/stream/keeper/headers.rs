@@ -26,6 +26,24 @@ pub(super) fn without_status(block: &Bytes) -> Bytes {
     }
 }
 
+/// Removes headers in any spelling: some clients ignore the case of a name, and the spaces around it.
+pub(super) fn without(block: &Bytes, names: &[&str]) -> Bytes {
+    let is_named = |line: &[u8]| names.iter().any(|name| value_in(line, name).is_some());
+    let lines = || block.split_inclusive(|byte| *byte == b'\n');
+    if !lines().skip(1).any(is_named) {
+        return block.clone();
+    }
+    let kept: Vec<_> = lines().take(1).chain(lines().skip(1).filter(|line| !is_named(line))).collect();
+    if kept.iter().skip(1).all(|line| line.trim_ascii().is_empty()) { Bytes::new() } else { kept.concat().into() }
+}
+
+/// Returns the value in a line if that has a header with this name, in any spelling.
+pub(super) fn value_in<'l>(line: &'l [u8], name: &str) -> Option<&'l [u8]> {
+    let (found, rest) = line.trim_ascii_start().split_at_checked(name.len())?;
+    let rest = found.eq_ignore_ascii_case(name.as_bytes()).then_some(rest)?;
+    rest.trim_ascii_start().strip_prefix(b":").map(<[u8]>::trim_ascii)
+}
+
 /// Removes a sender that no store has written.
 pub(super) fn without_sender(block: Bytes) -> Bytes {
     sender::without(&block).map_or(block, Bytes::from)

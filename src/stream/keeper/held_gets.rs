@@ -7,7 +7,6 @@ use std::collections::VecDeque;
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{HELD_GETS_BYTES_MAX, RELIABLE_WAIT_MS_MAX};
-use glocal_core::mqtt::PAGE_REQUEST;
 use glocal_core::time::Time;
 
 use super::budget::{Amount, Work};
@@ -44,14 +43,10 @@ impl HeldGets {
 }
 
 impl Keeper {
-    /// Charges the answers to a complete request if it is a get. `first` is their position in the output.
+    /// Charges the answers to a complete request if they have stored messages. `first` is their position in the output.
     pub(super) fn charge_get(&mut self, operation: &Operation, first: usize) -> Result<(), ApiError> {
-        let is_get = || {
-            ["$JS.API.DIRECT.GET.", "$JS.API.STREAM.MSG.GET.", PAGE_REQUEST]
-                .iter()
-                .any(|of| operation.subject.starts_with(of))
-        };
-        let Some(to) = operation.reply.as_ref().filter(|_| self.budget.is_limited() && is_get()) else { return Ok(()) };
+        let is_get = self.job.as_ref().is_some_and(|job| job.has_read);
+        let Some(to) = operation.reply.as_ref().filter(|_| self.budget.is_limited() && is_get) else { return Ok(()) };
         let answers = self.output.answers.split_off(first);
         let bytes = answers.iter().map(|answer| (answer.headers.len() + answer.payload.len()) as u64).sum();
         // A batch ends with a status.

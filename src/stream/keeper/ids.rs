@@ -1,6 +1,7 @@
 //! Message ids of the duplicate window. All are in memory. Their rows are independent of those of their messages.
 
 use std::collections::BTreeMap;
+use std::num::NonZero;
 
 use super::catalog::Hash;
 use super::{Cache, StreamId};
@@ -27,6 +28,8 @@ pub(super) struct Id {
     pub(super) hash: Hash,
     /// True if a release up to 0.5.0 has stored the id. Its sender is unknown, so it counts for all senders.
     pub(super) is_shared: bool,
+    /// Short hash that recognises the subject of the message after its deletion. It is not stored.
+    pub(super) subject_tag: Option<NonZero<u32>>,
 }
 
 /// Ids of one row. They leave the duplicate window together.
@@ -101,7 +104,7 @@ impl Ids {
             if hash == SEPARATOR {
                 is_shared = false;
             } else {
-                self.add(StreamId::of(key), Id { seq, ns, hash, is_shared });
+                self.add(StreamId::of(key), Id { seq, ns, hash, is_shared, subject_tag: None });
             }
         }
         Some(())

@@ -2,11 +2,13 @@
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::name::RawFilter;
+use glocal_core::time::Time;
 use serde_json::Value;
 
 use super::atomic::Commit;
 use super::batch::Batch;
 use super::count::Count;
+use super::gate::Claim;
 use super::latest::Latest;
 use super::migration::Unpacking;
 use super::overdue::Expiry;
@@ -26,6 +28,8 @@ pub(super) struct Job {
     pub(super) cursor: u64,
     /// Number of items that are done.
     pub(super) done: usize,
+    /// First refusal of an item, after which the others are still tried.
+    pub(super) refusal: Option<ApiError>,
     /// Items of the answer so far.
     pub(super) items: Vec<Value>,
     /// Stream or consumer of the searches, see [`Self::turn_to`].
@@ -35,6 +39,11 @@ pub(super) struct Job {
     pub(super) counts_subjects: bool,
     /// True if other operations may change the streams between the remaining steps.
     pub(super) may_step_aside: bool,
+    /// Time until which the operation pauses, see [`Keeper::pause_until`].
+    pub(super) resumes_at: Option<Time>,
+    /// True if the answer has stored messages.
+    pub(super) has_read: bool,
+    pub(super) claim: Claim,
     /// Cost of the steps so far.
     pub(super) cost: u64,
     pub(super) count: Option<Count>,
@@ -48,6 +57,8 @@ pub(super) struct Job {
     pub(super) publishes_to: Option<StreamId>,
     /// Value of [`super::Catalog::consumer_changes`] for which `done` filters were compared.
     pub(super) consumer_changes: u64,
+    /// The same for [`super::Catalog::stream_changes`].
+    pub(super) stream_changes: u64,
 }
 
 /// Messages that a long request may change, see [`Keeper::scope`].

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use glocal_core::headers::Headers;
 use glocal_core::limits::CLOCK_AHEAD_NS_MAX;
 
+use super::directives::Directives;
 use super::schedule::repeating;
 use super::{Keeper, Owner, Progress, StepError, StreamId};
 use crate::Now;
@@ -91,15 +91,15 @@ impl Keeper {
     fn reschedule(&mut self, key: Key) -> Result<(), StepError> {
         let stream = StreamId::of(key);
         let Some(entry) = self.entry(stream, key.b)?.cloned() else { return Ok(()) };
-        let headers = Headers::decode(&self.message(stream, entry.seq, 1)?.headers);
+        let message = self.message(stream, entry.seq, 1)?;
+        let directives = Directives::parse(message.headers());
         if !self.is_schedule(stream, &entry)? {
-            return self.restart_ttl(key, entry, &headers);
+            return self.restart_ttl(key, entry, &directives);
         }
         // A schedule with a fixed time is right again after the jump.
-        let due_ns = repeating(&headers).and_then(|pattern| self.due_ns(pattern, self.clock.ns, self.clock.ns));
+        let due_ns = repeating(&directives).and_then(|pattern| self.due_ns(pattern, self.clock.ns, self.clock.ns));
         if let Some(due_ns) = due_ns.filter(|ns| *ns < entry.due_ns) {
-            self.cache.put(key, None);
-            self.index(stream, Entry { due_ns, ..entry })?;
+            self.move_schedule(key, Entry { due_ns, ..entry })?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Reading, appending and deleting of single messages. These functions keep index, usage and consumers consistent.
+//! Appending and deleting of single messages. These functions keep index, usage and consumers consistent.
 
 use std::sync::Arc;
 
@@ -6,12 +6,11 @@ use glocal_core::jetstream::ApiError;
 
 use super::cache::READ_BYTES_PER_COST;
 use super::catalog::Spared;
-use super::expiry::Ttl;
-use super::headers::{without_sender, without_status};
+use super::gate::Admission;
 use super::{Keeper, Owner, StepError, StreamId};
 use crate::config::Retention;
 use crate::key::Kind;
-use crate::rows::{Entry, INDEX_BLOCK, Pending, StateRow, Stored};
+use crate::rows::{Entry, INDEX_BLOCK, Pending, StateRow};
 
 /// Number of messages that a reader in sequence asks the store for.
 pub(super) const READ_AHEAD: u64 = 256;
@@ -43,22 +42,10 @@ impl Keeper {
         self.cache.entries(stream, from.max(state.first), state.last)
     }
 
-    /// Returns a message that is in the index. If it is not in memory, `ahead` messages are read.
-    pub(super) fn message(&mut self, stream: StreamId, seq: u64, ahead: u64) -> Result<Stored, StepError> {
-        let key = stream.key(Kind::Message, seq, 0);
-        let end = stream.key(Kind::Message, seq + ahead, 0);
-        let Some((message, has_sender)) = self.cache.value(key, end)?.and_then(Stored::decode_marked) else {
-            self.note_damaged(key);
-            return Err(ApiError::damaged().into());
-        };
-        self.cache.cost += message.size() / READ_BYTES_PER_COST;
-        // Stores of earlier releases can hold messages with a status, or with a sender that their publisher has written.
-        let headers = without_status(&message.headers);
-        Ok(Stored { headers: if has_sender { headers } else { without_sender(headers) }, ..message })
-    }
-
     /// Stores a message, and returns its sequence. `marks` has the fields of the index entry that the message lacks.
-    pub(super) fn append(&mut self, stream: StreamId, message: &Stored, marks: Entry) -> Result<u64, StepError> {
+    pub(super) fn append(&mut self, admission: &Admission, marks: Entry) -> Result<u64, StepError> {
+        let stream = admission.stream();
+        let message = admission.message();
         let seq = self.state(stream)?.last + 1;
         let ns = message.ns;
         let bytes = message.size();
@@ -69,6 +56,7 @@ impl Keeper {
         if self.catalog.stream(stream)?.is_loaded {
             self.resume(stream)?;
         }
+        self.pay(admission);
         let state = self.state_mut(stream)?;
         if state.messages == 0 {
             state.first_ns = ns;
@@ -96,17 +84,6 @@ impl Keeper {
         }
         self.agenda.unsettle(stream, bytes / BYTES_PER_TRIM);
         Ok(seq)
-    }
-
-    /// Stores a copy of a message that no operation has paid for.
-    pub(super) fn append_copy(
-        &mut self,
-        stream: StreamId,
-        message: &Stored,
-        ttl: Option<Ttl>,
-    ) -> Result<(), StepError> {
-        self.cache.cost += message.size();
-        self.append_expiring(stream, message, Entry::default(), ttl).map(drop)
     }
 
     /// Writes an index entry, and the row of its schedule.

@@ -104,6 +104,7 @@ impl Keeper {
             return Ok(Progress::Done(stream));
         }
         let (config, filters) = read_migrated(name, &request.config)?;
+        done!(self.check_claim(name, config.subjects_in(&filters), &*operation.rights)?);
         check_filters(&*operation.rights, &filters)?;
         let mapped_by = mapping_agent(&config, &filters, None, &*operation.rights)?;
         let Some(stream) = known else {
@@ -169,6 +170,7 @@ impl Keeper {
             first = first.max(done!(self.find_first(stream, 0, &[], ns)?).unwrap_or(state.last + 1));
         }
         let id = done!(self.add_consumer(stream, config, filters, Some(first))?);
+        self.adopt_letters(id, &*operation.rights, true)?;
         Ok(Progress::Done(self.consumer_info(id)?))
     }
 

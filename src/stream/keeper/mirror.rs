@@ -9,10 +9,10 @@ use glocal_core::name::RawFilter;
 
 use super::catalog::Stream;
 use super::consumer::Consumer;
-use super::headers::raw_value;
-use super::path::without_requests;
+use super::directives::{Directives, Header};
+use super::expiry::Ttl;
 use super::room::{Allowance, Shape};
-use super::source::{Outcome, ttl_of};
+use super::source::Outcome;
 use super::{ConsumerId, Keeper, Progress, SourceId, StepError, StreamId};
 use crate::protocol::Message;
 use crate::rows::{Entry, Pending, StateRow, Stored, StreamRow};
@@ -21,26 +21,31 @@ impl Keeper {
     /// Stores a message under its sequence at the origin, which must be above the last one.
     pub(super) fn store_mirrored(
         &mut self,
-        stream: StreamId,
+        id: SourceId,
         subject: Arc<str>,
-        message: Message,
+        message: &Message,
     ) -> Result<Outcome, StepError> {
+        let stream = id.stream;
         let config = &self.catalog.stream(stream)?.row.config;
-        let rollup = raw_value(&message.headers, "Nats-Rollup").filter(|_| config.allow_rollup_hdrs);
-        let (replaces_subject, replaces_all) = (rollup == Some(b"sub"), rollup == Some(b"all"));
+        let directives = Directives::parse(&message.headers);
+        let rollup = directives.text(Header::Rollup).filter(|_| config.allow_rollup_hdrs);
+        let (replaces_subject, replaces_all) = (rollup == Some("sub"), rollup == Some("all"));
+        let ttl = Ttl::of_copy(&directives, config);
         // The time 0 stands for no message.
         let ns = message.ns.max(1);
-        let stored = Stored { subject, ns, headers: without_requests(&message.headers), payload: message.payload };
-        let ttl = ttl_of(&stored, config);
-        let shape = Shape::of_copied(&stored, message.headers);
+        let stored = Stored { subject, ns, headers: message.headers.clone(), payload: message.payload.clone() };
+        let admission = match self.admit_copy(id, stored) {
+            Ok(admission) => admission,
+            Err(stop) => return stop.into_outcome(),
+        };
+        let shape = Shape::of_copied(admission.message(), &message.headers);
         let allowance = Allowance { is_rollup: replaces_subject || replaces_all, ..Allowance::default() };
         if let Some(error) = self.lack_of_room(stream, &shape, allowance)? {
             return Ok(Outcome::Full(shape, error));
         }
 
         self.leave_hole(stream, message.seq)?;
-        self.append_expiring(stream, &stored, Entry { is_rollup: replaces_subject, ..Entry::default() }, ttl)?;
-        self.cache.cost += stored.size();
+        self.append_expiring(&admission, Entry { is_rollup: replaces_subject, ..Entry::default() }, ttl)?;
         let state = self.state_mut(stream)?;
         if replaces_subject {
             state.unrecorded = state.unrecorded.max(state.first);

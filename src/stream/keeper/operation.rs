@@ -52,11 +52,16 @@ pub trait Rights: Send + Sync {
         false
     }
 
-    /// Returns the present rights of the agent that has created a copy or a transform, or `None` if the tenant has no such agent any more.
+    /// Returns the rights of an agent on whose behalf the store works, or `None` if the tenant can have no such agent.
     ///
-    /// The origin asks at each request and for each batch, so the result need not follow later changes of the rules.
+    /// The gate keeps the result, so it must follow later changes of the rules.
     fn of_agent(&self, _creator: &str) -> Option<Arc<dyn Rights>> {
         None
+    }
+
+    /// Returns the subjects of the home's streams, as far as the broker of this store remembers them.
+    fn subjects_of_home(&self) -> Arc<[RawFilter]> {
+        Arc::default()
     }
 
     /// Returns the sender.
@@ -174,15 +179,8 @@ pub enum Target {
     },
     /// All subscribers of a subject.
     Subject(String),
-    /// All subscribers of a subject, if the agent that has set `republish` may still read the message and write the subject.
-    Republished {
-        /// New subject.
-        subject: Arc<str>,
-        /// Subject in the stream.
-        stored_as: Arc<str>,
-        /// Name of the agent, for [`Rights::of_agent`].
-        creator: Box<str>,
-    },
+    /// All subscribers of the subject under which a stream republishes a message.
+    Republished(Arc<str>),
     /// The origin of a source or mirror. [`Answer::reply`] is the key under which [`crate::home::Home::copied`] takes its answers.
     Store {
         /// Store of the origin, or `None` for the home.

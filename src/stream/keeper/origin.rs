@@ -58,6 +58,9 @@ impl Keeper {
             return Err(ApiError::not_permitted().into());
         }
         let request = Request::decode(&operation.payload).ok_or_else(unreadable)?;
+        if request.want == Want::Claim {
+            return self.judge_claim(&request, operation);
+        }
         let name = consumer_name(&request.store, &request.stream, request.copy);
         let existing = self.catalog.consumer_id(origin, &name).ok();
         if request.want == Want::End {
@@ -304,7 +307,7 @@ impl Keeper {
             lives: Vec::new(),
             deletions: Deletions { confirmed: tally, ..Deletions::default() },
         };
-        let row = ConsumerRow { config, created_ns: self.clock.ns, copy: Some(Box::new(copy)) };
+        let row = ConsumerRow { config, created_ns: self.clock.ns, copy: Some(Box::new(copy)), letters_by: None };
         let mut consumer = Consumer::new(id, row, asked.filters.to_vec(), self.now);
         consumer.restart(looked, new, &mut self.cache);
         self.put_consumer(consumer);

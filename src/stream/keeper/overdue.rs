@@ -6,9 +6,9 @@
 use glocal_core::limits::EXPIRY_WAIT_MS_MAX;
 use glocal_core::time::Time;
 
+use super::directives::{Directives, Header};
 use super::expiry::NEVER_NS;
-use super::headers::raw_value;
-use super::{Keeper, Operation, Progress, StepError, StreamId, done};
+use super::{Keeper, Progress, StepError, StreamId, done};
 use crate::config::Retention;
 
 /// Progress of an operation that waits for the deletion of expired messages.
@@ -58,9 +58,9 @@ impl Keeper {
     pub(super) fn expire_before_publish(
         &mut self,
         stream: StreamId,
-        operation: &Operation,
+        directives: &Directives<'_>,
     ) -> Result<Progress, StepError> {
-        if raw_value(&operation.headers, "Nats-Expected-Last-Subject-Sequence").is_none() {
+        if directives.raw(Header::ExpectedSubjectSequence).is_none() {
             return Ok(Progress::Done(()));
         }
         self.await_expiry(stream, None)

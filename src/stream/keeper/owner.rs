@@ -62,13 +62,15 @@ impl SourceId {
 }
 
 /// Part of a tenant that can have timed work.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Owner {
     /// The tenant itself, which frees memory.
     Tenant,
     Stream(StreamId),
     Consumer(ConsumerId),
     Source(SourceId),
+    /// The republished messages that wait for the tenant's rate, see [`super::republish`].
+    Outbox,
     /// The requests that have stepped aside, see [`super::aside`].
     LongRequests,
 }

@@ -279,6 +279,7 @@ impl Keeper {
         self.sites = old.sites;
         self.clock = old.clock;
         self.sources = old.sources.after_reset();
+        self.gate = old.gate;
         self.budget = old.budget;
         self.flow = old.flow;
         self.flow.forget_windows();
@@ -288,6 +289,8 @@ impl Keeper {
         self.requests = old.requests;
         self.output.damaged = old.output.damaged;
         self.lost = old.lost;
+        // The failed commit may have had their messages.
+        self.lost.unavailable += old.outbox.messages();
 
         // The answers for the next commit are lost, too.
         let mut ended = BTreeSet::new();

@@ -15,7 +15,7 @@ use super::budget::{Amount, Budget, Work};
 use super::headers::raw_value;
 use super::priority::Standing;
 use super::push::Signals;
-use super::search::check_filters;
+use super::reach::check_filters_in;
 use super::{Address, Answer, ConsumerId, Keeper, Operation, Output, Owner, Rights, StepError};
 use crate::clock::earliest;
 use crate::config::{ConsumerConfig, PriorityPolicy, read_flat_json};
@@ -180,7 +180,7 @@ impl Keeper {
         let consumer = self.catalog.consumer(id)?;
         let filters = if consumer.filters.is_empty() { &*stream.filters } else { &consumer.filters };
         self.cache.visit(4 * filters.len());
-        check_filters(rights, filters)
+        check_filters_in(stream, rights, filters)
     }
 }
 

@@ -12,11 +12,9 @@ use glocal_core::site::home_form;
 use glocal_core::time::Time;
 
 use super::budget::{Amount, Work};
-use super::cache::READ_BYTES_PER_COST;
 use super::consumer::Consumer;
 use super::flow::Flow;
-use super::search::check_subject;
-use super::{Answer, ConsumerId, Keeper, Operation, Owner, Target};
+use super::{Answer, ConsumerId, Keeper, Operation, Owner};
 use crate::config::ConsumerConfig;
 use crate::rows::{Open, Phase, PositionRow};
 
@@ -88,17 +86,13 @@ impl Keeper {
     /// Gives the last answer to all listeners but the last one, which has it already.
     fn copy_delivery(&mut self, id: ConsumerId, bytes: u64) -> Result<(), ApiError> {
         let Some(delivery) = self.output.answers.last().cloned() else { return Ok(()) };
-        let Target::Requester { shown: Some(subject), .. } = &delivery.target else { return Ok(()) };
         for _ in 1..self.catalog.consumer(id)?.pulls.queue.len() {
             let Some(pull) = self.catalog.consumer_mut(id)?.pulls.queue.pop_front() else { break };
-            if check_subject(&*pull.rights, subject).is_err() {
+            let Some(copy) = self.release_to_listener(&delivery, &pull, bytes) else {
                 self.note_unbound(id, &pull, true);
                 continue;
-            }
-            self.cache.cost += bytes / READ_BYTES_PER_COST;
-            self.flow.send(&pull, bytes, self.now);
-            let target = Target::Requester { to: pull.to.clone(), shown: Some(subject.clone()) };
-            self.output.answers.push(Answer { target, ..delivery.clone() });
+            };
+            self.output.answers.push(copy);
             self.catalog.consumer_mut(id)?.pulls.queue.push_back(pull);
         }
         Ok(())

@@ -4,8 +4,10 @@
 
 use glocal_core::access::bundle::Extent;
 use glocal_core::jetstream::ApiError;
+use glocal_core::mqtt::{RETAINED_STREAM, retained_names};
 use glocal_core::name::RawFilter;
 
+use super::catalog::Stream;
 use super::{Keeper, Rights, StreamId};
 use crate::config::literal;
 
@@ -28,7 +30,7 @@ impl Keeper {
             if let Some(first) = subjects.first()
                 && subjects.iter().all(|subject| rights.readable(subject) == Extent::Nothing)
             {
-                return Err(refusal(rights, first));
+                return Err(refusal(self.catalog.stream(stream)?, rights, first));
             }
         }
         filters
@@ -44,7 +46,10 @@ impl Keeper {
         filter: &RawFilter,
         rights: &dyn Rights,
     ) -> Result<(), ApiError> {
-        if self.reads_all(stream, filter, rights)? { Ok(()) } else { Err(refusal(rights, filter)) }
+        if self.reads_all(stream, filter, rights)? {
+            return Ok(());
+        }
+        Err(refusal(self.catalog.stream(stream)?, rights, filter))
     }
 
     /// Returns true if a sender may read all messages of a stream that a filter matches. The filter may be wider than the stream.
@@ -55,19 +60,38 @@ impl Keeper {
         rights: &dyn Rights,
     ) -> Result<bool, ApiError> {
         self.cache.visit(1);
-        if rights.readable(filter) == Extent::All {
+        let stream = self.catalog.stream(stream)?;
+        let is_open = |filter: &RawFilter| rights.readable(filter) == Extent::All;
+        let sees =
+            |filter: &RawFilter| is_open(filter) && retained_in(stream, filter).is_none_or(|names| is_open(&names));
+        if sees(filter) {
             return Ok(true);
         }
         if literal(filter.as_str()).is_some() {
             return Ok(false);
         }
-        let subjects = &self.catalog.stream(stream)?.filters;
+        let subjects = &stream.filters;
         self.cache.visit(4 * subjects.len());
         let mut parts = subjects.iter().filter(|subject| subject.overlaps(filter)).peekable();
-        let is_readable = |subject| common(subject, filter).is_some_and(|part| rights.readable(&part) == Extent::All);
+        let is_readable = |subject| common(subject, filter).is_some_and(|part| sees(&part));
         // Outside its subjects, a stream can still have the messages of former ones.
         Ok(parts.peek().is_some() && parts.all(is_readable))
     }
+}
+
+/// Checks that an agent may read all messages that these filters match in a stream.
+pub(super) fn check_filters_in(stream: &Stream, rights: &dyn Rights, filters: &[RawFilter]) -> Result<(), ApiError> {
+    let may_read =
+        |filter| rights.may_read(filter) && retained_in(stream, filter).is_none_or(|names| rights.may_read(&names));
+    if filters.iter().all(may_read) { Ok(()) } else { Err(ApiError::not_permitted()) }
+}
+
+/// Returns the names of MQTT whose retained messages a filter matches in a stream. Rules see these names without their prefix, so
+/// a filter such as `*.*.a` also needs the right on the name `a`.
+fn retained_in(stream: &Stream, filter: &RawFilter) -> Option<RawFilter> {
+    let config = &stream.row.config;
+    let has_retained = config.name == RETAINED_STREAM || config.origins().any(|origin| origin.name == RETAINED_STREAM);
+    if has_retained { retained_names(filter) } else { None }
 }
 
 fn is_everything(filter: &RawFilter) -> bool {
@@ -75,8 +99,8 @@ fn is_everything(filter: &RawFilter) -> bool {
 }
 
 /// Returns the refusal of a filter, and has it counted and logged.
-fn refusal(rights: &dyn Rights, filter: &RawFilter) -> ApiError {
-    rights.may_read(filter);
+fn refusal(stream: &Stream, rights: &dyn Rights, filter: &RawFilter) -> ApiError {
+    let _ = check_filters_in(stream, rights, std::slice::from_ref(filter));
     ApiError::not_permitted()
 }
 

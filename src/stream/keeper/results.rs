@@ -5,17 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
-use glocal_core::headers::Headers;
-use glocal_core::home::{ACK_PREFIX, ACKS_HEADER};
+use glocal_core::home::ACKS_HEADER;
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::PUBLISH_ACKS_MAX;
 
-use super::answers::rewrite;
-use super::headers::without_status;
+use super::gate::Acknowledgements;
 use super::room::{Ahead, Allowance};
-use super::{ConsumerId, Keeper, Operation, StepError, StreamId};
-use crate::config::{AckPolicy, limit, literal};
+use super::{ConsumerId, Keeper, StepError, StreamId};
+use crate::config::{AckPolicy, limit};
 use crate::rows::Stored;
 use crate::store::KeyRange;
 
@@ -38,11 +34,6 @@ struct Freed {
     bytes: u64,
 }
 
-/// Returns the headers to store. The subjects of acknowledgements mean nothing to later readers.
-pub(super) fn stored_headers(headers: &Headers, block: &Bytes) -> Bytes {
-    if headers.value(ACKS_HEADER).is_some() { rewrite(block, &[], &[ACKS_HEADER]) } else { without_status(block) }
-}
-
 impl Results {
     /// Returns true if the publish finishes no job.
     pub(super) fn is_empty(&self) -> bool {
@@ -55,43 +46,33 @@ impl Results {
 }
 
 impl Keeper {
-    /// Checks the acknowledgements of a publish, and reads all rows that [`Self::finish_jobs`] needs. It changes nothing.
-    pub(super) fn read_results(&mut self, headers: &Headers, operation: &Operation) -> Result<Results, StepError> {
+    /// Returns the jobs of a publish, and reads all rows that [`Self::finish_jobs`] needs. It changes nothing.
+    pub(super) fn read_results(&mut self, acknowledgements: Acknowledgements) -> Result<Results, StepError> {
         let mut results = Results::default();
-        self.add_results(&mut results, headers, operation)?;
+        self.add_results(&mut results, acknowledgements)?;
         self.read_jobs(&mut results)?;
         Ok(results)
     }
 
-    /// Checks the acknowledgements of a publish, and adds their jobs. [`Self::read_jobs`] must follow.
+    /// Adds the jobs of a publish. [`Self::read_jobs`] must follow.
     pub(super) fn add_results(
-        &mut self,
+        &self,
         results: &mut Results,
-        headers: &Headers,
-        operation: &Operation,
+        acknowledgements: Acknowledgements,
     ) -> Result<(), StepError> {
-        let subjects = subjects(headers)?;
-        results.named += subjects.len();
-        if !subjects.is_empty() && !operation.rights.is_own() {
-            return Err(ApiError::not_permitted().into());
-        }
-        for subject in subjects {
-            let name = literal(&subject).filter(|_| subject.starts_with(ACK_PREFIX));
-            if !operation.rights.may_write(name.ok_or_else(ApiError::no_acknowledgement)?) {
-                return Err(ApiError::not_permitted().into());
-            }
+        for subject in acknowledgements.into_subjects() {
+            results.named += 1;
             if !self.is_own_form(&subject) {
                 return Err(other_store(self.store_name()).into());
             }
-            self.add_result(results, subject, operation)?;
+            self.add_result(results, subject)?;
         }
         Ok(())
     }
 
-    fn add_result(&mut self, results: &mut Results, subject: String, operation: &Operation) -> Result<(), StepError> {
+    fn add_result(&self, results: &mut Results, subject: String) -> Result<(), StepError> {
         let delivery = self.delivery(&subject);
         if let Some(delivery) = delivery {
-            self.check_reader(delivery.consumer, operation)?;
             // With the policy `all`, an acknowledgement can take any number of steps.
             if self.catalog.consumer(delivery.consumer)?.row.config.ack_policy != AckPolicy::Explicit {
                 return Err(ApiError::acks_not_explicit().into());
@@ -209,20 +190,4 @@ fn note_missing<T>(result: Result<T, StepError>, missing: &mut Vec<KeyRange>) ->
         }
         Err(StepError::Refused(error)) => Err(error),
     }
-}
-
-/// Returns the subjects in all values of the header. Spaces or commas separate them.
-fn subjects(headers: &Headers) -> Result<Vec<String>, ApiError> {
-    let mut subjects = Vec::new();
-    for (_, value) in headers.iter().filter(|(name, _)| *name == ACKS_HEADER) {
-        // The name of a consumer may contain a comma, too.
-        let spaced = value.replace(&format!(",{ACK_PREFIX}"), &format!(" {ACK_PREFIX}"));
-        let words = spaced.split_whitespace().map(|word| word.trim_end_matches(','));
-        let named = words.filter(|word| !word.is_empty()).take(PUBLISH_ACKS_MAX + 1);
-        subjects.extend(named.map(str::to_owned));
-        if subjects.len() > PUBLISH_ACKS_MAX {
-            return Err(ApiError::too_many_acks());
-        }
-    }
-    Ok(subjects)
 }

@@ -3,24 +3,20 @@
 //! The broker of an MQTT session asks for its client without any right on `$JS`. So the keeper checks the true sender's right to write
 //! each name, and to read each message. Rules see these names without their prefix, see [`glocal_core::mqtt`].
 
-use std::sync::Arc;
-
 use bytes::Bytes;
-use glocal_core::access::bundle::Extent;
-use glocal_core::home::may_be_stored;
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{COMMIT_QUANTUM_BYTES, HEADERS_BYTES_MAX, MQTT_PAGE_BYTES};
 use glocal_core::mqtt::{
-    ANSWER_PREFIX, Page, PageRequest, RESPONSE_HEADER, RETAINED_PREFIX, RETAINED_STREAM, Retained, Unread,
-    retained_names, ruled_name,
+    ANSWER_PREFIX, Page, PageRequest, RETAINED_PREFIX, RETAINED_STREAM, Retained, Unread, ruled_name,
 };
-use glocal_core::name::{RawFilter, RawName};
+use glocal_core::name::RawFilter;
 use serde_json::json;
 
-use super::headers::raw_value;
+use super::directives::Directives;
+use super::gate::check_retained_publish;
 use super::messages::READ_AHEAD;
 use super::walk::Walk;
-use super::{Answer, Author, Keeper, Operation, Owner, Progress, Rights, StepError, StreamId, done};
+use super::{Answer, Keeper, Operation, Owner, Progress, Rights, StepError, StreamId, done};
 use crate::config::{StreamConfig, literal};
 use crate::rows::Stored;
 
@@ -36,25 +32,6 @@ impl Operation {
     /// Returns true if an MQTT session waits for the answer. It must get one even where NATS clients get none.
     pub(super) fn is_of_device(&self) -> bool {
         self.reply.as_ref().is_some_and(|to| to.inbox.starts_with(ANSWER_PREFIX))
-    }
-
-    /// Returns a request with the rights that hold in the stream of retained messages, if it may be about that stream.
-    pub(super) fn about_retained(&self) -> Option<Self> {
-        let rights = || Arc::new(WithRetained(Arc::clone(&self.rights)));
-        self.subject.contains(RETAINED_STREAM).then(|| Self { rights: rights(), ..self.clone() })
-    }
-
-    /// Checks a publish, if it is a retained message. A broker of an earlier release has checked only the name with its prefix.
-    pub(super) fn check_retained(&self) -> Result<(), ApiError> {
-        if !self.subject.starts_with(RETAINED_PREFIX) {
-            return Ok(());
-        }
-        // Readers of stored messages are not checked for the ownership of inboxes.
-        let is_storable = literal(ruled_name(&self.subject)).is_some_and(may_be_stored);
-        let may_write = literal(&self.subject).is_some_and(|name| self.rights.may_write(name));
-        let response = raw_value(&self.headers, RESPONSE_HEADER).map(RawName::parse);
-        let may_ask = response.is_none_or(|name| name.is_ok_and(|name| self.rights.may_deliver_to(name)));
-        if is_storable && may_write && may_ask { Ok(()) } else { Err(ApiError::not_permitted()) }
     }
 }
 
@@ -83,7 +60,7 @@ impl Keeper {
         if stream.is_some() && !message.payload.is_empty() {
             return self.publish(&publish);
         }
-        publish.check_retained()?;
+        check_retained_publish(&publish, &Directives::parse(&publish.headers))?;
         if !message.payload.is_empty() {
             let (config, filters) = retained_config()?;
             done!(self.add_stream(config, filters, &*request.rights)?);
@@ -115,7 +92,7 @@ impl Keeper {
         job.turn_to(Owner::Stream(stream));
         let mut page = match job.retained.take().filter(|page| page.stream == stream) {
             Some(page) => page,
-            None => done!(self.begin_page(stream, request.unread, &filters)?),
+            None => done!(self.begin_page(stream, request.unread, &filters, &*operation.rights)?),
         };
         self.job().may_step_aside = true;
 
@@ -134,6 +111,7 @@ impl Keeper {
         stream: StreamId,
         asked: Unread,
         filters: &[RawFilter],
+        rights: &dyn Rights,
     ) -> Result<Progress<Collected>, StepError> {
         // Until then, a subject may still have its older message.
         done!(self.settle(stream)?);
@@ -141,7 +119,9 @@ impl Keeper {
         if let [only] = filters
             && literal(only.as_str()).is_some()
         {
-            let seq = done!(self.last_of(stream, only.as_str(), true)?).unwrap_or(0);
+            // The answer has this sequence, so a denied name must look like one without a message.
+            let seq = if rights.may_read(only) { done!(self.last_of(stream, only.as_str(), true)?) } else { None };
+            let seq = seq.unwrap_or(0);
             unread = Unread { first: unread.first.max(seq), last: unread.last.min(seq) };
         }
         Ok(Progress::Done(Collected { stream, unread, messages: Vec::new() }))
@@ -162,15 +142,17 @@ impl Keeper {
                 break;
             };
             let stored = self.message(stream, entry.seq, READ_AHEAD.min(page.unread.last - entry.seq + 1))?;
-            let message = self.as_retained(&stored);
-            let fits = page.messages.len() + message.page_bytes() <= self.quota.payload_bytes as usize;
-            if !fits && !page.messages.is_empty() {
-                break;
-            }
-            let may_read = || RawFilter::parse(stored.subject.as_bytes()).is_ok_and(|name| rights.may_read(&name));
-            // Other protocols can store a message that is empty, or too large for a page.
-            if fits && !message.payload.is_empty() && may_read() {
-                message.encode_into(&mut page.messages);
+            // A message that the sender may not read must not even end a page.
+            if let Ok(stored) = self.release_to_request(stored, rights) {
+                let message = self.as_retained(&stored);
+                let fits = page.messages.len() + message.page_bytes() <= self.quota.payload_bytes as usize;
+                if !fits && !page.messages.is_empty() {
+                    break;
+                }
+                // Other protocols can store a message that is empty, or too large for a page.
+                if fits && !message.payload.is_empty() {
+                    message.encode_into(&mut page.messages);
+                }
             }
             page.unread.first = entry.seq + 1;
             if self.cache.cost - cost_before >= COMMIT_QUANTUM_BYTES {
@@ -201,52 +183,4 @@ fn retained_config() -> Result<(StreamConfig, Vec<RawFilter>), ApiError> {
         "allow_msg_ttl": true,
     });
     StreamConfig::read(config.to_string().as_bytes())
-}
-
-/// Rights in the stream of retained messages. There a filter such as `*.*.a` also needs the right on the name `a`.
-struct WithRetained(Arc<dyn Rights>);
-
-impl Rights for WithRetained {
-    fn may_read(&self, filter: &RawFilter) -> bool {
-        self.0.may_read(filter) && retained_names(filter).is_none_or(|names| self.0.may_read(&names))
-    }
-
-    fn readable(&self, filter: &RawFilter) -> Extent {
-        match (self.0.readable(filter), retained_names(filter)) {
-            (Extent::All, Some(names)) => self.0.readable(&names),
-            (extent, _) => extent,
-        }
-    }
-
-    fn of_agent(&self, creator: &str) -> Option<Arc<dyn Rights>> {
-        Some(Arc::new(Self(self.0.of_agent(creator)?)))
-    }
-
-    fn is_own(&self) -> bool {
-        self.0.is_own()
-    }
-
-    fn may_write(&self, name: RawName<'_>) -> bool {
-        self.0.may_write(name)
-    }
-
-    fn may_deliver_to(&self, name: RawName<'_>) -> bool {
-        self.0.may_deliver_to(name)
-    }
-
-    fn is_store(&self) -> bool {
-        self.0.is_store()
-    }
-
-    fn author(&self) -> Author<'_> {
-        self.0.author()
-    }
-
-    fn sender(&self) -> Option<String> {
-        self.0.sender()
-    }
-
-    fn writes_all(&self, filter: &RawFilter) -> bool {
-        self.0.writes_all(filter)
-    }
 }

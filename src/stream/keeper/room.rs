@@ -6,7 +6,9 @@ use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
 use glocal_core::name::RawName;
 
-use super::path::without_reserved;
+use super::catalog::Stream;
+use super::gate::may_request;
+use super::path::without_stamps;
 use super::{Keeper, Rights, StepError, StreamId};
 use crate::config::{Discard, limit};
 use crate::rows::Stored;
@@ -57,8 +59,8 @@ impl Shape {
 
     /// Returns the shape of a copied message that had the headers `original` at its origin. The headers that sources add do not
     /// count towards the largest message, or a copy would stop at one that the first stream has taken.
-    pub(super) fn of_copied(message: &Stored, original: Bytes) -> Self {
-        let content_bytes = (without_reserved(original).len() + message.payload.len()) as u64;
+    pub(super) fn of_copied(message: &Stored, original: &Bytes) -> Self {
+        let content_bytes = (without_stamps(original).len() + message.payload.len()) as u64;
         Self { content_bytes, ..Self::of(message) }
     }
 }
@@ -144,15 +146,15 @@ impl Keeper {
         Ok(stream.is_over(1, message.bytes) || self.is_subject_full(stream_id, &message.subject, 0)?)
     }
 
-    /// Returns the refusal of a publish above the quota. For the tenant's own agents it names the largest stream, which
-    /// is often a forgotten one of dead letters.
+    /// Returns the refusal of a publish above the quota. It names the largest stream to an agent that may ask about it.
+    /// That is often a forgotten one of dead letters.
     pub(super) fn quota_refusal(&mut self, rights: &dyn Rights, refused: StreamId) -> ApiError {
         let mut error = ApiError::resource_limits();
         let catalog = &self.catalog;
         let largest = catalog.streams.iter().max_by_key(|(_, stream)| stream.state.bytes);
         self.cache.visit(catalog.streams.len());
-        let Some((&stream_id, largest)) = largest.filter(|(_, stream)| stream.state.bytes > 0 && rights.is_own())
-        else {
+        let is_shown = |stream: &Stream| stream.state.bytes > 0 && may_request(rights, "INFO", &stream.row.config.name);
+        let Some((&stream_id, largest)) = largest.filter(|(_, stream)| is_shown(stream)) else {
             return error;
         };
 

@@ -2,20 +2,20 @@
 //!
 //! A message with the header `Nats-Schedule` is stored like any other, and replaces the earlier messages of its subject. When it
 //! is due, a copy is stored under the subject in `Nats-Schedule-Target`. Deleting the message cancels the schedule.
+//! The row of a schedule has the name of its publisher, on whose behalf the copies are stored.
 
-use std::sync::Arc;
-
-use glocal_core::headers::Headers;
+use bytes::Bytes;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::{SCHEDULE_PERIOD_NS_MIN, STREAM_RETRY_MS};
 use glocal_core::name::RawName;
 
 use super::answers::rewrite;
 use super::budget::{Amount, Work};
-use super::expiry::{TTL, Ttl};
-use super::publish::{check_requests, value};
+use super::directives::{Directives, Header};
+use super::expiry::Ttl;
+use super::gate::{Admission, Locked, Publish};
 use super::room::Allowance;
-use super::{Keeper, Operation, Progress, Rights, StepError, StreamId, done};
+use super::{Keeper, Progress, StepError, StreamId, done};
 use crate::clock::{self, duration_ns};
 use crate::config::literal;
 use crate::cron::Cron;
@@ -25,8 +25,8 @@ use crate::rows::{Entry, Stored};
 /// Beginnings of the headers that the copy does not get.
 const DROPPED: [&str; 5] = ["Nats-Schedule", "Nats-Batch-", "Nats-Expected-", "Nats-Msg-Id", "Nats-Rollup"];
 
-/// Header with the time to live of the copies.
-const COPY_TTL: &str = "Nats-Schedule-TTL";
+/// First byte of the row of a schedule. The name of its publisher follows, except in rows of releases up to 0.6.0.
+const PUBLISHES: u8 = 0;
 
 /// Value of `Nats-Schedule`. Times are in nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,15 +38,12 @@ pub(super) enum Pattern {
 
 impl Keeper {
     /// Checks the schedule of a publish. Returns its first time, or 0 if the publish has no schedule.
-    pub(super) fn check_schedule(
-        &mut self,
-        stream: StreamId,
-        headers: &Headers,
-        operation: &Operation,
-    ) -> Result<u64, StepError> {
-        let pattern = value(headers, "Nats-Schedule");
-        let target = value(headers, "Nats-Schedule-Target");
-        if pattern.is_none() && target.is_none() && value(headers, COPY_TTL).is_none() {
+    pub(super) fn check_schedule(&mut self, publish: &Publish<'_>) -> Result<u64, StepError> {
+        let stream = publish.stream();
+        let directives = publish.directives();
+        let pattern = directives.text(Header::Schedule);
+        let target = directives.text(Header::ScheduleTarget);
+        if pattern.is_none() && target.is_none() && directives.text(Header::ScheduleTtl).is_none() {
             return Ok(0);
         }
         let config = &self.catalog.stream(stream)?.row.config;
@@ -54,34 +51,27 @@ impl Keeper {
             return Err(ApiError::no_schedules().into());
         }
         // The index has one time for each message.
-        if value(headers, TTL).is_some() {
+        if directives.text(Header::Ttl).is_some() {
             return Err(ApiError::expiring_schedule().into());
         }
         let renamed = |error: ApiError| if error.is(ErrorKind::InvalidTtl) { ApiError::schedule_ttl() } else { error };
-        Ttl::read(headers, COPY_TTL, config).map_err(renamed)?;
+        Ttl::read(directives, Header::ScheduleTtl, config).map_err(renamed)?;
         let pattern = pattern.and_then(Pattern::parse).ok_or_else(ApiError::schedule_pattern)?;
         let target = target.and_then(literal).ok_or_else(ApiError::schedule_target)?;
-        // A schedule would outlive the grant of its sender. The rights come first, so that no refusal tells the stream's subjects.
-        if !operation.rights.is_own() || !operation.rights.may_write(target) {
-            return Err(ApiError::not_permitted().into());
-        }
         // A copy under the schedule's own subject would hide the schedule. The copy is stored in the same stream.
-        if *target.as_str() == *operation.subject || self.stream_for(target.as_str()) != Some(stream) {
+        if *target.as_str() == **publish.subject() || self.stream_for(target.as_str()) != Some(stream) {
             return Err(ApiError::schedule_target().into());
         }
-        if value(headers, "Nats-Rollup") == Some("all") {
+        if directives.text(Header::Rollup) == Some("all") {
             return Err(ApiError::schedule_rollup().into());
         }
 
         // A copy that can never be stored is refused now, while its publisher listens. The largest time has the longest text.
         let next_ns = pattern.repeats().then_some(u64::MAX);
-        let message = Stored {
-            subject: Arc::clone(&operation.subject),
-            ns: self.clock.ns,
-            headers: operation.headers.clone(),
-            payload: operation.payload.clone(),
-        };
-        self.check_room(stream, &copy_of(message, headers, target.as_str(), next_ns), Allowance::credit(u64::MAX))?;
+        let message = publish.message(self.clock.ns);
+        let headers = headers_of_copy(&message.headers, &message.subject, directives, next_ns);
+        let copy = Stored { subject: target.as_str().into(), headers, ..message };
+        self.check_room(stream, &copy, Allowance::credit(u64::MAX))?;
 
         Ok(self.due_ns(pattern, self.clock.ns, self.clock.ns).ok_or_else(ApiError::schedule_pattern)?)
     }
@@ -90,21 +80,18 @@ impl Keeper {
     pub(super) fn resumed_schedule(
         &mut self,
         stream: StreamId,
-        headers: &Headers,
+        directives: &Directives<'_>,
         ns: u64,
-        rights: &dyn Rights,
     ) -> Result<u64, ApiError> {
-        check_requests(headers, |name| name.starts_with("Nats-Schedule-"))?;
+        directives.check_supported("Nats-Schedule-")?;
         let pattern =
-            value(headers, "Nats-Schedule").and_then(Pattern::parse).ok_or_else(ApiError::schedule_pattern)?;
+            directives.text(Header::Schedule).and_then(Pattern::parse).ok_or_else(ApiError::schedule_pattern)?;
         let is_stored = |target: &RawName<'_>| {
             self.catalog.stream(stream).is_ok_and(|stream| stream.subjects().iter().any(|one| one.matches(*target)))
         };
-        let target = value(headers, "Nats-Schedule-Target").and_then(literal).filter(is_stored);
-        if !rights.may_write(target.ok_or_else(ApiError::schedule_target)?) {
-            return Err(ApiError::not_permitted());
-        }
-        Ttl::read(headers, COPY_TTL, &self.catalog.stream(stream)?.row.config)?;
+        let target = directives.text(Header::ScheduleTarget).and_then(literal);
+        target.filter(is_stored).ok_or_else(ApiError::schedule_target)?;
+        Ttl::read(directives, Header::ScheduleTtl, &self.catalog.stream(stream)?.row.config)?;
         self.due_ns(pattern, ns.min(self.clock.ns), self.clock.ns).ok_or_else(ApiError::schedule_pattern)
     }
 
@@ -125,23 +112,17 @@ impl Keeper {
     /// Checks the headers by which a publish cancels a schedule. Returns the sequence of the schedule if there is one.
     ///
     /// Any other use of these headers is refused: readers take them as proof that a schedule has published the message.
-    pub(super) fn check_cancellation(
-        &mut self,
-        stream: StreamId,
-        headers: &Headers,
-        operation: &Operation,
-    ) -> Result<Progress<Option<u64>>, StepError> {
-        let subject = match (value(headers, "Nats-Schedule-Next"), value(headers, "Nats-Scheduler")) {
+    pub(super) fn check_cancellation(&mut self, publish: &Publish<'_>) -> Result<Progress<Option<u64>>, StepError> {
+        let stream = publish.stream();
+        let directives = publish.directives();
+        let subject = match (directives.text(Header::ScheduleNext), directives.text(Header::Scheduler)) {
             (None, None) => return Ok(Progress::Done(None)),
-            (Some("purge"), Some(subject)) if *subject != *operation.subject => literal(subject),
+            (Some("purge"), Some(subject)) if *subject != **publish.subject() => literal(subject),
             _ => None,
         };
         let subject = subject.ok_or_else(ApiError::scheduler)?;
         if !self.catalog.stream(stream)?.row.config.allow_msg_schedules {
             return Err(ApiError::no_schedules().into());
-        }
-        if !operation.rights.is_own() || !operation.rights.may_write(subject) {
-            return Err(ApiError::not_permitted().into());
         }
         let Some(seq) = done!(self.last_of(stream, subject.as_str(), true)?) else { return Ok(Progress::Done(None)) };
         match self.entry(stream, seq)? {
@@ -164,52 +145,82 @@ impl Keeper {
         if !self.is_schedule(stream, &entry)? {
             return self.expire(stream, &entry);
         }
-        let message = match self.message(stream, key.b, 1) {
-            Err(StepError::Refused(_)) => return self.drop_schedule(key, entry),
-            result => Stored { ns, ..result? },
-        };
+        match self.message(stream, key.b, 1) {
+            Ok(message) => self.publish_scheduled(key, entry, message),
+            Err(StepError::Refused(_)) => self.drop_schedule(key, entry),
+            Err(missing) => Err(missing),
+        }
+    }
 
-        let headers = Headers::decode(&message.headers);
+    /// Stores the copy of a schedule that is due, and plans the next one.
+    fn publish_scheduled(&mut self, key: Key, entry: Entry, message: Locked) -> Result<(), StepError> {
+        let stream = StreamId::of(key);
+        let ns = self.clock.ns;
+        let block = message.headers().clone();
+        let directives = Directives::parse(&block);
         let served_ns = self.catalog.stream(stream)?.row.migration.as_ref().map_or(0, |moved| moved.served_ns);
         if key.a <= served_ns
-            && let Some(due_ns) = repeating(&headers).and_then(|pattern| self.due_ns(pattern, key.a, served_ns))
+            && let Some(due_ns) = repeating(&directives).and_then(|pattern| self.due_ns(pattern, key.a, served_ns))
         {
-            self.cache.put(key, None);
-            return Ok(self.index(stream, Entry { due_ns, ..entry })?);
+            return self.move_schedule(key, Entry { due_ns, ..entry });
         }
         // Periods are skipped in which the home was down, or in which the tenant's schedules are above its rates.
         let paid_at = self.budget.paid_at(Work::Schedule, None, Amount::message(entry.bytes), self.now);
         let from_ns = self.clock.ns_at(paid_at).max(ns);
-        let next_ns = repeating(&headers).and_then(|pattern| self.due_ns(pattern, key.a, from_ns));
-        let Some(target) = headers.value("Nats-Schedule-Target") else { return self.drop_schedule(key, entry) };
-        let mut copy = copy_of(message, &headers, target, next_ns);
+        let next_ns = repeating(&directives).and_then(|pattern| self.due_ns(pattern, key.a, from_ns));
+        let Some(target) = directives.text(Header::ScheduleTarget) else { return self.drop_schedule(key, entry) };
+        let mut headers = headers_of_copy(&block, &entry.subject, &directives, next_ns);
         let config = &self.catalog.stream(stream)?.row.config;
-        let ttl = Ttl::read(&headers, COPY_TTL, config)?.map(|ttl| ttl.fit(config, &mut copy));
+        let ttl = Ttl::read(&directives, Header::ScheduleTtl, config)?.map(|ttl| ttl.fit(config, &mut headers));
+
+        let author = self.author_of(key)?;
+        let copy = self.admit_scheduled(stream, message, author.as_deref(), target, headers, next_ns.is_some());
         // The only copy of a message replaces it, so it needs no room.
         let allowance = match next_ns {
             None => Allowance { replaces_message: true, ..Allowance::credit(u64::MAX) },
             Some(_) => Allowance::default(),
         };
-        let due_ns = match (self.check_room(stream, &copy, allowance), next_ns) {
-            (Ok(()), None) => {
+        let fitting = |copy: Admission| self.check_room(stream, copy.message(), allowance).map(|()| copy);
+        let due_ns = match (copy.map_err(StepError::from).and_then(fitting), next_ns) {
+            (Ok(copy), None) => {
                 // The step must not miss the block of the copy after the removal.
-                self.cache.block(stream, state.last)?;
+                self.cache.block(stream, self.state(stream)?.last)?;
                 self.remove(stream, entry.seq)?;
-                return self.append_copy(stream, &copy, ttl);
+                return self.append_expiring(&copy, Entry::default(), ttl).map(drop);
             }
-            (Ok(()), Some(next_ns)) => {
-                self.append_copy(stream, &copy, ttl)?;
+            (Ok(copy), Some(next_ns)) => {
+                self.append_expiring(&copy, Entry::default(), ttl)?;
                 next_ns
             }
-            // Without room, a repeating schedule skips this period, and a single one tries again.
-            (Err(StepError::Refused(_)), _) => next_ns.unwrap_or(ns + STREAM_RETRY_MS * 1_000_000),
+            // Without room or without the right, a repeating schedule skips this period, and a single one tries again.
+            (Err(StepError::Refused(_)), _) => {
+                self.budget.charge(Work::Schedule, None, Amount::message(entry.bytes), self.now);
+                next_ns.unwrap_or(from_ns.saturating_add(STREAM_RETRY_MS * 1_000_000))
+            }
             (Err(missing), _) => return Err(missing),
         };
+        self.move_schedule(key, Entry { due_ns, ..entry })
+    }
 
-        self.budget.charge(Work::Schedule, None, Amount::message(entry.bytes), self.now);
-        // The time is a part of the schedule's key, so the row moves.
+    /// Notes the publisher of a new schedule in its row.
+    pub(super) fn sign_schedule(&mut self, key: Key, author: &str) {
+        self.cache.put(key, Some([&[PUBLISHES], author.as_bytes()].concat()));
+    }
+
+    /// Returns the publisher of a schedule, if its row has one.
+    fn author_of(&self, key: Key) -> Result<Option<String>, StepError> {
+        let name = self.cache.value(key, key.next())?.and_then(|value| value.strip_prefix(&[PUBLISHES]));
+        Ok(name.filter(|name| !name.is_empty()).map(|name| String::from_utf8_lossy(name).into_owned()))
+    }
+
+    /// Gives the schedule with this key the time in `entry`. The time is a part of the key, so the row moves.
+    pub(super) fn move_schedule(&mut self, key: Key, entry: Entry) -> Result<(), StepError> {
+        let author = self.author_of(key)?;
+        let moved = Key { a: entry.due_ns, ..key };
         self.cache.put(key, None);
-        Ok(self.index(stream, Entry { due_ns, ..entry })?)
+        self.index(StreamId::of(key), entry)?;
+        self.sign_schedule(moved, author.as_deref().unwrap_or_default());
+        Ok(())
     }
 
     /// Makes a damaged schedule an ordinary message, so that it does not hold up the later ones.
@@ -219,12 +230,12 @@ impl Keeper {
     }
 }
 
-/// Returns the message that a schedule publishes.
-fn copy_of(message: Stored, headers: &Headers, target: &str, next_ns: Option<u64>) -> Stored {
+/// Returns the headers of the message that the schedule under `subject` publishes.
+fn headers_of_copy(block: &[u8], subject: &str, directives: &Directives<'_>, next_ns: Option<u64>) -> Bytes {
     let next = next_ns.map_or_else(|| "purge".to_owned(), clock::text_of);
-    let mut facts = vec![("Nats-Scheduler", &*message.subject), ("Nats-Schedule-Next", &next)];
-    facts.extend(value(headers, COPY_TTL).map(|ttl| (TTL, ttl)));
-    Stored { subject: Arc::from(target), headers: rewrite(&message.headers, &facts, &DROPPED), ..message }
+    let mut facts = vec![(Header::Scheduler.name(), subject), (Header::ScheduleNext.name(), &next)];
+    facts.extend(directives.text(Header::ScheduleTtl).map(|ttl| (Header::Ttl.name(), ttl)));
+    rewrite(block, &facts, &DROPPED)
 }
 
 impl Pattern {
@@ -242,8 +253,8 @@ impl Pattern {
 }
 
 /// Returns the pattern of a repeating schedule.
-pub(super) fn repeating(headers: &Headers) -> Option<Pattern> {
-    Pattern::parse(headers.value("Nats-Schedule")?).filter(|pattern| pattern.repeats())
+pub(super) fn repeating(directives: &Directives<'_>) -> Option<Pattern> {
+    Pattern::parse(directives.text(Header::Schedule)?).filter(|pattern| pattern.repeats())
 }
 
 #[cfg(test)]

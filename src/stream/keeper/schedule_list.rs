@@ -2,13 +2,13 @@
 //!
 //! Pages follow the sequences. Unlike the times of schedules, these do not change between two pages.
 
-use glocal_core::headers::Headers;
 use glocal_core::limits::{SCHEDULE_PAGE_MAX, SCHEDULE_PAGE_SCANNED_MAX};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::answers::merged;
-use super::search::{Search, check_subject, optional_filter};
+use super::directives::{Directives, Header};
+use super::search::{Search, optional_filter};
 use super::{Keeper, Operation, Progress, Rights, StepError, StreamId, done};
 use crate::clock::text_of;
 use crate::config::read_json;
@@ -79,14 +79,14 @@ impl Keeper {
         if !self.is_schedule(stream, &entry)? {
             return Ok(None);
         }
-        check_subject(rights, &entry.subject)?;
         let message = self.message(stream, seq, 1)?;
-        let headers = Headers::decode(&message.headers);
+        let message = self.release_to_request(message, rights)?;
+        let directives = Directives::parse(&message.headers);
         Ok(Some(json!({
             "seq": seq,
             "subject": &*entry.subject,
-            "schedule": headers.value("Nats-Schedule"),
-            "target": headers.value("Nats-Schedule-Target"),
+            "schedule": directives.text(Header::Schedule),
+            "target": directives.text(Header::ScheduleTarget),
             "created": text_of(message.ns),
             "next": text_of(entry.due_ns),
         })))

@@ -31,7 +31,7 @@ mod purges;
 mod report;
 mod requests;
 
-pub(super) use batches::{Outcome, ttl_of};
+pub(super) use batches::Outcome;
 pub use report::{CopyReport, CopyState, CopySums};
 
 /// Estimated memory of a copy without its batches, in bytes.

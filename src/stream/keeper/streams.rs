@@ -13,6 +13,7 @@ use super::advisory::Action;
 use super::answers::{Page, merged};
 use super::api::Query;
 use super::catalog::{Stream, config_bytes};
+use super::gate::check_direct_mirror;
 use super::mapping::mapping_agent;
 use super::patch::{patch_in, patched_stream};
 use super::retained::check_configurable;
@@ -40,7 +41,10 @@ impl Keeper {
             Ok(stream_id) if self.catalog.stream(stream_id)?.row.config == config => stream_id,
             Ok(_) => return Err(ApiError::stream_exists().into()),
             Err(error) if error.is(ErrorKind::StreamClosed) => return Err(error.into()),
-            Err(_) => done!(self.add_stream(config, filters, &*operation.rights)?),
+            Err(_) => {
+                done!(self.check_claim(name, config.subjects_in(&filters), &*operation.rights)?);
+                done!(self.add_stream(config, filters, &*operation.rights)?)
+            }
         };
         Ok(Progress::Done(merged(self.configured(stream_id, operation)?, json!({ "did_create": true }))))
     }
@@ -77,6 +81,7 @@ impl Keeper {
         done!(self.check_subjects(None, config, filters)?);
         self.check_config(config, 0)?;
         self.check_origins(config, None, rights)?;
+        check_direct_mirror(config, rights)?;
         Ok(Progress::Done(()))
     }
 
@@ -137,6 +142,9 @@ impl Keeper {
         }
 
         was.check_update(&config)?;
+        if !was.mirror_direct {
+            check_direct_mirror(&config, &*operation.rights)?;
+        }
         self.check_replicas(&config, was.replicas())?;
         self.check_max_bytes(&config, limit(was.max_bytes))?;
         if was.consumer_limits() != config.consumer_limits() {
@@ -154,6 +162,9 @@ impl Keeper {
             // The subjects decide which agents may manage the stream's consumers.
             check_filters(&*operation.rights, &old.filters)?;
             check_filters(&*operation.rights, &filters)?;
+            let is_new = |subject: &&RawFilter| !old.subjects().iter().any(|known| known.covers(subject));
+            let added: Vec<_> = config.subjects_in(&filters).iter().filter(is_new).cloned().collect();
+            done!(self.check_claim(name, &added, &*operation.rights)?);
             done!(self.check_subjects(Some(stream_id), &config, &filters)?);
         }
         self.check_origins(&config, Some(stream_id), &*operation.rights)?;
@@ -202,7 +213,7 @@ impl Keeper {
         config: &StreamConfig,
         filters: &[RawFilter],
     ) -> Result<Progress, StepError> {
-        let filters = filters.get(..config.subjects.len()).unwrap_or_default();
+        let filters = config.subjects_in(filters);
         let others = self.catalog.filters.iter().filter(|stored| Some(stored.stream) != own);
         let others: Vec<_> = others.map(|stored| &stored.filter).collect();
         // Each step has parsed the configuration again, and has compared its subjects with each other.
@@ -212,6 +223,11 @@ impl Keeper {
             return Err(ApiError::stream_config(format!("all streams together have at most {max} subjects")).into());
         }
         let job = self.job.get_or_insert_default();
+        // Another stream may have got subjects while this request was aside. Then the comparison begins again.
+        if job.stream_changes != self.catalog.stream_changes {
+            job.stream_changes = self.catalog.stream_changes;
+            job.done = 0;
+        }
         if done!(job.overlap(filters, &others, &mut self.cache)) {
             return Err(ApiError::subjects_overlap().into());
         }

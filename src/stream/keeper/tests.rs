@@ -27,6 +27,7 @@ mod damage;
 mod expiry;
 mod fast;
 mod flow;
+mod gate;
 mod hostile;
 mod limits;
 mod log_model;
@@ -157,7 +158,8 @@ impl Home {
             is_replicated: false,
             ignores_replicas: false,
         };
-        let keeper = Keeper::new(quota, 7);
+        let mut keeper = Keeper::new(quota, 7);
+        keeper.set_rights(Arc::new(All));
         Self {
             keeper,
             rows: BTreeMap::new(),
@@ -287,7 +289,8 @@ impl Home {
 
     /// Stops the home and starts it again with the stored rows.
     pub(super) fn restart(&mut self) {
-        self.keeper = Keeper::new(self.keeper.quota, 8);
+        let gate = std::mem::take(&mut self.keeper.gate);
+        self.keeper = Keeper { gate, ..Keeper::new(self.keeper.quota, 8) };
     }
 
     /// Sends a request and returns its answer.
@@ -348,7 +351,7 @@ pub(crate) fn is_event(answer: &Answer) -> bool {
     let tokens = ["CREATED", "UPDATED", "DELETED", "PAUSE", "PINNED", "UNPINNED", "BATCH_ABANDONED"];
     match &answer.target {
         Target::Subject(subject) => subject.split('.').nth(4).is_some_and(|token| tokens.contains(&token)),
-        Target::Republished { .. } => true,
+        Target::Republished(_) => true,
         Target::Requester { .. } | Target::Store { .. } => false,
     }
 }

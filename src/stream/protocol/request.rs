@@ -51,6 +51,8 @@ pub enum Want {
         /// Number of newest messages that stay.
         keep: u64,
     },
+    /// The home's consent that the agent `creator` gives a site's stream the subjects in `filters`. Releases up to 0.6.0 refuse it.
+    Claim,
 }
 
 /// Kind of a copy.
@@ -92,6 +94,7 @@ impl Request {
             Want::Messages => out.number(0),
             Want::End => out.number(1),
             Want::Purge { keep } => out.number(2).number(keep),
+            Want::Claim => out.number(3),
         };
         out.bytes(self.store.as_bytes()).bytes(self.stream.as_bytes());
         out.number(self.created_ns).number(self.copy).number(self.number).number(self.window_bytes);
@@ -116,6 +119,7 @@ impl Request {
                 0 => Want::Messages,
                 1 => Want::End,
                 2 => Want::Purge { keep: read.number()? },
+                3 => Want::Claim,
                 _ => return None,
             },
             store: read.text().filter(|name| is_name(name))?.to_owned(),

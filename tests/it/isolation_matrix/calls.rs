@@ -153,7 +153,7 @@ impl Stage {
 
         caller.publish_with(forged("mark.again")).await.unwrap();
         let republished = message(&mut self.requests).await.headers();
-        self.check(republished.value("Glocal-Sender") == Some("tenantB/region-a/bob"), "wrong republished sender");
+        self.check(republished.value("Glocal-Sender") == Some("tenantA"), "wrong republished sender");
 
         for name in ["plain.x", "other", "$JS.API.INFO"] {
             let refused = caller.request(&format!("T.tenantA.live.{name}"), "", PATIENCE).await;

@@ -133,6 +133,7 @@ impl<'r, 'm> Run<'r, 'm> {
         let address = Address { inbox, origin: shared.own, token: token(session.id(), shared.incarnation()) };
         let mut home = Home::default();
         home.set(tenant.key(), QUOTA, 1, tenant.memory(), 1);
+        home.set_rights(tenant.key(), Arc::new(Owner));
         Some(Self {
             port: Port::open(shared, Arc::clone(&tenant)),
             advisor: Advisor::new(Arc::clone(shared)),
@@ -282,7 +283,7 @@ impl<'r, 'm> Run<'r, 'm> {
         let is_of_copy = |answer: &Answer| match &answer.target {
             Target::Store { .. } => true,
             Target::Requester { to, .. } => to.token == COPY_TOKEN,
-            Target::Subject(_) | Target::Republished { .. } => false,
+            Target::Subject(_) | Target::Republished(_) => false,
         };
         let (of_copies, answers): (Vec<_>, Vec<_>) = answers.into_iter().partition(is_of_copy);
         of_copies.into_iter().for_each(|answer| self.copy(answer));
@@ -301,7 +302,7 @@ impl<'r, 'm> Run<'r, 'm> {
                         port.send(&site.shared, response, *now, &mut effects.batch);
                     }
                     Target::Subject(name) => advisor.publish(tenant, name, payload, *now),
-                    Target::Republished { subject, .. } => advisor.republish(tenant, &subject, headers, payload, *now),
+                    Target::Republished(subject) => advisor.republish(tenant, &subject, headers, payload, *now),
                     Target::Store { .. } => {}
                 }
             }
@@ -321,7 +322,7 @@ impl<'r, 'm> Run<'r, 'm> {
             Target::Requester { to, .. } => {
                 once(self.meter, Kind::Copied, || self.home.copied(tenant, None, &to.inbox, &headers, payload));
             }
-            Target::Subject(_) | Target::Republished { .. } => {}
+            Target::Subject(_) | Target::Republished(_) => {}
         }
     }
 

@@ -1,16 +1,14 @@
 //! `MIGRATE.STORE`: applies a parcel to a closed stream, one message or deletion in each step.
 
-use glocal_core::headers::Headers;
-use glocal_core::home::{EVENT_PREFIX, may_be_stored};
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::FIRST_SEQUENCE_MAX;
 use serde_json::{Value, json};
 
-use crate::config::literal;
-use crate::keeper::headers::{raw_value, without_sender, without_status};
-use crate::keeper::path::without_requests;
-use crate::keeper::source::ttl_of;
+use crate::keeper::directives::{Directives, Header};
+use crate::keeper::expiry::Ttl;
+use crate::keeper::gate::name_of;
 use crate::keeper::{Keeper, Operation, Progress, Rights, StepError, StreamId, done};
+use crate::key::Kind;
 use crate::protocol::{Message, Parcel};
 use crate::rows::{Entry, Stored};
 
@@ -93,36 +91,30 @@ impl Keeper {
     /// Stores a message under its own sequence and time. The other server has applied its conditions and its roll-up, and the
     /// limits of the stream.
     fn store_migrated(&mut self, stream: StreamId, message: &Message, rights: &dyn Rights) -> Result<(), StepError> {
-        let subject =
-            literal(&message.subject).filter(|name| may_be_stored(*name) || name.as_str().starts_with(EVENT_PREFIX));
-        let subject = subject.ok_or_else(|| ApiError::new(ErrorKind::BadRequest, "no stream can store its subject"))?;
-        if !rights.may_write(subject) {
-            return Err(ApiError::not_permitted().into());
-        }
         if message.seq > FIRST_SEQUENCE_MAX {
             return Err(ApiError::new(ErrorKind::BadRequest, "its sequence is too large").into());
         }
-        let stored = Stored {
-            subject: message.subject.clone(),
-            // The time 0 stands for no message.
-            ns: message.ns.max(1),
-            headers: without_sender(without_status(&without_requests(&message.headers))),
-            payload: message.payload.clone(),
-        };
-        self.check_quota(&stored)?;
         let config = &self.catalog.stream(stream)?.row.config;
-        let is_schedule = config.allow_msg_schedules && raw_value(&stored.headers, "Nats-Schedule").is_some();
-        let ttl = ttl_of(&stored, config).filter(|_| !is_schedule);
-        let id = self.recent_id(stream, &stored)?;
-        let due_ns = match is_schedule {
-            true => self.resumed_schedule(stream, &Headers::decode(&stored.headers), stored.ns, rights)?,
-            false => 0,
-        };
+        let directives = Directives::parse(&message.headers);
+        let is_schedule = config.allow_msg_schedules && directives.raw(Header::Schedule).is_some();
+        let ttl = Ttl::of_copy(&directives, config).filter(|_| !is_schedule);
+        // The time 0 stands for no message.
+        let ns = message.ns.max(1);
+        let due_ns = if is_schedule { self.resumed_schedule(stream, &directives, ns)? } else { 0 };
+
+        let Message { subject, headers, payload, .. } = message.clone();
+        let target = directives.text(Header::ScheduleTarget).filter(|_| is_schedule);
+        let admission = Self::admit_migrated(stream, Stored { subject, ns, headers, payload }, target, rights)?;
+        self.check_quota(admission.message())?;
+        let id = self.recent_id(stream, &directives, ns)?;
 
         self.leave_hole(stream, message.seq)?;
-        self.append_expiring(stream, &stored, Entry { due_ns, ..Entry::default() }, ttl)?;
+        self.append_expiring(&admission, Entry { due_ns, ..Entry::default() }, ttl)?;
+        if is_schedule {
+            self.sign_schedule(stream.key(Kind::Schedule, due_ns, message.seq), name_of(rights));
+        }
         if let Some(id) = id {
-            self.remember_id(stream, id, message.seq, stored.ns);
+            self.remember_id(stream, id, message.seq, ns);
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use glocal_core::name::RawFilter;
 
 use super::unreadable;
 use crate::config::literal;
-use crate::keeper::search::check_filters;
+use crate::keeper::reach::check_filters_in;
 use crate::keeper::{Keeper, Rights, StreamId};
 use crate::protocol::Request;
 
@@ -65,7 +65,7 @@ impl Keeper {
         self.cache.visit(4 * (2 + read.len() + written.len()));
 
         let rights = creator.sender.of_agent(&creator.name).ok_or_else(|| creator.forbidden("use this tenant"))?;
-        check_filters(&*rights, read).map_err(|_| creator.forbidden("read all subjects that it copies"))?;
+        check_filters_in(stream, &*rights, read).map_err(|_| creator.forbidden("read all subjects that it copies"))?;
         // In the form of a site, the name also meets the rules that keep an agent from this site.
         let creation = self.own_form(format!("$JS.API.CONSUMER.CREATE.{origin}.{name}"));
         let acknowledgement = format!("$JS.ACK.{origin}.{name}.1.1.1.1.0");

@@ -12,7 +12,6 @@ use crate::clock::earliest;
 use crate::config::Retention;
 use crate::keeper::answers::error_json;
 use crate::keeper::messages::READ_AHEAD;
-use crate::keeper::search::check_subject;
 use crate::keeper::walk::Walk;
 use crate::keeper::{Address, Answer, ConsumerId, Keeper, Progress, Rights, StepError, done};
 use crate::protocol::{Batch, Life, Message, Mode, Position, Report, Tally};
@@ -117,25 +116,26 @@ impl Keeper {
         }
         done!(self.expire_before_delivery(id.stream, seq)?);
         let message = match self.message(id.stream, seq, READ_AHEAD) {
-            Ok(Stored { subject, ns, headers, payload }) => Message { seq, ns, subject, headers, payload },
+            Ok(message) => message,
             Err(StepError::Refused(_)) => return self.pass_damaged(id, seq).map(Progress::Done),
             Err(missing) => return Err(missing),
         };
 
         let rights = self.draft_rights(id)?;
+        let message = Self::release_to_copy(message, &*rights);
+        let message =
+            message.map(|Stored { subject, ns, headers, payload }| Message { seq, ns, subject, headers, payload });
         let run = self.served_run(id)?;
         let draft = &mut run.draft;
-        let previous = draft.messages.last();
         // A stream can hold subjects that its configuration does not name. The messages before such a one leave first.
-        let is_readable = previous.is_some_and(|previous| previous.subject == message.subject)
-            || check_subject(&*rights, &message.subject).is_ok();
-        if previous.is_some() && (!is_readable || draft.bytes + message.bytes() > COPY_BATCH_BYTES) {
+        let ends_draft = message.as_ref().is_none_or(|message| draft.bytes + message.bytes() > COPY_BATCH_BYTES);
+        if ends_draft && !draft.messages.is_empty() {
             draft.is_full = true;
             return Ok(Progress::Done(()));
         }
-        if !is_readable {
+        let Some(message) = message else {
             return Err(run.creator.forbidden(&format!("read the subject of the message {seq}")).into());
-        }
+        };
         draft.bytes += message.bytes();
         draft.messages.push(message);
         draft.is_full = draft.bytes >= COPY_BATCH_BYTES || draft.messages.len() >= COPY_BATCH_ITEMS_MAX;

@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use glocal_core::headers::Headers;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::{COPY_BATCH_BYTES, COPY_FULL_MS, COPY_IDLE_MS, COPY_ROOM_MS};
 use glocal_core::name::RawName;
@@ -14,9 +13,10 @@ use serde_json::json;
 
 use super::{Activity, Fault, Plan, Source, batch_bytes};
 use crate::clock::text_of;
-use crate::config::{StreamConfig, Transform};
-use crate::keeper::expiry::{TTL, Ttl};
-use crate::keeper::headers::raw_value;
+use crate::config::Transform;
+use crate::keeper::directives::{Directives, Header};
+use crate::keeper::expiry::Ttl;
+use crate::keeper::gate::Stop;
 use crate::keeper::path::{Passage, Path};
 use crate::keeper::room::{Allowance, Shape};
 use crate::keeper::{CopyState, Keeper, Owner, Progress, SourceId, StepError, StreamId, done};
@@ -35,6 +35,18 @@ pub(in crate::keeper) enum Outcome {
     Schedule,
     /// A limit refuses it.
     Full(Shape, ApiError),
+    /// The tenant's rate allows it at this time.
+    Waits(Time),
+}
+
+impl Stop {
+    /// Returns the result of the attempt to store a message that the gate has stopped.
+    pub(in crate::keeper) fn into_outcome(self) -> Result<Outcome, StepError> {
+        match self {
+            Self::Refused(error) => Err(error.into()),
+            Self::Waits(until) => Ok(Outcome::Waits(until)),
+        }
+    }
 }
 
 impl Source {
@@ -50,8 +62,9 @@ impl Keeper {
     pub(super) fn store_next(&mut self, id: SourceId) -> Result<Progress<Option<Time>>, StepError> {
         let result = self.try_next(id);
         if let Err(StepError::Refused(error)) = result {
-            // A damaged row, or a batch that no origin should send. Nothing is skipped, so the copy goes on after a repair.
-            self.fail_source(id, Fault { state: CopyState::Failed, error });
+            // A lost right, a damaged row, or a batch that no origin should send. Nothing is skipped, so the copy goes on after a repair.
+            let state = if error.is(ErrorKind::NotPermitted) { CopyState::Refused } else { CopyState::Failed };
+            self.fail_source(id, Fault { state, error });
             return Ok(Progress::More);
         }
         result
@@ -68,8 +81,9 @@ impl Keeper {
         }
 
         if let Some(message) = message {
-            match done!(self.store_copied(id, &plan, message)?) {
+            match done!(self.store_copied(id, &plan, &message)?) {
                 Outcome::Full(shape, error) => return self.block(id, shape, &error),
+                Outcome::Waits(until) => return Ok(Progress::Done(Some(until))),
                 outcome => self.pass_message(id, &outcome)?,
             }
         } else if let Some(range) = range.filter(|_| plan.mode == Mode::Bucket) {
@@ -141,14 +155,15 @@ impl Keeper {
         Ok(true)
     }
 
-    fn store_copied(&mut self, id: SourceId, plan: &Plan, message: Message) -> Result<Progress<Outcome>, StepError> {
-        let (transform, subject) = select(plan, &message)?;
+    fn store_copied(&mut self, id: SourceId, plan: &Plan, message: &Message) -> Result<Progress<Outcome>, StepError> {
+        let (transform, subject) = select(plan, message)?;
         done!(self.settle_for_room(id.stream)?);
         if plan.mode != Mode::Source {
-            return Ok(Progress::Done(self.store_mirrored(id.stream, subject, message)?));
+            return Ok(Progress::Done(self.store_mirrored(id, subject, message)?));
         }
 
-        if raw_value(&message.headers, "Nats-Schedule").is_some_and(|pattern| !pattern.is_empty()) {
+        let directives = Directives::parse(&message.headers);
+        if directives.raw(Header::Schedule).is_some() {
             return Ok(Progress::Done(Outcome::Schedule));
         }
         let source = self.sources.source(id)?;
@@ -165,21 +180,24 @@ impl Keeper {
         let destination = if transform.renames() { transform.to.as_str() } else { ">" };
         let place = format!("{name} {} {} {destination} {}", message.seq, transform.from, message.subject);
         let headers = path.stamp(&message.headers, &place);
-        let mut stored = Stored { subject, ns: self.clock.ns, headers, payload: message.payload };
+        let mut stored = Stored { subject, ns: self.clock.ns, headers, payload: message.payload.clone() };
         if self.catalog.stream(id.stream)?.row.config.allow_msg_counter
             && !done!(self.add_copied_counter(id.stream, &mut stored, &name, &message.subject)?)
         {
             return Ok(Progress::Done(Outcome::Missed));
         }
         let config = &self.catalog.stream(id.stream)?.row.config;
-        let ttl = ttl_of(&stored, config).map(|ttl| ttl.fit(config, &mut stored));
+        let ttl = Ttl::of_copy(&directives, config).map(|ttl| ttl.fit(config, &mut stored.headers));
+        let admission = match self.admit_copy(id, stored) {
+            Ok(admission) => admission,
+            Err(stop) => return stop.into_outcome().map(Progress::Done),
+        };
 
-        let shape = Shape::of_copied(&stored, message.headers);
+        let shape = Shape::of_copied(admission.message(), &message.headers);
         if let Some(error) = self.lack_of_room(id.stream, &shape, Allowance::default())? {
             return Ok(Progress::Done(Outcome::Full(shape, error)));
         }
-        self.append_expiring(id.stream, &stored, Entry::default(), ttl)?;
-        self.cache.cost += stored.size();
+        self.append_expiring(&admission, Entry::default(), ttl)?;
         Ok(Progress::Done(Outcome::Stored))
     }
 
@@ -238,8 +256,8 @@ impl Keeper {
         let count = match outcome {
             Outcome::Looped => Some(&mut source.row.looped),
             Outcome::Missed => Some(&mut source.row.missed),
-            Outcome::Stored | Outcome::Full(..) => Some(&mut source.row.copied),
-            Outcome::Schedule => None,
+            Outcome::Stored => Some(&mut source.row.copied),
+            Outcome::Schedule | Outcome::Full(..) | Outcome::Waits(_) => None,
         };
         if let Some(count) = count {
             *count = count.saturating_add(1);
@@ -303,7 +321,7 @@ impl Keeper {
             "reason": restart.code(),
             "restarts": source.row.restarts,
         });
-        self.send_advisory(&format!("STREAM.COPY_RESTARTED.{stream}"), &facts);
+        self.send_advisory(&format!("STREAM.COPY_RESTARTED.{stream}"), &facts, None);
         Ok(())
     }
 }
@@ -321,10 +339,4 @@ fn select<'p>(plan: &'p Plan, message: &Message) -> Result<(&'p Transform, Arc<s
     let subject =
         subject.ok_or_else(|| failure("would be too long or reserved here: delete it at the origin to go on"))?;
     Ok((transform, subject))
-}
-
-/// Returns the time to live of a copied message. In a stream that allows none, the message stays.
-pub(in crate::keeper) fn ttl_of(message: &Stored, config: &StreamConfig) -> Option<Ttl> {
-    raw_value(&message.headers, TTL).filter(|_| config.allow_msg_ttl)?;
-    Ttl::read(&Headers::decode(&message.headers), TTL, config).ok().flatten()
 }

@@ -11,7 +11,8 @@ use glocal_core::site::{ALL_SITES, site_form};
 
 use super::{Fault, Plan, SOURCE_BYTES, Source};
 use crate::config::{Origin, StreamConfig, Transform};
-use crate::keeper::{Author, CopyState, Keeper, Owner, Rights, Sites, SourceId, StreamId};
+use crate::keeper::gate::name_of;
+use crate::keeper::{CopyState, Keeper, Owner, Rights, Sites, SourceId, StreamId};
 use crate::protocol::{Mode, Start, Want, consumer_name};
 use crate::rows::{OriginKey, SourceRow};
 
@@ -206,7 +207,9 @@ impl Keeper {
             self.cache.visit(8 * keys.len());
             let first = keys.first().and_then(|key| old.get(key)).and_then(|id| self.sources.all.get(id));
             // If the row of an entry is missing, the origin refuses the copy until an update gives it a creator.
-            let creator = first.map(|first| first.row.creator.clone()).or_else(|| creator.map(name_of));
+            let creator = first
+                .map(|first| first.row.creator.clone())
+                .or_else(|| creator.map(|rights| name_of(rights).to_owned()));
             let mut template = None;
             for key in keys.into_iter().filter(|key| placed.insert(key.clone())) {
                 let id = match old.remove(&key) {
@@ -305,17 +308,10 @@ impl Keeper {
             let source = self.sources.source_mut(id)?;
             if source.plan.as_ref().is_some_and(|plan| plans.contains_key(&plan.index)) {
                 source.fault.take_if(|fault| fault.state == CopyState::Refused);
-                self.source_row_mut(id)?.creator = name_of(rights);
+                name_of(rights).clone_into(&mut self.source_row_mut(id)?.creator);
                 self.pause_source(id, self.now);
             }
         }
         Ok(())
-    }
-}
-
-pub(super) fn name_of(rights: &dyn Rights) -> String {
-    match rights.author() {
-        Author::Agent(name) => name.to_owned(),
-        Author::Guest(_) => String::new(),
     }
 }

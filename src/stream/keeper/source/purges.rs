@@ -16,6 +16,7 @@ use super::{Plan, Source};
 use crate::config::{Transform, literal, read_json};
 use crate::keeper::advisory::reason_text;
 use crate::keeper::answers::error_json;
+use crate::keeper::gate::name_of;
 use crate::keeper::retention::Deletion;
 use crate::keeper::strict::check_body;
 use crate::keeper::{Address, Answer, CopyState, Keeper, Operation, Owner, SourceId, StreamId};
@@ -78,7 +79,7 @@ impl Keeper {
         self.check_contact(source)?;
 
         let number = self.next_request_number();
-        let creator = super::plan::name_of(&*operation.rights);
+        let creator = name_of(&*operation.rights).to_owned();
         let request = Request { number, creator, filters: vec![filter], ..self.request_of(id, Want::Purge { keep })? };
         self.ask_origin(id, &request)?;
         if let Some(client) = operation.reply.clone() {

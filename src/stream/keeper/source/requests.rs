@@ -30,6 +30,7 @@ impl Keeper {
         if !is_reachable {
             self.sources.unreachable.insert(store.to_owned());
             self.give_up_purges(store);
+            self.resume_paused();
             return;
         }
         self.sources.unreachable.remove(store);
@@ -45,6 +46,9 @@ impl Keeper {
 
     /// Takes a message that the store `from` has sent to the reply key of a request. Only the latest request counts.
     pub(crate) fn copied(&mut self, from: Option<&SiteName>, key: &str, headers: &[u8], payload: Bytes) {
+        if self.answer_claim(from, key, &payload) {
+            return;
+        }
         let Some((id, number)) = parse_key(key) else { return };
         if self.answer_purge(SiteName::store_name(from), (id, number), &payload) {
             return;
@@ -190,7 +194,7 @@ impl Keeper {
         self.send_request(id, Want::Messages)
     }
 
-    pub(super) fn next_request_number(&mut self) -> u64 {
+    pub(in crate::keeper) fn next_request_number(&mut self) -> u64 {
         // The clock keeps the numbers growing over restarts.
         self.sources.last_run = (self.sources.last_run + 1).max(self.clock.ns / 1000);
         self.sources.last_run

@@ -1,7 +1,7 @@
 //! Counters.
 
 use super::*;
-use crate::rows::Stored;
+use crate::rows::{Entry, Stored};
 
 fn home() -> Home {
     let mut home = Home::new();
@@ -30,7 +30,7 @@ fn only_increments_change_a_counter() {
         ("c.a", "", r#"{"val":"9"}"#, 10169),
         ("c.a", "Nats-Incr: 1", "x", 10170),
         ("c.a", "Nats-Incr: 1.5", "", 10171),
-        ("c.a", &format!("Nats-Incr: {}", i128::MAX), "", 10171),
+        ("c.a", &format!("Nats-Incr: {}", u128::MAX), "", 10171),
         ("c.a", "Nats-Incr: 1\r\nNats-Rollup: sub", "", 10171),
         ("S", "Nats-Incr: 1", "", 10168),
     ] {
@@ -59,7 +59,8 @@ fn a_source_replaces_the_share_of_its_origin() {
         let mut message = Stored { subject: "c.a".into(), ns: START_NS, headers, payload };
         let added = home.keeper.add_copied_counter(stream, &mut message, origin, "c.a").unwrap();
         assert_eq!((added, message.payload.clone()), (Progress::Done(true), format!(r#"{{"val":"{sum}"}}"#).into()));
-        home.keeper.append_copy(stream, &message, None).unwrap();
+        let admission = Keeper::admit_migrated(stream, message, None, &All).unwrap();
+        home.keeper.append(&admission, Entry::default()).unwrap();
         home.run(None);
     }
 }

@@ -25,7 +25,7 @@ impl Rights for Store {
 
 fn republished(home: &mut Home) -> Vec<(Arc<str>, Answer)> {
     let with_subject = |answer: Answer| match &answer.target {
-        Target::Republished { subject, .. } => Some((Arc::clone(subject), answer)),
+        Target::Republished(subject) => Some((Arc::clone(subject), answer)),
         _ => None,
     };
     home.events.drain(..).filter_map(with_subject).collect()
@@ -116,6 +116,7 @@ fn a_mapping_needs_the_rights_of_its_agent_for_as_long_as_it_exists() {
         json!({ "name": "S", "subjects": ["eve.a"], "subject_transform": { "src": "eve.a", "dest": "eve.b" } });
     home.create("S", config.clone());
     home.rights = Arc::new(Narrow { name: "anna", filter: ">", others: "eve.b" });
+    home.keeper.set_rights(Arc::clone(&home.rights));
     assert_eq!(home.publish_with("eve.a", "", "x")["error"]["code"], 403);
     home.ask("STREAM.UPDATE.S", &config);
     home.restart();

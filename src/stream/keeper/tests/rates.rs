@@ -3,6 +3,7 @@
 use glocal_core::quota::rate::RateLimits;
 
 use super::queues::queue;
+use super::stores::{HOME, Stores};
 use super::*;
 
 const TEN: RateLimits = RateLimits { messages_per_s: Some(10), ..RateLimits::NONE };
@@ -146,4 +147,89 @@ fn the_bytes_of_single_gets_count() {
     home.publish("S", &"x".repeat(600_000));
     let errors = [(); 4].map(|()| home.ask("STREAM.MSG.GET.S", &json!({ "seq": 1 }))["error"]["err_code"].as_u64());
     assert_eq!(errors, [None, None, None, Some(10167)]);
+}
+
+#[test]
+fn layers_of_sources_share_the_rate_and_lose_nothing() {
+    let mut stores = Stores::new(false);
+    stores.homes[HOME].keeper.set_rates(TEN);
+    stores.create(HOME, "S", json!({}));
+    let mut names = Vec::new();
+    let mut layer = vec!["S".to_owned()];
+    for depth in 0..3 {
+        let sources: Vec<_> = layer.iter().map(|name| json!({ "name": name })).collect();
+        layer = (0..3).map(|number| format!("L{depth}-{number}")).collect();
+        layer.iter().for_each(|name| stores.create(HOME, name, json!({ "sources": sources })));
+        names.extend(layer.clone());
+    }
+    let copies = |stores: &Stores| names.iter().map(|name| stores.stored(HOME, name).len()).sum::<usize>();
+    stores.publish(HOME, "S", "1 2 3 4 5");
+    stores.pass(6000);
+    assert!(IN_SIX_SECONDS.contains(&copies(&stores)), "{}", copies(&stores));
+    stores.pass(20_000);
+    assert_eq!(copies(&stores), 5 * (3 + 9 + 27));
+}
+
+fn republishing() -> Home {
+    let mut home = Home::new();
+    home.keeper.set_rates(TEN);
+    home.create("S", json!({ "republish": { "src": "S", "dest": "seen" } }));
+    home.events.clear();
+    home
+}
+
+#[test]
+fn republished_messages_wait_for_the_rate_in_order() {
+    let mut home = republishing();
+    let numbers: Vec<_> = (0..100).map(|number| number.to_string()).collect();
+    numbers.iter().for_each(|number| _ = home.publish("S", number));
+    home.pass(6000);
+    assert!(IN_SIX_SECONDS.contains(&home.events.len()), "{}", home.events.len());
+    home.keeper.set_rates(RateLimits::NONE);
+    home.pass(1);
+    assert_eq!(payloads(&home.events), numbers);
+}
+
+#[test]
+fn a_full_outbox_refuses_publishes_and_drops_nothing() {
+    let mut home = republishing();
+    home.keeper.memory_bytes_max = 80_000;
+    let answers: Vec<_> = (0..100).map(|_| home.publish_with("S", "", "x")).collect();
+    let stored = answers.iter().filter(|answer| answer["error"].is_null()).count();
+    assert!((20..50).contains(&stored) && answers[99]["error"]["err_code"] == 10167, "{stored}");
+    home.pass(10_000);
+    assert_eq!((home.events.len(), home.keeper.outbox.bytes()), (stored, 0));
+}
+
+#[test]
+fn dead_letters_and_their_redrive_keep_to_the_rate() {
+    let mut home =
+        queue(json!({ "ack_wait": 10 * MS_NS, "max_deliver": 1, "metadata": { "glocal.dead_letter": "dead" } }));
+    home.keeper.set_rates(TEN);
+    publish_many(&mut home, "q", 100, "x");
+    assert_eq!(home.pull("Q", "w", 100).len(), 100);
+    let count = |home: &mut Home, stream| usize::try_from(home.count(stream)).unwrap();
+    home.pass(6000);
+    assert!(IN_SIX_SECONDS.contains(&count(&mut home, "DEAD")));
+    home.pass(6000);
+    assert_eq!(count(&mut home, "DEAD"), 100);
+
+    assert!(home.send("$JS.API.STREAM.REDRIVE.DEAD", "", "").is_empty());
+    assert!(home.pass(6000).is_empty());
+    assert!(IN_SIX_SECONDS.contains(&count(&mut home, "Q")), "other requests are served meanwhile");
+    assert!(payloads(&home.pass(6000))[0].contains(r#""redriven":100"#));
+}
+
+#[test]
+fn a_consumer_pauses_for_the_advisories_that_are_stored() {
+    let mut home = queue(json!({}));
+    home.keeper.set_rates(TEN);
+    home.create("A", json!({ "subjects": ["$JS.EVENT.ADVISORY.CONSUMER.MSG_TERMINATED.>"] }));
+    publish_many(&mut home, "q", 60, "x");
+    for job in home.pull("Q", "w", 50) {
+        home.ack(&job, "+TERM");
+    }
+    assert_eq!(home.count("A"), 50);
+    assert!(pull_all(&mut home, "Q.w").is_empty() && home.pass(3000).is_empty());
+    assert_eq!(home.pass(2000).len(), 10);
 }

@@ -74,6 +74,8 @@ impl Rights for Peer {
 pub(super) struct Stores {
     pub(super) homes: [Home; 3],
     pub(super) peer: Arc<Peer>,
+    /// Sender of the requests between stores, instead of `peer`.
+    pub(super) sender: Option<Arc<dyn Rights>>,
     /// Sites in the bundle.
     sites: Vec<usize>,
     /// Store whose messages to and from others are lost.
@@ -102,8 +104,17 @@ impl Stores {
         let homes =
             [(); 3].map(|()| Home { is_cold, rights: Arc::new(Agent { name: "alice", denied: " " }), ..Home::new() });
         let peer = Arc::default();
-        let mut stores =
-            Self { homes, peer, sites: vec![], cut: None, loses_every: 0, carried: 0, request: None, others: vec![] };
+        let mut stores = Self {
+            homes,
+            peer,
+            sender: None,
+            sites: vec![],
+            cut: None,
+            loses_every: 0,
+            carried: 0,
+            request: None,
+            others: vec![],
+        };
         stores.set_sites(&[PLANT, MILL]);
         stores
     }
@@ -161,7 +172,7 @@ impl Stores {
                     headers: Bytes::new(),
                     payload: answer.payload,
                     reply: Some(Address { inbox, origin: BrokerIndex(5), token: from as u64 }),
-                    rights: Arc::clone(&self.peer) as Arc<dyn Rights>,
+                    rights: self.sender.clone().unwrap_or_else(|| Arc::clone(&self.peer) as Arc<dyn Rights>),
                 }))
             }
             Target::Requester { to, .. } => {
@@ -169,7 +180,7 @@ impl Stores {
                 home.keeper.copied(site(from).as_ref(), key, &answer.headers, answer.payload);
                 home.run(None)
             }
-            Target::Subject(_) | Target::Republished { .. } => unreachable!(),
+            Target::Subject(_) | Target::Republished(_) => unreachable!(),
         }
     }
 

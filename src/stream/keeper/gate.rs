@@ -1,0 +1,218 @@
+//! The gate: every message that enters a stream or leaves the store passes here.
+//!
+//! A stream appends only an [`Admission`], and a stored message is read only as [`Locked`], without access to its payload. Only this
+//! module makes the one and opens the other. Each of its functions decides three things:
+//!
+//! | way | on behalf of | checks that this agent may | pays |
+//! | --- | --- | --- | --- |
+//! | publish, batch, retained value | its sender | cause the effect of each header; write a subject that has waited | at its broker |
+//! | migration | the administrator | write the subject and a schedule's target | at its broker |
+//! | dead letter | the creator of the consumer | read the message, and write the letter | afterwards; the consumer pauses |
+//! | redrive | the sender of the request | read the letter, and write the message | in turns |
+//! | schedule | its publisher | write the target | afterwards; periods are skipped |
+//! | source, mirror | its creator | read the message, and write the copy | in turns, where it is stored |
+//! | republishing | the agent that has set it | read the message, and write the new subject | in turns, when it leaves |
+//! | delivery, get | the reader | read the message | as [`super::budget`] says |
+//! | marker | the store | | with the message that it replaces |
+//! | stored advisory | the store | | afterwards; the consumer pauses |
+//!
+//! The rules in force count, not those of the time at which a setting was made. A message that moves loses the headers that
+//! would act in its new place. All work also counts for the tenant's turns, see [`Keeper::take_cost`].
+//!
+//! `claims` guards the other way to get at messages: it decides which subjects a stream may take.
+
+mod claims;
+mod headers;
+mod moves;
+mod publishes;
+mod reads;
+
+use std::fmt;
+use std::sync::Arc;
+
+use glocal_core::access::bundle::Extent;
+use glocal_core::home::may_be_stored;
+use glocal_core::jetstream::ApiError;
+use glocal_core::limits::OUTBOX_ROOM_MS;
+use glocal_core::mqtt::{RETAINED_PREFIX, ruled_name};
+use glocal_core::name::{RawFilter, RawName};
+use glocal_core::time::Time;
+
+pub(super) use self::claims::{Claim, check_direct_mirror};
+pub(super) use self::publishes::{Acknowledgements, Publish, check_retained_publish};
+use super::budget::{Amount, Work};
+use super::directives::{Directives, Header};
+use super::{Author, ConsumerId, Keeper, Owner, Rights, StreamId};
+use crate::config::literal;
+use crate::rows::Stored;
+
+/// Proof that a message may enter a stream.
+#[derive(Debug)]
+pub(super) struct Admission {
+    stream: StreamId,
+    message: Stored,
+    payment: Payment,
+}
+
+/// Stored message whose payload only the gate can reach.
+#[derive(Debug)]
+pub(super) struct Locked(Stored);
+
+/// Reason why a message does not pass now.
+#[derive(Debug)]
+pub(super) enum Stop {
+    Refused(ApiError),
+    /// The tenant's rate allows it at this time.
+    Waits(Time),
+}
+
+/// Way in which the tenant pays for storing a message.
+#[derive(Clone, Copy, Debug)]
+enum Payment {
+    /// An operation has brought the message, and has paid at its broker.
+    ByOperation,
+    /// The message takes the place of one that was paid for.
+    Included,
+    /// The owner has waited for its turn, see [`super::budget::Budget::await_turn`].
+    InTurn(Work, Owner),
+    /// The message cannot wait. The consumer that has caused it pauses until the debt is gone.
+    Afterwards(Work, Option<ConsumerId>),
+}
+
+/// Source of the rights of agents that have sent no operation.
+#[derive(Default)]
+pub(super) struct Gate {
+    /// Rights of the store itself. Without them, it does nothing on behalf of an agent.
+    store: Option<Arc<dyn Rights>>,
+    /// Agent that was needed last, with its name.
+    last_agent: Option<(Box<str>, Arc<dyn Rights>)>,
+}
+
+impl Admission {
+    pub(super) const fn stream(&self) -> StreamId {
+        self.stream
+    }
+
+    pub(super) const fn message(&self) -> &Stored {
+        &self.message
+    }
+
+    /// Gives a message that has waited the time of its storing.
+    pub(super) const fn set_time(&mut self, ns: u64) {
+        self.message.ns = ns;
+    }
+}
+
+impl From<ApiError> for Stop {
+    fn from(error: ApiError) -> Self {
+        Self::Refused(error)
+    }
+}
+
+impl Gate {
+    /// Returns the present rights of an agent of the tenant.
+    fn agent(&mut self, name: &str) -> Result<Arc<dyn Rights>, ApiError> {
+        if let Some((_, rights)) = self.last_agent.as_ref().filter(|(last, _)| **last == *name) {
+            return Ok(Arc::clone(rights));
+        }
+        let rights = self.store.as_ref().and_then(|store| store.of_agent(name)).ok_or_else(ApiError::not_permitted)?;
+        self.last_agent = Some((name.into(), Arc::clone(&rights)));
+        Ok(rights)
+    }
+
+    pub(super) fn free_memory(&mut self) {
+        self.last_agent = None;
+    }
+}
+
+impl fmt::Debug for Gate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("gate")
+    }
+}
+
+impl Keeper {
+    /// Gives the keeper the rights of its store, through which it finds those of the tenant's agents.
+    pub(crate) fn set_rights(&mut self, store: Arc<dyn Rights>) {
+        self.gate = Gate { store: Some(store), last_agent: None };
+    }
+
+    /// Charges a message that is being appended.
+    pub(super) fn pay(&mut self, admission: &Admission) {
+        if matches!(admission.payment, Payment::ByOperation) {
+            return;
+        }
+        let bytes = admission.message.size();
+        self.cache.cost += bytes;
+        match admission.payment {
+            Payment::ByOperation | Payment::Included => {}
+            Payment::InTurn(work, owner) => self.budget.use_turn(work, owner, bytes, self.now),
+            Payment::Afterwards(work, consumer) => {
+                let paid_at = self.budget.charge(work, None, Amount::message(bytes), self.now);
+                if let Some(consumer) = consumer.and_then(|id| self.catalog.consumers.get_mut(&id)) {
+                    consumer.failures_paid_at = paid_at;
+                }
+            }
+        }
+    }
+
+    /// Lets the store's own work wait for the tenant's rate.
+    fn await_turn(&mut self, work: Work, owner: Owner, stream: StreamId, bytes: u64) -> Result<Payment, Stop> {
+        if self.lacks_outbox(stream) {
+            return Err(Stop::Waits(self.now.plus_millis(OUTBOX_ROOM_MS)));
+        }
+        self.budget.await_turn(work, owner, bytes, self.now).map_err(Stop::Waits)?;
+        Ok(Payment::InTurn(work, owner))
+    }
+
+    /// Returns true if a stream republishes, and too many such messages wait for the tenant's rate.
+    fn lacks_outbox(&self, stream: StreamId) -> bool {
+        self.outbox.bytes() >= self.outbox_bytes_max()
+            && self.catalog.stream(stream).is_ok_and(|stream| stream.row.config.republish.is_some())
+    }
+}
+
+/// Returns the name under which the store remembers an agent. That of a guest is empty, and names nobody.
+pub(super) fn name_of(rights: &dyn Rights) -> &str {
+    match rights.author() {
+        Author::Agent(name) => name,
+        Author::Guest(_) => "",
+    }
+}
+
+/// Returns true if an agent may send `$JS.API.STREAM.<action>.<stream>`. A lack of this right is not logged.
+pub(super) fn may_request(rights: &dyn Rights, action: &str, stream: &str) -> bool {
+    matches!(rights.author(), Author::Agent(_)) && writes(rights, &format!("$JS.API.STREAM.{action}.{stream}"))
+}
+
+/// Returns true if an agent may write all names of a filter. A lack of this right is not logged.
+fn writes(rights: &dyn Rights, filter: &str) -> bool {
+    RawFilter::parse(filter.as_bytes()).is_ok_and(|filter| rights.writes_all(&filter))
+}
+
+/// Returns true if a sender may read the messages of a subject. A lack of this right is not logged.
+fn sees(rights: &dyn Rights, subject: &str) -> bool {
+    RawFilter::parse(subject.as_bytes()).is_ok_and(|filter| rights.readable(&filter) == Extent::All)
+}
+
+/// Checks that a sender may write a subject.
+fn check_write(rights: &dyn Rights, subject: &str) -> Result<(), ApiError> {
+    if literal(subject).is_some_and(|name| rights.may_write(name)) { Ok(()) } else { Err(ApiError::not_permitted()) }
+}
+
+/// Checks that an agent could have published a message itself, under a subject to which the store moves it.
+fn check_move(rights: &dyn Rights, subject: &str, headers: &[u8]) -> Result<(), ApiError> {
+    if subject.starts_with(RETAINED_PREFIX) {
+        return check_retained(rights, subject, &Directives::parse(headers));
+    }
+    check_write(rights, subject)
+}
+
+/// Checks a retained message of MQTT. A broker of an earlier release has checked only the name with its prefix.
+fn check_retained(rights: &dyn Rights, subject: &str, directives: &Directives<'_>) -> Result<(), ApiError> {
+    check_write(rights, subject)?;
+    // Readers of stored messages are not checked for the ownership of inboxes.
+    let is_storable = literal(ruled_name(subject)).is_some_and(may_be_stored);
+    let may_ask = |text: &str| RawName::parse(text.as_bytes()).is_ok_and(|name| rights.may_deliver_to(name));
+    if is_storable && directives.texts(Header::Response).all(may_ask) { Ok(()) } else { Err(ApiError::not_permitted()) }
+}

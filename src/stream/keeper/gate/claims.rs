@@ -1,0 +1,178 @@
+//! Subjects that a stream may take.
+//!
+//! A stream gets all messages of its subjects, so its creator must be allowed to read them. A stream of a site also takes them away from
+//! the home. If the home has a stream for them, the creator needs the right to update that stream.
+//!
+//! Only the home knows the names of its streams, so the site asks it. Without an answer, the site refuses all subjects that it
+//! remembers of the home, unless the creator may update every stream.
+
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::limits::CLAIM_WAIT_MS_MAX;
+use glocal_core::mqtt::{ANSWER_PREFIX, RETAINED_PREFIX};
+use glocal_core::name::{RawFilter, SiteName};
+use glocal_core::time::Time;
+
+use super::{may_request, name_of};
+use crate::config::{StreamConfig, Transform};
+use crate::keeper::advisory::reason_text;
+use crate::keeper::{Answer, Keeper, Operation, Progress, Rights, StepError, Target, done};
+use crate::protocol::{Request, Want, refusal};
+
+/// Answer of a home that has no objection.
+const GRANTED: &str = r#"{"success":true}"#;
+/// Beginning of the reply key of a claim. No copy has the number 0.
+const KEY_PREFIX: &str = "0-0-";
+
+/// State of a site's question to the home about the subjects in a request.
+#[derive(Debug, Default)]
+pub(in crate::keeper) enum Claim {
+    #[default]
+    Unasked,
+    Asked {
+        number: u64,
+        until: Time,
+    },
+    /// The home is out of reach, or has a release that knows no claims.
+    Unanswered,
+    Decided(Result<(), ApiError>),
+}
+
+impl Keeper {
+    /// Checks that an agent may give the stream `name` these subjects, which it does not have yet.
+    pub(in crate::keeper) fn check_claim(
+        &mut self,
+        name: &str,
+        subjects: &[RawFilter],
+        rights: &dyn Rights,
+    ) -> Result<Progress, StepError> {
+        self.cache.visit(8 * subjects.len());
+        for subject in subjects {
+            check_unreserved(subject)?;
+            if !rights.may_read(subject) {
+                let reason = format!("permission denied: a stream needs the right to read its subject '{subject}'");
+                return Err(ApiError::new(ErrorKind::NotPermitted, reason).into());
+            }
+        }
+        if self.site().is_none() || subjects.is_empty() || may_request(rights, "UPDATE", "*") {
+            return Ok(Progress::Done(()));
+        }
+
+        let now = self.now;
+        let is_cut_off = self.sources.unreachable.contains(SiteName::HOME);
+        match &self.job().claim {
+            Claim::Decided(verdict) => Ok(Progress::Done(verdict.clone()?)),
+            Claim::Unasked if !is_cut_off => self.ask_home(name, subjects, rights),
+            &Claim::Asked { until, .. } if until > now && !is_cut_off => self.pause_until(until),
+            Claim::Unasked | Claim::Asked { .. } | Claim::Unanswered => self.judge_alone(subjects),
+        }
+    }
+
+    fn ask_home(&mut self, name: &str, subjects: &[RawFilter], rights: &dyn Rights) -> Result<Progress, StepError> {
+        let number = self.next_request_number();
+        let request = Request {
+            want: Want::Claim,
+            store: self.store_name().to_owned(),
+            stream: name.to_owned(),
+            number,
+            creator: name_of(rights).to_owned(),
+            filters: subjects.iter().map(ToString::to_string).collect(),
+            ..Request::default()
+        };
+        let until = self.now.plus_millis(CLAIM_WAIT_MS_MAX);
+        let paused = self.pause_until(until)?;
+        self.job().claim = Claim::Asked { number, until };
+        let question = Answer::new(Target::Store { site: None, stream: name.to_owned() }, request.encode());
+        self.output.answers.push(Answer { reply: format!("{KEY_PREFIX}{number}"), ..question });
+        Ok(paused)
+    }
+
+    /// Decides a claim by the subjects that this broker remembers of the home.
+    fn judge_alone(&mut self, subjects: &[RawFilter]) -> Result<Progress, StepError> {
+        let known = self.gate.store.as_ref().map(|store| store.subjects_of_home()).unwrap_or_default();
+        let known: Vec<_> = known.iter().collect();
+        let job = self.job.get_or_insert_default();
+        job.claim = Claim::Unanswered;
+        if done!(job.overlap(subjects, &known, &mut self.cache)) {
+            let reason = "permission denied: the subjects overlap a stream of the home, and only the home can tell if the \
+                          agent may update that stream; try again when the home answers, or as an agent that may update all streams";
+            return Err(ApiError::new(ErrorKind::NotPermitted, reason).into());
+        }
+        job.claim = Claim::Decided(Ok(()));
+        job.done = 0;
+        Ok(Progress::Done(()))
+    }
+
+    /// Takes the answer of the store `from` to the request with this key. Returns false if that is no claim.
+    pub(in crate::keeper) fn answer_claim(&mut self, from: Option<&SiteName>, key: &str, payload: &[u8]) -> bool {
+        let Some(answered) = key.strip_prefix(KEY_PREFIX).and_then(|number| number.parse::<u64>().ok()) else {
+            return false;
+        };
+        let is_answered = |claim: &Claim| matches!(claim, Claim::Asked { number, .. } if *number == answered);
+        let Some(job) = self.aside.all_jobs_mut().find(|job| from.is_none() && is_answered(&job.claim)) else {
+            return true;
+        };
+        job.claim = match refusal(payload) {
+            Some(error) if error.is(ErrorKind::NotPermitted) => {
+                Claim::Decided(Err(ApiError { description: reason_text(error.description.as_bytes()), ..error }))
+            }
+            _ if payload == GRANTED.as_bytes() => Claim::Decided(Ok(())),
+            _ => Claim::Unanswered,
+        };
+        self.resume_paused();
+        true
+    }
+
+    /// Answers the claim of a site, with one subject in each step.
+    pub(in crate::keeper) fn judge_claim(
+        &mut self,
+        claim: &Request,
+        operation: &Operation,
+    ) -> Result<Progress, StepError> {
+        let agent = operation.rights.of_agent(&claim.creator).ok_or_else(ApiError::not_permitted)?;
+        let index = self.job().done;
+        let Some(text) = claim.filters.get(index) else {
+            self.answer(operation, GRANTED.into());
+            return Ok(Progress::Done(()));
+        };
+        let subject = RawFilter::parse(text.as_bytes()).map_err(|_| ApiError::bad_request())?;
+        self.cache.visit(self.catalog.filters.len());
+        for stored in self.catalog.filters.iter().filter(|stored| stored.filter.overlaps(&subject)) {
+            self.cache.visit(8);
+            if !may_request(&*agent, "UPDATE", &self.catalog.stream(stored.stream)?.row.config.name) {
+                let reason = format!(
+                    "permission denied: at a site, a subject of a stream of the home needs the right to update that stream: '{subject}'"
+                );
+                return Err(ApiError::new(ErrorKind::NotPermitted, reason).into());
+            }
+        }
+        self.job().done += 1;
+        Ok(Progress::More)
+    }
+}
+
+/// Checks a mirror that is to answer the direct gets for its origin. One with a part of the messages would hide the others.
+pub(in crate::keeper) fn check_direct_mirror(config: &StreamConfig, rights: &dyn Rights) -> Result<(), ApiError> {
+    let Some(origin) = config.mirror.as_ref().filter(|_| config.mirror_direct) else { return Ok(()) };
+    let all = origin.bucket_subjects();
+    let is_whole =
+        |rule: &Transform| rule.from.as_str() == ">" || all.as_ref().is_some_and(|all| rule.from.covers(all));
+    if origin.transforms()?.iter().any(is_whole) || may_request(rights, "UPDATE", &origin.name) {
+        return Ok(());
+    }
+    let reason =
+        format!("permission denied: 'mirror_direct' with a filter needs the right to update '{}'", origin.name);
+    Err(ApiError::new(ErrorKind::NotPermitted, reason))
+}
+
+/// Refuses a subject that would take messages which the brokers exchange for MQTT clients.
+fn check_unreserved(subject: &RawFilter) -> Result<(), ApiError> {
+    let is_taken = |prefix: &&str| {
+        RawFilter::parse(format!("{prefix}>").as_bytes()).is_ok_and(|reserved| reserved.overlaps(subject))
+    };
+    match [RETAINED_PREFIX, ANSWER_PREFIX].into_iter().find(is_taken) {
+        Some(prefix) => Err(ApiError::stream_config(format!(
+            "the subject '{subject}' cannot be stored: the broker uses the names below '{prefix}' for MQTT"
+        ))),
+        None => Ok(()),
+    }
+}

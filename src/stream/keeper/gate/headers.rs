@@ -1,0 +1,64 @@
+//! Headers that a message loses when it enters a stream, because they would act there beyond the rights of its sender.
+//!
+//! The stream itself obeys only the headers of a publish. But its mirrors repeat roll-ups, and its readers take other headers
+//! for facts about the stream.
+
+use bytes::Bytes;
+use glocal_core::home::{ACKS_HEADER, EXPECTED_SITE_HEADER, PATH_HEADER, SOURCE_HEADER};
+
+use crate::keeper::answers::rewrite;
+use crate::keeper::directives::{Header, STALLED};
+use crate::keeper::headers::{without, without_sender, without_status};
+
+/// Beginnings of the headers of a message that has had its effects in another stream.
+const SPENT: [&str; 5] = ["Nats-Expected-", "Nats-Rollup", "Nats-Schedule", "Nats-Batch-", ACKS_HEADER];
+
+/// Beginning of the headers that tell the history of a dead letter.
+const OF_LETTER: &str = "Glocal-Dead-";
+
+/// Removes the headers that only stores write or read.
+pub(super) fn of_client(block: &Bytes) -> Bytes {
+    if block.is_empty() {
+        return Bytes::new();
+    }
+    let reserved = [SOURCE_HEADER, PATH_HEADER, EXPECTED_SITE_HEADER, Header::DeadSender.name(), STALLED];
+    without_sender(without(&without_status(block), &reserved))
+}
+
+/// A migration keeps all headers but the claims of a sender, and the one that would make readers publish.
+pub(super) fn of_migrated(block: &Bytes) -> Bytes {
+    without_sender(without_status(&without(block, &[Header::DeadSender.name(), STALLED])))
+}
+
+pub(super) fn of_mirrored(block: &Bytes) -> Bytes {
+    without(block, &[STALLED])
+}
+
+pub(super) fn of_sourced(block: &Bytes) -> Bytes {
+    dropping(&of_mirrored(block), &["Nats-Expected-", "Nats-Rollup", ACKS_HEADER])
+}
+
+pub(super) fn of_republished(block: &Bytes) -> Bytes {
+    dropping(&of_mirrored(block), &SPENT)
+}
+
+/// Returns the headers of a dead letter, with its `facts` in front.
+pub(super) fn of_letter(block: &[u8], facts: &[(&str, &str)]) -> Bytes {
+    rewrite(block, facts, &["Nats-Rollup", OF_LETTER])
+}
+
+/// Returns the headers of a dead letter that goes back to its own stream, with `facts` in front.
+pub(super) fn of_returned(block: &[u8], facts: &[(&str, &str)]) -> Bytes {
+    rewrite(block, facts, &["Nats-Rollup", OF_LETTER])
+}
+
+/// Returns the headers of a dead letter that enters another stream than the one that has given it up.
+pub(super) fn of_redirected(block: &Bytes) -> Bytes {
+    dropping(&dropping(&of_client(block), &SPENT), &[OF_LETTER])
+}
+
+/// Removes the headers whose names have one of these beginnings.
+pub(super) fn dropping(block: &Bytes, beginnings: &[&str]) -> Bytes {
+    let is_dropped = |line: &[u8]| beginnings.iter().any(|start| line.starts_with(start.as_bytes()));
+    if block.split(|byte| *byte == b'\n').any(is_dropped) { rewrite(block, &[], beginnings) } else { block.clone() }
+}

@@ -1,0 +1,219 @@
+//! Messages that the store itself puts into a stream: dead letters, redrives, scheduled messages, copies, markers and advisories.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use glocal_core::home::may_be_stored;
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::sender::{self, SENDER_HEADER};
+
+use super::{Admission, Locked, Payment, Stop, check_move, check_write, headers, may_request, name_of, writes};
+use crate::config::literal;
+use crate::keeper::budget::Work;
+use crate::keeper::directives::{Directives, Header};
+use crate::keeper::headers::without_sender;
+use crate::keeper::search::check_subject;
+use crate::keeper::{ConsumerId, Keeper, Owner, Rights, SourceId, StreamId};
+use crate::key::Kind;
+use crate::rows::{Entry, Stored};
+
+impl Keeper {
+    /// Makes the sender of a request the agent of a consumer's dead letters. [`Self::check_reach`] must have checked its rights.
+    ///
+    /// A request that changes nothing takes them over only from an agent that may not write them any more.
+    pub(in crate::keeper) fn adopt_letters(
+        &mut self,
+        id: ConsumerId,
+        rights: &dyn Rights,
+        is_changed: bool,
+    ) -> Result<(), ApiError> {
+        let row = &self.catalog.consumer(id)?.row;
+        let former = row.letters_by.as_deref().filter(|_| !is_changed).and_then(|name| self.gate.agent(name).ok());
+        let subject = row.config.dead_letter();
+        let may_write = |agent: &Arc<dyn Rights>| subject.is_some_and(|subject| check_write(&**agent, subject).is_ok());
+        let agent = subject.map(|_| Box::from(name_of(rights)));
+        if row.letters_by == agent {
+            return Ok(());
+        }
+        if former.filter(may_write).is_some_and(|former| self.check_rights(id, &*former).is_ok()) {
+            return Ok(());
+        }
+        let consumer = self.catalog.consumer_mut(id)?;
+        consumer.row.letters_by = agent;
+        consumer.touch(Kind::Consumer, 0, &mut self.cache);
+        Ok(())
+    }
+
+    /// Admits a message that a consumer has given up, as a dead letter with these `facts` in its headers. `stays` is true if
+    /// its stream keeps the message, too.
+    pub(in crate::keeper) fn admit_letter(
+        &mut self,
+        id: ConsumerId,
+        Locked(message): Locked,
+        facts: &[(&str, &str)],
+        stays: bool,
+    ) -> Result<Admission, ApiError> {
+        let row = &self.catalog.consumer(id)?.row;
+        let subject: Arc<str> = row.config.dead_letter().unwrap_or_default().into();
+        // Releases up to 0.6.0 have checked the creator of a consumer only once, and have not stored its name.
+        let agent = row.letters_by.as_deref().map(|name| self.gate.agent(name)).transpose()?;
+        if let Some(agent) = &agent {
+            check_subject(&**agent, &message.subject)?;
+            check_move(&**agent, &subject, &message.headers)?;
+        }
+        // A letter in its own stream could fail again, without end.
+        let stream = self.stream_of_publish(&subject).filter(|stream| *stream != id.stream);
+        let stream = stream.ok_or_else(ApiError::stream_not_found)?;
+
+        let mut facts = facts.to_vec();
+        // Another agent's redrive would store the message a second time, so a reader could replay what it may not write.
+        if stays && agent.as_ref().is_some_and(|agent| !writes(&**agent, &message.subject)) {
+            facts.push((Header::DeadRedrive.name(), "denied"));
+        }
+        let headers = if self.catalog.stream(stream)?.row.config.stores_sender() {
+            // Readers of this stream trust that the sender has written to its subject, and the author has not.
+            let mover = agent.and_then(|agent| agent.sender());
+            facts.extend(mover.as_deref().map(|mover| (SENDER_HEADER, mover)));
+            facts.push((Header::DeadSender.name(), sender::read(&message.headers).unwrap_or_default()));
+            headers::of_letter(&without_sender(message.headers.clone()), &facts)
+        } else {
+            headers::of_letter(&message.headers, &facts)
+        };
+        let message = Stored { subject, ns: self.clock.ns, headers, payload: message.payload };
+        Ok(Admission { stream, message, payment: Payment::Afterwards(Work::Failure, Some(id)) })
+    }
+
+    /// Admits the message in a dead letter of the stream `from` to its old place. Returns `None` if it is no letter, or has no place.
+    pub(in crate::keeper) fn admit_redriven(
+        &mut self,
+        from: StreamId,
+        seq: u64,
+        Locked(letter): Locked,
+        rights: &dyn Rights,
+    ) -> Result<Option<Admission>, Stop> {
+        let row = &self.catalog.stream(from)?.row;
+        // Another server has let any client write these headers.
+        let is_migrated = row.migration.as_ref().and_then(|moved| moved.opened_at).is_some_and(|last| seq <= last);
+        let facts = Directives::parse(&letter.headers);
+        let Some(subject) =
+            facts.text(Header::DeadSubject).filter(|subject| literal(subject).is_some() && !is_migrated)
+        else {
+            return Ok(None);
+        };
+        let named = facts.text(Header::DeadStream).and_then(|name| self.catalog.stream_id(name).ok());
+        let direct = named.filter(|named| self.takes_back(*named, subject, from, rights));
+        let Some(stream) = direct.or_else(|| self.stream_of_publish(subject)).filter(|stream| *stream != from) else {
+            return Ok(None);
+        };
+        check_subject(rights, &letter.subject)?;
+        check_move(rights, subject, &letter.headers)?;
+        if facts.has_line(Header::DeadRedrive) {
+            let reason = "permission denied: the creator of a letter's consumer may not write its subject, and its stream has \
+                          kept the message; move the consumer back instead";
+            return Err(ApiError::new(ErrorKind::NotPermitted, reason).into());
+        }
+
+        let mut subject = Arc::from(subject);
+        let headers = if named != Some(stream) {
+            subject = self.rename(stream, &subject)?.unwrap_or(subject);
+            headers::of_redirected(&letter.headers)
+        } else if facts.has_line(Header::DeadSender) {
+            let author = facts.text(Header::DeadSender).map(|author| (SENDER_HEADER, author));
+            headers::of_returned(&without_sender(letter.headers.clone()), author.as_slice())
+        } else {
+            headers::of_returned(&letter.headers, &[])
+        };
+        let message = Stored { subject, ns: self.clock.ns, headers, payload: letter.payload.clone() };
+        let payment = self.await_turn(Work::Failure, Owner::LongRequests, stream, message.size())?;
+        Ok(Some(Admission { stream, message, payment }))
+    }
+
+    /// Returns true if a stream takes a letter back although no publish to `subject` would bring it there as it is.
+    fn takes_back(&mut self, id: StreamId, subject: &str, from: StreamId, rights: &dyn Rights) -> bool {
+        let Ok(stream) = self.catalog.stream(id) else { return false };
+        let config = &stream.row.config;
+        let has_sources = config.is_copy() && config.mirror.is_none();
+        let renames = stream.mappings.as_ref().is_some_and(|mappings| mappings.input.is_some());
+        let is_advisory = literal(subject).is_some_and(|name| !may_be_stored(name));
+        if !(has_sources || renames || is_advisory) || !self.takes_any_payload(id) {
+            return false;
+        }
+        // Releases up to 0.6.0 have let any client name the stream. So the letter must lie where that stream's letters go.
+        let sends_letters = self.catalog.consumers_of(id).any(|consumer| {
+            self.cache.visit(4);
+            let target = consumer.row.config.dead_letter().and_then(literal);
+            target.is_some_and(|target| self.catalog.look_up(target).stream == Some(from))
+        });
+        sends_letters || may_request(rights, "UPDATE", &config.name)
+    }
+
+    /// Returns the stream that would store a client's publish, if the store may move messages there.
+    fn stream_of_publish(&mut self, subject: &str) -> Option<StreamId> {
+        literal(subject).filter(|name| may_be_stored(*name))?;
+        self.stream_for(subject).filter(|stream| self.takes_any_payload(*stream))
+    }
+
+    /// Admits the message of a schedule that is due. Schedules of releases up to 0.6.0 have no `author`, and were checked only once.
+    pub(in crate::keeper) fn admit_scheduled(
+        &mut self,
+        stream: StreamId,
+        Locked(schedule): Locked,
+        author: Option<&str>,
+        target: &str,
+        headers: Bytes,
+        repeats: bool,
+    ) -> Result<Admission, ApiError> {
+        if let Some(author) = author {
+            check_write(&*self.gate.agent(author)?, target)?;
+        }
+        if self.lacks_outbox(stream) {
+            return Err(ApiError::above_rate());
+        }
+        let message = Stored { subject: target.into(), ns: self.clock.ns, headers, payload: schedule.payload };
+        let payment = if repeats { Payment::Afterwards(Work::Schedule, None) } else { Payment::Included };
+        Ok(Admission { stream, message, payment })
+    }
+
+    /// Admits a message that a source or mirror has got. Its origin has checked the right to read it.
+    pub(in crate::keeper) fn admit_copy(&mut self, id: SourceId, message: Stored) -> Result<Admission, Stop> {
+        let creator = &self.sources.source(id)?.row.creator;
+        if self.gate.agent(creator).and_then(|agent| check_write(&*agent, &message.subject)).is_err() {
+            let reason = format!(
+                "permission denied: '{creator}' has created this copy, and may not write all its subjects; \
+                 grant that right, or let another agent update the stream"
+            );
+            return Err(ApiError::new(ErrorKind::NotPermitted, reason).into());
+        }
+        let is_mirror = self.catalog.stream(id.stream)?.row.config.mirror.is_some();
+        let headers =
+            if is_mirror { headers::of_mirrored(&message.headers) } else { headers::of_sourced(&message.headers) };
+        let message = Stored { headers, ..message };
+        let payment = self.await_turn(Work::Copy, Owner::Source(id), id.stream, message.size())?;
+        Ok(Admission { stream: id.stream, message, payment })
+    }
+
+    /// Admits the marker that takes the place of an expired message.
+    pub(in crate::keeper) fn admit_marker(&self, stream: StreamId, expired: &Entry, headers: Bytes) -> Admission {
+        let message =
+            Stored { subject: Arc::clone(&expired.subject), ns: self.clock.ns, headers, payload: Bytes::new() };
+        Admission { stream, message, payment: Payment::Included }
+    }
+
+    /// Admits an advisory, if a stream stores its subject. One about a failed delivery names its consumer. A request has paid for any other.
+    pub(in crate::keeper) fn admit_advisory(
+        &mut self,
+        subject: &str,
+        payload: &Bytes,
+        failed: Option<ConsumerId>,
+    ) -> Option<Admission> {
+        let stream = self.stream_for(subject).filter(|stream| self.takes_any_payload(*stream))?;
+        let message = Stored { subject: subject.into(), ns: 0, headers: Bytes::new(), payload: payload.clone() };
+        let payment = if failed.is_some() { Payment::Afterwards(Work::Failure, failed) } else { Payment::Included };
+        Some(Admission { stream, message, payment })
+    }
+
+    /// Returns false for a stream of counters. A message that the store moves there would replace a sum.
+    fn takes_any_payload(&self, stream: StreamId) -> bool {
+        self.catalog.stream(stream).is_ok_and(|stream| !stream.row.config.allow_msg_counter)
+    }
+}

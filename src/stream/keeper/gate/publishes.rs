@@ -1,0 +1,290 @@
+//! Messages that an operation brings: publishes of clients, republished messages, and those of a migration.
+
+use std::sync::Arc;
+
+use glocal_core::home::{ACK_PREFIX, ACKS_HEADER, EVENT_PREFIX, may_be_stored};
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::limits::PUBLISH_ACKS_MAX;
+use glocal_core::mqtt::RETAINED_PREFIX;
+use glocal_core::name::RawFilter;
+
+use super::{Admission, Payment, check_retained, check_write, headers, may_request, sees};
+use crate::config::literal;
+use crate::keeper::directives::{Directives, Header};
+use crate::keeper::headers::with_sender;
+use crate::keeper::search::check_subject;
+use crate::keeper::{Keeper, Operation, Rights, StreamId};
+use crate::rows::Stored;
+
+/// Publish whose sender may cause the effects of all its headers.
+#[derive(Debug)]
+pub(in crate::keeper) struct Publish<'o> {
+    stream: StreamId,
+    operation: &'o Operation,
+    directives: &'o Directives<'o>,
+    /// Subject that `subject_transform` has given the message.
+    renamed: Option<Arc<str>>,
+}
+
+/// Subjects in `Glocal-Acks`. The sender may write them, and may read all messages of their consumers.
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct Acknowledgements(Vec<String>);
+
+impl<'o> Publish<'o> {
+    pub(in crate::keeper) const fn stream(&self) -> StreamId {
+        self.stream
+    }
+
+    /// Returns the subject under which the message is stored.
+    pub(in crate::keeper) fn subject(&self) -> &Arc<str> {
+        self.renamed.as_ref().unwrap_or(&self.operation.subject)
+    }
+
+    pub(in crate::keeper) const fn directives(&self) -> &'o Directives<'o> {
+        self.directives
+    }
+
+    pub(in crate::keeper) fn rights(&self) -> &'o dyn Rights {
+        &*self.operation.rights
+    }
+
+    pub(in crate::keeper) fn has_payload(&self) -> bool {
+        !self.operation.payload.is_empty()
+    }
+
+    /// Returns true if answers may depend on the stored messages of the subject. The right to write it is no right to read it.
+    pub(in crate::keeper) fn is_of_reader(&self) -> bool {
+        sees(self.rights(), self.subject())
+    }
+
+    /// Returns the message as its sender has written it.
+    pub(in crate::keeper) fn message(&self, ns: u64) -> Stored {
+        let Operation { headers, payload, .. } = self.operation;
+        Stored { subject: Arc::clone(self.subject()), ns, headers: headers.clone(), payload: payload.clone() }
+    }
+}
+
+impl Acknowledgements {
+    pub(in crate::keeper) fn into_subjects(self) -> Vec<String> {
+        self.0
+    }
+}
+
+/// Checks a publish, if it is a retained message of MQTT.
+pub(in crate::keeper) fn check_retained_publish(
+    operation: &Operation,
+    directives: &Directives<'_>,
+) -> Result<(), ApiError> {
+    if !operation.subject.starts_with(RETAINED_PREFIX) {
+        return Ok(());
+    }
+    check_retained(&*operation.rights, &operation.subject, directives)
+}
+
+impl Keeper {
+    /// Checks the rights for a publish that has just arrived. Its broker has checked the subject.
+    pub(in crate::keeper) fn clear_publish<'o>(
+        &mut self,
+        stream: StreamId,
+        operation: &'o Operation,
+        directives: &'o Directives<'o>,
+    ) -> Result<Publish<'o>, ApiError> {
+        check_retained_publish(operation, directives)?;
+        let publish = Publish { stream, operation, directives, renamed: self.rename(stream, &operation.subject)? };
+        directives.present().try_for_each(|header| self.check_header(&publish, header))?;
+        if self.lacks_outbox(stream) {
+            let description = "the stream republishes faster than the tenant's rate allows: try again later".into();
+            return Err(ApiError { description, ..ApiError::above_rate() });
+        }
+        Ok(publish)
+    }
+
+    /// Checks the rights for a message that has waited for the end of its batch. The rules may have changed meanwhile.
+    pub(in crate::keeper) fn clear_staged<'o>(
+        &mut self,
+        stream: StreamId,
+        operation: &'o Operation,
+        directives: &'o Directives<'o>,
+    ) -> Result<Publish<'o>, ApiError> {
+        check_write(&*operation.rights, &operation.subject)?;
+        self.clear_publish(stream, operation, directives)
+    }
+
+    /// Checks the right for the effect of one header. A refusal depends only on the rules, never on what is stored.
+    fn check_header(&mut self, publish: &Publish<'_>, header: Header) -> Result<(), ApiError> {
+        let Publish { stream, directives, .. } = *publish;
+        let rights = publish.rights();
+        let value = directives.text(header);
+        match header {
+            // Even a condition that holds tells something about its subject.
+            Header::ExpectedSubject => match value.filter(|other| **other != **publish.subject()) {
+                Some(other) => {
+                    let filter = RawFilter::parse(other.as_bytes()).map_err(|_| ApiError::bad_request())?;
+                    self.check_filter(stream, &filter, rights)
+                }
+                None => Ok(()),
+            },
+            // The right to write some subjects is no right to delete the other subjects.
+            Header::Rollup if value == Some("all") => {
+                check_own(rights)?;
+                check_write(rights, &format!("$JS.API.STREAM.PURGE.{}", self.catalog.stream(stream)?.row.config.name))
+            }
+            // A schedule would outlive the grant of its sender. A value that is no subject is refused later, by name.
+            Header::ScheduleTarget | Header::Scheduler => match value.filter(|subject| literal(subject).is_some()) {
+                Some(subject) => check_own(rights).and_then(|()| check_write(rights, subject)),
+                None => Ok(()),
+            },
+            // Another agent's redrive would publish a forged dead letter there.
+            Header::DeadSubject => {
+                let mut subjects = directives.texts(header).filter(|subject| literal(subject).is_some());
+                subjects.try_for_each(|subject| check_write(rights, subject))
+            }
+            // These concern only the message's own subject. An id counts within the sender's rights, see `duplicates`.
+            Header::MessageId
+            | Header::ExpectedStream
+            | Header::ExpectedSequence
+            | Header::ExpectedId
+            | Header::ExpectedSubjectSequence
+            | Header::Rollup
+            | Header::Ttl
+            | Header::Increment
+            | Header::DeadRedrive
+            // These have no effect without a header that is checked above.
+            | Header::Schedule
+            | Header::ScheduleTtl
+            | Header::ScheduleNext
+            // A batch belongs to one agent of the tenant, see `batch_key`.
+            | Header::BatchId
+            | Header::BatchSequence
+            | Header::BatchCommit
+            // See `clear_acknowledgements` and `check_retained`.
+            | Header::Acks
+            | Header::Response
+            // See `admit_publish`, which removes them.
+            | Header::DeadStream
+            | Header::DeadSender
+            | Header::Path => Ok(()),
+        }
+    }
+
+    /// Checks the rights for the header `Glocal-Acks`.
+    pub(in crate::keeper) fn clear_acknowledgements(
+        &mut self,
+        operation: &Operation,
+        directives: &Directives<'_>,
+    ) -> Result<Acknowledgements, ApiError> {
+        if !directives.has_line(Header::Acks) {
+            return Ok(Acknowledgements::default());
+        }
+        let subjects = acknowledged_subjects(directives)?;
+        for subject in &subjects {
+            check_own(&*operation.rights)?;
+            if literal(subject).is_none() || !subject.starts_with(ACK_PREFIX) {
+                return Err(ApiError::no_acknowledgement());
+            }
+            check_write(&*operation.rights, subject)?;
+            if let Some(delivery) = self.delivery(subject) {
+                self.check_reader(delivery.consumer, operation)?;
+            }
+        }
+        Ok(Acknowledgements(subjects))
+    }
+
+    /// Admits a publish. `message` is [`Publish::message`], with the changes that its stream makes.
+    pub(in crate::keeper) fn admit_publish(
+        &self,
+        publish: &Publish<'_>,
+        mut message: Stored,
+    ) -> Result<Admission, ApiError> {
+        debug_assert_eq!(message.subject, *publish.subject());
+        let Publish { stream, directives, .. } = *publish;
+        let rights = publish.rights();
+        // The subjects of acknowledgements mean nothing to later readers.
+        if directives.has_line(Header::Acks) {
+            message.headers = headers::dropping(&message.headers, &[ACKS_HEADER]);
+        }
+        // A redrive puts a letter into this stream even if no publish could. An agent that may update the stream could arrange that.
+        let may_enter = |name: &str| may_request(rights, "UPDATE", name);
+        if directives.has_line(Header::DeadStream) && !directives.texts(Header::DeadStream).all(may_enter) {
+            message.headers = headers::dropping(&message.headers, &[Header::DeadStream.name()]);
+        }
+        message.headers = headers::of_client(&message.headers);
+        if self.catalog.stream(stream)?.row.config.stores_sender() {
+            message.headers = with_sender(&message.headers, rights)?;
+        }
+        Ok(Admission { stream, message, payment: Payment::ByOperation })
+    }
+
+    /// Admits a message that a store has republished. It was checked and paid for when it left, see [`Self::release_republished`].
+    pub(in crate::keeper) fn admit_republished(
+        &mut self,
+        stream: StreamId,
+        message: Stored,
+        sender: &dyn Rights,
+    ) -> Result<Admission, ApiError> {
+        if !sender.comes_from_store() {
+            return Err(ApiError::not_permitted());
+        }
+        let subject = self.rename(stream, &message.subject)?.unwrap_or(message.subject);
+        let message = Stored { subject, headers: headers::of_republished(&message.headers), ..message };
+        Ok(Admission { stream, message, payment: Payment::ByOperation })
+    }
+
+    /// Admits a message of another server. `target` is that of its schedule.
+    pub(in crate::keeper) fn admit_migrated(
+        stream: StreamId,
+        message: Stored,
+        target: Option<&str>,
+        administrator: &dyn Rights,
+    ) -> Result<Admission, ApiError> {
+        if !literal(&message.subject).is_some_and(|name| may_be_stored(name) || name.as_str().starts_with(EVENT_PREFIX))
+        {
+            return Err(ApiError::new(ErrorKind::BadRequest, "no stream can store its subject"));
+        }
+        check_write(administrator, &message.subject)?;
+        target.map_or(Ok(()), |target| check_write(administrator, target))?;
+        let message = Stored { headers: headers::of_migrated(&message.headers), ..message };
+        Ok(Admission { stream, message, payment: Payment::ByOperation })
+    }
+
+    /// Returns the subject that `subject_transform` gives a message, or `None` if the subject stays.
+    pub(super) fn rename(&mut self, stream: StreamId, subject: &Arc<str>) -> Result<Option<Arc<str>>, ApiError> {
+        let stream = self.catalog.stream(stream)?;
+        let transform = stream.mappings.as_ref().and_then(|mappings| mappings.input.as_ref());
+        let Some(transform) = transform.filter(|transform| transform.matches(subject)) else { return Ok(None) };
+        let unusable =
+            || ApiError::new(ErrorKind::BadRequest, "'subject_transform' gives no subject that can be stored");
+        let renamed = transform.apply(subject).ok_or_else(unusable)?;
+
+        let may_move = self
+            .gate
+            .agent(stream.row.mapped_by.as_deref().unwrap_or_default())
+            .is_ok_and(|agent| check_subject(&*agent, subject).is_ok() && check_write(&*agent, &renamed).is_ok());
+        if !may_move {
+            let reason = "permission denied: the agent that has set 'subject_transform' has lost a right; \
+                          update the stream as an agent that has it";
+            return Err(ApiError::new(ErrorKind::NotPermitted, reason));
+        }
+        Ok(Some(renamed))
+    }
+}
+
+fn check_own(rights: &dyn Rights) -> Result<(), ApiError> {
+    if rights.is_own() { Ok(()) } else { Err(ApiError::not_permitted()) }
+}
+
+/// Returns the subjects in all values of `Glocal-Acks`. Spaces or commas separate them.
+fn acknowledged_subjects(directives: &Directives<'_>) -> Result<Vec<String>, ApiError> {
+    let mut subjects = Vec::new();
+    for value in directives.texts(Header::Acks) {
+        // The name of a consumer may contain a comma, too.
+        let spaced = value.replace(&format!(",{ACK_PREFIX}"), &format!(" {ACK_PREFIX}"));
+        let words = spaced.split_whitespace().map(|word| word.trim_end_matches(','));
+        let named = words.filter(|word| !word.is_empty()).take(PUBLISH_ACKS_MAX + 1);
+        subjects.extend(named.map(str::to_owned));
+        if subjects.len() > PUBLISH_ACKS_MAX {
+            return Err(ApiError::too_many_acks());
+        }
+    }
+    Ok(subjects)
+}

@@ -1,0 +1,149 @@
+//! Messages that leave the store: to the sender of a request, to a worker, to a copy, or to the subscribers of another subject.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use glocal_core::jetstream::ApiError;
+use glocal_core::sender::{self, SENDER_HEADER};
+
+use super::{Locked, Stop, check_move};
+use crate::keeper::answers::rewrite;
+use crate::keeper::budget::{Amount, Work};
+use crate::keeper::cache::READ_BYTES_PER_COST;
+use crate::keeper::counter::Counter;
+use crate::keeper::directives::Header;
+use crate::keeper::headers::{without_sender, without_status};
+use crate::keeper::pull::Pull;
+use crate::keeper::republish::Republication;
+use crate::keeper::search::check_subject;
+use crate::keeper::{Answer, ConsumerId, Keeper, Owner, Rights, StepError, StreamId, Target};
+use crate::key::Kind;
+use crate::rows::Stored;
+
+impl Locked {
+    pub(in crate::keeper) const fn subject(&self) -> &Arc<str> {
+        &self.0.subject
+    }
+
+    pub(in crate::keeper) const fn ns(&self) -> u64 {
+        self.0.ns
+    }
+
+    pub(in crate::keeper) const fn headers(&self) -> &Bytes {
+        &self.0.headers
+    }
+
+    pub(in crate::keeper) const fn payload_bytes(&self) -> usize {
+        self.0.payload.len()
+    }
+
+    /// See [`Stored::size`].
+    pub(in crate::keeper) fn size(&self) -> u64 {
+        self.0.size()
+    }
+
+    /// Forgets the payload, for a reader that wants only headers.
+    pub(in crate::keeper) fn drop_payload(&mut self) {
+        self.0.payload = Bytes::new();
+    }
+
+    /// Returns the value of a counter. It must reach only a publish that [is of a reader](super::Publish::is_of_reader).
+    pub(in crate::keeper) fn counter(&self) -> Option<Counter> {
+        Counter::of(&self.0)
+    }
+}
+
+impl Keeper {
+    /// Returns a message that is in the index. If it is not in memory, `ahead` messages are read.
+    pub(in crate::keeper) fn message(&mut self, stream: StreamId, seq: u64, ahead: u64) -> Result<Locked, StepError> {
+        let key = stream.key(Kind::Message, seq, 0);
+        let end = stream.key(Kind::Message, seq + ahead, 0);
+        let Some((message, has_sender)) = self.cache.value(key, end)?.and_then(Stored::decode_marked) else {
+            self.note_damaged(key);
+            return Err(ApiError::damaged().into());
+        };
+        self.cache.cost += message.size() / READ_BYTES_PER_COST;
+        // Stores of earlier releases can hold messages with a status, or with a sender that their publisher has written.
+        let headers = without_status(&message.headers);
+        Ok(Locked(Stored { headers: if has_sender { headers } else { without_sender(headers) }, ..message }))
+    }
+
+    /// Opens a message for the answer to a request. That answer then waits for the tenant's rate, see [`Self::charge_get`].
+    pub(in crate::keeper) fn release_to_request(
+        &mut self,
+        Locked(message): Locked,
+        rights: &dyn Rights,
+    ) -> Result<Stored, ApiError> {
+        check_subject(rights, &message.subject)?;
+        self.job().has_read = true;
+        Ok(message)
+    }
+
+    /// Opens a message for the first pull of a consumer. `bytes` is the size of the delivery. Returns `None` if the pull has no room for it.
+    pub(in crate::keeper) fn release_to_worker(
+        &mut self,
+        id: ConsumerId,
+        Locked(message): Locked,
+        bytes: u64,
+        is_repeat: bool,
+    ) -> Result<Option<Stored>, ApiError> {
+        let pull = self.catalog.consumer(id)?.pulls.queue.front().ok_or_else(ApiError::bad_request)?;
+        check_subject(&*pull.rights, &message.subject)?;
+        if pull.bytes.is_some_and(|left| bytes > left) {
+            return Ok(None);
+        }
+        self.flow.send(pull, bytes, self.now);
+        if is_repeat && self.budget.is_limited() {
+            let to = pull.to.clone();
+            self.catalog.consumer_mut(id)?.repeats_at = self.charge(Work::Repeat, &to, Amount::message(bytes));
+        }
+        Ok(Some(message))
+    }
+
+    /// Returns a delivery of this size for a further listener of its consumer, unless that may not read it.
+    pub(in crate::keeper) fn release_to_listener(
+        &mut self,
+        delivery: &Answer,
+        pull: &Pull,
+        bytes: u64,
+    ) -> Option<Answer> {
+        let Target::Requester { shown: Some(subject), .. } = &delivery.target else { return None };
+        check_subject(&*pull.rights, subject).ok()?;
+        self.cache.cost += bytes / READ_BYTES_PER_COST;
+        self.flow.send(pull, bytes, self.now);
+        let target = Target::Requester { to: pull.to.clone(), shown: Some(Arc::clone(subject)) };
+        Some(Answer { target, ..delivery.clone() })
+    }
+
+    /// Opens a message for a source or mirror. The copy's own store pays for it, and its window stops the origin meanwhile.
+    pub(in crate::keeper) fn release_to_copy(Locked(message): Locked, creator: &dyn Rights) -> Option<Stored> {
+        check_subject(creator, &message.subject).is_ok().then_some(message)
+    }
+
+    /// Returns a republished message for the subscribers of its new subject. With `may_wait`, it waits for the tenant's rate.
+    pub(in crate::keeper) fn release_republished(
+        &mut self,
+        republication: &Republication,
+        may_wait: bool,
+    ) -> Result<Answer, Stop> {
+        let Republication { message: Locked(message), subject, headers, agent } = republication;
+        let agent = self.gate.agent(agent)?;
+        check_subject(&*agent, &message.subject)?;
+        check_move(&*agent, subject, headers)?;
+        let bytes = message.size();
+        if may_wait {
+            self.budget.await_turn(Work::Republish, Owner::Outbox, bytes, self.now).map_err(Stop::Waits)?;
+        }
+        self.budget.use_turn(Work::Republish, Owner::Outbox, bytes, self.now);
+
+        // The author has not written to the new subject. Other tenants may read it, so the agent's name stays hidden, too.
+        let headers = if sender::read(headers).is_some() {
+            let name = agent.sender().unwrap_or_default();
+            let tenant = name.split('/').next().unwrap_or_default();
+            rewrite(&without_sender(headers.clone()), &[(SENDER_HEADER, tenant)], &[Header::DeadSender.name()])
+        } else {
+            super::headers::dropping(headers, &[Header::DeadSender.name()])
+        };
+        Ok(Answer { headers, ..Answer::new(Target::Republished(Arc::clone(subject)), message.payload.clone()) })
+    }
+}
