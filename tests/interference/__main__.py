@@ -23,6 +23,7 @@ from client import MESH
 
 # A rule takes this subject from the agents at the end.
 WITHDRAWN = "shared.open.withdrawn"
+WORK = "the others work"
 SIDES = {"integrity": ("with the actor", "without it"), "secrecy": ("with one secret", "with the other")}
 
 
@@ -31,7 +32,7 @@ class Case:
         self.undisturbed = undisturbed
         self.seed, self.options, self.shape = seed, options, world.shape_of(seed)
         self.faults = []
-        # The steps of this round that may have had an effect.
+        # The latest steps that may have had an effect.
         self.trace = []
         self.taken = self.accepted = 0
         self.attributed = set()
@@ -53,12 +54,13 @@ class Case:
         return self
 
     def play(self, number, before, after):
-        self.trace = []
+        # The others meet the effects of the last round's second half only now.
+        self.trace = self.trace[self.trace.index(WORK) + 1 :] if self.trace else []
         answers = [self.take(step) for step in before]
         for others in self.others:
             self.stay_alive()
             others.work(number)
-        self.trace.append("the others work")
+        self.trace.append(WORK)
         answers += [self.take(step) for step in after]
 
         heard = [heard_by_actor(actor.listen()) for actor in self.actors]
@@ -107,7 +109,7 @@ class Case:
             return f"ok    {title} ({self.taken} steps, {self.accepted} not refused)"
         command = f"run/tests/interference_test.sh --seeds {self.seed} --rounds {self.options.rounds}"
         trace = [
-            "the steps of the last round that may have had an effect:",
+            "the latest steps that may have had an effect:",
             *(f"  {line[:400]}" for line in self.trace),
         ]
         lines = [*"\n".join(self.faults[:4]).splitlines(), *trace, f"repeat with: {command}"]

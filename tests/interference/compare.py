@@ -99,7 +99,7 @@ class View:
     def __init__(self, shape, results, streams, heard):
         self.shape = shape
         self.parts = {}
-        # Messages under the actor's names that show another sender. The actor may delete them, but not make them.
+        # Messages under the actor's names that show another agent as their sender. The actor may delete them, but not make them.
         self.attributed = set()
         for number, (stream, what, answers) in enumerate(results):
             self.parts[f"the answer to {what} ({number})"] = plain(answers, self.masks(stream))
@@ -127,8 +127,9 @@ class View:
         subject = message.subject if subject.endswith(">") else subject
         if not (self.shape.may_write(subject) and matches_any(subjects, subject)):
             return True
-        sender = message.headers.get("Glocal-Sender", "/actor")
-        if not sender.endswith("/actor") and not MOVED & message.headers.keys():
+        sender = message.headers.get("Glocal-Sender", "")
+        # A tenant alone names no agent.
+        if "/" in sender and not sender.endswith("/actor") and not MOVED & message.headers.keys():
             self.attributed.add(plain(f"{place} has '{message.payload}' on {subject} from {sender}"))
         return False
 

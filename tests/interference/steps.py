@@ -303,7 +303,7 @@ class Generator:
         return self.guess(RETAINED[0])
 
     def count(self):
-        return [self.publish("counts.open"), self.publish("counts.open")]
+        return [self.publish("counts.open", {"Nats-Incr": "1000"}), self.publish("counts.open")]
 
     def schedule(self):
         first = self.pick(["shared", "local"])
