@@ -242,7 +242,7 @@ impl Buckets<'_> {
                 }
                 ErrorKind::SealedStream => "the bucket is sealed; use another one".to_owned(),
                 ErrorKind::NoTtl => {
-                    "the bucket's stream needs the setting allow_msg_ttl, which 'glocal kv create' gives it".to_owned()
+                    format!("allow keys to expire, for good: {command} create {bucket} --update --marker-ttl 1s")
                 }
                 _ => return None,
             },

@@ -301,11 +301,8 @@ impl StreamConfig {
             self.allow_rollup_hdrs = false;
         }
         self.num_replicas = self.num_replicas.max(1);
-        // Copied messages are never duplicates, so a stream without subjects needs no window.
-        if self.duplicate_window == 0 && !self.subjects.is_empty() {
-            // The default must pass `check`, which allows no window above the maximum age.
-            let longest = if self.max_age == 0 { u64::MAX } else { self.max_age };
-            self.duplicate_window = DUPLICATE_WINDOW_NS_DEFAULT.min(longest);
+        if self.duplicate_window == 0 {
+            self.duplicate_window = self.default_window();
         }
         // A client that sends back an answer must get an equal configuration.
         let mut metadata = self.metadata.0.take().unwrap_or_default();
@@ -479,6 +476,21 @@ impl StreamConfig {
         if self.sealed { replaced(settings, self, &["max_age", "allow_rollup_hdrs"]) } else { Vec::new() }
     }
 
+    /// Returns true if `duplicate_window` is not the one that [`Self::fill`] chooses.
+    fn has_own_window(&self) -> bool {
+        self.duplicate_window != self.default_window()
+    }
+
+    fn default_window(&self) -> u64 {
+        // Copied messages are never duplicates, so a stream without subjects needs no window.
+        if self.subjects.is_empty() {
+            return 0;
+        }
+        // The default must pass `check`, which allows no window above the maximum age.
+        let longest = if self.max_age == 0 { u64::MAX } else { self.max_age };
+        DUPLICATE_WINDOW_NS_DEFAULT.min(longest)
+    }
+
     /// Returns the names of the settings that are stored without effect.
     pub(crate) fn ignored(&self) -> impl Iterator<Item = &'static str> {
         let settings = [
@@ -487,6 +499,8 @@ impl StreamConfig {
             ("persist_mode", self.persist_mode == PersistMode::Async),
             ("placement", self.placement.0.is_some()),
             ("mirror_direct", self.mirror_direct && self.mirror.is_none()),
+            // Copied messages are never duplicates.
+            ("duplicate_window", !self.sources.is_empty() && self.has_own_window()),
             ("deliver", self.origins().any(|origin| origin.external.as_ref().is_some_and(|to| !to.deliver.is_empty()))),
             ("consumer_limits", self.consumer_limits().max_ack_pending.is_some_and(|max| max > ACK_PENDING_MAX)),
             // A time to live has whole seconds.
@@ -501,7 +515,8 @@ impl StreamConfig {
     /// The first setting that is fixed.
     pub(crate) fn check_update(&self, new: &Self) -> Result<(), ApiError> {
         let refuse = |reason: &str| Err(ApiError::stream_config(reason));
-        if self.mirror != new.mirror {
+        // Without its mirror, the stream takes publishes and continues its sequence, as after the loss of the origin.
+        if new.mirror.is_some() && self.mirror != new.mirror {
             return Err(ApiError::mirror_fixed());
         }
         let is_moved =

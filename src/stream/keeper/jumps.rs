@@ -1,7 +1,8 @@
 //! Jumps of the wall clock.
 //!
 //! After a jump back, stored times lie in the future. [`crate::clock::Clock::past`] takes care of ages. Delays are stored
-//! again at once, and repeating schedules and times to live are set again by the work of their streams.
+//! again at once, and repeating schedules and times to live are set again by the work of their streams. Mirrors of buckets
+//! copy their origins again.
 
 use std::collections::BTreeMap;
 
@@ -41,6 +42,7 @@ impl Keeper {
         }
         if self.clock.go_back(now) {
             self.rewrite_times(expected_ns);
+            self.distrust_expiry();
         }
 
         let jump_ns = self.clock.ns.abs_diff(expected_ns);

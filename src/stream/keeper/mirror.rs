@@ -118,6 +118,23 @@ impl Keeper {
         Ok(id)
     }
 
+    /// Makes the mirrors of buckets begin again at their next contact, if they can have expired values by a clock that was ahead. Until
+    /// then they keep the rest. Other mirrors may have the only copy of a message, so they stay as they are.
+    pub(super) fn distrust_expiry(&mut self) {
+        self.cache.visit(self.sources.all.len());
+        let expires = |id: &SourceId| {
+            let config = self.catalog.stream(id.stream).map(|stream| &stream.row.config);
+            config.is_ok_and(|config| config.max_age != 0 || config.allow_msg_ttl)
+        };
+        let of_buckets = self.sources.all.iter().filter(|(_, source)| source.mirrors_bucket());
+        for id in of_buckets.map(|(id, _)| *id).filter(expires).collect::<Vec<_>>() {
+            if let Some(position) = self.source_row_mut(id).ok().and_then(|row| row.position.as_mut()) {
+                position.void();
+                self.pause_source(id, self.now);
+            }
+        }
+    }
+
     /// Returns successors in the stream `new` for the durable consumers of the stream `old`. Their pulls end with a status after
     /// which clients pull again.
     fn renew_consumers(&mut self, old: StreamId, new: StreamId) -> Result<Vec<Consumer>, ApiError> {

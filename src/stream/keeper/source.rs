@@ -147,6 +147,10 @@ impl Source {
         self.row.origin.store == ALL_SITES
     }
 
+    pub(super) fn mirrors_bucket(&self) -> bool {
+        self.plan.as_ref().is_some_and(|plan| plan.mode == Mode::Bucket)
+    }
+
     /// Returns the name of the origin's store.
     pub(super) fn store<'s>(&'s self, sites: &'s Sites) -> &'s str {
         if self.row.origin.store.is_empty() { sites.own_name() } else { &self.row.origin.store }

@@ -94,7 +94,10 @@ impl Batch {
     /// `None` if the batch has no such message. Unless it stores the rest, too, the copy must then ask with a new number.
     #[must_use]
     pub fn position_after(&self, count: usize) -> Option<Position> {
-        let through = self.messages.get(count.checked_sub(1)?)?.seq;
+        let through = match count.checked_sub(1) {
+            Some(last) => self.messages.get(last)?.seq,
+            None => self.messages.first().map_or(self.position.through, |first| first.seq.saturating_sub(1)),
+        };
         let rest = (self.messages.len() - count) as u64;
         let mut position = self.position.clone();
         if rest > 0 {

@@ -58,6 +58,15 @@ impl Position {
         self.through
     }
 
+    /// Makes the origin answer with a restart: it has no history in common with such a position.
+    pub(crate) fn void(&mut self) {
+        self.lives.clear();
+    }
+
+    pub(crate) const fn is_void(&self) -> bool {
+        self.lives.is_empty()
+    }
+
     /// Returns the encoding, which has a version and is never empty.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {

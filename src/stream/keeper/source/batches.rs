@@ -20,7 +20,7 @@ use crate::keeper::gate::Stop;
 use crate::keeper::path::{Passage, Path};
 use crate::keeper::room::{Allowance, Shape};
 use crate::keeper::{CopyState, Keeper, Owner, Progress, SourceId, StepError, StreamId, done};
-use crate::protocol::{Batch, Message, Mode, Restart, Want};
+use crate::protocol::{Batch, Message, Mode, Position, Restart, Want};
 use crate::rows::{Entry, SourceRow, Stored};
 
 /// Result of the attempt to store a message.
@@ -112,23 +112,43 @@ impl Keeper {
         }
 
         // A mirror whose row was lost has no position, and would get its sequences again.
-        let goes_back = batch.messages.first().is_some_and(|message| message.seq <= last);
+        let goes_back = plan.mode != Mode::Source && batch.messages.first().is_some_and(|message| message.seq <= last);
         let restart = batch.restart.or(goes_back.then_some(Restart::Replaced));
-        (source.lag, source.upstream) = (batch.lag.saturating_add(batch.messages.len() as u64), batch.upstream.clone());
+        // The messages that the origin had left for the copy have gone with its history. A mirror of a bucket misses nothing.
+        let is_lost = matches!(batch.restart, Some(Restart::Restored | Restart::Replaced)) && plan.mode != Mode::Bucket;
+        let lost = if is_lost { source.lag } else { 0 };
+        let lag = batch.lag.saturating_add(batch.messages.len() as u64);
+        let resumed = (batch.position_after(0), batch.missed);
+        source.upstream = batch.upstream.clone();
         if source.upstream.contains(&own) {
             let reason = format!("detected cycle: '{}' is a mirror of '{own}'", source.origin_name(&self.sites));
             let error = ApiError::new(ErrorKind::CopyLoop, reason);
             self.fail_source(id, Fault { state: CopyState::Loop, error });
             return Ok(false);
         }
-        if let Some(restart) = restart.filter(|_| plan.mode != Mode::Source) {
-            // The origin has answered, so readers must wait for its messages instead of hearing that it is missing.
-            self.sources.source_mut(id)?.fault = None;
-            let new = self.begin_again(id)?;
-            self.count_restart(new, restart)?;
-            return Ok(false);
-        }
-        Ok(true)
+        source.lag = lag;
+        let Some(restart) = restart else { return Ok(true) };
+        // The origin has answered, so readers must wait for its messages instead of hearing that it is missing.
+        source.fault = None;
+        source.row.missed = source.row.missed.saturating_add(lost);
+        source.row.lag = lag;
+        let id = if plan.mode == Mode::Source { self.enter_history(id, resumed)? } else { self.begin_again(id)? };
+        self.count_restart(id, restart)?;
+        Ok(false)
+    }
+
+    /// Moves a source to the position at which its origin goes on after a restart, and asks from there. So the restart counts once,
+    /// even if the stream has no room for the first message.
+    fn enter_history(
+        &mut self,
+        id: SourceId,
+        (position, missed): (Option<Position>, u64),
+    ) -> Result<SourceId, ApiError> {
+        let row = self.source_row_mut(id)?;
+        row.position = position;
+        row.missed = row.missed.saturating_add(missed);
+        self.pause_source(id, self.now);
+        Ok(id)
     }
 
     /// Gives a new copy the position and the counts of one whose site has left, if its first batch shows the same stream. So a site
@@ -266,7 +286,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Notes progress. The step that moves the position into a batch also counts its missed messages and its restart, once.
+    /// Notes progress. The step that moves the position into a batch also counts its missed messages, once.
     fn open_batch(&mut self, id: SourceId) -> Result<(), ApiError> {
         let source = self.sources.source_mut(id)?;
         source.fault = None;
@@ -276,12 +296,12 @@ impl Keeper {
         run.has_followed = true;
         run.blocked_since = None;
         let batch = run.batches.front_mut().ok_or_else(ApiError::bad_request)?;
-        let (missed, restart) = (std::mem::take(&mut batch.missed), batch.restart.take());
+        let missed = std::mem::take(&mut batch.missed);
         if missed > 0 {
             let row = self.source_row_mut(id)?;
             row.missed = row.missed.saturating_add(missed);
         }
-        restart.map_or(Ok(()), |restart| self.count_restart(id, restart))
+        Ok(())
     }
 
     /// Takes the position after the first batch, and confirms it. An idle copy changes no row.

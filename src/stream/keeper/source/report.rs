@@ -182,7 +182,7 @@ impl Keeper {
             "name": origin.name,
             "lag": source.lag,
             "active": source.heard_at.map_or(-1, ns_since),
-            "complete": source.row.position.is_some() && source.lag == 0,
+            "complete": source.row.position.as_ref().is_some_and(|position| !position.is_void()) && source.lag == 0,
             "site": store,
             "state": state.code(),
             "copied": source.row.copied,

@@ -241,3 +241,40 @@ fn a_mirror_tells_a_client_that_takes_it_for_a_bucket_of_its_own() {
     stores.create(MILL, "KV_m", bucket(json!({ "mirror": renaming })));
     assert_eq!(stores.ask(MILL, "STREAM.MSG.GET.KV_m", &json!({ "last_by_subj": "$KV.m.a" }))["message"]["seq"], 1);
 }
+
+#[test]
+fn a_mirror_of_a_bucket_gets_back_what_a_wrong_clock_has_expired() {
+    const DAY_NS: u64 = 24 * 3600 * 1_000_000_000;
+    for restarts in [false, true] {
+        let mut stores = Stores::new(false);
+        stores.create(HOME, "KV_c", bucket(json!({ "subjects": ["$KV.c.>"], "max_age": DAY_NS })));
+        stores.create(PLANT, "KV_c", bucket(json!({ "mirror": origin("KV_c", "home"), "max_age": DAY_NS })));
+        stores.publish(HOME, "$KV.c.a", "1");
+        stores.pass(1000);
+        stores.homes[PLANT].start_ns += 2 * DAY_NS;
+        assert_eq!(stores.info(PLANT, "KV_c")["state"]["messages"], 0);
+
+        stores.cut = Some(PLANT);
+        stores.homes[PLANT].start_ns -= 2 * DAY_NS;
+        if restarts {
+            stores.restart(PLANT, None);
+        }
+        assert_eq!(stores.shown(PLANT, "KV_c", "complete"), false);
+        assert_ne!(stores.shown(PLANT, "KV_c", "state"), "current");
+        stores.cut = None;
+        stores.pass(6000);
+        assert_eq!((stores.words(PLANT, "KV_c"), stores.shown(PLANT, "KV_c", "state")), ("1".into(), json!("current")));
+    }
+}
+
+#[test]
+fn without_its_mirror_a_stream_takes_publishes_and_continues_its_sequence() {
+    let mut stores = mirrored(true);
+    stores.publish(HOME, "$KV.c.a", "1 2");
+    stores.pass(1000);
+    stores.update(PLANT, "KV_m", bucket(json!({ "subjects": ["$KV.c.>"] })));
+    stores.publish(HOME, "$KV.c.a", "lost");
+    stores.restart(PLANT, None);
+    assert_eq!(stores.send(PLANT, "$KV.c.a", "Nats-Expected-Last-Subject-Sequence: 2", "3")["seq"], 3);
+    assert_eq!((stores.words(PLANT, "KV_m"), stores.info(PLANT, "KV_m").get("mirror")), ("2 3".into(), None));
+}

@@ -468,7 +468,7 @@ fn origins_that_cannot_work_are_refused_by_name() {
         ("A", mirror(json!({ "first_seq": 9 })), "first sequence"),
         ("A", mirror(json!({ "allow_msg_schedules": true })), "schedule"),
         ("A", mirror(json!({ "subject_delete_marker_ttl": 1_000_000_000 })), "markers forbidden"),
-        ("M", json!({}), "mirror configuration can not be updated"),
+        ("M", json!({ "mirror": origin("other", "plant") }), "mirror configuration can not be updated"),
         ("R", mirror(json!({})), "mirror configuration can not be updated"),
         ("R", source(json!({ "domain": "plant", "opt_start_seq": 4 })), "start of a source"),
         ("R", answers::merged(source(json!({ "domain": "plant" })), json!({ "sealed": true })), "can not be sealed"),
@@ -476,4 +476,38 @@ fn origins_that_cannot_work_are_refused_by_name() {
         let error = stores.configure(HOME, if name == "A" { "CREATE" } else { "UPDATE" }, name, config);
         assert!(error["description"].as_str().is_some_and(|text| text.contains(reason)), "{reason}: {error}");
     }
+}
+
+#[test]
+fn jobs_that_a_source_knew_of_count_as_missed_once_when_their_stream_is_made_again() {
+    let mut stores = Stores::new(false);
+    stores.create(PLANT, "R", json!({}));
+    let mut config = json!({ "sources": [origin("R", "plant")], "max_msgs": 1, "discard": "new" });
+    stores.create(HOME, "R", config.clone());
+    stores.publish(PLANT, "R", &["job"; 41].join(" "));
+    stores.pass(12_000);
+    assert_eq!([stores.shown(HOME, "R", "state"), stores.shown(HOME, "R", "lag")], [json!("full"), json!(40)]);
+
+    stores.restart(PLANT, Some(&BTreeMap::new()));
+    stores.create(PLANT, "R", json!({}));
+    stores.publish(PLANT, "R", "new newer");
+    stores.restart(HOME, None);
+    stores.pass(20_000);
+    let figures = |stores: &mut Stores| ["missed", "restarts", "lag"].map(|key| stores.shown(HOME, "R", key));
+    assert_eq!(figures(&mut stores), [40, 1, 2]);
+    config["max_msgs"] = (-1).into();
+    stores.update(HOME, "R", config);
+    stores.pass(6000);
+    assert_eq!(stores.words(HOME, "R"), "job new newer");
+    assert_eq!(figures(&mut stores), [40, 1, 0]);
+}
+
+#[test]
+fn a_window_for_the_ids_of_copied_messages_is_named_as_ignored() {
+    let mut stores = Stores::new(false);
+    let sources = json!([origin("R", "plant")]);
+    stores.create(HOME, "A", json!({ "sources": sources, "duplicate_window": 60_000_000_000_u64 }));
+    stores.create(HOME, "B", json!({ "sources": sources, "subjects": ["b"] }));
+    let ignored = ["A", "B"].map(|name| stores.info(HOME, name)["config"]["metadata"]["glocal.ignored"].take());
+    assert_eq!(ignored, [json!("duplicate_window"), Value::Null]);
 }
