@@ -186,7 +186,7 @@ declare -A NEEDS=(
 
 # Scripts that repeat other tests; tests/README.md names these. 'run/long.sh' runs the scripts in its parts 'release' and 'clients'.
 REPEATS=(isolation_matrix_test federation_ring_test dedicated_bridge_test edge_tenants_test nats_matrix_test nats_programs_test
-    memory_limit_test lifetimes_test streams_soak cross_global_test migration_test interference_test)
+    memory_limit_test lifetimes_test streams_soak cross_global_test migration_test)
 # The longest scripts start first, so that the run does not end with one of them alone.
 LONGEST=(enrolment_test http_test nats_streams_test page_test insider_test join_test nats_clients_test migrate_test cell_test sites_test)
 

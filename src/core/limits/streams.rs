@@ -195,3 +195,8 @@ pub const PULL_PRIORITY_MAX: i64 = 9;
 pub const PIN_NS_DEFAULT: i64 = 120_000_000_000;
 /// Maximum number of advisories that wait for one stream, besides one for each consumer that the tenant may have.
 pub const WAITING_ADVISORIES_MAX: usize = 4096;
+
+/// Longest value of a counter that is read, in characters. It bounds the time for parsing.
+pub const COUNTER_CHARS_MAX: usize = 100;
+/// Longest sum that the origins of a counter may cause, in characters. No number of increments takes it to [`COUNTER_CHARS_MAX`].
+pub const COPIED_COUNTER_CHARS_MAX: usize = 80;

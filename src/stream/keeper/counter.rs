@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use glocal_core::home::PATH_HEADER;
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::HEADERS_BYTES_MAX;
+use glocal_core::limits::{COPIED_COUNTER_CHARS_MAX, COUNTER_CHARS_MAX, HEADERS_BYTES_MAX};
 use num_bigint::BigInt;
 use serde::Deserialize;
 
@@ -24,10 +24,6 @@ use crate::rows::Stored;
 const SOURCES: &str = "Nats-Counter-Sources";
 /// Room that the headers of a counter leave for the line of [`SOURCES`] and for the sender, besides the value, in bytes.
 const SPARE_BYTES: usize = 512;
-/// Longest value that is read, in characters. It bounds the time for parsing.
-const VALUE_CHARS_MAX: usize = 100;
-/// Longest sum that an origin may cause, in characters. Increments of 128 bits cannot add another digit to it.
-const COPIED_CHARS_MAX: usize = 80;
 
 /// Value of one subject.
 #[derive(Clone, Debug, Default)]
@@ -71,7 +67,7 @@ impl Counter {
         self.write_to(message);
         // Large headers are dropped, and a message without its path could go round for ever.
         raw_value(&message.headers, PATH_HEADER)?;
-        (self.total().len() <= COPIED_CHARS_MAX).then_some(())
+        (self.total().len() <= COPIED_COUNTER_CHARS_MAX).then_some(())
     }
 }
 
@@ -156,5 +152,5 @@ fn total_in(payload: &[u8]) -> Option<BigInt> {
 }
 
 fn parse(text: &str) -> Option<BigInt> {
-    if text.len() <= VALUE_CHARS_MAX { text.parse().ok() } else { None }
+    if text.len() <= COUNTER_CHARS_MAX { text.parse().ok() } else { None }
 }

@@ -91,7 +91,7 @@ impl Batch {
     }
 
     /// Returns the position of a copy that has stored the first `count` messages, and has counted `missed` and `restart`. Returns
-    /// `None` if the batch has no such message. Unless it stores the rest, too, the copy must then ask with a new number.
+    /// `None` if the batch has fewer messages. Unless it stores the rest, too, the copy must then ask with a new number.
     #[must_use]
     pub fn position_after(&self, count: usize) -> Option<Position> {
         let through = match count.checked_sub(1) {

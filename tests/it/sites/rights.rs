@@ -1,6 +1,7 @@
 //! A copy acts for the agent that has created it, and only while this agent has the rights.
 
 use super::*;
+use crate::support::message;
 
 /// Streams at the site, each with a rule that takes one right of its copy away from andy.
 const RULES: [(&str, &str, &str); 5] = [
@@ -57,5 +58,48 @@ async fn a_copy_ends_with_each_right_of_its_creator_and_skips_nothing_when_it_re
     for (store, name) in RULES.map(|(name, ..)| (&home, name)).into_iter().chain([(&south, "read")]) {
         let copy = await_copy(store, name, "current", 2).await;
         assert_eq!([&copy["missed"], &copy["restarts"]], [0, 0], "{name}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_site_takes_the_subjects_of_the_home_only_for_an_agent_that_may_update_their_stream() {
+    const RULE: &str = "[[rule]]\ntenant = 'tenantA'\nagent = 'andy'\neffect = 'deny'\naccess = 'write'\n\
+                        filter = '$JS.API.STREAM.UPDATE.orders'\n";
+    let sites = Sites::with_plan(RULE).await;
+    let home = sites.streams(&sites.hub, "home").await;
+    create(&home, "orders").await;
+    create(&home, "notes").await;
+    let alice = sites.client(&sites.north.broker).await;
+    eventually("the subjects", async || put(&alice, "orders.new", "1").await.ok()).await;
+    let andy = sites.fabric.client(&sites.north.broker.at, "andy").await.streams(PATIENCE).at_site("north").unwrap();
+    let claim = async |name: &str, subject: &str| {
+        andy.api(&format!("STREAM.CREATE.{name}"), json!({ "name": name, "subjects": [subject] })).await
+    };
+
+    let refusal = claim("mine", "orders.>").await.unwrap_err().to_string();
+    assert!(refusal.contains("permission denied"), "{refusal}");
+    // On a busy machine, the home's answer can come too late.
+    eventually("the consent", async || claim("near", "notes.near").await.ok()).await;
+    assert_eq!(put(&alice, "orders.new", "2").await.unwrap(), None);
+
+    sites.cut(&sites.north).await;
+    let refusal = claim("mine", "orders.>").await.unwrap_err().to_string();
+    assert!(refusal.contains("try again when the home answers"), "{refusal}");
+    claim("mine", "mine.>").await.unwrap();
+    claim("near", "notes.near").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_does_not_take_the_author_of_a_pushed_message_for_its_caller() {
+    let sites = Sites::start().await;
+    let alice = sites.client(&sites.hub).await;
+    let home = alice.streams(PATIENCE);
+    home.api("STREAM.CREATE.news", json!({ "name": "news", "metadata": { "glocal.sender": "true" } })).await.unwrap();
+    put(&alice, "news", "x").await.unwrap();
+    for (name, subject, sender) in [("door", "door.open", "tenantA"), ("own", "_INBOX.own", "tenantA/region-a/alice")] {
+        let mut service = alice.subscribe(&format!("$SENDER.{subject}"), None).await.unwrap();
+        let config = json!({ "name": name, "deliver_subject": subject, "ack_policy": "none" });
+        home.api(&format!("CONSUMER.CREATE.news.{name}"), json!({ "config": config })).await.unwrap();
+        assert_eq!(message(&mut service).await.headers().value("Glocal-Sender"), Some(sender));
     }
 }

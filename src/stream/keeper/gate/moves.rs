@@ -83,7 +83,7 @@ impl Keeper {
         Ok(Admission { stream, message, payment: Payment::Afterwards(Work::Failure, Some(id)) })
     }
 
-    /// Admits the message in a dead letter of the stream `from` to its old place. Returns `None` if it is no letter, or has no place.
+    /// Admits the message in a dead letter of the stream `from` to its old place. Returns `None` if it is no letter that may go back.
     pub(in crate::keeper) fn admit_redriven(
         &mut self,
         from: StreamId,
@@ -95,9 +95,10 @@ impl Keeper {
         // Another server has let any client write these headers.
         let is_migrated = row.migration.as_ref().and_then(|moved| moved.opened_at).is_some_and(|last| seq <= last);
         let facts = Directives::parse(&letter.headers);
-        let Some(subject) =
-            facts.text(Header::DeadSubject).filter(|subject| literal(subject).is_some() && !is_migrated)
-        else {
+        if is_migrated || facts.has_line(Header::DeadRedrive) {
+            return Ok(None);
+        }
+        let Some(subject) = facts.text(Header::DeadSubject).filter(|subject| literal(subject).is_some()) else {
             return Ok(None);
         };
         let named = facts.text(Header::DeadStream).and_then(|name| self.catalog.stream_id(name).ok());
@@ -107,11 +108,6 @@ impl Keeper {
         };
         check_subject(rights, &letter.subject)?;
         check_move(rights, subject, &letter.headers)?;
-        if facts.has_line(Header::DeadRedrive) {
-            let reason = "permission denied: the creator of a letter's consumer may not write its subject, and its stream has \
-                          kept the message; move the consumer back instead";
-            return Err(ApiError::new(ErrorKind::NotPermitted, reason).into());
-        }
 
         let mut subject = Arc::from(subject);
         let headers = if named != Some(stream) {

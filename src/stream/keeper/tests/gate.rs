@@ -272,13 +272,18 @@ fn a_reader_replays_nothing_through_the_redrive_of_others_and_holds_up_no_letter
     home.create("letters", json!({}));
     home.create("prices", json!({}));
     home.create("jobs", json!({ "retention": "workqueue" }));
-    for stream in ["prices", "jobs"] {
-        home.publish(stream, "old");
+    home.create("mine", json!({ "subjects": ["mine.a"] }));
+    for (stream, subject) in [("prices", "prices"), ("mine", "mine.a"), ("jobs", "jobs")] {
+        home.publish(subject, "old");
         rules.as_eve(&mut home, |home| give_up(home, stream, "letters"));
     }
+    home.ask("STREAM.UPDATE.mine", &json!({ "name": "mine", "subjects": ["mine.a"], "max_msg_size": 1 }));
     let error = home.ask("STREAM.REDRIVE.letters", &json!({}))["error"].take();
-    assert!(error["code"] == 403 && error["description"].as_str().unwrap().ends_with("redriven: 1)"), "{error}");
-    assert_eq!(["prices", "jobs", "letters"].map(|stream| home.count(stream)), [1, 1, 1]);
+    assert!(error["err_code"] == 10054 && error["description"].as_str().unwrap().ends_with("redriven: 1)"), "{error}");
+    assert_eq!(["prices", "jobs", "letters"].map(|stream| home.count(stream)), [1, 1, 2]);
+
+    home.ask("STREAM.MSG.DELETE.letters", &json!({ "seq": 2 }));
+    assert_eq!(home.ask("STREAM.REDRIVE.letters", &json!({}))["redriven"], 0);
 }
 
 #[test]

@@ -170,6 +170,8 @@ const INERT: &[&str] = &[
     "Glocal-Dead-Sequence: 1",
     "Glocal-Dead-Deliveries: 1",
     "Glocal-Dead-Reason: forged",
+    "Glocal-Dead-Redrive: denied",
+    "Glocal-Dead-Sender: forged",
     "Nats-Stream: forged",
     "Nats-Stream-Source: forged",
     "Nats-Subject: forged",
