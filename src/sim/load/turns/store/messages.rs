@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::input::{Step, Verb};
 
 /// Maximum number of subjects, filters or sources in one configuration.
-const LIST_MAX: usize = 127;
+const LIST_ITEMS: usize = 127;
 /// Maximum size of metadata, in bytes.
 const METADATA_BYTES: usize = 20_000;
 const SECOND_NS: u64 = 1_000_000_000;
@@ -93,7 +93,7 @@ impl Repetition<'_> {
     }
 
     fn list(self) -> std::ops::Range<usize> {
-        0..self.step.option("count").min(LIST_MAX)
+        0..self.step.option("count").min(LIST_ITEMS)
     }
 
     /// Adds the settings of the options `size` and `republish` to those of a stream.
