@@ -137,7 +137,7 @@ log_has() {
 }
 
 # log_lacks HOST PATTERN
-log_lacks() { ! grep -E -- "$2" "$(log_file "$1")"; }
+log_lacks() { finds_none -E -- "$2" "$(log_file "$1")"; }
 
 # logs HOST PATTERN COMMAND…: the command succeeds, and the log gets one more line that matches.
 logs() {

@@ -66,6 +66,13 @@ check() {
     if printed=$("$@" 2>&1); then pass "$what"; else fail "$what" "$printed"; fi
 }
 
+# finds_none ARGUMENT…: grep reads all its files, and finds nothing. '! grep' would also pass if a file is missing.
+finds_none() {
+    local status=0
+    grep "$@" || status=$?
+    [ "$status" -eq 1 ]
+}
+
 # checks COMMAND…: counts the checks that a program prints, a line each.
 checks() {
     local status=0 passed failed
@@ -524,7 +531,7 @@ tests_all_clients() { [ "${ALL_CLIENTS:-1}" != 0 ]; }
 
 # ── Refusals ──────────────────────────────────────────────────────────────────
 
-no_deny() { ! grep -F DENY "$(log_file "$1")"; }
+no_deny() { finds_none -F DENY "$(log_file "$1")"; }
 
 # refused REASON ACCESS WHO NODE DESTINATION COMMAND…: the command fails with exit code 1 and prints the reason. The log of the
 # node has the same refusal in Cresco's form.

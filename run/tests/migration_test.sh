@@ -116,7 +116,7 @@ forge() {
     wait "${tries[@]}" || true
 }
 
-isolated() { ! grep -H ' tenantB' "$MESH_DIR"/run/anna*.out && ! grep -H ' tenantA' "$MESH_DIR"/run/bob*.out; }
+isolated() { finds_none -H ' tenantB' "$MESH_DIR"/run/anna*.out && finds_none -H ' tenantA' "$MESH_DIR"/run/bob*.out; }
 
 # ── What an operator does ─────────────────────────────────────────────────────
 
@@ -132,7 +132,7 @@ undisturbed() {
     forge
     for node in $GLOBAL $A $B; do lost+=$(losses "$node"); done
     say "$lost"
-    [ -z "$lost" ] && ! grep -F DENY "$MESH_DIR"/run/tenant*.log && isolated
+    [ -z "$lost" ] && finds_none -F DENY "$MESH_DIR"/run/tenant*.log && isolated
 }
 
 # The modes, as a client of the broker sees them.

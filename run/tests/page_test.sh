@@ -101,7 +101,7 @@ check 'a probe in Node.js is no browser' answers 200 /readyz -H 'Host: probe.tes
 check 'a browser gets the metrics under the own Host' answers 200 /metrics -H 'Sec-Fetch-Site: none' -H 'Accept-Language: en'
 check 'a request needs a Host' answers 400 /metrics -H 'Host:'
 check 'an unknown transfer coding is refused' answers 501 /page/secret -d x -H 'Transfer-Encoding: gzip, chunked'
-no_secret_is_logged() { ! grep -F -e "$KEY" -e "$SECRET" "$(log_file $HOME_NODE)"; }
+no_secret_is_logged() { finds_none -F -e "$KEY" -e "$SECRET" "$(log_file $HOME_NODE)"; }
 check 'neither key nor secret is in the log' no_secret_is_logged
 
 say '-- the page'

@@ -88,7 +88,7 @@ check 'a missing one, too' fails_with 'Authorization Violation' login "$LOCKED"
 check 'the proxy reports it' has_said locked 'wrong password, or none \(refusal 2\)'
 check 'the password lets a client in' login "${LOCKED/\/\////any:right-secret@}"
 check 'it also works as a token' login "${LOCKED/\/\////right-secret@}"
-check 'no output has a password' same "$(grep -l -- -secret "$RUN"/locked.{out,err} "$RUN"/*.log)" ''
+check 'no output has a password' finds_none -l -- -secret "$RUN"/locked.{out,err} "$(log_file hq)" "$RUN"/*.log
 
 stop_broker $SPARE KILL
 check 'without any broker, a client gets the reason' fails_with 'no session with a broker' login "$OPEN"

@@ -48,7 +48,7 @@ isolated() {
     names=$(names_of "${WHO[$2]}")
     denied_read "$who" "$node" "$names" && denied_write "$who" "$node" "${names/>/live.orders.new}" &&
         gets "$2" "${PEER[$2]}" "secret of $2" && gets "$1" "${PEER[$1]}" "marker for $1" || return 1
-    ! grep -F "secret of $2" "$MESH_DIR/run/$1.out" && ! grep -F forged "$MESH_DIR/run/$2.out"
+    finds_none -F "secret of $2" "$MESH_DIR/run/$1.out" && finds_none -F forged "$MESH_DIR/run/$2.out"
 }
 
 # ── Cresco's ten ──────────────────────────────────────────────────────────────
