@@ -4,7 +4,6 @@ use std::io;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use glocal_core::limits::{PROXY_HEAD_BYTES_MAX, PROXY_HEADERS_MAX};
 use glocal_core::name::check_host;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -13,6 +12,11 @@ use super::{DialError, Proxy};
 
 /// Schemes of authentication that an error may name. A proxy that repeats the request must not put the password into a log.
 const KNOWN_SCHEMES: [&str; 6] = ["Basic", "Bearer", "Digest", "Kerberos", "Negotiate", "NTLM"];
+
+/// Maximum size of all heads of a proxy's answer, in bytes: that of curl, with which operators test their proxies.
+pub(super) const HEAD_BYTES_MAX: usize = 300 * 1024;
+/// Size of one read of that answer, in bytes. Most answers are smaller.
+const READ_BYTES: usize = 4096;
 
 /// A request, which may contain the password.
 pub(super) struct Head {
@@ -49,48 +53,84 @@ pub(super) async fn exchange(
     let failed = |error: io::Error| not_a_proxy(error.to_string());
     stream.write_all(head.text.as_bytes()).await.map_err(failed)?;
 
-    let mut bytes = vec![0; PROXY_HEAD_BYTES_MAX];
-    let mut taken = 0;
-    while let Some(free) = bytes.get_mut(taken..).filter(|free| !free.is_empty()) {
-        let seen = taken + stream.peek(free).await.map_err(failed)?;
-        if seen == taken {
+    let mut answer = Answer::default();
+    let mut buffer = vec![0; READ_BYTES];
+    loop {
+        let seen = stream.peek(&mut buffer).await.map_err(failed)?;
+        if seen == 0 {
             return Err(not_a_proxy("it has closed the connection".to_owned()));
         }
-        let answer = Answer::parse(bytes.get(..seen).unwrap_or_default());
-        let answer = answer.map_err(|error| not_a_proxy(error.to_string()))?;
-        let end = answer.as_ref().map_or(seen, |answer| answer.head_bytes);
-        stream.read_exact(bytes.get_mut(taken..end).unwrap_or_default()).await.map_err(failed)?;
-        taken = end;
-        if let Some(answer) = answer {
+        let end = answer.take(buffer.get(..seen).unwrap_or_default()).map_err(not_a_proxy)?;
+        stream.read_exact(buffer.get_mut(..end.unwrap_or(seen)).unwrap_or_default()).await.map_err(failed)?;
+        if end.is_some() {
             return answer.verdict(head, proxy.to_string(), target.to_owned());
         }
     }
-    Err(not_a_proxy(format!("the head of its answer is longer than {PROXY_HEAD_BYTES_MAX} bytes")))
 }
 
+/// Head of an answer, as far as it has arrived. Only its status and its challenges matter, so no malformed field is refused.
+#[derive(Default)]
 struct Answer {
     head_bytes: usize,
+    /// The incomplete line.
+    line: Vec<u8>,
+    /// Status of the current head, or 0 before its first line.
     status: u16,
+    /// True if the last field has challenges. A folded line continues it.
+    is_in_challenges: bool,
     schemes: Vec<&'static str>,
 }
 
 impl Answer {
-    /// Skips interim answers (RFC 9110, section 15.2). Returns `None` if the last head is incomplete.
-    fn parse(bytes: &[u8]) -> Result<Option<Self>, httparse::Error> {
-        let mut head_bytes = 0;
-        loop {
-            let mut fields = [httparse::EMPTY_HEADER; PROXY_HEADERS_MAX];
-            let mut response = httparse::Response::new(&mut fields);
-            let httparse::Status::Complete(length) = response.parse(bytes.get(head_bytes..).unwrap_or_default())?
-            else {
-                return Ok(None);
-            };
-            head_bytes += length;
-            let status = response.code.unwrap_or_default();
-            if !(100..200).contains(&status) {
-                let schemes = KNOWN_SCHEMES.into_iter().filter(|scheme| offers(response.headers, scheme)).collect();
-                return Ok(Some(Self { head_bytes, status, schemes }));
+    /// Takes the next bytes. If the last head ends among them, returns the number of those that belong to it.
+    fn take(&mut self, bytes: &[u8]) -> Result<Option<usize>, String> {
+        let mut taken = 0;
+        for part in bytes.split_inclusive(|byte| *byte == b'\n') {
+            taken += part.len();
+            self.head_bytes += part.len();
+            if self.head_bytes > HEAD_BYTES_MAX {
+                return Err(format!("the head of its answer is longer than {HEAD_BYTES_MAX} bytes"));
             }
+            self.line.extend_from_slice(part);
+            // A server of another protocol may never end its line.
+            let is_http = self.line.iter().zip(b"HTTP/").all(|(byte, expected)| byte.eq_ignore_ascii_case(expected));
+            if self.status == 0 && !is_http && !b"\r\n".iter().any(|end| self.line.first() == Some(end)) {
+                return Err("its answer does not begin with 'HTTP/'".to_owned());
+            }
+            if part.ends_with(b"\n") && self.end_line()? {
+                return Ok(Some(taken));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns true at the end of the last head. Interim answers come before it (RFC 9110, section 15.2).
+    fn end_line(&mut self) -> Result<bool, String> {
+        let line = std::mem::take(&mut self.line);
+        match (self.status, matches!(line.as_slice(), b"\n" | b"\r\n")) {
+            (0, true) => {}
+            (0, false) => self.status = status_of(&line).ok_or("its answer has no status")?,
+            (100..200, true) => *self = Self { head_bytes: self.head_bytes, ..Self::default() },
+            (_, true) => return Ok(true),
+            (_, false) => self.note_schemes(&line),
+        }
+        Ok(false)
+    }
+
+    /// Notes the scheme of each challenge in a line. One field can have several (RFC 9110, section 11.7.1).
+    fn note_schemes(&mut self, line: &[u8]) {
+        let text = String::from_utf8_lossy(line);
+        let mut value = text.as_ref();
+        if !text.starts_with([' ', '\t']) {
+            let (name, rest) = text.split_once(':').unwrap_or_default();
+            let names = ["proxy-authenticate", "www-authenticate"];
+            self.is_in_challenges = names.iter().any(|known| name.trim().eq_ignore_ascii_case(known));
+            value = rest;
+        }
+        for word in value.split(',').filter_map(|challenge| challenge.split_whitespace().next()) {
+            let scheme = KNOWN_SCHEMES.into_iter().find(|scheme| word.eq_ignore_ascii_case(scheme));
+            let scheme = scheme.filter(|scheme| self.is_in_challenges && !self.schemes.contains(scheme));
+            self.schemes.extend(scheme);
         }
     }
 
@@ -110,11 +150,8 @@ impl Answer {
     }
 }
 
-/// Returns true if a challenge begins with this scheme. One field can have several (RFC 9110, section 11.7.1).
-fn offers(fields: &[httparse::Header<'_>], scheme: &str) -> bool {
-    let names = ["proxy-authenticate", "www-authenticate"];
-    let fields = fields.iter().filter(|field| names.iter().any(|name| field.name.eq_ignore_ascii_case(name)));
-    let challenges = fields.flat_map(|field| field.value.split(|byte| *byte == b','));
-    let mut words = challenges.filter_map(|challenge| challenge.trim_ascii().split(|byte| *byte == b' ').next());
-    words.any(|word| word.eq_ignore_ascii_case(scheme.as_bytes()))
+/// Returns the code in a line such as `HTTP/1.1 200 OK`.
+fn status_of(line: &[u8]) -> Option<u16> {
+    let text = String::from_utf8_lossy(line);
+    text.split_whitespace().nth(1)?.parse().ok().filter(|status| (100..1000).contains(status))
 }

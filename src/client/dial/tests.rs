@@ -65,6 +65,24 @@ async fn a_proxy_gets_the_name_and_the_bytes_behind_its_head_are_kept() {
 }
 
 #[tokio::test]
+async fn the_fields_of_an_answer_may_be_as_odd_as_curl_allows() {
+    let long = format!("Set-Cookie: {}\r\n", "x".repeat(90_000));
+    let many = "Via: x\r\n".repeat(500);
+    for fields in
+        ["Via: a,\r\n\tb\r\n", "Via: a\r\n \r\n", "Via : a\r\n", "no colon\r\n", "V(a): \x01\r\n", &long, &many]
+    {
+        let answer = format!("HTTP/1.1  200  Verbindung \x7fsteht\r\n{fields}\r\nhello");
+        let (proxy, _task) = scripted("", &[&answer], None).await;
+        let mut rest = String::new();
+        connect("hq.invalid", 443, Some(&proxy)).await.unwrap().read_to_string(&mut rest).await.unwrap();
+        assert_eq!(rest, "hello");
+    }
+    let folded = "HTTP/1.1 407 No\r\nProxy-Authenticate : Digest a=b,\r\n NTLM\r\nVia: x,\r\n Basic\r\n\r\n";
+    let error = obstacle("", folded).await;
+    assert!(matches!(&error, DialError::Authentication { offered, .. } if offered == "Digest, NTLM"), "{error}");
+}
+
+#[tokio::test]
 async fn each_answer_of_a_proxy_names_its_obstacle() {
     let basic = "HTTP/1.1 407 No\r\nProxy-Authenticate: NTLM, basic realm=\"x\"\r\n\r\n";
     assert!(matches!(obstacle("", basic).await, DialError::PasswordRequired { .. }));
@@ -77,8 +95,8 @@ async fn each_answer_of_a_proxy_names_its_obstacle() {
     assert!(matches!(error, DialError::Forbidden { .. }) && error.is_lasting());
     let error = obstacle("", "HTTP/1.1 503 Service Unavailable\r\n\r\n").await;
     assert!(matches!(error, DialError::ProxyStatus { status: 503, .. }) && !error.is_lasting());
-    let endless = format!("HTTP/1.1 200 OK\r\nVia: {}\r\n\r\n", "x".repeat(9_000));
-    for answer in ["", "HTTP/1.1 200 OK\r\n", "SSH-2.0-x\r\n", &endless] {
+    let endless = format!("HTTP/1.1 200 OK\r\nVia: {}\r\n\r\n", "x".repeat(request::HEAD_BYTES_MAX));
+    for answer in ["", "HTTP/1.1 200 OK\r\n", "SSH-2.0-x\r\n", "HTTP/1.1 OK\r\n\r\n", &endless] {
         assert!(matches!(obstacle("", answer).await, DialError::NotAProxy { .. }), "{answer}");
     }
 }

@@ -86,10 +86,6 @@ pub const CLIENT_KEEP_ALIVE_MS: u64 = 1_000;
 pub const WEBSOCKET_REQUEST_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of header fields in that request.
 pub const WEBSOCKET_HEADERS_MAX: usize = 128;
-/// Maximum size of the head of a proxy's answer, in bytes. Real ones have a few lines.
-pub const PROXY_HEAD_BYTES_MAX: usize = 8 * 1024;
-/// Maximum number of header fields in that answer.
-pub const PROXY_HEADERS_MAX: usize = 100;
 /// Maximum size of the file with a proxy's password, in bytes. Proxies refuse longer heads.
 pub const PROXY_PASSWORD_BYTES_MAX: u64 = 4_096;
 /// Longest name of a foreign certificate's issuer in a message, in bytes. A stranger chooses it.
