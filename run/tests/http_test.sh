@@ -38,6 +38,8 @@ tenant() {
     tenant single 'sessions_max = 1'
     tenant fuzzed ''
     printf '\n[[rule]]\ntenant = "tenantB"\nagent = "berta"\neffect = "deny"\naccess = "read"\nfilter = "secrets.>"\n'
+    # shellcheck disable=SC2016 # a subject
+    printf '\n[[rule]]\ntenant = "tenantB"\nagent = "berta"\neffect = "deny"\naccess = "read"\nfilter = "$KV.blind.>"\n'
 } >"$MESH_DIR/fabric.toml"
 make_fabric
 for node in $HOME_NODE $A $B; do start_node "$node" GLOCAL_HTTP_ALLOWED_ORIGINS=https://dashboard.example; done
@@ -201,7 +203,7 @@ cat "$MESH_DIR/schemathesis.totals" || true
 
 python_check 'a revocation ends an open connection' revocation
 python_check 'a shutdown answers a waiting pull, ends a subscription, and takes an upload back' shutdown
-no_panic() { ! grep -i 'panicked\|has failed' "$MESH_DIR"/run/*.log; }
+no_panic() { finds_none -i 'panicked\|has failed' "$MESH_DIR"/run/*.log; }
 check 'no broker has logged a failure' no_panic
 
 summary || exit "$FAILED"

@@ -1,11 +1,23 @@
 //! `If-Match` and `If-None-Match` (RFC 9110, 13). Keys and objects have entity tags. All other resources only exist or do not.
 
+use aws_lc_rs::digest::{Context, SHA256};
 use glocal_client::Condition;
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
 
 use crate::failure::Failure;
 use crate::head::{self, HeadError};
+
+/// Returns the entity tag of a key: its revision, and a digest of its value. A revision alone would also name another value after
+/// the bucket is made again or restored. The digest is the same in a mirror, and a change knows it without a read.
+pub(crate) fn key_tag(revision: u64, value: &[u8], encoding: Option<&str>) -> String {
+    let mut digest = Context::new(&SHA256);
+    for part in [encoding.unwrap_or_default().as_bytes(), b"\n", value] {
+        digest.update(part);
+    }
+    let short = digest.finish().as_ref().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
+    format!("{revision}-{short:016x}")
+}
 
 /// Conditions of one request.
 #[derive(Clone, Debug, Default)]
@@ -64,13 +76,20 @@ impl Conditions {
         match (&self.matching, &self.none_matching) {
             (None, None) => Some(Condition::Always),
             (None, Some(Tags::Any)) => Some(Condition::Absent),
-            (Some(Tags::List(tags)), None) => match tags.as_slice() {
-                // The home takes revision 0 for a key without a value, which no tag matches.
-                [Tag { text, is_weak: false }] => text.parse().ok().filter(|tag| *tag > 0).map(Condition::Revision),
-                _ => None,
-            },
-            _ => None,
+            _ => with_revision(self.only_tag()?),
         }
+    }
+
+    /// Returns the part of the condition that the home checks for a client that may not read the key, if there is one.
+    pub(crate) fn of_unreadable_key(&self) -> Option<Condition> {
+        with_revision(self.only_tag()?.split_once('-')?.0)
+    }
+
+    /// Returns the tag in `If-Match`, if that is the whole condition.
+    fn only_tag(&self) -> Option<&str> {
+        let (Some(Tags::List(tags)), None) = (&self.matching, &self.none_matching) else { return None };
+        let [Tag { text, is_weak: false }] = tags.as_slice() else { return None };
+        Some(text)
     }
 
     fn is_expected(&self, state: State<'_>) -> bool {
@@ -90,6 +109,11 @@ impl Conditions {
         };
         Failure::new(412, format!("{reason}; nothing has changed"))
     }
+}
+
+fn with_revision(text: &str) -> Option<Condition> {
+    // The home takes revision 0 for a key without a value, which no tag matches.
+    text.parse().ok().filter(|revision| *revision > 0).map(Condition::Revision)
 }
 
 impl Tags {
@@ -113,7 +137,7 @@ impl Tags {
     fn include(&self, state: State<'_>, counts: impl Fn(&Tag) -> bool) -> bool {
         match (self, state) {
             (Self::Any, state) => state != State::Absent,
-            (Self::List(tags), State::Tagged(text)) => tags.iter().any(|tag| tag.text == text && counts(tag)),
+            (Self::List(tags), State::Tagged(text)) => tags.iter().any(|tag| tag.names(text) && counts(tag)),
             (Self::List(_), _) => false,
         }
     }
@@ -124,6 +148,11 @@ impl Tag {
     fn parse(item: &[u8]) -> Self {
         let text = String::from_utf8_lossy(item.strip_prefix(b"W/").unwrap_or(item));
         Self { text: text.trim_matches('"').to_owned(), is_weak: item.starts_with(b"W/") }
+    }
+
+    /// Returns true if this is the tag of a resource. A client may also name a key by its revision alone.
+    fn names(&self, tag: &str) -> bool {
+        self.text == tag || tag.split_once('-').is_some_and(|(revision, _)| revision == self.text)
     }
 }
 
@@ -156,6 +185,19 @@ mod tests {
         for value in ["", "*, \"1\""] {
             assert!(Conditions::of(&headers(&[("If-Match", value)])).is_err(), "{value}");
         }
+    }
+
+    #[test]
+    fn the_tag_of_a_key_names_no_other_value_with_its_revision() {
+        let old = key_tag(7, b"old", None);
+        let expecting = of(&[("If-Match", &old)]);
+        assert!(expecting.hold(State::Tagged(&old)));
+        for new in [key_tag(7, b"new", None), key_tag(7, b"old", Some("gzip"))] {
+            assert!(!expecting.hold(State::Tagged(&new)));
+            assert!(of(&[("If-None-Match", &old)]).is_modified(State::Tagged(&new)).unwrap());
+            assert!(of(&[("If-Match", "\"1\", \"7\"")]).hold(State::Tagged(&new)));
+        }
+        assert_eq!((expecting.of_key(), expecting.of_unreadable_key()), (None, Some(Condition::Revision(7))));
     }
 
     #[test]

@@ -10,7 +10,8 @@ use hyper::header::HeaderValue;
 use crate::failure::Failure;
 use crate::head;
 
-/// Header whose value is one header of a message, as `Name: value`.
+/// Header whose value is one header of a message, as `Name: value`, or a list of such texts as strings of JSON. Only the second
+/// form survives a client or proxy that joins the lines of a name with commas, as `fetch()` does.
 pub(crate) const CARRIER: &str = "glocal-header";
 /// Header of a message, a value or an object that names the content coding of its bytes. The broker never decodes them.
 pub(crate) const ENCODING: &str = "Content-Encoding";
@@ -30,13 +31,37 @@ pub(crate) fn of_request(request: &HeaderMap) -> Result<Headers, Failure> {
         let text = str::from_utf8(value.as_bytes()).map_err(|_| Failure::invalid(format!("'{name}' is not UTF-8")))?;
         if name == CARRIER {
             let malformed = || Failure::invalid("the form is 'Glocal-Header: Name: value'");
-            let (name, text) = text.split_once(':').ok_or_else(malformed)?;
-            headers.add(&effective(name), text).map_err(refusal)?;
+            for line in carried_lines(text)? {
+                let (name, text) = line.split_once(':').ok_or_else(malformed)?;
+                headers.add(&effective(name), text).map_err(refusal)?;
+            }
         } else {
             headers.add(&spelling(name), text).map_err(refusal)?;
         }
     }
     Ok(headers)
+}
+
+/// Returns the headers in one value of [`CARRIER`]. It never splits at a bare comma: a value from a stranger could add a header.
+fn carried_lines(text: &str) -> Result<Vec<String>, Failure> {
+    let lines = match text.starts_with('"') {
+        true => serde_json::from_str(&format!("[{text}]")).ok(),
+        false => (!seems_joined(text)).then(|| vec![text.to_owned()]),
+    };
+    let step = r#"put each header into a string of JSON, as in 'Glocal-Header: "Trace: 7", "Kind: order"'"#;
+    lines.ok_or_else(|| {
+        Failure::invalid(format!("'Glocal-Header' may be one header or several that are joined; {step}"))
+    })
+}
+
+/// Returns true if a name and a colon follow a comma. The scheme of a URL and the hour of a time are no names.
+fn seems_joined(text: &str) -> bool {
+    let is_name = |name: &str| {
+        let is_token = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte));
+        is_token && !name.starts_with(|first: char| first.is_ascii_digit()) && !name.is_empty()
+    };
+    let parts = text.split(',').skip(1).map(|part| part.trim_start().trim_start_matches('"'));
+    parts.filter_map(|part| part.split_once(':')).any(|(name, value)| is_name(name) && !value.starts_with("//"))
 }
 
 /// Returns a name as the home reads it. The home compares letter case, and would ignore a condition that HTTP has put in lower case.
@@ -82,8 +107,13 @@ pub(crate) fn to_json(headers: &Headers) -> BTreeMap<String, String> {
 
 /// Returns the values of [`CARRIER`] for the headers of a reply. Its sender thus cannot choose headers of HTTP.
 pub(crate) fn carried(headers: &Headers) -> impl Iterator<Item = HeaderValue> {
-    let value =
-        |(name, value)| HeaderValue::from_bytes(format!("{name}: {value}").replace(char::is_control, " ").as_bytes());
+    let value = |(name, value)| {
+        let line = format!("{name}: {value}").replace(char::is_control, " ");
+        // The client may get all lines joined, and must not take a part of one for another header.
+        let is_doubtful = line.starts_with('"') || seems_joined(&line);
+        let line = if is_doubtful { serde_json::Value::from(line).to_string() } else { line };
+        HeaderValue::from_bytes(line.as_bytes())
+    };
     headers.iter().filter_map(move |header| value(header).ok())
 }
 
@@ -157,6 +187,23 @@ mod tests {
         let reply = Headers::decode(b"NATS/1.0\r\nA: 1\rSet-Cookie: x\r\nA: 2\r\n\r\n");
         assert_eq!(carried(&reply).collect::<Vec<_>>(), ["A: 1 Set-Cookie: x", "A: 2"]);
         assert_eq!(to_json(&reply)["A"], "1\rSet-Cookie: x, 2");
+    }
+
+    #[test]
+    fn joined_headers_are_never_taken_for_one() {
+        let read = |text: &str| of_request(&request(&[(CARRIER, text)])).map(|headers| to_json(&headers));
+        for text in
+            ["Trace: 7, Kind: order", "Trace:7,Kind:order", r#"Trace: 7, "Kind: order""#, r#""Trace: 7", Kind: order"#]
+        {
+            assert_eq!(read(text).unwrap_err().code, 400, "{text}");
+        }
+        let quoted = read(r#""Trace: 7, Note: x", "Kind: order""#).unwrap();
+        assert_eq!((quoted["Trace"].as_str(), quoted["Kind"].as_str()), ("7, Note: x", "order"));
+        for value in ["a, b", "Tue, 29 Dec 2026 17:52:30 GMT", "9:00, 9:30", "http://a, http://b", r#"{"a":1,"b":2}"#] {
+            assert_eq!(read(&format!("A: {value}")).unwrap()["A"], value);
+        }
+        let reply = Headers::decode(b"NATS/1.0\r\nA: 1, B: 2\r\nC: 1, 2\r\n\r\n");
+        assert_eq!(carried(&reply).collect::<Vec<_>>(), [r#""A: 1, B: 2""#, "C: 1, 2"]);
     }
 
     #[test]

@@ -28,8 +28,10 @@ pub(crate) const SITE: Parameter = Parameter {
 const WITHOUT_STORE: [&str; 4] = ["/send/", "/request/", "/subscribe/", "/openapi.json"];
 
 /// Header of the routes that make one message.
-pub(crate) const CARRIER: (&str, &str) =
-    ("Glocal-Header", "One header of the message, as `Name: value`. It may be repeated.");
+pub(crate) const CARRIER: (&str, &str) = (
+    "Glocal-Header",
+    "One header of the message, as `Name: value`. It may be repeated, or be a list of such texts as strings of JSON.",
+);
 
 /// One method on one path.
 #[derive(Clone, Copy)]

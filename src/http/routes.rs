@@ -107,7 +107,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(DELETE "/kv/{bucket}", buckets::delete_key_bucket, "Deletes a key-value bucket"),
     route!(PUT "/kv/{bucket}/{key}", keys::put_key, "Sets a value")
         .headers(OF_CHANGE).query(&[keys::TTL]).takes(Takes::Payload).gives(&[(200, One("Revision"))]),
-    route!(GET "/kv/{bucket}/{key}", keys::get_key, "Reads a value, whose `ETag` is its revision")
+    route!(GET "/kv/{bucket}/{key}", keys::get_key, "Reads a value, whose `ETag` begins with its revision")
         .headers(OF_READ).gives(READ),
     route!(DELETE "/kv/{bucket}/{key}", keys::delete_key, "Deletes a key")
         .headers(OF_CHANGE).query(&[keys::PURGE]).gives(&[(200, One("Revision"))]),

@@ -1,15 +1,15 @@
-//! Keys of key-value buckets. The `ETag` of a key is its revision.
+//! Keys of key-value buckets. The `ETag` of a key is its revision with a digest of its value.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use glocal_client::{BucketError, Condition, ErrorKind, KeyValue};
+use glocal_client::{BucketError, Condition, Entry, ErrorKind, KeyValue};
 use tokio::time::Instant;
 
 use super::stored::{Plan, Stored, tagged};
 use crate::answer::{self, BYTES, Outcome};
 use crate::call::Call;
-use crate::conditions::State;
+use crate::conditions::{State, key_tag};
 use crate::failure::Failure;
 use crate::headers;
 use crate::shapes::Revision;
@@ -28,7 +28,7 @@ pub(crate) async fn get_key(call: Call) -> Outcome {
     let entry = open(&call).await?.get(call.name("key")).await?;
     let entry = entry.ok_or_else(|| Failure::of_kind(ErrorKind::NoMessage, "the key has no value"))?;
     let size = entry.value.len() as u64;
-    let stored = Stored { tag: entry.revision.to_string(), size, encoding: headers::encoding(entry.headers.iter()) };
+    let stored = Stored { tag: tag_of(&entry), size, encoding: headers::encoding(entry.headers.iter()) };
     let range = match stored.plan(&call)? {
         Plan::Ready(answer) => return Ok(answer),
         Plan::Send(range) => range,
@@ -55,7 +55,8 @@ pub(crate) async fn put_key(call: Call) -> Outcome {
     let put = |condition| bucket.put_with_headers(call.name("key"), call.body.clone(), headers.clone(), condition, ttl);
     let revision = change(&call, &bucket, put).await?;
     let ttl_s = ttl.map(|ttl| bucket.lifetime(ttl).as_secs_f64());
-    Ok(tagged(call.json(&Revision { revision, ttl_s })?, &revision.to_string()))
+    let tag = key_tag(revision, &call.body, headers::encoding(headers.iter()).as_deref());
+    Ok(tagged(call.json(&Revision { revision, ttl_s })?, &tag))
 }
 
 pub(crate) async fn delete_key(call: Call) -> Outcome {
@@ -81,8 +82,12 @@ async fn change<F: Future<Output = Result<u64, BucketError>>>(
     }
     let began = Instant::now();
     loop {
-        let revision = current_revision(call, bucket).await?;
-        let tag = revision.map(|revision| revision.to_string());
+        let (revision, tag) = match current(call, bucket).await {
+            Err(refusal) if refusal.code == 403 => {
+                return Ok(attempt(call.conditions.of_unreadable_key().ok_or(refusal)?).await?);
+            }
+            current => current?.unzip(),
+        };
         call.conditions.require(tag.as_deref().map_or(State::Absent, State::Tagged))?;
         match attempt(revision.map_or(Condition::Absent, Condition::Revision)).await {
             Err(BucketError::Conflict(_)) if began.elapsed() < call.timeout => {}
@@ -94,9 +99,14 @@ async fn change<F: Future<Output = Result<u64, BucketError>>>(
     }
 }
 
-async fn current_revision(call: &Call, bucket: &KeyValue) -> Result<Option<u64>, Failure> {
+/// Returns the revision and the tag of the key, if it has a value.
+async fn current(call: &Call, bucket: &KeyValue) -> Result<Option<(u64, String)>, Failure> {
     let _gate = call.collect();
-    Ok(bucket.get(call.name("key")).await?.map(|entry| entry.revision))
+    Ok(bucket.get(call.name("key")).await?.map(|entry| (entry.revision, tag_of(&entry))))
+}
+
+fn tag_of(entry: &Entry) -> String {
+    key_tag(entry.revision, &entry.value, headers::encoding(entry.headers.iter()).as_deref())
 }
 
 /// Opens the bucket that takes the changes.

@@ -265,6 +265,12 @@ def rules():
     for path in ["streams/secrets/messages", "streams/secrets/messages/1", "subscribe/secrets.x"]:
         berta.expect(403, "GET", path)
     berta.expect(403, "POST", "streams/secrets/consumers/c/next")
+    bob.ok("PUT", "kv/blind")
+    tag = berta.expect(200, "PUT", "kv/blind/k", "1").headers["ETag"]
+    berta.expect(403, "GET", "kv/blind/k")
+    berta.ok("PUT", "kv/blind/k", "2", {"If-Match": tag})
+    berta.expect(412, "PUT", "kv/blind/k", "3", {"If-Match": tag})
+    bob.ok("DELETE", "kv/blind")
 
 
 def rates():
@@ -377,6 +383,15 @@ def keys():
     anna.ok("DELETE", "kv/flags")
     for verb in ["GET", "PUT"]:
         assert anna.expect(404, verb, key).json()["error"]["err_code"] == 10059
+
+    anna.ok("PUT", "kv/flags")
+    assert anna.ok("PUT", key, "another life") == {"revision": 1}
+    assert anna.expect(200, "GET", key, None, {"If-None-Match": tag}).body == b"another life"
+    anna.expect(200, "GET", key, None, {"Range": "bytes=1-", "If-Range": tag})
+    for verb in ["PUT", "DELETE"]:
+        anna.expect(412, verb, key, None, {"If-Match": tag})
+    assert anna.ok("PUT", key, "by its revision", {"If-Match": '"1"'}) == {"revision": 2}
+    anna.ok("DELETE", "kv/flags")
 
 
 def exchange():
