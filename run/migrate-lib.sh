@@ -22,10 +22,10 @@ spawn() {
 # has_said NAME PATTERN: a line on the standard error of this background command matches.
 has_said() { grep -E -- "$2" "$MESH_DIR/run/$1.err" || { tail -n 20 "$MESH_DIR/run/$1.err" && return 1; }; }
 
-# start_nats NAME PORT CONFIGURATION: starts a nats-server on loopback. Its store is MESH_DIR/NAME.
+# start_nats NAME PORT CONFIGURATION [SETTINGS_OF_JETSTREAM]: starts a nats-server on loopback. Its store is MESH_DIR/NAME.
 start_nats() {
     local config=$MESH_DIR/run/$1.conf
-    printf 'listen: "127.0.0.1:%s"\njetstream { store_dir: "%s" }\n%s\n' "$2" "$MESH_DIR/$1" "$3" >"$config"
+    printf 'listen: "127.0.0.1:%s"\njetstream { store_dir: "%s"\n%s }\n%s\n' "$2" "$MESH_DIR/$1" "${4:-}" "$3" >"$config"
     : >"$MESH_DIR/run/$1.err"
     spawn "$1" "$NATS_SERVER" -c "$config"
     eventually 20 has_said "$1" 'Server is ready'

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # 'glocal migrate' moves an account of nats-server 2.15 under traffic, although the command and the broker are killed on the way.
-# nats-py then reads the same on both sides. --short leaves out the logins other than a password.
+# nats-py then reads the same on both sides. --short leaves out the logins other than a password, unusual states, and the leaf.
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
@@ -138,7 +138,7 @@ last_pass() {
     check 'the streams without traffic and their consumers are unchanged on the NATS server' equal quiet-before quiet-after
     check 'the last pass has changed none of the others' equal busy-before busy-after
     check 'its queues have exactly the unfinished jobs' clients kept "$OLD" "$LEDGER"
-    check 'the command has used only the API' same "$(grep -i violation "$RUN/old.err")" ''
+    check 'the command has used only the API' finds_none -i violation "$RUN/old.err"
 
     must 'nats-py reads all of the NATS server' save old read "$OLD"
     must 'nats-py reads all of Glocal, where the short time to live ends, too' save new read "$NEW"
@@ -221,6 +221,101 @@ logins() {
     check 'a .creds file logs in' moves CREDS --nats-creds "$RUN/user.creds"
 }
 
+states() { timeout "$CLIENT_SECONDS_MAX" "$PYTHON" -B "$REPO/tests/clients/python/migrate_states.py" "$@"; }
+
+# add_tenant NAME: adds a tenant. Its administrator is on the host of the same name.
+add_tenant() { on hq fabric add tenant "$1" --administrators hq/boss && join_agent "$1/hq/boss" "$1"; }
+
+# has_notes STREAM COUNTS: the saved forecast has exactly these counts for the stream, apart from those that depend on the time.
+has_notes() {
+    # shellcheck disable=SC2016 # a program of jq
+    local counts='[.streams[] | select(.stream == $stream).notes[] | select(.kind != "forgotten_ids") | "\(.kind) \(.count)"] | join(", ")'
+    same "$(jq -r --arg stream "$1" "$counts" "$RUN/forecast.json")" "$2"
+}
+
+save_forecast() { "$@" --dry-run --json >"$RUN/forecast.json"; }
+
+# arrives HOST SERVER STREAM COMMAND…: the command moves the stream, and both sides then have the same.
+arrives() { "${@:4}" --stream "$3" && save old read "$2" "$3" && save new read "$(server_of "$1")" "$3" && equal old new; }
+
+# jobs_arrive HOST SERVER STREAM COMMAND…: the same for a queue with large jobs.
+jobs_arrive() {
+    "${@:4}" --stream "$3" && states jobs "$2" "$3" >"$RUN/old.txt" && states jobs "$(server_of "$1")" "$3" >"$RUN/new.txt" && equal old new
+}
+
+unusual_states() {
+    local port odd command
+    port=$(free_ports 1)
+    odd=nats://127.0.0.1:$port
+    command=(on odd migrate "$odd" --timeout "$(patience 15)")
+    must 'a server with low limits starts' start_nats odd "$port" 'max_pending: 2MB' 'limits { max_request_batch: 1000 }'
+    must 'a tenant is added' add_tenant odd
+    must 'nats-py makes unusual states' states states "$odd"
+
+    check '--dry-run accepts all but the mirror' save_forecast "${command[@]}" --skip COPY
+    check 'it counts cancelled schedules, and those that would end' has_notes TIMERS 'cancelled_schedules 2, limited_schedules 1'
+    check 'postponed jobs' has_notes POSTPONED 'open 10'
+    check 'the finished messages behind an open one' has_notes BEHIND 'open 1, repeated 999'
+    check 'also with retention by interest' has_notes WANTED 'open 1, repeated 999'
+    check 'a message that is given up, and would be deleted' has_notes DEAD 'unwanted 1'
+    check 'the consumer of a mirror' has_notes QUEUE 'copy_consumers 1'
+    # shellcheck disable=SC2016 # a name
+    check "it names the server's own stream" jq -e '.left_out == ["$MQTT_sess"]' "$RUN/forecast.json"
+    check 'its text has the numbers, too' grep 'consumer worker: 999 messages: finished' <("${command[@]}" --dry-run --stream BEHIND)
+
+    check 'a stream with a busy schedule moves' "${command[@]}" --stream TIMERS
+    check 'only the schedules that ran there run here' same "$(states schedules "$(server_of odd)" TIMERS)" 'timers.brief timers.busy timers.renewed'
+    check "a queue moves without its mirror's consumer" prints_json '.streams[0] | .messages == 5 and [.consumers[].consumer] == ["worker"]' \
+        "${command[@]}" --stream QUEUE
+    check 'a log moves in pulls that the server allows' arrives odd "$odd" BATCHED "${command[@]}"
+    check "so does one that exceeds the server's max_pending" prints_json '.streams[0].messages == 70' "${command[@]}" --stream BULKY
+    check "the schedule's results on the server are not left behind" "${command[@]}" --stream TIMERS
+    must 'a client publishes there' states publish "$odd" timers.late
+    check 'its message is' fails_with 'has stored 1 message since' "${command[@]}" --stream TIMERS
+    stop_subscriber odd
+}
+
+# Each request of the command adds an advisory to these streams.
+# shellcheck disable=SC2016 # subjects
+streams_of_events() {
+    local port name accounts='' events='"subjects": ["$JS.EVENT.ADVISORY.>"'
+    local -A settings=([all]="$events]" [latest]="$events], \"max_msgs_per_subject\": 1" [mixed]="$events, \"notes\"], \"max_msgs\": 3")
+    port=$(free_ports 1)
+    for name in "${!settings[@]}"; do accounts+="$name { jetstream: enabled, users: [{ user: $name, password: x }] }"$'\n'; done
+    must 'a server with idle accounts starts' start_nats events "$port" "accounts { $accounts }"
+    for name in all latest mixed; do
+        must 'a tenant is added' add_tenant $name
+        must 'an account stores its advisories' states events "nats://$name:x@127.0.0.1:$port" AUDIT "{${settings[$name]}}"
+        check "the advisories of the account '$name' move" on $name migrate "nats://$name:x@127.0.0.1:$port"
+    done
+    check 'a repetition misses none' on all migrate "nats://all:x@127.0.0.1:$port"
+    stop_subscriber events
+}
+
+through_a_hub() {
+    local hub_port link_port leaf_port leaf command
+    { read -r hub_port && read -r link_port && read -r leaf_port; } < <(free_ports 3)
+    leaf=nats://127.0.0.1:$leaf_port
+    command=(on far migrate "nats://127.0.0.1:$hub_port" --nats-domain leaf --timeout "$(patience 15)")
+    must 'a hub starts' start_nats hub "$hub_port" "leafnodes { listen: \"127.0.0.1:$link_port\" }" 'domain: hub'
+    must 'its leaf starts, with a higher max_payload' start_nats leaf "$leaf_port" \
+        "max_payload: 4MB, leafnodes { remotes: [{ url: \"nats://127.0.0.1:$link_port\" }] }" 'domain: leaf'
+    must 'a tenant is added' add_tenant far
+    must 'the leaf gets large messages' states large "$leaf"
+    must 'the hub reaches it' eventually 30 "${command[@]}" --dry-run --stream LOG
+
+    check 'a log moves through the hub' arrives far "$leaf" LOG "${command[@]}"
+    check 'so does a queue with direct gets' jobs_arrive far "$leaf" DIRECT "${command[@]}"
+    check 'and a stream with retention by interest' jobs_arrive far "$leaf" NEWS "${command[@]}"
+    check 'and one whose list of consumers is larger than a message' prints_json '.streams[0].consumers | length == 60' "${command[@]}" --stream CROWD
+    check 'a queue that may have too large a job is refused' fails_with 'closing their link' "${command[@]}" --dry-run --stream MANY
+    check 'with a promise about its sizes, it moves' arrives far "$leaf" MANY "${command[@]}" --nats-largest-message 100KiB
+    check 'a queue with such a job is refused' fails_with 'against the server that has the stream' "${command[@]}" --stream JOB
+    check 'from the leaf itself, it moves' jobs_arrive far "$leaf" JOB on far migrate "$leaf"
+    check "a message above the hub's max_payload is named" fails_with 'message 1 of stream HUGE has 1048577 bytes' "${command[@]}" --stream HUGE
+    check 'the hub has never dropped its leaf' finds_none -iE 'maximum payload|Leafnode connection closed' "$RUN/hub.err"
+}
+
 must 'nats-server starts' start_nats old "$PORT" "$ACCOUNTS"
 must 'hq starts' start_controller acme
 must 'an agent joins' join_agent acme/hq/app app
@@ -232,6 +327,11 @@ refusals_and_forecast
 kills_under_traffic
 last_pass
 full_quota
-$IS_SHORT || logins
-check 'no output has a password' same "$(grep -l -- -secret "$RUN"/{first,follow,growing}.{out,err} "$(log_file hq)")" ''
+if ! $IS_SHORT; then
+    logins
+    unusual_states
+    streams_of_events
+    through_a_hub
+fi
+check 'no output has a password' finds_none -l -- -secret "$RUN"/{first,follow,growing}.{out,err} "$(log_file hq)"
 summary

@@ -36,7 +36,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// Arguments of `glocal migrate`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Lists the settings that would be refused or changed, and the quota that is needed.
+    /// Lists the settings and the state that would be refused or changed, and the quota that is needed.
     #[arg(long, conflicts_with = "follow")]
     dry_run: bool,
     /// Copies new messages until Ctrl-C, and opens no stream.
@@ -68,8 +68,11 @@ async fn migrate(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     let shown = progress.clone();
     let mut migration =
         Migration::new(server, &home.client, home.streams.clone(), selection, move |event| shown.show(event));
-    let plan = migration.plan().await.map_err(|error| explained(home, error))?;
+    let mut plan = migration.plan().await.map_err(|error| explained(home, error))?;
     if args.dry_run {
+        let surveyed = migration.survey(&mut plan).await;
+        progress.clear();
+        surveyed.map_err(|error| explained(home, error))?;
         report::plan(&plan, home.json)?;
         return report::verdict(&plan).map(|()| ExitCode::SUCCESS);
     }
@@ -148,9 +151,15 @@ async fn persist<T>(
 fn explained(home: &Home, error: MigrateError) -> anyhow::Error {
     let hint = match error {
         MigrateError::Store { about, source } => return refused(home, &about, *source),
-        MigrateError::Connection(_) | MigrateError::Interrupted(_) => {
-            "check its address and its log; a server with 'handshake_first' needs --nats-tls-first. A new run continues where this one was"
+        MigrateError::Connection(_) | MigrateError::Interrupted(_) | MigrateError::PullEnded(_) => {
+            "check its address and its log. A new run continues where this one was"
         }
+        MigrateError::NoGreeting => "check its address; a server with 'handshake_first' needs --nats-tls-first",
+        MigrateError::TooLong { .. } => {
+            "check that the address is that of a nats-server, and delete the streams, consumers or schedules that it no longer needs"
+        }
+        MigrateError::TooLargeForLink { .. } => report::TOO_FAR,
+        MigrateError::LinkLost(_) => "check the logs of both servers, and run this against the one that has the stream",
         MigrateError::Tls(_) => {
             "--nats-ca names the server's CA or its self-signed certificate, and --nats-cert and --nats-key a certificate that it accepts"
         }

@@ -1,120 +1,20 @@
 //! Requests to the JetStream API of the NATS server, and their answers.
 
-use std::fmt;
+use std::collections::BTreeMap;
 
 use glocal_client::ErrorKind;
+use glocal_core::limits::MIGRATION_READ_BYTES;
 use glocal_core::text::printable;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use serde_json::{Map, Value, json};
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::{Value, json};
 
 use crate::MigrateError;
+use crate::info::{Consumer, Purpose, Stream};
+use crate::limits::{
+    CONSUMERS_BYTES_MAX, INFO_BYTES_MAX, INFOS_IN_FLIGHT_MAX, LIST_ITEMS_MAX, NAMES_BYTES_MAX, READ_BYTES_MIN,
+};
 use crate::server::{Delivery, Link, Server};
-
-/// Information about a stream.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub(crate) struct Stream {
-    pub(crate) config: Map<String, Value>,
-    /// Time of its creation, which tells it from an earlier stream with its name.
-    pub(crate) created: String,
-    pub(crate) state: State,
-}
-
-impl Stream {
-    pub(crate) fn name(&self) -> &str {
-        text(&self.config, "name")
-    }
-
-    /// Returns true if a consumer deletes no messages, and keeps none from deletion.
-    pub(crate) fn is_log(&self) -> bool {
-        text(&self.config, "retention") == "limits"
-    }
-
-    pub(crate) fn has(&self, setting: &str) -> bool {
-        self.config.get(setting).is_some_and(|value| *value != false && *value != 0)
-    }
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub(crate) struct State {
-    pub(crate) messages: u64,
-    pub(crate) bytes: u64,
-    pub(crate) first_seq: u64,
-    pub(crate) last_seq: u64,
-    pub(crate) last_ts: String,
-}
-
-impl fmt::Display for State {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} messages from {} to {}", self.messages, self.first_seq, self.last_seq)
-    }
-}
-
-/// Information about a consumer.
-#[derive(Clone, Debug, Deserialize)]
-pub(crate) struct Consumer {
-    pub(crate) name: String,
-    pub(crate) config: Map<String, Value>,
-    created: String,
-    delivered: Place,
-    ack_floor: Place,
-    pub(crate) num_ack_pending: u64,
-    pub(crate) num_pending: u64,
-    #[serde(default)]
-    num_waiting: u64,
-    #[serde(default)]
-    push_bound: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-pub(crate) struct Place {
-    consumer_seq: u64,
-    stream_seq: u64,
-}
-
-impl Consumer {
-    /// Returns false for the readers that clients make again by themselves: watches, ordered consumers, and that of a migration.
-    fn outlives_its_client(&self) -> bool {
-        !text(&self.config, "durable_name").is_empty() || text(&self.config, "ack_policy") != "none"
-    }
-
-    /// Returns true if a worker waits for messages.
-    pub(crate) const fn is_attended(&self) -> bool {
-        self.num_waiting > 0 || self.push_bound
-    }
-
-    /// Returns all that changes when a worker gets or finishes a message.
-    pub(crate) fn progress(&self) -> (&str, u64, Place) {
-        (&self.name, self.delivered.consumer_seq, self.ack_floor)
-    }
-
-    /// Returns the sequence and the time before which the consumer needs no message. In doubt, messages are repeated.
-    pub(crate) fn start(&self) -> (u64, Option<&str>) {
-        if self.num_ack_pending == 0 {
-            return (self.delivered.stream_seq.saturating_add(1), None);
-        }
-        // The floor may be 0 until the first message is acknowledged, wherever the consumer has begun.
-        let first = self.config.get("opt_start_seq").and_then(Value::as_u64).unwrap_or(0);
-        let since = match text(&self.config, "deliver_policy") {
-            _ if self.ack_floor.stream_seq > 0 => None,
-            "new" => Some(self.created.as_str()),
-            "by_start_time" => Some(text(&self.config, "opt_start_time")),
-            _ => None,
-        };
-        (self.ack_floor.stream_seq.saturating_add(1).max(first), since)
-    }
-
-    /// Returns the configuration with the name that the server may have invented.
-    pub(crate) fn named_config(&self) -> Map<String, Value> {
-        let mut config = self.config.clone();
-        config.insert("name".to_owned(), self.name.clone().into());
-        config
-    }
-}
-
-fn text<'c>(config: &'c Map<String, Value>, key: &str) -> &'c str {
-    config.get(key).and_then(Value::as_str).unwrap_or_default()
-}
 
 #[derive(Deserialize)]
 struct Refusal {
@@ -130,15 +30,41 @@ struct Error {
     description: String,
 }
 
+#[derive(Deserialize)]
+struct Page<T> {
+    #[serde(alias = "streams", alias = "consumers")]
+    items: Option<Vec<T>>,
+    #[serde(default)]
+    total: u64,
+    missing: Option<Vec<IgnoredAny>>,
+}
+
 /// Account on the server. It connects when it is needed.
 pub(crate) struct Account {
     server: Server,
     link: Option<Link>,
+    /// Size of the messages to ask for at once, in bytes.
+    read_bytes: u64,
 }
 
 impl Account {
     pub(crate) const fn new(server: Server) -> Self {
-        Self { server, link: None }
+        Self { server, link: None, read_bytes: MIGRATION_READ_BYTES }
+    }
+
+    pub(crate) const fn read_bytes(&self) -> u64 {
+        self.read_bytes
+    }
+
+    /// Asks for less at once from now on. A server ends a connection for which more than its `max_pending` waits, and tells nobody
+    /// that limit.
+    pub(crate) fn read_less(&mut self) {
+        self.read_bytes = (self.read_bytes / 4).max(READ_BYTES_MIN);
+    }
+
+    /// Returns the size that no message exceeds according to the operator, in bytes.
+    pub(crate) const fn message_bytes_max(&self) -> Option<u64> {
+        self.server.message_bytes_max
     }
 
     /// Ends the connection, so that no answer to an abandoned request arrives later.
@@ -163,52 +89,108 @@ impl Account {
     }
 
     pub(crate) async fn ask<T: DeserializeOwned>(&mut self, request: &str, body: &Value) -> Result<T, MigrateError> {
-        let subject = self.subject(request);
-        let link = self.link().await?;
-        let body = if body.is_null() { String::new() } else { body.to_string() };
-        let number = link.ask(&subject, &body)?;
-        loop {
-            let delivery = link.next().await?;
-            if link.request_of(&delivery) == Some(number) {
-                return read_answer(request, &delivery);
-            }
+        let answer = self.exchange(request, body).await?;
+        check_size("an answer", answer.payload.len(), INFO_BYTES_MAX)?;
+        read_answer(request, &answer)
+    }
+
+    /// Sends all requests at once, and returns their answers in the same order.
+    pub(crate) async fn ask_all(&mut self, requests: &[(String, Value)]) -> Result<Vec<Delivery>, MigrateError> {
+        let mut open = Vec::new();
+        for (request, body) in requests {
+            let subject = self.subject(request);
+            let body = if body.is_null() { String::new() } else { body.to_string() };
+            open.push(Some(self.link().await?.ask(&subject, &body)?));
         }
+        let link = self.link().await?;
+        let mut answers = BTreeMap::new();
+        while !open.is_empty() {
+            let (number, answer) = link.next(|number| open.contains(&number)).await?;
+            open.retain(|other| *other != number);
+            answers.insert(number, answer);
+        }
+        Ok(answers.into_values().collect())
     }
 
     pub(crate) async fn stream_names(&mut self) -> Result<Vec<String>, MigrateError> {
-        self.list("STREAM.NAMES", "streams").await
+        self.list("STREAM.NAMES", NAMES_BYTES_MAX).await
     }
 
     pub(crate) async fn stream(&mut self, name: &str) -> Result<Stream, MigrateError> {
-        self.ask(&format!("STREAM.INFO.{name}"), &Value::Null).await
+        let stream: Stream = self.ask(&format!("STREAM.INFO.{name}"), &Value::Null).await?;
+        Ok(stream.seen_from(&self.link().await?.greeting))
     }
 
     /// Returns the consumers that move with a stream, by name.
-    pub(crate) async fn consumers(&mut self, stream: &str) -> Result<Vec<Consumer>, MigrateError> {
-        let mut consumers: Vec<Consumer> = self.list(&format!("CONSUMER.LIST.{stream}"), "consumers").await?;
-        consumers.retain(Consumer::outlives_its_client);
+    pub(crate) async fn consumers(&mut self, stream: &Stream) -> Result<Vec<Consumer>, MigrateError> {
+        let mut consumers = self.all_consumers(stream).await?;
+        consumers.retain(|consumer| consumer.purpose() == Purpose::Workers);
+        Ok(consumers)
+    }
+
+    /// Returns all consumers of a stream, by name.
+    pub(crate) async fn all_consumers(&mut self, stream: &Stream) -> Result<Vec<Consumer>, MigrateError> {
+        let mut consumers: Vec<Consumer> = match stream.link_bytes_max {
+            None => self.list(&format!("CONSUMER.LIST.{}", stream.name()), CONSUMERS_BYTES_MAX).await?,
+            // A page of that list has 256 consumers, whatever their size.
+            Some(_) => self.consumers_one_by_one(stream.name()).await?,
+        };
         consumers.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(consumers)
     }
 
-    async fn list<T: DeserializeOwned>(&mut self, request: &str, key: &str) -> Result<Vec<T>, MigrateError> {
+    async fn consumers_one_by_one(&mut self, stream: &str) -> Result<Vec<Consumer>, MigrateError> {
+        let names: Vec<String> = self.list(&format!("CONSUMER.NAMES.{stream}"), NAMES_BYTES_MAX).await?;
+        let mut consumers = Vec::new();
+        let mut bytes = 0;
+        for names in names.chunks(INFOS_IN_FLIGHT_MAX) {
+            let requests: Vec<_> =
+                names.iter().map(|name| (format!("CONSUMER.INFO.{stream}.{name}"), Value::Null)).collect();
+            for ((request, _), answer) in requests.iter().zip(self.ask_all(&requests).await?) {
+                bytes += answer.payload.len();
+                check_size("a list", bytes, CONSUMERS_BYTES_MAX)?;
+                match read_answer(request, &answer) {
+                    Ok(consumer) => consumers.push(consumer),
+                    Err(MigrateError::Api { kind: Some(ErrorKind::ConsumerNotFound), .. }) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(consumers)
+    }
+
+    async fn list<T: DeserializeOwned>(&mut self, request: &str, bytes_max: usize) -> Result<Vec<T>, MigrateError> {
         let mut items = Vec::new();
+        let mut bytes = 0;
         loop {
-            let mut answer: Map<String, Value> = self.ask(request, &json!({ "offset": items.len() })).await?;
+            let answer = self.exchange(request, &json!({ "offset": items.len() })).await?;
+            bytes += answer.payload.len();
+            check_size("a list", bytes, bytes_max)?;
+            let Page { items: page, total, missing } = read_answer::<Page<T>>(request, &answer)?;
             // A cluster lists the others if some have no leader.
-            if answer.get("missing").and_then(Value::as_array).is_some_and(|missing| !missing.is_empty()) {
+            if missing.is_some_and(|missing| !missing.is_empty()) {
                 return Err(MigrateError::Interrupted("has streams or consumers that are offline"));
             }
-            let page: Option<Vec<T>> = serde_json::from_value(answer.remove(key).unwrap_or_default())
-                .map_err(|_| MigrateError::Malformed("a list"))?;
             let page = page.unwrap_or_default();
             let is_empty = page.is_empty();
             items.extend(page);
-            if is_empty || items.len() as u64 >= answer.get("total").and_then(Value::as_u64).unwrap_or(0) {
+            if items.len() > LIST_ITEMS_MAX {
+                return Err(MigrateError::TooLong { what: "a list", limit: LIST_ITEMS_MAX, unit: "entries" });
+            }
+            if is_empty || items.len() as u64 >= total {
                 return Ok(items);
             }
         }
     }
+
+    async fn exchange(&mut self, request: &str, body: &Value) -> Result<Delivery, MigrateError> {
+        let mut answers = self.ask_all(&[(request.to_owned(), body.clone())]).await?;
+        answers.pop().ok_or(MigrateError::Malformed("an answer"))
+    }
+}
+
+const fn check_size(what: &'static str, bytes: usize, limit: usize) -> Result<(), MigrateError> {
+    if bytes > limit { Err(MigrateError::TooLong { what, limit, unit: "bytes" }) } else { Ok(()) }
 }
 
 /// Returns the contents of an answer, or the error in it.
@@ -230,23 +212,4 @@ pub(crate) fn read_answer<T: DeserializeOwned>(request: &str, answer: &Delivery)
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_consumer_starts_at_its_first_unfinished_message() {
-        let start = |config: Value, floor: u64, open: u64| {
-            let consumer = json!({
-                "name": "c", "config": config, "created": "then", "num_ack_pending": open, "num_pending": 0,
-                "delivered": { "consumer_seq": 9, "stream_seq": 90 }, "ack_floor": { "consumer_seq": 0, "stream_seq": floor },
-            });
-            let consumer: Consumer = serde_json::from_value(consumer).unwrap();
-            let (seq, time) = consumer.start();
-            (seq, time.map(str::to_owned))
-        };
-        assert_eq!(start(json!({}), 0, 0), (91, None));
-        assert_eq!(start(json!({ "deliver_policy": "new" }), 80, 2), (81, None));
-        assert_eq!(start(json!({ "deliver_policy": "new" }), 0, 2), (1, Some("then".to_owned())));
-        assert_eq!(start(json!({ "opt_start_seq": 70 }), 0, 2), (70, None));
-    }
-}
+mod tests;

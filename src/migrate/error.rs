@@ -16,9 +16,41 @@ pub enum MigrateError {
     /// TLS was asked for, and the server has none.
     #[error("the NATS server offers no TLS")]
     NoTls,
+    /// The server accepts the connection, and says nothing.
+    #[error("the NATS server sends no greeting")]
+    NoGreeting,
     /// The server has not answered, or has lost its place in a stream.
     #[error("the NATS server {0}")]
     Interrupted(&'static str),
+    /// The server has ended a pull with this status.
+    #[error("the NATS server has ended the reading of a stream: {0}")]
+    PullEnded(String),
+    /// The server sends more than the command keeps in memory.
+    #[error("the NATS server sends {what} of more than {limit} {unit}")]
+    TooLong {
+        /// Kind of the answer, with its article.
+        what: &'static str,
+        /// Limit that it breaks.
+        limit: usize,
+        /// Unit of the limit.
+        unit: &'static str,
+    },
+    /// No way to read the stream is certain to keep the link between two servers up.
+    #[error(
+        "stream {stream} is on another NATS server, and may have a message that this one would answer by closing their link: \
+         its max_payload is {payload_bytes_max} bytes"
+    )]
+    TooLargeForLink {
+        /// Name of the stream.
+        stream: String,
+        /// Limit of the server that the command has dialled.
+        payload_bytes_max: u64,
+    },
+    /// The other server has fallen silent during a get, perhaps because a message is larger than was promised.
+    #[error(
+        "the NATS server with stream {0} has stopped answering, perhaps because a message was too large for its link"
+    )]
+    LinkLost(String),
     /// The server refuses the login.
     #[error("the NATS server refuses the login: {0}")]
     Login(String),
@@ -84,7 +116,9 @@ impl MigrateError {
     #[must_use]
     pub fn is_outage(&self) -> bool {
         match self {
-            Self::Connection(_) | Self::Interrupted(_) | Self::NoJetStream => true,
+            Self::Connection(_) | Self::NoGreeting | Self::Interrupted(_) | Self::PullEnded(_) | Self::NoJetStream => {
+                true
+            }
             // A stream that was deleted on the server is no longer in the next list.
             Self::Api { code, kind, .. } => *code == 503 || *kind == Some(ErrorKind::StreamNotFound),
             Self::Store { source, .. } => source.is_outage() || source.kind() == Some(ErrorKind::Unavailable),

@@ -6,21 +6,31 @@
 //! | file | job |
 //! | --- | --- |
 //! | `server` | address, login and connection |
+//! | `info` | the server's streams and consumers as values |
 //! | `account` | requests to the server's JetStream API |
 //! | `reader` | the messages of one stream |
+//! | `schedules` | schedules that have ended on the server, or will |
+//! | `writers` | messages that the server writes by itself |
 //! | `target` | requests to the tenant's store |
 //! | `plan` | refused and changed settings, and the quota |
+//! | `survey` | state that does not move as it is |
 //! | `passes` | copying, comparing and opening |
 
 mod account;
 mod error;
+mod info;
+mod limits;
 mod passes;
 mod plan;
 mod reader;
+mod schedules;
 mod server;
+mod survey;
 mod target;
+mod writers;
 
 pub use error::MigrateError;
 pub use passes::{Event, Migration, Moved, MovedConsumer, Selection};
 pub use plan::{Need, Plan, Stage, StreamPlan};
 pub use server::{Login, Server, SetupError, Tls};
+pub use survey::{Note, NoteKind};

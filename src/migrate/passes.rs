@@ -5,21 +5,28 @@
 //! messages are. Only a stream with too many is read again, to find the deleted ones.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use glocal_client::{Client, Streams};
+use glocal_stream::protocol::Message;
 use serde::Serialize;
 
 use crate::MigrateError;
-use crate::account::{Account, Consumer, State, Stream};
+use crate::account::Account;
+use crate::info::{Consumer, State, Stream};
 use crate::reader::{Reader, Wanted};
+use crate::schedules::Schedules;
 use crate::server::Server;
 use crate::target::Target;
+use crate::writers::{count_published, stores_events};
 
 /// Time in which no client may use a stream before it is opened.
 const QUIET: Duration = Duration::from_secs(1);
 /// Number of passes after which a stream that still changes counts as being in use.
 const LAST_PASSES: usize = 4;
+/// Streams in which nats-server keeps the sessions and messages of its MQTT clients, in a form that only it reads.
+const MQTT_STREAMS: [&str; 5] = ["$MQTT_msgs", "$MQTT_out", "$MQTT_qos2in", "$MQTT_rmsgs", "$MQTT_sess"];
 
 /// Streams to move.
 #[derive(Clone, Debug, Default)]
@@ -30,12 +37,24 @@ pub struct Selection {
     pub skipped: Vec<String>,
 }
 
+impl Selection {
+    fn includes(&self, name: &str) -> bool {
+        let is_in = |names: &[String]| names.iter().any(|other| other == name);
+        (self.only.is_empty() || is_in(&self.only)) && !is_in(&self.skipped) && !self.leaves_out(name)
+    }
+
+    /// Returns true for a stream of the server itself that the operator has not named.
+    pub(crate) fn leaves_out(&self, name: &str) -> bool {
+        self.only.is_empty() && MQTT_STREAMS.contains(&name) && !self.skipped.iter().any(|other| other == name)
+    }
+}
+
 /// Progress of a pass.
 #[derive(Clone, Copy, Debug)]
 pub struct Event<'s> {
     /// Name of the stream.
     pub stream: &'s str,
-    /// True if the pass looks for deleted messages, false if it copies.
+    /// True if the pass only reads, for example to find deleted messages. False if it copies.
     pub is_comparing: bool,
     /// Number of messages that the pass has read.
     pub done: u64,
@@ -56,8 +75,10 @@ pub struct Moved {
     pub first_seq: u64,
     /// Last sequence.
     pub last_seq: u64,
-    /// Number of messages that the server has stored since the stream was opened. The tenant lacks them.
+    /// Number of messages that clients have stored on the server since the stream was opened. The tenant lacks them.
     pub left_behind: u64,
+    /// Number of cancelled schedules that the server still has. The tenant lacks them, because it would run them.
+    pub cancelled_schedules: u64,
     /// Consumers.
     pub consumers: Vec<MovedConsumer>,
 }
@@ -77,6 +98,9 @@ pub struct MovedConsumer {
 struct Equal {
     stream: Stream,
     consumers: Vec<Consumer>,
+    cancelled_schedules: u64,
+    /// Sequence after which no client may have published.
+    quiet_after: u64,
 }
 
 /// Migration of one account.
@@ -136,7 +160,7 @@ impl Migration {
             if let Some(here) = self.copy(&stream).await?
                 && here.messages > stream.state.messages.saturating_add(stream.state.messages / 4)
             {
-                self.delete_surplus(&stream, here).await?;
+                self.delete_surplus(&stream, here, stream.state.messages).await?;
             }
             self.followed.insert(name, stream);
         }
@@ -156,10 +180,10 @@ impl Migration {
             let stream = self.account.stream(&name).await?;
             let copied = self.target.begin(&stream).await?;
             if let Some(opened_at) = copied.migration.opened_at {
-                let left_behind = stream.state.last_seq.saturating_sub(opened_at);
+                let left_behind = count_published(&mut self.account, &stream, opened_at).await?;
                 moved.push(Moved { was_open: true, left_behind, ..Moved::of(name, &copied.state) });
-            } else if let Some(stream) = self.equalize(&name).await? {
-                equal.push(Equal { consumers: self.account.consumers(&name).await?, stream });
+            } else if let Some(one) = self.make_equal(&stream).await? {
+                equal.push(one);
             } else {
                 used.push(name);
             }
@@ -195,39 +219,103 @@ impl Migration {
     }
 
     pub(crate) async fn selected(&mut self) -> Result<Vec<String>, MigrateError> {
-        let Selection { only, skipped } = &self.selection;
         let mut names = self.account.stream_names().await?;
-        names.retain(|name| (only.is_empty() || only.contains(name)) && !skipped.contains(name));
+        names.retain(|name| self.selection.includes(name));
         names.sort();
         Ok(names)
     }
 
-    /// Makes passes until both sides are equal. Returns the server's stream at that moment, or `None` if it keeps changing.
-    async fn equalize(&mut self, name: &str) -> Result<Option<Stream>, MigrateError> {
-        let mut before = None;
-        for _ in 0..LAST_PASSES {
+    /// Shows some of a stream's messages to `visit`. Their payloads may be missing.
+    pub(crate) async fn scan(
+        &mut self,
+        stream: &Stream,
+        unread: RangeInclusive<u64>,
+        mut visit: impl FnMut(&Message) -> Result<(), MigrateError>,
+    ) -> Result<(), MigrateError> {
+        let total = stream.state.messages.min(length(&unread));
+        let mut event = Event { stream: stream.name(), is_comparing: true, done: 0, total };
+        let mut reader = Reader::open(&mut self.account, stream, unread, Wanted::Headers).await?;
+        loop {
+            let messages = reader.next(&mut self.account).await?;
+            if messages.is_empty() {
+                return reader.close(&mut self.account).await;
+            }
+            messages.iter().try_for_each(&mut visit)?;
+            event.done += messages.len() as u64;
+            (self.on_progress)(event);
+        }
+    }
+
+    /// Returns the stream once both sides are equal, or `None` if it keeps changing.
+    async fn make_equal(&mut self, earlier: &Stream) -> Result<Option<Equal>, MigrateError> {
+        let mut schedules = Schedules::new(earlier);
+        let has_schedules = earlier.has("allow_msg_schedules");
+        if has_schedules {
+            self.scan(earlier, earlier.state.sequences(), |message| schedules.add(message)).await?;
+        }
+        let cancelled = schedules.into_cancelled();
+        let Some(stream) = self.equalize(earlier.name(), &cancelled).await? else { return Ok(None) };
+        // A client may have cancelled another schedule since the scan.
+        let quiet_after = if has_schedules { earlier.state.last_seq } else { stream.state.last_seq };
+        let consumers = self.account.consumers(&stream).await?;
+        Ok(Some(Equal { stream, consumers, cancelled_schedules: cancelled.len() as u64, quiet_after }))
+    }
+
+    /// Makes passes until the copy has the server's messages, except those in `cancelled`. Returns the server's stream at that
+    /// moment without these, or `None` if it keeps changing.
+    async fn equalize(&mut self, name: &str, cancelled: &[u64]) -> Result<Option<Stream>, MigrateError> {
+        let mut before: Option<State> = None;
+        for pass in 1..=LAST_PASSES {
             let stream = self.account.stream(name).await?;
+            let last_before = self.target.begin(&stream).await?.state.last_seq;
             let copied_before = self.copied;
             let Some(here) = self.copy(&stream).await? else { return Ok(None) };
+            let here = self.delete_cancelled(&stream, here, cancelled).await?;
+            let copied = self.copied - copied_before;
             let there = &stream.state;
-            // Equal numbers prove something only if the state is later than all reading.
-            let is_complete = self.copied == copied_before && here.messages >= there.messages;
-            let is_same = here.messages == there.messages && (there.messages == 0 || here.first_seq == there.first_seq);
+            let surplus = cancelled.iter().filter(|seq| **seq >= there.first_seq).count() as u64;
+            let wanted = there.messages.saturating_sub(surplus);
+            // Equal numbers prove something only if no message can have left between the state and its reading. A server that
+            // writes by itself always has new ones.
+            let has_read_all = copied == 0 || copied == length(&there.unread_after(last_before));
+            let begins_alike = wanted == 0 || here.first_seq == there.first_seq || cancelled.contains(&there.first_seq);
+            if has_read_all && here.messages == wanted && begins_alike {
+                return Ok(Some(with_contents(stream, &here)));
+            }
             // Times to live end all the time and anywhere. The store ends the last ones itself when it opens the stream.
-            let only_expires = before.is_some() && stream.has("allow_msg_ttl") && here.messages > there.messages;
+            let only_expires = before.is_some() && stream.has("allow_msg_ttl") && here.messages > wanted;
             let has_changed = before.as_ref() != Some(there);
-            if is_complete && (is_same || (only_expires && has_changed)) {
+            if copied == 0 && only_expires && has_changed {
                 return Ok(Some(stream));
             }
-            if !has_changed && self.copied == copied_before {
+            if !has_changed && copied == 0 {
                 return Err(differs(&stream, &here));
             }
-            if here.messages > there.messages {
-                self.delete_surplus(&stream, here).await?;
+            // Each request of this command is an event, for which a tight limit deletes one that it has not read yet. A schedule
+            // that runs after the last copied message would be deleted without its result.
+            if pass == LAST_PASSES && stores_events(&stream) && !stream.has("allow_msg_schedules") {
+                self.delete_surplus(&stream, here, 0).await?;
+                let here = self.target.begin(&stream).await?.state;
+                return Ok(Some(with_contents(stream, &here)));
+            }
+            if here.messages > wanted {
+                self.delete_surplus(&stream, here, wanted).await?;
             }
             before = Some(stream.state);
         }
         Ok(None)
+    }
+
+    /// Deletes cancelled schedules, and returns the new state of the closed stream. Only a deletion cancels a schedule in the tenant.
+    async fn delete_cancelled(&self, stream: &Stream, here: State, cancelled: &[u64]) -> Result<State, MigrateError> {
+        if cancelled.is_empty() {
+            return Ok(here);
+        }
+        let ranges: Vec<_> = cancelled.iter().map(|seq| *seq..=*seq).collect();
+        let mut sender = self.target.sender(stream.name(), here.last_seq);
+        sender.delete(&ranges).await?;
+        sender.flush().await?;
+        Ok(self.target.begin(stream).await?.state)
     }
 
     /// Deletes the messages before the server's first one, and copies the new ones. Returns the state of the closed stream, or
@@ -241,7 +329,7 @@ impl Migration {
         if here.last_seq > there.last_seq {
             return Err(differs(stream, &here));
         }
-        let first = if there.messages == 0 { there.last_seq.saturating_add(1) } else { there.first_seq };
+        let first = *there.sequences().start();
         let mut sender = self.target.sender(stream.name(), here.last_seq);
         if here.messages > 0 && here.first_seq < first {
             sender.delete(&[0..=first - 1]).await?;
@@ -249,8 +337,8 @@ impl Migration {
             sender.flush().await?;
         }
 
-        let unread = first.max(here.last_seq + 1)..=there.last_seq;
-        let total = there.messages.min(there.last_seq.saturating_add(1).saturating_sub(*unread.start()));
+        let unread = there.unread_after(here.last_seq);
+        let total = there.messages.min(length(&unread));
         let mut event = Event { stream: stream.name(), is_comparing: false, done: 0, total };
         let mut reader = Reader::open(&mut self.account, stream, unread, Wanted::Everything).await?;
         let mut messages = reader.next(&mut self.account).await?;
@@ -268,13 +356,12 @@ impl Migration {
         Ok(Some(self.target.begin(stream).await?.state))
     }
 
-    /// Deletes the messages that the server no longer has, until the numbers are equal.
-    async fn delete_surplus(&mut self, stream: &Stream, here: State) -> Result<(), MigrateError> {
+    /// Deletes the messages that the server no longer has, until at most `wanted` are left.
+    async fn delete_surplus(&mut self, stream: &Stream, here: State, wanted: u64) -> Result<(), MigrateError> {
         let mut event = Event { stream: stream.name(), is_comparing: true, done: 0, total: stream.state.messages };
         let mut sender = self.target.sender(stream.name(), here.last_seq);
-        let unread = here.first_seq..=here.last_seq;
-        let mut reader = Reader::open(&mut self.account, stream, unread, Wanted::Sequence).await?;
-        let mut next = here.first_seq;
+        let mut next = *here.sequences().start();
+        let mut reader = Reader::open(&mut self.account, stream, here.sequences(), Wanted::Headers).await?;
         while next <= here.last_seq {
             let messages = reader.next(&mut self.account).await?;
             let end = messages.is_empty().then_some(here.last_seq + 1);
@@ -290,7 +377,7 @@ impl Migration {
             }
             sender.delete(&gaps).await?;
             sender.flush().await?;
-            if self.target.begin(stream).await?.state.messages <= stream.state.messages {
+            if self.target.begin(stream).await?.state.messages <= wanted {
                 break;
             }
         }
@@ -298,21 +385,22 @@ impl Migration {
     }
 
     /// Returns true if a client has published or consumed since both sides were equal, or waits for messages.
-    async fn is_used(&mut self, Equal { stream, consumers }: &Equal) -> Result<bool, MigrateError> {
+    async fn is_used(&mut self, Equal { stream, consumers, quiet_after, .. }: &Equal) -> Result<bool, MigrateError> {
         let now = self.account.stream(stream.name()).await?;
-        let consumers_now = self.account.consumers(stream.name()).await?;
-        // Schedules and markers are messages without a client, and go on in the tenant.
-        let writes_itself = stream.has("allow_msg_schedules") || stream.has("subject_delete_marker_ttl");
-        let has_publishers = now.state.last_seq != stream.state.last_seq && !writes_itself;
+        let consumers_now = self.account.consumers(&now).await?;
+        let has_publishers = count_published(&mut self.account, &now, *quiet_after).await? > 0;
         let has_workers = !consumers.iter().map(Consumer::progress).eq(consumers_now.iter().map(Consumer::progress));
         Ok(has_publishers
             || has_workers
             || consumers_now.iter().any(Consumer::is_attended)
+            || now.created != stream.created
             || now.config != stream.config)
     }
 
-    async fn place_consumers(&self, Equal { stream, consumers }: &Equal) -> Result<Moved, MigrateError> {
-        let mut moved = Moved::of(stream.name().to_owned(), &stream.state);
+    async fn place_consumers(&self, equal: &Equal) -> Result<Moved, MigrateError> {
+        let Equal { stream, consumers, cancelled_schedules, .. } = equal;
+        let mut moved =
+            Moved { cancelled_schedules: *cancelled_schedules, ..Moved::of(stream.name().to_owned(), &stream.state) };
         for consumer in consumers {
             let pending = self.target.place(stream, consumer).await?;
             let unfinished = consumer.num_pending.saturating_add(consumer.num_ack_pending);
@@ -325,10 +413,45 @@ impl Migration {
 impl Moved {
     const fn of(stream: String, state: &State) -> Self {
         let State { messages, first_seq, last_seq, .. } = *state;
-        Self { stream, was_open: false, messages, first_seq, last_seq, left_behind: 0, consumers: Vec::new() }
+        Self {
+            stream,
+            was_open: false,
+            messages,
+            first_seq,
+            last_seq,
+            left_behind: 0,
+            cancelled_schedules: 0,
+            consumers: Vec::new(),
+        }
     }
+}
+
+/// Returns the server's stream with the messages of its copy.
+fn with_contents(mut stream: Stream, here: &State) -> Stream {
+    if here.messages != stream.state.messages {
+        stream.state.messages = here.messages;
+        stream.state.first_seq = here.first_seq;
+    }
+    stream
+}
+
+const fn length(sequences: &RangeInclusive<u64>) -> u64 {
+    sequences.end().saturating_add(1).saturating_sub(*sequences.start())
 }
 
 fn differs(stream: &Stream, here: &State) -> MigrateError {
     MigrateError::Differs { stream: stream.name().to_owned(), there: stream.state.to_string(), here: here.to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_streams_of_mqtt_move_only_if_they_are_named() {
+        let all = Selection::default();
+        assert!(all.includes("$MQTT_mine") && !all.includes("$MQTT_sess") && all.leaves_out("$MQTT_sess"));
+        let named = Selection { only: vec!["$MQTT_sess".to_owned()], ..Selection::default() };
+        assert!(named.includes("$MQTT_sess") && !named.includes("$MQTT_out") && !named.leaves_out("$MQTT_out"));
+    }
 }

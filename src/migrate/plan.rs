@@ -4,9 +4,10 @@ use glocal_core::jetstream::is_name;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::account::Stream;
+use crate::info::Stream;
+use crate::reader::check_readable;
 use crate::target::{Findings, Marks};
-use crate::{MigrateError, Migration};
+use crate::{MigrateError, Migration, Note};
 
 /// Size by which a message counts more here than in a memory store of nats-server, in bytes.
 const MEMORY_STORE_SAVING_BYTES: u64 = 18;
@@ -16,6 +17,8 @@ const MEMORY_STORE_SAVING_BYTES: u64 = 18;
 pub struct Plan {
     /// Streams, by name.
     pub streams: Vec<StreamPlan>,
+    /// Names of the streams in which the server keeps its own state. They stay.
+    pub left_out: Vec<String>,
     /// Limits of the tenant.
     pub needs: Vec<Need>,
 }
@@ -37,6 +40,11 @@ pub struct StreamPlan {
     pub refused: Vec<String>,
     /// Settings that get another value or have no effect, each with its value on the server.
     pub changed: Vec<String>,
+    /// True if it cannot be read through the dialled server.
+    #[serde(skip)]
+    pub is_too_far: bool,
+    /// State that does not move as it is. Only [`Migration::survey`] fills this list.
+    pub notes: Vec<Note>,
     /// Size that earlier runs have stored, in bytes.
     #[serde(skip)]
     stored_bytes: u64,
@@ -117,11 +125,12 @@ impl Migration {
             Need { key: "streams_max", needed: used.streams, limit: limits.streams },
             Need { key: "consumers_max", needed: used.consumers, limit: limits.consumers },
         ];
-        Ok(Plan { streams, needs })
+        let left_out = all.into_iter().filter(|name| self.selection.leaves_out(name)).collect();
+        Ok(Plan { streams, left_out, needs })
     }
 
     async fn plan_stream(&mut self, stream: &Stream) -> Result<StreamPlan, MigrateError> {
-        let consumers = self.account.consumers(stream.name()).await?;
+        let consumers = self.account.consumers(stream).await?;
         let is_in_memory = stream.config.get("storage").is_some_and(|storage| storage == "memory");
         let saved_bytes =
             if is_in_memory { stream.state.messages.saturating_mul(MEMORY_STORE_SAVING_BYTES) } else { 0 };
@@ -133,6 +142,8 @@ impl Migration {
             consumers: consumers.len() as u64,
             refused: Vec::new(),
             changed: Vec::new(),
+            is_too_far: false,
+            notes: Vec::new(),
             stored_bytes: 0,
         };
         if !is_name(stream.name()) {
@@ -147,6 +158,10 @@ impl Migration {
             Some(Marks { opened_at: Some(_) }) => return Ok(StreamPlan { stage: Stage::Open, ..plan }),
         };
         plan.add("", &stream.config, findings);
+        if let Err(error) = check_readable(&self.account, stream) {
+            plan.refused.push(error.to_string());
+            plan.is_too_far = true;
+        }
         for consumer in &consumers {
             let findings = self.target.check(stream, Some(consumer)).await?;
             plan.add(&format!("consumer {}: ", consumer.name), &consumer.config, findings);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 
-pub(crate) use self::link::{Delivery, Link};
+pub(crate) use self::link::{Delivery, Greeting, Link};
 pub use self::login::Login;
 pub use self::tls::Tls;
 
@@ -40,6 +40,8 @@ pub struct Server {
     pub tls: Tls,
     /// JetStream domain of the streams.
     pub domain: Option<String>,
+    /// Size that no message exceeds, in bytes, if the operator knows one.
+    pub message_bytes_max: Option<u64>,
     /// Longest wait for a connection or an answer.
     pub timeout: Duration,
 }
@@ -63,7 +65,7 @@ impl Server {
         };
         let (host, port) = split_port(place.trim_end_matches('/')).ok_or(SetupError::Address)?;
         let tls = Tls { is_required, ..Tls::default() };
-        Ok(Self { host: host.to_owned(), port, login, tls, domain: None, timeout })
+        Ok(Self { host: host.to_owned(), port, login, tls, domain: None, message_bytes_max: None, timeout })
     }
 }
 

@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::MigrateError;
-use crate::account::{Consumer, State, Stream};
+use crate::info::{Consumer, State, Stream};
 
 /// Stream in the tenant.
 #[derive(Debug, Deserialize)]

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
-use glocal_migrate::{Event, Moved, Need, Plan, Stage, StreamPlan};
+use glocal_migrate::{Event, Moved, Need, Note, NoteKind, Plan, Stage, StreamPlan};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
@@ -13,6 +13,11 @@ use crate::cli::failure::with_hint;
 use crate::cli::output::{complain, counted, escape, note, print};
 use crate::cli::stream::show_size;
 
+/// Next step for a stream whose messages may be too large for the link between two servers.
+pub(super) const TOO_FAR: &str = "run this against the server that has the stream. Or promise with --nats-largest-message that no \
+    message has more than 70 % of that max_payload; with the stream's allow_direct, it may have 2 KiB less than all of it";
+/// Reason why the server's own streams stay.
+const LEFT_OUT: &str = "left out; sessions and retained messages of MQTT do not move";
 /// Time between two lines of progress in a log.
 const LOG_PERIOD: Duration = Duration::from_secs(10);
 
@@ -49,13 +54,16 @@ impl Progress {
 
 /// Prints the result of `--dry-run`.
 pub(super) fn plan(plan: &Plan, is_json: bool) -> anyhow::Result<ExitCode> {
-    let value = json!({ "possible": plan.is_possible(), "streams": plan.streams, "needs": plan.needs });
+    let Plan { streams, left_out, needs } = plan;
+    let value = json!({ "possible": plan.is_possible(), "streams": streams, "left_out": left_out, "needs": needs });
     print(is_json, &value, |out| {
         for stream in &plan.streams {
             out.line(&summary(stream))?;
             out.lines(stream.refused.iter().map(|reason| format!("  refused: {reason}")))?;
             out.lines(stream.changed.iter().map(|setting| format!("  changed or without effect: {setting}")))?;
+            out.lines(stream.notes.iter().map(difference))?;
         }
+        out.lines(left_out.iter().map(|stream| format!("{stream}: {LEFT_OUT}")))?;
         if plan.streams.is_empty() {
             out.line("no stream to move")?;
         }
@@ -73,13 +81,39 @@ fn summary(plan: &StreamPlan) -> String {
     format!("{}: {messages}, {}, {consumers}{stage}", plan.stream, show_size(plan.bytes))
 }
 
+fn difference(Note { kind, consumer, count }: &Note) -> String {
+    let (noun, effect) = match kind {
+        NoteKind::Open => ("open message", "handed out at once, also if postponed or leased; deliveries count from 1"),
+        NoteKind::Repeated => ("message", "finished, given up or superseded there, and handed out here"),
+        NoteKind::Pinned => ("pinned worker", "the pin ends"),
+        NoteKind::Stranded => ("job", "finished or given up there; kept in the queue here, and not handed out"),
+        NoteKind::Unwanted => ("message", "needed by no consumer that moves, and deleted when the stream opens"),
+        NoteKind::CopyConsumers => ("consumer", "left out; made for a mirror or a source"),
+        NoteKind::Readers => ("consumer", "left out; without a durable name and without acknowledgements"),
+        NoteKind::ForgottenIds => {
+            ("more second", "the server knows ids of deleted messages; here, a repetition is stored")
+        }
+        NoteKind::CancelledSchedules => ("schedule", "cancelled by a later message of the same subject, and left out"),
+        NoteKind::LimitedSchedules => ("schedule", "ended there by Nats-TTL or the stream's limits, and not here"),
+        NoteKind::OverdueSchedules => ("schedule", "overdue there, and perhaps cancelled; run at once here"),
+        NoteKind::DoubtfulSchedules => {
+            ("schedule", "run here, even if a message that is now deleted was a cancellation")
+        }
+    };
+    let owner = consumer.as_ref().map(|name| format!("consumer {name}: ")).unwrap_or_default();
+    format!("  {owner}{}: {effect}", counted(count, noun))
+}
+
 fn need(Need { key, needed, limit }: &Need) -> String {
     let show = |amount: &u64| if *key == "stream_bytes" { show_size(*amount) } else { amount.to_string() };
     format!("{key}: {} needed, {} allowed", show(needed), show(limit))
 }
 
-/// Names the settings of new streams that change.
+/// Names the streams that are left out, and the settings of new streams that change.
 pub(super) fn warnings(plan: &Plan) {
+    if !plan.left_out.is_empty() {
+        complain("note", &format!("{}: {LEFT_OUT}", plan.left_out.join(", ")));
+    }
     for stream in plan.streams.iter().filter(|stream| stream.stage == Stage::New && !stream.changed.is_empty()) {
         complain("note", &format!("{}: changed or without effect: {}", stream.stream, stream.changed.join(", ")));
     }
@@ -96,6 +130,9 @@ pub(super) fn verdict(plan: &Plan) -> anyhow::Result<()> {
     }
     if !reasons.is_empty() {
         hints.push("remove these causes, or leave their streams out with --skip");
+    }
+    if plan.streams.iter().any(|stream| stream.is_too_far) {
+        hints.push(TOO_FAR);
     }
     let lacks: Vec<_> = plan.needs.iter().filter(|need| need.needed > need.limit).map(need).collect();
     if !lacks.is_empty() {
@@ -116,6 +153,9 @@ pub(super) fn moved(streams: &[Moved], closed: &[String], is_json: bool) -> anyh
     print(is_json, &json!({ "streams": streams, "closed": closed }), |out| {
         for moved in streams {
             out.line(&result(moved))?;
+            if moved.cancelled_schedules > 0 {
+                out.line(&format!("  left out: {}", counted(moved.cancelled_schedules, "cancelled schedule")))?;
+            }
             for one in &moved.consumers {
                 let (there, here) = (one.unfinished, one.pending);
                 out.line(&format!("  consumer {}: {there} unfinished there, {here} waiting here", one.consumer))?;

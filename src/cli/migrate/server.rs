@@ -8,6 +8,7 @@ use glocal_core::jetstream::is_name;
 use glocal_migrate::{Login, Server, Tls};
 
 use crate::cli::input::{read_password, read_secret};
+use crate::cli::units::size;
 use crate::cli::usage;
 
 #[derive(clap::Args)]
@@ -44,6 +45,9 @@ pub(super) struct ServerArgs {
     /// JetStream domain of the streams, such as that of a leaf.
     #[arg(long, value_name = "DOMAIN")]
     nats_domain: Option<String>,
+    /// Size that no message exceeds, with its headers. It lets a large work queue cross the link of a leaf.
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    nats_largest_message: Option<u64>,
 }
 
 impl std::fmt::Debug for ServerArgs {
@@ -67,6 +71,7 @@ impl ServerArgs {
             return Err(usage("--nats-domain is not one word", "use the 'domain' in the server's configuration"));
         }
         server.domain = self.nats_domain;
+        server.message_bytes_max = self.nats_largest_message;
         let identity = self.nats_cert.zip(self.nats_key);
         server.tls = Tls { is_first: self.nats_tls_first, ca: self.nats_ca, identity, ..server.tls };
         server.tls.config()?;

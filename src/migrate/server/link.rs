@@ -12,6 +12,7 @@ use rustls_pki_types::ServerName;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
 use super::Server;
@@ -25,12 +26,18 @@ trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
 
+/// `INFO` of the server that the command has dialled.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Info {
+pub(crate) struct Greeting {
     tls_required: bool,
     tls_available: bool,
     nonce: String,
+    pub(crate) server_name: String,
+    pub(crate) cluster: String,
+    pub(crate) jetstream: bool,
+    pub(crate) domain: String,
+    pub(crate) max_payload: i64,
 }
 
 /// Message from the server.
@@ -48,10 +55,16 @@ impl Delivery {
         let code = self.headers.strip_prefix(b"NATS/1.0 ")?.get(..3)?;
         std::str::from_utf8(code).ok()?.parse().ok()
     }
+
+    /// Returns the code with its text, for an error.
+    pub(crate) fn status_line(&self) -> String {
+        let line = self.headers.split(|byte| *byte == b'\r').next().unwrap_or_default();
+        printable(line.strip_prefix(b"NATS/1.0 ").unwrap_or(line))
+    }
 }
 
 enum Received {
-    Info(Info),
+    Greeting(Greeting),
     Pong,
     Message(Delivery),
 }
@@ -64,6 +77,7 @@ pub(crate) struct Link {
     /// Beginning of all reply subjects. The number of the request follows.
     inbox: String,
     requests: u64,
+    pub(crate) greeting: Greeting,
 }
 
 impl Link {
@@ -76,18 +90,25 @@ impl Link {
             timeout: server.timeout,
             inbox: format!("_INBOX.{:016x}.", RandomState::new().hash_one(0)),
             requests: 0,
+            greeting: Greeting::default(),
         };
         if server.tls.is_first {
             link = link.encrypted(server).await?;
         }
-        let Received::Info(info) = link.receive().await? else { return Err(MigrateError::Malformed("the greeting")) };
+        let info = match link.receive(Instant::now() + link.timeout).await {
+            Ok(Received::Greeting(greeting)) => greeting,
+            Ok(_) => return Err(MigrateError::Malformed("the greeting")),
+            Err(MigrateError::Interrupted(_)) => return Err(MigrateError::NoGreeting),
+            Err(error) => return Err(error),
+        };
         if !server.tls.is_first && (info.tls_required || server.tls.is_wanted()) {
             if !info.tls_required && !info.tls_available {
                 return Err(MigrateError::NoTls);
             }
             link = link.encrypted(server).await?;
         }
-        link.log_in(server, &info).await?;
+        link.greeting = info;
+        link.log_in(server).await?;
         Ok(link)
     }
 
@@ -101,19 +122,22 @@ impl Link {
         Ok(Self { socket: Box::new(socket), received: BytesMut::new(), ..self })
     }
 
-    async fn log_in(&mut self, server: &Server, info: &Info) -> Result<(), MigrateError> {
+    async fn log_in(&mut self, server: &Server) -> Result<(), MigrateError> {
+        // With protocol 1, the server sends a second `INFO` if the account has a lower `max_payload`.
         let mut connect = json!({
-            "verbose": false, "pedantic": false, "headers": true, "no_responders": true,
+            "verbose": false, "pedantic": false, "headers": true, "no_responders": true, "protocol": 1,
             "name": "glocal migrate", "lang": "rust", "version": env!("CARGO_PKG_VERSION"),
         });
-        if let (Some(connect), Some(login)) = (connect.as_object_mut(), server.login.keys(&info.nonce).as_object_mut())
-        {
+        let mut login = server.login.keys(&self.greeting.nonce);
+        if let (Some(connect), Some(login)) = (connect.as_object_mut(), login.as_object_mut()) {
             connect.append(login);
         }
         self.unsent.extend_from_slice(format!("CONNECT {connect}\r\nPING\r\n").as_bytes());
+        let deadline = Instant::now() + self.timeout;
         loop {
-            match self.receive().await {
+            match self.receive(deadline).await {
                 Ok(Received::Pong) => break,
+                Ok(Received::Greeting(greeting)) => self.greeting = greeting,
                 Ok(_) => {}
                 Err(MigrateError::Refused(text)) => return Err(MigrateError::Login(text)),
                 Err(error) => return Err(error),
@@ -133,26 +157,38 @@ impl Link {
         Ok(self.requests)
     }
 
-    /// Returns the number of the request that a message answers. A stored message has its own subject, and so no number.
-    pub(crate) fn request_of(&self, delivery: &Delivery) -> Option<u64> {
-        let number = delivery.subject.strip_prefix(self.inbox.as_bytes())?;
-        std::str::from_utf8(number).ok()?.parse().ok()
-    }
-
-    pub(crate) async fn next(&mut self) -> Result<Delivery, MigrateError> {
+    /// Returns the next message that the caller wants, with the number of the request that it answers. A stored message has its
+    /// own subject, and so no number.
+    pub(crate) async fn next(
+        &mut self,
+        is_wanted: impl Fn(Option<u64>) -> bool,
+    ) -> Result<(Option<u64>, Delivery), MigrateError> {
+        // Neither pings nor other messages may prolong the wait.
+        let deadline = Instant::now() + self.timeout;
         loop {
-            if let Received::Message(delivery) = self.receive().await? {
-                return Ok(delivery);
+            match self.receive(deadline).await? {
+                Received::Message(delivery) if is_wanted(self.request_of(&delivery)) => {
+                    return Ok((self.request_of(&delivery), delivery));
+                }
+                Received::Greeting(greeting) => self.greeting = greeting,
+                Received::Message(_) | Received::Pong => {}
             }
         }
     }
 
-    async fn receive(&mut self) -> Result<Received, MigrateError> {
-        // The server's pings must not prolong the wait for an answer.
-        let deadline = tokio::time::Instant::now() + self.timeout;
+    fn request_of(&self, delivery: &Delivery) -> Option<u64> {
+        let number = delivery.subject.strip_prefix(self.inbox.as_bytes())?;
+        std::str::from_utf8(number).ok()?.parse().ok()
+    }
+
+    async fn receive(&mut self, deadline: Instant) -> Result<Received, MigrateError> {
         loop {
             if let Some(received) = self.parse()? {
                 return Ok(received);
+            }
+            // A timeout does not end a call that is ready at once.
+            if Instant::now() >= deadline {
+                return Err(silence());
             }
             tokio::time::timeout_at(deadline, self.exchange()).await.map_err(|_| silence())?.map_err(failure)?;
         }
@@ -182,7 +218,7 @@ impl Link {
                     Ok(Some(Received::Message(Delivery { subject, reply, headers, payload })))
                 }
                 ServerOp::Info(json) => match serde_json::from_slice(json) {
-                    Ok(info) => Ok(Some(Received::Info(info))),
+                    Ok(greeting) => Ok(Some(Received::Greeting(greeting))),
                     Err(_) => Err(MigrateError::Malformed("INFO")),
                 },
                 ServerOp::Err(text) => Err(MigrateError::Refused(printable(text))),

@@ -472,4 +472,5 @@ async def main(command: str = "", *arguments: str) -> None:
 
 # nats-py makes asyncio warn when it closes a connection with TLS.
 logging.getLogger("asyncio").setLevel(logging.ERROR)
-asyncio.run(main(*sys.argv[1:]))
+if __name__ == "__main__":
+    asyncio.run(main(*sys.argv[1:]))

@@ -1,0 +1,124 @@
+//! Names and counts the state of streams, messages and consumers that does not move as it is.
+
+mod tally;
+
+use std::time::SystemTime;
+
+use serde::Serialize;
+
+use self::tally::Tally;
+use crate::info::{Consumer, Purpose, Stream, time_ns};
+use crate::schedules::Schedules;
+use crate::{MigrateError, Migration, Plan, Stage};
+
+/// State that is different after the move.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub struct Note {
+    /// Kind of the state.
+    pub kind: NoteKind,
+    /// Name of its consumer, or `None` if it belongs to the stream.
+    pub consumer: Option<String>,
+    /// Amount, in the unit that the kind names.
+    pub count: u64,
+}
+
+/// Kind of a [`Note`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NoteKind {
+    /// Messages that are delivered and unfinished. Their delays, leases and counts of deliveries end.
+    Open,
+    /// Messages that the consumer gets although it is through with them. The server tells only their number.
+    Repeated,
+    /// Workers that lose their pin.
+    Pinned,
+    /// Jobs of a work queue that lie before the start of their consumer.
+    Stranded,
+    /// Messages of a stream with retention by interest that no moving consumer needs.
+    Unwanted,
+    /// Consumers of mirrors and sources, which stay.
+    CopyConsumers,
+    /// Watches and ordered consumers, which stay.
+    Readers,
+    /// Seconds for which the server still knows the ids of deleted messages.
+    ForgottenIds,
+    /// Schedules that a later message has cancelled. They stay.
+    CancelledSchedules,
+    /// Schedules that a limit or a time to live can end on the server, but not in the tenant.
+    LimitedSchedules,
+    /// Schedules whose only time has passed. They run when the stream opens.
+    OverdueSchedules,
+    /// Schedules that a deleted message may have cancelled. They run.
+    DoubtfulSchedules,
+}
+
+impl Migration {
+    /// Adds the notes to a forecast. It reads the headers of the messages that they depend on, and changes nothing.
+    ///
+    /// # Errors
+    /// [`MigrateError`].
+    pub async fn survey(&mut self, plan: &mut Plan) -> Result<(), MigrateError> {
+        for one in plan.streams.iter_mut().filter(|one| one.stage != Stage::Open && !one.is_too_far) {
+            let stream = self.account.stream(&one.stream).await?;
+            one.notes = self.survey_stream(&stream).await?;
+        }
+        Ok(())
+    }
+
+    async fn survey_stream(&mut self, stream: &Stream) -> Result<Vec<Note>, MigrateError> {
+        let consumers = self.account.all_consumers(stream).await?;
+        let mut tally = Tally::new(stream, &consumers);
+        let mut schedules = stream.has("allow_msg_schedules").then(|| Schedules::new(stream));
+        let unread = if schedules.is_some() { stream.state.sequences() } else { tally.sequences() };
+        self.scan(stream, unread, |message| {
+            tally.add(message);
+            schedules.as_mut().map_or(Ok(()), |schedules| schedules.add(message))
+        })
+        .await?;
+
+        let now_ns = SystemTime::UNIX_EPOCH.elapsed().ok().and_then(|time| time.as_nanos().try_into().ok());
+        let mut notes = tally.notes();
+        notes.extend(stream_notes(stream, &consumers, schedules.as_ref(), now_ns.unwrap_or_default()));
+        notes.retain(|note| note.count > 0);
+        Ok(notes)
+    }
+}
+
+fn stream_notes(stream: &Stream, consumers: &[Consumer], schedules: Option<&Schedules>, now_ns: u64) -> Vec<Note> {
+    let with = |purpose| consumers.iter().filter(|consumer| consumer.purpose() == purpose).count() as u64;
+    let schedules = schedules.map(|schedules| schedules.counts(now_ns)).unwrap_or_default();
+    let counts = [
+        (NoteKind::CopyConsumers, with(Purpose::Copy)),
+        (NoteKind::Readers, with(Purpose::Reader)),
+        (NoteKind::ForgottenIds, forgotten_seconds(stream, now_ns).unwrap_or(0)),
+        (NoteKind::CancelledSchedules, schedules.cancelled),
+        (NoteKind::LimitedSchedules, schedules.limited),
+        (NoteKind::OverdueSchedules, schedules.overdue),
+        (NoteKind::DoubtfulSchedules, schedules.doubtful),
+    ];
+    counts.into_iter().map(|(kind, count)| Note { kind, consumer: None, count }).collect()
+}
+
+/// Returns the longest time for which the server may still know the id of a deleted message. Only ids of stored messages move.
+fn forgotten_seconds(stream: &Stream, now_ns: u64) -> Option<u64> {
+    let state = &stream.state;
+    let end_ns = time_ns(&state.last_ts)?.saturating_add(stream.limit("duplicate_window")?);
+    (state.messages < state.last_seq).then(|| end_ns.saturating_sub(now_ns).div_ceil(1_000_000_000))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::info::tests::{SECOND_NS, stream};
+
+    #[test]
+    fn ids_are_lost_only_if_messages_are_deleted_within_the_window() {
+        let mut stream = stream(&json!({ "duplicate_window": 120 * SECOND_NS }), 5, 0);
+        stream.state.last_ts = "1970-01-01T00:01:00Z".to_owned();
+        assert_eq!(forgotten_seconds(&stream, 100 * SECOND_NS), None);
+        stream.state.messages = 4;
+        assert_eq!([100, 200].map(|now| forgotten_seconds(&stream, now * SECOND_NS)), [Some(80), Some(0)]);
+    }
+}

@@ -1,0 +1,150 @@
+//! Compares the messages that each consumer gets after the move with those that it has not finished.
+//!
+//! The server tells how many messages are open, but not which. So a consumer moves to its acknowledged floor, and the difference
+//! is the number of its messages behind that floor, less the open ones.
+
+use std::ops::RangeInclusive;
+
+use glocal_core::name::{RawFilter, RawName};
+use glocal_stream::protocol::Message;
+
+use super::{Note, NoteKind};
+use crate::info::{Consumer, Purpose, Stream, time_ns};
+
+pub(super) struct Tally<'s> {
+    stream: &'s Stream,
+    places: Vec<Place<'s>>,
+    /// Number of messages that no consumer gets, and that a consumer of a work queue has passed.
+    passed_over: u64,
+}
+
+/// Consumer that moves.
+struct Place<'s> {
+    consumer: &'s Consumer,
+    filters: Vec<RawFilter>,
+    /// Sequences among which it gets messages that it does not need.
+    doubtful: RangeInclusive<u64>,
+    start_ns: u64,
+    /// Number of messages among these that it needs.
+    needed: u64,
+    /// Number of messages among these that it gets.
+    given: u64,
+}
+
+impl<'s> Tally<'s> {
+    pub(super) fn new(stream: &'s Stream, consumers: &'s [Consumer]) -> Self {
+        let moving = consumers.iter().filter(|consumer| consumer.purpose() == Purpose::Workers);
+        Self { stream, places: moving.map(|consumer| Place::new(stream, consumer)).collect(), passed_over: 0 }
+    }
+
+    /// Returns the sequences whose messages [`Self::add`] needs.
+    pub(super) fn sequences(&self) -> RangeInclusive<u64> {
+        let (first, last) = self.stream.state.sequences().into_inner();
+        if self.stream.is_by_interest() {
+            return first..=last;
+        }
+        let is_log = self.stream.is_log();
+        let ranges = self.places.iter().map(|place| &place.doubtful).filter(|range| !is_log || !range.is_empty());
+        let start = ranges.clone().map(|range| *range.start()).min().filter(|_| is_log).unwrap_or(first);
+        let end = ranges.map(|range| *range.end()).max().unwrap_or(0);
+        start.max(first)..=end.min(last)
+    }
+
+    pub(super) fn add(&mut self, message: &Message) {
+        // The copy refuses such a message, and names it.
+        let Ok(subject) = RawName::parse(message.subject.as_bytes()) else { return };
+        let (mut is_matched, mut is_given) = (false, false);
+        for place in self.places.iter_mut().filter(|place| place.matches(subject)) {
+            let gets = message.seq >= *place.doubtful.start() && message.ns >= place.start_ns;
+            place.given += u64::from(gets && place.doubtful.contains(&message.seq));
+            is_matched = true;
+            is_given |= gets;
+        }
+        // A job without a consumer waits for one on both sides.
+        self.passed_over += u64::from(!is_given && (is_matched || self.stream.is_by_interest()));
+    }
+
+    pub(super) fn notes(&self) -> Vec<Note> {
+        let mut notes = Vec::new();
+        for Place { consumer, needed, given, .. } in &self.places {
+            let counts = [
+                (NoteKind::Open, consumer.num_ack_pending),
+                (NoteKind::Repeated, given.saturating_sub(*needed)),
+                (NoteKind::Pinned, u64::from(consumer.is_pinned())),
+            ];
+            notes.extend(counts.map(|(kind, count)| Note { kind, consumer: Some(consumer.name.clone()), count }));
+        }
+        if !self.stream.is_log() {
+            let kind = if self.stream.is_by_interest() { NoteKind::Unwanted } else { NoteKind::Stranded };
+            notes.push(Note { kind, consumer: None, count: self.passed_over });
+        }
+        notes
+    }
+}
+
+impl<'s> Place<'s> {
+    fn new(stream: &Stream, consumer: &'s Consumer) -> Self {
+        let (start, since) = consumer.start();
+        let (end, needed) = match consumer.skips_superseded() {
+            true => (stream.state.last_seq, consumer.num_ack_pending.saturating_add(consumer.num_pending)),
+            false => (consumer.delivered_seq(), consumer.num_ack_pending),
+        };
+        // The forecast refuses a consumer with another filter.
+        let filters = consumer.filters().filter_map(|text| RawFilter::parse(text.as_bytes()).ok()).collect();
+        let start_ns = since.and_then(time_ns).unwrap_or(0);
+        Self { consumer, filters, doubtful: start..=end, start_ns, needed, given: 0 }
+    }
+
+    fn matches(&self, subject: RawName<'_>) -> bool {
+        self.filters.is_empty() || self.filters.iter().any(|filter| filter.matches(subject))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::NoteKind::{Open, Repeated, Stranded, Unwanted};
+    use super::*;
+    use crate::info::tests::{consumer, message, stream};
+
+    /// Returns the counts for 1,000 messages, of which the even ones have the subject `even`.
+    fn counts(retention: &str, consumers: &[Consumer]) -> Vec<(NoteKind, u64)> {
+        let stream = stream(&json!({ "retention": retention }), 1000, 0);
+        let mut tally = Tally::new(&stream, consumers);
+        for seq in tally.sequences() {
+            tally.add(&message(seq, if seq % 2 == 0 { "even" } else { "odd" }, &[]));
+        }
+        tally.notes().into_iter().filter(|note| note.count > 0).map(|note| (note.kind, note.count)).collect()
+    }
+
+    #[test]
+    fn finished_messages_behind_an_open_one_are_repeated() {
+        for retention in ["limits", "interest"] {
+            assert_eq!(counts(retention, &[consumer(&json!({}), 0, 1000, 1)]), [(Open, 1), (Repeated, 999)]);
+        }
+        let even = json!({ "filter_subjects": ["even"] });
+        assert_eq!(counts("limits", &[consumer(&even, 100, 200, 10)]), [(Open, 10), (Repeated, 40)]);
+        let timed = json!({ "deliver_policy": "by_start_time", "opt_start_time": "1970-01-01T00:15:01Z" });
+        assert_eq!(counts("limits", &[consumer(&timed, 0, 1000, 1)]), [(Open, 1), (Repeated, 99)]);
+        let mut latest = consumer(&json!({ "deliver_policy": "last_per_subject" }), 990, 990, 0);
+        latest.num_pending = 2;
+        assert_eq!(counts("limits", &[latest]), [(Repeated, 8)]);
+    }
+
+    #[test]
+    fn a_log_without_open_messages_is_not_read() {
+        let stream = stream(&json!({ "retention": "limits" }), 1000, 0);
+        assert!(Tally::new(&stream, &[consumer(&json!({}), 500, 500, 0)]).sequences().is_empty());
+        assert!(Tally::new(&stream, &[]).sequences().is_empty());
+    }
+
+    #[test]
+    fn messages_that_only_the_servers_own_consumer_holds_reach_nobody() {
+        let worker = consumer(&json!({ "filter_subject": "even" }), 100, 100, 0);
+        let consumers = [worker, consumer(&json!({ "ack_policy": "flow_control" }), 0, 5, 5)];
+        assert_eq!(counts("workqueue", &consumers), [(Stranded, 50)]);
+        assert_eq!(counts("interest", &consumers), [(Unwanted, 550)]);
+        assert_eq!(counts("limits", &consumers), []);
+    }
+}
