@@ -146,7 +146,8 @@ RELAY = Shape(
 WORKER = Shape(
     "an agent with consumers",
     "allow",
-    [*RELAY.reads, "$JS.EVENT.>"],
+    # The last rule matches the stored subjects of all retained messages, but must open none of them.
+    [*RELAY.reads, "$JS.EVENT.>", "*.retained.>"],
     [
         *RELAY.writes,
         *["$JS.ACK.>", "$JS.FC.>", "$JS.API.CONSUMER.>", "$JS.API.DIRECT.>", "$JS.API.MIGRATE.>", "$JS.API.GLOCAL.>"],
