@@ -221,12 +221,17 @@ async fn a_stream_republishes_only_while_the_agent_that_has_asked_for_it_has_the
     let config = json!({ "name": "s", "subjects": ["tenantA.s.in.x"], "republish": republish });
     narrow.api("STREAM.CREATE.s", config).await.unwrap();
     stage.streams.api("STREAM.CREATE.out", json!({ "name": "out", "subjects": ["tenantA.out.>"] })).await.unwrap();
-    // The second publish follows the republished message into the queue of the home.
+    let republish = json!({ "src": "tenantA.m", "dest": "tenantA.out.mark" });
+    let config = json!({ "name": "m", "subjects": ["tenantA.m"], "republish": republish });
+    stage.streams.api("STREAM.CREATE.m", config).await.unwrap();
+    // A tenant's streams republish in order, so the mark follows the message.
     let is_republished = async || {
-        let before = stage.streams.publish(Publish::new("tenantA.out.mark", "")).await.unwrap().seq;
+        let before = stage.streams.publish(Publish::new("tenantA.out.before", "")).await.unwrap().seq;
         stage.streams.publish(Publish::new("tenantA.s.in.x", "")).await.unwrap();
-        stage.streams.api("INFO", json!({})).await.unwrap();
-        stage.streams.publish(Publish::new("tenantA.out.mark", "")).await.unwrap().seq > before + 1
+        stage.streams.publish(Publish::new("tenantA.m", "")).await.unwrap();
+        let last_mark = async || stage.streams.message("out", json!({ "last_by_subj": "tenantA.out.mark" })).await.ok();
+        let new_mark = async || last_mark().await.map(|mark| mark.seq).filter(|seq| *seq > before);
+        eventually("the mark", new_mark).await > before + 1
     };
     assert!(is_republished().await);
 
