@@ -28,7 +28,7 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   firewall   sites join and work through tinyproxy, Squid and HAProxy, by satellite, and behind a firewall that drops UDP; errors name
              each obstacle (run/tests/firewall_test.sh in full; needs root)
   turns      a search for the input that makes one turn of a broker cost most finds none above 2 million instructions
-             (run/bench/turns.sh; searches for 10 min)
+             and none above 100 million at a home (run/bench/turns.sh; searches for 10 min)
   power      the store opens with every answered commit after each of more than 8,000 simulated power cuts, in commits, checkpoints,
              replay, compaction and the upgrade, with failed syncs and full disks (3 min)
   flips      none of 1,000 flipped bits in the store's pages gives wrong data, deletes anything without a report, or stops a checkpoint;

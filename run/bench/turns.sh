@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Looks for the input that makes one turn of a broker cost most (tests/bench/turns.rs), and has callgrind count the instructions
-# of the worst turns that it found, and of those in run/bench/turns.txt. Fails if one has more than 2 million.
+# of the worst turns that it found, and of those in run/bench/turns.txt. Fails if a turn of a session has more than
+# 2 million, or one of a home more than 100 million.
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
@@ -9,15 +10,18 @@ usage() {
     cat <<'END'
 usage: run/bench/turns.sh [SECONDS [SEED]]
 
-Searches for so many seconds (20), with a seed that is the time unless it is given. Needs valgrind, which is installed by apt-get
-when this runs as root on Debian. To look at one input: target/release/examples/turns replay 'INPUT'.
+Searches for so many seconds (40), half of them on the paths of the store. The seed is the time unless it is given. Needs valgrind,
+which is installed by apt-get when this runs as root on Debian.
+To look at one input: target/release/examples/turns replay 'INPUT'.
 END
 }
 
 case ${1:-} in -h | --help) usage && exit 0 ;; esac
-SECONDS_OF_SEARCH=${1:-20}
+SECONDS_OF_SEARCH=${1:-40}
 SEED=${2:-$(date +%s)}
 INSTRUCTIONS_MAX=2000000
+# One step of a home stores a whole atomic batch, or writes a page of a list.
+STORE_INSTRUCTIONS_MAX=100000000
 
 need_tool valgrind
 # Freed memory is merged at once, and not in a later turn.
@@ -58,9 +62,12 @@ for pid in "${PIDS[@]}"; do wait "$pid" || die 'the inputs cannot be replayed'; 
 
 sort -rn "$OUT/found.counts" "$OUT/known.counts" >"$OUT/counts"
 say 'instructions, kind and number of the turn, input:'
-sed -n 1,20p "$OUT/counts"
+awk '$4 != "store"' "$OUT/counts" >"$OUT/of-sessions"
+awk '$4 == "store"' "$OUT/counts" >"$OUT/of-store"
+sed -s -n 1,20p "$OUT/of-sessions" "$OUT/of-store"
 # The functions with most of the cost, for the worst turn of each input. Callgrind names them only for the first turn of a process.
-awk -v most="$INSTRUCTIONS_MAX" '$1 > most { turn = $3; $1 = $2 = $3 = ""; if (!seen[$0]++) print turn $0 }' "$OUT/counts" |
+awk -v most="$INSTRUCTIONS_MAX" -v most_of_store="$STORE_INSTRUCTIONS_MAX" \
+    '$1 > ($4 == "store" ? most_of_store : most) { turn = $3; $1 = $2 = $3 = ""; if (!seen[$0]++) print turn $0 }' "$OUT/counts" |
     sed -n 1,8p >"$OUT/worst"
 while read -r worst; do
     counted one "$worst"
@@ -68,5 +75,6 @@ while read -r worst; do
     callgrind_annotate --threshold=80 "$OUT/one.dump.1" | sed '1,/PROGRAM TOTALS/d' | grep -E '^ *[0-9,]+ \(' |
         sed -n 1,10p | cut -c1-160
 done <"$OUT/worst"
-goal instructions.turn "$(awk 'NR == 1 { print $1 }' "$OUT/counts")" most "$INSTRUCTIONS_MAX"
+goal instructions.turn "$(awk 'NR == 1 { print $1 }' "$OUT/of-sessions")" most "$INSTRUCTIONS_MAX"
+goal instructions.store-turn "$(awk 'NR == 1 { print $1 }' "$OUT/of-store")" most "$STORE_INSTRUCTIONS_MAX"
 exit "$SHORT"

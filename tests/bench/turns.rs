@@ -1,17 +1,21 @@
-//! Search for client input that makes one turn of a broker as expensive as possible; see `src/sim/load/turns.rs`.
+//! Search for client input that makes one turn of a broker as expensive as possible; see `src/sim/load/turns.rs`, and
+//! `turns/store.rs` beside it for the turns of a home.
 //!
-//! `turns search SECONDS SEED` tries random inputs and modifies the most expensive ones. `turns replay INPUT…` runs the given
-//! ones. Both print the most expensive turns, in microseconds of the thread's processor time. They also print the turns with the
+//! `turns search SECONDS SEED` tries random inputs and modifies the most expensive ones, for half of the time those of a home.
+//! `turns replay INPUT…` runs the given ones.
+//! Both print the most expensive turns, in microseconds of the thread's processor time. They also print the turns with the
 //! highest cost per counted unit of 10 ns, and then a line `worst TURN,… INPUT` for each input. `turns count 'TURN,… INPUT'…` is
 //! for a tool that counts instructions. It runs these turns again in a function named `counted`, and calls `finished` after each.
 //! See `run/bench/turns.sh`.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "printing is what a command does")]
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::process::ExitCode;
+use std::str::FromStr;
 use std::time::{Duration, Instant};
 
-use glocal_sim::load::turns::{Input, Kind, run};
+use glocal_sim::load::turns::{self, Kind, Meter, store};
 use glocal_sim::oracle::Violation;
 use glocal_sim::random::Random;
 
@@ -37,6 +41,53 @@ impl Turn {
     }
 }
 
+/// Input of sessions or of a home.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Input {
+    Sessions(turns::Input),
+    Store(store::Input),
+}
+
+impl Input {
+    fn run(&self, meter: &mut Meter<'_>) -> Result<(), Violation> {
+        match self {
+            Self::Sessions(input) => turns::run(input, meter),
+            Self::Store(input) => store::run(input, meter).map(drop),
+        }
+    }
+
+    fn mutated(&self, random: &mut Random) -> Self {
+        match self {
+            Self::Sessions(input) => Self::Sessions(input.mutated(random)),
+            Self::Store(input) => Self::Store(input.mutated(random)),
+        }
+    }
+
+    fn kind(&self) -> String {
+        match self {
+            Self::Sessions(input) => input.kind(),
+            Self::Store(input) => input.kind(),
+        }
+    }
+}
+
+impl fmt::Display for Input {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Sessions(input) => input.fmt(f),
+            Self::Store(input) => input.fmt(f),
+        }
+    }
+}
+
+impl FromStr for Input {
+    type Err = Violation;
+
+    fn from_str(text: &str) -> Result<Self, Violation> {
+        if text.starts_with(store::PREFIX) { text.parse().map(Self::Store) } else { text.parse().map(Self::Sessions) }
+    }
+}
+
 /// Maximum time of an input that is kept. Callgrind needs fifty times as long to replay it.
 const INPUT_TIME_MAX: Duration = Duration::from_millis(200);
 
@@ -57,7 +108,7 @@ fn main() -> ExitCode {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let done = match words.as_slice() {
         ["search", seconds, seed] => match (seconds.parse(), seed.parse()) {
-            (Ok(seconds), Ok(seed)) => search(Duration::from_secs(seconds), seed),
+            (Ok(seconds), Ok(seed)) => search_both(Duration::from_secs(seconds), seed),
             _ => Err(Violation("SECONDS and SEED are numbers".to_owned())),
         },
         ["replay", inputs @ ..] => replay(inputs),
@@ -81,7 +132,7 @@ fn measure(input: &Input, runs: usize) -> Result<Vec<Turn>, Violation> {
     let mut turns: Vec<Turn> = Vec::new();
     for _ in 0..runs {
         let mut at = 0;
-        let ran = run(input, &mut |kind, turn| {
+        let ran = input.run(&mut |kind, turn| {
             let began = thread_nanos();
             let units = turn();
             let nanos = thread_nanos() - began;
@@ -96,7 +147,12 @@ fn measure(input: &Input, runs: usize) -> Result<Vec<Turn>, Violation> {
     Ok(turns)
 }
 
-fn search(time: Duration, seed: u64) -> Result<(), Violation> {
+fn search_both(time: Duration, seed: u64) -> Result<(), Violation> {
+    search(time / 2, seed, |random| Input::Sessions(turns::Input::random(random)))?;
+    search(time / 2, seed, |random| Input::Store(store::Input::random(random)))
+}
+
+fn search(time: Duration, seed: u64, new: fn(&mut Random) -> Input) -> Result<(), Violation> {
     let began = Instant::now();
     let mut random = Random::new(seed);
     let mut tried = 0;
@@ -107,7 +163,7 @@ fn search(time: Duration, seed: u64) -> Result<(), Violation> {
         let old = kept.values().nth(random.below(kept.len())).filter(|_| random.chance(70));
         let input = match old {
             Some(found) => found.input.mutated(&mut random),
-            None => Input::random(&mut random),
+            None => new(&mut random),
         };
         let started = Instant::now();
         let turns = measure(&input, 1)?;
@@ -187,7 +243,7 @@ fn print(costly: &Kept, uncounted: &Kept) {
 fn count(text: &str) -> Result<(), Violation> {
     let (turns, text) = text.split_once(' ').ok_or_else(|| Violation(format!("'{text}' has no input")))?;
     let (turns, mut at): (Vec<usize>, _) = (turns.split(',').filter_map(|turn| turn.parse().ok()).collect(), 0);
-    run(&text.parse()?, &mut |kind, turn| {
+    text.parse::<Input>()?.run(&mut |kind, turn| {
         if turns.contains(&at) {
             counted(turn);
             finished(kind, at, text);

@@ -41,7 +41,7 @@ use messages::{Message, Repetition};
 /// Maximum size of one step in bytes. Later repetitions are left out.
 const STEP_BYTES: usize = 8 * 1000 * 1000;
 /// Number of rounds after which an input ends.
-const ROUNDS: usize = 20_000;
+const ROUNDS: usize = 3_000;
 /// Number of tokens in the session's inbox, before the last one.
 const INBOX_TOKENS: usize = 10;
 /// Token of the requests of copies.
