@@ -17,7 +17,7 @@ mod watch;
 
 use std::sync::Arc;
 
-use glocal_core::access::bundle::{Bundle, Holding, Piece, SignedHead, Standing};
+use glocal_core::access::bundle::{Bundle, Holding, Piece, Section, SignedHead, Standing};
 use glocal_core::limits::EDGE_KEYS_MAX;
 use glocal_core::mesh::edge::EdgeKey;
 use glocal_core::mesh::routes::Brokers;
@@ -89,6 +89,18 @@ impl Reloader {
         };
         // Refusals were already counted and logged.
         let _ = self.record(&held, result, context, "outdated sections");
+    }
+
+    /// Brings back the grants and the files that had expired only by a clock that was ahead.
+    async fn follow_clock(&self, context: &Context) {
+        tracing::info!("the clock was set back: reloading");
+        let mut held = self.held.lock().await;
+        let has_end = |section: &Arc<Section>| section.grants.iter().any(|grant| grant.expires.is_some());
+        if held.holding.bundle().sections().any(has_end) {
+            held.renew_grants(context).await;
+        }
+        drop(held);
+        self.reload(context).await;
     }
 
     /// Publishes a successful update to readers and connections, or records its refusal. Returns `result`.
@@ -229,20 +241,24 @@ impl Held {
         context.control.apply(vec![Command::Change(Change::Renewal(Box::new(renewal)))]).await;
     }
 
-    /// Makes a policy without the grants that have expired since the last one. This does not need a valid certificate of
-    /// this node, as a renewal of the trust does.
+    /// Ends the grants that have expired since the last policy.
     async fn end_grants(&mut self, context: &Context) {
-        let now = unix_now();
-        if self.grant_end.is_none_or(|end| now < end) {
-            return;
+        if self.grant_end.is_some_and(|end| unix_now() >= end) {
+            self.renew_grants(context).await;
+            tracing::info!("a grant has expired");
         }
+    }
+
+    /// Makes a policy with the grants that are valid now. This does not need a valid certificate of this node, as a renewal of
+    /// the trust does.
+    async fn renew_grants(&mut self, context: &Context) {
+        let now = unix_now();
         let shared = &context.shared;
         let bundle = Arc::clone(self.holding.bundle());
         // All tenants have their numbers, so this cannot fail.
         let Ok(tenants) = shared.tenants().renew(start::sections(&context.config(), &bundle, now)) else { return };
         let brokers = Arc::clone(&shared.brokers());
         self.enforce(context, &bundle, Arc::new(tenants), brokers).await;
-        tracing::info!("a grant has expired");
     }
 
     /// Creates links for new edges, and retires edges that are not configured any more. Returns the links that need a dialler.

@@ -36,6 +36,18 @@ impl LaterIncarnation {
     pub(crate) fn leave(&self, incarnation: u64) {
         self.0.send_if_modified(|reports| raise(&mut reports.over, incarnation));
     }
+
+    /// Forgets reports about incarnations after `own`. The node had them while its clock was ahead, and they would hide new reports.
+    pub(crate) fn forget_after(&self, own: u64) {
+        self.0.send_if_modified(|reports| {
+            for known in [&mut reports.over, &mut reports.refused] {
+                if *known > own {
+                    *known = 0;
+                }
+            }
+            false
+        });
+    }
 }
 
 /// Raises `known` to `incarnation`. Returns true if this is an increase.

@@ -13,6 +13,8 @@ use crate::trust::{Trust, unix_now};
 
 /// Interval between the checks.
 const LOOK: Duration = Duration::from_secs(1);
+/// Step back of the wall clock that counts as a correction, in seconds.
+const CORRECTION_SECONDS: i64 = 2;
 
 /// Logs when the current bundle enters the next state of its age.
 fn warn_of_age(context: &Context, before: BundleState) -> BundleState {
@@ -59,6 +61,7 @@ pub(crate) async fn watch(context: Context) {
     let mut warned = None;
     let mut notices = Notices::default();
     let mut compared = Arc::downgrade(&context.reloader.holding());
+    let mut looked_at = unix_now();
     let mut ticks = tokio::time::interval(LOOK);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -67,6 +70,10 @@ pub(crate) async fn watch(context: Context) {
             () = context.stop.cancelled() => return,
         }
         let reloader = &context.reloader;
+        let now = unix_now();
+        if std::mem::replace(&mut looked_at, now).0.saturating_sub(now.0) >= CORRECTION_SECONDS {
+            reloader.follow_clock(&context).await;
+        }
         reloader.expire(&context).await;
         notices.look(&context);
         reloader.resign(&context).await;

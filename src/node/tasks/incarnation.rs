@@ -15,19 +15,23 @@ use crate::context::Context;
 use crate::os::state;
 use crate::trust::{NodeLinkCrypto, admit_by};
 
+/// Longest pause between two decisions, in milliseconds. They depend on the wall clock, whose correction wakes no task.
+const LOOK_MS: u64 = 1_000;
+
 /// Starts a new incarnation whenever a report requires one, until the node ends.
 pub(crate) async fn watch(context: Context) {
     let mut changes = context.later_incarnation.subscribe();
     let mut incarnations = Incarnations::default();
     loop {
+        context.later_incarnation.forget_after(context.shared.incarnation());
         let reports = *changes.borrow_and_update();
         incarnations.note_later(reports.later);
         incarnations.leave(reports.over);
         incarnations.refuse(reports.refused);
         let now = context.clock.now();
-        let wait = match incarnations.next(context.shared.incarnation(), state::unix_ms(), now) {
-            NextIncarnation::Stay => None,
-            NextIncarnation::Wait(until) => Some(until),
+        let until = match incarnations.next(context.shared.incarnation(), state::unix_ms(), now) {
+            NextIncarnation::Stay => now.plus_millis(LOOK_MS),
+            NextIncarnation::Wait(until) => until,
             NextIncarnation::Begin(incarnation) => {
                 // The next attempt must wait, even if this one fails.
                 incarnations.begun(now);
@@ -35,15 +39,9 @@ pub(crate) async fn watch(context: Context) {
                 continue;
             }
         };
-        let pause = async {
-            match wait {
-                Some(until) => tokio::time::sleep_until(context.clock.instant(until)).await,
-                None => std::future::pending().await,
-            }
-        };
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
-            () = pause => {}
+            () = tokio::time::sleep_until(context.clock.instant(until)) => {}
             () = context.stop.cancelled() => return,
         }
     }
@@ -104,6 +102,7 @@ async fn begin(context: &Context, incarnation: u64) -> Result<(), BeginError> {
     context.control.apply(vec![Command::Change(Change::NewIncarnation(Box::new(begun)))]).await;
     // Bridges that wait for a turn have sent a hello with the previous incarnation.
     end_bridges();
+    context.later_incarnation.forget_after(incarnation);
     if context.trust().identity().chain() != trust.identity().chain() {
         // The certificate was renewed meanwhile, so it does not certify this incarnation.
         context.later_incarnation.leave(incarnation);

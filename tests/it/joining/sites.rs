@@ -19,11 +19,17 @@ fn says(machine: &Machine, line: &str, code: i32, words: &str) {
     assert!(text.contains(words), "{line}: {text}");
 }
 
-fn soon_says(machine: &Machine, line: &str, words: &str) {
+pub(super) fn soon_says(machine: &Machine, line: &str, words: &str) {
     eventually_blocking(&format!("'{words}' from {line}"), || {
         let output = machine.command(&line.split(' ').collect::<Vec<_>>()).output().unwrap();
         String::from_utf8([output.stderr, output.stdout].concat()).unwrap().contains(words).then_some(())
     });
+}
+
+/// Returns the address of the machine's running broker for native clients.
+pub(super) fn native_address(machine: &Machine) -> String {
+    let ready: Value = serde_json::from_slice(&std::fs::read(machine.path("ready")).unwrap()).unwrap();
+    format!("tls://{}", ready["native_tcp"].as_str().unwrap())
 }
 
 #[test]
@@ -34,8 +40,7 @@ fn each_change_of_a_site_says_what_becomes_of_its_messages() {
     let broker = site.run_site();
     broker.shows("status", "/edges/0/state", "up");
     device.ok(&["join", &hq.ok(&["token", "create", "--agent", "acme/plant/press"])]);
-    let ready: Value = serde_json::from_slice(&std::fs::read(site.path("ready")).unwrap()).unwrap();
-    let put = format!("stream put log.a x --server tls://{}", ready["native_tcp"].as_str().unwrap());
+    let put = format!("stream put log.a x --server {}", native_address(&site));
 
     said(hq, "fabric add site acme plant/b1 --stream-bytes 50MiB --wait", 0);
     soon_says(hq, "stream create log --site plant", "stream log at site plant");

@@ -25,7 +25,7 @@ pub struct Incarnations {
 /// Decision about the next incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NextIncarnation {
-    /// Stay in the current one.
+    /// Stay in the current one, until a report arrives or the wall clock is set.
     Stay,
     /// Decide again at this time.
     Wait(Time),
@@ -40,14 +40,14 @@ impl Incarnations {
     }
 
     /// Notes that an incarnation must end, because its link key is certified by a certificate that the broker no longer
-    /// has.
-    pub fn leave(&mut self, incarnation: u64) {
-        self.over = self.over.max(incarnation);
+    /// has. It replaces the last one, which is greater if the clock was ahead.
+    pub const fn leave(&mut self, incarnation: u64) {
+        self.over = incarnation;
     }
 
     /// Notes that a neighbour has refused this broker's incarnation as dated too far ahead.
-    pub fn refuse(&mut self, incarnation: u64) {
-        self.refused = self.refused.max(incarnation);
+    pub const fn refuse(&mut self, incarnation: u64) {
+        self.refused = incarnation;
     }
 
     /// Returns the decision for a broker in the incarnation `own`, at `now` and at `unix_ms` milliseconds since 1970.
@@ -55,10 +55,10 @@ impl Incarnations {
     pub fn next(&self, own: u64, unix_ms: u64, now: Time) -> NextIncarnation {
         let latest = unix_ms.saturating_add(INCARNATION_AHEAD_MS_MAX);
         // Either clock may be wrong, this broker's or the neighbour's. So both must agree.
-        let is_ahead = own > latest && own <= self.refused;
+        let is_ahead = own > latest && own == self.refused;
         // Incarnations from the time of the wrong clock are refused by other brokers, too.
         let later = if self.later > latest { 0 } else { self.later };
-        if later <= own && self.over < own && !is_ahead {
+        if later <= own && self.over != own && !is_ahead {
             return NextIncarnation::Stay;
         }
         let known = if is_ahead { later } else { later.max(own) };
@@ -122,6 +122,15 @@ mod tests {
         incarnations.note_later(8);
         incarnations.leave(6);
         assert_eq!(incarnations.next(6, 0, Time(0)), NextIncarnation::Begin(9), "above all that is known");
+    }
+
+    #[test]
+    fn an_incarnation_that_had_to_end_while_the_clock_was_ahead_ends_no_earlier_one() {
+        let mut incarnations = Incarnations::default();
+        incarnations.leave(u64::MAX / 2);
+        assert_eq!(incarnations.next(900, 900, Time(0)), NextIncarnation::Stay);
+        incarnations.leave(900);
+        assert_eq!(incarnations.next(900, 950, Time(0)), NextIncarnation::Begin(950));
     }
 
     #[test]

@@ -30,6 +30,10 @@ impl Topology {
                 self.changes.edges = true;
             }
         }
+        // Each proposal exceeds the last one, so the neighbour would refuse all further ones, too.
+        for own in self.own_edges.values_mut().filter(|own| own.proposed > latest) {
+            own.proposed = 0;
+        }
     }
 
     /// Forgets all records that a broker has signed, and all states of its edges: the other ends signed them for the
