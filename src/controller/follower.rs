@@ -20,6 +20,7 @@ use glocal_fabric::plan::Away;
 use glocal_fabric::{FileError, pki};
 use glocal_node::config::{Config, RENEWED_CERTIFICATE};
 use glocal_node::context::Context;
+use glocal_node::os::state::with_reserve;
 use glocal_node::start::signers;
 use glocal_node::trust::{
     BundleFileError, Roots, head_signed_under, load_roots, read_bundle, read_bundle_file, unix_now,
@@ -111,8 +112,10 @@ async fn replace_invalid_files(config: &Config, wait: &RefCell<Wait>) -> Result<
         if head_signed_under(&roots, &bundle, unix_now()).is_none() {
             return Err(EnrollError::BadAnswer("its bundle is not signed under a root of this fabric".to_owned()));
         }
-        write(&config.state_dir.join("bundle.glocal"), &bundle).map_err(of_file)?;
-        store_files(config, &files, &bundle)?;
+        with_reserve(&config.state_dir, || {
+            write(&config.state_dir.join("bundle.glocal"), &bundle).map_err(of_file)?;
+            store_files(config, &files, &bundle)
+        })?;
     }
     Ok(needs_certificate || needs_bundle)
 }
@@ -281,7 +284,7 @@ async fn new_certificate(config: &Config, options: &ConnectOptions) -> Result<Ch
     if here < begins {
         return Err(EnrollError::NotValidYet { here, begins });
     }
-    store_certificate(config, &chain)?;
+    with_reserve(&config.state_dir, || store_certificate(config, &chain))?;
     Ok(chain)
 }
 

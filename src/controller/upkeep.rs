@@ -14,6 +14,7 @@ use glocal_fabric::issue::read_certificates;
 use glocal_fabric::pki::DAY_SECONDS;
 use glocal_fabric::{Plan, authorities};
 use glocal_node::config::Config;
+use glocal_node::os::state::with_reserve;
 use glocal_node::trust::unix_now;
 
 use crate::directory::{Change, ChangeError, reports};
@@ -37,7 +38,7 @@ pub(crate) fn catch_up(directory: &Directory, config: &Config) -> Result<bool, S
         || directory.bundle().is_ok_and(|bundle| now >= bundle.head().expires);
     if is_invalid {
         tracing::warn!("the controller's certificate or bundle is not valid at {now}: renewing them");
-        renew(directory)?;
+        with_reserve(&config.state_dir, || renew(directory))?;
     }
     Ok(is_invalid)
 }

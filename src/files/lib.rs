@@ -10,6 +10,7 @@ mod directory;
 mod draft;
 
 use std::io::{self, Write as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 pub use directory::{make_directory, make_secret_directories, remove, rename};
@@ -42,6 +43,22 @@ pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let mut draft = Draft::begin(path, mode)?;
     draft.write_all(bytes)?;
     draft.replace()
+}
+
+/// Replaces the text of an existing small file in place, which needs no free space on most file systems. Spaces fill the rest of
+/// the old text. A disk writes its first sector as a whole, so only a power cut is safe: a reader at the same time may see a mix.
+///
+/// # Errors
+/// The error of the file system, or [`io::ErrorKind::FileTooLarge`] for more than one sector.
+pub fn overwrite(path: &Path, text: &str) -> io::Result<()> {
+    const SECTOR_BYTES: usize = 512;
+    let file = std::fs::File::options().write(true).open(path)?;
+    let bytes = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX).max(text.len());
+    if bytes > SECTOR_BYTES {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    file.write_all_at(format!("{text:bytes$}").as_bytes(), 0)?;
+    file.sync_all()
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use self::ports::OpenPorts;
 use glocal_engine::driver::Driver;
 use glocal_engine::session::advisory::Advisor;
 use glocal_files::SECRET;
+use glocal_store::{is_no_space, with_reserve};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -217,7 +218,15 @@ fn announce(context: &Context, listening: &Listening) -> Result<(), StartError> 
     if let Some(file) = &context.config().ready_file {
         let failed = |source| StartError::ReadyFile { file: file.clone(), source };
         let json = serde_json::to_vec_pretty(listening).map_err(|error| failed(std::io::Error::other(error)))?;
-        glocal_files::replace(file, &json, SECRET).map_err(failed)?;
+        match with_reserve(&context.config().state_dir, || glocal_files::replace(file, &json, SECRET)) {
+            Err(error) if is_no_space(&error) => {
+                tracing::warn!("ready_file: {}: {error}; it is written when there is room", file.display());
+                // The file of a killed broker has other addresses.
+                let _ = std::fs::remove_file(file);
+                context.tasks.spawn(write_later(file.clone(), json, context.stop.clone()));
+            }
+            result => result.map_err(failed)?,
+        }
     }
     if context.config().clients == ClientAuth::Required {
         // Scripts for Cresco look for these words.
@@ -231,4 +240,13 @@ fn announce(context: &Context, listening: &Listening) -> Result<(), StartError> 
         "ready: {} ({}) of fabric {}", listening.node, context.config().role.as_str(), context.shared.fabric
     );
     Ok(())
+}
+
+/// Tries to write the ready file once a second, until that succeeds or the node ends.
+async fn write_later(file: PathBuf, json: Vec<u8>, stop: CancellationToken) {
+    while stop.run_until_cancelled(tokio::time::sleep(Duration::from_secs(1))).await.is_some() {
+        if glocal_files::replace(&file, &json, SECRET).is_ok() {
+            return;
+        }
+    }
 }

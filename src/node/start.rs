@@ -90,7 +90,7 @@ pub fn prepare(config: Config) -> Result<Prepared, StartError> {
     // Nothing is written before the lock is held, because another broker may use the directory.
     let lock = state::prepare(&config.state_dir)?;
     if !holding.earlier().is_empty()
-        && let Err(error) = stored::store(&config, &holding)
+        && let Err(error) = state::with_reserve(&config.state_dir, || stored::store(&config, &holding))
     {
         tracing::warn!(
             "{}: {error}: the list of awaited sections will be lost at a restart",

@@ -15,6 +15,8 @@ use rustix::fs::{Advice, FallocateFlags};
 use crate::limits::FREED_BYTES_MAX;
 
 const PIECE_BYTES: u64 = 64 * 1024;
+/// Free space from which a failed write of a broker's own file has another cause than the disk.
+const AMPLE_BYTES: u64 = STORE_RESERVE_BYTES / 4;
 
 /// Directory of a store.
 #[derive(Debug)]
@@ -135,12 +137,35 @@ impl Reserve {
     pub(crate) fn support<T>(&self, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
         loop {
             match write() {
-                Err(error) if is_no_space(&error) && self.bytes() > 0 => {
-                    options().open(&self.0)?.set_len(self.bytes().saturating_sub(PIECE_BYTES))?;
-                }
+                Err(error) if is_no_space(&error) && self.bytes() > 0 => self.release(PIECE_BYTES)?,
                 result => return result,
             }
         }
+    }
+
+    fn release(&self, bytes: u64) -> io::Result<()> {
+        options().open(&self.0)?.set_len(self.bytes().saturating_sub(bytes))
+    }
+}
+
+/// Writes files without which a broker cannot start. While `write` fails and the disk of `state_dir` is nearly full, it is repeated
+/// with space from the store's reserve. The store takes unused space back.
+///
+/// # Errors
+/// The last error of `write`.
+pub fn with_reserve<T, E>(state_dir: &Path, mut write: impl FnMut() -> Result<T, E>) -> Result<T, E> {
+    let reserve = Disk::new(state_dir).reserve;
+    let is_short =
+        || rustix::fs::statvfs(state_dir).is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < AMPLE_BYTES);
+    let mut piece_bytes = PIECE_BYTES;
+    loop {
+        let result = write();
+        // The bound ends the attempts even if the store refills the reserve meanwhile.
+        let may_repeat = result.is_err() && piece_bytes <= STORE_RESERVE_BYTES && reserve.bytes() > 0 && is_short();
+        if !may_repeat || reserve.release(piece_bytes).is_err() {
+            return result;
+        }
+        piece_bytes *= 2;
     }
 }
 
@@ -263,7 +288,9 @@ pub(crate) fn options() -> OpenOptions {
     options
 }
 
-pub(crate) fn is_no_space(error: &io::Error) -> bool {
+/// Returns true if a write has failed because the disk or the user's quota is full.
+#[must_use]
+pub fn is_no_space(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 

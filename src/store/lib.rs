@@ -50,7 +50,7 @@ mod tests;
 mod version;
 
 pub use archive::Place;
-pub use disk::DiskUse;
+pub use disk::{DiskUse, is_no_space, with_reserve};
 pub use embedded::NO_STORE_FILE;
 pub use encrypted::{EncryptedStore, Import, Inspection};
 pub use error::StoreError;

@@ -8,6 +8,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use glocal_core::format::{self, UPGRADE_HINT};
 use glocal_files::SECRET;
+use glocal_store::is_no_space;
+pub use glocal_store::with_reserve;
 
 /// Reason why the state directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -95,7 +97,7 @@ pub(crate) fn check(dir: &Path) -> Result<(), StateError> {
 /// # Errors
 /// A [`StateError`] with the file. The node must then keep its current incarnation.
 pub fn store_incarnation(dir: &Path, incarnation: u64) -> Result<(), StateError> {
-    store(dir.join("incarnation"), &format!("{incarnation}\n"))
+    store(dir, "incarnation", &format!("{incarnation}\n"))
 }
 
 /// Reads a file with numbers. Returns `None` if it does not exist. `wrong` describes contents that `parse` refuses.
@@ -114,8 +116,14 @@ fn load<T>(path: PathBuf, wrong: &str, parse: impl Fn(&str) -> Option<T>) -> Res
     parsed.map(Some).map_err(|source| StateError { path, what: "cannot be read".to_owned(), source: Some(source) })
 }
 
-fn store(path: PathBuf, text: &str) -> Result<(), StateError> {
-    glocal_files::replace(&path, text.as_bytes(), SECRET).map_err(|source| StateError {
+/// Stores numbers, also on a full disk. A broker without streams has no reserve.
+fn store(dir: &Path, name: &str, text: &str) -> Result<(), StateError> {
+    let path = dir.join(name);
+    let write = || match glocal_files::replace(&path, text.as_bytes(), SECRET) {
+        Err(error) if is_no_space(&error) => glocal_files::overwrite(&path, text).map_err(|_| error),
+        result => result,
+    };
+    with_reserve(dir, write).map_err(|source| StateError {
         path,
         what: "cannot be written".to_owned(),
         source: Some(source),
@@ -140,7 +148,7 @@ pub fn version_set_aside(dir: &Path) -> Result<(u64, u64), StateError> {
 /// # Errors
 /// A [`StateError`] with the file. The node must then sign nothing.
 pub fn set_version_aside(dir: &Path, epoch: u64, version: u64) -> Result<(), StateError> {
-    store(dir.join("signed-version"), &format!("{epoch} {version}\n"))
+    store(dir, "signed-version", &format!("{epoch} {version}\n"))
 }
 
 /// Reads a file. Stops one byte after `max` bytes, so that the caller notices a file that is too large.

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::{DISK_FULL, Queue, STREAM, SUBJECT, UNAVAILABLE};
 use super::{code, job, readiness, single, state_dir, unstored_traffic_continues};
 use crate::support::fabric::Fabric;
-use crate::support::node::{Process, REGION_A};
+use crate::support::node::{Local, Process, REGION_A};
 use crate::support::{PATIENCE, eventually};
 
 /// Starts the broker with `faults.c`. The switches are in the fabric's directory.
@@ -91,10 +91,9 @@ async fn a_full_disk_refuses_only_new_messages() {
     assert_eq!(bob.drain().await, Vec::from_iter(0..200));
     bob.0.api(&format!("STREAM.DELETE.{STREAM}"), Value::Null).await.unwrap();
     assert_eq!(code(alice.put(next).await), DISK_FULL);
-    // A start writes files of its own. The documented way to make room for them is to delete the reserve.
+    // A start writes files of its own.
     drop(node);
     disk.fill();
-    fs::remove_file(state_dir(&fabric).join("streams.reserve")).unwrap();
     let node = Process::start(&fabric, REGION_A);
     let alice = Queue::connect(&fabric, &node, "alice").await;
     assert_eq!(code(alice.put(next).await), DISK_FULL);
@@ -106,6 +105,38 @@ async fn a_full_disk_refuses_only_new_messages() {
     let node = Process::start(&fabric, REGION_A);
     let stored = Queue::connect(&fabric, &node, "alice").await.drain().await;
     assert_eq!(stored, Vec::from_iter((1..next).chain([next + 1])));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broker_starts_on_a_disk_without_a_free_byte_with_or_without_a_reserve() {
+    for has_streams in [true, false] {
+        let fabric = single();
+        let disk = SmallDisk::mount(&fabric);
+        let ready = state_dir(&fabric).join("ready.json");
+        let define = [("lame_duck_ms", "0"), ("ready_file", ready.to_str().unwrap())];
+        let first = Local::start_with(&fabric, REGION_A, &define).await;
+        if has_streams {
+            let streams = fabric.client(first.at(), "alice").await.streams(PATIENCE);
+            streams.api("STREAM.CREATE.log", json!({ "name": "log" })).await.unwrap();
+        }
+        let mut incarnation = first.0.context().shared.incarnation();
+        first.0.leave().await;
+        let mut node = None;
+        for _ in 0..2 {
+            if let Some(Local(earlier)) = node.take() {
+                earlier.leave().await;
+            }
+            disk.fill();
+            let next = node.insert(Local::start_with(&fabric, REGION_A, &define).await);
+            let before = std::mem::replace(&mut incarnation, next.0.context().shared.incarnation());
+            let stored = fs::read_to_string(state_dir(&fabric).join("incarnation")).unwrap();
+            assert!(incarnation > before && stored.trim() == incarnation.to_string(), "{stored}");
+            assert_eq!(ready.exists(), has_streams);
+            fabric.client(next.at(), "alice").await.flush().await.unwrap();
+        }
+        fs::remove_file(&disk.1).unwrap();
+        eventually("the ready file", async || ready.exists().then_some(())).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
