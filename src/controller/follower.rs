@@ -19,7 +19,7 @@ use glocal_fabric::issue::{read_certificates, read_roots};
 use glocal_fabric::plan::Away;
 use glocal_fabric::{FileError, pki};
 use glocal_node::config::{Config, RENEWED_CERTIFICATE};
-use glocal_node::context::Context;
+use glocal_node::context::{Context, missing_streams};
 use glocal_node::os::state::with_reserve;
 use glocal_node::start::signers;
 use glocal_node::trust::{
@@ -32,6 +32,8 @@ use crate::directory::{write, write_addresses};
 /// Interval at which a broker compares its certificate with the clock, and first pause after a failed call.
 const LOOK: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(glocal_core::limits::FETCH_PAUSE_SECONDS_MAX);
+/// Longest wait of a first start for the controller.
+const FIRST_CALL: Duration = Duration::from_secs(5);
 
 /// Reason why a broker waits for its controller before its start.
 #[derive(Debug, Default)]
@@ -82,6 +84,36 @@ pub(crate) async fn catch_up(config: &Config, wait: &RefCell<Wait>) -> Result<bo
         tokio::time::sleep(pause).await;
         pause = PAUSE_MAX.min(pause * 2);
     }
+}
+
+/// Asks the controller if a home or site with an unused `state_dir` has run before. Its files may have come from a backup, without
+/// a join. A site must start in a cut, so there is only one attempt.
+pub(crate) async fn ask_for_earlier_run(config: &Config, wait: &RefCell<Wait>) {
+    if !missing_streams::is_unused(&config.state_dir) {
+        return;
+    }
+    let Some(controller) = controller_of_store(config) else { return };
+    wait.replace(Wait { cause: "it asks if it has stored streams before".to_owned(), failure: None });
+    let failure = match tokio::time::timeout(FIRST_CALL, controller.get::<NodeFiles>(api::NODE)).await {
+        Ok(Ok(files)) if files.has_run => {
+            missing_streams::note_earlier_run(&config.state_dir).err().map(|error| error.to_string())
+        }
+        Ok(Ok(_)) => None,
+        Ok(Err(error)) => Some(error.to_string()),
+        Err(_) => Some("the controller does not answer".to_owned()),
+    };
+    if let Some(failure) = failure {
+        tracing::warn!("if this broker has stored streams before, it cannot tell that they are missing: {failure}");
+    }
+}
+
+/// Returns the controller of a broker that its bundle file names as a home or a site. The start itself reports bad files.
+fn controller_of_store(config: &Config) -> Option<Controller> {
+    let now = unix_now();
+    let roots = signers(config, &read_roots(&config.fabric_root).ok()?, now);
+    let file = read_bundle_file(&config.bundle, &roots, 0, now).ok()?;
+    file.pieces.iter().find_map(|piece| piece.section.store_at(&config.node))?;
+    Controller::of(&credentials(config, &roots).ok()?).ok()
 }
 
 /// The controller may be renewing its own certificate, a clock may be set, and a copy of this broker may be stopped.

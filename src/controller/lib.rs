@@ -66,7 +66,11 @@ pub enum StartError {
 pub async fn catch_up(config: &Config, wait: &RefCell<follower::Wait>) -> Result<bool, StartError> {
     match Directory::of(config) {
         Some(directory) => upkeep::catch_up(&directory, config),
-        None => Ok(follower::catch_up(config, wait).await?),
+        None => {
+            let has_changed = follower::catch_up(config, wait).await?;
+            follower::ask_for_earlier_run(config, wait).await;
+            Ok(has_changed)
+        }
     }
 }
 

@@ -463,6 +463,11 @@ impl Control {
         self.interest.resume(tenant);
     }
 
+    /// Sets [`crate::table::Match::has_lost_streams`] for all names of a tenant.
+    pub fn set_lost_streams(&mut self, tenant: TenantKey, has_lost_streams: bool) {
+        self.mesh.tables.set_lost_streams(tenant, has_lost_streams);
+    }
+
     /// Processes a request of another broker for the interest here. Ignores it if that broker's incarnation is not known yet; the
     /// broker will ask again.
     ///

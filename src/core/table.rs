@@ -48,6 +48,7 @@ pub struct Table {
     in_sync: bool,
     unsynced: Arc<[BrokerIndex]>,
     is_unopened: bool,
+    has_lost_streams: bool,
     far_streams: FarStreams,
     far_subjects: Arc<[RawFilter]>,
     /// Number of the current list of interest of each origin, if it is not zero. Searches ignore entries of all other lists,
@@ -145,6 +146,10 @@ impl Table {
 
     pub(crate) const fn set_unopened(&mut self, is_unopened: bool) {
         self.is_unopened = is_unopened;
+    }
+
+    pub(crate) const fn set_lost_streams(&mut self, has_lost_streams: bool) {
+        self.has_lost_streams = has_lost_streams;
     }
 
     pub(crate) const fn set_far_streams(&mut self, far_streams: FarStreams) {

@@ -157,6 +157,13 @@ pub enum Command {
         /// True while the subjects are unknown.
         is_unopened: bool,
     },
+    /// The store here has lost the streams of a tenant, or the operator has settled that.
+    SetLostStreams {
+        /// Tenant.
+        tenant: TenantKey,
+        /// True until the operator has settled the loss.
+        are_lost: bool,
+    },
     /// This broker is active in its cell in this term, or with 0 stands by.
     Term(u64),
     /// A control message for this broker has arrived from another broker of the tenant's mesh.
@@ -325,6 +332,7 @@ impl Driver {
             }
             Command::AwaitInterest { tenant, until } => return Outcome::AwaitsInterest(tenant, until),
             Command::SetUnopened { tenant, is_unopened } => self.control.set_unopened(tenant, is_unopened),
+            Command::SetLostStreams { tenant, are_lost } => self.control.set_lost_streams(tenant, are_lost),
             Command::Term(term) => self.control.topology_mut().announce_term(term),
             Command::RoutedControl(routed) => self.on_routed_control(&routed),
             Command::EndStartup => self.control.end_startup(),

@@ -63,6 +63,9 @@ pub struct NodeFiles {
     /// Longest cut that its certificate should outlast, in days, if the plan sets one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub away_days: Option<u32>,
+    /// True if a broker of this name may have run before. Only answers to a request without `version` have it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_run: bool,
     /// Settings for its first configuration.
     pub settings: NodeSettings,
 }

@@ -15,7 +15,7 @@ use crate::support::node::Mode;
 mod actor;
 mod calls;
 mod cells;
-mod devices;
+pub(crate) mod devices;
 mod effects;
 pub(crate) mod entry;
 mod oracle;

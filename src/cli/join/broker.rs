@@ -14,6 +14,7 @@ use glocal_enroll::Applicant;
 use glocal_enroll::api::{self, NodeFiles};
 use glocal_fabric::apply::now;
 use glocal_node::config::Config;
+use glocal_node::context::missing_streams;
 use serde_json::json;
 
 use super::keys::key_in;
@@ -65,6 +66,10 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&
         key: "node.key".into(),
     };
     site.as_owner(|| {
+        if files.has_run {
+            missing_streams::note_earlier_run(&site.dir)
+                .with_context(|| format!("cannot write to {}", quoted(&site.dir)))?;
+        }
         write(&site.dir.join(&paths.root), root.as_bytes())?;
         write(&site.dir.join(&paths.bundle), &bundle_of(&files)?)?;
         write(&site.dir.join(&paths.certificate), chain.to_pem().as_bytes())?;

@@ -85,6 +85,12 @@ pub fn standing(directory: &Directory, plan: &Plan, bundle: &Bundle, node: &Node
     }
 }
 
+/// Returns true if a broker of this name may have run before. A revocation or a removal has deleted its report.
+pub(crate) fn may_have_run(directory: &Directory, plan: &Plan, bundle: &Bundle, node: &NodePlan) -> bool {
+    let is_revoked = bundle.revoked_before(&plan.operator, node.id.region(), node.id.agent(), true).is_some();
+    read(directory, &node.id).is_some() || is_unknown(directory, node) || is_revoked
+}
+
 /// Returns the start of validity of the last certificate with which a broker has called.
 fn shown_start(directory: &Directory, node: &NodeId) -> Option<UnixTime> {
     let chain = read_certificates(&directory.path(shown_certificate(node))).ok()?;

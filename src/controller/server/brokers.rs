@@ -55,7 +55,18 @@ pub(super) async fn node_files(call: Call) -> Result<Response, Refusal> {
         *unchanged.status_mut() = StatusCode::NO_CONTENT;
         return Ok(unchanged);
     };
-    Ok(json(&files?))
+    let files = files?;
+    // A request with a version comes from a broker that runs.
+    let has_run = call.parameter("version").is_none() && may_have_run(&call, node.clone()).await?;
+    Ok(json(&NodeFiles { has_run, ..files }))
+}
+
+async fn may_have_run(call: &Call, node: NodeId) -> Result<bool, Refusal> {
+    let asked = call.controller.decide_in(Queue::Broker(node.clone()), move |issuer| {
+        let planned = issuer.plan.node(&node);
+        Ok(planned.is_some_and(|node| reports::may_have_run(issuer.directory, issuer.plan, issuer.bundle, node)))
+    });
+    asked.await
 }
 
 async fn changed_files(call: &Call, node: &NodeId) -> Result<NodeFiles, Refusal> {
@@ -133,6 +144,7 @@ fn files_of(plan: &Plan, holding: &Holding, id: &NodeId, named: Option<&HostPort
         tunnels: tunnels_of(plan, id, named),
         hosts: node.hosts.clone(),
         away_days: plan.away.map(Away::days),
+        has_run: false,
         settings: settings_of(node, plan.operator.as_str()),
     };
     files.tag = hex(&glocal_pki::sha256(&serde_json::to_vec(&files).unwrap_or_default()));

@@ -118,6 +118,12 @@ impl Tables {
         }
     }
 
+    pub(super) fn set_lost_streams(&mut self, tenant: TenantKey, has_lost_streams: bool) {
+        if let Some(table) = self.change(tenant) {
+            table.set_lost_streams(has_lost_streams);
+        }
+    }
+
     /// Adds an announcement of a deliver subject.
     pub(super) fn announce_deliver_subject(&mut self, key: TenantKey, subject: &RawFilter, by: Announcer) {
         let Some(tenant) = self.tenants.by_key(key) else { return };

@@ -98,6 +98,8 @@ pub struct Match {
     pub homes: Vec<(Option<BrokerIndex>, HomeGroup)>,
     /// True if this broker has not read the subjects of its streams yet, so that [`Self::homes`] has it for every name.
     pub is_unopened: bool,
+    /// True if the store on this broker has lost its streams, so that any name may be that of a missing one.
+    pub has_lost_streams: bool,
     /// True if a stream at another broker has stored the name, as far as this broker remembers.
     pub is_stored_far: bool,
     /// Knowledge about the streams at another broker.
@@ -473,6 +475,7 @@ impl<'t> Search<'t> {
             far_responders: !responding.is_empty(),
             in_sync: table.in_sync,
             is_unopened: table.is_unopened(),
+            has_lost_streams: table.has_lost_streams,
             far_streams: table.far_streams,
             ..matched
         }
@@ -492,6 +495,7 @@ impl Match {
             observers: Vec::new(),
             homes: Vec::new(),
             is_unopened: false,
+            has_lost_streams: false,
             is_stored_far: false,
             far_streams: FarStreams::Unknown,
             responders: false,

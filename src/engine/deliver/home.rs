@@ -66,6 +66,8 @@ pub(crate) enum Taker {
     OwnSite,
     /// Not known before the site at which the message enters has read the subjects of its streams. The publisher must wait.
     Undecided,
+    /// None. The store at which the message enters has lost its streams, and one of them may have had the subject.
+    Lost,
 }
 
 impl HomeCopy {
@@ -85,7 +87,28 @@ impl HomeCopy {
     #[inline]
     pub(crate) fn of(shared: &Shared, tenant: &Tenant, name: RawName<'_>, found: &Match) -> Option<Self> {
         let own = if found.homes.is_empty() { None } else { Self::for_own_site(shared, tenant, name, found) };
-        own.or_else(|| Self::from_anywhere(shared, tenant, name, found))
+        let copy = own.or_else(|| Self::from_anywhere(shared, tenant, name, found));
+        if found.has_lost_streams { Self::after_loss(shared, tenant, name, found, copy) } else { copy }
+    }
+
+    /// Returns `copy` if a known stream takes it. Otherwise the message counts as one that has missed its stream.
+    #[cold]
+    fn after_loss(
+        shared: &Shared,
+        tenant: &Tenant,
+        name: RawName<'_>,
+        found: &Match,
+        copy: Option<Self>,
+    ) -> Option<Self> {
+        // A home whose interest has not arrived gets every message.
+        let is_known = |copy: Self| copy.broker == shared.own || found.in_sync || found.is_stored_far;
+        let is_taken = copy.is_some_and(|copy| copy.group == HomeGroup::Serves && is_known(copy));
+        let is_storable = may_be_stored(name) && name.tokens().next() != Some(ADVISORY_TOKEN);
+        if is_taken || !is_storable || tenant.section().store_at(&shared.node).is_none() {
+            return copy;
+        }
+        let missed = Self::new(shared.own, HomeGroup::Unknown, Class::Bulk);
+        Some(Self { is_away: true, is_presumed: true, taker: Taker::Lost, ..missed })
     }
 
     /// Returns the copy for a message that no site stores because it has entered there.

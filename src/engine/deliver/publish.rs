@@ -27,7 +27,7 @@ use glocal_core::time::Time;
 
 use crate::deliver::answer;
 use crate::deliver::batch::Batch;
-use crate::deliver::home::{HomeCopy, enqueue};
+use crate::deliver::home::{HomeCopy, Taker, enqueue};
 use crate::deliver::local::Uncollected;
 use crate::deliver::unreached::Missed;
 use crate::message::asked::Asked;
@@ -264,12 +264,15 @@ fn tell_missed(
     if !session.hears_of_cuts() {
         return;
     }
-    let missed = if is_granted {
+    let is_lost = progress.has_missed_home && home.is_some_and(|home| home.taker == Taker::Lost);
+    let missed = if is_granted && is_lost {
+        Some(Missed::stream_under_grant(shared))
+    } else if is_granted {
         let is_stored = home.is_some_and(HomeCopy::is_for_own_site);
         Missed::under_grant(shared, message.tenant, &found.routes).filter(|_| !is_stored)
     } else {
         // A home that cannot read its streams gets the requests, and answers with its reason.
-        let home = home.filter(|home| home.group == HomeGroup::Serves || message.reply.is_empty());
+        let home = home.filter(|home| home.group == HomeGroup::Serves || message.reply.is_empty() || is_lost);
         let is_delivered = progress.reached.targets + progress.local.sessions > 0;
         Missed::at_origin(found, home, progress.lost_requester).map(|missed| Missed { is_delivered, ..missed })
     };
@@ -311,6 +314,11 @@ fn publish_to_home(
     let is_mqtt = publisher.session.dialect() == Dialect::Mqtt;
     let commit = publisher.number.filter(|_| is_mqtt).map(|number| Asked::Commit(number).reply_subject());
     let reply = if is_mqtt { commit.as_deref().unwrap_or_default().as_bytes() } else { message.reply };
+    if home.taker == Taker::Lost {
+        // The sender of a request misses the answer of its stream.
+        progress.has_missed_home = is_mqtt || reply.is_empty();
+        return Ok(());
+    }
     if reply.is_empty() && home.group != HomeGroup::Serves {
         progress.has_missed_home = home.is_away;
         return Ok(());

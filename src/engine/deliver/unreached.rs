@@ -63,7 +63,12 @@ impl Missed {
     pub(crate) fn under_grant(shared: &Shared, tenant: &Tenant, routes: &Routes) -> Option<Self> {
         let is_away =
             tenant.table().far_streams() != FarStreams::Absent && HomeCopy::is_cut_off(shared, tenant, routes);
-        is_away.then(|| Self { is_stream: true, ..Self::one(shared.own) }.anonymous())
+        is_away.then(|| Self::stream_under_grant(shared))
+    }
+
+    /// Returns a stream that the holder of a grant may have missed.
+    pub(crate) const fn stream_under_grant(shared: &Shared) -> Self {
+        Self { is_stream: true, ..Self::one(shared.own) }.anonymous()
     }
 
     /// Returns a broker that was given up before it acknowledged the message.

@@ -292,11 +292,12 @@ impl Tracer<'_> {
             copy.filter(|copy| !probe.has_site || copy.taker != Taker::Home)?
         };
         // The copy of an inquiry would tell whether a broker of any name exists.
-        if copy.group != HomeGroup::Serves || is_inquiry(name.as_str()) {
+        if (copy.group != HomeGroup::Serves && copy.taker != Taker::Lost) || is_inquiry(name.as_str()) {
             return None;
         }
         let obstacle = match copy.taker {
             Taker::Undecided => "this site has not read its streams yet, so the publisher waits",
+            Taker::Lost => "this broker has lost its streams, so the publish fails until its operator has settled that",
             Taker::Home if self.is_vacant(found) => {
                 "no broker of the tenant's cell is active, so no stream can store it"
             }

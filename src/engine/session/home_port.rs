@@ -14,7 +14,7 @@ use bytes::Bytes;
 use glocal_core::access::identity::Principal;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::replies::Address;
-use glocal_core::home::{HomeGroup, push_group};
+use glocal_core::home::{HomeGroup, may_be_stored, push_group};
 use glocal_core::limits::{
     GRANTED_SHARE_DIVISOR, HEADERS_BYTES_MAX, HOME_HELD_BYTES_MAX, HOME_MESSAGE_OVERHEAD_BYTES, HOME_OUTBOX_BYTES_MAX,
     HOME_OUTBOX_MS_MAX, HOME_SEND_WORK_MAX, WORK_KEPT, WORK_PUBLISH,
@@ -105,6 +105,8 @@ pub struct Port {
     /// Deliver subjects with the numbers of the subscriptions that announce them.
     announced: BTreeMap<Arc<str>, u32>,
     last_sid: u32,
+    /// True if the store has lost streams of the tenant, so that its list of subjects is incomplete.
+    has_lost_streams: bool,
     /// Answers that wait for room, each with the time at which it is given up.
     outboxes: BTreeMap<(BrokerIndex, Lane), VecDeque<(Time, Response)>>,
     /// Size of these answers in bytes.
@@ -139,6 +141,7 @@ impl Port {
             subscribed: Vec::new(),
             announced: BTreeMap::new(),
             last_sid: 0,
+            has_lost_streams: false,
             outboxes: BTreeMap::new(),
             bytes: 0,
             unsent: VecDeque::new(),
@@ -156,13 +159,16 @@ impl Port {
     /// Returns the commands after which the home gets exactly the names of `filters`. `None` means that the subjects of the
     /// tenant's streams are unknown. The commands must take effect before those of the next call.
     pub fn subscribe(&mut self, shared: &Shared, filters: Option<&[RawFilter]>) -> Vec<Command> {
-        if self.tenant.section().store_at(&shared.node).is_some_and(|store| store.site.is_some()) {
+        let is_site = self.tenant.section().store_at(&shared.node).is_some_and(|store| store.site.is_some());
+        if is_site {
             shared.reliable.home.note_port(self.tenant.key(), self.session.id());
         }
-        let mut wanted: BTreeSet<_> = match filters {
-            Some(filters) => filters.iter().map(|filter| (HomeGroup::Serves, filter.clone())).collect(),
-            None => RawFilter::parse(b">").into_iter().map(|all| (HomeGroup::Unknown, all)).collect(),
-        };
+        let mut wanted: BTreeSet<_> =
+            filters.into_iter().flatten().map(|filter| (HomeGroup::Serves, filter.clone())).collect();
+        // Other brokers then keep the subjects that they remember. A site gets no messages from them.
+        if filters.is_none() || (self.has_lost_streams && !is_site) {
+            wanted.extend(RawFilter::parse(b">").into_iter().map(|all| (HomeGroup::Unknown, all)));
+        }
         let ended: Vec<_> = self.subscribed.extract_if(.., |(known, _)| !wanted.remove(known)).collect();
         let mut commands = Vec::new();
         for (group, raw) in wanted {
@@ -174,6 +180,21 @@ impl Port {
         let session = self.session.id();
         commands.extend(ended.into_iter().map(|(_, sid)| Command::Unsubscribe { session, sid, max: None }));
         commands
+    }
+
+    /// Notes whether the store has lost streams of the tenant. [`Self::subscribe`] must follow. Returns the command for a change.
+    pub fn set_lost_streams(&mut self, are_lost: bool) -> Option<Command> {
+        let has_changed = std::mem::replace(&mut self.has_lost_streams, are_lost) != are_lost;
+        has_changed.then(|| Command::SetLostStreams { tenant: self.tenant.key(), are_lost })
+    }
+
+    /// Returns true if only a lost stream could store a subject.
+    #[must_use]
+    pub fn is_of_lost_stream(&self, subject: &str) -> bool {
+        let is_taken =
+            |name| self.subscribed.iter().any(|((group, raw), _)| *group == HomeGroup::Serves && raw.matches(name));
+        self.has_lost_streams
+            && RawName::parse(subject.as_bytes()).is_ok_and(|name| may_be_stored(name) && !is_taken(name))
     }
 
     /// Returns the command after which brokers know that a subject is a deliver subject, or that it is none. Returns `None` if

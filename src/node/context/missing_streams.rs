@@ -1,8 +1,9 @@
 //! Tenants whose streams may be lost, because this home or site has started without the store that it once had.
 //!
-//! Such a broker serves an empty store, and nothing else would tell the operator. There are two signs: the broker is a controller whose
-//! fabric is older than its `state_dir`, or the master key is still in `state_dir`. The file `missing-streams` then lists the tenants,
-//! one in each line, until the operator has imported, erased or confirmed each one. An empty file says that no streams are missing.
+//! Such a broker has an empty store, and would confirm publishes that no stream stores. There are three signs: the broker is a controller
+//! whose fabric is older than its `state_dir`, its controller knows that it has run before, or the master key is still in `state_dir`.
+//! The file `missing-streams` then lists the tenants, one in each line, until the operator has imported, erased or confirmed each one.
+//! Until then, their publishes fail unless a known stream takes them. An empty file says that no streams are missing.
 //!
 //! The list also ends when the operator puts the store back. [`NO_STORE_FILE`] tells this store from one that the home has created.
 
@@ -32,6 +33,24 @@ pub fn note_new_fabric(state_dir: &Path) -> io::Result<()> {
     glocal_files::replace(&state_dir.join(FILE), b"", SECRET)
 }
 
+/// Returns true if no broker has started in this directory, and it has neither a store nor a note about one.
+#[must_use]
+pub fn is_unused(state_dir: &Path) -> bool {
+    ["incarnation", STORE_FILE, NO_STORE_FILE].iter().all(|name| !state_dir.join(name).exists())
+}
+
+/// Notes that a broker has run before, by the word of its controller. If its directory is unused, the first start misses its streams.
+///
+/// # Errors
+/// The error of the file system.
+pub fn note_earlier_run(state_dir: &Path) -> io::Result<()> {
+    if !is_unused(state_dir) {
+        return Ok(());
+    }
+    glocal_files::make_secret_directories(state_dir)?;
+    glocal_files::replace(&state_dir.join(NO_STORE_FILE), b"", SECRET)
+}
+
 /// Writes the list if the store is gone. It must run before the first incarnation is stored.
 pub(crate) fn detect(config: &Config, bundle: &Bundle) -> io::Result<()> {
     let has = |name| config.state_dir.join(name).exists();
@@ -54,7 +73,8 @@ pub(crate) fn detect(config: &Config, bundle: &Bundle) -> io::Result<()> {
         let is_done = !has_orphaned_key && read(&file)?.is_empty();
         return if is_done { glocal_files::remove(&file) } else { Ok(()) };
     }
-    let is_restored = !has_store && config.controller.is_some() && !has("incarnation");
+    let has_run = config.controller.is_some() || has(NO_STORE_FILE);
+    let is_restored = !has_store && has_run && !has("incarnation");
     if !is_restored && !has_orphaned_key {
         return Ok(());
     }
@@ -105,6 +125,11 @@ impl MissingStreams {
         missing
     }
 
+    /// Returns true if the streams of a tenant are missing.
+    pub(crate) fn has(&self, tenant: &TenantId) -> bool {
+        self.tenants.lock().contains(tenant)
+    }
+
     /// Returns a line about those of the tenants that `is_shown` selects.
     pub(crate) fn warning(&self, is_shown: impl Fn(&TenantId) -> bool) -> Option<String> {
         let tenants = self.tenants.lock();
@@ -115,8 +140,9 @@ impl MissingStreams {
         }
         (!shown.is_empty()).then(|| {
             format!(
-                "this broker has started without its store, so earlier streams of {names} are missing; restore each tenant with \
-                 'glocal stream import --replace', or go on without them with 'glocal stream confirm'"
+                "this broker has started without its store, so earlier streams of {names} are missing, and publishes fail \
+                 unless a known stream takes them; restore each tenant with 'glocal stream import --replace', or go on without \
+                 them with 'glocal stream confirm'"
             )
         })
     }

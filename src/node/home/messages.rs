@@ -90,7 +90,8 @@ impl Task {
                     Arc::new(Checks { context: Arc::clone(&self.context), caller, subject: Arc::clone(&subject) });
                 let origin = reply.as_ref().map(|to| to.origin);
                 let operation = Operation { subject, headers, payload, reply, rights };
-                if !is_answering && (operation.can_be_refused() || !self.home.has_room(tenant)) {
+                let is_lost = self.is_of_lost_stream(tenant, &operation.subject);
+                if is_lost || (!is_answering && (operation.can_be_refused() || !self.home.has_room(tenant))) {
                     let refusal = self.home.turn_away(&operation);
                     return self.send_unserved(tenant, refusal.and_then(response));
                 }

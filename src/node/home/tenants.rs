@@ -77,7 +77,10 @@ impl Task {
         let mut closings = Vec::new();
         for tenant in left {
             self.opening.remove(&tenant);
-            let Some(served) = self.served.remove(&tenant) else { continue };
+            let Some(mut served) = self.served.remove(&tenant) else { continue };
+            if let Some(command) = served.port.set_lost_streams(false) {
+                self.command(tenant, vec![command], Done::Nothing);
+            }
             let (close, unsent) = served.port.close();
             closings.push((tenant, close));
             self.send_unserved(tenant, unsent);
@@ -160,6 +163,11 @@ impl Task {
         true
     }
 
+    /// Returns true if a publish must be refused, because its stream may be among those that the store has lost.
+    pub(super) fn is_of_lost_stream(&self, tenant: TenantKey, subject: &str) -> bool {
+        self.served.get(&tenant).is_some_and(|served| served.port.is_of_lost_stream(subject))
+    }
+
     pub(super) fn reopen(&mut self, tenant: TenantKey) {
         if self.served.contains_key(&tenant) {
             self.opening.insert(tenant);
@@ -213,11 +221,17 @@ impl Task {
             return self.await_interest(tenant, held);
         }
         let shared = &self.context.shared;
-        let mut commands = match served.wanted.take() {
-            Some(Subjects::Known(filters)) => served.port.subscribe(shared, Some(&filters)),
-            Some(Subjects::Unreadable) => served.port.subscribe(shared, None),
-            None => Vec::new(),
-        };
+        let mut commands = Vec::new();
+        match served.wanted.take() {
+            Some(Subjects::Known(filters)) => {
+                let are_lost =
+                    shared.tenants().by_key(tenant).is_some_and(|of| self.context.streams.missing.has(of.id()));
+                commands.extend(served.port.set_lost_streams(are_lost));
+                commands.extend(served.port.subscribe(shared, Some(&filters)));
+            }
+            Some(Subjects::Unreadable) => commands = served.port.subscribe(shared, None),
+            None => {}
+        }
         for (subject, is_used) in std::mem::take(&mut served.deliver_subjects) {
             commands.extend(served.port.announce(shared, subject, is_used));
         }

@@ -28,6 +28,9 @@ impl Task {
             .iter()
             .filter(|tenant| tenant.section().store_at(node).is_some_and(|store| store.terms.generation > 1));
         stored.extend(moved.map(|tenant| tenant.key()));
+        // So is one whose streams are lost, so that publishers learn of that.
+        let lost = tenants.iter().filter(|tenant| self.context.streams.missing.has(tenant.id()));
+        stored.extend(lost.map(|tenant| tenant.key()));
         stored.sort_unstable();
         stored.dedup();
         self.mark(stored);

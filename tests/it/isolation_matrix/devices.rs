@@ -28,14 +28,14 @@ const END_ID: u8 = 127;
 const REFUSED: u8 = 0x80;
 
 /// Client of MQTT 5. It subscribes with QoS 0, so it needs to acknowledge nothing.
-struct Device {
+pub(crate) struct Device {
     stream: BufReader<Box<dyn Stream>>,
     /// Subscription ids and payloads of its messages.
     heard: BTreeSet<(u8, String)>,
 }
 
 impl Device {
-    async fn open(fabric: &Fabric, at: std::net::SocketAddr, credential: Option<&Credential>) -> Self {
+    pub(crate) async fn open(fabric: &Fabric, at: std::net::SocketAddr, credential: Option<&Credential>) -> Self {
         let (device, code) = Self::connect(fabric, at, credential).await;
         assert_eq!(code, 0);
         device
@@ -54,7 +54,7 @@ impl Device {
     }
 
     /// Publishes with QoS 1. Returns the answer as text if the broker refuses it.
-    async fn publish(&mut self, topic: &str, payload: &str) -> Result<(), String> {
+    pub(crate) async fn publish(&mut self, topic: &str, payload: &str) -> Result<(), String> {
         self.send(PUBLISH | 2, &[&sized(topic), &[0, 1, 0], payload.as_bytes()]).await;
         let answer = self.answer(PUBACK).await;
         let is_refused = answer.get(2).is_some_and(|code| *code >= REFUSED);

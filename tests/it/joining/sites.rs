@@ -79,3 +79,50 @@ fn each_change_of_a_site_says_what_becomes_of_its_messages() {
     says(&device, &put, 0, "at site hall as message 4");
     assert_eq!(hq.json(&["stream", "info", "log", "--json"])["sources"][0]["state"], "missing");
 }
+
+#[test]
+fn a_site_with_a_new_disk_confirms_only_what_the_home_stores_until_the_operator_has_settled_the_loss() {
+    let hub = Hub::start(&[]);
+    let (hq, device) = (&hub.machine, Machine::new());
+    let join = || {
+        let site = Machine::new();
+        site.ok(&["join", &hub.broker_token("plant/b1", 4000), "--no-start"]);
+        site
+    };
+    let publish = |site: &Machine, subject: &str| format!("pub {subject} x --ack --server {}", native_address(site));
+    // The first join follows the site, and misses nothing.
+    hub.broker_token("plant/b1", 4000);
+    said(hq, "fabric add site acme plant/b1", 0);
+    let first = join();
+    let broker = first.run_site();
+    device.ok(&["join", &hq.ok(&["token", "create", "--agent", "acme/plant/press"])]);
+    soon_says(hq, "stream create log --site plant", "stream log at site plant");
+    said(hq, "stream create orders", 0);
+    said(hq, "fabric add tenant other --wait", 0);
+    assert!(!said(&first, "status", 0).contains("are missing"));
+    drop(broker);
+
+    // Its files come back from a backup without the store.
+    for entry in std::fs::read_dir(first.path("state")).unwrap().map(Result::unwrap) {
+        let name = entry.file_name().into_string().unwrap();
+        if name.starts_with("stream") || name == "incarnation" {
+            std::fs::remove_file(entry.path()).or_else(|_| std::fs::remove_dir_all(entry.path())).unwrap();
+        }
+    }
+    let broker = first.run_site();
+    soon_says(&first, "status", "earlier streams of acme are missing");
+    drop(broker);
+
+    let second = join();
+    assert!(second.path("state/no-store").exists(), "the join tells a site that starts in a cut");
+    drop(second.run_site());
+    let _broker = second.run_site();
+    soon_says(&second, "status", "earlier streams of acme are missing");
+    soon_says(&device, &format!("stream put orders.a x --server {}", native_address(&second)), "as message");
+    said(&device, &publish(&second, "orders.a"), 0);
+    says(&device, &publish(&second, "log.a"), 1, "may have missed its stream");
+
+    said(&second, "stream confirm", 0);
+    said(&device, &publish(&second, "log.a"), 0);
+    assert!(!said(&second, "status", 0).contains("are missing"));
+}

@@ -20,7 +20,7 @@ use glocal_core::time::Time;
 
 use crate::deliver::answer;
 use crate::deliver::batch::Prepared;
-use crate::deliver::home::HomeCopy;
+use crate::deliver::home::{HomeCopy, Taker};
 use crate::message::Message;
 use crate::message::cache::{Key, Value};
 use crate::message::matches::{MatchCache, Pause};
@@ -97,6 +97,7 @@ impl Resolution {
         let home = HomeCopy::of(shared, &tenant, destination.raw(), &found);
         let home = home.filter(|home| match home.group {
             HomeGroup::Serves => true,
+            HomeGroup::Unknown if home.taker == Taker::Lost => true,
             // A NATS client misses the answer of its stream. An MQTT client would take the subscribers' acknowledgement for it.
             HomeGroup::Unknown if is_mqtt => {
                 home.is_away || home.broker == shared.own || found.far_streams == FarStreams::Unknown

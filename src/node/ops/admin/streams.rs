@@ -55,7 +55,7 @@ async fn run(context: &Context, command: Command, mut socket: Socket) -> Result<
         return Ok(encode(&TenantCount { tenants }));
     }
     if action == Action::Confirm {
-        return Ok(encode(&confirm(context, tenant.as_deref())?));
+        return Ok(encode(&confirm(context, tenant.as_deref()).await?));
     }
     let tenant = TenantId::parse(&tenant.unwrap_or_default()).map_err(refused)?;
     let key = key.map(|text| Keys::parse(&text).ok_or_else(|| refused("the key is malformed"))).transpose()?;
@@ -110,20 +110,29 @@ async fn run(context: &Context, command: Command, mut socket: Socket) -> Result<
         }
     }
     if action != Action::Rotate
-        && let Err(error) = context.streams.missing.settle(Some(&subject.tenant))
+        && let Err(error) = settle(context, Some(&subject.tenant)).await
     {
         tracing::warn!("the list of missing streams cannot be written: {error}");
     }
     Ok(encode(&Done { tenant: subject.tenant.to_string() }))
 }
 
-fn confirm(context: &Context, tenant: Option<&str>) -> Result<Confirmed, StoreError> {
+async fn confirm(context: &Context, tenant: Option<&str>) -> Result<Confirmed, StoreError> {
     let tenant = tenant.map(TenantId::parse).transpose().map_err(refused)?;
-    let settled = context.streams.missing.settle(tenant.as_ref());
+    let settled = settle(context, tenant.as_ref()).await;
     let settled =
         settled.map_err(|error| refused(format!("the list of missing streams cannot be written: {error}")))?;
     tracing::info!(tenants = settled.len(), "an operator has confirmed the loss of streams");
     Ok(Confirmed { confirmed: settled.iter().map(TenantId::to_string).collect() })
+}
+
+/// Ends the loss of streams of one tenant, or of all. Returns those that had one, when their publishes succeed again.
+async fn settle(context: &Context, only: Option<&TenantId>) -> io::Result<Vec<TenantId>> {
+    let settled = context.streams.missing.settle(only)?;
+    for tenant in settled.iter().filter_map(|id| context.shared.tenant(id.as_str())) {
+        context.streams.reopen(tenant.key()).await;
+    }
+    Ok(settled)
 }
 
 fn checked(context: &Context, inspection: &Inspection) -> Checked {
