@@ -85,6 +85,7 @@ impl Candidate {
 
 /// Runs a connection as a bridge until it ends.
 async fn run(context: &Context, candidate: Candidate, accepted: Option<(ControlStream, BridgeHello)>) -> Ended {
+    let own_incarnation = context.shared.incarnation();
     let hello =
         tokio::time::timeout(candidate.handshake_timeout(), exchange_hello(context, &candidate, accepted)).await;
     let introduction = match hello.unwrap_or_else(|_| Err(Ended::new(Failure::Silent, "no hello in time"))) {
@@ -96,16 +97,21 @@ async fn run(context: &Context, candidate: Candidate, accepted: Option<(ControlS
     };
     let edge = introduction.edge;
     // The future is large. In a box, it does not enlarge those of all callers.
-    let ended = Box::pin(hold_edge(context, &candidate, introduction)).await;
+    let ended = Box::pin(hold_edge(context, &candidate, introduction, own_incarnation)).await;
     if ended.failure == Failure::Clock {
-        context.later_incarnation.refused(context.shared.incarnation());
+        context.later_incarnation.refused(own_incarnation);
     }
     close(&candidate.connection, &ended);
     candidate.carrier.explain(Ended { edge: Some(edge), ..ended })
 }
 
-/// Runs the bridge of a known edge, unless another bridge keeps the edge.
-async fn hold_edge(context: &Context, candidate: &Candidate, mut introduction: Introduction) -> Ended {
+/// Runs the bridge of a known edge, unless another bridge keeps the edge. This end's hello had `own_incarnation`, or a newer one.
+async fn hold_edge(
+    context: &Context,
+    candidate: &Candidate,
+    mut introduction: Introduction,
+    own_incarnation: u64,
+) -> Ended {
     let Some(status) = context.edges.get(introduction.edge) else {
         return Ended::new(Failure::Handshake, "no such edge");
     };
@@ -127,6 +133,10 @@ async fn hold_edge(context: &Context, candidate: &Candidate, mut introduction: I
         turn = status.turn.lock() => Some(turn),
     };
     let ended = match turn {
+        // The peer believes the greater of the incarnations in hello and link key. After a clock was ahead, that is the old one.
+        Some(_) if context.shared.incarnation() != own_incarnation => {
+            Ended::new(Failure::Closed, "this broker has begun a new incarnation during the handshake")
+        }
         Some(_turn) => Box::pin(serve_bridge(context, status, candidate, introduction, cancel)).await,
         None => replaced(),
     };
