@@ -1,13 +1,16 @@
-//! Patterns of cron as nats-server reads them, in UTC: second, minute, hour, day of the month, month, and day of the week.
+//! Patterns of cron as nats-server reads them: second, minute, hour, day of the month, month, and day of the week.
 
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
 use time::{Date, OffsetDateTime};
 
 const SECOND_NS: u64 = 1_000_000_000;
 const DAY_SECONDS: u32 = 24 * 60 * 60;
-/// Number of days that a search looks at. The longest gap between two 29ths of February has eight years.
-const DAYS_SEARCHED: usize = 8 * 366;
+/// Number of days that a search looks at. The longest gap between two 29ths of February has eight years, and a day
+/// on which the offset changes counts twice.
+const DAYS_SEARCHED: usize = 8 * 370;
 
 const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 const WEEKDAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
@@ -28,6 +31,11 @@ struct Field {
     values: u64,
     /// True if the field was written as `*` or `?`.
     is_any: bool,
+}
+
+/// Returns the zone with a name of the IANA database, such as `Europe/Berlin`.
+pub(crate) fn zone_named(name: &str) -> Option<TimeZone> {
+    TimeZone::get(name).ok().filter(|zone| !zone.is_unknown())
 }
 
 impl Cron {
@@ -53,20 +61,48 @@ impl Cron {
         fields.next().is_none().then_some(cron)
     }
 
-    /// Returns the first matching time after `ns`, if there is one, and the number of days that were looked at.
-    pub(crate) fn next_after(self, ns: u64) -> (Option<u64>, usize) {
-        let start = i64::try_from(ns / SECOND_NS + 1).ok().and_then(|at| OffsetDateTime::from_unix_timestamp(at).ok());
-        let Some(start) = start else { return (None, 0) };
-        let (hour, minute, second) = start.to_hms();
-        let start_second = u32::from(hour) * 3600 + u32::from(minute) * 60 + u32::from(second);
-        let dates = std::iter::successors(Some(start.date()), |date| date.next_day());
-        for (passed, date) in dates.take(DAYS_SEARCHED).enumerate().filter(|(_, date)| self.has_day(*date)) {
-            if let Some(second) = self.first_second(if passed == 0 { start_second } else { 0 }) {
-                let at = date.midnight().assume_utc().unix_timestamp() + i64::from(second);
-                return (u64::try_from(at).ok().and_then(|at| at.checked_mul(SECOND_NS)), passed + 1);
+    /// Returns the first time after `ns` at which a clock in `zone` matches, if there is one, and the number of days that were looked at.
+    ///
+    /// So a time that the zone skips never matches, and one that it repeats matches twice.
+    pub(crate) fn next_after(self, ns: u64, zone: &TimeZone) -> (Option<u64>, usize) {
+        let mut days = 0;
+        let found = self.search(ns / SECOND_NS + 1, zone, &mut days);
+        (found.and_then(|at| u64::try_from(at).ok()?.checked_mul(SECOND_NS)), days)
+    }
+
+    /// Searches each period in which the zone has one offset. Times are in seconds.
+    fn search(self, from: u64, zone: &TimeZone, days: &mut usize) -> Option<i64> {
+        let mut from = Timestamp::from_second(from.try_into().ok()?).ok()?;
+        while *days < DAYS_SEARCHED {
+            let offset = i64::from(zone.to_offset(from).seconds());
+            let change = zone.following(from).next().map(|change| change.timestamp());
+            let end = change.map_or(i64::MAX, |change| change.as_second() + offset);
+            if let Some(local) = self.first_within(from.as_second() + offset..end, days) {
+                return Some(local - offset);
             }
+            from = change?;
         }
-        (None, DAYS_SEARCHED)
+        None
+    }
+
+    /// Returns the first match in a range of local times.
+    fn first_within(self, range: Range<i64>, days: &mut usize) -> Option<i64> {
+        let start = OffsetDateTime::from_unix_timestamp(range.start).ok()?;
+        let mut date = start.date();
+        let mut midnight = date.midnight().assume_utc().unix_timestamp();
+        let mut from_second = u32::try_from(range.start - midnight).ok()?;
+        while midnight < range.end && *days < DAYS_SEARCHED {
+            *days += 1;
+            if self.has_day(date)
+                && let Some(second) = self.first_second(from_second)
+            {
+                return Some(midnight + i64::from(second)).filter(|at| *at < range.end);
+            }
+            date = date.next_day()?;
+            midnight += i64::from(DAY_SECONDS);
+            from_second = 0;
+        }
+        None
     }
 
     fn has_day(self, date: Date) -> bool {
@@ -145,7 +181,11 @@ mod tests {
             ("@yearly", Some("2027-01-01T00:00:00Z")),
             ("0 0 0 30 2 *", None),
         ] {
-            assert_eq!(Cron::parse(pattern).unwrap().next_after(now).0.map(text_of).as_deref(), next, "{pattern}");
+            assert_eq!(
+                Cron::parse(pattern).unwrap().next_after(now, &TimeZone::UTC).0.map(text_of).as_deref(),
+                next,
+                "{pattern}"
+            );
         }
         for pattern in [
             "",
@@ -158,6 +198,27 @@ mod tests {
             "@often",
         ] {
             assert_eq!(Cron::parse(pattern), None, "{pattern}");
+        }
+    }
+
+    #[test]
+    fn a_pattern_follows_the_clock_of_its_zone() {
+        for (zone, pattern, now, next) in [
+            ("Asia/Kolkata", "@daily", "2027-01-01T18:29:59Z", Some("2027-01-01T18:30:00Z")),
+            ("Europe/Berlin", "0 0 9 * * *", "2027-03-27T08:00:00Z", Some("2027-03-28T07:00:00Z")),
+            // The clock skips this time in spring, and repeats it in autumn.
+            ("Europe/Berlin", "0 30 2 * * *", "2027-03-27T01:30:00Z", Some("2027-03-29T00:30:00Z")),
+            ("Europe/Berlin", "0 30 2 * * *", "2027-10-31T00:30:00Z", Some("2027-10-31T01:30:00Z")),
+            ("America/New_York", "0 0 0 29 2 *", "2096-03-01T00:00:00Z", Some("2104-02-29T05:00:00Z")),
+            ("America/New_York", "0 0 0 30 2 *", "2027-01-01T00:00:00Z", None),
+        ] {
+            let (found, days) =
+                Cron::parse(pattern).unwrap().next_after(parse(now).unwrap(), &zone_named(zone).unwrap());
+            assert_eq!(found.map(text_of).as_deref(), next, "{pattern} in {zone} after {now}");
+            assert!(days <= DAYS_SEARCHED);
+        }
+        for name in ["Local", "Etc/Unknown", "../zoneinfo/UTC", "+02:00"] {
+            assert_eq!(zone_named(name), None, "{name}");
         }
     }
 }

@@ -203,6 +203,7 @@ catalogue! {
     TooManyAtomicBatches = 429 / 10210, "atomic publish too many inflight";
     TooManyFastBatches = 429 / 10211, "batch publish too many inflight";
     Scheduler, scheduler = 400 / 10212, "message schedules invalid scheduler";
+    ScheduleTimeZone, schedule_time_zone = 400 / 10223, "message schedules time zone is invalid";
 }
 
 /// Defines constructors for errors whose description is more exact than that of their kind.

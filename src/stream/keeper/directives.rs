@@ -45,6 +45,7 @@ headers! {
     Schedule = "Nats-Schedule",
     ScheduleTarget = "Nats-Schedule-Target",
     ScheduleTtl = "Nats-Schedule-TTL",
+    ScheduleZone = "Nats-Schedule-Time-Zone",
     ScheduleNext = "Nats-Schedule-Next",
     Scheduler = "Nats-Scheduler",
     BatchId = BATCH_ID_HEADER,

@@ -99,7 +99,7 @@ impl Keeper {
             return self.restart_ttl(key, entry, &directives);
         }
         // A schedule with a fixed time is right again after the jump.
-        let due_ns = repeating(&directives).and_then(|pattern| self.due_ns(pattern, self.clock.ns, self.clock.ns));
+        let due_ns = repeating(&directives).and_then(|pattern| self.due_ns(&pattern, self.clock.ns, self.clock.ns));
         if let Some(due_ns) = due_ns.filter(|ns| *ns < entry.due_ns) {
             self.move_schedule(key, Entry { due_ns, ..entry })?;
         }

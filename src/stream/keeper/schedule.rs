@@ -8,6 +8,7 @@ use bytes::Bytes;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::{SCHEDULE_PERIOD_NS_MIN, STREAM_RETRY_MS};
 use glocal_core::name::RawName;
+use jiff::tz::TimeZone;
 
 use super::answers::rewrite;
 use super::budget::{Amount, Work};
@@ -18,7 +19,7 @@ use super::room::Allowance;
 use super::{Keeper, Progress, StepError, StreamId, done};
 use crate::clock::{self, duration_ns};
 use crate::config::literal;
-use crate::cron::Cron;
+use crate::cron::{Cron, zone_named};
 use crate::key::{Key, Kind};
 use crate::rows::{Entry, Stored};
 
@@ -29,11 +30,11 @@ const DROPPED: [&str; 5] = ["Nats-Schedule", "Nats-Batch-", "Nats-Expected-", "N
 const PUBLISHES: u8 = 0;
 
 /// Value of `Nats-Schedule`. Times are in nanoseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq)]
 pub(super) enum Pattern {
     At(u64),
     Every(u64),
-    Cron(Cron),
+    Cron(Cron, TimeZone),
 }
 
 impl Keeper {
@@ -41,9 +42,8 @@ impl Keeper {
     pub(super) fn check_schedule(&mut self, publish: &Publish<'_>) -> Result<u64, StepError> {
         let stream = publish.stream();
         let directives = publish.directives();
-        let pattern = directives.text(Header::Schedule);
-        let target = directives.text(Header::ScheduleTarget);
-        if pattern.is_none() && target.is_none() && directives.text(Header::ScheduleTtl).is_none() {
+        let asking = [Header::Schedule, Header::ScheduleTarget, Header::ScheduleTtl, Header::ScheduleZone];
+        if asking.into_iter().all(|header| directives.text(header).is_none()) {
             return Ok(0);
         }
         let config = &self.catalog.stream(stream)?.row.config;
@@ -56,8 +56,8 @@ impl Keeper {
         }
         let renamed = |error: ApiError| if error.is(ErrorKind::InvalidTtl) { ApiError::schedule_ttl() } else { error };
         Ttl::read(directives, Header::ScheduleTtl, config).map_err(renamed)?;
-        let pattern = pattern.and_then(Pattern::parse).ok_or_else(ApiError::schedule_pattern)?;
-        let target = target.and_then(literal).ok_or_else(ApiError::schedule_target)?;
+        let pattern = Pattern::of(directives)?;
+        let target = directives.text(Header::ScheduleTarget).and_then(literal).ok_or_else(ApiError::schedule_target)?;
         // A copy under the schedule's own subject would hide the schedule. The copy is stored in the same stream.
         if *target.as_str() == **publish.subject() || self.stream_for(target.as_str()) != Some(stream) {
             return Err(ApiError::schedule_target().into());
@@ -73,7 +73,7 @@ impl Keeper {
         let copy = Stored { subject: target.as_str().into(), headers, ..message };
         self.check_room(stream, &copy, Allowance::credit(u64::MAX))?;
 
-        Ok(self.due_ns(pattern, self.clock.ns, self.clock.ns).ok_or_else(ApiError::schedule_pattern)?)
+        Ok(self.due_ns(&pattern, self.clock.ns, self.clock.ns).ok_or_else(ApiError::schedule_pattern)?)
     }
 
     /// Checks a schedule that another server has stored at the time `ns`, and returns its next time.
@@ -84,25 +84,24 @@ impl Keeper {
         ns: u64,
     ) -> Result<u64, ApiError> {
         directives.check_supported("Nats-Schedule-")?;
-        let pattern =
-            directives.text(Header::Schedule).and_then(Pattern::parse).ok_or_else(ApiError::schedule_pattern)?;
+        let pattern = Pattern::of(directives)?;
         let is_stored = |target: &RawName<'_>| {
             self.catalog.stream(stream).is_ok_and(|stream| stream.subjects().iter().any(|one| one.matches(*target)))
         };
         let target = directives.text(Header::ScheduleTarget).and_then(literal);
         target.filter(is_stored).ok_or_else(ApiError::schedule_target)?;
         Ttl::read(directives, Header::ScheduleTtl, &self.catalog.stream(stream)?.row.config)?;
-        self.due_ns(pattern, ns.min(self.clock.ns), self.clock.ns).ok_or_else(ApiError::schedule_pattern)
+        self.due_ns(&pattern, ns.min(self.clock.ns), self.clock.ns).ok_or_else(ApiError::schedule_pattern)
     }
 
     /// Returns the time of a single schedule, or the first time after `from_ns` of a repeating one. Periods count from `since_ns`.
-    pub(super) fn due_ns(&mut self, pattern: Pattern, since_ns: u64, from_ns: u64) -> Option<u64> {
-        match pattern {
+    pub(super) fn due_ns(&mut self, pattern: &Pattern, since_ns: u64, from_ns: u64) -> Option<u64> {
+        match *pattern {
             // 0 would mean that there is no schedule.
             Pattern::At(ns) => Some(ns.max(1)),
             Pattern::Every(period_ns) => Some(from_ns.saturating_add(period_ns - (from_ns - since_ns) % period_ns)),
-            Pattern::Cron(cron) => {
-                let (next_ns, days) = cron.next_after(from_ns);
+            Pattern::Cron(cron, ref zone) => {
+                let (next_ns, days) = cron.next_after(from_ns, zone);
                 self.cache.visit(days);
                 next_ns
             }
@@ -160,14 +159,14 @@ impl Keeper {
         let directives = Directives::parse(&block);
         let served_ns = self.catalog.stream(stream)?.row.migration.as_ref().map_or(0, |moved| moved.served_ns);
         if key.a <= served_ns
-            && let Some(due_ns) = repeating(&directives).and_then(|pattern| self.due_ns(pattern, key.a, served_ns))
+            && let Some(due_ns) = repeating(&directives).and_then(|pattern| self.due_ns(&pattern, key.a, served_ns))
         {
             return self.move_schedule(key, Entry { due_ns, ..entry });
         }
         // Periods are skipped in which the home was down, or in which the tenant's schedules are above its rates.
         let paid_at = self.budget.paid_at(Work::Schedule, None, Amount::message(entry.bytes), self.now);
         let from_ns = self.clock.ns_at(paid_at).max(ns);
-        let next_ns = repeating(&directives).and_then(|pattern| self.due_ns(pattern, key.a, from_ns));
+        let next_ns = repeating(&directives).and_then(|pattern| self.due_ns(&pattern, key.a, from_ns));
         let Some(target) = directives.text(Header::ScheduleTarget) else { return self.drop_schedule(key, entry) };
         let mut headers = headers_of_copy(&block, &entry.subject, &directives, next_ns);
         let config = &self.catalog.stream(stream)?.row.config;
@@ -239,22 +238,32 @@ fn headers_of_copy(block: &[u8], subject: &str, directives: &Directives<'_>, nex
 }
 
 impl Pattern {
+    fn of(directives: &Directives<'_>) -> Result<Self, ApiError> {
+        let zone =
+            directives.text(Header::ScheduleZone).map(|name| zone_named(name).ok_or_else(ApiError::schedule_time_zone));
+        match (zone.transpose()?, directives.text(Header::Schedule).and_then(Self::parse)) {
+            (None, Some(pattern)) => Ok(pattern),
+            (Some(zone), Some(Self::Cron(cron, _))) => Ok(Self::Cron(cron, zone)),
+            _ => Err(ApiError::schedule_pattern()),
+        }
+    }
+
     fn parse(text: &str) -> Option<Self> {
         match text.split_once(' ') {
             Some(("@at", time)) => clock::parse(time).map(Self::At),
             Some(("@every", period)) => duration_ns(period).filter(|ns| *ns >= SCHEDULE_PERIOD_NS_MIN).map(Self::Every),
-            _ => Cron::parse(text).map(Self::Cron),
+            _ => Cron::parse(text).map(|cron| Self::Cron(cron, TimeZone::UTC)),
         }
     }
 
-    const fn repeats(self) -> bool {
+    const fn repeats(&self) -> bool {
         !matches!(self, Self::At(_))
     }
 }
 
 /// Returns the pattern of a repeating schedule.
 pub(super) fn repeating(directives: &Directives<'_>) -> Option<Pattern> {
-    Pattern::parse(directives.text(Header::Schedule)?).filter(|pattern| pattern.repeats())
+    Pattern::of(directives).ok().filter(Pattern::repeats)
 }
 
 #[cfg(test)]

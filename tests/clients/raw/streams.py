@@ -552,6 +552,8 @@ def schedules(d):
         schedule(f"{step} target", "@every 1h", target)
     schedule("rollup", "@every 1h", **{"Nats-Rollup": "all"})
     schedule("time to live", "@every 1h", **{"Nats-Schedule-TTL": "1m"})
+    schedule("unknown zone", "@daily", **{"Nats-Schedule-Time-Zone": "Europe/Atlantis"})
+    schedule("zone of an interval", "@every 1h", **{"Nats-Schedule-Time-Zone": "UTC"})
     d.consumer(filter_subject="§.once")
     schedule("replaced", f"@at {after(3600)}")
     began = time.monotonic()

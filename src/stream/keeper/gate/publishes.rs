@@ -152,6 +152,7 @@ impl Keeper {
             // These have no effect without a header that is checked above.
             | Header::Schedule
             | Header::ScheduleTtl
+            | Header::ScheduleZone
             | Header::ScheduleNext
             // A batch belongs to one agent of the tenant, see `batch_key`.
             | Header::BatchId

@@ -39,6 +39,23 @@ fn a_schedule_is_published_once_unless_it_is_replaced_or_deleted() {
 }
 
 #[test]
+fn only_a_pattern_of_cron_has_a_time_zone() {
+    let mut home = scheduler();
+    let mut schedule = |pattern: &str, zone: &str| {
+        let headers =
+            format!("Nats-Schedule: {pattern}\r\nNats-Schedule-Target: now\r\nNats-Schedule-Time-Zone: {zone}");
+        home.publish_with("later.a", &headers, "tick")["error"]["err_code"].clone()
+    };
+    assert_eq!([schedule("@daily", "Europe/Atlantis"), schedule("@every 1h", "UTC")], [10223, 10189]);
+    // The test begins at 08:00 in UTC.
+    assert_eq!(schedule("2,4 0 9 * * *", "Europe/Berlin"), Value::Null);
+    home.pass(3000);
+    home.restart();
+    home.pass(3000);
+    assert_eq!(payloads(&home.pull("S", "w", 9)), ["tick", "tick"]);
+}
+
+#[test]
 fn a_repeated_schedule_skips_missed_periods_and_keeps_the_quota() {
     let mut home = scheduler();
     home.publish_with("later.a", "Nats-Schedule: @every 1s\r\nNats-Schedule-Target: now", "tick");
