@@ -309,9 +309,21 @@ async fn ensure_stream(
         warn_of_ended(old, &info);
     }
     warn_of_ignored(&about, &info.config.metadata);
+    if grows_unseen(&info.config) && old.as_ref().is_none_or(|old| !grows_unseen(&old.config)) {
+        let risk = "collects without a limit, and at the tenant's quota all its streams and buckets refuse messages";
+        complain("warning", &format!("{about} {risk}; set --max-bytes, with --update"));
+    }
     let line = format!("{action} {} {}", home.placed(&about), inputs(&info.config));
     let change = old.map_or(Change::Created, |old| Change::Updated(Box::new(old.config)));
     Ok((Part { stream, info: info.json().clone(), line, change }, info.config))
+}
+
+/// Returns true for a log that keeps all messages of its sources. No publisher notices when it has filled the quota.
+fn grows_unseen(config: &StreamConfig) -> bool {
+    let has_age = config.max_age.is_some_and(|age| !age.is_zero());
+    let has_limit =
+        has_age || config.max_bytes.is_some() || config.max_msgs.is_some() || config.max_msgs_per_subject.is_some();
+    !config.sources.is_empty() && config.retention == Retention::Limits && !has_limit
 }
 
 /// Says where the messages of a stream come from.

@@ -20,6 +20,7 @@ async fn the_commands_work_through_a_cut_and_say_where_things_are() {
     let (out, err) = hq.run("stream create readings --source readings@north", 0).await;
     assert_eq!(out, "created stream readings from readings@north\n");
     assert!(err.contains("readings@north is not being copied (missing)"), "{err}");
+    assert!(err.contains("stream readings collects without a limit"), "{err}");
     site.ok("stream create readings --site north --max-age 30d").await;
     shows(hq, "stream info readings", "/sources/0/state", json!("current")).await;
     assert_eq!(hq.ok("stream create readings --source readings@north").await, "stream readings exists");
