@@ -20,6 +20,7 @@
 //! | a batch [follows](Batch::follows) its position | it stores the batch, and sends the new position with the same number |
 //! | a batch does not follow, or cannot be decoded | a batch was lost: it asks with a new number |
 //! | it has stored nothing for lack of room, and has room again | it asks with a new number |
+//! | the mirror of a bucket has had no room for long | it asks with a new number and the window [`Request::NO_ROOM`] |
 //! | it has started, or has a new route to the origin | it asks with a number that it has not used lately |
 //! | silence for twice [`COPY_IDLE_MS`](glocal_core::limits::COPY_IDLE_MS) | it repeats the request, with the same number |
 //! | a refusal | it shows the error, and asks with a new number after a pause |

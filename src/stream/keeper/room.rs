@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::jetstream::ApiError;
+use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::name::RawName;
 
 use super::catalog::Stream;
@@ -107,6 +107,51 @@ impl Keeper {
             return Err(ApiError::resource_limits().into());
         }
         if self.is_full { Err(ApiError::no_storage().into()) } else { Ok(()) }
+    }
+
+    /// Returns the limit that refuses a copied message, if there is one.
+    pub(super) fn lack_of_room(
+        &mut self,
+        stream: StreamId,
+        shape: &Shape,
+        allowance: Allowance,
+    ) -> Result<Option<ApiError>, StepError> {
+        match self.check_shape(stream, shape, allowance).and_then(|()| self.check_mirrors_share(stream, shape)) {
+            Ok(()) => Ok(None),
+            Err(StepError::Refused(error)) if !error.is(ErrorKind::Damaged) => Ok(Some(error)),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Keeps the mirrors of a site out of the room of its own streams. An origin still has what a mirror lacks, but a refused
+    /// reading is lost.
+    ///
+    /// That room is the sum of their `max_bytes`, and at least a quarter of the quota if one has none. Mirrors always have a quarter.
+    fn check_mirrors_share(&mut self, stream_id: StreamId, message: &Shape) -> Result<(), StepError> {
+        let quarter = self.quota.bytes / 4;
+        let is_mirror = self.catalog.stream(stream_id)?.row.config.mirror.is_some();
+        if !is_mirror || self.site().is_none() || self.catalog.tenant.bytes + message.bytes <= quarter {
+            return Ok(());
+        }
+        self.cache.visit(self.catalog.streams.len());
+        let (mut mirrored, mut limited, mut least) = (message.bytes, 0_u64, 0);
+        for stream in self.catalog.streams.values() {
+            match (&stream.row.config.mirror, limit(stream.row.config.max_bytes)) {
+                (Some(_), _) => mirrored += stream.state.bytes,
+                (None, Some(max_bytes)) => limited = limited.saturating_add(max_bytes),
+                (None, None) => least = quarter,
+            }
+        }
+        let kept = limited.clamp(least, 3 * quarter);
+        if kept == 0 || mirrored <= self.quota.bytes - kept || self.displaces(stream_id, message)? {
+            return Ok(());
+        }
+        let error = ApiError::resource_limits();
+        let description = format!(
+            "{}: {kept} of the site's {} bytes are for its own streams; raise its quota, or lower their max_bytes",
+            error.description, self.quota.bytes
+        );
+        Err(ApiError { description, ..error }.into())
     }
 
     /// Checks the limits of a stream with `discard: new`. A full subject still gives up its oldest message.

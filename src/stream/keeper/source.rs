@@ -90,6 +90,8 @@ pub(super) struct Run {
     pub(super) has_hole: bool,
     /// True if an answer was dropped for lack of memory.
     pub(super) has_overflowed: bool,
+    /// True if the run began although the stream had no room for the next message.
+    pub(super) began_full: bool,
     /// True if a batch has followed the position.
     pub(super) has_followed: bool,
 }

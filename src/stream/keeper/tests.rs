@@ -33,6 +33,7 @@ mod limits;
 mod log_model;
 mod mappings;
 mod migration;
+mod mirror_model;
 mod mirrors;
 mod model;
 mod origin;

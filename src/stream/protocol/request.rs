@@ -23,6 +23,7 @@ pub struct Request {
     /// Number of the run.
     pub number: u64,
     /// Upper bound for the origin's window in bytes, or 0 for none. Even the smallest window admits one batch.
+    /// See also [`Self::NO_ROOM`].
     pub window_bytes: u64,
     /// Name of the agent that has created the copy, see [`crate::keeper::Rights::of_agent`].
     pub creator: String,
@@ -81,6 +82,9 @@ pub enum Start {
 }
 
 impl Request {
+    /// Window of a bucket's mirror that has no room for its next message. A run that begins with it gets the deletions first.
+    pub const NO_ROOM: u64 = 1;
+
     /// Returns the payload of the request.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {

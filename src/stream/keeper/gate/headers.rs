@@ -42,13 +42,8 @@ pub(super) fn of_republished(block: &Bytes) -> Bytes {
     dropping(&of_mirrored(block), &SPENT)
 }
 
-/// Returns the headers of a dead letter, with its `facts` in front.
+/// Returns the headers of a message that becomes a dead letter, or goes back to its own stream, with `facts` in front.
 pub(super) fn of_letter(block: &[u8], facts: &[(&str, &str)]) -> Bytes {
-    rewrite(block, facts, &["Nats-Rollup", OF_LETTER])
-}
-
-/// Returns the headers of a dead letter that goes back to its own stream, with `facts` in front.
-pub(super) fn of_returned(block: &[u8], facts: &[(&str, &str)]) -> Bytes {
     rewrite(block, facts, &["Nats-Rollup", OF_LETTER])
 }
 

@@ -115,9 +115,9 @@ impl Keeper {
             headers::of_redirected(&letter.headers)
         } else if facts.has_line(Header::DeadSender) {
             let author = facts.text(Header::DeadSender).map(|author| (SENDER_HEADER, author));
-            headers::of_returned(&without_sender(letter.headers.clone()), author.as_slice())
+            headers::of_letter(&without_sender(letter.headers.clone()), author.as_slice())
         } else {
-            headers::of_returned(&letter.headers, &[])
+            headers::of_letter(&letter.headers, &[])
         };
         let message = Stored { subject, ns: self.clock.ns, headers, payload: letter.payload.clone() };
         let payment = self.await_turn(Work::Failure, Owner::LongRequests, stream, message.size())?;

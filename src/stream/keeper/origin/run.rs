@@ -39,6 +39,8 @@ pub(in crate::keeper) struct Run {
     pub(super) lingers_until: Time,
     pub(super) ends_at: Time,
     pub(super) reporting: Reporting,
+    /// True while deletions go before messages, because the mirror has no room.
+    pub(super) makes_room: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -120,6 +122,7 @@ impl Run {
             lingers_until: now,
             ends_at: now.plus_millis(COPY_RUN_MS),
             reporting: Reporting::default(),
+            makes_room: request.window_bytes == Request::NO_ROOM,
         }
     }
 

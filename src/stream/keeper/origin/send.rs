@@ -91,6 +91,13 @@ impl Keeper {
     /// Adds to the next batch until it is full, or nothing is left. Returns the time at which there is more in any case.
     fn fill(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
         let has_unsent = self.cursor_mut(id)?.unsent > 0;
+        let run = self.served_run(id)?;
+        if run.makes_room && !run.draft.is_full {
+            if let Some(next_report) = done!(self.add_deletions(id)?) {
+                return Ok(Progress::Done(Some(next_report)));
+            }
+            self.served_run(id)?.makes_room = false;
+        }
         let draft = &mut self.served_run(id)?.draft;
         // A batch has either messages or deletions.
         draft.is_full |= has_unsent && !draft.deleted.is_empty();
@@ -194,6 +201,9 @@ impl Keeper {
         let now = self.now;
         let run = self.served_run(id)?;
         let Draft { messages, deleted, bytes, .. } = std::mem::take(&mut run.draft);
+        // Deletions that make room can lie beyond the position, where the mirror has nothing.
+        let deleted = deleted.into_iter().map(|range| *range.start()..=position.through.min(*range.end()));
+        let deleted: Vec<_> = deleted.filter(|range| !range.is_empty()).collect();
         let missed = position.tally.messages.saturating_sub(accounted + messages.len() as u64) + uncounted;
         let previous = Position::mark(run.position.as_ref());
         let mark = Position::mark(Some(&position));

@@ -19,7 +19,7 @@ use crate::keeper::expiry::Ttl;
 use crate::keeper::gate::Stop;
 use crate::keeper::path::{Passage, Path};
 use crate::keeper::room::{Allowance, Shape};
-use crate::keeper::{CopyState, Keeper, Owner, Progress, SourceId, StepError, StreamId, done};
+use crate::keeper::{CopyState, Keeper, Owner, Progress, SourceId, StepError, done};
 use crate::protocol::{Batch, Message, Mode, Position, Restart, Want};
 use crate::rows::{Entry, SourceRow, Stored};
 
@@ -219,24 +219,6 @@ impl Keeper {
         }
         self.append_expiring(&admission, Entry::default(), ttl)?;
         Ok(Progress::Done(Outcome::Stored))
-    }
-
-    /// Returns the limit that refuses a message, if there is one.
-    pub(in crate::keeper) fn lack_of_room(
-        &self,
-        stream: StreamId,
-        shape: &Shape,
-        allowance: Allowance,
-    ) -> Result<Option<ApiError>, StepError> {
-        match self.check_shape(stream, shape, allowance) {
-            Ok(()) => Ok(None),
-            Err(StepError::Refused(error)) if !error.is(ErrorKind::Damaged) => Ok(Some(error)),
-            Err(error) => Err(error),
-        }
-    }
-
-    pub(super) fn has_room_for(&self, stream: StreamId, shape: &Shape) -> Result<bool, StepError> {
-        Ok(self.lack_of_room(stream, shape, Allowance::default())?.is_none())
     }
 
     /// Lets a copy wait for room. It keeps its batches for a while, because the workers of a full queue make room all the time.

@@ -15,6 +15,7 @@ use super::{Activity, Fault, Run, batch_bytes};
 use crate::config::Transform;
 use crate::keeper::advisory::reason_text;
 use crate::keeper::cache::READ_BYTES_PER_COST;
+use crate::keeper::room::Allowance;
 use crate::keeper::{Answer, CopyState, Keeper, Owner, Progress, SourceId, StepError, StreamId, Target};
 use crate::protocol::{Assembly, Reply, Request, Start, Want};
 
@@ -152,12 +153,17 @@ impl Keeper {
         let Some(source) = source else { return Ok(Progress::Done(None)) };
         let has_site = self.sites.has(source.store(&self.sites));
         match &source.activity {
-            Activity::Running(_) | Activity::Full(..) if !has_site => self.begin_run(id)?,
+            Activity::Running(_) | Activity::Full(..) if !has_site => self.begin_run(id, false)?,
             Activity::Paused(until) if *until > self.now => return Ok(Progress::Done(Some(*until))),
-            Activity::Full(shape, until) if *until > self.now && !self.has_room_for(id.stream, shape)? => {
-                return Ok(Progress::Done(Some(self.now.plus_millis(COPY_ROOM_MS))));
+            Activity::Paused(_) => self.begin_run(id, false)?,
+            Activity::Full(shape, until) => {
+                let (shape, is_due) = (shape.clone(), *until <= self.now);
+                let is_full = self.lack_of_room(id.stream, &shape, Allowance::default())?.is_some();
+                if is_full && !is_due {
+                    return Ok(Progress::Done(Some(self.now.plus_millis(COPY_ROOM_MS))));
+                }
+                self.begin_run(id, is_full)?;
             }
-            Activity::Paused(_) | Activity::Full(..) => self.begin_run(id)?,
             Activity::Running(run) if !run.batches.is_empty() => return self.store_next(id),
             Activity::Running(run) if run.has_hole => self.end_run(id),
             Activity::Running(run) if run.repeats_at > self.now => return Ok(Progress::Done(Some(run.repeats_at))),
@@ -179,7 +185,7 @@ impl Keeper {
     }
 
     /// Asks for the messages after the position, with a number that no earlier request had.
-    fn begin_run(&mut self, id: SourceId) -> Result<(), ApiError> {
+    fn begin_run(&mut self, id: SourceId, is_full: bool) -> Result<(), ApiError> {
         let source = self.sources.source(id)?;
         if !self.sites.has(source.store(&self.sites)) {
             let error = ApiError::unknown_site(source.store(&self.sites));
@@ -188,7 +194,7 @@ impl Keeper {
         }
         let number = self.next_request_number();
         let repeats_at = self.now.plus_millis(2 * COPY_PAUSE_MS_MIN);
-        let run = Run { number, began: self.now, repeats_at, ..Run::default() };
+        let run = Run { number, began: self.now, repeats_at, began_full: is_full, ..Run::default() };
         self.sources.source_mut(id)?.activity = Activity::Running(Box::new(run));
         self.sources.recount(id);
         self.send_request(id, Want::Messages)
@@ -241,6 +247,9 @@ impl Keeper {
             position: source.row.position.clone(),
             ..Request::default()
         };
+        if source.mirrors_bucket() && source.run().is_some_and(|run| run.began_full && !run.has_followed) {
+            request.window_bytes = Request::NO_ROOM;
+        }
         if let Some(plan) = &source.plan {
             let filters = plan.transforms.iter().map(|transform| transform.from.as_str());
             request.filters = filters.filter(|filter| *filter != ">").map(str::to_owned).collect();

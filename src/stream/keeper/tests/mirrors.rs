@@ -268,6 +268,54 @@ fn a_mirror_of_a_bucket_gets_back_what_a_wrong_clock_has_expired() {
 }
 
 #[test]
+fn deletions_make_room_in_a_full_mirror() {
+    for is_cut in [false, true] {
+        let mut stores = Stores::new(is_cut);
+        stores.create(HOME, "OBJ_o", json!({ "subjects": ["$O.o.C.>", "$O.o.M.>"], "discard": "new" }));
+        stores.create(PLANT, "OBJ_o", json!({ "mirror": origin("OBJ_o", "home"), "discard": "new" }));
+        stores.homes[PLANT].keeper.quota.bytes = 1_000_000;
+        let chunks = vec!["x".repeat(10_000); 60].join(" ");
+        stores.publish(HOME, "$O.o.C.old", &chunks);
+        stores.pass(1000);
+        stores.cut = is_cut.then_some(PLANT);
+        stores.publish(HOME, "$O.o.C.new", &chunks);
+        stores.ask(HOME, "STREAM.PURGE.OBJ_o", &json!({ "filter": "$O.o.C.old" }));
+        stores.cut = None;
+        for _ in 0..60 {
+            stores.pass(1000);
+        }
+        assert_eq!(
+            [stores.shown(PLANT, "OBJ_o", "state"), stores.shown(PLANT, "OBJ_o", "restarts")],
+            [json!("current"), json!(0)]
+        );
+        assert!(stores.stored(PLANT, "OBJ_o") == stores.stored(HOME, "OBJ_o"));
+    }
+}
+
+#[test]
+fn a_mirror_leaves_the_room_of_the_sites_own_streams() {
+    for (max_bytes, readings) in [(-1, 24), (50_000, 48)] {
+        let mut stores = Stores::new(false);
+        stores.homes[PLANT].keeper.quota.bytes = 100_000;
+        stores.create(PLANT, "R", json!({ "subjects": ["r"], "max_bytes": max_bytes, "discard": "new" }));
+        stores.create(HOME, "S", json!({ "subjects": ["s"] }));
+        stores.create(PLANT, "S", json!({ "mirror": origin("S", "home") }));
+        let payload = "x".repeat(1000);
+        stores.publish(HOME, "s", &[payload.as_str(); 120].join(" "));
+        stores.pass(1000);
+        let error = stores.shown(PLANT, "S", "error");
+        assert!(error["description"].as_str().unwrap().contains("bytes are for its own streams"), "{error}");
+        for seq in 1..=readings {
+            assert_eq!(stores.send(PLANT, "r", "", &payload)["seq"], seq);
+        }
+
+        stores.homes[PLANT].keeper.quota.bytes = 1_000_000;
+        stores.pass(1000);
+        assert_eq!(stores.shown(PLANT, "S", "state"), "current");
+    }
+}
+
+#[test]
 fn without_its_mirror_a_stream_takes_publishes_and_continues_its_sequence() {
     let mut stores = mirrored(true);
     stores.publish(HOME, "$KV.c.a", "1 2");
