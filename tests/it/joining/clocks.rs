@@ -1,6 +1,7 @@
 //! Certificates and bundles from a clock that was ahead.
 
 use super::machine::{Hub, Machine};
+use super::sites::{native_address, soon_says};
 use crate::support::eventually_blocking;
 
 fn start_of_certificate(machine: &Machine, file: &str) -> i64 {
@@ -61,6 +62,20 @@ fn agents_and_brokers_replace_certificates_from_a_clock_that_was_ahead() {
     let broker = site.run_site();
     broker.shows("status", "/edges/0/state", "up");
     device.ok(&["whoami"]);
+}
+
+#[test]
+fn a_broker_that_started_with_its_clock_ahead_bridges_when_the_clock_is_corrected() {
+    let hub = Hub::start(&[]);
+    let (site, device) = (Machine::new(), Machine::new());
+    site.ok(&["join", &hub.broker_token("plant/b1", 4000), "--no-start"]);
+    device.ok(&["join", &hub.machine.ok(&["token", "create", "--agent", "acme/plant/press"])]);
+    hub.machine.ok(&["stream", "create", "log"]);
+    site.set_day(1);
+    let _broker = site.run_site();
+    soon_says(&site, "edges", "correct the wrong clock");
+    site.set_day(0);
+    soon_says(&device, &format!("stream put log.a x --server {}", native_address(&site)), "as message");
 }
 
 #[test]

@@ -6,8 +6,10 @@ use glocal_stream::key::{Key, Kind};
 use glocal_stream::store::{KeyRange, Store as _, TenantChanges};
 
 use super::{Queue, STREAM, operate, printed, single, state_dir};
+use crate::isolation_matrix::devices::Device;
 use crate::support::fabric::Fabric;
-use crate::support::node::{Process, REGION_A};
+use crate::support::node::{GLOBAL, Process, REGION_A, REGION_B};
+use crate::support::{PATIENCE, eventually};
 
 const STATUS: &str = "status --state-dir state";
 
@@ -111,4 +113,40 @@ async fn a_store_that_is_put_back_ends_the_warning_and_segments_alone_name_the_c
     let _node = start(&fabric);
     assert!(!printed(&fabric, STATUS).await.contains("missing"));
     assert!(printed(&fabric, "stream erase --orphans --yes --state-dir state").await.contains("rows of 0 tenants"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_device_gets_an_acknowledgement_for_a_stream_that_a_home_has_lost() {
+    let fabric = Fabric::new();
+    fabric.edit_plan(|plan| plan.replace("id = \"tenantA\"", &format!("id = \"tenantA\"\nhome = \"{REGION_A}\"")));
+    let define = [("lame_duck_ms", "0"), ("mqtt_port", "0")];
+    let global = Process::start(&fabric, GLOBAL);
+    for region in [REGION_A, REGION_B] {
+        fabric.point(region, global.at.bridge);
+    }
+    let far = Process::start_with(&fabric, REGION_B, &define, &[]);
+    // Only the master key is left of the store.
+    let home = Process::start_with(&fabric, REGION_A, &define, &[]);
+    Queue::create(&fabric, &home, "alice").await;
+    stop(home);
+    for name in ["streams.redb", "streams.log"] {
+        std::fs::remove_file(state_dir(&fabric).join(name)).unwrap();
+    }
+    let _ = std::fs::remove_dir_all(state_dir(&fabric).join("streams.values"));
+    let home = Process::start_with(&fabric, REGION_A, &define, &[]);
+
+    let streams = fabric.client(&far.at, "anna").await.streams(PATIENCE);
+    let create = async || streams.api("STREAM.CREATE.new", serde_json::json!({ "name": "new" })).await.ok();
+    eventually("a new stream", create).await;
+    let mut devices = Vec::new();
+    for (node, agent) in [(&home, "alice"), (&far, "anna")] {
+        let mut device = Device::open(&fabric, node.at.mqtt.unwrap(), Some(&fabric.agent(agent))).await;
+        assert!(device.publish("lost", "x").await.is_err(), "{agent}");
+        device.publish("new", "x").await.unwrap();
+        devices.push(device);
+    }
+    printed(&fabric, "stream confirm --state-dir state").await;
+    for device in &mut devices {
+        eventually("an acknowledgement", async || device.publish("lost", "x").await.ok()).await;
+    }
 }

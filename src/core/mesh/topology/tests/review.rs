@@ -125,3 +125,29 @@ fn records_dated_too_far_ahead_are_refused_and_forgotten_when_the_clock_is_corre
         "it is dated 1970-01-01T00:00:00Z, too far ahead of this broker's clock"
     );
 }
+
+#[test]
+fn an_edge_whose_epoch_began_while_the_clocks_were_ahead_comes_up_when_they_are_corrected() {
+    let mut mesh = Mesh::new(2, &[[0, 1]]);
+    let ahead = 4 * INCARNATION_AHEAD_MS_MAX;
+    let begin = |mesh: &mut Mesh, incarnation| {
+        let crypto = FakeLinkCrypto::new(&mesh.head.nodes[1].node, incarnation);
+        mesh.set(0, false);
+        mesh.node(1).begin_incarnation(incarnation, Box::new(crypto));
+        mesh.set(0, true);
+        mesh.run_until_idle();
+    };
+    let is_up = |mesh: &Mesh| mesh.nodes.iter().flatten().all(|node| node.edges().all(|(_, _, cost)| cost.is_some()));
+    for node in mesh.nodes.iter_mut().flatten() {
+        node.tick(Time::from_millis(0), ahead);
+    }
+    begin(&mut mesh, ahead);
+    assert!(is_up(&mesh));
+
+    mesh.tick(LINK_REVIEW_MS);
+    begin(&mut mesh, LINK_REVIEW_MS);
+    for review in 2..6 {
+        mesh.pass(review * LINK_REVIEW_MS);
+    }
+    assert!(is_up(&mesh));
+}
