@@ -20,7 +20,7 @@ async fn scripted(answer: Option<Value>, timeout: Duration) -> Account {
             let ["PUB", _, reply, _] = *line.split(' ').collect::<Vec<_>>() else { continue };
             match &answer {
                 Some(text) => {
-                    to_client.write_all(format!("MSG {reply} 1 {}\r\n{text}\r\n", text.len()).as_bytes()).await?
+                    to_client.write_all(format!("MSG {reply} 1 {}\r\n{text}\r\n", text.len()).as_bytes()).await?;
                 }
                 None => loop {
                     to_client.write_all(b"MSG other 1 0\r\n\r\nINFO {}\r\n").await?;

@@ -70,7 +70,7 @@ fn run(events: &[Event]) {
         match *event {
             Event::Put(key) => stores.publish(HOME, &format!("$KV.c.{key}"), &format!("{index:0VALUE_BYTES$}")),
             Event::Purge(key) => {
-                drop(stores.ask(HOME, "STREAM.PURGE.KV_c", &json!({ "filter": format!("$KV.c.{key}") })))
+                drop(stores.ask(HOME, "STREAM.PURGE.KV_c", &json!({ "filter": format!("$KV.c.{key}") })));
             }
             Event::Quota { is_small } => quota = if is_small { SMALL_QUOTA } else { 1 << 20 },
             Event::Cut(is_cut) => stores.cut = is_cut.then_some(PLANT),
