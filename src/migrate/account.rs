@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use glocal_client::ErrorKind;
-use glocal_core::limits::MIGRATION_READ_BYTES;
+use glocal_core::limits::{
+    MIGRATION_CONSUMERS_BYTES_MAX, MIGRATION_INFO_BYTES_MAX, MIGRATION_INFOS_IN_FLIGHT_MAX, MIGRATION_LIST_ITEMS_MAX,
+    MIGRATION_NAMES_BYTES_MAX, MIGRATION_READ_BYTES, MIGRATION_READ_BYTES_MIN,
+};
 use glocal_core::text::printable;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -11,9 +14,6 @@ use serde_json::{Value, json};
 
 use crate::MigrateError;
 use crate::info::{Consumer, Purpose, Stream};
-use crate::limits::{
-    CONSUMERS_BYTES_MAX, INFO_BYTES_MAX, INFOS_IN_FLIGHT_MAX, LIST_ITEMS_MAX, NAMES_BYTES_MAX, READ_BYTES_MIN,
-};
 use crate::server::{Delivery, Link, Server};
 
 #[derive(Deserialize)]
@@ -59,7 +59,7 @@ impl Account {
     /// Asks for less at once from now on. A server ends a connection for which more than its `max_pending` waits, and tells nobody
     /// that limit.
     pub(crate) fn read_less(&mut self) {
-        self.read_bytes = (self.read_bytes / 4).max(READ_BYTES_MIN);
+        self.read_bytes = (self.read_bytes / 4).max(MIGRATION_READ_BYTES_MIN);
     }
 
     /// Returns the size that no message exceeds according to the operator, in bytes.
@@ -90,7 +90,7 @@ impl Account {
 
     pub(crate) async fn ask<T: DeserializeOwned>(&mut self, request: &str, body: &Value) -> Result<T, MigrateError> {
         let answer = self.exchange(request, body).await?;
-        check_size("an answer", answer.payload.len(), INFO_BYTES_MAX)?;
+        check_size("an answer", answer.payload.len(), MIGRATION_INFO_BYTES_MAX)?;
         read_answer(request, &answer)
     }
 
@@ -113,7 +113,7 @@ impl Account {
     }
 
     pub(crate) async fn stream_names(&mut self) -> Result<Vec<String>, MigrateError> {
-        self.list("STREAM.NAMES", NAMES_BYTES_MAX).await
+        self.list("STREAM.NAMES", MIGRATION_NAMES_BYTES_MAX).await
     }
 
     pub(crate) async fn stream(&mut self, name: &str) -> Result<Stream, MigrateError> {
@@ -131,7 +131,7 @@ impl Account {
     /// Returns all consumers of a stream, by name.
     pub(crate) async fn all_consumers(&mut self, stream: &Stream) -> Result<Vec<Consumer>, MigrateError> {
         let mut consumers: Vec<Consumer> = match stream.link_bytes_max {
-            None => self.list(&format!("CONSUMER.LIST.{}", stream.name()), CONSUMERS_BYTES_MAX).await?,
+            None => self.list(&format!("CONSUMER.LIST.{}", stream.name()), MIGRATION_CONSUMERS_BYTES_MAX).await?,
             // A page of that list has 256 consumers, whatever their size.
             Some(_) => self.consumers_one_by_one(stream.name()).await?,
         };
@@ -140,15 +140,15 @@ impl Account {
     }
 
     async fn consumers_one_by_one(&mut self, stream: &str) -> Result<Vec<Consumer>, MigrateError> {
-        let names: Vec<String> = self.list(&format!("CONSUMER.NAMES.{stream}"), NAMES_BYTES_MAX).await?;
+        let names: Vec<String> = self.list(&format!("CONSUMER.NAMES.{stream}"), MIGRATION_NAMES_BYTES_MAX).await?;
         let mut consumers = Vec::new();
         let mut bytes = 0;
-        for names in names.chunks(INFOS_IN_FLIGHT_MAX) {
+        for names in names.chunks(MIGRATION_INFOS_IN_FLIGHT_MAX) {
             let requests: Vec<_> =
                 names.iter().map(|name| (format!("CONSUMER.INFO.{stream}.{name}"), Value::Null)).collect();
             for ((request, _), answer) in requests.iter().zip(self.ask_all(&requests).await?) {
                 bytes += answer.payload.len();
-                check_size("a list", bytes, CONSUMERS_BYTES_MAX)?;
+                check_size("a list", bytes, MIGRATION_CONSUMERS_BYTES_MAX)?;
                 match read_answer(request, &answer) {
                     Ok(consumer) => consumers.push(consumer),
                     Err(MigrateError::Api { kind: Some(ErrorKind::ConsumerNotFound), .. }) => {}
@@ -174,8 +174,8 @@ impl Account {
             let page = page.unwrap_or_default();
             let is_empty = page.is_empty();
             items.extend(page);
-            if items.len() > LIST_ITEMS_MAX {
-                return Err(MigrateError::TooLong { what: "a list", limit: LIST_ITEMS_MAX, unit: "entries" });
+            if items.len() > MIGRATION_LIST_ITEMS_MAX {
+                return Err(MigrateError::TooLong { what: "a list", limit: MIGRATION_LIST_ITEMS_MAX, unit: "entries" });
             }
             if is_empty || items.len() as u64 >= total {
                 return Ok(items);

@@ -19,7 +19,6 @@
 mod account;
 mod error;
 mod info;
-mod limits;
 mod passes;
 mod plan;
 mod reader;

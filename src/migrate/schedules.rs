@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use glocal_client::Headers;
+use glocal_core::limits::MIGRATION_SCHEDULES_MAX;
 use glocal_stream::protocol::Message;
 
 use crate::MigrateError;
 use crate::info::{Stream, time_ns};
-use crate::limits::SCHEDULES_MAX;
 
 /// Time by which a server that works may be late, or its clock differ from ours, in nanoseconds.
 const LATE_NS: u64 = 10_000_000_000;
@@ -89,8 +89,8 @@ impl Schedules {
             self.waiting.remove(&message.subject)
         };
         self.cancelled.extend(replaced.map(|schedule| schedule.seq));
-        if self.waiting.len() + self.cancelled.len() > SCHEDULES_MAX {
-            return Err(MigrateError::TooLong { what: "a stream", limit: SCHEDULES_MAX, unit: "schedules" });
+        if self.waiting.len() + self.cancelled.len() > MIGRATION_SCHEDULES_MAX {
+            return Err(MigrateError::TooLong { what: "a stream", limit: MIGRATION_SCHEDULES_MAX, unit: "schedules" });
         }
         Ok(())
     }

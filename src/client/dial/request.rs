@@ -4,6 +4,7 @@ use std::io;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use glocal_core::limits::PROXY_HEAD_BYTES_MAX;
 use glocal_core::name::check_host;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -13,9 +14,7 @@ use super::{DialError, Proxy};
 /// Schemes of authentication that an error may name. A proxy that repeats the request must not put the password into a log.
 const KNOWN_SCHEMES: [&str; 6] = ["Basic", "Bearer", "Digest", "Kerberos", "Negotiate", "NTLM"];
 
-/// Maximum size of all heads of a proxy's answer, in bytes: that of curl, with which operators test their proxies.
-pub(super) const HEAD_BYTES_MAX: usize = 300 * 1024;
-/// Size of one read of that answer, in bytes. Most answers are smaller.
+/// Size of one read of a proxy's answer, in bytes. Most answers are smaller.
 const READ_BYTES: usize = 4096;
 
 /// A request, which may contain the password.
@@ -88,8 +87,8 @@ impl Answer {
         for part in bytes.split_inclusive(|byte| *byte == b'\n') {
             taken += part.len();
             self.head_bytes += part.len();
-            if self.head_bytes > HEAD_BYTES_MAX {
-                return Err(format!("the head of its answer is longer than {HEAD_BYTES_MAX} bytes"));
+            if self.head_bytes > PROXY_HEAD_BYTES_MAX {
+                return Err(format!("the head of its answer is longer than {PROXY_HEAD_BYTES_MAX} bytes"));
             }
             self.line.extend_from_slice(part);
             // A server of another protocol may never end its line.

@@ -86,6 +86,8 @@ pub const CLIENT_KEEP_ALIVE_MS: u64 = 1_000;
 pub const WEBSOCKET_REQUEST_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of header fields in that request.
 pub const WEBSOCKET_HEADERS_MAX: usize = 128;
+/// Maximum size of all heads of a proxy's answer, in bytes: that of curl, with which operators test their proxies.
+pub const PROXY_HEAD_BYTES_MAX: usize = 300 * 1024;
 /// Maximum size of the file with a proxy's password, in bytes. Proxies refuse longer heads.
 pub const PROXY_PASSWORD_BYTES_MAX: u64 = 4_096;
 /// Longest name of a foreign certificate's issuer in a message, in bytes. A stranger chooses it.

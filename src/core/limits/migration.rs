@@ -27,3 +27,19 @@ pub const PROXY_GREETINGS_MAX: usize = 256;
 pub const PROXY_GREETING_MS_MAX: u64 = 10_000;
 /// Longest time for which a proxy dials for a client that stays after its refusal, in milliseconds: the time that nats.js waits.
 pub const PROXY_REDIAL_MS_MAX: u64 = 20_000;
+/// Maximum number of streams of an account, and of consumers of a stream: far more than a nats-server serves well.
+pub const MIGRATION_LIST_ITEMS_MAX: usize = 100_000;
+/// Maximum size of all pages of a list of names, in bytes: 160 for each name.
+pub const MIGRATION_NAMES_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Maximum size of the information about all consumers of a stream, in bytes: a usual one has 640.
+pub const MIGRATION_CONSUMERS_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Maximum size of the information about one stream or consumer, in bytes. Parsed JSON takes many times its size.
+pub const MIGRATION_INFO_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Maximum number of requests for such information without an answer.
+pub const MIGRATION_INFOS_IN_FLIGHT_MAX: usize = 16;
+/// Maximum number of schedules in a stream. Their subjects are in memory while `glocal migrate` looks for cancelled ones.
+pub const MIGRATION_SCHEDULES_MAX: usize = 4_000_000;
+/// Smallest size that `glocal migrate` asks for at once, in bytes, after the server has ended connections for larger ones.
+pub const MIGRATION_READ_BYTES_MIN: u64 = 64 * 1024;
+/// Upper bound for the size that the server adds to a message when it sends it, in bytes: names, numbers and a time.
+pub const MIGRATION_ENVELOPE_BYTES: u64 = 1024;

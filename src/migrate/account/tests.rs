@@ -45,7 +45,8 @@ async fn a_list_that_never_ends_is_refused_at_a_limit() {
             "{error}"
         );
     }
-    let mut account = scripted(Some(json!({ "created": "a".repeat(INFO_BYTES_MAX) })), Duration::from_secs(600)).await;
+    let mut account =
+        scripted(Some(json!({ "created": "a".repeat(MIGRATION_INFO_BYTES_MAX) })), Duration::from_secs(600)).await;
     assert!(matches!(account.stream("S").await, Err(MigrateError::TooLong { .. })));
 }
 

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use glocal_core::limits::{MIGRATION_ANSWER_BYTES_MAX, MIGRATION_READ_MESSAGES_MAX};
+use glocal_core::limits::{MIGRATION_ANSWER_BYTES_MAX, MIGRATION_ENVELOPE_BYTES, MIGRATION_READ_MESSAGES_MAX};
 use glocal_core::text::printable;
 use glocal_stream::protocol::Message;
 use serde::Deserialize;
@@ -13,7 +13,6 @@ use super::Wanted;
 use crate::MigrateError;
 use crate::account::Account;
 use crate::info::{OWN_DESCRIPTION, Stream};
-use crate::limits::ENVELOPE_BYTES;
 use crate::server::Delivery;
 
 /// Time after which the server deletes the consumer of a command that was killed, in nanoseconds.
@@ -93,7 +92,7 @@ impl Pulls {
             let flaw = format!("has {bytes} bytes, and the max_payload of the dialled NATS server is {link_bytes_max}");
             return Err(MigrateError::Message { stream: printable(stream.name().as_bytes()), seq: next.seq, flaw });
         }
-        self.pull(account, stream, 1, bytes + ENVELOPE_BYTES).await
+        self.pull(account, stream, 1, bytes + MIGRATION_ENVELOPE_BYTES).await
     }
 
     /// Deletes the consumer.

@@ -4,10 +4,9 @@
 //! exists, so those streams are read by gets. But the answer to a get is larger than its message, and a server ends the link of a
 //! leaf on which more than its `max_payload` arrives. So across such a link, gets need a bound for the size of all messages.
 
-use glocal_core::limits::MIGRATION_GETS_MAX;
+use glocal_core::limits::{MIGRATION_ENVELOPE_BYTES, MIGRATION_GETS_MAX};
 
 use crate::info::Stream;
-use crate::limits::ENVELOPE_BYTES;
 
 /// Size that each stored message counts at least beside its headers and payload, in bytes.
 const OVERHEAD_BYTES_MIN: u64 = 16;
@@ -40,7 +39,7 @@ pub(super) fn ways(stream: &Stream, count: u64, promised_bytes: Option<u64>) -> 
         let direct = stream.has("allow_direct").then_some((true, message_bytes));
         let kinds = [plain].into_iter().chain(direct).map(|(is_direct, bytes)| GetKind {
             is_direct,
-            answer_bytes_max: bytes.saturating_add(ENVELOPE_BYTES),
+            answer_bytes_max: bytes.saturating_add(MIGRATION_ENVELOPE_BYTES),
             is_promised,
         });
         kinds.into_iter().find(|kind| kind.answer_bytes_max <= link_bytes_max).map(Way::Gets)
