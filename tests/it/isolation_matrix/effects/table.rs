@@ -78,6 +78,7 @@ pub(super) const CELLS: &[Cell] = &[
     // Schedules.
     publish(&[HOURLY, "Nats-Schedule-Target: ~.in.y", "Nats-Schedule-TTL: 1h"], ["stored", "stored", "403"]),
     publish(&[HOURLY, "Nats-Schedule-Target: ~.secret"], OWNER_ONLY),
+    publish(&["Nats-Schedule: @daily", "Nats-Schedule-Target: ~.secret", "Nats-Schedule-Time-Zone: UTC"], OWNER_ONLY),
     publish(&[HOURLY, "Nats-Schedule-Target: T.tenantA.live.~.secret"], ["10190"; 3]),
     publish(&[HOURLY, "Nats-Schedule-Target: elsewhere"], ["10190", "403", "403"]),
     publish(&["Nats-Schedule-Next: purge", "Nats-Scheduler: ~.secret"], ["10212", "403", "403"]),
