@@ -265,7 +265,8 @@ async fn nats(fabric: &Fabric, node: &Local) {
         stream.write_all(b"PING\r\n").await.unwrap();
         stream.flush().await.unwrap();
         let mut told = Vec::new();
-        while !told.ends_with(b"PONG\r\n") {
+        // The advisory about a refusal can follow the pong.
+        while !String::from_utf8_lossy(&told).contains("PONG\r\n") {
             let bytes = soon("an answer", stream.read_buf(&mut told)).await.unwrap();
             assert!(bytes > 0, "{line:?} ends the session: {}", String::from_utf8_lossy(&told));
         }
