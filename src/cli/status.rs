@@ -160,6 +160,7 @@ fn troubles(status: &Status) -> Vec<String> {
     lines.extend(stream_troubles(&status.refused_streams, status.store_failed));
     lines.extend(stopped_copies(status.waiting_copies.as_deref().unwrap_or_default()));
     lines.extend_from_slice(&status.system_advice);
+    lines.extend(status.device_advice.iter().take(REFUSALS_SHOWN).cloned());
     for refused in &status.bundle.refused {
         // A refused file that is tried again is in both lists.
         if !status.pending.contains(&refused.to_string()) {

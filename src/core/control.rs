@@ -204,7 +204,7 @@ impl Control {
             self.interest.add_candidate(&mut self.mesh, &self.presence, tenant);
         }
         if record.reach.is_announced() {
-            self.interest.add(tenant, record.interest());
+            record.entries().for_each(|entry| self.interest.add(tenant, entry));
             self.presence.hold(&self.mesh, tenant);
             self.announce_stream_subject(tenant, record);
         }
@@ -267,7 +267,7 @@ impl Control {
             self.interest.remove_candidate(tenant);
         }
         if record.reach.is_announced() {
-            self.interest.remove(tenant, record.interest());
+            record.entries().for_each(|entry| self.interest.remove(tenant, entry));
             self.announce_stream_subject(tenant, record);
             self.presence.release(&self.mesh, tenant);
         }

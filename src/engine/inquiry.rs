@@ -10,6 +10,7 @@ pub mod usage;
 use std::sync::Arc;
 
 use glocal_core::access::identity::{Principal, Role};
+use glocal_core::limits::MQTT_WARNED_SITES_MAX;
 use glocal_core::name::NodeId;
 use glocal_core::tenant::Tenant;
 use serde::{Deserialize, Serialize};
@@ -41,13 +42,22 @@ pub enum Question {
 pub struct OwnSite {
     /// Name of the site; `None` if the broker is no site of the tenant.
     pub site: Option<String>,
+    /// Brokers of the tenant's first sites.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub site_brokers: Vec<String>,
+    /// True if the broker has a port for MQTT.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub serves_mqtt: bool,
 }
 
 impl OwnSite {
     /// Returns the answer of the broker `node`.
     #[must_use]
     pub fn of(tenant: &Tenant, node: &NodeId) -> Self {
-        Self { site: tenant.section().store_at(node).and_then(|store| store.site).map(ToString::to_string) }
+        let section = tenant.section();
+        let site = section.store_at(node).and_then(|store| store.site).map(ToString::to_string);
+        let brokers = section.sites.iter().flat_map(|site| site.terms.home.brokers()).take(MQTT_WARNED_SITES_MAX);
+        Self { site, site_brokers: brokers.map(ToString::to_string).collect(), serves_mqtt: false }
     }
 }
 

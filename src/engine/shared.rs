@@ -3,6 +3,7 @@
 pub mod caller;
 pub(crate) mod calls;
 pub(crate) mod devices;
+pub mod far_topics;
 pub mod flows;
 pub mod home_queues;
 pub mod inquiries;
@@ -10,6 +11,7 @@ pub mod link;
 pub mod link_state;
 pub mod numbers;
 pub(crate) mod pullers;
+pub(crate) mod repeats;
 pub mod roster;
 
 use std::collections::BTreeSet;
@@ -29,10 +31,12 @@ use parking_lot::Mutex;
 use crate::message::sender::DeliveredSenders;
 use crate::shared::calls::Calls;
 use crate::shared::devices::Devices;
+use crate::shared::far_topics::FarTopics;
 use crate::shared::flows::Reliable;
 use crate::shared::inquiries::Inquiries;
 use crate::shared::link::Link;
 use crate::shared::numbers::Numbers;
+use crate::shared::repeats::Repeats;
 use crate::shared::roster::Roster;
 
 /// Shared state of one node.
@@ -66,6 +70,9 @@ pub struct Shared {
     pub(crate) calls: Calls,
     /// MQTT sessions.
     pub(crate) devices: Devices,
+    pub(crate) repeats: Repeats,
+    /// Topics that devices of a site publish for streams of the home.
+    pub far_topics: FarTopics,
     /// Requests that this broker answers itself.
     pub inquiries: Inquiries,
     /// Tenants with copies that are not known to have arrived or to be lost.
@@ -104,6 +111,8 @@ impl Shared {
             roster: Roster::default(),
             calls: Calls::default(),
             devices: Devices::default(),
+            repeats: Repeats::default(),
+            far_topics: FarTopics::default(),
             inquiries: Inquiries::default(),
             open_loss_reports: Mutex::default(),
         }

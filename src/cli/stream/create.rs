@@ -222,6 +222,13 @@ async fn make(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result
     }
 
     let (part, config) = ensure_stream(home, defaults, &given, args.update).await?;
+    let has_new_subjects = match &part.change {
+        Change::Updated(old) => old.subjects != config.subjects,
+        change => matches!(change, Change::Created),
+    };
+    if has_new_subjects {
+        warn_of_devices(home, &config).await;
+    }
     parts.push(part);
     if has_consumer {
         make_consumer(home, args, &config, parts).await?;
@@ -371,6 +378,17 @@ fn needs_update<C: Serialize>(about: &str, old: &C, new: &C, may_update: bool) -
     }
     let error = anyhow!("{about} exists with other settings: {}", Vec::from_iter(changed).join(", "));
     Err(with_hint(error, "add --update to change them, or choose another name"))
+}
+
+/// Warns of a stream of the home that the devices of a site cannot reach in a cut.
+async fn warn_of_devices(home: &Home, StreamConfig { name, subjects, .. }: &StreamConfig) {
+    if home.site().is_some() || subjects.is_empty() {
+        return;
+    }
+    let Some(site) = home.site_without_stream(subjects).await else { return };
+    let risk = "a cut refuses their messages, and in MQTT 3.1.1 all later ones wait";
+    let remedy = format!("create it with --site {site}, too, and copy it to the home with --source {name}@{site}");
+    complain("warning", &format!("if MQTT devices at the site {site} publish for stream {name}, {risk}; {remedy}"));
 }
 
 fn warn_of_ignored(about: &str, metadata: &BTreeMap<String, String>) {

@@ -9,7 +9,7 @@ use glocal_client::{Client, ErrorKind, PublishError, RequestError, StreamError, 
 use glocal_core::name::SiteName;
 use serde_json::Value;
 
-use super::local::site_of_broker;
+use super::local::{site_of_broker, sites_with_devices};
 use super::outage::Outage;
 use crate::cli::connect::{ConnectArgs, block_on};
 use crate::cli::cuts;
@@ -201,6 +201,22 @@ impl Home {
     pub(super) async fn info_if_told(&self, stream: &str) -> Option<StreamInfo> {
         let info = tokio::time::timeout(GLANCE, self.streams.stream_info(stream)).await;
         info.ok()?.ok()
+    }
+
+    /// Returns a site that serves MQTT, and has no stream for one of these subjects. Returns `None` if that is not known in time.
+    pub(super) async fn site_without_stream(&self, subjects: &[String]) -> Option<String> {
+        let search = async {
+            for site in sites_with_devices(&self.client).await {
+                let streams = self.streams.at_site(&site).ok()?;
+                for subject in subjects {
+                    if matches!(streams.stream_of(subject).await, Ok(None)) {
+                        return Some(site);
+                    }
+                }
+            }
+            None
+        };
+        tokio::time::timeout(GLANCE, search).await.ok()?
     }
 
     /// Returns the same connection for the site of its broker. Returns `None` if the user has named a store, or the broker is no site.

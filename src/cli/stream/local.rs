@@ -1,7 +1,8 @@
-//! Finds out whether the broker of a command is a site of its tenant.
+//! Finds out whether the broker of a command is a site of its tenant, and which sites have devices.
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use glocal_client::{Class, Client, Publish};
 use glocal_core::inquiry::inquiry_name;
 use glocal_core::name::NodeId;
@@ -12,8 +13,18 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Returns the name of the site. Returns `None` if the broker is none, or does not say.
 pub(super) async fn site_of_broker(client: &Client) -> Option<String> {
-    let broker = NodeId::parse(&client.whoami().node).ok()?;
-    let question = Publish::new(inquiry_name(&broker), serde_json::to_vec(&Question::Site).ok()?);
+    ask(client, &client.whoami().node).await?.site
+}
+
+/// Returns the first sites of the tenant that serve MQTT, and answer in time.
+pub(super) async fn sites_with_devices(client: &Client) -> Vec<String> {
+    let brokers = ask(client, &client.whoami().node).await.unwrap_or_default().site_brokers;
+    let answers = join_all(brokers.iter().map(|broker| ask(client, broker))).await;
+    answers.into_iter().flatten().filter(|answer| answer.serves_mqtt).filter_map(|answer| answer.site).collect()
+}
+
+async fn ask(client: &Client, broker: &str) -> Option<OwnSite> {
+    let question = Publish::new(inquiry_name(&NodeId::parse(broker).ok()?), serde_json::to_vec(&Question::Site).ok()?);
     let answer = client.request_with(Publish { class: Some(Class::Ctrl), ..question }, PATIENCE).await.ok()?;
-    serde_json::from_slice::<OwnSite>(answer.payload()).ok()?.site
+    serde_json::from_slice(answer.payload()).ok()
 }

@@ -9,6 +9,7 @@ use crate::deny::Deny;
 use crate::keys::TenantKey;
 use crate::limits::SESSION_SUBSCRIPTIONS_MAX;
 use crate::mesh::interest::Interest;
+use crate::name::ClassSet;
 use crate::policy::{Policy, Read, Scope};
 use crate::queue::session::{SessionHandle, Subscription};
 use crate::tenant::Tenants;
@@ -29,6 +30,18 @@ impl SubRecord {
             queue: self.sub.queue().cloned(),
             observer: self.sub.is_observer(),
         }
+    }
+
+    /// Returns the entries for the list of a tenant. A lossy subscription has one for [`ClassSet::RELIABLE`] and one for the other
+    /// classes. Brokers of earlier releases take the two for an ordinary subscription.
+    pub(super) fn entries(&self) -> impl Iterator<Item = Interest> + use<> {
+        let mut interest = self.interest();
+        let is_split = self.sub.is_lossy() && interest.queue.is_none() && interest.classes == ClassSet::ALL;
+        let second = is_split.then(|| {
+            interest.classes = ClassSet::UNRELIABLE;
+            Interest { classes: ClassSet::RELIABLE, ..interest.clone() }
+        });
+        std::iter::once(interest).chain(second)
     }
 }
 

@@ -20,9 +20,25 @@ pub const MQTT_COMMIT_MS_MAX: u64 = 30_000;
 pub const MQTT_RETAIN_MS_MAX: u64 = 5_000;
 /// Time for which a home that knows no retained messages is not asked again, in milliseconds.
 pub const MQTT_RETAIN_AGAIN_MS: u64 = 60_000;
-/// Size of a page of retained messages from which no further one is added, in bytes. A session holds one page at a time.
+/// Size of a page of retained messages from which no further one is added, in bytes.
 pub const MQTT_PAGE_BYTES: usize = 64 * 1024;
-/// Maximum number of topics with live messages that a session remembers while it reads retained ones.
+/// Size of the pages of one session from which it keeps no further one, in bytes. It asks for such a page again later.
+pub const MQTT_PAGES_BYTES_MAX: usize = 1024 * 1024;
+/// Least size that a session expects of a page, in bytes. So it has at most 1,024 requests under way.
+pub const MQTT_PAGE_EXPECTED_BYTES_MIN: usize = 1024;
+/// Time for which a broker remembers the unanswered publishes of a clean session after a refusal, in milliseconds. Paho waits up
+/// to two minutes before it reconnects.
+pub const MQTT_REPEAT_MS_MAX: u64 = 600_000;
+/// Memory for these publishes of one tenant, in bytes. Beyond it, a repeat is published like a new message.
+pub const MQTT_REPEATS_BYTES_MAX: usize = 1024 * 1024;
+/// Number of a tenant's latest topics for a stream of the home that a site remembers, for its warning.
+pub const MQTT_FAR_TOPICS_MAX: usize = 16;
+/// Number of sites that `glocal stream create` asks whether they serve MQTT, for its warning.
+pub const MQTT_WARNED_SITES_MAX: usize = 8;
+/// Age of the oldest unacknowledged copy for a broker from which its subscribers with QoS 0 lose messages, in milliseconds. Other
+/// messages for that broker wait behind theirs.
+pub const MQTT_LOSSY_LAG_MS_MAX: u64 = 2_000;
+/// Maximum number of topics with newly retained messages that a session remembers while it reads retained ones.
 pub const MQTT_LIVE_TOPICS_MAX: usize = 16_384;
 /// Longest wait of a new session for an older one at another broker, in milliseconds.
 pub const MQTT_TAKEOVER_MS_MAX: u64 = 1_000;

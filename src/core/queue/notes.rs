@@ -4,7 +4,9 @@
 
 use bytes::Bytes;
 
-use crate::limits::{QUEUED_FRAME_OVERHEAD_BYTES, SESSION_NOTES_BYTES_MAX};
+use crate::limits::{
+    MQTT_PAGE_EXPECTED_BYTES_MIN, MQTT_PAGES_BYTES_MAX, QUEUED_FRAME_OVERHEAD_BYTES, SESSION_NOTES_BYTES_MAX,
+};
 use crate::mesh::routes::BrokerIndex;
 
 /// Event for the machine of a session.
@@ -28,6 +30,13 @@ pub enum Note {
         /// Payload. It is empty if no stream stores the message.
         payload: Bytes,
     },
+    /// A store has answered, and the notes had no room for its large payload.
+    Discarded {
+        /// Reply subject after [`crate::mqtt::ANSWER_PREFIX`].
+        key: Box<str>,
+        /// Size of the payload.
+        bytes: usize,
+    },
     /// A session of the same agent at another broker has written to this session's name.
     Rival {
         /// Broker of that session.
@@ -49,7 +58,15 @@ pub(super) struct Notes {
 impl Notes {
     /// Adds a note, unless too many wait. Each wait for a note has a time limit, so a lost one is never taken for a success.
     pub(super) fn push(&mut self, note: Note) {
+        let is_crowded = self.bytes >= MQTT_PAGES_BYTES_MAX;
+        let note = match note {
+            Note::Answer { key, payload } if is_crowded && payload.len() > MQTT_PAGE_EXPECTED_BYTES_MIN => {
+                Note::Discarded { key, bytes: payload.len() }
+            }
+            note => note,
+        };
         let payload_bytes = match &note {
+            Note::Discarded { key, .. } => key.len(),
             Note::Answer { key, payload } => key.len() + payload.len(),
             Note::Rival { payload, .. } => payload.len(),
             _ => 0,

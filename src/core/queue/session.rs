@@ -223,7 +223,7 @@ impl SessionHandle {
         self.lost.value() + self.meter.expired.value()
     }
 
-    /// Notes whether the session of an MQTT client is without a connection.
+    /// Notes whether the session of an MQTT client is without a connection, or about to lose it.
     pub fn set_parked(&self, is_parked: bool) {
         self.is_parked.store(is_parked, Ordering::Relaxed);
     }
@@ -389,6 +389,19 @@ impl Subscription {
     /// Returns true if the subscription only observes.
     pub const fn is_observer(&self) -> bool {
         self.observer
+    }
+
+    /// Returns true for a subscription of MQTT with QoS 0. It loses messages of reliable classes rather than slow their publisher.
+    #[inline]
+    pub fn is_lossy(&self) -> bool {
+        // Such a tag begins with the options, whose two lowest bits are the QoS.
+        self.tag.first().is_some_and(|options| options % 4 == 0) && self.session.dialect == Dialect::Mqtt
+    }
+
+    /// Returns true if a message of a reliable class waits for room in the session's lane.
+    #[inline]
+    pub fn needs_room(&self) -> bool {
+        !self.observer && !self.is_lossy()
     }
 
     /// Returns true if the subscription gets the messages of a push consumer that has its filter as deliver subject.

@@ -17,7 +17,7 @@ use crate::deny::Deny;
 use crate::home::{HomeGroup, may_be_stored};
 use crate::limits::{WORK_DROPPED, WORK_FOUND, WORK_FOUND_MEMBER, WORK_TABLE_NODE};
 use crate::mesh::routes::{BrokerIndex, EdgeTargets, Routes};
-use crate::name::{Class, NameForm, QueueGroup, RawName};
+use crate::name::{Class, ClassSet, NameForm, QueueGroup, RawName};
 use crate::queue::session::{SessionHandle, Subscription};
 use crate::quota::work::Work;
 
@@ -94,6 +94,8 @@ pub struct Match {
     pub unreached: Option<Box<Unreached>>,
     /// Target brokers that have only observers.
     pub observers: Vec<BrokerIndex>,
+    /// Other target brokers whose plain subscribers may all lose messages, in a reliable class.
+    pub lossy: Vec<BrokerIndex>,
     /// Brokers that want the name if they are the tenant's home. `None` is this broker.
     pub homes: Vec<(Option<BrokerIndex>, HomeGroup)>,
     /// True if this broker has not read the subjects of its streams yet, so that [`Self::homes`] has it for every name.
@@ -391,8 +393,10 @@ impl<'t> Search<'t> {
             }
             None => {
                 self.found.brokers.push(interest.broker);
-                if !interest.observer {
-                    self.found.responding.push(interest.broker);
+                match (interest.observer, interest.classes) {
+                    (true, _) => {}
+                    (false, ClassSet::RELIABLE) => self.found.matched.lossy.push(interest.broker),
+                    (false, _) => self.found.responding.push(interest.broker),
                 }
             }
         }
@@ -464,6 +468,13 @@ impl<'t> Search<'t> {
         brokers.sort_unstable();
         brokers.dedup();
         responding.sort_unstable();
+        if !matched.lossy.is_empty() {
+            matched.lossy.sort_unstable();
+            matched.lossy.dedup();
+            matched.lossy.retain(|broker| responding.binary_search(broker).is_err());
+            responding.extend(&matched.lossy);
+            responding.sort_unstable();
+        }
         let observes = |broker: &&BrokerIndex| responding.binary_search(broker).is_err();
         let observers = brokers.iter().filter(observes).copied().collect();
         Match {
@@ -493,6 +504,7 @@ impl Match {
             missed: Vec::new(),
             unreached: None,
             observers: Vec::new(),
+            lossy: Vec::new(),
             homes: Vec::new(),
             is_unopened: false,
             has_lost_streams: false,

@@ -13,7 +13,7 @@ use glocal_core::limits::{
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, NameForm};
 use glocal_core::queue::sched::Pushed;
-use glocal_core::queue::session::{SessionHandle, Subscription};
+use glocal_core::queue::session::{Dialect, SessionHandle, Subscription};
 use glocal_core::quota::work::Work;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
@@ -50,6 +50,8 @@ pub struct Batch {
     open: Option<Open>,
     /// True while copies of a message are collected for sessions outside its fan-out groups.
     beside: bool,
+    /// True if a lossy subscription has got a message of a reliable class since the last push.
+    has_demoted: bool,
     /// Memory for the copies of the current message.
     pub(crate) scratch: Scratch,
     /// Size in bytes of all collected frames, with their overhead.
@@ -132,8 +134,14 @@ impl Batch {
         let Some(target) = self.sessions.of(session, &mut self.expected) else { return true };
         let encoder = encoder::of(session);
         let copied = message.payload.len().min(SHARED_PAYLOAD_BYTES_MIN);
-        // Reliable classes need room, but observers never slow a publisher.
-        let admitted = message.destination.class().is_reliable() && taking.iter().any(|sub| !sub.is_observer());
+        // Reliable classes need room, but observers never slow a publisher. Neither do lossy subscriptions, whose copies take the
+        // `live` lane. A store is no publisher, and waits for them.
+        let mut class = message.destination.class();
+        if class.is_reliable() && message.shown.is_none() && taking.iter().all(|sub| sub.is_lossy()) {
+            class = Class::Live;
+            self.has_demoted = true;
+        }
+        let admitted = class.is_reliable() && taking.iter().any(|sub| !sub.is_observer());
         for subs in taking.chunks(encoder.frame_subs_max()) {
             self.work.add(WORK_SESSION_COPY);
             self.work.add_many(subs.len() - 1, WORK_NAMED);
@@ -147,7 +155,7 @@ impl Batch {
             } else {
                 encoder.encode(&delivery, &mut target.chunk, &mut self.scratch)
             };
-            self.held += collect(target, encoded, admitted, message);
+            self.held += collect(target, encoded, class, admitted, message);
         }
         true
     }
@@ -258,6 +266,7 @@ impl Batch {
     }
 
     fn push_to_sessions(&mut self, now: Time) {
+        let has_demoted = std::mem::take(&mut self.has_demoted);
         for mut target in self.sessions.drain() {
             let (mut chunk, items) = target.take();
             for item in &items {
@@ -277,7 +286,7 @@ impl Batch {
                 lanes.charge_memory();
                 lanes.slows_publishers(now)
             });
-            if pushed == Some(true) {
+            if pushed == Some(true) && !(has_demoted && target.to.dialect() == Dialect::Mqtt) {
                 self.slow.push(Slow::Session(target.to));
             }
             for item in items.iter().flatten() {
@@ -368,10 +377,10 @@ fn has_turn(sub: &Arc<Subscription>, subs: &[&Arc<Subscription>], turn: usize) -
 fn collect(
     target: &mut Target<SessionHandle, ()>,
     encoded: Option<Encoded>,
+    class: Class,
     admitted: bool,
     message: &Message<'_>,
 ) -> usize {
-    let class = message.destination.class();
     let Some((bytes, tail)) = encoded else {
         message.tenant.counters().class(class).dropped(DropReason::TooLarge, 1);
         return 0;

@@ -2,20 +2,25 @@
 //!
 //! They have the session as their true sender, and reach no subscriber. The client chooses neither their names nor their targets,
 //! so it needs no right for them. The home checks its rights on the retained messages themselves.
+//!
+//! The messages that a member of a shared subscription hands on are the exception: they reach one other member.
 
 use std::sync::Arc;
 
 use glocal_core::home::HomeGroup;
+use glocal_core::limits::{WORK_DECISION, WORK_FOUND, WORK_KEPT};
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mqtt::session_group;
-use glocal_core::name::{Class, Destination, RawName};
-use glocal_core::queue::session::SessionHandle;
+use glocal_core::name::{Class, Destination, QueueGroup, RawName};
+use glocal_core::queue::session::{SessionHandle, Subscription};
 use glocal_core::seat::Seat;
+use glocal_core::table::{Member, choose};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 
 use crate::deliver::batch::Batch;
-use crate::deliver::publish::{TargetBroker, publish_to_broker};
+use crate::deliver::publish::{TargetBroker, publish_to_broker, queue_for_broker};
+use crate::message::record::Record;
 use crate::message::sender::Sender;
 use crate::message::{Full, Message};
 use crate::shared::Shared;
@@ -81,6 +86,49 @@ impl<'d> Device<'d> {
         let message = self.message(name, word);
         table.routes().hop(broker).is_some()
             && publish_to_broker(self.shared, self.session, table.routes(), rival, &message, now, batch).is_ok()
+    }
+
+    /// Gives a message of a shared subscription to another member. Returns false if there is none. Unless the session ends, only
+    /// a member in reach that is not known to be parked counts.
+    ///
+    /// The message only moves within its tenant's memory, so it needs no room. `turn` spreads the choice.
+    pub(crate) fn hand_on(
+        self,
+        record: &Record<'_>,
+        class: Class,
+        turn: u64,
+        is_last: bool,
+        now: Time,
+        batch: &mut Batch,
+    ) -> bool {
+        let Self { shared, tenant, session, sender } = self;
+        let group = record.share.and_then(|share| QueueGroup::parse(std::str::from_utf8(share.group).ok()?).ok());
+        let (Some(group), Ok(name)) = (group, RawName::parse(record.name)) else { return false };
+        let found = tenant.table().find(class, name, &tenant.section());
+        batch.work.add(WORK_DECISION + WORK_KEPT);
+        batch.work.add_many(found.weight(), WORK_FOUND);
+
+        let is_other = |sub: &Subscription| !sub.is_over() && sub.session().id() != session.id();
+        let member = found.group(&group).and_then(|members| choose(members, turn, is_other));
+        let message = Message {
+            reply: record.reply,
+            reply_token: (!record.reply.is_empty()).then(|| session.id()),
+            headers: record.headers,
+            payload: record.payload,
+            redelivered: true,
+            groups_only: true,
+            ..Message::pattern(tenant, Destination::of(tenant.id(), class, name), sender, shared.incarnation())
+        };
+        batch.begin();
+        match member {
+            Some(Member::Local(sub)) if is_last || !sub.session().is_parked() => batch.deliver_to(sub, &message),
+            Some(Member::Remote(broker)) if is_last || found.routes.hop(broker).is_some() => {
+                let target = TargetBroker::member(broker, &group);
+                queue_for_broker(shared, session, &found.routes, target, &message, now, batch);
+                true
+            }
+            _ => false,
+        }
     }
 
     fn message(self, name: RawName<'d>, payload: &'d [u8]) -> Message<'d> {

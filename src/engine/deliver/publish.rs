@@ -75,6 +75,8 @@ pub(crate) struct Progress {
     is_at_home: bool,
     /// True if the home is out of reach, and its copy is not counted as lost yet.
     has_missed_home: bool,
+    /// True if the subscribers have the message from an earlier publish.
+    skips_subscribers: bool,
     /// Index of the current part.
     part: usize,
     /// Chosen members of the queue groups of this part.
@@ -98,6 +100,7 @@ impl Progress {
             turn,
             is_at_home: false,
             has_missed_home: false,
+            skips_subscribers: false,
             part: 0,
             members: Members::new(),
             has_room: false,
@@ -107,6 +110,13 @@ impl Progress {
             reached: Reached::default(),
             awaited: Awaited::default(),
         }
+    }
+
+    /// Sets whether only the store gets a copy.
+    pub(crate) const fn skipping_subscribers(mut self, skips: bool) -> Self {
+        self.skips_subscribers = skips;
+        self.reached.wanted = skips;
+        self
     }
 
     /// Returns true if the home or a site was given a copy.
@@ -165,9 +175,11 @@ pub(crate) fn publish(
     loop {
         let further = progress.part as u64;
         let part = Message { seq: message.seq + further, groups_only: further > 0, ..*message };
-        publish_part(publisher, found, &part, progress, now, batch)?;
+        if !progress.skips_subscribers {
+            publish_part(publisher, found, &part, progress, now, batch)?;
+        }
 
-        let is_last = found.groups.len() <= (progress.part + 1) * TARGET_GROUPS_MAX;
+        let is_last = progress.skips_subscribers || found.groups.len() <= (progress.part + 1) * TARGET_GROUPS_MAX;
         if is_last {
             if let Some(home) = home.filter(|_| progress.has_missed_home) {
                 message.tenant.counters().class(home.class).dropped(DropReason::NoRoute, 1);
@@ -215,7 +227,7 @@ fn publish_part(
     if !progress.has_room {
         if message.destination.class().is_reliable() {
             reserve::in_lanes(shared, sessions, message, now, batch)?;
-            reserve::in_windows(publisher, &brokers, message)?;
+            reserve::in_windows(publisher, &brokers, message, now)?;
         }
         progress.has_room = true;
         // Counted only now, so that a publish that waits for room counts them once.
@@ -350,7 +362,7 @@ fn publish_to_home(
     let mut brokers = TargetBrokers::new();
     brokers.push(TargetBroker::home(home.broker, home.group));
 
-    reserve::in_windows(publisher, &brokers, &copy)?;
+    reserve::in_windows(publisher, &brokers, &copy, now)?;
 
     let is_awaited = publisher.awaits_home(message, home.class);
     if is_awaited && publisher.number.is_some() && home.class != message.destination.class() {
@@ -383,12 +395,24 @@ pub(crate) fn publish_to_broker(
     batch: &mut Batch,
 ) -> Result<(), Full> {
     let publisher = Publisher { shared, session, number: None, is_granted: false };
+    reserve::in_windows(&publisher, std::slice::from_ref(&broker), message, now)?;
+    queue_for_broker(shared, session, routes, broker, message, now, batch);
+    Ok(())
+}
+
+/// Same as [`publish_to_broker`], also if the broker's window is full. The copy then waits in its flow.
+pub(crate) fn queue_for_broker(
+    shared: &Shared,
+    session: &Arc<SessionHandle>,
+    routes: &Routes,
+    broker: TargetBroker<'_>,
+    message: &Message<'_>,
+    now: Time,
+    batch: &mut Batch,
+) {
+    let publisher = Publisher { shared, session, number: None, is_granted: false };
     let mut brokers = TargetBrokers::new();
     brokers.push(broker);
-
-    reserve::in_windows(&publisher, &brokers, message)?;
-
     batch.begin();
     queue::acknowledged(&publisher, routes, message, &mut brokers, &mut Awaited::default(), now, batch);
-    Ok(())
 }

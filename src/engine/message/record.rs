@@ -17,6 +17,7 @@ pub(crate) struct Tag {
 }
 
 impl Tag {
+    /// The options come first, where [`glocal_core::queue::session::Subscription::is_lossy`] reads them.
     pub(crate) const fn encode(self) -> [u8; 6] {
         let [a, b, c, d] = self.id.to_be_bytes();
         [self.options.to_byte(), self.has_dollar as u8, a, b, c, d]
@@ -43,12 +44,26 @@ pub(crate) enum Retain {
     Always = 2,
 }
 
+/// Shared subscription that has got a message with QoS 1 or 2. Another member can take the message instead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Share<'r> {
+    /// Name of its queue group.
+    pub(crate) group: &'r [u8],
+    /// True if this broker has written the sender into the headers.
+    pub(crate) has_sender: bool,
+}
+
+/// Flags beside [`Retain`] in a record's head. With the first, the name of a group follows the identifiers.
+const IS_SHARED: u8 = 0x80;
+const HAS_SENDER: u8 = 0x40;
+
 /// Message for all matching subscriptions of one session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Record<'r> {
     /// Quality of the delivery.
     pub(crate) qos: Qos,
     pub(crate) retain: Retain,
+    pub(crate) share: Option<Share<'r>>,
     /// Subscription identifiers, four bytes each.
     pub(crate) ids: &'r [u8],
     pub(crate) name: &'r [u8],
@@ -63,8 +78,10 @@ const VARYING_BYTES: usize = 8;
 impl<'r> Record<'r> {
     /// Returns the size of the whole record in bytes.
     pub(crate) const fn bytes(&self) -> usize {
+        let share_bytes = if let Some(share) = &self.share { 2 + share.group.len() } else { 0 };
         VARYING_BYTES
             + 6
+            + share_bytes
             + self.ids.len()
             + self.name.len()
             + self.reply.len()
@@ -77,8 +94,13 @@ impl<'r> Record<'r> {
         put_varying(out, self.reply, self.headers, self.payload);
         out.put_u16(short(self.name));
         out.put_u16(short(self.ids));
-        out.put_slice(&[self.qos as u8, self.retain as u8]);
+        let flags = self.share.map_or(0, |share| if share.has_sender { IS_SHARED | HAS_SENDER } else { IS_SHARED });
+        out.put_slice(&[self.qos as u8, self.retain as u8 | flags]);
         out.put_slice(self.ids);
+        if let Some(Share { group, .. }) = self.share {
+            out.put_u16(short(group));
+            out.put_slice(group);
+        }
     }
 
     pub(crate) fn encode_into(&self, out: &mut impl BufMut) {
@@ -95,13 +117,20 @@ impl<'r> Record<'r> {
         let payload_bytes = fixed.get_u32() as usize;
         let [reply_bytes, header_bytes, name_bytes, id_bytes] = [(); 4].map(|()| usize::from(fixed.get_u16()));
         let qos = Qos::from_bits(fixed.get_u8())?;
-        let retain = *[Retain::Never, Retain::AsPublished, Retain::Always].get(usize::from(fixed.get_u8()))?;
+        let flags = fixed.get_u8();
+        let retain = usize::from(flags & !(IS_SHARED | HAS_SENDER));
+        let retain = *[Retain::Never, Retain::AsPublished, Retain::Always].get(retain)?;
         let ids = rest.split_off(..id_bytes)?;
+        let mut share = None;
+        if flags & IS_SHARED != 0 {
+            let group_bytes = usize::from(rest.try_get_u16().ok()?);
+            share = Some(Share { group: rest.split_off(..group_bytes)?, has_sender: flags & HAS_SENDER != 0 });
+        }
         let body = if tail.is_empty() { rest } else { &mut tail };
         let name = body.split_off(..name_bytes)?;
         let reply = body.split_off(..reply_bytes)?;
         let headers = body.split_off(..header_bytes)?;
-        Some(Self { qos, retain, ids, name, reply, headers, payload: body.split_off(..payload_bytes)? })
+        Some(Self { qos, retain, share, ids, name, reply, headers, payload: body.split_off(..payload_bytes)? })
     }
 }
 

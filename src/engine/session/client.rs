@@ -38,6 +38,7 @@ use crate::message::{Body, Message, Plain};
 use crate::session::event::Event;
 use crate::session::puller::Puller;
 use crate::shared::Shared;
+use crate::shared::repeats::Done;
 
 mod accepted;
 mod buckets;
@@ -139,6 +140,8 @@ pub(crate) struct Outgoing<'m> {
     pub(crate) ttl_ms: Option<u32>,
     /// Client's own number for the message, which its acknowledgement repeats.
     pub(crate) number: Option<u64>,
+    /// Parts that an earlier publish of the same message has done.
+    pub(crate) done: Done,
 }
 
 impl<'m> Outgoing<'m> {
@@ -539,7 +542,7 @@ impl Client {
                 }
                 self.turn = self.turn.wrapping_add(1);
                 let seq = next_seq(&mut self.seqs, class);
-                Progress::new(seq, self.turn)
+                Progress::new(seq, self.turn).skipping_subscribers(outgoing.done.subscribers)
             }
         };
 
@@ -552,7 +555,7 @@ impl Client {
         message.headers = cleaned.as_deref().unwrap_or(outgoing.headers);
         let is_granted = matches!(resolution.rule, Rule::Grant(_));
         let publisher = Publisher { shared, session: &self.session, number: outgoing.number, is_granted };
-        let home = resolution.home.as_ref();
+        let home = resolution.home.as_ref().filter(|_| !outgoing.done.store);
         let reached = match publish(&publisher, &resolution.found, home, &message, &mut begun, now, &mut effects.batch)
         {
             Ok(reached) => reached,

@@ -15,6 +15,7 @@
 //! | `connect`, `rival` | `CONNECT`, and the takeover at this and at other brokers |
 //! | `input`, `subscribe` | the other packets |
 //! | `message`, `publish`, `answers`, `verdict` | a publish, and its acknowledgement |
+//! | `repeats`, `share` | publishes that a client sends again; shared subscriptions |
 //! | `output`, `outbox`, `reading` | deliveries, with retained messages |
 //! | `notes`, `away` | events from other tasks; the time without a connection |
 
@@ -49,7 +50,9 @@ mod output;
 mod peer;
 mod publish;
 mod reading;
+mod repeats;
 mod rival;
+mod share;
 mod state;
 mod subscribe;
 mod verdict;

@@ -322,6 +322,7 @@ impl NativeSession {
             class: frame.class,
             ttl_ms: frame.ttl_ms,
             number: frame.seq,
+            ..Outgoing::default()
         };
         let id = frame.seq.unwrap_or(0);
         match client.offer(&self.identity, &outgoing, now, effects) {

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use glocal_core::access::identity::Principal;
+use glocal_core::listener::Listener;
 use glocal_core::policy::{Administer, Permit};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
@@ -42,11 +43,16 @@ pub(crate) async fn answer_operator(
         }
         (Question::Trace(probe), Some(tenant)) => encode(&trace_as_operator(context, tenant, probe).await?),
         (Question::Brokers, Some(tenant)) => encode(&Job::free(context).brokers(tenant, false).await?),
-        (Question::Site, Some(tenant)) => encode(&OwnSite::of(tenant, &context.shared.node)),
+        (Question::Site, Some(tenant)) => encode(&own_site(context, tenant)),
         (Question::Trace(_) | Question::Brokers | Question::Site, None) => {
             return Err("this question needs a tenant".to_owned());
         }
     })
+}
+
+fn own_site(context: &Context, tenant: &Tenant) -> OwnSite {
+    let serves_mqtt = context.config().ports.get(Listener::Mqtt).is_some();
+    OwnSite { serves_mqtt, ..OwnSite::of(tenant, &context.shared.node) }
 }
 
 /// Returns the operator's report about the sessions of one tenant, or of all. Waits for a second reading if nobody has asked lately.

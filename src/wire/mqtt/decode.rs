@@ -69,13 +69,14 @@ fn properties<'b>(body: &mut Reader<'b>, version: Version, allowed: &[u8]) -> Re
 #[inline]
 fn publish<'b>(flags: u8, mut body: Reader<'b>, version: Version, limits: &Limits) -> Result<Publish<'b>, MqttError> {
     let qos = Qos::from_bits(flags >> 1).ok_or(MqttError::Malformed("QoS 3"))?;
-    if qos == Qos::Zero && flags & 8 != 0 {
+    let (retain, is_duplicate) = (flags & 1 != 0, flags & 8 != 0);
+    if qos == Qos::Zero && is_duplicate {
         return Err(MqttError::Malformed("QoS 0 with the flag DUP"));
     }
     let topic = body.text()?;
     let id = if qos == Qos::Zero { 0 } else { body.packet_id()? };
     let properties = properties(&mut body, version, OF_PUBLISH)?;
-    Ok(Publish { topic, qos, retain: flags & 1 != 0, id, properties, payload: within_limit(body.0, limits)? })
+    Ok(Publish { topic, qos, retain, is_duplicate, id, properties, payload: within_limit(body.0, limits)? })
 }
 
 #[inline]
@@ -114,7 +115,8 @@ fn connect<'b>(mut body: Reader<'b>, limits: &Limits) -> Result<Connect<'b>, Mqt
     if has_will {
         let properties = properties(&mut body, version, OF_WILL)?;
         let topic = body.text()?;
-        will = Some(Publish { topic, qos, retain, id: 0, properties, payload: within_limit(body.binary()?, limits)? });
+        let payload = within_limit(body.binary()?, limits)?;
+        will = Some(Publish { topic, qos, retain, is_duplicate: false, id: 0, properties, payload });
     }
     if has_user {
         body.text()?;

@@ -87,6 +87,15 @@ pub fn add_qos(block: &mut Vec<u8>, qos: Qos) {
     }
 }
 
+/// Returns a block with another Message Expiry Interval.
+#[must_use]
+pub fn with_expiry(block: &[u8], seconds: u32) -> Vec<u8> {
+    let is_other = |line: &&[u8]| line.strip_prefix(EXPIRY).is_none_or(|rest| !rest.starts_with(b":"));
+    let mut changed = block.split_inclusive(|byte| *byte == b'\n').filter(is_other).collect::<Vec<_>>().concat();
+    add(&mut changed, EXPIRY, seconds.to_string().as_bytes());
+    changed
+}
+
 /// Facts in a header block that decide about a delivery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Facts {

@@ -141,6 +141,8 @@ pub struct Publish<'b> {
     pub qos: Qos,
     /// Retain flag.
     pub retain: bool,
+    /// DUP flag: the client may have sent the message before.
+    pub is_duplicate: bool,
     /// Packet id; 0 with QoS 0 and in a will.
     pub id: u16,
     /// Properties.

@@ -121,7 +121,7 @@ proptest! {
         let delivery = encode::Delivery { version, topic: b"a", qos, retain, is_duplicate: true, id, properties: &[], payload };
         let mut out = BytesMut::new();
         delivery.encode_into(&mut out);
-        let packet = Packet::Publish(Publish { topic: "a", qos, retain, id, payload, ..Publish::default() });
+        let packet = Packet::Publish(Publish { topic: "a", qos, retain, is_duplicate: true, id, payload, ..Publish::default() });
         let limits = Limits { version: Some(version), payload_bytes_max: 1 << 20 };
         prop_assert_eq!(next_packet(&out, &limits), Ok(Next::Packet { packet, bytes: delivery.bytes() }));
     }

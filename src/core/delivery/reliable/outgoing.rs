@@ -247,6 +247,13 @@ impl<M: Clone, R> Outgoing<M, R> {
         may_keep && budget.fits(bytes) && brokers.into_iter().all(|broker| self.targets.get(&broker).is_none_or(fits))
     }
 
+    /// Returns the size in bytes of the copies that a broker has not acknowledged, and the age of the oldest in milliseconds.
+    #[must_use]
+    pub fn lag(&self, broker: BrokerIndex, now: Time) -> (usize, u64) {
+        let lag = |target: &Target| Some((target.bytes, now.micros_since(target.copies.front()?.since) / 1_000));
+        self.targets.get(&broker).and_then(lag).unwrap_or_default()
+    }
+
     /// Opens a receipt for a publisher that waits for a message with `targets` targets so far.
     pub fn receipt(&mut self, to: R, targets: u32) -> Receipt {
         self.newest_receipt += 1;

@@ -42,10 +42,11 @@ pub(super) struct Sessions<'s> {
 }
 
 impl<'s> Sessions<'s> {
-    /// Returns the sessions that need room in a reliable class. Observers never slow a publisher.
+    /// Returns the sessions that need room in a reliable class. Observers and lossy subscriptions never slow a publisher.
     pub(super) fn needing_room(self) -> impl Iterator<Item = &'s Arc<SessionHandle>> {
-        let plain = self.plain().filter(|target| target.subs.iter().any(|sub| !sub.is_observer()));
-        plain.map(|target| &target.session).chain(self.members().map(|sub| sub.session()))
+        let plain = self.plain().filter(|target| target.subs.iter().any(|sub| sub.needs_room()));
+        let members = self.members().filter(|sub| sub.needs_room());
+        plain.map(|target| &target.session).chain(members.map(|sub| sub.session()))
     }
 
     /// Returns all subscriptions. The order is the same in every turn, so that a delivery can continue after a pause.
@@ -74,6 +75,8 @@ pub(crate) struct TargetBroker<'g> {
     pub(super) plain: bool,
     /// True if the broker has only observers.
     pub(super) observes: bool,
+    /// True if all its subscribers may lose the message. The publisher does not wait for its acknowledgement.
+    pub(super) is_lossy: bool,
     /// True if an earlier part of the message went to the same broker, which is already counted.
     is_counted: bool,
 }
@@ -81,10 +84,10 @@ pub(crate) struct TargetBroker<'g> {
 /// Target brokers of one part of a message. The type is large, so it is filled in place and not moved.
 pub(super) type TargetBrokers<'g> = SmallVec<[TargetBroker<'g>; 4]>;
 
-impl TargetBroker<'_> {
+impl<'g> TargetBroker<'g> {
     /// Returns a broker that gets the message for its plain subscribers.
     pub(crate) fn plain(broker: BrokerIndex) -> Self {
-        Self { target: TargetGroups::plain(broker), plain: true, observes: false, is_counted: false }
+        Self { target: TargetGroups::plain(broker), plain: true, observes: false, is_lossy: false, is_counted: false }
     }
 
     /// Returns a broker that gets the message only as the tenant's home.
@@ -92,10 +95,15 @@ impl TargetBroker<'_> {
         Self::member(broker, group.name())
     }
 
-    /// Returns a broker that gets the message only for a member of a reserved queue group.
-    pub(crate) fn member(broker: BrokerIndex, group: &'static QueueGroup) -> Self {
+    /// Returns a broker that gets the message only for a member of a queue group.
+    pub(crate) fn member(broker: BrokerIndex, group: &'g QueueGroup) -> Self {
         let target = TargetGroups { groups: SmallVec::from_buf([group]), ..TargetGroups::plain(broker) };
-        Self { target, plain: false, observes: false, is_counted: false }
+        Self { target, plain: false, ..Self::plain(broker) }
+    }
+
+    /// Returns true if the publisher waits for the broker's acknowledgement.
+    pub(super) const fn is_awaited(&self) -> bool {
+        !self.observes && !self.is_lossy
     }
 
     /// Returns true if the broker counts in the acknowledgement to the publisher.
@@ -167,6 +175,10 @@ pub(super) fn brokers<'g>(
             add_plain(found, &edge.brokers, brokers);
         }
         add_plain(found, &found.missed, brokers);
+        // A requester waits for each possible answer.
+        if !found.lossy.is_empty() && message.reply.is_empty() {
+            brokers.iter_mut().for_each(|broker| broker.is_lossy = found.lossy.contains(&broker.target.broker));
+        }
     }
 
     for member in &progress.members {
@@ -174,7 +186,7 @@ pub(super) fn brokers<'g>(
             && let Some(group) = found.groups.get(*group)
             && let Some(entry) = entry(brokers, *broker, progress.counted_brokers.contains(broker))
         {
-            entry.observes = false;
+            (entry.observes, entry.is_lossy) = (false, false);
             entry.target.groups.push(&group.name);
         }
     }
@@ -183,7 +195,7 @@ pub(super) fn brokers<'g>(
     if let Some(route) = reply_route
         && let Some(entry) = entry(brokers, route.origin, false)
     {
-        entry.observes = false;
+        (entry.observes, entry.is_lossy) = (false, false);
         entry.plain = true;
     }
 }
@@ -204,7 +216,7 @@ fn entry<'b, 'g>(
     if let Some(position) = brokers.iter().position(|known| known.target.broker == broker) {
         return brokers.get_mut(position);
     }
-    brokers.push(TargetBroker { target: TargetGroups::plain(broker), plain: false, observes: false, is_counted });
+    brokers.push(TargetBroker { plain: false, is_counted, ..TargetBroker::plain(broker) });
     brokers.last_mut()
 }
 

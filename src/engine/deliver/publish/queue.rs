@@ -5,7 +5,10 @@ use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::reliable::outgoing::Wanted;
-use glocal_core::limits::{REQUESTS_BYTES_MAX, REQUESTS_KEPT_MAX, TARGET_GROUPS_MAX, WORK_KEPT};
+use glocal_core::limits::{
+    MQTT_LOSSY_LAG_MS_MAX, RELIABLE_WINDOW_BYTES_MIN, REQUESTS_BYTES_MAX, REQUESTS_KEPT_MAX, TARGET_GROUPS_MAX,
+    WORK_KEPT,
+};
 use glocal_core::mesh::routes::Routes;
 use glocal_core::table::Match;
 use glocal_core::time::Time;
@@ -60,7 +63,7 @@ pub(super) fn for_brokers(
 
     if message.destination.class().is_reliable() {
         batch.work.add(WORK_KEPT);
-        progress.reached.pending |= brokers.iter().any(|broker| !broker.observes);
+        progress.reached.pending |= brokers.iter().any(TargetBroker::is_awaited);
         acknowledged(publisher, &found.routes, message, brokers, &mut progress.awaited, now, batch);
         // A stored copy counts even if it cannot be sent now.
         return counted;
@@ -93,7 +96,7 @@ pub(super) fn acknowledged(
     let requester = awaited.requester().cloned();
     let stored = Arc::new(StoredMessage { requester, ..StoredMessage::of(message, &mut batch.scratch) });
 
-    drop_congested_observers(flow, message, bytes, brokers);
+    drop_congested(flow, message, bytes, brokers, now);
     let wanted: SmallVec<[Wanted; 4]> = brokers.iter().map(|broker| wanted(shared, routes, message, broker)).collect();
     let counted = brokers.iter().filter(|broker| broker.counts()).count();
 
@@ -109,10 +112,17 @@ pub(super) fn acknowledged(
     relay_to(shared, routes, targets, &Message { seq, ..*message }, batch);
 }
 
-/// Removes the brokers that only observe and have no room for `bytes`, and counts their copies as lost.
-fn drop_congested_observers(flow: &Flow, message: &Message<'_>, bytes: usize, brokers: &mut TargetBrokers<'_>) {
+/// Removes the brokers for which nobody waits and which have no room for `bytes`, and counts their copies as lost.
+fn drop_congested(flow: &Flow, message: &Message<'_>, bytes: usize, brokers: &mut TargetBrokers<'_>, now: Time) {
+    let has_room = |broker: &TargetBroker<'_>| {
+        let outgoing = flow.outgoing.lock();
+        let (lag_bytes, lag_ms) = outgoing.lag(broker.target.broker, now);
+        // On a slow edge, a full window would delay all other messages for that broker.
+        let is_behind = broker.is_lossy && lag_ms >= MQTT_LOSSY_LAG_MS_MAX && lag_bytes >= RELIABLE_WINDOW_BYTES_MIN;
+        !is_behind && outgoing.room([broker.target.broker], bytes, &flow.budget)
+    };
     brokers.retain(|broker| {
-        let fits = !broker.observes || flow.outgoing.lock().room([broker.target.broker], bytes, &flow.budget);
+        let fits = broker.is_awaited() || has_room(broker);
         if !fits {
             message.counters().dropped(DropReason::Congested, 1);
         }
@@ -127,7 +137,7 @@ fn wanted(shared: &Shared, routes: &Routes, message: &Message<'_>, broker: &Targ
         broker: index,
         groups: broker.target.owned_groups(),
         plain: broker.plain,
-        counts: !broker.observes,
+        counts: broker.is_awaited(),
         incarnation: shared.reliable.incarnation(index),
         way: reliable::way(shared, routes, message.tenant.key(), index),
     }

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use glocal_core::limits::PUBLISHER_WAIT_MS_MAX;
 use glocal_core::time::Time;
 
 use super::Publisher;
@@ -39,16 +40,19 @@ pub(super) fn in_windows(
     publisher: &Publisher<'_>,
     brokers: &[TargetBroker<'_>],
     message: &Message<'_>,
+    now: Time,
 ) -> Result<(), Full> {
     if brokers.is_empty() {
         return Ok(());
     }
     let flows = publisher.shared.reliable.flows(message.tenant.key());
     let flow = flows.of(message.destination.class());
-    // Observers never slow a publisher. Their copies are dropped if they have no room.
-    let needing_room = brokers.iter().filter(|broker| !broker.observes).map(|broker| broker.target.broker);
-
     let outgoing = flow.outgoing.lock();
+    // Observers never slow a publisher. Their copies are dropped if they have no room. So are those for lossy subscribers, unless
+    // their broker acknowledges quickly: a burst must not lose messages on a fast edge.
+    let is_quick = |broker: &TargetBroker<'_>| outgoing.lag(broker.target.broker, now).1 < PUBLISHER_WAIT_MS_MAX;
+    let needs_room = |broker: &&TargetBroker<'_>| broker.is_awaited() || (broker.is_lossy && is_quick(broker));
+    let needing_room = brokers.iter().filter(needs_room).map(|broker| broker.target.broker);
     if outgoing.room(needing_room, message.stored_bytes(), &flow.budget) {
         return Ok(());
     }

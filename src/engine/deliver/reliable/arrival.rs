@@ -173,7 +173,7 @@ pub(super) fn deliver_stored(
     delivered
 }
 
-/// Delivers to all local subscribers if all their lanes have room. Lanes of observers are not checked.
+/// Delivers to all local subscribers if all their lanes have room. Lanes of observers and lossy subscriptions are not checked.
 ///
 /// # Errors
 /// [`Uncollected`].
@@ -208,8 +208,8 @@ fn deliver(
     let sessions = if message.groups_only { &[] } else { found.sessions.as_slice() };
     // Room is checked once, before the first copy. A delivery that has begun must not stop for it.
     if local.pieces == 0 {
-        let plain = sessions.iter().filter(|target| target.subs.iter().any(|sub| !sub.is_observer()));
-        let members_of = members.iter().filter_map(|(_, sub)| Some(sub.as_ref()?.session()));
+        let plain = sessions.iter().filter(|target| target.subs.iter().any(|sub| sub.needs_room()));
+        let members_of = members.iter().filter_map(|(_, sub)| Some(sub.filter(|sub| sub.needs_room())?.session()));
         if !batch.have_room(plain.map(|target| &target.session).chain(members_of), message, now) {
             return Err(Uncollected::Full);
         }

@@ -11,7 +11,7 @@ use glocal_wire::mqtt::{Qos, names};
 use smallvec::SmallVec;
 
 use super::{Delivery, Encoded, Encoder, Scratch, Template};
-use crate::message::record::{Record, RecordTemplate, Retain, Tag};
+use crate::message::record::{Record, RecordTemplate, Retain, Share, Tag};
 
 pub(super) struct Mqtt;
 
@@ -90,7 +90,20 @@ fn record<'r>(delivery: &Delivery<'r, 'r>, ids: &'r mut Ids) -> Option<Record<'r
         Qos::Two if Facts::read(message.headers).qos != Some(Qos::Two) => Qos::One,
         granted => granted,
     };
-    Some(Record { qos, retain, ids, name, reply: message.reply, headers: message.headers, payload: message.payload })
+    // A store delivers its messages again by itself.
+    let member = subs.first().filter(|_| qos != Qos::Zero && message.shown.is_none());
+    let share =
+        member.and_then(|sub| Some(Share { group: sub.queue()?.as_str().as_bytes(), has_sender: sub.wants_sender() }));
+    Some(Record {
+        qos,
+        retain,
+        share,
+        ids,
+        name,
+        reply: message.reply,
+        headers: message.headers,
+        payload: message.payload,
+    })
 }
 
 /// Passes a message for the session's own name to its machine, if the true sender is the same agent.

@@ -104,6 +104,9 @@ impl Resolution {
             }
             HomeGroup::Unknown => !(found.responders || found.far_responders),
         });
+        if is_mqtt && home.is_some() && destination.class().is_reliable() {
+            shared.far_topics.note(&tenant, &shared.node, destination.raw(), &found);
+        }
         if home.is_some_and(|home| home.is_for_own_site()) {
             // The home counts as a broker with subscribers as soon as it has a stream. So each message of a cut would count as lost.
             found.forget_presumed();

@@ -7,8 +7,11 @@
 //! | is in no stream | when all reachable brokers with subscribers have it |
 //!
 //! A retained message also waits for the home, but only for a while: a home out of reach must not stop a site.
+//!
+//! A publish that gets no answer leaves a note of its parts that are done, for its repeat. In MQTT 3.1.1, a refusal ends the
+//! connection only when the stores have answered the publishes behind it, because a clean session would miss these answers.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::BytesMut;
 use glocal_core::limits::{MQTT_COMMIT_MS_MAX, MQTT_LOGGED_TOPIC_BYTES_MAX, MQTT_RECEIVE_MAX, MQTT_RETAIN_MS_MAX};
@@ -18,6 +21,7 @@ use glocal_wire::mqtt::{Code, Qos, Step, Version, encode};
 
 use super::end::{Refusal, for_publish};
 use super::peer::Peer;
+use crate::shared::repeats::{Done, PUBLISH_BYTES, PublishKey};
 
 /// Number of entries for which an empty queue keeps memory.
 const KEEP_ENTRIES: usize = 8;
@@ -29,16 +33,39 @@ pub(super) struct Answers {
     answered: u64,
     /// Packet ids of QoS 2 that were accepted and not released. A publish with such an id is a repeat.
     unreleased: BTreeSet<u16>,
+    /// Publishes that have left `pending` without an answer, by their packet ids, each with its fingerprint.
+    unanswered: BTreeMap<u16, (u64, Done)>,
+    /// True if a refusal ends the last connection, or has ended it.
+    has_refused: bool,
+}
+
+/// Publish of QoS 1 or 2, as its client has sent it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sent {
+    pub(super) id: u16,
+    pub(super) qos: Qos,
+    pub(super) is_duplicate: bool,
+    /// Fingerprint of the message, or 0 if the client cannot repeat it.
+    pub(super) fingerprint: u64,
+    /// Parts that an earlier session has done.
+    pub(super) done: Option<Done>,
 }
 
 #[derive(Debug)]
 struct Pending {
     id: u16,
     qos: Qos,
+    fingerprint: u64,
+    /// Parts that this attempt or an earlier one has done. [`Self::result`] adds the store's.
+    done: Done,
+    /// Number of the repeat that has taken this publish over, or 0.
+    heir: u64,
+    /// True if it has waited too long.
+    is_overdue: bool,
     /// Beginning of the topic, if only the log can tell a refusal.
     topic: Box<str>,
     since: Time,
-    /// True if its connection has ended. It gets no answer, unless the client repeats it.
+    /// True if its connection has ended. Only its repeat gets an answer.
     is_orphan: bool,
     /// True until the message is published or refused. Notes about it may come earlier.
     is_open: bool,
@@ -62,12 +89,28 @@ impl Pending {
         let is_safe = self.store == Store::Committed || (self.store == Store::None && !self.awaits_brokers);
         !self.is_open && (self.refusal.is_some() || (is_safe && !self.awaits_retaining))
     }
+
+    fn awaits_store(&self) -> bool {
+        self.store == Store::Awaited && self.refusal.is_none()
+    }
+
+    fn result(&self) -> Done {
+        if self.refusal.is_none() && self.store != Store::Awaited {
+            return Done::ALL;
+        }
+        Done { store: self.done.store || self.store == Store::Committed, ..self.done }
+    }
 }
 
 impl Answers {
     /// Returns true if a new publish must wait for an answer.
     pub(super) fn is_full(&self) -> bool {
-        self.pending.len() >= usize::from(MQTT_RECEIVE_MAX) && !self.is_open()
+        (self.pending.len() >= usize::from(MQTT_RECEIVE_MAX) || self.is_ending()) && !self.is_open()
+    }
+
+    /// Returns true if the first publish is a refusal that waits to end the connection.
+    fn is_ending(&self) -> bool {
+        self.has_refused && self.pending.front().is_some_and(|first| first.refusal.is_some() && !first.is_orphan)
     }
 
     fn is_open(&self) -> bool {
@@ -79,29 +122,60 @@ impl Answers {
         self.unreleased.len() >= usize::from(MQTT_RECEIVE_MAX) && !self.unreleased.contains(&id)
     }
 
-    /// Returns the number for a publish, the same one for each attempt. Returns `None` for a repeat, which only gets its answer.
-    pub(super) fn begin(&mut self, id: u16, qos: Qos, logged_topic: &str, now: Time) -> Option<u64> {
+    /// Returns the number for a publish, the same one for each attempt. Returns `None` for a repeat that only gets its answer.
+    pub(super) fn begin(&mut self, sent: Sent, logged_topic: &str, now: Time) -> Option<u64> {
         if !self.is_open() {
-            let is_new = qos != Qos::Two || self.unreleased.insert(id);
-            if !is_new && let Some(first) = self.pending.iter_mut().find(|first| (first.id, first.qos) == (id, qos)) {
-                first.is_orphan = false;
-                return None;
-            }
-            let store = if is_new { Store::Awaited } else { Store::None };
+            let done = self.earlier(sent)?;
+            let is_open = done != Done::ALL;
             self.pending.push_back(Pending {
-                id,
-                qos,
+                id: sent.id,
+                qos: sent.qos,
+                fingerprint: sent.fingerprint,
+                done,
+                heir: 0,
+                is_overdue: false,
                 topic: clip(logged_topic.as_bytes(), MQTT_LOGGED_TOPIC_BYTES_MAX).into(),
                 since: now,
                 is_orphan: false,
-                is_open: is_new,
-                awaits_brokers: is_new,
-                store,
+                is_open,
+                awaits_brokers: is_open,
+                store: if is_open { Store::Awaited } else { Store::None },
                 awaits_retaining: false,
                 refusal: None,
             });
         }
         self.is_open().then_some(self.answered + self.pending.len() as u64)
+    }
+
+    /// Returns the parts of a publish that earlier attempts have done, or will do. Returns `None` if one on this connection waits
+    /// for its answer.
+    fn earlier(&mut self, sent: Sent) -> Option<Done> {
+        let Sent { id, qos, is_duplicate, fingerprint, done } = sent;
+        let is_unreleased = qos == Qos::Two && !self.unreleased.insert(id);
+        let noted = if self.unanswered.is_empty() { None } else { self.unanswered.remove(&id) };
+        if !is_duplicate && qos != Qos::Two {
+            return Some(Done::default());
+        }
+        let number = self.answered + self.pending.len() as u64 + 1;
+        let is_same = |first: &&mut Pending| {
+            (first.id, first.qos) == (id, qos)
+                && (is_unreleased || (first.is_orphan && first.fingerprint == fingerprint))
+        };
+        let may_be_pending = is_unreleased || is_duplicate;
+        if let Some(first) = may_be_pending.then(|| self.pending.iter_mut().rfind(is_same)).flatten() {
+            if !first.is_orphan {
+                return None;
+            }
+            first.heir = number;
+            return Some(if first.refusal.is_some() { first.result() } else { Done::ALL });
+        }
+        let noted = noted.filter(|(known, _)| *known == fingerprint).map(|(_, done)| done);
+        Some(if is_unreleased { Done::ALL } else { noted.or(done).unwrap_or_default() })
+    }
+
+    /// Returns the parts of the current publish that earlier attempts have done.
+    pub(super) fn done(&self, number: Option<u64>) -> Done {
+        number.and(self.pending.back()).map(|last| last.done).unwrap_or_default()
     }
 
     fn find(&mut self, number: u64) -> Option<&mut Pending> {
@@ -113,6 +187,7 @@ impl Answers {
         let Some(pending) = number.and_then(|number| self.find(number)) else { return };
         pending.is_open = false;
         pending.since = now;
+        pending.done.subscribers = true;
         pending.awaits_brokers &= awaits_brokers;
         if !is_at_store {
             pending.store = Store::None;
@@ -144,6 +219,13 @@ impl Answers {
         self.find(number).is_some_and(|pending| std::mem::take(&mut pending.awaits_retaining))
     }
 
+    /// Records that the home has retained a message.
+    pub(super) fn on_retained(&mut self, number: u64) {
+        if let Some(pending) = self.find(number) {
+            pending.done.retaining = true;
+        }
+    }
+
     pub(super) fn on_delivered(&mut self, number: u64) {
         if let Some(pending) = self.find(number) {
             pending.awaits_brokers = false;
@@ -168,7 +250,7 @@ impl Answers {
         if first.awaits_retaining {
             return Some(first.since.plus_millis(MQTT_RETAIN_MS_MAX));
         }
-        (first.store == Store::Awaited).then(|| first.since.plus_millis(MQTT_COMMIT_MS_MAX))
+        (first.store == Store::Awaited || self.is_ending()).then(|| first.since.plus_millis(MQTT_COMMIT_MS_MAX))
     }
 
     /// Ends a wait of the first publish that has lasted too long. Returns true if it was the one for its retaining.
@@ -179,6 +261,7 @@ impl Answers {
             first.awaits_retaining = false;
             return true;
         }
+        first.is_overdue = true;
         let text = "the stream has not answered in time, and may or may not have the message".to_owned();
         first.refusal.get_or_insert_with(|| Box::new(Refusal { code: Code::Unspecified, text }));
         false
@@ -189,13 +272,16 @@ impl Answers {
     /// # Errors
     /// A refusal in MQTT 3.1.1, where only the end of the connection can tell it.
     pub(super) fn write(&mut self, peer: &Peer, out: &mut BytesMut) -> Result<(), Refusal> {
-        while self.pending.front().is_some_and(Pending::is_decided)
-            && let Some(Pending { id, qos, topic, is_orphan, refusal, .. }) = self.pending.pop_front()
-        {
-            self.answered += 1;
-            if refusal.is_some() && qos == Qos::Two {
-                self.unreleased.remove(&id);
+        while let Some(first) = self.pending.front().filter(|first| first.is_decided()) {
+            let ends = peer.version == Version::V3 && first.refusal.is_some() && !first.is_orphan;
+            let is_answered = !ends && !first.is_orphan;
+            if !first.is_orphan {
+                self.has_refused = ends;
             }
+            if ends && !first.is_overdue && self.pending.iter().any(Pending::awaits_store) {
+                break;
+            }
+            let Some(Pending { id, qos, topic, is_orphan, refusal, .. }) = self.pop(is_answered) else { break };
             let step = if qos == Qos::Two { Step::Received } else { Step::Ack };
             match refusal {
                 _ if is_orphan => {}
@@ -215,6 +301,41 @@ impl Answers {
         Ok(())
     }
 
+    /// Removes the first publish. Without an answer, its result stays for its repeat.
+    fn pop(&mut self, is_answered: bool) -> Option<Pending> {
+        let mut first = self.pending.pop_front()?;
+        self.answered += 1;
+        if let Some(heir) = self.find(first.heir) {
+            // A repeat of a refused publish is an attempt of its own.
+            if heir.done == Done::ALL {
+                (heir.done, heir.store, heir.refusal) = (first.result(), first.store, first.refusal.take());
+            }
+            return Some(first);
+        }
+        if first.refusal.is_some() && first.qos == Qos::Two {
+            self.unreleased.remove(&first.id);
+        }
+        if !is_answered && first.fingerprint != 0 && first.result() != Done::default() {
+            // A client that repeats its messages has no more than these.
+            if self.unanswered.len() >= usize::from(MQTT_RECEIVE_MAX) {
+                self.unanswered.pop_first();
+            }
+            self.unanswered.insert(first.id, (first.fingerprint, first.result()));
+        }
+        Some(first)
+    }
+
+    pub(super) const fn has_refused(&self) -> bool {
+        self.has_refused
+    }
+
+    /// Removes all publishes without an answer, at the end of the session.
+    pub(super) fn take_unanswered(&mut self) -> Vec<(PublishKey, Done)> {
+        while self.pop(false).is_some() {}
+        let unanswered = std::mem::take(&mut self.unanswered);
+        unanswered.into_iter().map(|(id, (fingerprint, done))| ((id, fingerprint), done)).collect()
+    }
+
     /// Records the end of the connection. The results of its publishes still decide whether a repeat is published.
     pub(super) fn orphan(&mut self) {
         for pending in &mut self.pending {
@@ -227,6 +348,8 @@ impl Answers {
     }
 
     pub(super) fn held_bytes(&self) -> usize {
-        self.pending.capacity() * size_of::<Pending>() + self.unreleased.len() * size_of::<u64>()
+        self.pending.capacity() * size_of::<Pending>()
+            + self.unreleased.len() * size_of::<u64>()
+            + self.unanswered.len() * PUBLISH_BYTES
     }
 }

@@ -26,6 +26,7 @@ impl State {
             self.abandon_publish();
             self.answers.orphan();
             self.outbox.rewind();
+            self.leaving = self.leaving.as_ref().map(|_| Box::default());
             self.aliases.clear();
             self.paid_filters = 0;
             self.looks_at = None;
@@ -68,13 +69,18 @@ impl State {
         // There is no connection left to end. A reason that ends the session has set `is_discarded`.
         let _ = self.settle(now, effects);
         self.deferred = None;
-        self.queue(now, effects);
+        let has_handed_on = self.hand_on_held(since, now, effects);
+        if has_handed_on {
+            self.queue(now, effects);
+        }
 
         let is_due = |state: &Self| state.is_discarded || now >= state.next_deadline(since);
         let retries_at = if is_due(self) { self.publish_will(now, effects) } else { None };
+        let retries_at = if !has_handed_on || self.has_queued_shares() { Some(Time::IMMEDIATELY) } else { retries_at };
         self.phase = Phase::Away { since, retries_at };
         let has_ended = retries_at.is_none() && is_due(self);
         if has_ended {
+            self.leave_repeats(now);
             self.bid_farewell(now, effects);
         }
         // The will must be in all lanes before another connection can have the seat.
@@ -110,6 +116,9 @@ impl State {
             for record in records(&frame) {
                 effects.batch.work.add(WORK_SESSION_COPY);
                 effects.batch.work.add_bytes(record.bytes());
+                if self.hand_on_queued(&record, arrival, now, effects) {
+                    continue;
+                }
                 match self.check_room(&record) {
                     Ok(()) => self.outbox.hold(&record, arrival),
                     Err(reason) => self.count_lost(arrival.class, reason, 1),

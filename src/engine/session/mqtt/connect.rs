@@ -65,6 +65,7 @@ impl MqttSession {
             return Ok(false);
         };
         state.peer = self.peer;
+        state.expect_repeats(connect, now);
         // In MQTT 3.1.1, the client never learns an id that the broker has chosen, so it cannot return with it.
         let can_return = assigned.is_none() || connect.version == Version::V5;
         let listens = if can_return && !is_present { state.listen_for_rivals(effects) } else { Ok(()) };

@@ -24,7 +24,7 @@ impl<'m> Message<'m> {
     pub(super) fn outgoing(&self, number: Option<u64>) -> Outgoing<'m> {
         let Extras { reply, headers } = self.extras;
         let class = Some(if self.qos == Qos::Zero { Class::Live } else { Class::Ctrl });
-        Outgoing { name: self.name, reply, headers, payload: self.payload, class, ttl_ms: None, number }
+        Outgoing { name: self.name, reply, headers, payload: self.payload, class, number, ..Outgoing::default() }
     }
 }
 

@@ -53,6 +53,11 @@ impl State {
                     Some(Asked::Page(number)) => self.on_page(number, &payload, now),
                     None => {}
                 },
+                Note::Discarded { key, bytes } => {
+                    if let Some(Asked::Page(number)) = Asked::parse(&key) {
+                        self.reading.on_discarded(number, bytes, now);
+                    }
+                }
                 Note::Rival { broker, payload } => self.on_rival(broker, &payload),
                 Note::Claimed => match self.seat.as_ref().and_then(|seat| seat.shared.devices.claim(&seat.key)) {
                     Some(Claim::Clean) => self.discard(MqttEnd::TakenOver),
@@ -75,7 +80,7 @@ impl State {
         // A wait that has ended is counted already.
         let is_uncounted = self.answers.end_retaining(number) || number == 0;
         match Verdict::read(payload) {
-            Verdict::Committed => return,
+            Verdict::Committed => return self.answers.on_retained(number),
             verdict if verdict.is_of_old_home() => self.note_old_home(now),
             // A home that cannot work is like one out of reach.
             Verdict::NoStream | Verdict::Refused(Some(ErrorKind::Unavailable | ErrorKind::NotEnabled), _) => {}
@@ -94,7 +99,7 @@ impl State {
     }
 
     fn on_page(&mut self, number: u64, payload: &Bytes, now: Time) {
-        if !self.reading.on_answer(number, payload) {
+        if !self.reading.on_answer(number, payload, now) {
             self.count_not_retained(1);
             if Verdict::read(payload).is_of_old_home() {
                 self.note_old_home(now);

@@ -57,7 +57,7 @@ struct Unanswered {
     id: u16,
     /// Packet that the client must send next.
     awaits: Step,
-    /// The message, while a persistent session may have to send it again.
+    /// The message, while a persistent session may have to send it again, or another member of its share may get it.
     held: Option<Held>,
 }
 
@@ -113,7 +113,7 @@ impl Outbox {
         let packet = Packet { record, arrival, id, is_duplicate: false };
         packet.write(peer, now, &mut self.topic, out)?;
         if record.qos != Qos::Zero {
-            let held = peer.is_persistent().then(|| Held::new(record, arrival));
+            let held = (peer.is_persistent() || record.share.is_some()).then(|| Held::new(record, arrival));
             self.unanswered_bytes += held.as_ref().map_or(0, Held::held_bytes);
             let awaits = if record.qos == Qos::One { Step::Ack } else { Step::Received };
             self.unanswered.push_back(Unanswered { id, awaits, held });
@@ -217,6 +217,27 @@ impl Outbox {
             self.backlog.shrink_to(KEEP_ENTRIES);
         }
         Some(held)
+    }
+
+    /// Returns the number of unanswered deliveries and waiting messages. The next two functions count positions in this order.
+    pub(super) fn len(&self) -> usize {
+        self.unanswered.len() + self.backlog.len()
+    }
+
+    /// Returns the message at a position, unless its delivery with QoS 2 has begun.
+    pub(super) fn movable(&self, position: usize) -> Option<&Held> {
+        match self.unanswered.get(position) {
+            Some(delivery) => delivery.held.as_ref().filter(|_| delivery.awaits == Step::Ack),
+            None => self.backlog.get(position - self.unanswered.len()),
+        }
+    }
+
+    /// Removes the message at a position.
+    pub(super) fn remove_moved(&mut self, position: usize) {
+        match position.checked_sub(self.unanswered.len()) {
+            Some(position) => self.backlog_bytes -= self.backlog.remove(position).map_or(0, |held| held.held_bytes()),
+            None => self.remove(position),
+        }
     }
 
     pub(super) fn held_bytes(&self) -> usize {

@@ -82,11 +82,13 @@ impl State {
         if !matches!(self.phase, Phase::Connected) {
             return Ok(());
         }
-        self.outbox.set_room(self.client.tenant().memory().room());
+        let room_bytes_of_tenant = self.client.tenant().memory().room();
+        self.outbox.set_room(room_bytes_of_tenant);
+        self.reading.set_room(room_bytes_of_tenant);
         let mut turn = Turn { end: effects.replies.len() + room_bytes, effects, now, written: [0; 4] };
         self.send_held(&mut turn);
         let is_left = self.send_lanes(&mut turn);
-        self.send_page(&mut turn);
+        while self.send_page(&mut turn) {}
         for (class, written) in Class::ALL.into_iter().zip(turn.written).filter(|(_, written)| *written > 0) {
             self.client.tenant().counters().class(class).written.add(written);
         }
@@ -162,7 +164,7 @@ impl State {
 
     #[inline]
     fn send_live(&mut self, record: &Record<'_>, arrival: Arrival, turn: &mut Turn<'_>) {
-        self.reading.note_live(record.name, arrival.at);
+        self.reading.note_live(record, arrival.at);
         self.send(record, arrival, turn);
     }
 
@@ -176,9 +178,9 @@ impl State {
         }
     }
 
-    /// Sends the retained messages that the home has answered.
-    fn send_page(&mut self, turn: &mut Turn<'_>) {
-        let Some((page, tag)) = self.reading.page(&self.subscriptions) else { return };
+    /// Sends the retained messages of one page. Returns true if the next page may follow.
+    fn send_page(&mut self, turn: &mut Turn<'_>) -> bool {
+        let Some((page, tag)) = self.reading.page(&self.subscriptions) else { return false };
         let id = tag.id.to_be_bytes();
         let mut rest = &page[..];
         while !rest.is_empty() && turn.has_room() && self.outbox.is_open(&self.peer) && !self.outbox.has_backlog() {
@@ -195,6 +197,7 @@ impl State {
             let record = Record {
                 qos: tag.options.qos.min(Facts::read(headers).qos.unwrap_or(Qos::One)),
                 retain: Retain::Always,
+                share: None,
                 ids: if tag.id == 0 { &[] } else { &id },
                 name: name.as_bytes(),
                 reply: header_value(headers, RESPONSE_HEADER.as_bytes()).unwrap_or_default(),
@@ -205,12 +208,13 @@ impl State {
             self.send(&record, Arrival { class: Class::Bulk, at: turn.now, age_seconds }, turn);
         }
         self.reading.set_page(page.slice_ref(rest));
+        rest.is_empty()
     }
 
     /// Asks the home for the next retained messages. A subscription that is not answered yet may still be refused.
     fn ask_for_page(&mut self, now: Time, effects: &mut Effects) {
-        if self.reading.expire(now) {
-            self.count_not_retained(1);
+        if let silent @ 1.. = self.reading.expire(now) {
+            self.count_not_retained(silent);
         }
         while self.deferred.is_none()
             && !effects.batch.work.is_spent()
@@ -222,10 +226,10 @@ impl State {
             {
                 Ok(true) => {}
                 Ok(false) => {
-                    self.reading.end_job();
+                    self.reading.give_up(number);
                     self.count_not_retained(1);
                 }
-                Err(_) => self.reading.pause(now),
+                Err(_) => self.reading.pause(number, now),
             }
         }
     }
@@ -236,6 +240,8 @@ impl State {
             let mut drops = Drops::new();
             let is_stuck = self.handle().inbox().with(|lanes| {
                 lanes.shed(now, &mut drops);
+                // A stuck session loses messages until the next look. Its queue groups must prefer their other members before.
+                self.handle().set_parked(lanes.is_stuck(now.plus_millis(2 * LOOK_MS)));
                 lanes.is_stuck(now)
             });
             self.count_drops(&mut drops);

@@ -15,7 +15,7 @@ use super::message::{Extras, Message, Untranslated, translate};
 use super::state::State;
 use crate::message::asked::Asked;
 use crate::message::{Body, Full};
-use crate::session::client::{Effects, Published, Unpublished};
+use crate::session::client::{Effects, Outgoing, Published, Unpublished};
 
 /// Text for a client of MQTT 5 that retains although `CONNACK` has said that it cannot.
 pub(super) const NO_RETAINING: &str = "retained messages need a home for the tenant's streams, of a release with MQTT";
@@ -62,7 +62,7 @@ impl State {
             }
             self.check_window(&publish)?;
             let logged_topic = if self.peer.version == Version::V3 { publish.topic } else { "" };
-            number = self.answers.begin(publish.id, publish.qos, logged_topic, now);
+            number = self.answers.begin(self.sent(&publish, now), logged_topic, now);
             if number.is_none() {
                 return self.write_answers(effects).map(|()| true);
             }
@@ -153,9 +153,10 @@ impl State {
         now: Time,
         effects: &mut Effects,
     ) -> Attempt {
-        let outgoing = message.outgoing(number);
+        let done = self.answers.done(number);
+        let outgoing = Outgoing { done, ..message.outgoing(number) };
         // The home gets its copy first. So a subscription that misses the live message finds the retained one.
-        if message.retain && !self.is_retained {
+        if message.retain && !self.is_retained && !done.retaining {
             if let Err(unpublished) = self.client.pay(&outgoing, now) {
                 return self.unpublished(unpublished, message.name, now, effects);
             }

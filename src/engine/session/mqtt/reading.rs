@@ -1,17 +1,24 @@
 //! Retained messages that new subscriptions have yet to get.
 //!
-//! The session asks the home for one page at a time, and for the next one when the client has it. Live messages do not wait for
-//! that. So the session remembers their topics, and skips the retained messages of those, which could be older.
+//! The session asks the home for one page of each subscription at a time, for many subscriptions at once. It cannot know the size
+//! of an answer, and expects that of the last ones. It discards a page for which it has no room, and asks for it again later.
+//!
+//! Live messages do not wait for all that. So the session remembers the topics of those with the retain flag, and skips the
+//! retained messages of these topics, which could be older.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use glocal_core::hash::fnv1a;
-use glocal_core::limits::{MQTT_COMMIT_MS_MAX, MQTT_LIVE_TOPICS_MAX, QUEUED_FRAME_OVERHEAD_BYTES, RELIABLE_TICK_MS};
+use glocal_core::limits::{
+    MQTT_COMMIT_MS_MAX, MQTT_LIVE_TOPICS_MAX, MQTT_PAGE_EXPECTED_BYTES_MIN, MQTT_PAGES_BYTES_MAX,
+    QUEUED_FRAME_OVERHEAD_BYTES, RELIABLE_TICK_MS,
+};
 use glocal_core::mqtt::{Page, PageRequest, Unread};
 use glocal_core::time::Time;
+use glocal_wire::mqtt::headers::Facts;
 
-use crate::message::record::Tag;
+use crate::message::record::{Record, Tag};
 
 /// Subscription that gets retained messages.
 #[derive(Debug)]
@@ -40,141 +47,197 @@ impl Job {
     }
 }
 
-/// State of the first job.
-#[derive(Debug, Default)]
-enum Stage {
-    /// The next page must be asked for.
-    #[default]
-    Due,
-    /// The way to the home had no room. The next attempt is at this time.
-    Paused(Time),
-    /// The home must answer by this time.
-    Asked(Time),
-    /// Messages of a page that the client has not got.
-    Sending(Bytes),
+/// Page of a job.
+#[derive(Debug)]
+struct Answered {
+    job: Job,
+    /// Messages that the client has not got.
+    messages: Bytes,
+    /// Size of the whole answer, which `messages` keeps in memory.
+    bytes: usize,
 }
 
+/// Jobs of one session. Each is in one of three places.
 #[derive(Debug, Default)]
 pub(super) struct Reading {
-    jobs: VecDeque<Job>,
+    /// Jobs whose next page must be asked for.
+    due: VecDeque<Job>,
+    /// Jobs that wait for the home, by the numbers of their requests.
+    asked: BTreeMap<u64, Job>,
+    pages: VecDeque<Answered>,
     job_bytes: usize,
-    stage: Stage,
+    page_bytes: usize,
+    /// Size of the recent large pages.
+    expected_bytes: usize,
+    /// Memory that the tenant grants one holder, as of the last look.
+    room_bytes: usize,
+    /// Time of the next request, after the way to the home had no room.
+    resumes_at: Option<Time>,
+    /// Time by which the home must send its next answer.
+    gives_up_at: Time,
     /// Number of the last request.
-    asked: u64,
-    /// Hashes of the names of live messages, each with the time of its last one.
+    last_number: u64,
+    /// Hashes of the names of live messages with the retain flag, each with the time of its last one.
     live: BTreeMap<u64, Time>,
 }
 
 impl Reading {
     pub(super) fn add(&mut self, job: Job, subscriptions: &BTreeMap<Box<str>, u32>) {
-        // A client that subscribes again and again leaves jobs behind. The first one may be under way.
-        if self.jobs.len() > 2 * subscriptions.len() {
-            let mut is_first = true;
-            self.jobs.retain(|job| std::mem::take(&mut is_first) || job.is_wanted(subscriptions));
-            self.job_bytes = self.jobs.iter().map(Job::held_bytes).sum();
+        // A client that subscribes again and again leaves jobs behind.
+        if self.due.len() > 2 * subscriptions.len() {
+            let ended = self.due.iter().filter(|job| !job.is_wanted(subscriptions));
+            self.job_bytes -= ended.map(Job::held_bytes).sum::<usize>();
+            self.due.retain(|job| job.is_wanted(subscriptions));
         }
         self.job_bytes += job.held_bytes();
-        self.jobs.push_back(job);
+        self.due.push_back(job);
+    }
+
+    pub(super) fn set_room(&mut self, bytes: usize) {
+        self.room_bytes = bytes.min(MQTT_PAGES_BYTES_MAX);
     }
 
     /// Returns true if [`Self::request`] has work without waiting.
     pub(super) fn is_due(&self) -> bool {
-        !self.jobs.is_empty() && matches!(self.stage, Stage::Due)
+        let has_room = || {
+            let expected = (self.asked.len() + 1) * self.expected_bytes.max(MQTT_PAGE_EXPECTED_BYTES_MIN);
+            (self.asked.is_empty() && self.pages.is_empty()) || self.page_bytes + expected <= self.room_bytes
+        };
+        !self.due.is_empty() && self.resumes_at.is_none() && has_room()
     }
 
-    pub(super) const fn wakes_at(&self) -> Option<Time> {
-        match self.stage {
-            Stage::Paused(time) | Stage::Asked(time) => Some(time),
-            Stage::Due | Stage::Sending(_) => None,
+    pub(super) fn wakes_at(&self) -> Option<Time> {
+        self.resumes_at.or_else(|| (!self.asked.is_empty()).then_some(self.gives_up_at))
+    }
+
+    /// Ends the waits whose time has come. Returns the number of jobs that were given up.
+    pub(super) fn expire(&mut self, now: Time) -> usize {
+        self.resumes_at.take_if(|time| *time <= now);
+        if self.asked.is_empty() || now < self.gives_up_at {
+            return 0;
         }
+        let silent = std::mem::take(&mut self.asked);
+        silent.values().for_each(|job| self.end(job));
+        silent.len()
     }
 
-    /// Ends a wait whose time has come. Returns true if a job was given up.
-    pub(super) fn expire(&mut self, now: Time) -> bool {
-        match self.stage {
-            Stage::Paused(time) if time <= now => self.stage = Stage::Due,
-            Stage::Asked(time) if time <= now => {
-                self.end_job();
-                return true;
-            }
-            _ => {}
-        }
-        false
-    }
-
-    /// Returns the number and payload of the request that is due, and waits for its answer.
+    /// Returns the number and payload of the next request that is due, and waits for its answer.
     pub(super) fn request(&mut self, subscriptions: &BTreeMap<Box<str>, u32>, now: Time) -> Option<(u64, Vec<u8>)> {
         while self.is_due() {
-            let job = self.jobs.front()?;
-            if job.unread.is_empty() || !job.is_wanted(subscriptions) {
-                self.end_job();
+            let job = self.due.pop_front()?;
+            if !job.is_wanted(subscriptions) {
+                self.end(&job);
                 continue;
             }
+            if self.asked.is_empty() {
+                self.gives_up_at = now.plus_millis(MQTT_COMMIT_MS_MAX);
+            }
             let request = PageRequest { unread: job.unread, filters: &job.filters }.encode();
-            self.asked += 1;
-            self.stage = Stage::Asked(now.plus_millis(MQTT_COMMIT_MS_MAX));
-            return Some((self.asked, request));
+            self.last_number += 1;
+            self.asked.insert(self.last_number, job);
+            return Some((self.last_number, request));
         }
         None
     }
 
-    /// Records that the last request has found no room.
-    pub(super) fn pause(&mut self, now: Time) {
-        self.stage = Stage::Paused(now.plus_millis(RELIABLE_TICK_MS));
+    /// Records that a request has found no room.
+    pub(super) fn pause(&mut self, number: u64, now: Time) {
+        if let Some(job) = self.asked.remove(&number) {
+            self.due.push_front(job);
+        }
+        self.resumes_at = Some(now.plus_millis(RELIABLE_TICK_MS));
     }
 
-    /// Ends the first job.
-    pub(super) fn end_job(&mut self) {
-        self.job_bytes -= self.jobs.pop_front().map_or(0, |job| job.held_bytes());
-        self.stage = Stage::Due;
-        if self.jobs.is_empty() {
-            *self = Self { asked: self.asked, ..Self::default() };
+    /// Ends the job of a request.
+    pub(super) fn give_up(&mut self, number: u64) {
+        if let Some(job) = self.asked.remove(&number) {
+            self.end(&job);
+        }
+    }
+
+    /// Ends a job that has left its place.
+    fn end(&mut self, job: &Job) {
+        self.job_bytes -= job.held_bytes();
+        if self.job_bytes == 0 {
+            *self = Self { last_number: self.last_number, room_bytes: self.room_bytes, ..Self::default() };
         }
     }
 
     /// Takes the answer to a request. Returns false if it is no page, which ends the job.
-    pub(super) fn on_answer(&mut self, number: u64, payload: &Bytes) -> bool {
-        let is_awaited = number == self.asked && matches!(self.stage, Stage::Asked(_));
-        let Some(job) = self.jobs.front_mut().filter(|_| is_awaited) else { return true };
+    pub(super) fn on_answer(&mut self, number: u64, payload: &Bytes, now: Time) -> bool {
+        if !self.pages.is_empty() && self.page_bytes >= self.room_bytes {
+            self.on_discarded(number, payload.len(), now);
+            return true;
+        }
+        let Some(mut job) = self.take_answered(number, payload.len(), now) else { return true };
         let Some(page) = Page::decode(payload) else {
-            self.end_job();
+            self.end(&job);
             return false;
         };
         job.unread = page.unread;
-        self.set_page(payload.slice_ref(page.messages));
+        if page.messages.is_empty() {
+            self.go_on(job);
+        } else {
+            self.page_bytes += payload.len();
+            self.pages.push_back(Answered { job, messages: payload.slice_ref(page.messages), bytes: payload.len() });
+        }
         true
     }
 
-    pub(super) const fn has_page(&self) -> bool {
-        matches!(self.stage, Stage::Sending(_))
+    /// Records that there was no room for the answer to a request.
+    pub(super) fn on_discarded(&mut self, number: u64, bytes: usize, now: Time) {
+        if let Some(job) = self.take_answered(number, bytes, now) {
+            self.due.push_front(job);
+        }
     }
 
-    /// Returns the rest of the page, and the tag of its subscription. The rest is empty if that has ended.
+    fn take_answered(&mut self, number: u64, bytes: usize, now: Time) -> Option<Job> {
+        let job = self.asked.remove(&number)?;
+        self.expected_bytes = bytes.max(self.expected_bytes - self.expected_bytes / 8);
+        self.gives_up_at = now.plus_millis(MQTT_COMMIT_MS_MAX);
+        Some(job)
+    }
+
+    /// Goes on with a job whose client has its page.
+    fn go_on(&mut self, job: Job) {
+        if job.unread.is_empty() { self.end(&job) } else { self.due.push_front(job) }
+    }
+
+    pub(super) fn has_page(&self) -> bool {
+        !self.pages.is_empty()
+    }
+
+    /// Returns the rest of the first page, and the tag of its subscription. The rest is empty if that has ended.
     pub(super) fn page(&self, subscriptions: &BTreeMap<Box<str>, u32>) -> Option<(Bytes, Tag)> {
-        let (Stage::Sending(messages), Some(job)) = (&self.stage, self.jobs.front()) else { return None };
+        let Answered { job, messages, .. } = self.pages.front()?;
         Some((if job.is_wanted(subscriptions) { messages.clone() } else { Bytes::new() }, job.tag))
     }
 
-    /// Sets the messages of the page that the client has not got.
+    /// Sets the messages of the first page that the client has not got.
     pub(super) fn set_page(&mut self, messages: Bytes) {
-        self.stage = if messages.is_empty() { Stage::Due } else { Stage::Sending(messages) };
+        let Some(page) = self.pages.pop_front() else { return };
+        if messages.is_empty() {
+            self.page_bytes -= page.bytes;
+            self.go_on(page.job);
+        } else {
+            self.pages.push_front(Answered { messages, ..page });
+        }
     }
 
     /// Records a live message for the client.
     #[inline]
-    pub(super) fn note_live(&mut self, name: &[u8], at: Time) {
-        if !self.jobs.is_empty() && self.live.len() < MQTT_LIVE_TOPICS_MAX {
-            self.live.insert(fnv1a(name.iter().copied()), at);
+    pub(super) fn note_live(&mut self, record: &Record<'_>, at: Time) {
+        if self.job_bytes > 0 && self.live.len() < MQTT_LIVE_TOPICS_MAX && Facts::read(record.headers).retain {
+            self.live.insert(fnv1a(record.name.iter().copied()), at);
         }
     }
 
-    /// Returns true if a live message of a name has come since the subscription of the page began.
+    /// Returns true if a name has got a new retained message since the subscription of the first page began.
     pub(super) fn is_superseded(&self, name: &str) -> bool {
-        self.live.get(&fnv1a(name.bytes())).zip(self.jobs.front()).is_some_and(|(at, job)| *at > job.began)
+        self.live.get(&fnv1a(name.bytes())).zip(self.pages.front()).is_some_and(|(at, page)| *at > page.job.began)
     }
 
     pub(super) fn held_bytes(&self) -> usize {
-        let page_bytes = if let Stage::Sending(messages) = &self.stage { messages.len() } else { 0 };
-        self.job_bytes + page_bytes + self.live.len() * 2 * size_of::<(u64, Time)>()
+        self.job_bytes + self.page_bytes + self.live.len() * 2 * size_of::<(u64, Time)>()
     }
 }

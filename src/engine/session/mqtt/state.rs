@@ -1,9 +1,9 @@
 //! State of one session. It passes from connection to connection.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use glocal_core::count::Drop as DropReason;
+use glocal_core::count::{Counter, Drop as DropReason};
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
 use glocal_core::queue::sched::Drops;
@@ -18,6 +18,7 @@ use super::message::Will;
 use super::outbox::Outbox;
 use super::peer::Peer;
 use super::reading::Reading;
+use crate::message::sender::Sender;
 use crate::session::client::{Client, Identity};
 use crate::shared::Shared;
 use crate::shared::devices::SeatKey;
@@ -46,10 +47,14 @@ pub(super) struct State {
     /// True if the current publish has been sent to the home for retaining.
     pub(super) is_retained: bool,
     pub(super) answers: Answers,
+    /// Present for a client of MQTT 3.1.1.
+    pub(super) returning: Option<Returning>,
 
     /// Filters, each with the first of its two subscription numbers.
     pub(super) subscriptions: BTreeMap<Box<str>, u32>,
     pub(super) last_sid: u32,
+    /// Present once the session has had a shared subscription.
+    pub(super) leaving: Option<Box<Leaving>>,
     /// Number of filters of the current packet that have been charged to the rate limit.
     pub(super) paid_filters: usize,
     /// Answer that waits until its commands have taken effect.
@@ -96,6 +101,28 @@ pub(super) enum Rivals {
     Gone,
 }
 
+/// Client that may repeat the publishes of an earlier session.
+#[derive(Debug)]
+pub(super) struct Returning {
+    /// Its agent, and the client id that it has sent, which may be empty.
+    pub(super) key: SeatKey,
+    /// True if the broker knew such publishes when the client connected.
+    pub(super) is_known: bool,
+}
+
+/// Progress of a member that hands its messages on.
+#[derive(Debug, Default)]
+pub(super) struct Leaving {
+    /// Position of the next message in the outbox.
+    pub(super) position: usize,
+    /// True if the session ends.
+    pub(super) is_last: bool,
+    /// Sender of the messages, once there is one.
+    pub(super) sender: OnceLock<Arc<Sender>>,
+    /// Number of messages so far, which spreads them over the members.
+    pub(super) turn: Counter,
+}
+
 /// `SUBACK` or `UNSUBACK`.
 #[derive(Debug, Default)]
 pub(super) struct Deferred {
@@ -139,8 +166,10 @@ impl State {
             aliases: BTreeMap::new(),
             is_retained: false,
             answers: Answers::default(),
+            returning: None,
             subscriptions: BTreeMap::new(),
             last_sid: 0,
+            leaving: None,
             paid_filters: 0,
             deferred: None,
             outbox: Outbox::default(),

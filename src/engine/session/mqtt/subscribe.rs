@@ -12,6 +12,7 @@ use glocal_wire::mqtt::{Code, Filters, MqttError, Options, encode};
 use super::end::{MqttEnd, code_of, for_subscribe};
 use super::message::Untranslated;
 use super::reading::Job;
+use super::share::group_of;
 use super::state::{Deferred, State};
 use crate::driver::Command;
 use crate::message::record::Tag;
@@ -89,15 +90,17 @@ impl State {
         // The number 0 belongs to the session's own name.
         self.last_sid = self.last_sid.wrapping_add(2).max(2);
         let sid = self.last_sid;
-        // A member with a leading wildcard skips topics with `$`. In the same group, it would take them from those that want them.
-        let apart = mapped.group.filter(|_| tag.has_dollar).map(|group| format!("%24{group}"));
-        let group = apart.as_deref().or(mapped.group);
+        let (filter, parent) = mapped.filters.split_last().ok_or(Deny::NoDestination)?;
+        let group = mapped.group.map(|name| group_of(name, filter));
+        let group = group.as_deref();
+        if group.is_some() {
+            self.leaving.get_or_insert_default();
+        }
         let prefix = if text.starts_with(SENDER_LEVEL) { SENDER_PREFIX } else { "" };
         let mut add = |filter: &[u8], sid| {
             let filter = [prefix.as_bytes(), filter].concat();
             self.client.subscribe(&self.identity, &filter, group, sid, &tag.encode(), false, effects)
         };
-        let (filter, parent) = mapped.filters.split_last().ok_or(Deny::NoDestination)?;
         add(filter, sid)?;
         // A rule about `a.>` decides about `a/#`. The name `a` is added only if it is allowed, too.
         let parent = parent.first().filter(|parent| add(parent, sid + 1).is_ok());

@@ -102,13 +102,24 @@ impl Device {
         id: u16,
         properties: &[u8],
     ) -> Vec<String> {
+        self.send(node, &self.publish_packet(message, qos, id, properties))
+    }
+
+    /// Publishes a message again, with the DUP flag.
+    pub(crate) fn repeat(&mut self, node: &mut Node, message: &str, qos: u8, id: u16) -> Vec<String> {
+        let mut bytes = self.publish_packet(message, qos, id, b"");
+        bytes[0] |= 8;
+        self.send(node, &bytes)
+    }
+
+    fn publish_packet(&self, message: &str, qos: u8, id: u16, properties: &[u8]) -> BytesMut {
         let (topic, payload) = message.trim_start_matches('!').split_once('=').unwrap();
         let (topic, payload, retain) = (topic.as_bytes(), payload.as_bytes(), message.starts_with('!'));
         let (version, qos) = (self.version, Qos::from_bits(qos).unwrap());
         let mut bytes = BytesMut::new();
         encode::Delivery { version, topic, qos, retain, is_duplicate: false, id, properties, payload }
             .encode_into(&mut bytes);
-        self.send(node, &bytes)
+        bytes
     }
 
     /// Sends bytes, and returns all packets for the device.

@@ -14,13 +14,13 @@ use glocal_core::policy::DenyLine;
 use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
 use glocal_engine::inquiry::usage::Report;
-use glocal_engine::inquiry::{Asker, OwnSite, Question, Rank};
+use glocal_engine::inquiry::{Asker, Question, Rank};
 use glocal_engine::session::client::Effects;
 use glocal_engine::session::home_port::{Port, Response};
 use glocal_engine::shared::inquiries::{Inquiry, QueueKey};
 use tokio::sync::Semaphore;
 
-use super::{Job, disconnect};
+use super::{Job, disconnect, own_site};
 use crate::context::Context;
 use crate::ops::protocol::{Refusal, RefusalCode, encode, parse_question};
 
@@ -69,7 +69,7 @@ async fn answer(job: &Job<'_>, tenant: &Arc<Tenant>, inquiry: &Inquiry) -> Resul
         Question::Disconnect { session, run } => {
             encode(&disconnect(context, Some(tenant), session, run.as_deref(), &inquiry.sender.to_string())?)
         }
-        Question::Site => encode(&OwnSite::of(tenant, &context.shared.node)),
+        Question::Site => encode(&own_site(context, tenant)),
         Question::Brokers => {
             // The names of other tenants must cross no edge.
             let is_local = inquiry.reply.origin == context.shared.own;

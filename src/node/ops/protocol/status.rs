@@ -65,6 +65,9 @@ pub struct Status {
     /// A line for each refusal of the operating system that makes this broker slower, with the next step.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub system_advice: Vec<String>,
+    /// A line for each tenant whose devices at this site publish for a stream of the home, with the next step.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub device_advice: Vec<String>,
     /// Number of sessions.
     pub sessions: usize,
     /// Number of MQTT sessions without a connection, which `sessions` leaves out. Absent if there is none.

@@ -65,6 +65,7 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
         waiting_copies,
         outlook,
         system_advice: system_advice(context),
+        device_advice: tenants.iter().filter_map(|tenant| device_advice(context, tenant)).collect(),
         sessions: context.counters.sessions.value(),
         sessions_parked: Some(context.parking.count(one.map(|tenant| tenant.key()))).filter(|count| *count > 0),
         memory_used_bytes: one.map_or_else(|| memory.used(), |tenant| tenant.memory().used()),
@@ -99,6 +100,18 @@ fn system_advice(context: &Context) -> Vec<String> {
         )
     }));
     lines
+}
+
+fn device_advice(context: &Context, tenant: &Tenant) -> Option<String> {
+    let site = tenant.section().store_at(&context.shared.node)?.site?.clone();
+    let subjects = Vec::from_iter(context.shared.far_topics.subjects(tenant)).join(", ");
+    (!subjects.is_empty()).then(|| {
+        format!(
+            "devices of {} publish to {subjects}, which only the home stores: a cut refuses these messages, and in MQTT 3.1.1 all \
+             later ones wait; create the stream with --site {site}, and let the home copy it with --source NAME@{site}",
+            tenant.id()
+        )
+    })
 }
 
 async fn waiting_copies(context: &Context, only: Option<&TenantId>) -> Option<Vec<WaitingCopy>> {

@@ -9,6 +9,9 @@ use crate::session::home_port::{Port, Response};
 use crate::session::mqtt::testing::{Device, Hello, V3, V5};
 use crate::shared::home_queues::Request;
 
+mod repeats;
+mod subscribers;
+
 const NONE: [&str; 0] = [];
 const STORED: &str = r#"{"stream":"S","seq":1}"#;
 const FULL: &str = r#"{"error":{"code":503,"err_code":10077,"description":"full"},"stream":"S","seq":0}"#;
@@ -129,7 +132,7 @@ fn a_repeat_of_qos_2_on_a_new_connection_waits_for_the_first_commit() {
 }
 
 #[test]
-fn retained_messages_go_only_to_the_home_and_never_follow_a_newer_live_one() {
+fn retained_messages_go_only_to_the_home_and_never_follow_a_newer_one() {
     let (mut line, mut home) = Line::homed();
     let mut writer = line.device(A, V5, &[]);
     let mut spy = line.client(A, "spy");
@@ -152,13 +155,15 @@ fn retained_messages_go_only_to_the_home_and_never_follow_a_newer_live_one() {
     let mut reader = line.device(A, V3, &[("a/#", 1)]);
     line.pass(1);
     line.got(&mut writer);
-    writer.publish(&mut line.nodes[A], "a/b=new", 0, 0);
+    writer.publish(&mut line.nodes[A], "!a/b=new", 0, 0);
+    line.carry();
+    let mut first = line.requests_at(B).into_iter().next();
     let rest = Unread { first: 3, last: 3 };
     for (asked, names, unread, wanted) in [
         (Unread::ALL, &["a", "a.b"][..], rest, &["a/b=new", "!a=old q1 #1"][..]),
         (rest, &["a.c"], Unread { first: 4, last: 3 }, &["!a/c=old q1 #2"]),
     ] {
-        let request = line.request_at(B);
+        let request = first.take().unwrap_or_else(|| line.request_at(B));
         assert_eq!(&*request.subject, PAGE_REQUEST);
         assert_eq!(PageRequest::decode(&request.payload), Some(PageRequest { unread: asked, filters: "a a.>" }));
         let mut messages = Vec::new();

@@ -1,0 +1,208 @@
+//! Subscribers: their retained messages, viewers with QoS 0, and shared subscriptions.
+
+use glocal_core::limits::SLOW_CONSUMER_MS_MAX;
+
+use super::*;
+use crate::session::mqtt::Parting;
+
+/// Returns a last page with one message.
+fn page_with(name: &str, payload: &[u8]) -> Vec<u8> {
+    let mut messages = Vec::new();
+    Retained { name, headers: b"", payload, age_seconds: 0 }.encode_into(&mut messages);
+    Page { unread: Unread { first: 1, last: 0 }, messages: &messages }.encode()
+}
+
+/// Returns the payloads of some packets.
+fn payloads(packets: &[String]) -> Vec<&str> {
+    packets.iter().filter_map(|packet| packet.split_once('=')?.1.split(' ').next()).collect()
+}
+
+impl Line {
+    fn without_home() -> Self {
+        let mut line = Self::new();
+        line.nodes.iter_mut().for_each(Node::end_startup);
+        line
+    }
+
+    /// Answers each request for a page with a message of its filter. Returns their number.
+    fn answer_pages(&mut self, home: &mut Port, payload: &[u8]) -> usize {
+        self.carry();
+        let turns = std::iter::repeat_with(|| self.requests_at(B)).take_while(|requests| !requests.is_empty());
+        let requests: Vec<_> = turns.flatten().collect();
+        let count = requests.len();
+        for request in requests {
+            let page = page_with(PageRequest::decode(&request.payload).unwrap().filters, payload);
+            self.answer(B, home, request, page);
+            self.carry();
+        }
+        count
+    }
+
+    fn reader_of(&mut self, filters: usize) -> Device {
+        let filters: Vec<_> = (0..filters).map(|number| format!("state/{number}")).collect();
+        self.device(A, V3, &filters.iter().map(|filter| (filter.as_str(), 0)).collect::<Vec<_>>())
+    }
+}
+
+#[test]
+fn a_plain_message_does_not_hide_the_retained_one() {
+    let (mut line, mut home) = Line::homed();
+    let mut writer = line.device(A, V5, &[]);
+    let mut reader = line.device(A, V3, &[("valve", 0)]);
+    line.pass(1);
+    line.got(&mut writer);
+    writer.publish(&mut line.nodes[A], "valve=plain", 0, 0);
+    line.answer_pages(&mut home, b"open");
+    assert_eq!(line.got(&mut reader), ["valve=plain", "!valve=open"]);
+}
+
+#[test]
+fn five_hundred_filters_get_their_retained_messages_in_one_round_trip() {
+    let (mut line, mut home) = Line::homed();
+    let mut reader = line.reader_of(500);
+    assert_eq!(line.answer_pages(&mut home, b"1"), 500);
+    assert_eq!(line.got(&mut reader), (0..500).map(|number| format!("!state/{number}=1")).collect::<Vec<_>>());
+}
+
+#[test]
+fn pages_without_room_are_asked_for_again_and_a_silent_home_is_counted() {
+    let (mut line, mut home) = Line::homed();
+    let mut reader = line.reader_of(100);
+    let (mut requests, mut got) = (0, 0);
+    while let count @ 1.. = line.answer_pages(&mut home, &vec![b'x'; 50_000]) {
+        let new = line.got(&mut reader).len();
+        assert!(new <= 25, "the session has held {new} pages");
+        (requests, got) = (requests + count, got + new);
+    }
+    assert!(got == 100 && requests < 200, "{got} messages for {requests} requests");
+
+    for filter in ["late/1", "late/2"] {
+        reader.subscribe(&mut line.nodes[A], filter, 0, b"");
+    }
+    line.pass(MQTT_COMMIT_MS_MAX);
+    assert_eq!((line.got(&mut reader), line.drops(A, Class::Ctrl, DropReason::NotRetained)), (vec![], 2));
+}
+
+#[test]
+fn a_viewer_with_qos_0_that_reads_nothing_loses_messages_and_slows_nobody() {
+    let picture = format!("camera={}", "x".repeat(60_000));
+    for at in [A, B] {
+        let mut line = Line::without_home();
+        let mut viewer = line.device(at, Hello { id: "viewer", ..V3 }, &[("#", 0), ("orders", 1)]);
+        let mut camera = line.device(A, V5, &[]);
+        for _ in 0..200 {
+            let answers = [camera.publish(&mut line.nodes[A], &picture, 1, 1), line.got(&mut camera)];
+            assert_eq!(answers.concat(), ["PUBACK #1"]);
+        }
+        camera.publish(&mut line.nodes[A], "orders=1", 1, 2);
+        line.carry();
+        let got = viewer.read(&mut line.nodes[at]);
+        assert!(got.iter().any(|packet| packet == "orders=1 q1 #1"));
+        let lost = line.drops(at, Class::Live, DropReason::LaneFull);
+        assert!(lost > 0 && got.len() as u64 + lost == 201, "{} and {lost}", got.len());
+    }
+}
+
+#[test]
+fn a_viewer_with_qos_0_behind_a_slow_edge_slows_nobody_unlike_one_with_qos_1() {
+    let picture = format!("camera={}", "x".repeat(20_000));
+    let mut line = Line::without_home();
+    let mut viewer = line.device(B, Hello { id: "viewer", ..V3 }, &[("#", 0)]);
+    let mut camera = line.device(A, V5, &[]);
+    for _ in 0..100 {
+        line.now = line.now.plus_millis(40);
+        line.nodes[A].now = line.now;
+        assert_eq!(camera.publish(&mut line.nodes[A], &picture, 1, 1), ["PUBACK #1"]);
+    }
+    line.carry();
+    let lost = line.drops(A, Class::Ctrl, DropReason::Congested);
+    assert!(lost > 0 && viewer.read(&mut line.nodes[B]).len() as u64 + lost == 100);
+
+    let _recorder = line.device(B, Hello { id: "recorder", ..V3 }, &[("#", 1)]);
+    assert_eq!(camera.publish(&mut line.nodes[A], &picture, 1, 1), NONE);
+    assert_eq!(line.got(&mut camera), ["PUBACK #1"]);
+}
+
+#[test]
+fn a_member_that_drops_gives_its_unanswered_and_unsent_jobs_to_another() {
+    let hung = Hello { id: "hung", properties: b"\x21\0\x02", ..V5 };
+    let kept = Hello { is_clean: false, properties: b"\x21\0\x02\x11\0\0\0\x09", ..hung };
+    for (hello, at) in [(hung, A), (hung, B), (kept, A), (kept, B)] {
+        let mut line = Line::without_home();
+        let mut member = line.device(A, hello, &[("$share/crew/jobs/#", 1), ("news", 1)]);
+        let mut boss = line.device(A, V3, &[]);
+        for message in ["jobs=1", "jobs/a=2", "news=3", "jobs/a=4"] {
+            boss.publish(&mut line.nodes[A], message, 1, 1);
+        }
+        assert_eq!(payloads(&line.got(&mut member)), ["1", "2"]);
+        for _ in 0..300 {
+            boss.publish(&mut line.nodes[A], "jobs/b=5", 1, 1);
+        }
+        let mut other = line.device(at, Hello { id: "other", ..V3 }, &[("$share/crew/jobs/#", 1)]);
+        member.part(&mut line.nodes[A], Parting::Lost);
+        line.carry();
+        assert_eq!(payloads(&other.read(&mut line.nodes[at])), [&["1", "2", "4"][..], &["5"; 300]].concat());
+        if !hello.is_clean {
+            assert_eq!(payloads(&Device::open(&mut line.nodes[A], hello).read(&mut line.nodes[A])), ["3"]);
+        }
+    }
+}
+
+#[test]
+fn a_job_keeps_its_sender_and_its_expiry_and_one_of_qos_2_is_never_sent_twice() {
+    let mut line = Line::without_home();
+    let share = [("$SENDER/$share/crew/jobs", 2)];
+    let mut member = line.device(A, Hello { agent: "hung", ..V5 }, &share);
+    let mut boss = line.device(A, Hello { agent: "boss", ..V5 }, &[]);
+    boss.publish(&mut line.nodes[A], "jobs=begun", 2, 1);
+    boss.publish_with(&mut line.nodes[A], "jobs=late", 1, 2, b"\x02\0\0\0\x02");
+    boss.publish_with(&mut line.nodes[A], "jobs=valid", 1, 3, b"\x02\0\0\0\x09");
+    assert_eq!(line.got(&mut member).len(), 3);
+    let mut other = line.device(A, V5, &share);
+    line.pass(2_000);
+    line.got(&mut member);
+    member.part(&mut line.nodes[A], Parting::Lost);
+    let [job] = line.got(&mut other).try_into().unwrap();
+    assert!(job.starts_with(r"jobs=valid q1 #1 [\x02\x00\x00\x00\x07") && job.contains("region-a/boss"), "{job}");
+    assert_eq!(line.drops(A, Class::Ctrl, DropReason::Aged), 1);
+}
+
+#[test]
+fn a_member_with_a_full_queue_loses_no_job_before_it_is_given_up() {
+    let job = format!("jobs={}", "x".repeat(60_000));
+    let mut line = Line::without_home();
+    let mut hung = line.device(A, Hello { id: "hung", properties: b"\x21\0\x01", ..V5 }, &[("$share/crew/jobs", 1)]);
+    let mut boss = line.device(A, V3, &[]);
+    boss.publish(&mut line.nodes[A], &job, 1, 1);
+    line.got(&mut hung);
+    assert!((0..200).any(|_| boss.publish(&mut line.nodes[A], &job, 1, 1).is_empty()), "the publisher waits");
+    line.got(&mut hung);
+    let mut other = line.device(A, Hello { id: "other", ..V5 }, &[("$share/crew/jobs", 0)]);
+    line.pass(SLOW_CONSUMER_MS_MAX - 1);
+    line.got(&mut hung);
+    line.pass(1);
+    line.got(&mut boss);
+    for _ in 0..9 {
+        boss.publish(&mut line.nodes[A], &job, 1, 1);
+    }
+    assert_eq!((line.got(&mut other).len(), line.drops(A, Class::Ctrl, DropReason::LaneFull)), (10, 0));
+}
+
+#[test]
+fn a_share_is_its_name_and_its_filter() {
+    let long = format!("$share/{}/plant/#", "a".repeat(105));
+    for at in [A, B] {
+        let mut line = Line::without_home();
+        let mut members = ["$share/app/plant/#", "$share/app/plant/+/alarm", "$share/app/plant/7/alarm", &long]
+            .map(|filter| line.device(at, Hello { id: &filter[filter.len() - 9..], ..V5 }, &[(filter, 0)]));
+        let mut worker = line.client(at, "worker");
+        line.say(at, &mut worker, in_group(1, "plant.>", "app/plant.>"));
+        let mut sensor = line.device(A, V3, &[]);
+        for _ in 0..100 {
+            sensor.publish(&mut line.nodes[A], "plant/7/alarm=1", 0, 0);
+        }
+        line.carry();
+        assert_eq!(members.each_mut().map(|member| member.read(&mut line.nodes[at]).len()), [50, 100, 100, 100]);
+        assert_eq!(worker.read().len(), 50, "a client of another protocol can join a share");
+    }
+}

@@ -1,0 +1,117 @@
+//! Shared subscriptions: their queue groups, and the messages that a member hands on when it leaves.
+//!
+//! A member hands on what it holds at the end of its connection, and again at the end of its session. A persistent session keeps
+//! what no connected member takes. A delivery of QoS 2 that has begun is never handed on (MQTT 5, section 4.8.2).
+
+use glocal_core::access::identity::Principal;
+use glocal_core::count::Drop as DropReason;
+use glocal_core::hash::fnv1a;
+use glocal_core::limits::{PUBLISHER_WAIT_MS_MAX, QUEUE_GROUP_BYTES_MAX, WORK_SESSION_COPY};
+use glocal_core::name::Class;
+use glocal_core::sender;
+use glocal_core::time::Time;
+use glocal_wire::mqtt::headers::{Facts, with_expiry};
+use glocal_wire::mqtt::names::has_dollar;
+
+use super::outbox::Arrival;
+use super::state::{Phase, State};
+use crate::deliver::device::Device;
+use crate::message::record::Record;
+use crate::message::sender::Sender;
+use crate::session::client::{Effects, Identity};
+
+/// Returns the queue group of a share, which is its name and its filter of names.
+///
+/// Filters without wildcards never overlap, so their group has the share's name alone. Clients of other protocols, and members at
+/// brokers of earlier releases, know it by that name.
+pub(super) fn group_of(name: &str, filter: &[u8]) -> String {
+    /// Size of a slash and a hash.
+    const HASH_BYTES: usize = 17;
+    if !filter.split(|byte| *byte == b'.').any(|token| matches!(token, b"*" | b">")) {
+        return if has_dollar(filter) { format!("%24{name}") } else { name.to_owned() };
+    }
+    let group = format!("{name}/{}", String::from_utf8_lossy(filter));
+    if group.len() <= QUEUE_GROUP_BYTES_MAX {
+        return group;
+    }
+    let start = name.get(..name.floor_char_boundary(QUEUE_GROUP_BYTES_MAX - HASH_BYTES)).unwrap_or_default();
+    format!("{start}/{:016x}", fnv1a(group.bytes()))
+}
+
+impl State {
+    /// Hands on the unanswered and the waiting messages of a session without a connection. Returns false if another turn is needed.
+    pub(super) fn hand_on_held(&mut self, since: Time, now: Time, effects: &mut Effects) -> bool {
+        let Some(leaving) = &self.leaving else { return true };
+        let is_last = !self.is_kept() || now >= since.plus_millis(u64::from(self.peer.expiry_seconds) * 1_000);
+        let mut position = if is_last == leaving.is_last { leaving.position } else { 0 };
+        while position < self.outbox.len() && !effects.batch.work.is_spent() {
+            effects.batch.work.add(WORK_SESSION_COPY);
+            let held = self.outbox.movable(position).and_then(|held| Some((held.record()?, held.arrival)));
+            if held.is_some_and(|(record, arrival)| self.hand_on(&record, arrival, is_last, now, effects)) {
+                self.outbox.remove_moved(position);
+            } else {
+                position += 1;
+            }
+        }
+        let is_done = position >= self.outbox.len();
+        if let Some(leaving) = &mut self.leaving {
+            // Messages that the parked session gets later stay with it.
+            leaving.position = if is_done { usize::MAX } else { position };
+            leaving.is_last = is_last;
+        }
+        is_done
+    }
+
+    /// Hands on a message from the lanes. Returns false if it stays with the session.
+    pub(super) fn hand_on_queued(
+        &self,
+        record: &Record<'_>,
+        arrival: Arrival,
+        now: Time,
+        effects: &mut Effects,
+    ) -> bool {
+        let Some(is_last) = self.leaving.as_ref().map(|leaving| leaving.is_last) else { return false };
+        (is_last || self.was_for_connection(arrival.at)) && self.hand_on(record, arrival, is_last, now, effects)
+    }
+
+    /// Returns true if the lanes may still have messages to hand on.
+    pub(super) fn has_queued_shares(&self) -> bool {
+        let oldest = || self.handle().inbox().with(|lanes| [Class::Ctrl, Class::Bulk].map(|class| lanes.since(class)));
+        self.leaving.is_some() && oldest().into_iter().flatten().any(|at| self.was_for_connection(at))
+    }
+
+    /// Returns true if a publisher may have taken the member for connected when it queued a message at this time.
+    fn was_for_connection(&self, at: Time) -> bool {
+        matches!(self.phase, Phase::Away { since, .. } if at <= since.plus_millis(PUBLISHER_WAIT_MS_MAX))
+    }
+
+    /// Gives a message of a share to another member. Returns true if that has worked, or if the message has expired.
+    fn hand_on(&self, record: &Record<'_>, arrival: Arrival, is_last: bool, now: Time, effects: &mut Effects) -> bool {
+        let (Some(share), Some(leaving)) = (record.share, &self.leaving) else { return false };
+        let mut headers = if share.has_sender { None } else { sender::without(record.headers) };
+        if let Some(seconds) = Facts::read(record.headers).expiry {
+            let waited = u32::try_from(now.micros_since(arrival.at) / 1_000_000).unwrap_or(u32::MAX);
+            if waited >= seconds.max(1) {
+                // The client of a persistent session may have the message already, and answer it.
+                if is_last {
+                    self.count_lost(arrival.class, DropReason::Aged, 1);
+                }
+                return is_last;
+            }
+            if waited > 0 {
+                headers = Some(with_expiry(headers.as_deref().unwrap_or(record.headers), seconds - waited));
+            }
+        }
+        let record = Record { headers: headers.as_deref().unwrap_or(record.headers), ..*record };
+        // The publisher is not known any more, and must not seem to be this session. So the message has a nameless sender, like
+        // one that a stream republishes, and keeps the header with the true one.
+        let sender = leaving.sender.get_or_init(|| {
+            let Identity { shared, principal, id, .. } = &self.identity;
+            let nobody = Principal::announced(principal.tenant().clone(), None, None);
+            Sender::local(shared.numbers.sender(), shared.own, *id, &nobody)
+        });
+        leaving.turn.add(1);
+        let device = Device { sender, ..self.client.device(&self.identity) };
+        device.hand_on(&record, arrival.class, leaving.turn.value(), is_last, now, &mut effects.batch)
+    }
+}

@@ -1,0 +1,46 @@
+//! Topics that the devices of a site publish with QoS 1 or 2, and that only a stream of the home stores.
+//!
+//! A cut refuses these messages, and in MQTT 3.1.1 all later ones of the device wait behind them. So the site warns its operator.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::MQTT_FAR_TOPICS_MAX;
+use glocal_core::name::{Class, NodeId, RawName};
+use glocal_core::table::Match;
+use glocal_core::tenant::Tenant;
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+
+/// The latest names of each tenant.
+#[derive(Debug, Default)]
+pub struct FarTopics(Mutex<HashMap<TenantKey, VecDeque<Box<str>>>>);
+
+impl FarTopics {
+    /// Records the name of a device's message, if the home stores it, and the broker `node` is a site that does not.
+    pub(crate) fn note(&self, tenant: &Tenant, node: &NodeId, name: RawName<'_>, found: &Match) {
+        if !is_far(found) || tenant.section().store_at(node).is_none_or(|store| store.site.is_none()) {
+            return;
+        }
+        let mut tenants = self.0.lock();
+        let names = tenants.entry(tenant.key()).or_default();
+        if !names.iter().any(|known| **known == *name.as_str()) {
+            names.truncate(MQTT_FAR_TOPICS_MAX - 1);
+            names.push_front(name.as_str().into());
+        }
+    }
+
+    /// Returns the subjects of the home's streams that still store one of a tenant's names.
+    pub fn subjects(&self, tenant: &Tenant) -> BTreeSet<String> {
+        let names = self.0.lock().get(&tenant.key()).cloned().unwrap_or_default();
+        let (table, section) = (tenant.table(), tenant.section());
+        let names = names.iter().filter_map(|name| RawName::parse(name.as_bytes()).ok());
+        let far = names.filter(|name| is_far(&table.find(Class::Ctrl, *name, &section)));
+        let subjects = far.filter_map(|name| table.far_subjects().iter().find(|subject| subject.matches(name)));
+        subjects.map(|subject| subject.as_str().to_owned()).collect()
+    }
+}
+
+fn is_far(found: &Match) -> bool {
+    found.is_stored_far && found.homes.iter().all(|(at, _)| at.is_some())
+}

@@ -1,0 +1,101 @@
+//! Unanswered publishes of MQTT sessions that have ended with a refusal.
+//!
+//! A refusal ends a connection of MQTT 3.1.1. Paho then sends its unanswered messages again, with the DUP flag, although it asks for
+//! a clean session. So the broker remembers for a while which parts of these publishes are done.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::{MQTT_REPEAT_MS_MAX, MQTT_REPEATS_BYTES_MAX};
+use glocal_core::quota::memory::Reserved;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+
+use super::devices::SeatKey;
+
+/// Memory of one client with its key, in bytes.
+const CLIENT_BYTES: usize = 768;
+/// Memory of one publish, in bytes.
+pub(crate) const PUBLISH_BYTES: usize = 48;
+
+/// Parts of a publish that a repeat must leave out.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Done {
+    /// True if the subscribers in reach have the message.
+    pub(crate) subscribers: bool,
+    /// True if its stream has it.
+    pub(crate) store: bool,
+    /// True if the home has retained it.
+    pub(crate) retaining: bool,
+}
+
+impl Done {
+    pub(crate) const ALL: Self = Self { subscribers: true, store: true, retaining: true };
+}
+
+/// Packet id of a publish, and the fingerprint of its message.
+pub(crate) type PublishKey = (u16, u64);
+
+/// Clients by their tenant, and by their agent and the client id that they have sent.
+#[derive(Debug, Default)]
+pub(crate) struct Repeats(Mutex<HashMap<TenantKey, HashMap<SeatKey, Client>>>);
+
+#[derive(Debug)]
+struct Client {
+    publishes: BTreeMap<PublishKey, Done>,
+    until: Time,
+    memory: Reserved,
+}
+
+impl Client {
+    fn bytes(&self) -> usize {
+        CLIENT_BYTES + self.publishes.len() * PUBLISH_BYTES
+    }
+}
+
+impl Repeats {
+    /// Returns true if publishes of a client are known. Forgets the tenant's clients that have not returned in time.
+    pub(crate) fn knows(&self, tenant: &Tenant, key: &SeatKey, now: Time) -> bool {
+        let mut tenants = self.0.lock();
+        let Some(clients) = tenants.get_mut(&tenant.key()) else { return false };
+        clients.retain(|_, client| now < client.until);
+        let is_known = clients.contains_key(key);
+        if clients.is_empty() {
+            tenants.remove(&tenant.key());
+        }
+        is_known
+    }
+
+    /// Removes a publish, and returns its parts that are done.
+    pub(crate) fn take(&self, tenant: &Tenant, key: &SeatKey, publish: PublishKey, now: Time) -> Option<Done> {
+        let mut tenants = self.0.lock();
+        let clients = tenants.get_mut(&tenant.key())?;
+        let client = clients.get_mut(key).filter(|client| now < client.until)?;
+        let done = client.publishes.remove(&publish);
+        if client.publishes.is_empty() {
+            clients.remove(key);
+        }
+        done
+    }
+
+    /// Adds the publishes of a session that ends, as far as there is room, and renews the client's earlier ones.
+    pub(crate) fn leave(&self, tenant: &Tenant, key: &SeatKey, publishes: Vec<(PublishKey, Done)>, now: Time) {
+        let mut tenants = self.0.lock();
+        let clients = tenants.entry(tenant.key()).or_default();
+        let known = clients.remove(key);
+        let room = MQTT_REPEATS_BYTES_MAX.saturating_sub(clients.values().map(Client::bytes).sum());
+        let mut client = known.unwrap_or_else(|| Client {
+            publishes: BTreeMap::new(),
+            until: now,
+            memory: Reserved::new(Arc::clone(tenant.memory())),
+        });
+        client.until = now.plus_millis(MQTT_REPEAT_MS_MAX);
+        client.publishes.extend(publishes.into_iter().take(room.saturating_sub(client.bytes()) / PUBLISH_BYTES));
+        if !client.publishes.is_empty() && client.memory.resize(client.bytes()) {
+            clients.insert(key.clone(), client);
+        }
+    }
+}
