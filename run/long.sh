@@ -31,8 +31,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              and none above 100 million at a home (run/bench/turns.sh; searches for 10 min)
   power      the store opens with every answered commit after each of more than 8,000 simulated power cuts, in commits, checkpoints,
              replay, compaction and the upgrade, with failed syncs and full disks (3 min)
-  flips      none of 1,000 flipped bits in the store's pages gives wrong data, deletes anything without a report, or stops a checkpoint;
-             as many in its segments and one in each byte of its log are reported or harmless
+  flips      with five seeds, no flipped bit and no zeroed or outdated page of the database gives wrong data, escapes a check, or stops a
+             checkpoint, an export or another stream; 1,000 bits in the segments and one in each byte of the log are reported or harmless
   cost       a lone commit has one sync and writes at most 16 KiB, also beside 5 GiB; large messages are written and stored at most
              1.2 times; their space returns while the broker runs (needs 6 GiB in TMPDIR)
   kills      no answered publish or acknowledgement is lost when a home is killed 1,000 times under load. An atomic batch and its jobs
@@ -221,7 +221,11 @@ part_power() { GLOCAL_POWER_SEEDS=25 cargo test -p glocal-store --lib power -- -
 
 # shellcheck disable=SC2329
 part_flips() {
-    GLOCAL_FLIPS=1000 GLOCAL_FLIPS_SEED=$TEST_SEED cargo test -p glocal-store --lib -- no_flipped_bit a_damaged_key --nocapture
+    local seed
+    for seed in $(seq "$TEST_SEED" $((TEST_SEED + 4))); do
+        GLOCAL_FLIPS=200 GLOCAL_FLIPS_SEED=$seed cargo test -p glocal-store --lib -- --nocapture gives_wrong_data_or tests::pages || return 1
+    done
+    GLOCAL_FLIPS=1000 GLOCAL_FLIPS_SEED=$TEST_SEED cargo test -p glocal-store --lib -- --nocapture no_flipped_bit --skip tests::damage
 }
 
 # shellcheck disable=SC2329

@@ -11,8 +11,7 @@ use crate::embedded::Embedded;
 use crate::heads::{Entry, TenantHead};
 use crate::lag::Lag;
 use crate::postgres::{self, Changes, Postgres};
-use crate::snapshot::{self, Scan};
-use crate::{Keys, StoreError};
+use crate::{Keys, StoreError, snapshot};
 
 /// Store of encrypted rows. Its *writer* is the caller of `open`, `measure` and all that writes: no two may run at once.
 #[derive(Debug)]
@@ -116,6 +115,17 @@ impl Backend {
         }
     }
 
+    /// Waits for the checkpoint that a change of a head or of the garbage has caused. The caller must not be the writer, so that commits
+    /// continue meanwhile. In a cell, such a change is a checkpoint itself.
+    pub(crate) fn await_checkpoint(&self) {
+        // An earlier checkpoint may come first.
+        for _ in 0..2 {
+            if let Some(files) = self.embedded().filter(|files| files.lag.is_due()) {
+                files.move_frozen();
+            }
+        }
+    }
+
     /// Causes a checkpoint if the log has an old commit.
     pub(crate) fn checkpoint_if_due(&self) -> Result<(), StoreError> {
         match self {
@@ -140,6 +150,14 @@ pub(crate) enum Snapshot<'a> {
 }
 
 impl Snapshot<'_> {
+    /// Makes reads go to the file, so that they find damage in pages that redb has in its cache.
+    pub(crate) fn without_cache(mut self) -> Self {
+        if let Self::Embedded(files) = &mut self {
+            files.skips_cache = true;
+        }
+        self
+    }
+
     pub(crate) fn entry(&self, tenant: &TenantId) -> Result<Entry, StoreError> {
         match self {
             Self::Embedded(files) => files.entry(tenant),
@@ -201,8 +219,7 @@ impl Snapshot<'_> {
         }
     }
 
-    /// Same as [`Self::scan`], with the rows alone.
-    #[cfg(test)]
+    /// Reads encrypted rows, with the rules of [`glocal_stream::store::Store::read`].
     pub(crate) fn rows(&self, space: u64, ranges: &[KeyRange], bytes_max: usize) -> Result<Rows, StoreError> {
         match self {
             Self::Embedded(files) => files.rows(space, ranges, bytes_max),
@@ -210,15 +227,7 @@ impl Snapshot<'_> {
         }
     }
 
-    /// Reads encrypted rows, with the rules of [`glocal_stream::store::Store::read`], and counts misplaced messages.
-    pub(crate) fn scan(&self, space: u64, ranges: &[KeyRange], bytes_max: usize) -> Result<Scan, StoreError> {
-        match self {
-            Self::Embedded(files) => files.scan(space, ranges, bytes_max),
-            Self::Postgres(cell) => Ok(Scan { rows: cell.rows(space, ranges, bytes_max)?, misplaced: 0 }),
-        }
-    }
-
-    /// Same as [`Self::scan`], for a caller that needs only the keys.
+    /// Same as [`Self::rows`], for a caller that needs only the keys.
     pub(crate) fn stored_rows(&self, space: u64, ranges: &[KeyRange], bytes_max: usize) -> Result<Rows, StoreError> {
         match self {
             Self::Embedded(files) => files.stored_rows(space, ranges, bytes_max),

@@ -179,6 +179,15 @@ pub(crate) struct DataFile {
 }
 
 impl DataFile {
+    pub(crate) fn read_only(path: &Path) -> io::Result<Self> {
+        Ok(Self {
+            file: File::open(path)?,
+            reserve: None,
+            #[cfg(test)]
+            tap: std::sync::Arc::<crate::tests::Recorder>::default().tap(path),
+        })
+    }
+
     pub(crate) fn without_reserve(self) -> Self {
         Self { reserve: None, ..self }
     }

@@ -103,7 +103,7 @@ fn take(bytes: &mut Bytes, length: usize) -> Option<Bytes> {
     (length <= bytes.len()).then(|| bytes.split_to(length))
 }
 
-fn take_counted(bytes: &mut Bytes) -> Option<Bytes> {
+pub(crate) fn take_counted(bytes: &mut Bytes) -> Option<Bytes> {
     let length = bytes.try_get_u32().ok()?;
     take(bytes, length as usize)
 }

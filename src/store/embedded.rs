@@ -1,6 +1,6 @@
 //! Rows of all tenants in the files of `state_dir`. This module sees only encrypted values.
 //!
-//! Each tenant has a [`TenantHead`], which names the *space* of its rows: a number in front of their keys. One small commit can therefore
+//! Each tenant has a [head](crate::heads), which names the *space* of its rows: a number in front of their keys. One small commit can therefore
 //! replace or drop all rows of a tenant.
 //!
 //! A commit appends its changes to the [log](crate::log), syncs once, and puts them into the [memtable](crate::memtable). Readers merge
@@ -16,7 +16,6 @@ mod checkpoint;
 mod commit;
 mod compaction;
 mod opening;
-mod place;
 mod tables;
 mod values;
 
@@ -29,7 +28,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use glocal_core::limits::{STORE_CACHE_BYTES, STORE_RESERVE_BYTES};
-use glocal_core::name::TenantId;
 use glocal_stream::store::Row;
 use parking_lot::Mutex;
 use redb::Database;
@@ -38,10 +36,10 @@ use self::checkpoint::Checkpoint;
 use self::compaction::Compactor;
 pub(crate) use self::values::Batch;
 use crate::StoreError;
+use crate::copies::Copies;
 use crate::disk::{self, Disk, DiskUse};
 use crate::edit::Edits;
 use crate::fences::Fences;
-use crate::heads::TenantHead;
 use crate::lag::Lag;
 use crate::ledger::{self, Ledger};
 use crate::limits::Limits;
@@ -50,6 +48,8 @@ use crate::ordered::Signals;
 use crate::segment::Appender;
 use crate::snapshot::{Snapshot, View, damaged};
 use crate::stamp::Stamper;
+use crate::tree::Tree;
+use crate::verified::Verified;
 use crate::version::Layout;
 
 /// Name of a file with which a broker can note in `state_dir` that it has no store. The creation of a store deletes it, so a store
@@ -58,22 +58,14 @@ pub const NO_STORE_FILE: &str = "no-store";
 
 /// Contents of one commit.
 #[derive(Debug, Default)]
-struct Changes<'a> {
-    heads: &'a [(TenantId, TenantHead)],
+struct Changes {
     edits: Edits,
-    mark: Option<Mark>,
+    /// True if a checkpoint should follow at once.
+    is_urgent: bool,
     /// True if the commit must be a checkpoint, although the log could take it.
     is_checkpoint: bool,
     /// True if no further commit is expected.
     is_last: bool,
-}
-
-/// Change of the list of garbage.
-#[derive(Clone, Copy, Debug)]
-struct Mark {
-    space: u64,
-    /// False if the space has been swept.
-    is_garbage: bool,
 }
 
 /// Bytes of all rows in the tables, and bytes of deleted rows that new rows have not replaced yet.
@@ -86,6 +78,8 @@ struct Sizes {
 /// Open files besides the database, and the state that commits and checkpoints share.
 #[derive(Debug)]
 struct Files {
+    /// File of the database, for reads without redb.
+    pages: Verified,
     sizes: Sizes,
     layout: Layout,
     log: Log,
@@ -125,6 +119,8 @@ impl Files {
 struct Logged {
     /// Time of the first one.
     since: Option<Instant>,
+    /// Their weight in rows, see [`crate::limits::LOGGED_MEMTABLES_MAX`].
+    rows: u64,
     /// Bytes that they have written to segments.
     segment_bytes: u64,
     /// True if they should reach the tables although the memtable is not full.
@@ -151,6 +147,7 @@ pub(crate) struct Embedded {
     view: Mutex<View>,
     /// Reason why the store must be opened before its next use.
     failure: Mutex<Option<StoreError>>,
+    pub(crate) copies: Arc<Copies>,
     fences: Mutex<Fences>,
     compactor: Mutex<Compactor>,
     /// Segments that were missing or cut off at the last opening or checkpoint, with the bytes that rows need of them.
@@ -168,6 +165,7 @@ impl Embedded {
         let disk = Disk::new(state_dir);
         Self {
             path: disk.database(),
+            copies: Arc::new(Copies::of(&disk.database())),
             disk,
             limits: Limits::DEFAULT,
             cache_bytes: STORE_CACHE_BYTES,
@@ -242,6 +240,29 @@ impl Embedded {
         if self.fences.lock().refuses(space, rows) { Err(self.damaged_page()) } else { Ok(()) }
     }
 
+    /// Verifies all shared pages, and restores the damaged ones from their copies. It waits for the running checkpoint.
+    pub(crate) fn verify_shared_pages(&self) {
+        let _database = self.database.lock();
+        if let Ok(tree) = self.last_tree() {
+            self.copy_shared_pages(&tree, true);
+        }
+    }
+
+    /// Returns the tree of the last checkpoint. The caller must have locked the database.
+    fn last_tree(&self) -> Result<Tree, StoreError> {
+        let pages = self.with_files(|files| files.pages.clone())?;
+        self.attempt(|| Ok(Tree::last(&pages)?))
+    }
+
+    /// The store works without copies, so they take no room on a full disk, and their failure stops nothing.
+    fn copy_shared_pages(&self, tree: &Tree, is_thorough: bool) {
+        if !self.is_full()
+            && let Err(error) = tree.copy_shared_pages(is_thorough)
+        {
+            tracing::warn!("the shared pages of {} cannot be copied: {error}", self.path.display());
+        }
+    }
+
     fn with_files<T>(&self, work: impl FnOnce(&mut Files) -> T) -> Result<T, StoreError> {
         self.files.lock().as_mut().map(work).ok_or(StoreError::NotOpen)
     }
@@ -297,10 +318,10 @@ impl Embedded {
         if let Some(error) = &*failure {
             return Err(error.clone());
         }
-        Ok(Snapshot { store: self, view: self.view.lock().clone(), searched: None })
+        Ok(Snapshot { store: self, view: self.view.lock().clone(), skips_cache: false })
     }
 
-    /// Calls redb. It can panic on a damaged file, and refuses all work after an I/O error until it is opened again.
+    /// Calls redb. It unwinds at a damaged page, and refuses all work after an I/O error until it is opened again.
     pub(crate) fn attempt<T>(&self, work: impl FnOnce() -> Result<T, redb::Error>) -> Result<T, StoreError> {
         let result = catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(damaged("a page")));
         result.map_err(|cause| {

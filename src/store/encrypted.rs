@@ -25,7 +25,6 @@ use glocal_stream::store::{KeyRange, Row, Rows, Term};
 use parking_lot::{FairMutex, FairMutexGuard, Mutex};
 
 pub use self::check::Inspection;
-use self::check::Space;
 use self::chores::Chore;
 use self::orphans::ORPHANS_HINT;
 use self::rotation::Rotation;
@@ -208,8 +207,7 @@ impl EncryptedStore {
 
         let Some(head) = admit(tenant, snapshot.head(tenant)?, state.generation)? else { return Ok(Rows::default()) };
         let keys = self.master.open(tenant, &head)?;
-        let scan = Space { tenant, head: &head, keys: &keys }.scan(&snapshot, ranges, bytes_max)?;
-        open_rows(&keys, tenant, scan.rows)
+        open_rows(&keys, tenant, snapshot.rows(head.space, ranges, bytes_max)?)
     }
 
     /// Ends the term of a tenant, and stores its new head.
@@ -218,6 +216,12 @@ impl EncryptedStore {
         let result = self.tables.write(&[(tenant.clone(), head)], Vec::new());
         self.tenants.lock().writing.clear();
         result
+    }
+
+    /// Ends the turn of an operator's command, and waits for the checkpoint that stores its heads.
+    fn conclude(&self, writer: FairMutexGuard<'_, Writer>) {
+        drop(writer);
+        self.tables.await_checkpoint();
     }
 
     /// Returns a snapshot, and opens the database if necessary. The caller must not hold the lock of the [`Writer`].

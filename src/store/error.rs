@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use glocal_core::name::TenantId;
 use glocal_stream::key::Key;
-use glocal_stream::store::{CommitError, OwnError, ReadError, report};
+use glocal_stream::store::{CommitError, KeyRange, OwnError, ReadError, report};
 
 use crate::disk;
 
@@ -33,6 +33,9 @@ pub enum StoreError {
     /// The value of a row does not decrypt.
     #[error("the row {0} is damaged; import a backup")]
     Damaged(Key),
+    /// A damaged page may have held rows with these keys. The read has found no row before them.
+    #[error("a page of streams.redb is damaged, with the rows from {} on; import a backup", .0.start)]
+    Lost(KeyRange),
     /// The head of a tenant does not match its checksum. The text names the database.
     #[error(
         "the head of '{0}' in {1} is damaged; its rows are kept; restore a backup with 'glocal stream import --replace', \
@@ -150,6 +153,7 @@ impl From<StoreError> for ReadError {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Damaged(key) => Self::Damaged(key),
+            StoreError::Lost(keys) => Self::Lost(keys),
             StoreError::DamagedHead(..) => Self::Corrupted(error.report()),
             StoreError::Corrupted(cause) => Self::Corrupted(format!("{cause}; run 'glocal stream check'")),
             _ => Self::Unavailable(Arc::new(error)),

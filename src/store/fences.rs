@@ -1,25 +1,47 @@
-//! Ranges of keys that checkpoints leave out, because the database cannot change a damaged page.
+//! Rows that checkpoints leave out, because the database cannot change a damaged page.
 //!
 //! A commit is answered before its rows reach their pages. If one page then failed each checkpoint, the log would fill up and stop all
-//! tenants. So a change that fails gets a *fence*. Changes behind a fence are *held*: they stay in the memtable, and each checkpoint
-//! stores them apart from the rows. Fences are only in memory. A start tries the held changes again, and finds the fences anew.
+//! tenants. So a page at which a change has failed gets a *fence*. Changes behind a fence are *held*: they stay in the memtable, and each
+//! checkpoint stores them apart from the rows. Fences are only in memory. A start tries the held changes again, and finds the fences anew.
 //!
-//! The extent of the damage is unknown. So each further fence among rows of one kind and stream is 16 times as wide.
+//! A deletion can make redb merge a page with its neighbour. So the leaves on both sides of a damaged page are its *margin*. They take
+//! new rows, but the deletion of their rows is held, too.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Bound, Range};
 
 use glocal_stream::key::Key;
 use glocal_stream::store::{KeyRange, Row};
+use redb::BackendError;
 
+use crate::address::{self, Address, address, addresses, key_in, keys_in};
 use crate::edit::{Edit, Edits};
-use crate::limits::FENCES_MAX;
+use crate::limits::{FENCES_MAX, MARGIN_LEAVES_MAX, MARGIN_LEAVES_MIN};
+use crate::tree::{Leaf, Tree};
 
 #[derive(Debug, Default)]
 pub(crate) struct Fences {
-    /// Ranges with their spaces. They can overlap.
-    ranges: Vec<(u64, KeyRange)>,
+    /// Addresses of the damaged pages: the starts by their ends.
+    lost: BTreeMap<Address, Address>,
+    /// Number of times that the margins were too narrow.
+    widenings: u32,
+    /// Spaces all of whose changes are held, because fences of pages were not enough.
+    whole: BTreeSet<u64>,
     /// Spaces whose held changes have reached their limit.
     exhausted: Vec<u64>,
     has_new: bool,
 }
+
+/// Damaged page, or leaf of a margin.
+struct Zone {
+    start: Address,
+    /// Addresses of the rows. `None` for a damaged page.
+    stored: Option<Vec<Address>>,
+}
+
+/// Damaged pages and their margins in one checkpoint, by the ends of their addresses.
+#[derive(Default)]
+pub(crate) struct Zones(BTreeMap<Address, Zone>);
 
 impl Fences {
     /// Returns true if a fence was added since the last call. A checkpoint that has failed then gets further.
@@ -27,47 +49,57 @@ impl Fences {
         std::mem::take(&mut self.has_new)
     }
 
-    /// Adds a fence around the keys of a change that has failed.
-    pub(crate) fn add(&mut self, space: u64, KeyRange { start, end, .. }: KeyRange) {
-        let is_related = |(other, fence): &&(u64, KeyRange)| {
-            (*other, fence.start.kind, fence.start.stream) == (space, start.kind, start.stream)
-        };
-        let width = self.ranges.iter().filter(is_related).fold(16, |width: u64, _| width.saturating_mul(16));
-        let range = if self.ranges.len() < FENCES_MAX {
-            let before = Key { a: start.a.saturating_sub(width), b: 0, ..start };
-            KeyRange::new(before, Key { a: end.a.saturating_add(width), b: u64::MAX, ..end })
-        } else {
-            KeyRange::ALL
-        };
-        self.ranges.push((space, range));
+    pub(crate) fn is_empty(&self) -> bool {
+        self.lost.is_empty()
+    }
+
+    /// Adds fences after a change of a space has failed. `lost` are the damaged pages near it, see [`lost_near`].
+    pub(crate) fn add(&mut self, space: u64, mut lost: Vec<Range<Address>>) {
+        if lost.is_empty() {
+            return;
+        }
+        lost.retain(|page| self.lost.get(&page.end) != Some(&page.start));
         self.has_new = true;
+        if !lost.is_empty() && self.lost.len() + lost.len() <= FENCES_MAX {
+            self.lost.extend(lost.into_iter().map(|page| (page.end, page.start)));
+        } else if lost.is_empty() && self.margin() < MARGIN_LEAVES_MAX {
+            self.widenings += 1;
+        } else {
+            self.has_new = self.whole.insert(space);
+        }
     }
 
+    /// Returns true if the row with this key belongs on a damaged page.
     pub(crate) fn contains(&self, space: u64, key: Key) -> bool {
-        self.of(space).any(|fence| fence.contains(&key))
-    }
-
-    pub(crate) fn contains_any(&self, space: u64, rows: &[Row]) -> bool {
-        rows.iter().any(|row| self.contains(space, row.key))
+        let address = address(space, key);
+        let next = self.lost.range((Bound::Excluded(address), Bound::Unbounded)).next();
+        self.whole.contains(&space) || next.is_some_and(|(_, start)| *start <= address)
     }
 
     /// Returns true if these rows would add to held changes that have reached their limit.
     pub(crate) fn refuses(&self, space: u64, rows: &[Row]) -> bool {
-        self.exhausted.contains(&space) && self.contains_any(space, rows)
+        self.exhausted.contains(&space) && rows.iter().any(|row| self.contains(space, row.key))
     }
 
-    /// Takes the changes behind fences out of `edits`, which have each space once, and returns them.
-    pub(crate) fn hold(&mut self, edits: &mut Edits, held_bytes_max: usize) -> Edits {
+    /// Returns the addresses of the damaged pages, and the number of leaves in each of their margins.
+    pub(crate) fn plan(&self) -> (Vec<Range<Address>>, usize) {
+        (self.lost.iter().map(|(end, start)| *start..*end).collect(), self.margin())
+    }
+
+    /// Takes the changes behind fences out of `edits`, and returns them. `edits` must have each space once, with its rows in order.
+    pub(crate) fn hold(&mut self, edits: &mut Edits, zones: &Zones, held_bytes_max: usize) -> Edits {
+        let lost = zones.0.iter().filter(|(_, zone)| zone.stored.is_none());
+        self.lost = lost.map(|(end, zone)| (*end, zone.start)).collect();
         let mut all = Vec::new();
         for (space, edit) in edits {
             let mut held = Edit::default();
-            for fence in self.of(*space) {
-                held.written.extend(edit.written.extract_if(.., |row| fence.contains(&row.key)));
+            if self.whole.contains(space) {
+                held = std::mem::take(edit);
+            } else if !self.lost.is_empty() {
                 for range in std::mem::take(&mut edit.deleted) {
-                    edit.deleted.extend(between(range.start, range.end.min(fence.start)));
-                    held.deleted.extend(between(range.start.max(fence.start), range.end.min(fence.end)));
-                    edit.deleted.extend(between(range.start.max(fence.end), range.end));
+                    zones.split_deletion(*space, range, edit, &mut held.deleted);
                 }
+                held.written.extend(edit.written.extract_if(.., |row| self.contains(*space, row.key)));
             }
             if !held.is_empty() {
                 all.push((*space, held));
@@ -78,9 +110,64 @@ impl Fences {
         all
     }
 
-    fn of(&self, space: u64) -> impl Iterator<Item = KeyRange> {
-        self.ranges.iter().filter(move |(other, _)| *other == space).map(|(_, range)| *range)
+    const fn margin(&self) -> usize {
+        MARGIN_LEAVES_MIN << (2 * self.widenings)
     }
+}
+
+impl Zones {
+    /// Reads the damaged pages and their margins, see [`Fences::plan`]. A page that is sound again gets no zone.
+    pub(crate) fn read(tree: &Tree, (mut lost, margin): (Vec<Range<Address>>, usize)) -> Result<Self, BackendError> {
+        let mut zones = Self::default();
+        let mut known: BTreeSet<_> = lost.iter().map(|page| page.end).collect();
+        while let Some(page) = lost.pop() {
+            let leaves = around(tree, &page, margin).collect::<Result<Vec<_>, _>>()?;
+            for leaf in leaves.iter().filter(|_| leaves.iter().any(Leaf::is_lost)) {
+                let Range { start, end } = *leaf.addresses();
+                if leaf.is_lost() && known.len() < FENCES_MAX && known.insert(end) {
+                    lost.push(start..end);
+                }
+                let stored = (!leaf.is_lost()).then(|| leaf.rows().map(|(address, _)| address).collect());
+                zones.0.insert(end, Zone { start, stored });
+            }
+        }
+        Ok(zones)
+    }
+
+    /// Adds the parts of a deletion that lie in no zone to `edit`, and the others to `held`.
+    fn split_deletion(&self, space: u64, mut rest: KeyRange, edit: &mut Edit, held: &mut Vec<KeyRange>) {
+        let doomed = addresses(space, rest);
+        let zones = self.0.range((Bound::Excluded(doomed.start), Bound::Unbounded));
+        for (end, zone) in zones.take_while(|(_, zone)| zone.start < doomed.end) {
+            let part = keys_in(space, &(zone.start.max(doomed.start)..*end.min(&doomed.end)));
+            edit.deleted.extend(between(rest.start, part.start));
+            rest.start = part.end;
+            let Some(stored) = &zone.stored else {
+                held.extend(between(part.start, part.end));
+                continue;
+            };
+            // A held deletion must not hide a row that the checkpoint writes.
+            let is_written = |key: &Key| edit.written.binary_search_by_key(key, |row| row.key).is_ok();
+            let keys = stored.iter().filter_map(|address| key_in(space, address));
+            held.extend(
+                keys.filter(|key| part.contains(key) && !is_written(key)).map(|key| KeyRange::new(key, key.next())),
+            );
+        }
+        edit.deleted.extend(between(rest.start, rest.end));
+    }
+}
+
+/// Returns the addresses of the damaged pages that a change of these addresses can have met.
+pub(crate) fn lost_near(tree: &Tree, changed: &Range<Address>) -> Result<Vec<Range<Address>>, BackendError> {
+    let lost = |leaf: Leaf| leaf.is_lost().then(|| leaf.addresses().clone());
+    around(tree, changed, MARGIN_LEAVES_MAX).filter_map(|leaf| leaf.map(lost).transpose()).collect()
+}
+
+/// Returns the leaves of a range, and a number of further ones on each side.
+fn around(tree: &Tree, range: &Range<Address>, margin: usize) -> impl Iterator<Item = Result<Leaf, BackendError>> {
+    let before = tree.leaves(address::ALL.start..range.start, true).take(margin);
+    let after = tree.leaves(range.end..address::ALL.end, false).take(margin);
+    before.chain(tree.leaves(range.clone(), false)).chain(after)
 }
 
 fn between(start: Key, end: Key) -> Option<KeyRange> {

@@ -10,7 +10,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
-use glocal_core::name::TenantId;
 use redb::{AccessGuard, ReadOnlyTable, ReadTransaction, ReadableTable, Table, TableDefinition, WriteTransaction};
 
 type StoredHead<'a> = (u64, u32, bool, bool, &'a [u8]);
@@ -166,10 +165,11 @@ impl Heads {
     }
 
     /// Visits the sound heads until `is_wanted` returns true.
-    pub(crate) fn any(&self, is_wanted: impl Fn(&TenantHead) -> bool) -> Result<bool, redb::Error> {
+    pub(crate) fn any(&self, is_wanted: impl Fn(&str, &TenantHead) -> bool) -> Result<bool, redb::Error> {
         for entry in self.heads.iter()? {
-            if let Entry::Sound(head) = self.find(&name_of(&entry?.0))?
-                && is_wanted(&head)
+            let name = name_of(&entry?.0);
+            if let Entry::Sound(head) = self.find(&name)?
+                && is_wanted(&name, &head)
             {
                 return Ok(true);
             }
@@ -207,16 +207,7 @@ impl<'t> HeadsMut<'t> {
         })
     }
 
-    /// Stores a head. If it replaces a sound one with another space, that space becomes garbage.
-    pub(crate) fn put(&mut self, tenant: &TenantId, head: &TenantHead) -> Result<(), redb::Error> {
-        let tenant = tenant.as_str();
-        if let Entry::Sound(old) = find(&self.heads, &self.checksums, tenant)?
-            && old.space != head.space
-            && old.has_rows()
-        {
-            self.mark(old.space, true)?;
-        }
-        self.mark(head.space, false)?;
+    pub(crate) fn put(&mut self, tenant: &str, head: &TenantHead) -> Result<(), redb::Error> {
         self.heads.insert(tenant, (head.space, head.generation, head.is_closed, head.is_rotating, &*head.keys))?;
         self.checksums.insert(tenant, head.checksum(tenant))?;
         Ok(())

@@ -157,11 +157,6 @@ impl Keys {
         self.ciphers.last().map(|(label, _)| *label).unwrap_or_default()
     }
 
-    /// Returns true if a value has the form of an encrypted one.
-    pub(crate) fn is_encrypted(value: &[u8]) -> bool {
-        value.len() >= OVERHEAD_BYTES && value.first() == Some(&VERSION)
-    }
-
     /// Returns true if an encrypted value names one of these keys.
     pub(crate) fn knows(&self, sealed: &[u8]) -> bool {
         self.ciphers.iter().any(|(label, _)| sealed.starts_with(label))

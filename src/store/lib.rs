@@ -11,14 +11,16 @@
 //! | `embedded`, `snapshot` | commits, checkpoints in redb, compaction, and reads, which see only encrypted values |
 //! | `edit`, `memtable`, `memtables`, `log`, `lag` | changes since the last checkpoint: in memory, on the disk, and whether they pile up |
 //! | `segment`, `ledger` | files with large values, and the count of their live bytes |
-//! | `fences`, `detour`, `bookkeeping` | damage in redb: changes that a page cannot take, keys of neighbours, and redb's own tables |
-//! | `heads`, `version`, `stamp` | the owners of rows, the version of the file, and the proof that the files belong together |
+//! | `address`, `page`, `tree` | keys and pages of redb's file, and walks through them |
+//! | `verified`, `copies`, `fences`, `bookkeeping` | damage in redb: checksums, copies of shared pages, changes that a page cannot take, and redb's own tables |
+//! | `heads`, `recent_heads`, `version`, `stamp` | the owners of rows, the version of the file, and the proof that the files belong together |
 //! | `disk`, `ordered` | files, free space, the reserve, and the order of writes |
 
+mod address;
 mod archive;
 mod backend;
 mod bookkeeping;
-mod detour;
+mod copies;
 mod disk;
 mod edit;
 mod embedded;
@@ -40,13 +42,17 @@ mod master;
 mod memtable;
 mod memtables;
 mod ordered;
+mod page;
 mod postgres;
+mod recent_heads;
 mod role;
 mod segment;
 mod snapshot;
 mod stamp;
 #[cfg(test)]
 mod tests;
+mod tree;
+mod verified;
 mod version;
 
 pub use archive::Place;

@@ -1,11 +1,16 @@
 //! Limits of the log, the memtable, the segments and a cell. Those that a home knows, too, are in [`glocal_core::limits`].
 
+use glocal_stream::load::{LARGE_VALUE_BYTES, SEPARATED_BYTES};
+
 /// Unit in which a disk writes, in bytes. A power cut can destroy all of a block, so no write shares one with answered data.
 pub(crate) const BLOCK_BYTES: usize = 4096;
 /// Longest time that a change stays in the memtable, in milliseconds. The space of deleted messages returns only afterwards.
 pub(crate) const MEMTABLE_MS_MAX: u64 = 30_000;
-/// Multiple of a full memtable from which commits wait for the running checkpoint. The home slows large writers before that.
+/// Multiple of a full memtable from which the commits of a cell wait for the running checkpoint. The home slows large writers before that.
 pub(crate) const MEMTABLE_OVERFILL: u64 = 2;
+/// The same for the rows of an embedded store, whose log limits the bytes. A commit counts as one memtable at most. The home's brake
+/// lets about half as much pass, and the pages that the checkpoint copies fit the reserve.
+pub(crate) const LOGGED_MEMTABLES_MAX: u64 = 6;
 /// Size of the rows above which a start does not compact the database, in bytes: all tenants would wait for it.
 pub(crate) const START_COMPACTION_BYTES_MAX: u64 = 128 * 1024 * 1024;
 /// Number of rows of one kind and stream from which a checkpoint tries to build their pages at once.
@@ -16,14 +21,14 @@ pub(crate) const COMPACTION_READS_MAX: usize = 8;
 pub(crate) const FREED_BYTES_MAX: u64 = 1024 * 1024;
 /// Amount by which the thread of checkpoints has a lower priority than the others. It then gets a quarter of a shared core.
 pub(crate) const CHECKPOINT_NICENESS: i32 = 5;
-/// Number of fences from which each further one takes a whole space. To find a fence, the database must be opened again.
-pub(crate) const FENCES_MAX: usize = 64;
-/// Maximum number of rows in one leaf of the database.
-pub(crate) const LEAF_ROWS_MAX: usize = 70;
-/// Maximum number of rows that a detour walks in each direction. The walk must reach well beyond a page.
-pub(crate) const DETOUR_ROWS_MAX: usize = 160;
-/// Size of the values after which a detour walks no further, in bytes. Such values have pages of their own.
-pub(crate) const DETOUR_BYTES_MAX: usize = 1024 * 1024;
+/// Number of damaged pages from which each further one fences a whole space. Each checkpoint reads their margins.
+pub(crate) const FENCES_MAX: usize = 1024;
+/// Number of leaves on each side of a damaged page whose rows are not deleted, at first.
+pub(crate) const MARGIN_LEAVES_MIN: usize = 2;
+/// Largest number of such leaves. It exceeds the children of a branch, because a deletion can merge branches, too.
+pub(crate) const MARGIN_LEAVES_MAX: usize = 128;
+/// Size by which the file of copies may exceed twice its pages in use, in bytes. It is then written anew.
+pub(crate) const DEAD_COPIES_BYTES_MAX: u64 = 1024 * 1024;
 /// Maximum number of doubts about missing rows that one step of a rotation settles. Each costs a read, for which commits wait.
 pub(crate) const DOUBTS_STEP_MAX: usize = 8;
 
@@ -56,8 +61,8 @@ impl Limits {
         memtable_bytes: 1024 * 1024,
         memtable_rows: 4096,
         held_bytes: 1024 * 1024,
-        large_value_bytes: 512,
-        batch_bytes: 64 * 1024,
+        large_value_bytes: LARGE_VALUE_BYTES,
+        batch_bytes: SEPARATED_BYTES,
         segment_bytes: 32 * 1024 * 1024,
         dead_bytes: 128 * 1024 * 1024,
         compaction_step_bytes: 1024 * 1024,

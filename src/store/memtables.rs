@@ -31,6 +31,11 @@ impl Memtables {
         reaches(self.active.load(), 1, limits)
     }
 
+    /// Returns true if the active memtable has no room left.
+    pub(crate) fn is_overfull(&self, limits: &Limits) -> bool {
+        !self.has_room(&[], limits)
+    }
+
     /// Returns true if the active memtable can take these changes without a checkpoint before them.
     pub(crate) fn has_room(&self, edits: &[(u64, Edit)], limits: &Limits) -> bool {
         let load = edits.iter().fold(self.active.load(), |load, (_, edit)| load.with(&edit.deleted, &edit.written));
@@ -62,11 +67,6 @@ impl Memtables {
 
     pub(crate) fn into_frozen(self) -> Arc<Memtable> {
         self.frozen
-    }
-
-    /// Returns all changes in their order.
-    pub(crate) fn to_edits(&self) -> Edits {
-        [self.frozen.to_edits(), self.active.to_edits()].concat()
     }
 
     pub(crate) fn value(&self, space: u64, key: Key) -> Option<&Bytes> {

@@ -13,8 +13,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use redb::{BackendError, StorageBackend};
 
-use crate::bookkeeping::{PAGE_BYTES, spoil_shifted_branch};
-
 /// State of the transactions, as their writer tells it.
 #[derive(Debug, Default)]
 pub(crate) struct Signals {
@@ -48,9 +46,6 @@ impl<B: StorageBackend> StorageBackend for Ordered<B> {
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.file.read(offset, out)?;
-        if offset > 0 && out.len() as u64 >= PAGE_BYTES {
-            spoil_shifted_branch(out);
-        }
         // redb must read what it has written, even if the file does not have it yet.
         if offset == 0
             && let Some(header) = &*self.header.lock()

@@ -23,10 +23,10 @@ use glocal_stream::key::Key;
 use glocal_stream::store::Row;
 
 use crate::StoreError;
+use crate::address::{ADDRESS_BYTES, Address, address};
 use crate::disk::{self, DataFile, Disk};
 use crate::edit;
 use crate::limits::BLOCK_BYTES;
-use crate::snapshot::{ADDRESS_BYTES, Address, address};
 use crate::stamp::{STAMP_BYTES, Stamp};
 
 const ENTRY_TAG: u8 = 1;
@@ -44,7 +44,7 @@ pub(crate) struct Pointer {
 
 impl Pointer {
     /// Returns true if a stored value is meant as a pointer. It may be damaged.
-    pub(crate) fn is_meant(value: &[u8]) -> bool {
+    fn is_meant(value: &[u8]) -> bool {
         value.len() == POINTER_BYTES && value.first() == Some(&POINTER_TAG)
     }
 
@@ -186,16 +186,6 @@ pub(crate) fn restamp(disk: &Disk, segment: u64, stamp: Stamp) -> Result<(), Sto
         Err(error) if error.kind() != ErrorKind::NotFound => Err(StoreError::file(&path, error)),
         _ => Ok(()),
     }
-}
-
-/// Returns the address for which a pointer was made. Its entry has a copy of it.
-pub(crate) fn address_of(disk: &Disk, value: &[u8]) -> Option<Address> {
-    let mut fields = value.get(1..)?;
-    let file = File::open(disk.segment(fields.try_get_u64().ok()?)).ok()?;
-    let entry_at = u64::from(fields.try_get_u32().ok()?).checked_sub(ENTRY_HEADER_BYTES as u64)?;
-    let mut address = [0; ADDRESS_BYTES];
-    file.read_exact_at(&mut address, entry_at + 1).ok()?;
-    Pointer::decode(&address, value).map(|_| address)
 }
 
 /// Reader of values. It keeps only its last file open, so the number of segments needs no limit.

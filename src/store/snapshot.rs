@@ -1,43 +1,40 @@
 //! Reads, which merge the memtable with the tables and follow pointers into segments. This module sees only encrypted values.
 //!
-//! redb does not verify a page when it reads it. Encryption reveals a damaged value, but a damaged *key* sends a search to the wrong
-//! place, and rows then seem not to exist. So every read checks that its rows are in order. The caller can also ask for the rows next to
-//! a range: a search that has gone wrong always ends beside the damaged key.
+//! If redb meets a damaged page, the read is repeated by a [walk](crate::tree). That read ends before the first key that the page may
+//! have held and that the memtable does not replace. So a damaged page fails no read that does not need it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::iter::Peekable;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use glocal_core::name::TenantId;
-use glocal_stream::key::{Key, Kind};
+use glocal_stream::key::Key;
 use glocal_stream::store::{KeyRange, Row, Rows};
-use redb::{AccessGuard, Database, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition};
+use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition};
 
 use crate::StoreError;
+use crate::address::{self, ADDRESS_BYTES, Address, address, addresses, key_in, keys_in, space_of};
 use crate::embedded::Embedded;
 use crate::heads::{Entry, Heads, TenantHead};
 use crate::memtables::Memtables;
+use crate::recent_heads::{self, RecentHeads};
 use crate::segment::{Pointer, Values};
-
-/// Length of the key of a row in the database: the number of its space, and its [`Key`].
-pub(crate) const ADDRESS_BYTES: usize = 8 + Key::BYTES;
-pub(crate) type Address = [u8; ADDRESS_BYTES];
+use crate::tree::{Leaf, Tree};
 
 pub(crate) const ROWS: TableDefinition<&Address, &[u8]> = TableDefinition::new("rows");
-
-pub(crate) type Found<'t> = (AccessGuard<'t, &'static Address>, AccessGuard<'t, &'static [u8]>);
 
 #[derive(Debug)]
 pub(crate) struct Tables {
     heads: Heads,
-    pub(crate) rows: ReadOnlyTable<&'static Address, &'static [u8]>,
+    rows: ReadOnlyTable<&'static Address, &'static [u8]>,
+    pub(crate) tree: Tree,
 }
 
 impl Tables {
-    pub(crate) fn open(database: &Database) -> Result<Self, redb::Error> {
+    /// Opens the tables of the last checkpoint, which must be that of `tree`.
+    pub(crate) fn open(database: &Database, tree: Tree) -> Result<Self, redb::Error> {
         let transaction = database.begin_read()?;
-        Ok(Self { heads: Heads::open(&transaction)?, rows: transaction.open_table(ROWS)? })
+        Ok(Self { heads: Heads::open(&transaction)?, rows: transaction.open_table(ROWS)?, tree })
     }
 }
 
@@ -51,51 +48,48 @@ pub(crate) struct View {
     pub(crate) readers: Arc<()>,
 }
 
-/// Result of a read.
-#[derive(Debug, Default)]
-pub(crate) struct Scan {
-    pub(crate) rows: Rows,
-    /// Number of messages that were left out because their keys are out of order. The index still shows that they are missing.
-    pub(crate) misplaced: u64,
-}
-
-/// Row next to a range.
-pub(crate) struct Neighbour<'v> {
-    pub(crate) address: Address,
-    pub(crate) value: &'v [u8],
-}
-
 /// Consistent view of the database. It never waits for a commit.
 pub(crate) struct Snapshot<'a> {
     pub(crate) store: &'a Embedded,
     pub(crate) view: View,
-    /// In a [detour](crate::detour), the only keys for which the tables may be searched. The memtable has all other rows.
-    pub(crate) searched: Option<KeyRange>,
+    /// True if rows are read from the file even if redb has them in its cache.
+    pub(crate) skips_cache: bool,
 }
 
 impl Snapshot<'_> {
     pub(crate) fn entry(&self, tenant: &TenantId) -> Result<Entry, StoreError> {
-        self.look(|tables| tables.heads.find(tenant.as_str()))
+        match self.recent_heads().find(tenant) {
+            Some(head) => Ok(Entry::Sound(head)),
+            None => self.look(|tables| tables.heads.find(tenant.as_str())),
+        }
     }
 
     /// Returns true if a sound head is wanted.
     pub(crate) fn any_head(&self, is_wanted: impl Fn(&TenantHead) -> bool) -> Result<bool, StoreError> {
-        self.look(|tables| tables.heads.any(is_wanted))
+        let recent: BTreeMap<_, _> = self.recent_heads().all().collect();
+        let is_stored = |name: &str, head: &TenantHead| !recent.contains_key(name) && is_wanted(head);
+        Ok(recent.values().any(&is_wanted) || self.look(|tables| tables.heads.any(is_stored))?)
     }
 
     /// Returns all entries by their stored names.
     pub(crate) fn named_entries(&self) -> Result<BTreeMap<String, Entry>, StoreError> {
-        self.look(|tables| tables.heads.all())
+        let mut entries = self.look(|tables| tables.heads.all())?;
+        entries.extend(self.recent_heads().all().map(|(name, head)| (name, Entry::Sound(head))));
+        Ok(entries)
     }
 
     /// Returns the spaces whose rows must be deleted.
     pub(crate) fn garbage(&self) -> Result<Vec<u64>, StoreError> {
-        self.look(|tables| tables.heads.garbage())
+        let mut marks: BTreeMap<_, _> =
+            self.look(|tables| tables.heads.garbage())?.into_iter().map(|space| (space, true)).collect();
+        marks.extend(self.recent_heads().marks());
+        Ok(marks.into_iter().filter_map(|(space, is_garbage)| is_garbage.then_some(space)).collect())
     }
 
-    /// Returns the spaces that have rows, or had some at the last checkpoint.
+    /// Returns the spaces that have readable rows, or had some at the last checkpoint.
     pub(crate) fn spaces(&self) -> Result<BTreeSet<u64>, StoreError> {
-        Ok(self.look(|tables| spaces(&tables.rows))?.into_iter().chain(self.view.memtable.spaces()).collect())
+        let recent = self.view.memtable.spaces().filter(|space| *space != recent_heads::SPACE);
+        Ok(self.look(|tables| spaces(&tables.tree))?.into_iter().chain(recent).collect())
     }
 
     /// Searches for a row. Returns its value, or its pointer.
@@ -108,30 +102,24 @@ impl Snapshot<'_> {
         })
     }
 
-    /// Same as [`Self::scan`], with the rows alone.
-    #[cfg(test)]
+    /// Reads encrypted rows, with the rules of [`glocal_stream::store::Store::read`].
     pub(crate) fn rows(&self, space: u64, ranges: &[KeyRange], bytes_max: usize) -> Result<Rows, StoreError> {
-        self.scan(space, ranges, bytes_max).map(|scan| scan.rows)
-    }
-
-    /// Reads encrypted rows, with the rules of [`glocal_stream::store::Store::read`]. It counts misplaced messages; any other misplaced row is an error.
-    pub(crate) fn scan(&self, space: u64, ranges: &[KeyRange], bytes_max: usize) -> Result<Scan, StoreError> {
         let size =
             |row: &Row| Pointer::of_row(space, row.key, &row.value).map_or(row.value.len(), Pointer::value_bytes);
-        let mut scan = self.merge(space, ranges, bytes_max, &size)?;
+        let mut read = self.merge(space, ranges, bytes_max, &size)?;
         let mut values = Values::new(&self.store.disk);
-        for row in &mut scan.rows.rows {
+        for row in &mut read.rows {
             // A damaged pointer stays, and fails to decrypt.
             if let Some(pointer) = Pointer::of_row(space, row.key, &row.value) {
                 row.value = values.read(pointer)?;
             }
         }
-        Ok(scan)
+        Ok(read)
     }
 
-    /// Same as [`Self::scan`], but with pointers in place of their values. Addresses count towards the size.
+    /// Same as [`Self::rows`], but with pointers in place of their values. Addresses count towards the size.
     pub(crate) fn stored_rows(&self, space: u64, ranges: &[KeyRange], bytes_max: usize) -> Result<Rows, StoreError> {
-        self.merge(space, ranges, bytes_max, &|row| ADDRESS_BYTES + row.value.len()).map(|scan| scan.rows)
+        self.merge(space, ranges, bytes_max, &|row| ADDRESS_BYTES + row.value.len())
     }
 
     fn merge(
@@ -140,58 +128,22 @@ impl Snapshot<'_> {
         ranges: &[KeyRange],
         bytes_max: usize,
         size: &dyn Fn(&Row) -> usize,
-    ) -> Result<Scan, StoreError> {
-        let memtable = &self.view.memtable;
-        self.look(|tables| {
-            let mut reader = Reader { space, memtable, size, bytes: 0, bytes_max, scan: Scan::default() };
-            let mut ranges = ranges.iter().copied().filter(|range| range.start < range.end);
-            while let Some(range) = ranges.next() {
-                let searched = self.searched.unwrap_or(range);
-                let (start, end) = (range.start.max(searched.start), range.end.min(searched.end));
-                let bounds = &address(space, start)..&address(space, end);
-                let is_hidden = start >= end || memtable.hides_all(space, range);
-                let stored = if is_hidden { None } else { Some(tables.rows.range(bounds)?) };
-                let stored = stored.into_iter().flatten();
-                let recent = memtable.rows(space, range);
-                let rest = if range.is_backward {
-                    reader.read(range, stored.rev(), recent)
-                } else {
-                    reader.read(range, stored, recent)
-                }?;
-                if let Some(rest) = rest {
-                    reader.scan.rows.rest = std::iter::once(rest).chain(ranges).collect();
-                    break;
-                }
-            }
-            Ok(reader.scan)
-        })
+    ) -> Result<Rows, StoreError> {
+        let reader = || Reader { space, memtable: &self.view.memtable, size, bytes: 0, bytes_max, rows: Vec::new() };
+        let by_walk = || self.look(|tables| reader().read(ranges, |range| Ok(walk(&tables.tree, space, range))));
+        let by_search = || self.look(|tables| reader().read(ranges, |range| search(tables, space, range)));
+        let is_forward = ranges.iter().all(|range| !range.is_backward);
+        let Merged { rows, lost } = match if self.skips_cache && is_forward { by_walk() } else { by_search() } {
+            Err(StoreError::Corrupted(_)) if is_forward => by_walk()?,
+            merged => merged?,
+        };
+        let is_first =
+            |lost: &KeyRange| rows.rows.is_empty() && ranges.first().is_some_and(|first| first.contains(&lost.start));
+        lost.filter(is_first).map_or(Ok(rows), |lost| Err(StoreError::Lost(lost)))
     }
 
-    /// Checks the tables' rows on both sides of a key: their order, and that `is_stray` holds for neither of the nearest two.
-    pub(crate) fn check_around(
-        &self,
-        space: u64,
-        key: Key,
-        is_stray: impl Fn(&Neighbour<'_>) -> bool,
-    ) -> Result<(), StoreError> {
-        if self.searched.is_some_and(|searched| key < searched.start || key > searched.end) {
-            return Ok(());
-        }
-        self.look(|tables| {
-            let bound = address(space, key);
-            let before: Vec<_> = tables.rows.range(..&bound)?.rev().take(2).collect::<Result<_, _>>()?;
-            let after: Vec<_> = tables.rows.range(&bound..)?.take(2).collect::<Result<_, _>>()?;
-            let is_sound = before.iter().all(|(address, _)| *address.value() < bound)
-                && after.iter().all(|(address, _)| *address.value() >= bound)
-                && before.iter().map(|(address, _)| address.value()).is_sorted_by(|a, b| a != b)
-                && after.iter().map(|(address, _)| address.value()).is_sorted_by(|a, b| a != b);
-            let mut nearest = before.first().into_iter().chain(after.first());
-            let has_stray = nearest
-                .any(|(address, value)| is_stray(&Neighbour { address: *address.value(), value: value.value() }));
-            // A wrong count shifts all keys of a page.
-            let is_shifted = before.iter().chain(&after).any(|(address, _)| !is_possible(address.value()));
-            if is_sound && !has_stray && !is_shifted { Ok(()) } else { Err(damaged("a key")) }
-        })
+    const fn recent_heads(&self) -> RecentHeads<'_> {
+        RecentHeads(&self.view.memtable)
     }
 
     pub(crate) fn look<T: Default>(
@@ -205,6 +157,52 @@ impl Snapshot<'_> {
     }
 }
 
+/// Next item of a range in the tables.
+enum Stored {
+    Row(Row),
+    /// Keys that a damaged page may have held.
+    Lost(KeyRange),
+}
+
+/// Returns the stored rows of a range through redb.
+fn search(
+    tables: &Tables,
+    space: u64,
+    range: KeyRange,
+) -> Result<impl Iterator<Item = Result<Stored, redb::Error>>, redb::Error> {
+    let bounds = addresses(space, range);
+    let mut entries = tables.rows.range(&bounds.start..&bounds.end)?;
+    let next = move || if range.is_backward { entries.next_back() } else { entries.next() };
+    Ok(std::iter::from_fn(next).map(move |entry| {
+        let (address, value) = entry?;
+        let key = key_in(space, address.value()).ok_or_else(|| damaged("a key"))?;
+        Ok(Stored::Row(Row { key, value: Bytes::copy_from_slice(value.value()) }))
+    }))
+}
+
+/// Returns the stored rows and the lost keys of a forward range.
+fn walk(tree: &Tree, space: u64, range: KeyRange) -> impl Iterator<Item = Result<Stored, redb::Error>> {
+    let items = move |leaf: Leaf| {
+        let keys = keys_in(space, leaf.addresses());
+        let lost = KeyRange::new(keys.start.max(range.start), keys.end.min(range.end));
+        let row = |(address, value)| {
+            let key = key_in(space, &address).filter(|key| range.contains(key))?;
+            Some(Stored::Row(Row { key, value: Bytes::copy_from_slice(value) }))
+        };
+        leaf.rows().filter_map(row).chain(leaf.is_lost().then_some(Stored::Lost(lost))).map(Ok).collect()
+    };
+    let leaves = tree.leaves(addresses(space, range), false);
+    leaves.flat_map(move |leaf| leaf.map_or_else(|error| vec![Err(error.into())], items))
+}
+
+/// Result of a read.
+#[derive(Default)]
+struct Merged {
+    rows: Rows,
+    /// First keys of the rest, if the read has ended at a damaged page.
+    lost: Option<KeyRange>,
+}
+
 /// Progress of one read.
 struct Reader<'a> {
     space: u64,
@@ -212,74 +210,97 @@ struct Reader<'a> {
     size: &'a dyn Fn(&Row) -> usize,
     bytes: usize,
     bytes_max: usize,
-    scan: Scan,
+    rows: Vec<Row>,
 }
 
-impl<'a> Reader<'a> {
+impl Reader<'_> {
+    fn read<I: Iterator<Item = Result<Stored, redb::Error>>>(
+        mut self,
+        ranges: &[KeyRange],
+        stored: impl Fn(KeyRange) -> Result<I, redb::Error>,
+    ) -> Result<Merged, redb::Error> {
+        let mut ranges = ranges.iter().copied().filter(|range| range.start < range.end);
+        while let Some(range) = ranges.next() {
+            let stored = if self.memtable.hides_all(self.space, range) { None } else { Some(stored(range)?) };
+            if let Some((rest, lost)) = self.read_range(range, stored.into_iter().flatten())? {
+                let rest = std::iter::once(rest).chain(ranges).collect();
+                return Ok(Merged { rows: Rows { rows: self.rows, rest }, lost });
+            }
+        }
+        Ok(Merged { rows: Rows { rows: self.rows, rest: Vec::new() }, lost: None })
+    }
+
     /// Takes the rows of a range from the tables and the memtable, in its direction. Returns the rest of the range if the read has
-    /// reached its size.
-    fn read<'t>(
+    /// reached its size, or a damaged page. In the second case, it also returns the lost keys.
+    fn read_range(
         &mut self,
         mut rest: KeyRange,
-        stored: impl Iterator<Item = Result<Found<'t>, redb::StorageError>>,
-        recent: impl Iterator<Item = (Key, &'a Bytes)>,
-    ) -> Result<Option<KeyRange>, redb::Error> {
-        let mut stored = stored.peekable();
-        let mut recent = recent.peekable();
-        let mut unseen = rest;
-        let mut next_stored = self.next_stored(&mut stored, &mut unseen)?;
+        mut stored: impl Iterator<Item = Result<Stored, redb::Error>>,
+    ) -> Result<Option<(KeyRange, Option<KeyRange>)>, redb::Error> {
+        let memtable = self.memtable;
+        let mut recent = memtable.rows(self.space, rest).peekable();
+        let mut next_stored = self.next_visible(&mut stored)?;
         loop {
-            let is_first = |key: Key| next_stored.as_ref().is_none_or(|row| (key < row.key) != rest.is_backward);
+            let is_first = |key: Key| match &next_stored {
+                Some(Stored::Row(row)) => (key < row.key) != rest.is_backward,
+                Some(Stored::Lost(lost)) => key < lost.start,
+                None => true,
+            };
             let row = match recent.next_if(|(key, _)| is_first(*key)) {
                 Some((key, value)) => Row { key, value: value.clone() },
                 None => match next_stored.take() {
-                    Some(row) => row,
+                    Some(Stored::Row(row)) => row,
+                    Some(Stored::Lost(lost)) => return Ok(Some((KeyRange { start: lost.start, ..rest }, Some(lost)))),
                     None => return Ok(None),
                 },
             };
+            // An earlier release may have given a page with a damaged key a new checksum.
+            if !rest.contains(&row.key) {
+                return Err(damaged("a key"));
+            }
             // The size is checked before a row, not after it. So a read that has a rest always has more rows.
-            if self.bytes >= self.bytes_max && !self.scan.rows.rows.is_empty() {
-                return Ok(Some(if rest.is_backward { rest } else { KeyRange { start: row.key, ..rest } }));
+            if self.bytes >= self.bytes_max && !self.rows.is_empty() {
+                return Ok(Some((if rest.is_backward { rest } else { KeyRange { start: row.key, ..rest } }, None)));
             }
             pass(&mut rest, row.key);
             self.bytes += (self.size)(&row);
-            self.scan.rows.rows.push(row);
+            self.rows.push(row);
             if next_stored.is_none() {
-                next_stored = self.next_stored(&mut stored, &mut unseen)?;
+                next_stored = self.next_visible(&mut stored)?;
             }
         }
     }
 
-    /// Returns the next row of the tables that is in its place, and that the memtable does not hide.
-    fn next_stored<'t>(
-        &mut self,
-        entries: &mut Peekable<impl Iterator<Item = Result<Found<'t>, redb::StorageError>>>,
-        unseen: &mut KeyRange,
-    ) -> Result<Option<Row>, redb::Error> {
-        while let Some(entry) = entries.next() {
-            let (address, value) = entry?;
-            let next = entries.peek().and_then(|next| key_in(self.space, next.as_ref().ok()?.0.value()));
-            let Some(key) = key_in(self.space, address.value()).filter(|key| is_in_place(*key, unseen, next)) else {
-                self.leave_out(unseen, next)?;
-                continue;
+    /// Returns the next item of the tables that the memtable does not hide.
+    fn next_visible(
+        &self,
+        stored: &mut impl Iterator<Item = Result<Stored, redb::Error>>,
+    ) -> Result<Option<Stored>, redb::Error> {
+        for item in stored {
+            let visible = match item? {
+                Stored::Row(row) => (!self.memtable.hides(self.space, row.key)).then_some(Stored::Row(row)),
+                Stored::Lost(lost) => self.first_unknown(lost).map(Stored::Lost),
             };
-            pass(unseen, key);
-            if !self.memtable.hides(self.space, key) {
-                return Ok(Some(Row { key, value: Bytes::copy_from_slice(value.value()) }));
+            if visible.is_some() {
+                return Ok(visible);
             }
         }
         Ok(None)
     }
 
-    /// Counts a misplaced row if it stands between messages. The absence of any other row could pass unnoticed.
-    fn leave_out(&mut self, rest: &KeyRange, next: Option<Key>) -> Result<(), redb::Error> {
-        let follows_message = rest.start.kind == Kind::Message;
-        let precedes_message = rest.end.kind == Kind::Message || next.is_some_and(|next| next.kind == Kind::Message);
-        if !follows_message || !precedes_message {
-            return Err(damaged("a key"));
+    /// Returns the first keys of a damaged page for which the memtable has no row, beginning with one that may have had a row.
+    fn first_unknown(&self, mut lost: KeyRange) -> Option<KeyRange> {
+        loop {
+            lost.start = lost.start.first_possible();
+            if lost.start >= lost.end {
+                return None;
+            }
+            if !self.memtable.hides(self.space, lost.start) {
+                let next_row = self.memtable.rows(self.space, lost).next();
+                return Some(KeyRange::new(lost.start, next_row.map_or(lost.end, |(key, _)| key)));
+            }
+            lost.start = self.memtable.unhidden(self.space, lost)?.start.max(lost.start.next());
         }
-        self.scan.misplaced += 1;
-        Ok(())
     }
 }
 
@@ -292,50 +313,18 @@ pub(crate) const fn pass(range: &mut KeyRange, key: Key) {
     }
 }
 
-/// Returns true if a key lies in the unread part of a range, and does not pass over the next row in it.
-fn is_in_place(key: Key, rest: &KeyRange, next: Option<Key>) -> bool {
-    let passes_over = |next: Key| if rest.is_backward { next > key } else { next < key };
-    rest.contains(&key) && !next.is_some_and(|next| rest.contains(&next) && passes_over(next))
-}
-
-/// Returns the spaces that have rows.
-pub(crate) fn spaces(rows: &impl ReadableTable<&'static Address, &'static [u8]>) -> Result<Vec<u64>, redb::Error> {
+/// Returns the spaces that have rows on sound pages.
+pub(crate) fn spaces(tree: &Tree) -> Result<Vec<u64>, redb::Error> {
     let mut spaces = Vec::new();
     let mut next = Some(1);
     while let Some(from) = next {
-        let Some((first, _)) = rows.range(&address(from, KeyRange::ALL.start)..)?.next().transpose()? else { break };
-        let space = space_of(first.value());
-        // A damaged key can end the search early. Then the list is short, which deletes nothing.
-        if space < from {
-            break;
-        }
+        let first_space = |leaf: Leaf| leaf.rows().map(|(address, _)| space_of(&address)).find(|space| *space >= from);
+        let mut leaves = tree.leaves(address(from, KeyRange::ALL.start)..address::ALL.end, false);
+        let Some(space) = leaves.find_map(|leaf| leaf.map(first_space).transpose()).transpose()? else { break };
         spaces.push(space);
         next = space.checked_add(1);
     }
     Ok(spaces)
-}
-
-pub(crate) fn address(space: u64, key: Key) -> Address {
-    let mut address = [0; ADDRESS_BYTES];
-    let (front, back) = address.split_at_mut(8);
-    front.copy_from_slice(&space.to_be_bytes());
-    back.copy_from_slice(&key.encode());
-    address
-}
-
-/// Returns true if a row can have this address. Spaces are numbered from 1, one for each new tenant or import.
-pub(crate) fn is_possible(address: &Address) -> bool {
-    let space = space_of(address);
-    (1..=u64::from(u32::MAX)).contains(&space) && key_in(space, address).is_some_and(|key| key.kind != Kind::Keys)
-}
-
-pub(crate) fn space_of(address: &Address) -> u64 {
-    address.first_chunk().copied().map_or(0, u64::from_be_bytes)
-}
-
-/// Returns the key of an address in this space.
-pub(crate) fn key_in(space: u64, address: &Address) -> Option<Key> {
-    Key::decode(address.strip_prefix(&space.to_be_bytes())?)
 }
 
 pub(crate) fn damaged(part: &str) -> redb::Error {

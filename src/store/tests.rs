@@ -14,12 +14,15 @@ mod memory;
 mod mixes;
 mod moves;
 mod neighbours;
+mod pages;
 mod postgres;
 mod power;
 mod recorder;
 mod segments;
+mod served;
 mod settings;
 mod versions;
+mod waits;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -77,6 +80,12 @@ impl Image {
 
     fn file(&mut self, name: &str) -> &mut Vec<u8> {
         self.files.get_mut(Path::new(name)).unwrap()
+    }
+
+    /// Returns the files without the copies of shared pages, as an earlier release leaves them.
+    fn without_copies(mut self) -> Self {
+        self.files.remove(Path::new("streams.copies"));
+        self
     }
 
     /// Returns a store with these files, which is not open yet.

@@ -11,16 +11,23 @@
 //!
 //! Versions 5 and 6 are 3 and 4 with a log of two generations, of which an earlier release would replay only one. A database has them
 //! only while it is in use: its last checkpoint before a stop sets the version back.
+//!
+//! Versions 7 and 8 take their place. Their log can also have [heads](crate::recent_heads), and the first rows of sources.
 
-use std::panic::catch_unwind;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
+use std::sync::Arc;
 
 use glocal_core::format::{self, UPGRADE_HINT};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableError, WriteTransaction};
 
 use crate::StoreError;
+use crate::copies::Copies;
+use crate::disk::{Backend, DataFile};
 use crate::heads::HeadsMut;
 use crate::snapshot::{ROWS, spaces};
+use crate::tree::Tree;
+use crate::verified::Verified;
 
 pub(crate) const FORMAT: TableDefinition<(), u64> = TableDefinition::new("format");
 /// Live and free bytes of the rows. The statistics of redb would read the whole file.
@@ -34,22 +41,27 @@ const SECOND_SIZES: TableDefinition<(), (u64, u64)> = TableDefinition::new("size
 pub(crate) const CURRENT: u64 = 3;
 /// Version of a database that has had a row of a source or mirror.
 const WITH_SOURCES: u64 = 4;
+/// [`WITH_SOURCES`] for a database that an earlier release has left in use.
+const EARLIER_IN_USE_WITH_SOURCES: u64 = 6;
 /// [`CURRENT`] for a database in use.
-const IN_USE: u64 = 5;
+const IN_USE: u64 = 7;
 /// [`WITH_SOURCES`] for a database in use.
-const IN_USE_WITH_SOURCES: u64 = 6;
+const IN_USE_WITH_SOURCES: u64 = 8;
 
 /// Properties that the version of an upgraded database tells.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Layout {
     pub(crate) has_sources: bool,
-    /// True if the log may have records.
+    /// True if the log may take the records of this release.
     pub(crate) is_in_use: bool,
 }
 
 impl Layout {
     pub(crate) const fn of(version: u64) -> Self {
-        Self { has_sources: matches!(version, WITH_SOURCES | IN_USE_WITH_SOURCES), is_in_use: version >= IN_USE }
+        Self {
+            has_sources: matches!(version, WITH_SOURCES | EARLIER_IN_USE_WITH_SOURCES | IN_USE_WITH_SOURCES),
+            is_in_use: version >= IN_USE,
+        }
     }
 
     pub(crate) const fn version(self) -> u64 {
@@ -73,11 +85,11 @@ pub(crate) fn create_first(database: &Database) -> Result<(), redb::Error> {
 }
 
 /// Upgrades the tables that a database of an earlier version has. Returns true if it has rows.
-pub(crate) fn upgrade(transaction: &WriteTransaction, from: u64) -> Result<bool, redb::Error> {
+pub(crate) fn upgrade(transaction: &WriteTransaction, tree: &Tree, from: u64) -> Result<bool, redb::Error> {
     // This fails for a later version whose number is damaged.
     transaction.rename_table(if from == format::FIRST { FIRST_SIZES } else { SECOND_SIZES }, SIZES)?;
     if from == format::FIRST {
-        let filled = spaces(&transaction.open_table(ROWS)?)?.into_iter().collect();
+        let filled = spaces(tree)?.into_iter().collect();
         HeadsMut::open(transaction)?.upgrade(&filled)?;
     }
     transaction.open_table(FORMAT)?.insert((), CURRENT)?;
@@ -94,9 +106,12 @@ pub(crate) fn of_database(database: &impl ReadableDatabase) -> Result<u64, redb:
 }
 
 /// Returns the version of a file without writing to it. Returns `None` if that is impossible, as after a crash.
-pub(crate) fn of_file(path: &Path) -> Option<u64> {
-    // redb can panic on a damaged file.
-    let version = catch_unwind(|| of_database(&Database::builder().open_read_only(path).ok()?).ok());
+pub(crate) fn of_file(path: &Path, copies: &Arc<Copies>) -> Option<u64> {
+    let file = Verified::new(Backend::new(DataFile::read_only(path).ok()?).ok()?, Arc::clone(copies)).ok()?;
+    // A read of a damaged page unwinds.
+    let version = catch_unwind(AssertUnwindSafe(|| {
+        of_database(&Database::builder().open_read_only_with_backend(file).ok()?).ok()
+    }));
     version.ok().flatten()
 }
 

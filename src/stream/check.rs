@@ -2,6 +2,7 @@
 
 mod census;
 mod outline;
+mod salvage;
 
 use std::collections::BTreeMap;
 
@@ -11,12 +12,14 @@ use serde::Serialize;
 
 pub use self::census::{Census, Doubt, Gap};
 pub use self::outline::Outline;
+pub use self::salvage::Salvage;
 use crate::clock::Clock;
 use crate::key::{Key, Kind};
 use crate::rows::{
     ConsumerRow, INDEX_BLOCK, PositionRow, SourceRow, StateRow, Stored, StreamRow, SubjectRow, TenantRow,
     decode_block_at, decode_open, decode_pending,
 };
+use crate::store::KeyRange;
 use crate::summary::{SPAN, Summary};
 
 /// Value that no row accepts. An export has it in the place of a damaged value, so that the damage stays visible.
@@ -48,6 +51,13 @@ impl Checker {
         self.census.note(key, value);
         let is_sound = value.is_some_and(|value| self.decodes(key, value));
         (!is_sound).then(|| self.finding(key))
+    }
+
+    /// Returns the finding for the keys of a damaged page. It names a stream only if the page has rows of no other one.
+    pub fn lose(&self, KeyRange { start, end, .. }: KeyRange) -> Finding {
+        let is_of_one = (start.kind, start.stream) == (end.kind, end.stream);
+        let stream = self.names.get(&start.stream).filter(|_| is_of_one).cloned();
+        Finding { kind: "page", stream, sequence: None, missing: 0 }
     }
 
     /// Returns the signs of missing rows, after the last row.

@@ -329,8 +329,10 @@ impl Home {
             Err(error) => {
                 match error {
                     ReadError::Damaged(key) => member.keeper.output.damaged.push(key),
-                    ReadError::Corrupted(_) if member.refusal.is_none() => self.faults.damaged += 1,
-                    ReadError::Corrupted(_) | ReadError::Unavailable(_) => {}
+                    ReadError::Lost(_) | ReadError::Corrupted(_) if member.refusal.is_none() => {
+                        self.faults.damaged += 1;
+                    }
+                    ReadError::Lost(_) | ReadError::Corrupted(_) | ReadError::Unavailable(_) => {}
                 }
                 self.refuse(tenant, report(&error), now);
             }
@@ -588,10 +590,10 @@ impl Home {
         self.timers.set(tenant, next);
     }
 
-    /// Returns the time at which the next commit of a track begins. Returns `None` while it must wait for one, and if nothing has changed.
+    /// Returns the time at which the next commit of a track begins. Returns `None` while it must wait for one or for the brake, and if nothing has changed.
     fn commit_at(&self, track: Track) -> Option<Time> {
         let next = &self.tracks.of(track).next;
-        let due = next.due.filter(|_| self.tracks.is_free(track))?;
+        let due = next.due.filter(|_| self.tracks.is_free(track) && !self.brake.stops(track))?;
         Some(if next.is_full() { Time::IMMEDIATELY } else { due.max(self.pace.next()) })
     }
 
@@ -616,7 +618,7 @@ impl Home {
             let changed_at = member.changed_at.take().unwrap_or(now);
             commits.running.insert(tenant, Unconfirmed { operations, answers, is_awaited, changed_at });
             let changes = Changes { tenant, term, deleted, written };
-            self.brake.charge(&changes);
+            self.brake.charge(track, &changes);
             commit.push(changes);
         }
         if commit.is_empty() {

@@ -125,6 +125,13 @@ impl Key {
         }
     }
 
+    /// Returns the first key from this one on that a row can have. Messages, blocks and spans have no second number.
+    #[must_use]
+    pub const fn first_possible(self) -> Self {
+        let is_numbered = matches!(self.kind, Kind::Index | Kind::Message | Kind::Summary);
+        if is_numbered && self.b > 0 && self.a < u64::MAX { Self { a: self.a + 1, b: 0, ..self } } else { self }
+    }
+
     /// Encodes the key, so that encoded keys have the same order as keys.
     pub fn encode(&self) -> [u8; Self::BYTES] {
         let mut out = [0; Self::BYTES];

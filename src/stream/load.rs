@@ -5,6 +5,11 @@ use std::ops::{AddAssign, SubAssign};
 use crate::key::Key;
 use crate::store::{KeyRange, Row};
 
+/// Size from which the value of a message goes to a segment of the embedded store, in bytes.
+pub const LARGE_VALUE_BYTES: usize = 512;
+/// Size of such values in one commit from which they do not pass through the log, in bytes.
+pub const SEPARATED_BYTES: usize = 64 * 1024;
+
 /// Load of some changes. A memtable is full by either number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Load {

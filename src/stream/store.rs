@@ -20,7 +20,7 @@ pub trait Store: Send + Sync + 'static {
     fn own(&self, tenant: &TenantId) -> impl Future<Output = Result<Term, OwnError>> + Send;
 
     /// Reads the rows of several ranges, one range after the other, until their stored values have `bytes_max` bytes. At least one
-    /// row is read if there is one.
+    /// row is read if there is one, unless the read ends before a damaged page.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -107,7 +107,7 @@ pub struct Row {
 pub struct Rows {
     /// Rows in the order of the requested ranges.
     pub rows: Vec<Row>,
-    /// Ranges that were not read because the rows reached the requested size: the rest of one range, and those after it.
+    /// Ranges that were not read because of the requested size or a damaged page: the rest of one range, and those after it.
     pub rest: Vec<KeyRange>,
 }
 
@@ -161,6 +161,9 @@ pub enum ReadError {
     /// The value of a row does not decrypt.
     #[error("the row {0} is damaged; run 'glocal stream check'")]
     Damaged(Key),
+    /// A damaged page may have held rows with these keys. They lie in the first range, which has no row before them.
+    #[error("a page of the database is damaged, with the rows from {} on; run 'glocal stream check'", .0.start)]
+    Lost(KeyRange),
     /// The structure that leads to the rows is damaged.
     #[error("{0}")]
     Corrupted(String),

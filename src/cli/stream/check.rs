@@ -19,7 +19,7 @@ Examples:
   glocal stream check --state-dir state             all tenants
   glocal stream check acme --state-dir state --json
 
-The command reads and decrypts every stored row, looks for missing ones, and changes nothing. The streams stay available.
+The command reads and decrypts every stored row, looks for missing ones, and changes none. The streams stay available.
 The exit code is 1 if it finds damage.")]
 pub(super) struct Args {
     /// Tenant to check; all by default.
@@ -102,7 +102,15 @@ fn describe(finding: &Finding) -> String {
             format!("a row of a {kind} in stream {stream} is damaged; delete the stream, or import a backup")
         }
         ("key", _) => "the key of a message is damaged; workers pass over the message".to_owned(),
-        ("page", _) => "a page of the database is damaged, and later rows were not checked; import a backup".to_owned(),
+        ("repair", _) => {
+            return "a page of the database was damaged or outdated, and is repaired without a loss; check the disk"
+                .to_owned();
+        }
+        ("page", Some(stream)) => format!(
+            "a page with rows of stream {stream} is damaged or outdated; export the tenant and import it with --replace, or import \
+             a backup"
+        ),
+        ("page", None) => "a page of the database is damaged or outdated; import a backup".to_owned(),
         ("head", _) => "its head is damaged, so the home refuses the tenant; import a backup".to_owned(),
         (_, Some(stream)) => format!("the row '{kind}' of stream {stream} is {state}; import a backup"),
         (_, None) => format!("a row '{kind}' is {state}; import a backup"),

@@ -7,23 +7,23 @@
 //! fails, only the header is in doubt, and opening writes and syncs it again. See also [`crate::ordered`].
 
 use std::collections::BTreeSet;
-use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use glocal_stream::store::KeyRange;
-use redb::{Database, ReadableDatabase, WriteTransaction};
+use glocal_stream::store::{KeyRange, Row};
+use redb::{Database, WriteTransaction};
 
-use super::tables::{Stored, Tally, nearest_to_damage, write_heads, write_rows};
+use super::tables::{Stored, Tally, write_heads, write_rows};
 use super::{Changes, Embedded, Files, Logged};
+use crate::address::addresses;
 use crate::edit::{self, Edits};
+use crate::fences::{Zones, lost_near};
 use crate::ledger::Counts;
 use crate::memtable::Memtable;
-use crate::segment;
 use crate::snapshot::Tables;
 use crate::version::{FORMAT, Layout};
-use crate::{StoreError, keys};
+use crate::{StoreError, keys, recent_heads, segment};
 
 /// State of the checkpoint that runs beside the commits.
 #[derive(Debug)]
@@ -98,7 +98,7 @@ impl Embedded {
     }
 
     /// Stores both memtables and then `changes`. The caller must be the writer, and must have locked the database.
-    pub(super) fn checkpoint_now(&self, database: &Database, changes: &Changes<'_>) -> Result<(), StoreError> {
+    pub(super) fn checkpoint_now(&self, database: &Database, changes: &Changes) -> Result<(), StoreError> {
         let id = new_id()?;
         let frozen = self.with_files(|files| {
             if let Checkpoint::Due(due) = std::mem::replace(&mut files.checkpoint, Checkpoint::Idle) {
@@ -108,28 +108,24 @@ impl Embedded {
             self.freeze(files, id)
         })?;
         self.lag.set(false, false);
-        let has_sources = frozen.layout.has_sources || edit::has_sources(&changes.edits);
-        let layout = Layout { has_sources, is_in_use: !changes.is_last };
+        let layout = Layout { is_in_use: !changes.is_last, ..frozen.layout };
         self.write_checkpoint(database, Frozen { layout, ..frozen }, changes)
     }
 
     /// After an error, the files must not be used.
-    fn write_checkpoint(
-        &self,
-        database: &Database,
-        mut frozen: Frozen,
-        changes: &Changes<'_>,
-    ) -> Result<(), StoreError> {
+    fn write_checkpoint(&self, database: &Database, mut frozen: Frozen, changes: &Changes) -> Result<(), StoreError> {
         if !changes.edits.is_empty() {
             Arc::make_mut(&mut frozen.memtable).apply(changes.edits.clone());
         }
         let mut edits = frozen.memtable.to_edits();
+        let heads = edits.pop_if(|(space, _)| *space == recent_heads::SPACE).unwrap_or_default().1.written;
+        frozen.layout.has_sources |= edit::has_sources(&edits);
         // The batch must live until the ledger counts its values.
         let spill = self.spill(&mut edits)?;
         frozen.grown.extend(spill.as_ref().map(|batch| batch.segment));
-        let held = detached(self.fences.lock().hold(&mut edits, self.limits.held_bytes));
+        let held = self.hold(&mut edits)?;
 
-        let (transaction, tally) = self.begin(database, &edits, changes)?;
+        let (transaction, tally) = self.begin(database, &heads, &edits)?;
         let (counts, lineage, sizes, layout) = self.with_files(|files| {
             (files.ledger.count(&tally.segments), files.stamper.count_checkpoint(), files.sizes, files.layout)
         })?;
@@ -149,37 +145,50 @@ impl Embedded {
         self.signals.has_two_phases.store(true, Ordering::Relaxed);
         let committed = self.attempt_write(|| Ok(transaction.commit()?));
         self.signals.has_two_phases.store(false, Ordering::Relaxed);
-        if let Err(error @ StoreError::Corrupted(_)) = &committed {
-            let culprit = self.attempt(|| nearest_to_damage(&database.begin_read()?, &edits));
-            self.fence(culprit.unwrap_or_default(), error);
-        }
         let settled = committed.and_then(|()| self.settle(database, &frozen, stored, &counts));
         settled.map_err(StoreError::unknown_outcome)
+    }
+
+    /// Takes the changes behind fences out of `edits`, and returns them.
+    fn hold(&self, edits: &mut Edits) -> Result<Edits, StoreError> {
+        let mut zones = Zones::default();
+        // Commits look at the fences, so the pages are read without their lock.
+        let plan = self.fences.lock().plan();
+        if !plan.0.is_empty() {
+            let tree = self.last_tree()?;
+            zones = self.attempt(|| Ok(Zones::read(&tree, plan)?))?;
+        }
+        Ok(detached(self.fences.lock().hold(edits, &zones, self.limits.held_bytes)))
     }
 
     /// Begins the transaction, and writes the heads and the rows.
     fn begin(
         &self,
         database: &Database,
+        heads: &[Row],
         edits: &Edits,
-        changes: &Changes<'_>,
     ) -> Result<(WriteTransaction, Tally), StoreError> {
+        let may_append = self.fences.lock().is_empty();
         let mut culprit = None;
         let begun = self.attempt_write(|| {
             let mut transaction = database.begin_write()?;
             // Without this, a start after a crash reads the whole file. It also gives the commit two phases.
             transaction.set_quick_repair(true);
-            write_heads(&transaction, changes)?;
-            let mut tally = Tally::default();
-            write_rows(&transaction, edits, &mut tally, &mut culprit)?;
+            write_heads(&transaction, heads)?;
+            let tally = write_rows(&transaction, edits, may_append, &mut culprit)?;
             Ok((transaction, tally))
         });
-        begun.inspect_err(|error| self.fence(culprit, error))
+        if let (Err(StoreError::Corrupted(_)), Some((space, keys))) = (&begun, culprit) {
+            self.fence(space, keys)?;
+        }
+        begun
     }
 
-    /// Shows a stored checkpoint to readers and commits, and stamps the log and the segments that have grown.
+    /// Shows a stored checkpoint to readers and commits, stamps the log and the segments that have grown, and copies its
+    /// shared pages.
     fn settle(&self, database: &Database, frozen: &Frozen, stored: Stored, counts: &Counts) -> Result<(), StoreError> {
-        let tables = Arc::new(self.attempt(|| Tables::open(database))?);
+        let tree = self.last_tree()?;
+        let tables = Arc::new(self.attempt(|| Tables::open(database, tree))?);
         let mut guard = self.files.lock();
         let files = guard.as_mut().ok_or(StoreError::NotOpen)?;
         files.sizes = stored.sizes;
@@ -194,31 +203,24 @@ impl Embedded {
         files.log.release(stamp)?;
 
         let mut view = self.view.lock();
-        let old = (view.tables.replace(tables), view.memtable.release(Memtable::of(stored.held)));
+        let old = (view.tables.replace(Arc::clone(&tables)), view.memtable.release(Memtable::of(stored.held)));
         drop((view, guard));
         drop(old);
+        self.copy_shared_pages(&tables.tree, false);
         frozen.grown.iter().try_for_each(|number| segment::restamp(&self.disk, *number, stamp))
     }
 
-    /// Adds a fence if a change has failed because of damage.
-    fn fence(&self, culprit: Option<(u64, KeyRange)>, error: &StoreError) {
-        let is_damage = match error {
-            StoreError::Corrupted(_) => true,
-            // A damaged reference can lead beyond the end of the file.
-            StoreError::Database { source, .. } => {
-                !matches!(&**source, redb::Error::Io(cause) if cause.kind() != ErrorKind::UnexpectedEof)
-                    && !matches!(**source, redb::Error::PreviousIo)
-            }
-            _ => false,
-        };
-        if let Some((space, range)) = culprit.filter(|_| is_damage) {
-            tracing::warn!(
-                "{}; changes near the row {} are kept apart; run 'glocal stream check'",
-                error.report(),
-                range.start
-            );
-            self.fences.lock().add(space, range);
-        }
+    /// Adds fences for the damaged pages at which a change of these keys has failed.
+    fn fence(&self, space: u64, keys: KeyRange) -> Result<(), StoreError> {
+        let tree = self.last_tree()?;
+        let lost = self.attempt(|| Ok(lost_near(&tree, &addresses(space, keys))?))?;
+        tracing::warn!(
+            "{}; changes near the row {} are kept apart; run 'glocal stream check'",
+            self.damaged_page(),
+            keys.start
+        );
+        self.fences.lock().add(space, lost);
+        Ok(())
     }
 }
 

@@ -1,29 +1,46 @@
 //! Commits: the choice between the log and a checkpoint.
 //!
-//! Most commits go to the log. A commit is a checkpoint itself only if it changes a head, the list of garbage or the version, if the
-//! disk is full, or if it finds no room even after the running checkpoint.
+//! A commit is a checkpoint itself only if it creates the store, if the disk is full, or if it finds no room even after the running
+//! checkpoint. All other commits then wait for it.
 
 use std::time::{Duration, Instant};
 
 use glocal_core::name::TenantId;
+use glocal_stream::load::Load;
 
 use super::checkpoint::Checkpoint;
-use super::{Changes, Embedded, Files, Mark};
+use super::{Changes, Embedded, Files};
 use crate::StoreError;
-use crate::edit::{self, Edit, Edits};
-use crate::heads::TenantHead;
-use crate::limits::MEMTABLE_MS_MAX;
+use crate::edit::{Edit, Edits};
+use crate::heads::{Entry, TenantHead};
+use crate::limits::{LOGGED_MEMTABLES_MAX, MEMTABLE_MS_MAX};
+use crate::recent_heads::{self, head_row, mark_row};
 
 impl Embedded {
-    /// Stores heads and changes of spaces durably, all or none.
-    pub(crate) fn write(&self, heads: &[(TenantId, TenantHead)], edits: Edits) -> Result<(), StoreError> {
-        self.commit(Changes { heads, edits, is_checkpoint: !heads.is_empty(), ..Changes::default() })
+    /// Stores heads and changes of spaces durably, all or none. If a head replaces a sound one with another space, that space becomes garbage.
+    pub(crate) fn write(&self, heads: &[(TenantId, TenantHead)], mut edits: Edits) -> Result<(), StoreError> {
+        let mut written = Vec::new();
+        // Keys that a head has replaced should leave the database soon.
+        let mut is_urgent = false;
+        for (tenant, head) in heads {
+            if let Entry::Sound(old) = self.snapshot()?.entry(tenant)?
+                && old.has_rows()
+            {
+                is_urgent = true;
+                written.extend((old.space != head.space).then(|| mark_row(old.space, true)));
+            }
+            written.extend([mark_row(head.space, false), head_row(tenant, head)]);
+        }
+        if !written.is_empty() {
+            edits.push((recent_heads::SPACE, Edit { deleted: Vec::new(), written }));
+        }
+        self.commit(Changes { edits, is_urgent, ..Changes::default() })
     }
 
     /// Stores changes of a space, and notes whether the space is garbage afterwards.
-    pub(crate) fn write_marked(&self, space: u64, edits: Edits, is_garbage: bool) -> Result<(), StoreError> {
-        let mark = Some(Mark { space, is_garbage });
-        self.commit(Changes { edits, mark, is_checkpoint: true, ..Changes::default() })
+    pub(crate) fn write_marked(&self, space: u64, mut edits: Edits, is_garbage: bool) -> Result<(), StoreError> {
+        edits.push((recent_heads::SPACE, Edit { deleted: Vec::new(), written: vec![mark_row(space, is_garbage)] }));
+        self.commit(Changes { edits, is_urgent: true, ..Changes::default() })
     }
 
     /// Makes a checkpoint if the log has a commit, and waits for it.
@@ -62,14 +79,9 @@ impl Embedded {
         });
     }
 
-    pub(super) fn commit(&self, mut changes: Changes<'_>) -> Result<(), StoreError> {
+    pub(super) fn commit(&self, mut changes: Changes) -> Result<(), StoreError> {
         self.health()?;
         loop {
-            // An import must not replace a tenant's rows with ones that nobody can read.
-            let is_fenced = |(space, edit): &(u64, Edit)| self.fences.lock().contains_any(*space, &edit.written);
-            if changes.mark.is_some() && changes.edits.iter().any(is_fenced) {
-                return Err(self.damaged_page());
-            }
             let Err(error) = self.try_commit(&mut changes) else { return Ok(()) };
             // An I/O error of the database has left its own reason already.
             self.failure.lock().get_or_insert_with(|| StoreError::EarlierFailure(Box::new(error.clone())));
@@ -81,9 +93,11 @@ impl Embedded {
         }
     }
 
-    fn try_commit(&self, changes: &mut Changes<'_>) -> Result<(), StoreError> {
+    fn try_commit(&self, changes: &mut Changes) -> Result<(), StoreError> {
         if self.files.lock().is_none() {
             self.create()?;
+            // No other commit waits, and the first head shows which master key the store has.
+            changes.is_checkpoint = true;
         }
         // No compaction can meet these values before their pointers, because it needs the turn of the writer.
         self.separate(&mut changes.edits)?;
@@ -96,7 +110,7 @@ impl Embedded {
         Ok(())
     }
 
-    fn commit_after_checkpoint(&self, changes: &mut Changes<'_>) -> Result<(), StoreError> {
+    fn commit_after_checkpoint(&self, changes: &mut Changes) -> Result<(), StoreError> {
         let database = self.database.lock();
         // The checkpoint that has just ended may have made room.
         if self.log(changes)? {
@@ -106,7 +120,7 @@ impl Embedded {
     }
 
     /// Writes a commit to the log and the memtable. Returns false if they cannot take it.
-    fn log(&self, changes: &mut Changes<'_>) -> Result<bool, StoreError> {
+    fn log(&self, changes: &mut Changes) -> Result<bool, StoreError> {
         let mut files = self.files.lock();
         let files = files.as_mut().ok_or(StoreError::NotOpen)?;
         if let Checkpoint::Failed(error) = &files.checkpoint {
@@ -122,6 +136,10 @@ impl Embedded {
         }
         files.stamper.on_log_synced();
         files.logged.since.get_or_insert_with(Instant::now);
+        let load =
+            changes.edits.iter().fold(Load::default(), |load, (_, edit)| load.with(&edit.deleted, &edit.written));
+        files.logged.rows += load.rows.min(self.limits.memtable_rows);
+        files.logged.is_urgent |= changes.is_urgent;
         files.note_pointers(&changes.edits);
         self.view.lock().memtable.apply(std::mem::take(&mut changes.edits));
         self.freeze_if_due(files);
@@ -129,13 +147,12 @@ impl Embedded {
     }
 
     fn may_log(&self, files: &Files, edits: &[(u64, Edit)]) -> bool {
-        let fits_memtable = self.view.lock().memtable.has_room(edits, &self.limits);
         files.log.has_room(edits)
-            && fits_memtable
+            && (files.logged.rows < LOGGED_MEMTABLES_MAX * self.limits.memtable_rows
+                || !self.view.lock().memtable.is_overfull(&self.limits))
             // A full disk must not be promised more than the reserve can keep.
             && !self.is_full()
             // Only a checkpoint changes the version.
             && files.layout.is_in_use
-            && (files.layout.has_sources || !edit::has_sources(edits))
     }
 }

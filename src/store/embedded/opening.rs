@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
-use redb::{Database, ReadableDatabase, ReadableTable, StorageBackend};
+use redb::{Database, ReadableDatabase, StorageBackend};
 
 use super::checkpoint::{Checkpoint, new_id};
 use super::tables::Stored;
@@ -22,8 +22,10 @@ use crate::log::Log;
 use crate::memtable::Memtable;
 use crate::memtables::Memtables;
 use crate::ordered::Ordered;
-use crate::snapshot::{ROWS, damaged};
+use crate::page::{Header, PAGE_BYTES};
 use crate::stamp::{Misfit, Recorded};
+use crate::tree::Tree;
+use crate::verified::Verified;
 use crate::version::Layout;
 use crate::{StoreError, bookkeeping, segment, version};
 
@@ -83,7 +85,7 @@ impl Embedded {
         self.attempt(|| {
             self.disk.reserve.fill()?;
             disk::create_whole(&self.path, |file| {
-                let database = self.attach(file)?;
+                let (database, _) = self.attach(file)?;
                 version::create_first(&database)?;
                 Ok(database.close()?)
             })
@@ -93,12 +95,13 @@ impl Embedded {
 
     fn open_files(&self, slot: &mut Option<Database>) -> Result<(), StoreError> {
         // Opening for writing changes the file, so a newer one is refused before. After a crash, redb must repair it first.
-        let closed_version = version::of_file(&self.path);
+        let closed_version = version::of_file(&self.path, &self.copies);
         if let Some(version) = closed_version {
             version::check(&self.path, version)?;
         }
-        let database = slot.insert(self.attach_stored().map_err(with_hint)?);
-        let opened = self.adopt(database, closed_version.is_some()).and_then(|()| self.recover(database));
+        let (database, pages) = self.attach_stored().map_err(with_hint)?;
+        let database = slot.insert(database);
+        let opened = self.adopt(database, pages, closed_version.is_some()).and_then(|()| self.recover(database));
         if opened.is_err() {
             let _ = self.close(slot);
         }
@@ -106,11 +109,11 @@ impl Embedded {
     }
 
     /// Upgrades a database if necessary, and replays its log into the memtable. `was_closed` is false after a crash.
-    fn adopt(&self, database: &Database, was_closed: bool) -> Result<(), StoreError> {
-        let version = self.attempt(|| version::of_database(database))?;
+    fn adopt(&self, database: &Database, pages: Verified, was_closed: bool) -> Result<(), StoreError> {
+        let version = self.attempt(|| version::of_database(database)).map_err(with_hint)?;
         version::check(&self.path, version)?;
         if version < version::CURRENT {
-            self.upgrade(database, version)?;
+            self.upgrade(database, &pages, version)?;
         }
 
         let Some(lengths) = segment::list(&self.disk)? else {
@@ -122,12 +125,7 @@ impl Embedded {
         };
         let read = self.attempt(|| {
             let transaction = database.begin_read()?;
-            let stored = Stored::read(&transaction)?;
-            // One bit says if a table has any rows.
-            if stored.sizes.live > 0 && transaction.open_table(ROWS)?.first().is_ok_and(|first| first.is_none()) {
-                return Err(damaged("the table of rows"));
-            }
-            Ok((Recorded::read(&transaction)?, stored))
+            Ok((Recorded::read(&transaction)?, Stored::read(&transaction)?))
         });
         let (recorded, stored) = read.map_err(with_hint)?;
         let found = self.check_stamps(recorded, &lengths)?;
@@ -149,6 +147,7 @@ impl Embedded {
         *self.unknown.lock() = lengths.keys().copied().filter(|number| ledger.segment(*number).is_none()).collect();
 
         *self.files.lock() = Some(Files {
+            pages,
             sizes: stored.sizes,
             layout: Layout::of(version),
             log,
@@ -175,22 +174,31 @@ impl Embedded {
         let sizes = self.with_files(|files| files.sizes)?;
         let is_full = self.lacks_room(sizes);
         if self.needs_shrinking(sizes, is_full) && (is_full || sizes.live < START_COMPACTION_BYTES_MAX) {
-            tracing::info!("compacting {}", self.path.display());
             // The count is reset first, so that a compaction that fails is not repeated for ever.
             self.with_files(|files| files.sizes.free = 0)?;
             self.checkpoint_now(database, nothing)?;
-            // redb compacts only without readers.
-            self.view.lock().tables = None;
-            self.attempt_write(|| Ok(database.compact(redb::CompactionMode::Balanced)?))?;
-            // The commits of a compaction do not allow a quick start after a crash.
-            self.checkpoint_now(database, nothing)?;
+            self.compact(database)?;
         }
         self.had_files.store(true, Ordering::Relaxed);
         Ok(())
     }
 
+    fn compact(&self, database: &mut Database) -> Result<(), StoreError> {
+        // A compaction would fail at a damaged page, and leave a file that redb verifies whole and refuses.
+        let tree = self.last_tree()?;
+        if !self.attempt(|| Ok(tree.is_whole()?))? {
+            return Ok(());
+        }
+        tracing::info!("compacting {}", self.path.display());
+        // redb compacts only without readers.
+        self.view.lock().tables = None;
+        self.attempt_write(|| Ok(database.compact(redb::CompactionMode::Balanced)?))?;
+        // The commits of a compaction do not allow a quick start after a crash.
+        self.checkpoint_now(database, &Changes::default())
+    }
+
     /// Creates the other files, and then changes the version. Until that commit, the older release can still use the database.
-    fn upgrade(&self, database: &Database, from: u64) -> Result<(), StoreError> {
+    fn upgrade(&self, database: &Database, pages: &Verified, from: u64) -> Result<(), StoreError> {
         // These would count as dead.
         if self.has_segments()? {
             let path = self.path.display();
@@ -206,7 +214,7 @@ impl Embedded {
         let has_rows = self.attempt_write(|| {
             let mut transaction = database.begin_write()?;
             transaction.set_quick_repair(true);
-            let has_rows = version::upgrade(&transaction, from)?;
+            let has_rows = version::upgrade(&transaction, &Tree::last(pages)?, from)?;
             Stored::create(&transaction, id)?;
             transaction.commit()?;
             Ok(has_rows)
@@ -223,37 +231,59 @@ impl Embedded {
     }
 
     /// Opens the existing file, and lets redb rebuild its own tables if they are damaged.
-    fn attach_stored(&self) -> Result<Database, StoreError> {
+    fn attach_stored(&self) -> Result<(Database, Verified), StoreError> {
         let open = || disk::options().open(&self.path);
         let locked = || Backend::new(self.disk.wrap(open()?, &self.path));
         let damaged_header = self.attempt(|| {
             disk::sync_name(&self.path)?;
             let file = locked()?;
             // redb would begin a new database in an empty file.
-            if file.len()? < bookkeeping::PAGE_BYTES {
+            if file.len()? < PAGE_BYTES {
                 return Err(redb::Error::Corrupted("the file is empty or cut off".to_owned()));
             }
+            self.restore_header(&file)?;
             let header = bookkeeping::find_damage(&file)?;
             if let Some(header) = &header {
                 tracing::warn!("the list of free pages in {} is damaged; rebuilding it", self.path.display());
-                header.without_tables().write(&file)?;
+                bookkeeping::write_header(&file, &header.without_own_tables())?;
             }
             Ok(header)
         })?;
 
-        let attached = self.attempt(|| self.attach(open()?));
-        if let (Err(_), Some(header)) = (&attached, damaged_header) {
+        let attached = self.attempt(|| {
+            let (database, pages) = self.attach(open()?)?;
+            if pages.knows_roots() {
+                return Ok((database, pages));
+            }
+            // redb has chosen the commit to go on from. Closing stores it in two phases.
+            database.close()?;
+            self.attach(open()?)
+        });
+        match (&attached, damaged_header) {
             // Rows are damaged, too. The file stays as it was found.
-            self.attempt(|| Ok(header.write(&locked()?)?))?;
+            (Err(_), Some(header)) => self.attempt(|| Ok(bookkeeping::write_header(&locked()?, &header)?))?,
+            (Ok(_), Some(_)) => self.copies.note_rebuild(),
+            (_, None) => {}
         }
         attached
     }
 
-    fn attach(&self, file: File) -> Result<Database, redb::Error> {
-        let file = Backend::new(self.disk.wrap(file, &self.path))?;
+    fn restore_header(&self, file: &Backend) -> Result<(), redb::Error> {
+        if bookkeeping::read_header(file)?.is_destroyed()
+            && let Some(copy) = self.copies.find(0).and_then(|bytes| bytes.try_into().ok()).map(Header)
+            && copy.tables().is_some()
+        {
+            bookkeeping::write_header(file, &copy)?;
+            self.copies.note_repair(0);
+        }
+        Ok(())
+    }
+
+    fn attach(&self, file: File) -> Result<(Database, Verified), redb::Error> {
+        let pages = Verified::new(Backend::new(self.disk.wrap(file, &self.path))?, Arc::clone(&self.copies))?;
         self.signals.has_failed.store(false, Ordering::Relaxed);
-        let backend = Ordered { file, signals: Arc::clone(&self.signals), header: Mutex::default() };
-        Ok(Database::builder().set_cache_size(self.cache_bytes).create_with_backend(backend)?)
+        let backend = Ordered { file: pages.clone(), signals: Arc::clone(&self.signals), header: Mutex::default() };
+        Ok((Database::builder().set_cache_size(self.cache_bytes).create_with_backend(backend)?, pages))
     }
 }
 

@@ -1,21 +1,23 @@
 //! Changes of the tables in the transaction of a [checkpoint](super::checkpoint).
 
 use std::ops::Bound;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 use glocal_stream::store::{KeyRange, Row};
-use redb::{CursorError, ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
+use redb::{CursorError, ReadTransaction, ReadableTable, Table, TableDefinition, WriteTransaction};
 
-use super::place::{Rows, check_deleted, check_write};
-use super::{Changes, Mark, Sizes};
+use super::Sizes;
+use crate::address::{ADDRESS_BYTES, Address, address, addresses};
 use crate::edit::{self, Edit, Edits};
 use crate::heads::HeadsMut;
 use crate::ledger::{Growth, SEGMENTS};
-use crate::limits::{APPENDED_ROWS_MIN, LEAF_ROWS_MAX};
+use crate::limits::APPENDED_ROWS_MIN;
+use crate::recent_heads;
 use crate::segment::Pointer;
-use crate::snapshot::{ADDRESS_BYTES, Address, ROWS, address, damaged};
+use crate::snapshot::{ROWS, damaged};
 use crate::version::SIZES;
+
+type Rows<'t> = Table<'t, &'static Address, &'static [u8]>;
 
 /// Id of the log's generation twice, and the number of the next segment. With one copy, a flipped bit would hide the whole log.
 const LAST: TableDefinition<(), (u64, u64, u64)> = TableDefinition::new("checkpoint");
@@ -71,73 +73,50 @@ impl Stored {
     }
 }
 
-pub(super) fn write_heads(transaction: &WriteTransaction, changes: &Changes<'_>) -> Result<(), redb::Error> {
-    if changes.heads.is_empty() && changes.mark.is_none() {
-        return Ok(());
-    }
-    let mut table = HeadsMut::open(transaction)?;
-    for (tenant, head) in changes.heads {
-        table.put(tenant, head)?;
-    }
-    if let Some(Mark { space, is_garbage }) = changes.mark {
-        table.mark(space, is_garbage)?;
-    }
-    Ok(())
+/// Stores rows of [`recent_heads::SPACE`].
+pub(super) fn write_heads(transaction: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
+    if rows.is_empty() { Ok(()) } else { recent_heads::store(&mut HeadsMut::open(transaction)?, rows) }
 }
 
 /// Changes the table of rows. After an error or a panic, `culprit` has the space and the keys of the change that caused it.
+///
+/// `may_append` must be false beside a damaged page, because [`append`] reads the neighbours of a leaf.
 pub(super) fn write_rows(
     transaction: &WriteTransaction,
     edits: &[(u64, Edit)],
-    tally: &mut Tally,
+    may_append: bool,
     culprit: &mut Option<(u64, KeyRange)>,
-) -> Result<(), redb::Error> {
+) -> Result<Tally, redb::Error> {
     let mut rows = transaction.open_table(ROWS)?;
+    let mut tally = Tally::default();
     for (space, edit) in edits {
         for range in &edit.deleted {
             *culprit = Some((*space, *range));
-            let doomed = address(*space, range.start)..address(*space, range.end);
+            let doomed = addresses(*space, *range);
             rows.retain_in(&doomed.start..&doomed.end, |address, value| {
-                // A damaged key can lead the search to other rows.
-                let is_doomed = doomed.contains(address);
-                if is_doomed {
-                    tally.remove(address, value);
-                }
-                !is_doomed
+                tally.remove(address, value);
+                false
             })?;
-            check_deleted(&rows, &doomed)?;
         }
         for run in edit.written.chunk_by(|a, b| (a.key.kind, a.key.stream) == (b.key.kind, b.key.stream)) {
             let mut rest = run;
-            if let [first, .., last] = run
-                && run.len() >= APPENDED_ROWS_MIN
-            {
-                *culprit = Some((*space, KeyRange::new(first.key, last.key)));
-                check_write(&rows, &(address(*space, first.key)..address(*space, last.key.next())))?;
-                rest = append(&mut rows, *space, run, tally)?;
+            if let Some(first) = run.first().filter(|_| may_append && run.len() >= APPENDED_ROWS_MIN) {
+                *culprit = Some((*space, KeyRange::new(first.key, first.key.next())));
+                rest = append(&mut rows, *space, run, &mut tally)?;
             }
             for row in rest {
-                *culprit = Some((*space, KeyRange::new(row.key, row.key)));
-                insert(&mut rows, *space, row, tally)?;
+                *culprit = Some((*space, KeyRange::new(row.key, row.key.next())));
+                let address = address(*space, row.key);
+                tally.add(&address, &row.value);
+                if let Some(old) = rows.insert(&address, &*row.value)? {
+                    tally.remove(&address, old.value());
+                }
             }
         }
     }
     drop(rows);
     *culprit = None;
-    Ok(())
-}
-
-fn insert(rows: &mut Rows<'_>, space: u64, row: &Row, tally: &mut Tally) -> Result<(), redb::Error> {
-    let written = address(space, row.key)..address(space, row.key.next());
-    let is_stored = check_write(rows, &written)?;
-    tally.add(&written.start, &row.value);
-    match rows.insert(&written.start, &*row.value)? {
-        Some(old) => tally.remove(&written.start, old.value()),
-        // A damaged branch has led to the end of the page before the stored row.
-        None if is_stored => return Err(damaged("a key")),
-        None => {}
-    }
-    Ok(())
+    Ok(tally)
 }
 
 /// Inserts the first rows of an ascending run that fit between two stored rows, as new messages do. Returns the other rows.
@@ -162,30 +141,6 @@ fn append<'r>(
     }
     cursor.close()?;
     Ok(run)
-}
-
-/// Returns the written row that is nearest before an unreadable one, if both can be in one page.
-///
-/// redb replaces a value of equal size without a look at the rest of its page. Damage there fails only the commit, which names no row.
-pub(super) fn nearest_to_damage(
-    transaction: &ReadTransaction,
-    edits: &[(u64, Edit)],
-) -> Result<Option<(u64, KeyRange)>, redb::Error> {
-    let rows = transaction.open_table(ROWS)?;
-    let distance = |start: &Address| {
-        let mut sound = 0;
-        let walked = catch_unwind(AssertUnwindSafe(|| {
-            for row in rows.range(start..)?.take(LEAF_ROWS_MAX) {
-                row?.1.value();
-                sound += 1;
-            }
-            Ok::<_, redb::Error>(())
-        }));
-        (!matches!(walked, Ok(Ok(())))).then_some(sound)
-    };
-    let written = edits.iter().flat_map(|(space, edit)| edit.written.iter().map(|row| (*space, row.key)));
-    let suspects = written.filter_map(|(space, key)| Some((distance(&address(space, key))?, space, key)));
-    Ok(suspects.min().map(|(_, space, key)| (space, KeyRange::new(key, key))))
 }
 
 /// Count of the rows that enter and leave the table.

@@ -37,6 +37,7 @@ impl EncryptedStore {
         writer.chores.retain(|chore| !matches!(chore, Chore::Rotate(other) if other.tenant == *tenant));
         writer.chores.push_back(Chore::Rotate(Rotation::new(tenant.clone())));
         writer.stalled.remove(tenant);
+        self.conclude(writer);
         Ok(())
     }
 
@@ -89,6 +90,7 @@ impl EncryptedStore {
             }
         }
         self.tables.write_rotated(&heads, &master)?;
+        self.conclude(writer);
         Ok(heads.len())
     }
 
@@ -110,6 +112,7 @@ impl EncryptedStore {
         let is_closed = old.is_closed && generation == old.generation;
         self.depose(&mut writer, tenant, TenantHead { generation, is_closed, ..TenantHead::default() })?;
         writer.chores.push_back(Chore::Sweep(old.space));
+        self.conclude(writer);
         Ok(())
     }
 
@@ -117,6 +120,10 @@ impl EncryptedStore {
     /// steps can follow at once.
     pub(crate) fn tend(&self) -> bool {
         let has_chores = self.do_chore();
+        // The home's brake does not slow chores.
+        if has_chores && self.tables.lag().is_behind() {
+            self.tables.await_checkpoint();
+        }
         let has_reclaimed =
             self.tables.embedded().is_some_and(|files| files.reclaim(|| self.writer()).unwrap_or(false));
         has_chores || has_reclaimed
@@ -155,16 +162,16 @@ impl EncryptedStore {
 
     /// Deletes the first rows of a space. Returns true if it has more.
     fn sweep(&self, space: u64) -> Result<bool, StoreError> {
-        let Rows { rows, rest } = self.tables.snapshot()?.stored_rows(space, &[KeyRange::ALL], STORE_STEP_BYTES)?;
-        let end = rest.first().map_or(KeyRange::ALL.end, |rest| rest.start);
-        let deleted = match rows.first() {
-            Some(first) => vec![KeyRange::new(first.key, end)],
-            None => Vec::new(),
+        let (start, end) = match self.tables.snapshot()?.stored_rows(space, &[KeyRange::ALL], STORE_STEP_BYTES) {
+            Ok(Rows { rows, rest }) => (rows.first().map(|row| row.key), rest.first().map(|rest| rest.start)),
+            Err(StoreError::Lost(keys)) => (Some(keys.start), Some(keys.end)),
+            Err(error) => return Err(error),
         };
+        let deleted = Vec::from_iter(start.map(|start| KeyRange::new(start, end.unwrap_or(KeyRange::ALL.end))));
         // A space without rows needs a commit only to leave the list of garbage.
         if !deleted.is_empty() || self.tables.snapshot()?.garbage()?.contains(&space) {
-            self.tables.write_marked(space, vec![(space, Edit { deleted, written: Vec::new() })], !rest.is_empty())?;
+            self.tables.write_marked(space, vec![(space, Edit { deleted, written: Vec::new() })], end.is_some())?;
         }
-        Ok(!rest.is_empty())
+        Ok(end.is_some())
     }
 }

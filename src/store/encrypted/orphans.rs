@@ -60,8 +60,8 @@ impl EncryptedStore {
             for space in snapshot.spaces_except(&named)? {
                 match snapshot.stored_rows(space, &[KeyRange::ALL], 1) {
                     Ok(first) if !first.rows.is_empty() => orphans.push(space),
-                    // A damaged key of another space can look like a space of its own.
-                    Ok(_) | Err(StoreError::Corrupted(_)) => {}
+                    Ok(_) => {}
+                    Err(StoreError::Lost(_)) => orphans.push(space),
                     Err(error) => return Err(error),
                 }
             }

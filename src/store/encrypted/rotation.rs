@@ -72,10 +72,9 @@ impl EncryptedStore {
     /// Encrypts the first rows of a range with the newest key.
     fn reseal(&self, space: &Space<'_>, range: KeyRange, rotation: &mut Rotation) -> Result<(), StoreError> {
         let Space { tenant, head, keys } = *space;
-        // This fails while a damaged key hides sound rows, so the old key stays.
-        let Rows { rows, rest } = space.scan(&self.tables.snapshot()?, &[range], STORE_STEP_BYTES)?.rows;
+        let (Rows { rows, rest }, lost) = space.step(&self.tables.snapshot()?, &[range], STORE_STEP_BYTES)?;
         let mut plain = Vec::new();
-        let mut unread = 0;
+        let mut unread = u64::from(lost.is_some());
         let mut seen = Vec::new();
         for row in &rows {
             let is_old = !row.value.starts_with(&keys.label());

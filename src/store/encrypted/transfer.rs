@@ -10,10 +10,11 @@ use std::io::{Read, Write};
 use bytes::Bytes;
 use glocal_core::limits::{EXPORT_BACKLOG_BYTES_MAX, STORE_STEP_BYTES};
 use glocal_core::name::{SiteName, TenantId};
-use glocal_stream::check::{Checker, Outline, UNREADABLE};
-use glocal_stream::store::{KeyRange, Row, TenantChanges};
+use glocal_stream::check::{Checker, Outline, Salvage, UNREADABLE};
+use glocal_stream::store::{KeyRange, Row, Rows, TenantChanges};
 
-use super::{Chore, EncryptedStore, Inspection, Space, Writer, admit, open_row, seal_rows, with_keys};
+use super::check::Space;
+use super::{Chore, EncryptedStore, Inspection, Writer, admit, open_row, seal_rows, with_keys};
 use crate::archive::{Archive, FORMER_STORE, Place};
 use crate::backend::Snapshot;
 use crate::edit::Edit;
@@ -59,6 +60,7 @@ impl Backlog {
 struct Reading {
     rest: Option<KeyRange>,
     checker: Checker,
+    salvage: Salvage,
     inspection: Inspection,
 }
 
@@ -67,12 +69,14 @@ impl Reading {
     fn step(&mut self, snapshot: &Snapshot<'_>, space: &Space<'_>) -> Result<Vec<Row>, StoreError> {
         let Some(range) = self.rest else { return Ok(Vec::new()) };
         // The export must gain on the publishers, so a step is larger than the commits that it waits for.
-        let scan = space.scan(snapshot, &[range], 16 * STORE_STEP_BYTES)?;
-        self.rest = scan.rows.rest.first().copied();
-        for _ in 0..scan.misplaced {
-            self.inspection.note_part(space.tenant.as_str(), "key");
+        let (Rows { mut rows, rest }, lost) = space.step(snapshot, &[range], 16 * STORE_STEP_BYTES)?;
+        self.rest = rest.first().copied();
+        if let Some(lost) = lost {
+            if !self.salvage.can_spare(lost) {
+                return Err(StoreError::Lost(lost));
+            }
+            self.inspection.note(space.tenant.as_str(), self.checker.lose(lost));
         }
-        let mut rows = scan.rows.rows;
         for row in &mut rows {
             row.value = match open_row(space.keys, space.tenant, row) {
                 Ok(opened) => opened.value,
@@ -84,6 +88,7 @@ impl Reading {
                 self.inspection.note(space.tenant.as_str(), finding);
             }
         }
+        rows.extend(self.salvage.stand_ins(&rows));
         Ok(rows)
     }
 }
@@ -109,7 +114,9 @@ impl EncryptedStore {
         // A tenant whose keys do not decrypt could not be exported afterwards, so it stays open.
         self.master.durable(&self.tables)?;
         self.master.open(tenant, &head)?;
-        self.depose(&mut writer, tenant, TenantHead { is_closed: true, ..head })
+        self.depose(&mut writer, tenant, TenantHead { is_closed: true, ..head })?;
+        self.conclude(writer);
+        Ok(())
     }
 
     /// Writes a consistent copy of a tenant's rows, encrypted with `key` or else with the master key. Returns the damaged and missing rows.
@@ -171,6 +178,7 @@ impl EncryptedStore {
             let backlog = self.writer()?.exports.insert(space, Backlog::default()).filter(|backlog| !backlog.has_gap);
             let backlog = backlog.ok_or_else(|| overtaken("was slower than the publishers, or the store failed"))?;
             outline.apply(&[], &rows);
+            reading.salvage.apply(&[], &rows);
             let mut step = Edit::default();
             let mut bytes = 0;
             for row in rows {
@@ -184,6 +192,7 @@ impl EncryptedStore {
             archive.write(&step)?;
             for edit in backlog.edits {
                 outline.apply(&edit.deleted, &edit.written);
+                reading.salvage.apply(&edit.deleted, &edit.written);
                 archive.write(&edit)?;
             }
         }
@@ -191,6 +200,10 @@ impl EncryptedStore {
             return Err(StoreError::Command(format!(
                 "the row {key} of '{tenant}' is missing, so no home could open an export; put the row back, or import a backup"
             )));
+        }
+        let (deleted, written) = reading.salvage.recount();
+        if !deleted.is_empty() {
+            archive.write(&Edit { deleted, written })?;
         }
         self.note_gaps(tenant, space, &mut reading.checker, &mut reading.inspection)?;
         archive.finish()?;
@@ -207,6 +220,8 @@ impl EncryptedStore {
         self.replaced(&writer, tenant, import)?;
         let master = self.master.durable(&self.tables)?;
         let space = writer.new_space();
+        // The tenant's rows must not be replaced with ones that belong on a damaged page.
+        self.tables.snapshot()?.stored_rows(space, &[KeyRange::ALL], 1)?;
         writer.imports.insert(space);
         drop(writer);
         let archive = Archive::open(input, import.key.unwrap_or(&master), tenant, import.place);
@@ -228,6 +243,7 @@ impl EncryptedStore {
             Err(_) => space,
         };
         writer.chores.push_back(Chore::Sweep(garbage));
+        self.conclude(writer);
         result.map(drop)
     }
 
@@ -273,6 +289,7 @@ impl EncryptedStore {
             }
             // The space is garbage until a head names it.
             self.tables.write_marked(space, edits, true)?;
+            self.conclude(writer);
             if bytes < STORE_STEP_BYTES {
                 break;
             }

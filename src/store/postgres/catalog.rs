@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use bytes::{Buf, Bytes};
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 
+use crate::address::address;
 use crate::edit::Edits;
 use crate::heads::{Entry, TenantHead};
-use crate::snapshot::address;
 
 const GARBAGE: &[u8] = b"\0\0\0\0\0\0\0\0g";
 const HEAD: &[u8] = b"\0\0\0\0\0\0\0\0h";

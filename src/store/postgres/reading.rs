@@ -15,8 +15,9 @@ use super::lease::Fence;
 use super::statement::Call;
 use super::{Length, Postgres, View};
 use crate::StoreError;
+use crate::address::{Address, address, key_in};
 use crate::limits::{PAGE_BYTES_MAX, PAGE_RANGES_MAX, PAGE_ROWS_MAX};
-use crate::snapshot::{Address, address, key_in, pass};
+use crate::snapshot::pass;
 
 const READ: Call = Call { function: "glocal_read", columns: "part, key, value" };
 

@@ -1,10 +1,10 @@
-//! Flipped bits in the files of a store.
+//! Flipped bits, and zeroed and outdated pages, in the database of a store.
 
 use std::collections::BTreeSet;
-use std::panic::catch_unwind;
 
 use glocal_stream::check::UNREADABLE;
 
+use super::pages::{Harm, History};
 use super::versions::downgrade;
 use super::*;
 use crate::StoreError;
@@ -43,9 +43,7 @@ fn reads(rows: &Model) -> Vec<KeyRange> {
 
 /// Closed store with three tenants, and with old versions of its pages.
 struct Original {
-    image: Image,
-    /// Content of the database.
-    file: Vec<u8>,
+    history: History,
     rows: [Model; 3],
 }
 
@@ -53,6 +51,7 @@ impl Original {
     fn new() -> Self {
         let site = Site::with(SMALL);
         let mut random = Random(1);
+        let mut earlier = Vec::new();
         let rows = TENANTS.map(|name| {
             let mut rows = rows_of_a_home(&mut random);
             for _ in 0..3 {
@@ -62,24 +61,32 @@ impl Original {
                 }
                 site.commit(writes(name, Term(0), &rows)).unwrap();
                 site.store.files().checkpoint().unwrap();
+                earlier.push(std::fs::read(site.path("streams.redb")).unwrap());
             }
             rows.into_iter().map(|row| (row.key, row.value)).collect()
         });
-        let mut image = site.stop();
-        Self { file: image.file("streams.redb").clone(), image, rows }
+        Self { history: History::new(site, earlier), rows }
+    }
+
+    fn without_copies() -> Self {
+        let mut original = Self::new();
+        original.history.image = original.history.image.without_copies();
+        original
+    }
+
+    fn flip(&self, bit: usize) -> Harm {
+        let page = bit / 8 / 4096;
+        let mut content = self.history.file[4096 * page..][..4096].to_vec();
+        content[bit / 8 % 4096] ^= 1 << (bit % 8);
+        Harm { page, content }
     }
 
     /// Returns a store in which one bit is flipped, or `None` if no checksum of redb covers this bit.
     fn flipped(&self, bit: usize) -> Option<Site> {
-        let mut image = self.image.clone();
-        image.file("streams.redb")[bit / 8] ^= 1 << (bit % 8);
-        let site = image.site(SMALL);
-        let path = site.path("streams.redb");
-        let verify = || redb::Database::builder().set_check_integrity_on_open(true).open_read_only(&path).is_ok();
-        (!catch_unwind(verify).unwrap_or(false)).then_some(site)
+        self.history.harmed(&self.flip(bit), SMALL)
     }
 
-    /// Makes all reads. Returns the rows that could be read, and true if a read has failed or has missed a message.
+    /// Makes all reads. Returns the rows that could be read, and true if a read has failed or has ended early.
     fn read_all(&self, site: &Site, bit: usize) -> (BTreeSet<(usize, Key)>, bool) {
         let mut readable = BTreeSet::new();
         let mut is_reported = false;
@@ -96,9 +103,8 @@ impl Original {
                     continue;
                 };
                 assert!(read.rows.iter().all(|row| rows.get(&row.key) == Some(&row.value)), "bit {bit}: wrong data");
-                // The keeper reports a message that its index names and that is missing.
                 let is_whole = read.rows.len() == rows.range(range.start..range.end).count();
-                assert!(is_whole || range.start.kind == Kind::Message, "bit {bit}: rows of {range:?} have vanished");
+                assert!(is_whole || !read.rest.is_empty(), "bit {bit}: rows of {range:?} have vanished");
                 is_reported |= !is_whole;
                 readable.extend(read.rows.iter().map(|row| (number, row.key)));
             }
@@ -106,8 +112,17 @@ impl Original {
         (readable, is_reported)
     }
 
-    /// Reads and changes a store with a flipped bit. Returns true if the damage was reported.
+    /// Reads and changes a store that is damaged at this bit. Returns true if a read has failed.
     fn check(&self, site: &Site, bit: usize) -> bool {
+        // The values are noise, so only findings about the database count.
+        let is_found = |found: crate::Inspection| {
+            found.findings.iter().any(|(_, one)| ["page", "repair", "head"].contains(&one.kind))
+        };
+        let is_in_header = bit < 8 * 4096;
+        assert!(
+            site.store.check(None, &mut |_| Ok(())).map_or(true, is_found) || is_in_header,
+            "bit {bit} is not found"
+        );
         let (readable, is_reported) = self.read_all(site, bit);
         // Work on a damaged store may fail. It must not take sound rows with it.
         for _ in 0..3 {
@@ -125,7 +140,7 @@ impl Original {
             for (number, key) in readable.into_iter().filter(|(number, key)| *number != 1 || !doomed.contains(key)) {
                 let tenant = tenant(TENANTS[number]);
                 let read = site.store.read(&tenant, &[KeyRange::new(key, key.next())], 1);
-                let is_kept = read.is_err() || key.kind == Kind::Message || read.is_ok_and(|read| read.rows.len() == 1);
+                let is_kept = read.is_ok_and(|read| read.rows.len() == 1);
                 assert!(is_kept, "bit {bit}: {key} of {tenant} is gone");
             }
             let left = site.store.read(&tenant(TENANTS[1]), &[doomed], usize::MAX);
@@ -151,92 +166,66 @@ impl Original {
     }
 }
 
-/// `GLOCAL_FLIPS` sets the number of bits, and `GLOCAL_FLIPS_SEED` chooses other ones.
+/// Tries harms, half of them without the copies of shared pages. `GLOCAL_FLIPS` sets their number, and `GLOCAL_FLIPS_SEED` chooses them.
+fn try_harms(word: &str, choose: fn(&Original, &mut Random) -> Vec<Harm>) {
+    let count = std::env::var("GLOCAL_FLIPS").map_or(16, |text| text.parse().unwrap());
+    let mut random = Random(std::env::var("GLOCAL_FLIPS_SEED").map_or(2, |text| text.parse().unwrap()));
+    for (original, copies) in [(Original::new(), "with"), (Original::without_copies(), "without")] {
+        let mut harms = choose(&original, &mut random);
+        harms.sort_by_cached_key(|_| random.next());
+        let sites = harms.iter().filter_map(|harm| Some((harm.page, original.history.harmed(harm, SMALL)?)));
+        let failures: Vec<_> =
+            sites.take(count / 2).map(|(page, site)| original.check(&site, 8 * 4096 * page)).collect();
+        let failed = failures.iter().filter(|has_failed| **has_failed).count();
+        println!("{} {word} {copies} copies: {failed} have failed a read, and the others none", failures.len());
+        assert!(failures.len() >= 8.min(count / 2));
+    }
+}
+
 #[test]
 fn no_flipped_bit_gives_wrong_data_or_deletes_anything_without_a_report() {
-    let flips = std::env::var("GLOCAL_FLIPS").map_or(20, |text| text.parse().unwrap());
-    let original = Original::new();
-    let mut random = Random(std::env::var("GLOCAL_FLIPS_SEED").map_or(2, |text| text.parse().unwrap()));
-    let pages: Vec<_> = original.file.chunks(4096).map(|page| page.iter().any(|byte| *byte != 0)).collect();
-    let mut reported = 0;
-    let bits = std::iter::repeat_with(|| usize::try_from(random.below(8 * original.file.len() as u64)).unwrap());
-    let sites = bits.filter(|bit| pages[bit / 8 / 4096]).filter_map(|bit| Some((bit, original.flipped(bit)?)));
-    for (bit, site) in sites.take(flips) {
-        reported += usize::from(original.check(&site, bit));
-    }
-    println!("{flips} flipped bits: {reported} were reported, and the others changed no read");
-    assert!(reported > flips / 2);
+    try_harms("flipped bits", |original, random| {
+        let file = &original.history.file;
+        let pages: Vec<_> = file.chunks(4096).map(|page| page.iter().any(|byte| *byte != 0)).collect();
+        let bits = std::iter::repeat_with(|| usize::try_from(random.below(8 * file.len() as u64)).unwrap());
+        bits.filter(|bit| pages[bit / 8 / 4096]).take(10_000).map(|bit| original.flip(bit)).collect()
+    });
 }
 
-/// Writes are misled as reads are. With `GLOCAL_FLIPS`, each key of the tenant is damaged.
 #[test]
-fn a_damaged_key_makes_no_change_go_to_the_wrong_place() {
-    let is_long = std::env::var_os("GLOCAL_FLIPS").is_some();
-    let original = Original::new();
-    let keys: Vec<_> = original.rows[1].keys().copied().collect();
-    let first_message = keys.iter().position(|key| key.kind == Kind::Message).unwrap();
-    // The space becomes higher or lower, and the number of a message becomes that of a neighbour.
-    let flips = [(7, 2), (7, 1), (20, 1)];
-    // Searches in a leaf compare with the first of these keys early. The second one ends its leaf, so a branch has it, too.
-    let keys = if is_long { keys } else { vec![keys[first_message - 14], key(13)] };
-    for key in keys {
-        let address = crate::snapshot::address(2, key);
-        let copies =
-            (0..original.file.len()).filter(|at| original.file[*at] == 0 && original.file[*at..].starts_with(&address));
-        let bits = copies.flat_map(|at| flips.iter().map(move |(byte, bit)| 8 * (at + byte) + bit));
-        let checked = bits.filter_map(|bit| Some(original.check(&original.flipped(bit)?, bit)));
-        assert!(checked.count() > 0, "{key}");
-    }
+fn no_zeroed_page_gives_wrong_data_or_deletes_anything_without_a_report() {
+    try_harms("zeroed pages", |original, _| original.history.zeroed());
 }
 
-/// The second pair of bytes of a page counts its entries. With `GLOCAL_FLIPS`, each of its bits is flipped.
+#[test]
+fn no_outdated_page_gives_wrong_data_or_deletes_anything_without_a_report() {
+    try_harms("outdated pages", |original, _| original.history.outdated());
+}
+
+/// The second pair of bytes of a page counts its entries. redb would take other children or values for the true ones.
 #[test]
 fn no_flipped_bit_in_the_count_of_a_page_hides_rows() {
-    let offsets = if std::env::var_os("GLOCAL_FLIPS").is_some() { Vec::from_iter(16..32) } else { vec![18, 22] };
-    let original = Original::new();
-    let pages = original.file.chunks(4096).enumerate().skip(1).filter(|(_, page)| page[0] != 0);
-    // A branch, of type 2, has few entries, so its low bits matter. With the bit 21, its children are read from empty space.
-    let of_branch = |page: &[u8]| if page[0] == 2 { &[16, 17, 18, 21][..] } else { &[] };
-    let offsets = |page: &[u8]| offsets.iter().chain(of_branch(page)).copied();
-    for bit in pages.flat_map(|(number, page)| offsets(page).map(move |offset| 8 * 4096 * number + offset)) {
+    let original = Original::without_copies();
+    let pages = original.history.file.chunks(4096).enumerate().skip(1).filter(|(_, page)| page[0] != 0);
+    for bit in pages.map(|(number, _)| 8 * 4096 * number + 16) {
         if let Some(site) = original.flipped(bit) {
             original.check(&site, bit);
         }
     }
 }
 
-/// A leaf lists the ends of its values after its count. The last of them is also the length of the page.
+/// With another format, no page would be verified.
 #[test]
-fn a_wrong_length_of_a_page_stops_no_checkpoint() {
-    let original = Original::new();
-    let has_messages =
-        |page: &[u8]| page[0] == 1 && page.windows(9).any(|bytes| bytes == &crate::snapshot::address(2, key(1))[..9]);
-    let pages = original.file.chunks(4096).enumerate().filter(|(_, page)| has_messages(page));
-    let bits = pages.map(|(number, page)| 8 * (4096 * number + 4 * usize::from(page[2]) + 3));
-    let checked = bits.filter_map(|bit| Some(original.check(&original.flipped(bit)?, bit)));
-    assert!(checked.count() >= 2);
-}
-
-#[test]
-fn a_wrong_number_of_rows_in_the_table_of_segments_stops_no_checkpoint() {
-    let original = Original::new();
-    // A leaf of this table has a small number as its first key.
-    let is_of_segments = |page: &[u8]| page[0] == 1 && page[4] != 0 && page[5..12] == [0; 7];
-    let pages = original.file.chunks(4096).enumerate().filter(|(_, page)| is_of_segments(page));
-    let bits = pages.flat_map(|(number, _)| [16, 17].map(|offset| 8 * 4096 * number + offset));
-    let checked = bits.filter_map(|bit| Some(original.check(&original.flipped(bit)?, bit)));
-    assert!(checked.count() >= 2);
-}
-
-/// With another format, the check of redb's own tables would find nothing, and say nothing.
-#[test]
-fn redb_writes_the_format_whose_tables_are_checked() {
+fn redb_writes_the_format_whose_pages_are_verified() {
     let site = Site::new();
     site.fill("acme", 3);
     let site = site.restart();
-    let (format, is_checked) = crate::bookkeeping::coverage(&std::fs::read(site.path("streams.redb")).unwrap());
-    assert_eq!(format, 3, "redb has a new format: compare the offsets in bookkeeping.rs with it");
-    assert!(is_checked, "bookkeeping.rs does not understand the header that redb writes");
+    let header = crate::page::Header(*std::fs::read(site.path("streams.redb")).unwrap().first_chunk().unwrap());
+    assert_eq!(header.format(), 3, "redb has a new format: compare the offsets in page.rs with it");
+    assert!(
+        header.tables().and(header.own_tables()).is_some(),
+        "page.rs does not understand the header that redb writes"
+    );
 }
 
 #[test]
@@ -250,7 +239,7 @@ fn damage_in_the_lists_of_free_pages_is_repaired_without_loss() {
     };
     let mut repaired = 0;
     // The third byte of a page counts its entries.
-    for bit in (4096..original.file.len()).step_by(4096).map(|page| 8 * (page + 2) + 5) {
+    for bit in (4096..original.history.file.len()).step_by(4096).map(|page| 8 * (page + 2) + 5) {
         let Some(site) = original.flipped(bit).filter(find_damage) else { continue };
         repaired += 1;
         site.fill("dora", 50);
@@ -263,8 +252,8 @@ fn damage_in_the_lists_of_free_pages_is_repaired_without_loss() {
 #[test]
 fn an_empty_or_shortened_file_is_refused_with_the_next_step_and_is_not_changed() {
     let original = Original::new();
-    for length in [0, 100, 4096, original.file.len() / 2] {
-        let mut image = original.image.clone();
+    for length in [0, 100, 4096, original.history.file.len() / 2] {
+        let mut image = original.history.image.clone();
         image.file("streams.redb").truncate(length);
         let site = image.site(SMALL);
         refused(site.store.own(&tenant("acme")), "move streams.redb, streams.log and streams.values away");
@@ -344,12 +333,12 @@ fn an_upgrade_does_not_certify_a_head_that_has_lost_its_rows() {
 }
 
 #[test]
-fn a_key_that_ends_a_read_early_is_reported_and_a_rotation_keeps_the_rows_behind_it() {
+fn a_damaged_page_is_reported_and_a_rotation_keeps_the_rows_behind_it() {
     let site = Site::with(INLINE);
     let acme = tenant("acme");
     let rows: Vec<_> = (1..=50).map(|number| row(number, vec![7; 3000])).collect();
     site.commit(writes("acme", Term(0), &rows)).unwrap();
-    let address = crate::snapshot::address(site.raw("acme").0, key(10));
+    let address = crate::address::address(site.raw("acme").0, key(10));
     let mut image = site.stop();
     let file = image.file("streams.redb");
     // A leaf with one row has its key after eight bytes.
@@ -358,13 +347,18 @@ fn a_key_that_ends_a_read_early_is_reported_and_a_rotation_keeps_the_rows_behind
     }
     let site = image.site(INLINE);
     assert!(!site.store.check(None, &mut |_| Ok(())).unwrap().findings.is_empty());
-    assert!(site.store.export(&acme, None, &mut Vec::new()).is_err());
+    assert!(
+        site.store.export(&acme, None, &mut Vec::new()).unwrap().findings.iter().any(|(_, found)| found.kind == "page")
+    );
     site.store.own(&acme).unwrap();
     // Rows of the memtable must not carry a read over the hidden ones.
     site.commit(writes("acme", Term(0), &[row(60, vec![7; 3000]), row(61, vec![7; 3000])])).unwrap();
-    assert!(site.store.read(&acme, &[KeyRange::ALL], 10 * 3000).is_err());
+    let read = site.store.read(&acme, &[KeyRange::ALL], usize::MAX).unwrap();
+    assert_eq!(read.rows, rows[..9]);
+    refused(site.store.read(&acme, &read.rest, usize::MAX), "a page of streams.redb is damaged");
     site.store.rotate(&acme).unwrap();
     while site.store.tend() {}
+    refused(site.store.is_rotating(&acme), "the old key of 'acme' is kept");
     let read = site.store.read(&acme, &[KeyRange::new(key(40), key(41))], usize::MAX).unwrap();
     assert_eq!(read.rows, rows[39..40]);
 }

@@ -4,7 +4,7 @@ use glocal_stream::key::{Key, Kind};
 use glocal_stream::store::{CommitError, KeyRange, Row, Term};
 
 use super::{Image, Limits, SMALL, Site, key, refused, row, tenant, writes};
-use crate::snapshot::address;
+use crate::address::address;
 
 const TENANTS: [&str; 3] = ["a", "b", "c"];
 
@@ -28,7 +28,7 @@ fn damaged() -> Image {
 fn read(site: &Site, name: &str, numbers: std::ops::Range<u64>) -> Option<Vec<Row>> {
     site.store.own(&tenant(name)).unwrap();
     let range = KeyRange::new(key(numbers.start), key(numbers.end));
-    site.store.read(&tenant(name), &[range], usize::MAX).ok().map(|read| read.rows)
+    site.store.read(&tenant(name), &[range], usize::MAX).ok().filter(|read| read.rest.is_empty()).map(|read| read.rows)
 }
 
 fn read_key(site: &Site, key: Key) -> Vec<Row> {
@@ -95,4 +95,37 @@ fn held_changes_have_a_limit_that_refuses_only_rows_behind_the_fence() {
     site.delete("b", 490..510);
     site.store.files().checkpoint().unwrap();
     site.commit(writes("b", Term(0), &rows)).unwrap();
+}
+
+#[test]
+fn deletions_beside_a_damaged_page_are_held_only_for_its_margins() {
+    let site = damaged().site(Limits { held_bytes: 5000, ..SMALL });
+    for start in (0..1000).step_by(25) {
+        site.delete("b", start..start + 25);
+        site.store.files().checkpoint().unwrap();
+    }
+    for start in (1000..2000).step_by(100) {
+        let rows: Vec<_> = (start..start + 100).map(|number| row(number, vec![7; 200])).collect();
+        site.commit(writes("b", Term(0), &rows)).unwrap();
+        site.store.files().checkpoint().unwrap();
+        assert_eq!(read(&site, "b", 0..3000), Some(rows));
+        site.delete("b", start..start + 100);
+    }
+    site.commit(writes("b", Term(0), &[row(500, "the limit of held changes is not reached")])).unwrap();
+    let site = site.restart();
+    assert_eq!(read(&site, "b", 0..3000).unwrap().len(), 1);
+
+    site.store.erase(&tenant("b"), None).unwrap();
+    site.settle();
+    assert!(site.store.files().snapshot().unwrap().garbage().unwrap().is_empty());
+    assert!(site.rows("a").len() == 1000 && site.rows("c").len() == 1000);
+    assert!(
+        site.restart()
+            .store
+            .check(None, &mut |_| Ok(()))
+            .unwrap()
+            .findings
+            .iter()
+            .all(|(_, one)| one.kind == "message")
+    );
 }

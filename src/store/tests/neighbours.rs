@@ -4,7 +4,7 @@ use glocal_stream::key::{Key, Kind};
 use glocal_stream::store::{KeyRange, Row, Term};
 
 use super::{Image, Model, Random, SMALL, Site, key, tenant, writes};
-use crate::snapshot::address;
+use crate::address::address;
 
 const TENANTS: [&str; 3] = ["acme", "beta", "cora"];
 
@@ -56,26 +56,23 @@ fn failed_reads(site: &Site, name: &str, model: &Model) -> Vec<KeyRange> {
     ranges
 }
 
-/// With `GLOCAL_FLIPS`, each bit of the space and of the kind is flipped, in more rows.
 #[test]
-fn a_damaged_key_fails_no_read_of_another_tenant() {
-    let is_long = std::env::var_os("GLOCAL_FLIPS").is_some();
-    let all_bits = (0..9).flat_map(|offset| (0..8).map(move |bit| (offset, 1 << bit)));
-    let bits = if is_long { all_bits.collect() } else { vec![(0, 0x80), (7, 1), (7, 2), (8, 0x40)] };
+fn a_damaged_key_in_a_shared_page_fails_no_read_and_is_reported_once() {
     let (image, models) = store([250, 10, 10]);
     let owned: Vec<_> = models[1].keys().copied().collect();
-    let keys = if is_long { owned } else { vec![owned[0], owned[5], owned[13]] };
-    for (key, (offset, bits)) in keys.iter().flat_map(|key| bits.iter().map(move |flip| (*key, *flip))) {
+    for (key, offset, bits) in [(owned[0], 0, 0x80), (owned[5], 7, 1), (owned[13], 8, 0x40)] {
         let site = flipped(&image, &address(2, key), offset, bits);
-        let case = format!("{key}, byte {offset}, bits {bits}");
-        for number in [0, 2] {
-            assert_eq!(failed_reads(&site, TENANTS[number], &models[number]), [], "{case}: {}", TENANTS[number]);
+        for (name, model) in TENANTS.iter().zip(&models) {
+            assert_eq!(failed_reads(&site, name, model), [], "{key}: {name}");
         }
-        assert!(!failed_reads(&site, TENANTS[1], &models[1]).is_empty(), "{case}: its owner has noticed nothing");
-        site.export("cora");
-        let findings = site.store.check(Some(&tenant("cora")), &mut |_| Ok(())).unwrap().findings;
-        // The values are noise, so only their keys count here.
-        assert!(findings.iter().all(|(_, finding)| !["page", "key"].contains(&finding.kind)), "{case}");
+        let repairs = |site: &Site| {
+            let findings = site.store.check(None, &mut |_| Ok(())).unwrap().findings;
+            findings.iter().filter(|(_, finding)| finding.kind == "repair").count()
+        };
+        assert!(site.store.warnings()[0].contains("has repaired damaged pages"));
+        assert_eq!([repairs(&site), repairs(&site), site.store.warnings().len()], [1, 0, 0]);
+        let site = site.stop().without_copies().site(SMALL);
+        assert!(site.rows(TENANTS[1]) == models[1], "the page is restored in its place");
     }
 }
 
@@ -84,7 +81,7 @@ fn a_damaged_name_hides_no_head_of_another_tenant() {
     let (image, models) = store([10; 3]);
     // The name of 'beta' becomes the highest one, the lowest one, and no text.
     for bits in [0x10, 0x20, 0x80] {
-        let mut image = image.clone();
+        let mut image = image.clone().without_copies();
         let file = image.file("streams.redb");
         let heads = [&b"acmebetacora"[..], &1_u64.to_le_bytes()].concat();
         let places: Vec<_> = (0..file.len()).filter(|at| file[*at..].starts_with(&heads)).collect();

@@ -33,7 +33,7 @@ pub(crate) struct Recorder {
 #[derive(Debug, Default)]
 pub(super) struct Gate {
     lock: Mutex<()>,
-    arrivals: AtomicU64,
+    pub(super) arrivals: AtomicU64,
 }
 
 impl Gate {

@@ -7,7 +7,7 @@ use redb::{ReadableDatabase, TableDefinition};
 use super::{INLINE, Image, Limits, REPLACE, SMALL, Site, refused, tenant, writes};
 use crate::version::FORMAT;
 
-const REFUSAL: &str = "has format version 7; this release reads up to version 6";
+const REFUSAL: &str = "has format version 9; this release reads up to version 8";
 
 const fn table(name: &str) -> TableDefinition<'_, (), (u64, u64)> {
     TableDefinition::new(name)
@@ -76,6 +76,24 @@ fn an_old_database_beside_newer_segments_is_refused_and_they_stay() {
     assert!(!site.store.tend() && site.segments().len() == 1);
 }
 
+#[test]
+fn a_store_that_an_earlier_release_has_left_in_use_opens_with_its_log_and_gets_the_present_version() {
+    for (earlier, present) in [(5, 7), (6, 8)] {
+        let site = Site::new();
+        site.fill("acme", 1);
+        let rows = site.fill("acme", 3);
+        let site = site.kill().without_copies().site(Limits::DEFAULT);
+        let database = redb::Database::open(site.path("streams.redb")).unwrap();
+        let transaction = database.begin_write().unwrap();
+        transaction.open_table(FORMAT).unwrap().insert((), earlier).unwrap();
+        transaction.commit().unwrap();
+        drop(database);
+        assert_eq!(site.rows("acme"), rows);
+        let site = site.restart();
+        assert_eq!(crate::version::of_file(&site.path("streams.redb"), &site.store.files().copies), Some(present));
+    }
+}
+
 /// Returns a closed store with rows, whose database has the next version. `crashes` leaves it in need of a repair.
 fn newer_store(crashes: bool) -> tempfile::TempDir {
     let site = Site::new();
@@ -84,7 +102,7 @@ fn newer_store(crashes: bool) -> tempfile::TempDir {
     let path = site.dir.path().join("streams.redb");
     let database = redb::Database::open(&path).unwrap();
     let transaction = database.begin_write().unwrap();
-    transaction.open_table(FORMAT).unwrap().insert((), 7).unwrap();
+    transaction.open_table(FORMAT).unwrap().insert((), 9).unwrap();
     transaction.commit().unwrap();
     let while_open = std::fs::read(&path).unwrap();
     drop(database);
@@ -131,7 +149,7 @@ fn a_newer_export_is_refused_and_replaces_nothing() {
 #[test]
 fn store_and_export_get_their_next_version_with_the_first_source() {
     let version = |site: Site| {
-        let of = |site: &Site| crate::version::of_file(&site.path("streams.redb")).unwrap();
+        let of = |site: &Site| crate::version::of_file(&site.path("streams.redb"), &site.store.files().copies).unwrap();
         // An earlier release would replay only a part of the log, so it must refuse a store that was not stopped.
         let killed = site.restart();
         let in_use = of(&killed);
@@ -148,7 +166,7 @@ fn store_and_export_get_their_next_version_with_the_first_source() {
     let (before, site) = version(site);
     site.commit(writes("acme", Term(0), &rows_of_a_source())).unwrap();
     let (after, site) = version(site);
-    assert_eq!([before, after], [[5, 3], [6, 4]]);
+    assert_eq!([before, after], [[7, 3], [7, 4]]);
 
     let export = site.export("acme");
     assert!(export.starts_with(b"glocal-streams-3") && site.export("beta").starts_with(b"glocal-streams-2"));
@@ -156,5 +174,5 @@ fn store_and_export_get_their_next_version_with_the_first_source() {
     let other = Site::new();
     other.store.import(&tenant("acme"), crate::Import { key: Some(&key), ..REPLACE }, &mut &export[..]).unwrap();
     assert_eq!(other.rows("acme"), site.rows("acme"));
-    assert_eq!(version(other).0, [6, 4]);
+    assert_eq!(version(other).0, [8, 4]);
 }

@@ -1,22 +1,33 @@
 //! Brake for the tenants that fill the store faster than its checkpoints empty it.
 //!
 //! While the store is behind, it has a fixed room left. A tenant is held when it has taken a part of the room that is still free, as with
-//! dynamic thresholds in the buffers of switches (Choudhury and Hahne, 1998). So any number of floods leaves room for small tenants.
+//! dynamic thresholds in the buffers of switches (Choudhury and Hahne, 1998).
+//!
+//! That part is known to be exceeded only after a commit, and one atomic batch can be far larger. So the track of backlogs stops as a
+//! whole when it has taken half of the room. Any number of floods thus leaves room for small tenants.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{BEHIND_ROOM_BYTES, BEHIND_ROOM_PARTS, BEHIND_ROW_BYTES_MIN};
 
-use super::Changes;
-use crate::load::Load;
+use super::{Changes, Track};
+use crate::key::Kind;
+use crate::load::{LARGE_VALUE_BYTES, Load, SEPARATED_BYTES};
+
+/// Rows of the commit of one publish: usage, state, index and message. Only the last one is new.
+const SPARSE_COMMIT_ROWS: u64 = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Brake {
     is_on: bool,
     /// Room that each tenant has taken since the store fell behind.
     written: BTreeMap<TenantKey, u64>,
-    total: u64,
+    /// Room that the sparse track has taken.
+    sparse_total: u64,
+    backlog_total: u64,
+    /// The latter without the values that went straight to a segment.
+    backlog_logged: u64,
     held: BTreeSet<TenantKey>,
 }
 
@@ -34,17 +45,29 @@ impl Brake {
         self.held.contains(&tenant)
     }
 
+    /// Returns true if a track must begin no commit.
+    pub(super) fn stops(&self, track: Track) -> bool {
+        track == Track::Backlog && self.backlog_logged >= BEHIND_ROOM_BYTES / 2
+    }
+
     /// Counts the changes of a commit that begins.
-    pub(super) fn charge(&mut self, changes: &Changes) {
+    pub(super) fn charge(&mut self, track: Track, changes: &Changes) {
         if !self.is_on {
             return;
         }
-        let bytes = room_for(changes);
+        let load = Load::default().with(&changes.deleted, &changes.written);
+        let (bytes, total) = match track {
+            Track::Sparse => (sparse_room_for(load), &mut self.sparse_total),
+            Track::Backlog => {
+                self.backlog_logged += room_for(Load { bytes: load.bytes - separated_bytes(changes), ..load });
+                (room_for(load), &mut self.backlog_total)
+            }
+        };
         let written = self.written.entry(changes.tenant).or_default();
         *written += bytes;
-        self.total += bytes;
-        // One commit of large messages can exceed the room, but it goes to a segment. It must not hold the small tenants.
-        let free = BEHIND_ROOM_BYTES.saturating_sub(self.total).max(BEHIND_ROOM_BYTES / BEHIND_ROOM_PARTS);
+        *total += bytes;
+        // One commit of large messages can exceed the room, but it goes to a segment. It must not hold the other tenants.
+        let free = BEHIND_ROOM_BYTES.saturating_sub(*total).max(BEHIND_ROOM_BYTES / BEHIND_ROOM_PARTS);
         if *written >= free / BEHIND_ROOM_PARTS {
             self.held.insert(changes.tenant);
         }
@@ -52,15 +75,26 @@ impl Brake {
 }
 
 /// Returns the room that changes take in a memtable, in bytes. It is full by the size of its values, or by the weight of its rows.
-fn room_for(changes: &Changes) -> u64 {
-    let load = Load::default().with(&changes.deleted, &changes.written);
+fn room_for(load: Load) -> u64 {
     load.bytes.max(load.rows * BEHIND_ROW_BYTES_MIN)
+}
+
+/// The same for a commit on the sparse track. Most of its rows replace those of the last one, but it takes a block of the log.
+fn sparse_room_for(load: Load) -> u64 {
+    room_for(Load { rows: (load.rows / SPARSE_COMMIT_ROWS).max(SPARSE_COMMIT_ROWS), ..load })
+}
+
+/// Returns the size of the values that an embedded store writes to a segment instead of its log.
+fn separated_bytes(changes: &Changes) -> u64 {
+    let messages = changes.written.iter().filter(|row| row.key.kind == Kind::Message);
+    let bytes: usize = messages.map(|row| row.value.len()).filter(|bytes| *bytes >= LARGE_VALUE_BYTES).sum();
+    if bytes >= SEPARATED_BYTES { bytes as u64 } else { 0 }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::key::{Key, Kind};
+    use crate::key::Key;
     use crate::store::{KeyRange, Row, Term};
 
     const TENANT: TenantKey = TenantKey(0);
@@ -68,7 +102,7 @@ mod tests {
     fn is_held_after(deleted: Vec<KeyRange>, written: Vec<Row>) -> bool {
         let mut brake = Brake::default();
         brake.apply();
-        brake.charge(&Changes { tenant: TENANT, term: Term(1), deleted, written });
+        brake.charge(Track::Backlog, &Changes { tenant: TENANT, term: Term(1), deleted, written });
         brake.holds(TENANT)
     }
 

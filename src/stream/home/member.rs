@@ -109,9 +109,11 @@ impl Member {
         self.unsent.bytes() > HOME_UNSENT_BYTES_MAX.min(self.keeper.memory_bytes_max / 4)
     }
 
-    /// Returns true if the tenant has work, and no backlog.
+    /// Returns true if the tenant has work, and no backlog. An atomic batch counts as one, because a single step stores it.
     pub(super) fn is_sparse(&self, now: Time) -> bool {
-        !self.has_turn && self.queue_bytes <= SPARSE_BYTES_MAX && self.wakes_at().is_some_and(|time| time <= now)
+        !self.has_turn
+            && self.queue_bytes + self.keeper.atomic_bytes() <= SPARSE_BYTES_MAX
+            && self.wakes_at().is_some_and(|time| time <= now)
     }
 
     /// Reserves the keeper's memory in the tenant's account, and tells the keeper its present limit.

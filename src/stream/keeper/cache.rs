@@ -43,6 +43,8 @@ pub(super) struct Cache {
     rows: BTreeMap<Key, Value>,
     /// Ranges, as start and end, that have no rows besides those in `rows`.
     known: BTreeMap<Key, Key>,
+    /// Ranges of damaged pages. The readers of their rows get an error, unless the cache has the row.
+    lost: Vec<KeyRange>,
     /// Rows that were written or deleted, with the number of their commit.
     written: HashMap<Key, u64>,
     /// Those of these rows that belong to the next commit.
@@ -99,6 +101,9 @@ impl Cache {
 
     /// Asks for a range, but only up to the next cached row. So a damaged row does not hide the rows before it.
     fn missing(&self, start: Key, end: Key) -> StepError {
+        if self.lost.iter().any(|lost| lost.contains(&start)) {
+            return ApiError::damaged().into();
+        }
         let next_cached = self.rows.range(start..end).next().map(|(key, _)| *key);
         StepError::Missing(KeyRange::new(start, next_cached.unwrap_or(end)))
     }
@@ -260,6 +265,12 @@ impl Cache {
         true
     }
 
+    /// Notes that the store cannot tell which rows a range has.
+    pub(super) fn give_lost(&mut self, range: KeyRange) {
+        self.added_bytes += OVERHEAD_BYTES as u64;
+        self.lost.push(range);
+    }
+
     /// Returns true if the cache has a row, or knows that it does not exist.
     pub(super) fn knows(&self, key: Key) -> bool {
         self.row(key, key).is_ok()
@@ -305,7 +316,7 @@ impl Cache {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.rows.is_empty() && self.known.is_empty() && self.written.is_empty()
+        self.rows.is_empty() && self.known.is_empty() && self.lost.is_empty() && self.written.is_empty()
     }
 
     /// Forgets all rows that the store has.
@@ -316,6 +327,7 @@ impl Cache {
         self.written = written.into_iter().filter(|(_, commit)| *commit > self.commits_stored).collect();
         self.rows = self.written.keys().filter_map(|key| rows.remove_entry(key)).collect();
         self.known = BTreeMap::new();
+        self.lost = Vec::new();
         self.added_bytes = 0;
     }
 }

@@ -63,12 +63,16 @@ impl Keeper {
     pub(crate) fn give(&mut self, asked: KeyRange, result: Result<Rows, ReadError>) -> Result<(), ReadError> {
         let ahead = std::mem::take(&mut self.ahead);
         let Rows { rows, rest } = match result {
-            Err(ReadError::Damaged(_)) if !self.rebuilds.is_empty() => {
+            Err(ReadError::Damaged(_) | ReadError::Lost(_)) if !self.rebuilds.is_empty() => {
                 self.rebuild(None);
                 return Ok(());
             }
             Err(ReadError::Damaged(key)) if self.is_open() && self.cache.give_damaged(key) => {
                 self.note_damaged(key);
+                return Ok(());
+            }
+            Err(ReadError::Lost(lost)) if self.is_open() => {
+                self.note_lost(asked, lost);
                 return Ok(());
             }
             result => result?,

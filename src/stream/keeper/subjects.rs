@@ -15,6 +15,20 @@ use crate::rows::{Entry, SubjectRow};
 /// Number of sequences in the row of a subject. Older messages are found in the index.
 const NEWEST: usize = 64;
 
+impl SubjectRow {
+    /// Counts a message that is newer than all others.
+    pub(super) fn add(&mut self, seq: u64) {
+        if self.messages == 0 {
+            self.from = seq;
+        }
+        self.messages += 1;
+        // Only a forged row names later sequences. The encoding needs them in order.
+        self.newest.truncate(self.newest.partition_point(|other| *other < seq));
+        self.newest.push(seq);
+        self.newest.drain(..self.newest.len().saturating_sub(NEWEST));
+    }
+}
+
 impl Keeper {
     /// Returns the row of a subject. It does not count messages from [`crate::rows::StateRow::unrecorded`] on.
     pub(super) fn subject(&self, stream: StreamId, subject: &str) -> Result<SubjectRow, StepError> {
@@ -48,13 +62,8 @@ impl Keeper {
         state.unrecorded = entry.seq + 1;
         if row.messages == 0 {
             state.subjects += 1;
-            row.from = entry.seq;
         }
-        row.messages += 1;
-        // Only a forged row names later sequences. The encoding needs them in order.
-        row.newest.truncate(row.newest.partition_point(|seq| *seq < entry.seq));
-        row.newest.push(entry.seq);
-        row.newest.drain(..row.newest.len().saturating_sub(NEWEST));
+        row.add(entry.seq);
         self.put_subject(stream, &entry.subject, &row);
         Ok(Progress::More)
     }

@@ -123,6 +123,8 @@ pub(super) struct Home {
     pub(super) is_cold: bool,
     /// Row that does not decrypt.
     pub(super) damaged: Option<Key>,
+    /// Keys of a damaged page, and those among them that were written or deleted since.
+    pub(super) lost: Option<(KeyRange, Vec<KeyRange>)>,
     /// Highest cost of one step.
     pub(super) largest_step: u64,
     /// Wall-clock time at the start.
@@ -171,6 +173,7 @@ impl Home {
             fails: None,
             is_cold: false,
             damaged: None,
+            lost: None,
             largest_step: 0,
             start_ns: START_NS,
             meter: Meter::default(),
@@ -200,7 +203,8 @@ impl Home {
         let mut rows = Rows::default();
         let mut bytes = 0;
         for (index, range) in ranges.iter().enumerate() {
-            for (key, value) in self.rows.range(range.start..range.end) {
+            let lost = self.first_lost(*range);
+            for (key, value) in self.rows.range(range.start..lost.map_or(range.end, |lost| lost.start)) {
                 if bytes >= self.read_bytes {
                     rows.rest = [&[KeyRange::new(*key, range.end)], &ranges[index + 1..]].concat();
                     return Ok(rows);
@@ -212,8 +216,23 @@ impl Home {
                 *self.meter.rows_read.entry(key.kind).or_default() += 1;
                 rows.rows.push(Row { key: *key, value: value.clone() });
             }
+            if let Some(lost) = lost {
+                rows.rest = [&[KeyRange::new(lost.start, range.end)], &ranges[index + 1..]].concat();
+                return if index == 0 && rows.rows.is_empty() { Err(ReadError::Lost(lost)) } else { Ok(rows) };
+            }
         }
         Ok(rows)
+    }
+
+    fn first_lost(&self, range: KeyRange) -> Option<KeyRange> {
+        let (page, changed) = self.lost.as_ref()?;
+        let mut start = page.start.max(range.start).first_possible();
+        while let Some(change) = changed.iter().find(|change| change.contains(&start)) {
+            start = change.end.first_possible();
+        }
+        let later = changed.iter().map(|change| change.start).filter(|key| *key > start);
+        let end = later.fold(page.end.min(range.end), Key::min);
+        (start < end).then_some(KeyRange::new(start, end))
     }
 
     /// Stores all changes, and returns the answers that may leave.
@@ -226,6 +245,9 @@ impl Home {
         }
         let (deleted, written) = self.keeper.changes();
         written.iter().for_each(|row| *self.meter.rows_written.entry(row.key.kind).or_default() += 1);
+        if let Some((_, changed)) = &mut self.lost {
+            changed.extend(written.iter().map(|row| KeyRange::new(row.key, row.key.next())).chain(deleted.clone()));
+        }
         let fails = self.fails.take();
         if fails != Some(false) {
             for range in deleted {

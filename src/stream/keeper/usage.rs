@@ -105,9 +105,14 @@ impl Keeper {
         let message_bytes = catalog.open as u64 * OPEN_BYTES + catalog.chosen as u64 * CHOSEN_BYTES;
         let config_bytes = catalog.config_bytes + self.sources.all.len() as u64 * SOURCE_BYTES;
         let reader_bytes = catalog.pulls as u64 * PULL_BYTES + catalog.run_bytes as u64;
-        let committing_bytes = self.job.as_ref().and_then(|job| job.commit.as_ref()).map_or(0, |commit| commit.bytes());
-        let batch_bytes = self.atomic_batches.bytes() + committing_bytes + self.fast_batches.bytes();
+        let batch_bytes = self.atomic_bytes() + self.fast_batches.bytes();
         config_bytes + self.ids.bytes() + message_bytes + reader_bytes + batch_bytes + self.advisories.bytes()
+    }
+
+    /// Returns the memory of the atomic batches that are open or being checked.
+    pub(crate) fn atomic_bytes(&self) -> u64 {
+        let committing = self.job.as_ref().and_then(|job| job.commit.as_ref());
+        self.atomic_batches.bytes() + committing.map_or(0, |commit| commit.bytes())
     }
 
     /// Returns true if there is memory for more pulls and leases.

@@ -43,6 +43,8 @@ async fn a_damaged_job_is_set_aside_and_a_damaged_head_refuses_only_its_tenant()
     // This is the address of message 4 in the first space. Its value of 30 kB follows it in a segment.
     let address = [&1_u64.to_be_bytes()[..], &[10], &1_u32.to_be_bytes(), &4_u64.to_be_bytes(), &[0; 8]].concat();
     assert!(flip(&state_dir(&fabric).join("streams.values"), &address, 1000) > 0);
+    // The home would restore the page of the heads from its copy.
+    std::fs::remove_file(state_dir(&fabric).join("streams.copies")).unwrap();
     // In the table of heads, the first value follows the last name.
     let heads = [&b"tenantAtenantB"[..], &[1, 0, 0, 0, 0, 0, 0, 0]].concat();
     assert!(flip(&state_dir(&fabric).join("streams.redb"), &heads, 13) > 0);
@@ -74,6 +76,28 @@ async fn a_damaged_job_is_set_aside_and_a_damaged_head_refuses_only_its_tenant()
     operate(&fabric, REGION_A, "import tenantB b.streams --replace").await.unwrap();
     readiness(&node, 200, "").await;
     assert_eq!(bob.drain().await, [0, 1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_zeroed_page_of_all_tenants_is_repaired_and_reported_once() {
+    let fabric = single();
+    let start = || Process::start_with(&fabric, REGION_A, &[("lame_duck_ms", "0")], &[]);
+    let node = start();
+    Queue::create(&fabric, &node, "alice").await.put_all(0..4).await;
+    Queue::create(&fabric, &node, "bob").await.put_all(0..2).await;
+    stop(node);
+    let path = state_dir(&fabric).join("streams.redb");
+    let mut file = std::fs::read(&path).unwrap();
+    let has_names = |page: &[u8]| page.windows(14).any(|bytes| bytes == b"tenantAtenantB");
+    file.chunks_mut(4096).filter(|page| has_names(page)).for_each(|page| page.fill(0));
+    std::fs::write(path, file).unwrap();
+
+    let node = start();
+    assert_eq!(Queue::connect(&fabric, &node, "alice").await.drain().await, [0, 1, 2, 3]);
+    assert_eq!(Queue::connect(&fabric, &node, "bob").await.drain().await, [0, 1]);
+    assert!(printed(&fabric, "status --state-dir state").await.contains("has repaired damaged pages"));
+    assert!(printed(&fabric, "stream check --state-dir state").await.contains("is repaired without a loss"));
+    assert!(printed(&fabric, "stream check --state-dir state").await.contains("no damage"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,4 @@
-//! Rows that do not decrypt, do not decode or are missing.
+//! Rows that do not decrypt, do not decode, are missing, or are lost with a page.
 
 use super::queues::{info, queue};
 use super::*;
@@ -75,6 +75,71 @@ fn a_damaged_schedule_does_not_hold_up_the_next_one() {
     home.damaged = Some(Key::new(Kind::Message, 1, 1, 0));
     home.pass(3500);
     assert_eq!(home.count("S"), 3);
+}
+
+/// Restarts a home whose first stream has lost the rows of one kind with these numbers.
+fn lose(home: &mut Home, kind: Kind, numbers: std::ops::Range<u64>) {
+    home.restart();
+    let [start, end] = [numbers.start, numbers.end].map(|number| Key::new(kind, 1, number, 0));
+    home.lost = Some((KeyRange::new(start, end), Vec::new()));
+}
+
+#[test]
+fn workers_pass_over_the_messages_of_a_damaged_page() {
+    let mut home = three_jobs();
+    home.publish("q", "four");
+    lose(&mut home, Kind::Message, 2..4);
+    assert_eq!(payloads(&home.pull("Q", "w", 4)), ["one", "four"]);
+    assert_eq!(info(&mut home)["num_dead"], 2);
+    assert_eq!(home.ask("STREAM.PURGE.Q", &json!({}))["purged"], 4);
+    model::check_rows(&home);
+}
+
+#[test]
+fn lost_rows_of_the_index_and_of_subjects_are_rebuilt_as_they_were() {
+    for (kind, read_bytes) in [(Kind::Index, 1), (Kind::Index, 9999), (Kind::Subject, 1), (Kind::Subject, 9999)] {
+        let mut home = Home { read_bytes, ..Home::new() };
+        home.create("S", json!({ "subjects": ["s.*"], "max_msgs_per_subject": 3, "allow_direct": true }));
+        // Most blocks of the index become empty.
+        for number in 0..600 {
+            home.publish(&format!("s.{}", if number % 200 == 70 { number } else { 0 }), "old");
+        }
+        let sound = home.rows.clone();
+        lose(&mut home, kind, 0..u64::MAX);
+        let mut last = |subject: &str| home.ask("STREAM.MSG.GET.S", &json!({ "last_by_subj": subject }));
+        for (subject, seq) in [("s.0", 600), ("s.70", 71), ("s.270", 271), ("s.470", 471)] {
+            assert_eq!(last(subject)["message"]["seq"], seq, "{kind:?}");
+        }
+        assert_eq!(last("s.none")["error"]["code"], 404);
+        assert_eq!(home.ask("STREAM.MSG.GET.S", &json!({ "seq": 72, "next_by_subj": "s.*" }))["message"]["seq"], 271);
+        assert!(home.rows.keys().eq(sound.keys()) && !home.keeper.output.damaged.is_empty());
+
+        for subject in ["s.0", "s.70", "s.new"] {
+            home.publish(subject, "new");
+        }
+        assert_eq!(home.count("S"), 8);
+        model::check_rows(&home);
+        assert_eq!(home.ask("STREAM.DELETE.S", &json!({}))["success"], true);
+        home.pass(3000);
+        assert!(home.keeper.catalog.streams.is_empty(), "{kind:?}");
+    }
+}
+
+#[test]
+fn lost_schedules_stop_no_publish_and_no_other_stream() {
+    let mut home = Home::new();
+    for name in ["a", "b"] {
+        home.create(name, json!({ "subjects": [format!("{name}.*")], "allow_msg_schedules": true }));
+        home.publish_with(
+            &format!("{name}.x"),
+            &format!("Nats-Schedule: @every 2s\r\nNats-Schedule-Target: {name}.tick"),
+            "",
+        );
+    }
+    lose(&mut home, Kind::Schedule, 0..u64::MAX);
+    home.pass(4500);
+    home.publish("a.plain", "");
+    assert_eq!([home.count("a"), home.count("b")], [2, 3]);
 }
 
 /// Reads the catalog, and returns the row that keeps the tenant from opening.

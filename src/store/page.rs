@@ -1,0 +1,258 @@
+//! The header and the pages of redb's file format 3. This module does no I/O.
+//!
+//! The header has the checksums of the roots, and each page those of its children. A page does not name its table, so only its parent
+//! tells how to read it.
+
+use std::ops::Range;
+
+use twox_hash::XxHash3_128;
+
+pub(crate) const PAGE_BYTES: u64 = 4096;
+pub(crate) const HEADER_BYTES: usize = 320;
+const MAGIC: &[u8] = b"redb";
+const FLAGS_AT: usize = 9;
+const REGION_HEADER_PAGES_AT: usize = 16;
+const REGION_DATA_PAGES_AT: usize = 20;
+
+const SECOND_SLOT_IS_PRIMARY: u8 = 1;
+const NEEDS_RECOVERY: u8 = 2;
+const HAD_TWO_PHASES: u8 = 4;
+
+// The header has two slots. The primary one describes the last commit.
+const SLOTS_AT: usize = 64;
+const SLOT_BYTES: usize = 128;
+const SLOT_FORMAT: u8 = 3;
+const SLOT_HAS_TABLES_AT: usize = 1;
+const SLOT_HAS_OWN_TABLES_AT: usize = 2;
+const SLOT_TABLES_AT: usize = 8;
+const SLOT_OWN_TABLES_AT: usize = 40;
+const SLOT_CHECKSUM_AT: usize = 112;
+
+// Each optional field of a table's definition follows a byte that says if it is present.
+const TABLE_ROOT_AT: usize = 9;
+const TABLE_KEY_WIDTH_AT: usize = 42;
+const TABLE_VALUE_WIDTH_AT: usize = 47;
+
+const LEAF: u8 = 1;
+const BRANCH: u8 = 2;
+
+/// First bytes of a database.
+#[derive(Clone, Debug)]
+pub(crate) struct Header(pub(crate) [u8; HEADER_BYTES]);
+
+/// Reference to a page.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Link {
+    number: u64,
+    pub(crate) checksum: u128,
+    pub(crate) shape: Shape,
+}
+
+/// Form of the pages of one table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Shape {
+    /// Bytes of each key, if all are equally long.
+    key_width: Option<usize>,
+    value_width: Option<usize>,
+    pub(crate) table: Table,
+}
+
+/// Table to which a page belongs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Table {
+    /// A list of tables. Its values define further trees.
+    List,
+    Rows,
+    Heads,
+    Other,
+}
+
+const LIST: Shape = Shape { key_width: None, value_width: None, table: Table::List };
+
+impl Header {
+    /// Returns true if these bytes are no header at all.
+    pub(crate) fn is_destroyed(&self) -> bool {
+        !self.0.starts_with(MAGIC)
+    }
+
+    /// Returns the root of the list of the store's tables. Returns `None` if redb will verify or refuse the commit by itself.
+    pub(crate) fn tables(&self) -> Option<Link> {
+        self.root(SLOT_HAS_TABLES_AT, SLOT_TABLES_AT)
+    }
+
+    /// The same for redb's own tables.
+    pub(crate) fn own_tables(&self) -> Option<Link> {
+        self.root(SLOT_HAS_OWN_TABLES_AT, SLOT_OWN_TABLES_AT)
+    }
+
+    /// Returns a header that makes redb verify all rows, and build its own tables again.
+    pub(crate) fn without_own_tables(&self) -> Self {
+        let mut bytes = self.0;
+        bytes[FLAGS_AT] |= NEEDS_RECOVERY;
+        let (_, from_slot) = bytes.split_at_mut(self.slot_at());
+        if let Some(slot) = from_slot.first_chunk_mut::<SLOT_BYTES>() {
+            slot[SLOT_HAS_OWN_TABLES_AT] = 0;
+            let (covered, checksum) = slot.split_at_mut(SLOT_CHECKSUM_AT);
+            checksum.copy_from_slice(&XxHash3_128::oneshot(covered).to_le_bytes());
+        }
+        Self(bytes)
+    }
+
+    /// Returns the bytes of the file that a page covers.
+    pub(crate) fn extent(&self, link: Link) -> Option<Range<u64>> {
+        let header_pages = u64::from(u32::from_le_bytes(bytes_at(&self.0, REGION_HEADER_PAGES_AT)?));
+        let data_pages = u64::from(u32::from_le_bytes(bytes_at(&self.0, REGION_DATA_PAGES_AT)?));
+        // A page number has 20 bits for the index, 20 for the region, and at the top 5 for the size as a power of two.
+        let order = link.number >> 59;
+        let region = (link.number >> 20) & 0xF_FFFF;
+        let index = link.number & (0xF_FFFF >> order);
+        let first_page = 1 + region * (header_pages + data_pages) + header_pages + (index << order);
+        let start = first_page.checked_mul(PAGE_BYTES)?;
+        Some(start..start.checked_add(PAGE_BYTES << order)?)
+    }
+
+    /// Returns the format of the last commit.
+    #[cfg(test)]
+    pub(crate) const fn format(&self) -> u8 {
+        self.0[self.slot_at()]
+    }
+
+    const fn slot_at(&self) -> usize {
+        if self.0[FLAGS_AT] & SECOND_SLOT_IS_PRIMARY == 0 { SLOTS_AT } else { SLOTS_AT + SLOT_BYTES }
+    }
+
+    fn root(&self, flag_at: usize, root_at: usize) -> Option<Link> {
+        let slot: [u8; SLOT_BYTES] = bytes_at(&self.0, self.slot_at())?;
+        let checksum = u128::from_le_bytes(bytes_at(&slot, SLOT_CHECKSUM_AT)?);
+        let is_sound = slot[0] == SLOT_FORMAT && checksum == XxHash3_128::oneshot(&slot[..SLOT_CHECKSUM_AT]);
+        let is_trusted = is_sound && self.0[FLAGS_AT] & HAD_TWO_PHASES != 0 && *slot.get(flag_at)? != 0;
+        if is_trusted { link_at(&slot, root_at, LIST) } else { None }
+    }
+}
+
+/// Content of a page.
+///
+/// A *leaf* has the ends of all keys and values without a fixed width, then the keys, then the values. A *branch* has the checksums of
+/// its children, then their numbers, then the highest key of each child but the last.
+#[derive(Clone, Copy)]
+pub(crate) struct Page<'p> {
+    pub(crate) bytes: &'p [u8],
+    pub(crate) shape: Shape,
+}
+
+impl<'p> Page<'p> {
+    pub(crate) fn is_leaf(self) -> bool {
+        self.bytes.first() == Some(&LEAF)
+    }
+
+    /// Returns the checksum of the bytes in use, or `None` if the page is malformed.
+    pub(crate) fn checksum(self) -> Option<u128> {
+        let last = self.count().checked_sub(1)?;
+        let used_bytes = match (*self.bytes.first()?, self.shape.key_width) {
+            (LEAF, _) => self.value_end(last)?,
+            (BRANCH, Some(width)) => self.separators_at() + width * self.count(),
+            (BRANCH, None) => length_at(self.bytes, self.separators_at() + 4 * last)?,
+            _ => return None,
+        };
+        self.bytes.get(..used_bytes).map(XxHash3_128::oneshot)
+    }
+
+    /// Returns the pages to which a sound page refers.
+    pub(crate) fn links(self) -> Vec<Link> {
+        if !self.is_leaf() {
+            (0..=self.count()).filter_map(|position| self.child(position)).collect()
+        } else if self.shape.table == Table::List {
+            self.entries().filter_map(|(name, definition)| root_of(name, definition)).collect()
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Returns the highest key of a child of a branch whose keys have a fixed width. The last child has none.
+    pub(crate) fn separator(self, child: usize) -> Option<&'p [u8]> {
+        let width = self.shape.key_width.filter(|_| child < self.count())?;
+        self.bytes.get(self.separators_at() + width * child..)?.get(..width)
+    }
+
+    /// Returns the keys and values of a sound leaf.
+    pub(crate) fn entries(self) -> impl Iterator<Item = (&'p [u8], &'p [u8])> {
+        (0..self.count()).map_while(move |position| {
+            let (key_at, value_at) = match position.checked_sub(1) {
+                Some(previous) => (self.key_end(previous)?, self.value_end(previous)?),
+                None => (self.keys_at(), self.values_at()?),
+            };
+            Some((
+                self.bytes.get(key_at..self.key_end(position)?)?,
+                self.bytes.get(value_at..self.value_end(position)?)?,
+            ))
+        })
+    }
+
+    /// Returns the number of keys.
+    fn count(self) -> usize {
+        bytes_at(self.bytes, 2).map_or(0, |count| u16::from_le_bytes(count).into())
+    }
+
+    fn child(self, position: usize) -> Option<Link> {
+        let number = u64::from_le_bytes(bytes_at(self.bytes, 8 + 16 * (self.count() + 1) + 8 * position)?);
+        let checksum = u128::from_le_bytes(bytes_at(self.bytes, 8 + 16 * position)?);
+        Some(Link { number, checksum, shape: self.shape })
+    }
+
+    fn separators_at(self) -> usize {
+        8 + 24 * (self.count() + 1)
+    }
+
+    fn value_ends_at(self) -> usize {
+        if self.shape.key_width.is_some() { 4 } else { 4 + 4 * self.count() }
+    }
+
+    fn keys_at(self) -> usize {
+        self.value_ends_at() + if self.shape.value_width.is_some() { 0 } else { 4 * self.count() }
+    }
+
+    fn key_end(self, position: usize) -> Option<usize> {
+        match self.shape.key_width {
+            Some(width) => Some(self.keys_at() + width * (position + 1)),
+            None => length_at(self.bytes, 4 + 4 * position),
+        }
+    }
+
+    fn values_at(self) -> Option<usize> {
+        self.key_end(self.count().checked_sub(1)?)
+    }
+
+    fn value_end(self, position: usize) -> Option<usize> {
+        match self.shape.value_width {
+            Some(width) => Some(self.values_at()? + width * (position + 1)),
+            None => length_at(self.bytes, self.value_ends_at() + 4 * position),
+        }
+    }
+}
+
+/// Returns the root of a table, unless that is empty.
+fn root_of(name: &[u8], definition: &[u8]) -> Option<Link> {
+    let has = |field_at: usize| definition.get(field_at).is_some_and(|byte| *byte != 0);
+    let width = |field_at: usize| length_at(definition, field_at + 1).filter(|_| has(field_at));
+    let table = match name {
+        b"rows" => Table::Rows,
+        b"heads" => Table::Heads,
+        _ => Table::Other,
+    };
+    let shape = Shape { key_width: width(TABLE_KEY_WIDTH_AT), value_width: width(TABLE_VALUE_WIDTH_AT), table };
+    link_at(definition, TABLE_ROOT_AT + 1, shape).filter(|_| has(TABLE_ROOT_AT))
+}
+
+fn link_at(bytes: &[u8], at: usize, shape: Shape) -> Option<Link> {
+    let number = u64::from_le_bytes(bytes_at(bytes, at)?);
+    let checksum = u128::from_le_bytes(bytes_at(bytes, at + 8)?);
+    Some(Link { number, checksum, shape })
+}
+
+fn length_at(bytes: &[u8], at: usize) -> Option<usize> {
+    usize::try_from(u32::from_le_bytes(bytes_at(bytes, at)?)).ok()
+}
+
+fn bytes_at<const LENGTH: usize>(bytes: &[u8], at: usize) -> Option<[u8; LENGTH]> {
+    bytes.get(at..)?.first_chunk().copied()
+}

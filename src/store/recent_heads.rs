@@ -1,0 +1,95 @@
+//! Changes of [heads](crate::heads) and of the list of garbage since the last checkpoint.
+//!
+//! They are rows of a space of their own, so that the log and the memtable take them like any other commit. A checkpoint moves them into
+//! their tables. Numbers are big-endian.
+//!
+//! ```text
+//! head   key: stream 0, a hash of the tenant   value: space u64 · generation u32 · flags u8 · length u32 · tenant · keys
+//! mark   key: stream 1, the space              value: 1 for garbage, or 0
+//! ```
+
+use aws_lc_rs::digest::{SHA256, digest};
+use bytes::{Buf, BufMut, Bytes};
+use glocal_core::name::TenantId;
+use glocal_stream::key::{Key, Kind};
+use glocal_stream::store::{KeyRange, Row};
+
+use crate::edit;
+use crate::heads::{HeadsMut, TenantHead};
+use crate::memtables::Memtables;
+
+/// Space of these rows. No tenant gets it.
+pub(crate) const SPACE: u64 = u64::MAX;
+
+const HEADS: u32 = 0;
+const MARKS: u32 = 1;
+const IS_CLOSED: u8 = 1;
+const IS_ROTATING: u8 = 2;
+
+/// The changes that a memtable has.
+#[derive(Clone, Copy)]
+pub(crate) struct RecentHeads<'m>(pub(crate) &'m Memtables);
+
+impl RecentHeads<'_> {
+    pub(crate) fn find(self, tenant: &TenantId) -> Option<TenantHead> {
+        // Most memtables have no head, and need no hash.
+        self.0.rows(SPACE, KeyRange::ALL).next()?;
+        let key = head_key(tenant);
+        decode_head(key, self.0.value(SPACE, key)?).map(|(_, head)| head)
+    }
+
+    /// Returns the heads with the names of their tenants.
+    pub(crate) fn all(self) -> impl Iterator<Item = (String, TenantHead)> {
+        self.0.rows(SPACE, KeyRange::ALL).filter_map(|(key, value)| decode_head(key, value))
+    }
+
+    /// Returns spaces, each with true if it is garbage.
+    pub(crate) fn marks(self) -> impl Iterator<Item = (u64, bool)> {
+        self.0.rows(SPACE, KeyRange::ALL).filter_map(|(key, value)| decode_mark(key, value))
+    }
+}
+
+pub(crate) fn head_row(tenant: &TenantId, head: &TenantHead) -> Row {
+    let mut value = Vec::new();
+    value.put_u64(head.space);
+    value.put_u32(head.generation);
+    value.put_u8((u8::from(head.is_closed) * IS_CLOSED) | (u8::from(head.is_rotating) * IS_ROTATING));
+    value.put_slice(&edit::length(tenant.as_str().len()));
+    value.put_slice(tenant.as_str().as_bytes());
+    value.put_slice(&head.keys);
+    Row { key: head_key(tenant), value: value.into() }
+}
+
+pub(crate) fn mark_row(space: u64, is_garbage: bool) -> Row {
+    Row { key: Key::new(Kind::Keys, MARKS, space, 0), value: vec![is_garbage.into()].into() }
+}
+
+/// Moves rows of [`SPACE`] into their tables.
+pub(crate) fn store(tables: &mut HeadsMut<'_>, rows: &[Row]) -> Result<(), redb::Error> {
+    for Row { key, value } in rows {
+        if let Some((tenant, head)) = decode_head(*key, value) {
+            tables.put(&tenant, &head)?;
+        } else if let Some((space, is_garbage)) = decode_mark(*key, value) {
+            tables.mark(space, is_garbage)?;
+        }
+    }
+    Ok(())
+}
+
+fn head_key(tenant: &TenantId) -> Key {
+    let hash = digest(&SHA256, tenant.as_str().as_bytes());
+    let mut hash = hash.as_ref();
+    Key::new(Kind::Keys, HEADS, hash.get_u64(), hash.get_u64())
+}
+
+fn decode_head(key: Key, value: &Bytes) -> Option<(String, TenantHead)> {
+    let mut rest = (key.stream == HEADS).then(|| value.clone())?;
+    let (space, generation, flags) = (rest.try_get_u64().ok()?, rest.try_get_u32().ok()?, rest.try_get_u8().ok()?);
+    let tenant = String::from_utf8(edit::take_counted(&mut rest)?.into()).ok()?;
+    let (is_closed, is_rotating) = (flags & IS_CLOSED != 0, flags & IS_ROTATING != 0);
+    Some((tenant, TenantHead { space, generation, is_closed, is_rotating, keys: rest }))
+}
+
+fn decode_mark(key: Key, value: &[u8]) -> Option<(u64, bool)> {
+    (key.stream == MARKS).then_some((key.a, value == [1]))
+}

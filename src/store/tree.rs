@@ -1,0 +1,164 @@
+//! Walks through the pages of one checkpoint, without redb and its cache.
+//!
+//! redb can only fail at a damaged page. A walk passes it, and learns from its parent exactly which addresses it has held. Reads,
+//! [fences](crate::fences) and [copies](crate::copies) build on that.
+
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+
+use glocal_stream::key::Kind;
+use redb::BackendError;
+
+use crate::address::{self, Address};
+use crate::bookkeeping::read_header;
+use crate::copies::Content;
+use crate::page::{Header, Link, Page, Table};
+use crate::verified::{Origin, Verified};
+
+/// Tables after one checkpoint. A transaction of redb, or the lock of the database, must keep their pages from being reused.
+#[derive(Debug)]
+pub(crate) struct Tree {
+    file: Verified,
+    header: Header,
+}
+
+/// Page with the addresses for which a search ends in it or below it.
+#[derive(Clone, Debug)]
+struct Node {
+    link: Link,
+    addresses: Range<Address>,
+}
+
+/// Leaf of rows, or a damaged page with all leaves below it.
+#[derive(Debug)]
+pub(crate) struct Leaf {
+    node: Node,
+    /// `None` if the page is damaged.
+    bytes: Option<Vec<u8>>,
+}
+
+impl Tree {
+    /// Returns the tree of the last checkpoint. No other one may run meanwhile.
+    pub(crate) fn last(file: &Verified) -> Result<Self, BackendError> {
+        Ok(Self { file: file.clone(), header: read_header(file)? })
+    }
+
+    /// Returns the leaves that can have rows of a range, in order or against it.
+    pub(crate) fn leaves(
+        &self,
+        wanted: Range<Address>,
+        is_backward: bool,
+    ) -> impl Iterator<Item = Result<Leaf, BackendError>> {
+        let mut unread = self.roots();
+        std::iter::from_fn(move || {
+            while let Some(node) = unread.pop() {
+                let bytes = match self.load(node.link) {
+                    Ok(Some((bytes, _))) => bytes,
+                    Ok(None) => return Some(Ok(Leaf { node, bytes: None })),
+                    Err(error) => return Some(Err(error)),
+                };
+                let page = node.page(&bytes);
+                if page.is_leaf() && page.shape.table == Table::Rows {
+                    return Some(Ok(Leaf { node, bytes: Some(bytes) }));
+                }
+                let mut children = node.children(page);
+                children.retain(|child| child.leads_to(&wanted));
+                if !is_backward {
+                    children.reverse();
+                }
+                unread.extend(children);
+            }
+            None
+        })
+    }
+
+    /// Returns true if no page of rows is lost. It reads them all.
+    pub(crate) fn is_whole(&self) -> Result<bool, BackendError> {
+        self.leaves(address::ALL, false).try_fold(true, |is_whole, leaf| Ok(is_whole && !leaf?.is_lost()))
+    }
+
+    /// Brings the copies of the header and of the shared pages up to date, and restores each page that it finds damaged.
+    /// `is_thorough` reads them all.
+    pub(crate) fn copy_shared_pages(&self, is_thorough: bool) -> Result<(), BackendError> {
+        let mut update = self.file.copies().update(is_thorough)?;
+        update.add(0, &self.header.0, Content { checksum: 0, has_links: true })?;
+        let mut unread = self.roots();
+        while let Some(node) = unread.pop() {
+            let Some(extent) = self.header.extent(node.link) else { continue };
+            let kept = update.keep(extent.start, node.link.checksum);
+            if kept.is_some_and(|content| !content.has_links) {
+                continue;
+            }
+            let Some((bytes, origin)) = self.load(node.link)? else { continue };
+            if origin == Origin::Copy {
+                self.file.restore(extent.start, &bytes)?;
+            }
+            let children = node.children(node.page(&bytes));
+            if kept.is_none() {
+                update.add(
+                    extent.start,
+                    &bytes,
+                    Content { checksum: node.link.checksum, has_links: !children.is_empty() },
+                )?;
+            }
+            unread.extend(children.into_iter().filter(Node::is_shared));
+        }
+        Ok(update.finish()?)
+    }
+
+    fn roots(&self) -> Vec<Node> {
+        Vec::from_iter(self.header.tables().map(|link| Node { link, addresses: address::ALL }))
+    }
+
+    fn load(&self, link: Link) -> Result<Option<(Vec<u8>, Origin)>, BackendError> {
+        let Some(extent) = self.header.extent(link) else { return Ok(None) };
+        let length = usize::try_from(extent.end - extent.start).map_err(|_| io::Error::from(ErrorKind::OutOfMemory))?;
+        let mut bytes = vec![0; length];
+        Ok(self.file.load(link, extent.start, &mut bytes)?.map(|origin| (bytes, origin)))
+    }
+}
+
+impl Node {
+    const fn page<'p>(&self, bytes: &'p [u8]) -> Page<'p> {
+        Page { bytes, shape: self.link.shape }
+    }
+
+    fn children(&self, page: Page<'_>) -> Vec<Self> {
+        let mut start = self.addresses.start;
+        let child = |(position, link)| {
+            if page.shape.table != Table::Rows {
+                return Self { link, addresses: address::ALL };
+            }
+            let last = page.separator(position).and_then(|key| key.try_into().ok());
+            let end = last.map_or(self.addresses.end, address::after);
+            Self { link, addresses: std::mem::replace(&mut start, end)..end }
+        };
+        page.links().into_iter().enumerate().map(child).collect()
+    }
+
+    fn leads_to(&self, wanted: &Range<Address>) -> bool {
+        matches!(self.link.shape.table, Table::List | Table::Rows)
+            && self.addresses.start < wanted.end
+            && wanted.start < self.addresses.end
+    }
+
+    /// Returns false if the page can have only rows of one kind and stream, and if a home opens their tenant without them.
+    fn is_shared(&self) -> bool {
+        address::sole_kind(&self.addresses).is_none_or(Kind::is_catalog)
+    }
+}
+
+impl Leaf {
+    pub(crate) const fn addresses(&self) -> &Range<Address> {
+        &self.node.addresses
+    }
+
+    pub(crate) const fn is_lost(&self) -> bool {
+        self.bytes.is_none()
+    }
+
+    pub(crate) fn rows(&self) -> impl Iterator<Item = (Address, &[u8])> {
+        let entries = self.bytes.iter().flat_map(|bytes| self.node.page(bytes).entries());
+        entries.filter_map(|(key, value)| Some((key.try_into().ok()?, value)))
+    }
+}
