@@ -30,6 +30,9 @@ pub const LEAVE_SUBJECT: &str = "$JS.FC.LEAVE";
 /// Header of a pull with the number of bytes that the home may send to its session without credit.
 pub const WINDOW_HEADER: &str = "Glocal-Window";
 
+/// Header of a request. With the value `nats`, its answer has only the keys that nats-server has, too.
+pub const KEYS_HEADER: &str = "Glocal-Keys";
+
 /// Header of a publish with the subjects of acknowledgements that are stored together with it.
 pub const ACKS_HEADER: &str = "Glocal-Acks";
 

@@ -62,6 +62,12 @@
 //! asks without a position and with a new number. A restored copy needs no restart. It names its old position, and the messages
 //! that the origin has deleted since are `missed`.
 //!
+//! A position has room for few lives. The origin remembers many more, and the copy learns them from the *outlook* of a batch. If a
+//! restored origin knows no life of the position, the copy puts a common one into it, and asks again.
+//!
+//! A restore can also lose only messages that the copy has heard of, but has not got. That is no restart. The outlook says how many
+//! are left of those that the copy can know, and the copy counts the rest of its lag as missed.
+//!
 //! # Deletions
 //!
 //! With [`Mode::Bucket`], the origin notes where it has deleted messages, for whatever reason: a purge, a roll-up, a limit or
@@ -87,6 +93,7 @@ use bytes::Bytes;
 use crate::codec::{Read, Write};
 
 mod batch;
+mod outlook;
 mod parcel;
 mod parts;
 mod position;
@@ -95,11 +102,12 @@ mod request;
 mod tests;
 
 pub use batch::{Batch, Message, Restart};
+pub(crate) use outlook::Outlook;
 pub use parcel::Parcel;
 pub(crate) use parts::refusal;
 pub use parts::{Assembly, Reply};
 pub use position::Position;
-pub(crate) use position::{Erased, Life, Report, Tally};
+pub(crate) use position::{Erased, Life, Lives, Report, Tally};
 pub use request::{Mode, Request, Start, Want};
 
 /// First byte of requests, parts of batches, and stored positions. No JSON begins with it.

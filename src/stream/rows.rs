@@ -2,6 +2,7 @@
 //!
 //! The rows of an import can contradict each other. So the keeper lowers stored counts with `saturating_sub`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use crate::clock::Clock;
 use crate::codec::{Read, Write, unzigzag, zigzag};
 use crate::config::{ConsumerConfig, StreamConfig};
 use crate::key::Key;
-use crate::protocol::{Erased, Life, Mode};
+use crate::protocol::{Erased, Life, Lives, Mode};
 
 mod source;
 
@@ -89,6 +90,16 @@ pub(crate) struct StreamRow {
     /// Latest places at which the stream went on after its rows were read, oldest first.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     pub(crate) resumed: Box<[Resumption]>,
+    /// Lives that have ended before the first of these.
+    #[serde(default, skip_serializing_if = "Lives::is_empty")]
+    pub(crate) earlier_lives: Lives,
+    /// Lives of each origin that the position of its copy has no room for, by the number of the copy. Each copy has an entry once its
+    /// lag counts only messages of the lives in its position, which release 0.6.0 has not ensured.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) origin_lives: BTreeMap<u32, Lives>,
+    /// Latest end of a message that this mirror has expired without contact to its origin, or 0.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) expired_ns: u64,
     /// True if a copy has asked for this stream of a site. Until then, the stream deletes nothing for lack of interest.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) was_copied: bool,
@@ -97,6 +108,10 @@ pub(crate) struct StreamRow {
     /// Agent with whose rights `subject_transform` and `republish` apply.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) mapped_by: Option<Box<str>>,
+}
+
+const fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// Facts about a stream that comes from another server.
@@ -119,6 +134,9 @@ impl StreamRow {
             is_deleted: false,
             summarized: Summarized::default(),
             resumed: Box::default(),
+            earlier_lives: Lives::default(),
+            origin_lives: BTreeMap::new(),
+            expired_ns: 0,
             was_copied: false,
             migration: None,
             mapped_by: None,

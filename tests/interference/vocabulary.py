@@ -333,6 +333,7 @@ HEADERS = {
     "Glocal-Dead-Sender": ["acme/hq/anna"],
     "Glocal-Expected-Site": ["home", "plant"],
     "Glocal-Headers-Dropped": ["true"],
+    "Glocal-Keys": ["nats", "all"],
     "Glocal-Merge": ["true"],
     "Glocal-Mqtt-Response": TARGETS,
     "Glocal-Path": ["collected@home"],

@@ -172,6 +172,14 @@ pub const PACED_PULL_MS_MAX: u64 = 1000;
 pub const EXPIRY_WAIT_MS_MAX: u64 = 1000;
 /// Number of starts and imports for which a stream remembers the sequence with which it went on. Each takes 16 bytes.
 pub const RESUMPTIONS_MAX: usize = 8;
+/// Number of starts and imports before these that a stream remembers for its copies: one a day for almost three years. Each takes 16 bytes.
+pub const LIVES_MAX: usize = 1024;
+/// Number of lives that a stream remembers of all its origins together. Each takes 14 bytes of its row.
+pub const ORIGIN_LIVES_MAX: usize = 32 * 1024;
+/// Longest time for which a mirror waits until its origin expires what the mirror has expired, in nanoseconds. A slow link can delay a batch as long.
+pub const MIRROR_EARLY_NS_MAX: u64 = 60_000_000_000;
+/// Time for which a pull of a lower priority leaves the last messages to a pull of a higher one that was sent with it, in milliseconds.
+pub const PULL_PRIORITY_WAIT_MS: u64 = 10;
 
 /// Maximum number of messages in an atomic batch, as in nats-server. One step stores all of them.
 pub const ATOMIC_BATCH_MESSAGES_MAX: usize = 1000;

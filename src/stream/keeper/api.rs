@@ -7,6 +7,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::headers::raw_value;
+use super::keys::fit_keys;
 use super::strict::check_body;
 use super::{Answer, Keeper, Operation, Progress, StepError, done};
 use crate::config::read_json;
@@ -57,7 +58,8 @@ impl Keeper {
 
         // The fifth token keeps its dots, because it can be the filter of a new consumer.
         let tokens: Vec<&str> = request.splitn(5, '.').collect();
-        let content = done!(self.carry_out(&tokens, operation)?);
+        let mut content = done!(self.carry_out(&tokens, operation)?);
+        fit_keys(&mut content, operation);
         let Some(to) = operation.reply.clone() else {
             // The answer was made all the same, so the tenant pays for it.
             self.cache.cost += content.to_string().len() as u64;

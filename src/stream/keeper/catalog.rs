@@ -8,7 +8,9 @@ use glocal_core::name::{RawFilter, RawName};
 use serde::Serialize;
 use siphasher::sip128::SipHasher13;
 
+use super::aging::Aging;
 use super::consumer::{Consumer, Counted};
+use super::room::Shares;
 use super::routes::Routes;
 use super::{ConsumerId, StreamId};
 use crate::config::{ConsumerConfig, Discard, Mappings, limit};
@@ -31,6 +33,7 @@ pub(super) struct Stream {
     pub(super) filters: Box<[RawFilter]>,
     pub(super) state: StateRow,
     pub(super) spared: Spared,
+    pub(super) aging: Aging,
     /// True if the stream was read from the store, and has stored nothing since.
     pub(super) is_loaded: bool,
     /// Parsed settings, if the stream has any. [`Catalog::insert_stream`] sets them.
@@ -60,7 +63,16 @@ impl Spared {
 
 impl Stream {
     pub(super) fn new(row: StreamRow, filters: Box<[RawFilter]>, state: StateRow) -> Self {
-        Self { row, filters, state, spared: Spared::default(), is_loaded: false, mappings: None, republish_from: 0 }
+        Self {
+            row,
+            filters,
+            state,
+            spared: Spared::default(),
+            aging: Aging::default(),
+            is_loaded: false,
+            mappings: None,
+            republish_from: 0,
+        }
     }
 
     /// Returns the filters of the publishes that the stream stores.
@@ -153,6 +165,8 @@ pub(super) struct Catalog {
     pub(super) consumer_changes: u64,
     /// Number of times that a stream was added or replaced.
     pub(super) stream_changes: u64,
+    /// Division of a site's quota, or `None` if it must be computed again.
+    pub(super) shares: Option<Shares>,
     /// Number of the latest consumer without rows, or 0.
     pub(super) transient_number: u32,
     /// Number of invalid acknowledgements since the catalog was read.
@@ -297,6 +311,7 @@ impl Catalog {
 
     pub(super) fn insert_stream(&mut self, id: StreamId, mut stream: Stream) {
         self.stream_changes += 1;
+        self.shares = None;
         let mappings = stream.row.config.mappings().ok();
         stream.mappings = mappings.filter(|mappings| mappings.iter().next().is_some()).map(Box::new);
         // A deleted stream stays until its rows are swept, but its name and its subjects are free at once.
@@ -316,6 +331,7 @@ impl Catalog {
 
     pub(super) fn remove_stream(&mut self, id: StreamId) -> Result<Stream, ApiError> {
         let stream = self.streams.remove(&id).ok_or_else(ApiError::stream_not_found)?;
+        self.shares = None;
         if !stream.row.is_deleted {
             let hash = self.hash(&stream.row.config.name);
             self.stream_names.remove(&hash);

@@ -1,8 +1,8 @@
 //! Jumps of the wall clock.
 //!
 //! After a jump back, stored times lie in the future. [`crate::clock::Clock::past`] takes care of ages. Delays are stored
-//! again at once, and repeating schedules and times to live are set again by the work of their streams. Mirrors of buckets
-//! copy their origins again.
+//! again at once, and repeating schedules and times to live are set again by the work of their streams. [`super::aging`]
+//! has the rules for mirrors.
 
 use std::collections::BTreeMap;
 

@@ -57,6 +57,7 @@ impl Keeper {
             self.resume(stream)?;
         }
         self.pay(admission);
+        self.catalog.resize(stream, self.state(stream)?.bytes + bytes);
         let state = self.state_mut(stream)?;
         if state.messages == 0 {
             state.first_ns = ns;
@@ -123,6 +124,7 @@ impl Keeper {
         }
         state.messages = state.messages.saturating_sub(1);
         state.bytes = state.bytes.saturating_sub(entry.bytes);
+        self.catalog.resize(stream, state.bytes);
         *self.state_mut(stream)? = state;
 
         let tenant = &mut self.catalog.tenant;
@@ -161,6 +163,7 @@ impl Keeper {
 
     /// Deletes all messages at once. Later steps delete their rows. Rows of subjects do not change.
     pub(super) fn remove_all(&mut self, stream: StreamId) -> Result<(), ApiError> {
+        self.catalog.resize(stream, 0);
         let state = self.state_mut(stream)?;
         let old = *state;
         *state = StateRow { first: old.last + 1, first_ns: 0, messages: 0, bytes: 0, ..old };

@@ -7,6 +7,7 @@ use glocal_core::jetstream::{ApiError, ErrorKind, StatusLine};
 use glocal_core::limits::{COPY_PATH_MAX, COPY_PAUSE_MS_MIN};
 use glocal_core::name::RawFilter;
 
+use super::aging::Aging;
 use super::catalog::Stream;
 use super::consumer::Consumer;
 use super::directives::{Directives, Header};
@@ -96,12 +97,13 @@ impl Keeper {
         let old = self.catalog.stream(id.stream)?;
         let row = StreamRow::new(old.row.config.clone(), self.clock.ns.max(old.row.created_ns + 1));
         let row = StreamRow { mapped_by: old.row.mapped_by.clone(), ..row };
-        let filters = old.filters.clone();
+        let aging = Aging { expired_ns: 0, ..old.aging };
+        let new = Stream::new(row, old.filters.clone(), StateRow { first: 1, ..StateRow::default() });
 
         let mut source = self.sources.remove(id).ok_or_else(ApiError::stream_not_found)?;
         self.cache.touch(id.key());
         self.discard_stream(id.stream)?;
-        self.put_stream(stream, Stream::new(row, filters, StateRow { first: 1, ..StateRow::default() }));
+        self.put_stream(stream, Stream { aging, ..new });
         for mut consumer in consumers {
             let consumer_id = consumer.id;
             consumer.restart(0, Pending::default(), &mut self.cache);
@@ -116,23 +118,6 @@ impl Keeper {
         // Each beginning leaves a stream to sweep, so an origin must not cause them as fast as it can answer.
         self.pause_source(id, self.now.plus_millis(COPY_PAUSE_MS_MIN));
         Ok(id)
-    }
-
-    /// Makes the mirrors of buckets begin again at their next contact, if they can have expired values by a clock that was ahead. Until
-    /// then they keep the rest. Other mirrors may have the only copy of a message, so they stay as they are.
-    pub(super) fn distrust_expiry(&mut self) {
-        self.cache.visit(self.sources.all.len());
-        let expires = |id: &SourceId| {
-            let config = self.catalog.stream(id.stream).map(|stream| &stream.row.config);
-            config.is_ok_and(|config| config.max_age != 0 || config.allow_msg_ttl)
-        };
-        let of_buckets = self.sources.all.iter().filter(|(_, source)| source.mirrors_bucket());
-        for id in of_buckets.map(|(id, _)| *id).filter(expires).collect::<Vec<_>>() {
-            if let Some(position) = self.source_row_mut(id).ok().and_then(|row| row.position.as_mut()) {
-                position.void();
-                self.pause_source(id, self.now);
-            }
-        }
     }
 
     /// Returns successors in the stream `new` for the durable consumers of the stream `old`. Their pulls end with a status after

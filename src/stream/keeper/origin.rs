@@ -10,6 +10,7 @@
 //! | `run` | state of a run, and its window |
 //! | `confirm` | moves the consumer over confirmed messages, and counts deleted ones |
 //! | `send` | fills and sends batches |
+//! | `outlook` | tells the copy the origin's clock and lives, and what a restore has left |
 //! | `deletions` | notes and reports deletions for the mirror of a bucket |
 //! | `rights` | checks the agent for which a copy acts |
 
@@ -32,6 +33,7 @@ use crate::rows::{ConsumerRow, CopyRow, Deletions, Pending};
 mod confirm;
 mod deletions;
 mod history;
+mod outlook;
 mod rights;
 mod run;
 mod send;
@@ -168,6 +170,7 @@ impl Keeper {
     ) -> Result<Progress, StepError> {
         let request = asked.request;
         let mut from = self.continuation(asked.stream, fitting, request)?;
+        self.cache.visit(self.catalog.stream(asked.stream)?.row.earlier_lives.0.len());
         if from.restart.is_some() && request.mode != Mode::Source {
             self.tell_restart(asked, from)?;
             return Ok(Progress::Done(()));
@@ -208,6 +211,10 @@ impl Keeper {
     /// Tells a mirror that it must begin again.
     fn tell_restart(&mut self, asked: &Asked<'_>, from: Continuation) -> Result<(), ApiError> {
         let position = asked.request.position.as_ref();
+        let mut outlook = self.outlook(asked.stream, asked.request.number)?;
+        if let Some(outlook) = outlook.as_mut().filter(|_| asked.request.mode == Mode::Mirror) {
+            outlook.lives = self.all_lives(asked.stream)?;
+        }
         let notice = Batch {
             number: asked.request.number,
             previous: Position::mark(position),
@@ -215,6 +222,7 @@ impl Keeper {
             position: position.cloned().unwrap_or_default(),
             restart: from.restart,
             lag: self.state(asked.stream)?.messages,
+            outlook,
             ..Batch::default()
         };
         self.answer_copy(asked.to, &notice);

@@ -99,18 +99,18 @@ impl Keeper {
     fn is_overdue(&self, stream_id: StreamId, ns: u64) -> Result<bool, StepError> {
         let stream = self.catalog.stream(stream_id)?;
         let has_ttls = stream.row.config.allow_msg_ttl && !stream.row.config.sealed;
-        if has_ttls && (1..=ns).contains(&stream.state.schedule_ns) {
+        if has_ttls && (1..=ns.saturating_sub(self.lead_ns(stream))).contains(&stream.state.schedule_ns) {
             return Ok(true);
         }
         Ok(self.expires_ns(stream_id)?.is_some_and(|end_ns| end_ns <= ns))
     }
 
     fn is_expired(&self, stream: StreamId, seq: u64) -> Result<bool, StepError> {
-        let ns = self.clock.ns;
         // Nearly always, this needs no row.
-        if !self.is_overdue(stream, ns)? {
+        if !self.is_overdue(stream, self.clock.ns)? {
             return Ok(false);
         }
+        let ns = self.aging_ns(self.catalog.stream(stream)?);
         let Some(entry) = self.entry(stream, seq)? else { return Ok(false) };
         let max_age = self.catalog.stream(stream)?.row.config.max_age;
         let age_ns = ns.saturating_sub(self.born_ns(self.catalog.stream(stream)?, entry.ns));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use glocal_core::home::WINDOW_HEADER;
 use glocal_core::jetstream::{ApiError, ErrorKind, StatusLine};
-use glocal_core::limits::{HEARTBEAT_MS_MIN, PULL_PRIORITY_MAX, TENANT_PULLS_MAX};
+use glocal_core::limits::{HEARTBEAT_MS_MIN, PULL_PRIORITY_MAX, PULL_PRIORITY_WAIT_MS, TENANT_PULLS_MAX};
 use glocal_core::time::Time;
 use serde::Deserialize;
 
@@ -163,9 +163,13 @@ impl Keeper {
         };
         pulls.wakes_at = earliest(pulls.wakes_at, pull.wakes_at());
         pulls.has_no_wait |= pull.no_wait;
+        let wanted = pull.messages;
         pulls.queue.push_back(pull);
+        // A pull of a higher priority may be right behind this one, and would find nothing.
+        let is_prioritized = consumer.row.config.priority_policy == PriorityPolicy::Prioritized;
+        let yields = is_prioritized && standing.priority > 0 && (1..=wanted).contains(&consumer.pending());
         self.catalog.recount(id);
-        self.agenda.wake(Owner::Consumer(id), now);
+        self.agenda.wake(Owner::Consumer(id), now.plus_millis(if yields { PULL_PRIORITY_WAIT_MS } else { 0 }));
         Ok(())
     }
 

@@ -52,7 +52,7 @@ impl Keeper {
         let oldest_ids = self.ids.oldest(stream_id);
         let ids_ns = oldest_ids.map(|block| self.clock.past(block.newest_ns).saturating_add(window_ns));
         let runs_schedules = state.schedule_ns != 0 && !is_deleted && !is_frozen;
-        let schedule_ns = runs_schedules.then_some(state.schedule_ns);
+        let schedule_ns = runs_schedules.then(|| state.schedule_ns.saturating_add(self.lead_ns(stream)));
 
         let is_due = |ns: Option<u64>| ns.is_some_and(|ns| ns <= self.clock.ns);
         if is_due(age_ns) {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::name::RawName;
 
-use super::catalog::Stream;
+use super::catalog::{Catalog, Stream};
 use super::gate::may_request;
 use super::path::without_stamps;
 use super::{Keeper, Rights, StepError, StreamId};
@@ -62,6 +62,45 @@ impl Shape {
     pub(super) fn of_copied(message: &Stored, original: &Bytes) -> Self {
         let content_bytes = (without_stamps(original).len() + message.payload.len()) as u64;
         Self { content_bytes, ..Self::of(message) }
+    }
+}
+
+/// Division of a site's quota between its mirrors and its own streams.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Shares {
+    quota_bytes: u64,
+    /// Room of the site's own streams.
+    kept_bytes: u64,
+    /// Size of the messages of all mirrors.
+    mirrored_bytes: u64,
+}
+
+impl Shares {
+    fn of(catalog: &Catalog, quota_bytes: u64) -> Self {
+        let quarter = quota_bytes / 4;
+        let (mut mirrored_bytes, mut used, mut unused, mut least) = (0, 0_u64, 0_u64, 0);
+        for stream in catalog.streams.values().filter(|stream| !stream.row.is_deleted) {
+            match (&stream.row.config.mirror, limit(stream.row.config.max_bytes)) {
+                (Some(_), _) => mirrored_bytes += stream.state.bytes,
+                (None, Some(max_bytes)) if stream.state.last_ns != 0 => used = used.saturating_add(max_bytes),
+                (None, Some(max_bytes)) if max_bytes <= 2 * quarter => unused = unused.saturating_add(max_bytes),
+                (None, _) => least = quarter,
+            }
+        }
+        let kept_bytes = used.saturating_add(unused.min(2 * quarter)).clamp(least, 3 * quarter);
+        Self { quota_bytes, kept_bytes, mirrored_bytes }
+    }
+}
+
+impl Catalog {
+    /// Keeps the shares true. The caller changes the stream afterwards, so that it has `bytes` bytes.
+    pub(super) fn resize(&mut self, id: StreamId, bytes: u64) {
+        let (Some(shares), Some(stream)) = (&mut self.shares, self.streams.get(&id)) else { return };
+        if stream.row.config.mirror.is_some() {
+            shares.mirrored_bytes = (shares.mirrored_bytes + bytes).saturating_sub(stream.state.bytes);
+        } else if stream.state.last_ns == 0 {
+            self.shares = None;
+        }
     }
 }
 
@@ -127,22 +166,19 @@ impl Keeper {
     /// reading is lost.
     ///
     /// That room is the sum of their `max_bytes`, and at least a quarter of the quota if one has none. Mirrors always have a quarter.
+    /// Streams that have never stored a message claim at most half, and one whose limit is above that counts as one without.
     fn check_mirrors_share(&mut self, stream_id: StreamId, message: &Shape) -> Result<(), StepError> {
-        let quarter = self.quota.bytes / 4;
         let is_mirror = self.catalog.stream(stream_id)?.row.config.mirror.is_some();
-        if !is_mirror || self.site().is_none() || self.catalog.tenant.bytes + message.bytes <= quarter {
+        if !is_mirror || self.site().is_none() || self.catalog.tenant.bytes + message.bytes <= self.quota.bytes / 4 {
             return Ok(());
         }
-        self.cache.visit(self.catalog.streams.len());
-        let (mut mirrored, mut limited, mut least) = (message.bytes, 0_u64, 0);
-        for stream in self.catalog.streams.values() {
-            match (&stream.row.config.mirror, limit(stream.row.config.max_bytes)) {
-                (Some(_), _) => mirrored += stream.state.bytes,
-                (None, Some(max_bytes)) => limited = limited.saturating_add(max_bytes),
-                (None, None) => least = quarter,
-            }
-        }
-        let kept = limited.clamp(least, 3 * quarter);
+        let known = self.catalog.shares.filter(|shares| shares.quota_bytes == self.quota.bytes);
+        let shares = known.unwrap_or_else(|| {
+            self.cache.visit(self.catalog.streams.len());
+            Shares::of(&self.catalog, self.quota.bytes)
+        });
+        self.catalog.shares = Some(shares);
+        let (kept, mirrored) = (shares.kept_bytes, shares.mirrored_bytes + message.bytes);
         if kept == 0 || mirrored <= self.quota.bytes - kept || self.displaces(stream_id, message)? {
             return Ok(());
         }

@@ -8,6 +8,7 @@
 //! | `plan` | makes and ends copies as the configurations say |
 //! | `requests` | asks, and takes the answers |
 //! | `batches` | stores the messages, those of a mirror through [`super::mirror`] |
+//! | `lives` | remembers the lives of the origin, for its restore |
 //! | `purges` | passes the purges of a bucket's mirror on to its origin |
 //! | `report` | shows the states |
 
@@ -26,6 +27,7 @@ use crate::protocol::{Assembly, Batch, Message, Mode};
 use crate::rows::SourceRow;
 
 mod batches;
+mod lives;
 mod plan;
 mod purges;
 mod report;
@@ -85,6 +87,8 @@ pub(super) struct Run {
     pub(super) blocked_since: Option<Time>,
     /// True if a message has come since the last step.
     pub(super) has_news: bool,
+    /// Clock of the origin in the latest batch since the last step.
+    pub(super) clock_ns: Option<u64>,
     pub(super) refusal: Option<ApiError>,
     /// True if an answer was lost, dropped or a refusal. The run ends after the batches before it.
     pub(super) has_hole: bool,
@@ -97,10 +101,12 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// Returns the number of messages that are not stored yet, as the latest batch knows it.
+    /// Returns the number of messages that are not stored yet, as the latest batch with the lives of the first one knows it.
     fn lag(&self) -> u64 {
-        let held: usize = self.batches.iter().map(|batch| batch.messages.len()).sum();
-        self.batches.back().map_or(0, |batch| batch.lag).saturating_add(held.saturating_sub(self.done) as u64)
+        let Some(first) = self.batches.front() else { return 0 };
+        let batches = self.batches.iter().take_while(|batch| batch.position.has_lives_of(&first.position));
+        let (held, left) = batches.fold((0, 0), |(held, _), batch| (held + batch.messages.len(), batch.lag));
+        left.saturating_add(held.saturating_sub(self.done) as u64)
     }
 }
 
@@ -121,6 +127,10 @@ pub(super) struct Source {
     pub(super) since: Time,
     /// Number of messages that the origin had left for the copy at the last contact.
     pub(super) lag: u64,
+    /// True if the mirror has expired messages whose time is not over at the origin.
+    pub(super) has_expired_early: bool,
+    /// True if the mirror of a bucket has messages whose deletion the origin has yet to report.
+    pub(super) has_surplus: bool,
     /// Streams of which the origin is a mirror, see [`Batch::upstream`].
     pub(super) upstream: Vec<String>,
     /// Part of [`Sources::held_bytes`].
@@ -132,6 +142,8 @@ impl Source {
         Self {
             lag: row.lag,
             row,
+            has_expired_early: false,
+            has_surplus: false,
             plan: None,
             activity: Activity::Paused(now),
             fault: None,
@@ -181,7 +193,8 @@ impl Source {
 pub(super) fn batch_bytes(batch: &Batch) -> u64 {
     let contents: usize = batch.messages.iter().map(Message::bytes).sum();
     let names: usize = batch.upstream.iter().map(String::len).sum();
-    (contents + names) as u64 + SOURCE_BYTES + (batch.messages.len() + batch.deleted.len()) as u64 * ITEM_BYTES
+    let lives = batch.outlook.as_ref().map_or(0, |outlook| size_of_val(outlook.lives.0.as_slice()));
+    (contents + names + lives) as u64 + SOURCE_BYTES + (batch.messages.len() + batch.deleted.len()) as u64 * ITEM_BYTES
 }
 
 #[derive(Debug, Default)]

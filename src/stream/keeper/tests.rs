@@ -44,6 +44,7 @@ mod push;
 mod queues;
 mod rates;
 mod reach;
+mod restores;
 mod results;
 mod resumption;
 mod retained;

@@ -8,7 +8,7 @@ use glocal_core::limits::{COPY_BATCH_ITEMS_MAX, COPY_PATH_MAX, HEADERS_BYTES_MAX
 use glocal_core::name::RawName;
 
 use super::request::{choice, text};
-use super::{Position, list, shared, write_position};
+use super::{Outlook, Position, list, shared, write_position};
 use crate::codec::{Read, Write};
 
 /// Messages and deletions that a copy stores in one commit with its new position.
@@ -32,6 +32,8 @@ pub struct Batch {
     pub messages: Vec<Message>,
     /// Rising ranges of sequences in which the origin has no message. A batch has either these or messages.
     pub deleted: Vec<RangeInclusive<u64>>,
+    /// State of the origin, unless one of the two ends has release 0.6.0.
+    pub(crate) outlook: Option<Outlook>,
 }
 
 /// Message as its origin has stored it.
@@ -124,6 +126,9 @@ impl Batch {
         for message in &self.messages {
             write_message(out, message);
         }
+        if let Some(outlook) = &self.outlook {
+            outlook.write(out);
+        }
     }
 
     pub(super) fn decode(encoded: &Bytes) -> Option<Self> {
@@ -138,6 +143,7 @@ impl Batch {
             upstream: list(&mut read, COPY_PATH_MAX, |read| text(read, RAW_BYTES_MAX))?,
             deleted: list(&mut read, COPY_BATCH_ITEMS_MAX, |read| Some(read.number()?..=read.number()?))?,
             messages: list(&mut read, COPY_BATCH_ITEMS_MAX, |read| read_message(read, encoded))?,
+            outlook: if read.is_over() { None } else { Some(Outlook::read(&mut read)?) },
         };
         (read.is_over() && batch.is_ordered()).then_some(batch)
     }

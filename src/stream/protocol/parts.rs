@@ -101,7 +101,7 @@ impl Assembly {
             *self = Self { checksum, contents: Vec::new() };
         }
         let is_next = checksum == self.checksum && offset == self.contents.len() as u64;
-        // Two batches leave room for the headers and the subject of the largest message, and for the position.
+        // Two batches leave room for the headers and the subject of the largest message, and for position and outlook.
         let batch_bytes_max = u64::from(MAX_PAYLOAD_BYTES_CEILING) + 2 * COPY_BATCH_BYTES as u64;
         if !is_next || batch_bytes > batch_bytes_max || offset + read.0.len() as u64 > batch_bytes {
             return None;

@@ -1,10 +1,12 @@
 //! Place of a copy in the history of its origin.
 
-use glocal_core::limits::RESUMPTIONS_MAX;
-use serde::{Deserialize, Serialize};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use glocal_core::limits::{LIVES_MAX, RESUMPTIONS_MAX};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{VERSION, digest, list, open};
-use crate::codec::Write;
+use crate::codec::{Read, Write};
 
 /// Place of a copy in the history of its origin. The copy stores it, and sends it back.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,6 +29,10 @@ pub(crate) struct Life {
     pub(crate) id: u64,
     pub(crate) end: u64,
 }
+
+/// Long list of lives, oldest first. In JSON it is its encoding in base64, which has a third of the size of an array.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Lives(pub(crate) Vec<Life>);
 
 /// Number of matching messages that a copy has got or missed, as one consumer counts them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -67,6 +73,11 @@ impl Position {
         self.lives.is_empty()
     }
 
+    /// Returns true if both name the same lives, whatever their ends are.
+    pub(crate) fn has_lives_of(&self, other: &Self) -> bool {
+        self.lives.iter().map(|life| life.id).eq(other.lives.iter().map(|life| life.id))
+    }
+
     /// Returns the encoding, which has a version and is never empty.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -98,5 +109,47 @@ impl Position {
     /// Returns the number by which a batch names the position before it.
     pub(crate) fn mark(position: Option<&Self>) -> u64 {
         position.map_or(0, |position| digest(&position.encode()))
+    }
+}
+
+impl Lives {
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        out.number(self.0.len() as u64);
+        let mut before = 0;
+        for life in &self.0 {
+            out.number(life.id).number(life.end.wrapping_sub(before));
+            before = life.end;
+        }
+    }
+
+    pub(super) fn read(read: &mut Read<'_>) -> Option<Self> {
+        let mut end = 0_u64;
+        let lives = list(read, LIVES_MAX + RESUMPTIONS_MAX, |read| {
+            let id = read.number()?;
+            end = end.wrapping_add(read.number()?);
+            Some(Life { id, end })
+        });
+        lives.map(Self)
+    }
+}
+
+impl Serialize for Lives {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut encoded = Vec::new();
+        self.write(&mut encoded);
+        serializer.serialize_str(&STANDARD_NO_PAD.encode(encoded))
+    }
+}
+
+impl<'de> Deserialize<'de> for Lives {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let encoded = STANDARD_NO_PAD.decode(String::deserialize(deserializer)?).ok();
+        encoded
+            .and_then(|bytes| Self::read(&mut Read(&bytes)))
+            .ok_or_else(|| serde::de::Error::custom("no list of lives"))
     }
 }

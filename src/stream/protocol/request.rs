@@ -85,6 +85,9 @@ impl Request {
     /// Window of a bucket's mirror that has no room for its next message. A run that begins with it gets the deletions first.
     pub const NO_ROOM: u64 = 1;
 
+    /// Bit in the number of a run whose copy can read the outlook of a batch. The numbers of release 0.6.0 are far lower.
+    pub const TAKES_OUTLOOK: u64 = 1 << 62;
+
     /// Returns the payload of the request.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {

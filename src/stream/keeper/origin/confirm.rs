@@ -136,7 +136,7 @@ impl Keeper {
     }
 
     /// Returns true for the consumer of a source whose origin may have schedules.
-    fn may_skip_schedules(&self, id: ConsumerId) -> Result<bool, ApiError> {
+    pub(super) fn may_skip_schedules(&self, id: ConsumerId) -> Result<bool, ApiError> {
         Ok(self.catalog.stream(id.stream)?.row.config.allow_msg_schedules && self.catalog.consumer(id)?.is_of_source())
     }
 

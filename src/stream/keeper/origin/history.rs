@@ -4,15 +4,15 @@
 //! ends of it. For example, a backup has the life A up to 30, and the copy has A up to 50. The restored stream stores 31 to 90
 //! in the life B. The copy continues after 30, although the stream has a message 50 again.
 //!
-//! A stream remembers few lives. The consumer of a copy keeps those in which it has served, so no number of starts during a cut
-//! makes the copy repeat a message.
+//! A stream remembers [`LIVES_MAX`] lives besides those of a position, so a copy continues from a backup of that age. The consumer of
+//! a copy also keeps the last ones in which it has served, so no number of starts during a cut makes the copy repeat a message.
 
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::RESUMPTIONS_MAX;
+use glocal_core::limits::{LIVES_MAX, RESUMPTIONS_MAX};
 
 use crate::keeper::{ConsumerId, Keeper, StreamId};
 use crate::key::Kind;
-use crate::protocol::{Life, Mode, Position, Request, Restart, Start};
+use crate::protocol::{Life, Lives, Mode, Position, Request, Restart, Start};
 use crate::rows::{CopyRow, Resumption};
 
 /// Place at which a run begins.
@@ -25,8 +25,8 @@ pub(super) struct Continuation {
     pub(super) is_new: bool,
     /// True if the copy has named its first sequence. It then misses each later one that was deleted.
     pub(super) is_named: bool,
-    /// Common life, with its end at the origin.
-    life: Option<Life>,
+    /// Latest common life, with its end at the origin.
+    pub(super) life: Option<Life>,
 }
 
 impl Keeper {
@@ -46,7 +46,7 @@ impl Keeper {
         }
 
         let row = consumer.and_then(|id| self.catalog.consumer(id).ok()?.row.copy.as_deref());
-        let mut own = self.lives(stream)?;
+        let Lives(mut own) = self.all_lives(stream)?;
         own.extend(row.iter().flat_map(|row| &row.lives));
         let had = position.lives.last().map_or(0, |life| life.end);
         let Some((common, life)) = common_life(position, &own) else {
@@ -66,7 +66,12 @@ impl Keeper {
         self.life_id(stream, Resumption { seq: u64::MAX, ns: 0 })
     }
 
-    /// Returns the lives that a stream remembers, oldest first. The last one is its present life.
+    /// Returns all lives that a stream remembers.
+    pub(super) fn all_lives(&self, id: StreamId) -> Result<Lives, ApiError> {
+        Ok(Lives([self.catalog.stream(id)?.row.earlier_lives.0.as_slice(), &self.lives(id)?].concat()))
+    }
+
+    /// Returns the lives of a stream that a position names, oldest first. The last one is its present life.
     pub(super) fn lives(&self, id: StreamId) -> Result<Vec<Life>, ApiError> {
         let stream = self.catalog.stream(id)?;
         let resumed = &stream.row.resumed;
@@ -105,9 +110,16 @@ impl Keeper {
         Ok(())
     }
 
-    /// Lets the consumers that have served in a stream's present life keep its end. The stream begins the next life then.
+    /// Lets the consumers that have served in a stream's present life keep its end, and the stream its oldest life. The
+    /// stream begins the next life then.
     pub(in crate::keeper) fn end_life(&mut self, stream: StreamId) -> Result<(), ApiError> {
-        let Some(life) = self.lives(stream)?.pop() else { return Ok(()) };
+        let lives = self.lives(stream)?;
+        let (Some(&oldest), Some(&life)) = (lives.first(), lives.last()) else { return Ok(()) };
+        if lives.len() >= RESUMPTIONS_MAX {
+            let Lives(earlier) = &mut self.catalog.stream_mut(stream)?.row.earlier_lives;
+            earlier.drain(..(earlier.len() + 1).saturating_sub(LIVES_MAX));
+            earlier.push(oldest);
+        }
         for consumer in self.catalog.consumers_of_mut(stream) {
             self.cache.visit(1);
             if let Some(row) = consumer.row.copy.as_mut().filter(|row| row.served == life.id) {
@@ -133,5 +145,5 @@ fn common_life(position: &Position, own: &[Life]) -> Option<(u64, Life)> {
         let known = own.iter().find(|known| known.id == life.id)?;
         Some((life.end.min(known.end), *known))
     });
-    common.max_by_key(|(end, _)| *end)
+    common.max_by_key(|(end, life)| (*end, life.end))
 }

@@ -11,6 +11,7 @@ use glocal_core::limits::{
 use glocal_core::time::Time;
 
 use super::history::Continuation;
+use super::outlook::Kept;
 use super::rights::Creator;
 use crate::keeper::{Address, Answer, Rights};
 use crate::protocol::{Batch, Message, Position, Request};
@@ -31,6 +32,8 @@ pub(in crate::keeper) struct Run {
     pub(super) confirmed: u64,
     /// Place of the next batch. It is unknown until the consumer stands at the beginning of the run.
     pub(super) cursor: Option<Cursor>,
+    /// Count for the outlook of the first batch.
+    pub(super) kept: Option<Kept>,
     pub(super) draft: Draft,
     pub(super) window: Window,
     /// Time at which the latest request gets a batch in any case, unless it has got one.
@@ -115,6 +118,7 @@ impl Run {
             position: request.position.clone(),
             confirmed: from.after,
             cursor: None,
+            kept: None,
             draft: Draft::default(),
             window: Window::new(request),
             // The first batch shows the copy its lag, and that the origin is there.

@@ -54,8 +54,10 @@ impl Keeper {
         }
         if let (Some(from), None) = (from, cursor) {
             self.served_run(id)?.cursor = Some(self.first_cursor(id, from)?);
+            self.served_run(id)?.kept = self.first_kept(id, from)?;
         }
         done!(self.count_gaps(id)?);
+        done!(self.count_kept(id)?);
 
         let has_room = self.served_run(id)?.window.has_room();
         let mut next = None;
@@ -210,7 +212,6 @@ impl Keeper {
         if mark != previous {
             run.window.send(mark, bytes + size_of_val(deleted.as_slice()), now);
         }
-        run.position = Some(position.clone());
         run.answers_at = None;
         run.lingers_until = now.plus_millis(if messages.is_empty() { 0 } else { COPY_LINGER_MS });
         let batch = Batch {
@@ -223,6 +224,7 @@ impl Keeper {
             upstream: self.upstream(id.stream),
             messages,
             deleted,
+            outlook: None,
         };
         self.send_of_run(id, batch)
     }
@@ -231,9 +233,7 @@ impl Keeper {
     fn next_position(&mut self, id: ConsumerId) -> Result<Position, ApiError> {
         let Cursor { through, unsent, schedules, .. } = *self.cursor_mut(id)?;
         let through = if unsent == 0 { through.max(self.state(id.stream)?.last) } else { through };
-        let lives = self.lives(id.stream)?;
-        self.serve_life(id, lives.last().map_or(0, |life| life.id))?;
-        let lives = lives.into_iter().map(|life| Life { end: life.end.min(through), ..life }).collect();
+        let lives = self.lives_through(id, through)?;
         let erased = self.catalog.consumer_mut(id)?.serve_erased(&mut self.cache);
 
         let consumer = self.catalog.consumer(id)?;
@@ -249,14 +249,29 @@ impl Keeper {
         Ok(Position { through, stream: self.stream_mark(id.stream)?, lives, tally, report, erased })
     }
 
-    /// Answers a request while the window is full, with a batch that changes nothing.
+    /// Returns the lives for a position that has passed a sequence.
+    fn lives_through(&mut self, id: ConsumerId, through: u64) -> Result<Vec<Life>, ApiError> {
+        let lives = self.lives(id.stream)?;
+        self.serve_life(id, lives.last().map_or(0, |life| life.id))?;
+        Ok(lives.into_iter().map(|life| Life { end: life.end.min(through), ..life }).collect())
+    }
+
+    /// Answers a request while the window is full, with a batch without contents.
     fn send_sign_of_life(&mut self, id: ConsumerId) -> Result<(), StepError> {
         let unsent = self.cursor_mut(id)?.unsent;
+        let now = self.now;
         let run = self.served_run(id)?;
         run.answers_at = None;
-        let Some(position) = run.position.clone() else { return Ok(()) };
+        let Some(before) = run.position.clone() else { return Ok(()) };
+        let previous = Position::mark(Some(&before));
+        // The position must name each life whose messages the lag counts.
+        let position = Position { lives: self.lives_through(id, before.through)?, ..before };
+        let mark = Position::mark(Some(&position));
+        let run = self.served_run(id)?;
+        if mark != previous {
+            run.window.send(mark, 0, now);
+        }
         let lag = unsent + run.draft.messages.len() as u64;
-        let previous = Position::mark(Some(&position));
         let batch = Batch {
             number: run.number,
             previous,
@@ -268,8 +283,10 @@ impl Keeper {
         self.send_of_run(id, batch)
     }
 
-    fn send_of_run(&mut self, id: ConsumerId, batch: Batch) -> Result<(), StepError> {
-        let to = self.served_run(id)?.to.clone();
+    fn send_of_run(&mut self, id: ConsumerId, mut batch: Batch) -> Result<(), StepError> {
+        let run = self.served_run(id)?;
+        let (to, before) = (run.to.clone(), run.position.replace(batch.position.clone()));
+        self.add_outlook(id, before.as_ref(), &mut batch)?;
         self.answer_copy(&to, &batch);
         Ok(())
     }
@@ -277,6 +294,7 @@ impl Keeper {
     pub(super) fn answer_copy(&mut self, to: &Address, batch: &Batch) {
         // The reads have paid for the messages.
         self.cache.cost += BATCH_COST;
+        self.cache.visit(batch.outlook.as_ref().map_or(0, |outlook| outlook.lives.0.len()));
         self.output.answers.extend(answers(to, batch, self.quota.payload_bytes));
     }
 }

@@ -51,9 +51,16 @@ impl Stop {
 
 impl Source {
     /// Returns the first batch, and the number of its items that are done.
-    fn current(&self) -> Result<(&Batch, usize), ApiError> {
+    pub(super) fn current(&self) -> Result<(&Batch, usize), ApiError> {
         let run = self.run().ok_or_else(ApiError::bad_request)?;
         Ok((run.batches.front().ok_or_else(ApiError::bad_request)?, run.done))
+    }
+
+    /// Keeps the first batch from being compared with the lag that it has set itself.
+    fn forget_kept(&mut self) {
+        if let Some(outlook) = self.run_mut().and_then(|run| run.batches.front_mut()?.outlook.as_mut()) {
+            outlook.kept = None;
+        }
     }
 }
 
@@ -110,15 +117,18 @@ impl Keeper {
             run.batches.clear();
             return Ok(false);
         }
+        if self.recall_life(id)? {
+            return Ok(false);
+        }
 
+        let lost = if plan.mode == Mode::Bucket { 0 } else { self.lost_by_origin(id)? };
+        let source = self.sources.source_mut(id)?;
+        source.forget_kept();
+        let (batch, _) = source.current()?;
         // A mirror whose row was lost has no position, and would get its sequences again.
         let goes_back = plan.mode != Mode::Source && batch.messages.first().is_some_and(|message| message.seq <= last);
         let restart = batch.restart.or(goes_back.then_some(Restart::Replaced));
-        // The messages that the origin had left for the copy have gone with its history. A mirror of a bucket misses nothing.
-        let is_lost = matches!(batch.restart, Some(Restart::Restored | Restart::Replaced)) && plan.mode != Mode::Bucket;
-        let lost = if is_lost { source.lag } else { 0 };
         let lag = batch.lag.saturating_add(batch.messages.len() as u64);
-        let resumed = (batch.position_after(0), batch.missed);
         source.upstream = batch.upstream.clone();
         if source.upstream.contains(&own) {
             let reason = format!("detected cycle: '{}' is a mirror of '{own}'", source.origin_name(&self.sites));
@@ -127,26 +137,61 @@ impl Keeper {
             return Ok(false);
         }
         source.lag = lag;
-        let Some(restart) = restart else { return Ok(true) };
+        let Some(restart) = restart else {
+            if plan.mode != Mode::Bucket {
+                self.enter_batch(id, lost)?;
+            }
+            return Ok(true);
+        };
         // The origin has answered, so readers must wait for its messages instead of hearing that it is missing.
         source.fault = None;
         source.row.missed = source.row.missed.saturating_add(lost);
         source.row.lag = lag;
-        let id = if plan.mode == Mode::Source { self.enter_history(id, resumed)? } else { self.begin_again(id)? };
+        let id = if plan.mode == Mode::Source { self.enter_history(id)? } else { self.begin_again(id)? };
         self.count_restart(id, restart)?;
         Ok(false)
     }
 
-    /// Moves a source to the position at which its origin goes on after a restart, and asks from there. So the restart counts once,
+    /// Returns the number of messages that the origin had left for a copy, and that its first batch shows to be gone with a history.
+    fn lost_by_origin(&self, id: SourceId) -> Result<u64, ApiError> {
+        let source = self.sources.source(id)?;
+        let (batch, _) = source.current()?;
+        let kept = batch.outlook.as_ref().and_then(|outlook| outlook.kept);
+        Ok(match (batch.restart, kept) {
+            // The mirror itself has asked to begin again.
+            _ if source.row.position.as_ref().is_some_and(Position::is_void) => 0,
+            (Some(Restart::Restored | Restart::Replaced), _) => source.lag,
+            (None, Some(kept)) if self.knows_lives(id)? => source.lag.saturating_sub(kept),
+            _ => 0,
+        })
+    }
+
+    /// Moves the position to the beginning of the first batch, if that has news of lives or of missed messages. So they count once,
     /// even if the stream has no room for the first message.
-    fn enter_history(
-        &mut self,
-        id: SourceId,
-        (position, missed): (Option<Position>, u64),
-    ) -> Result<SourceId, ApiError> {
-        let row = self.source_row_mut(id)?;
-        row.position = position;
-        row.missed = row.missed.saturating_add(missed);
+    fn enter_batch(&mut self, id: SourceId, lost: u64) -> Result<(), ApiError> {
+        let source = self.sources.source(id)?;
+        let (batch, _) = source.current()?;
+        let is_known = source.row.position.as_ref().is_some_and(|position| position.has_lives_of(&batch.position));
+        if is_known && batch.missed == 0 && lost == 0 && batch.restart.is_none() && self.knows_lives(id)? {
+            return Ok(());
+        }
+        self.remember_lives(id)?;
+        self.cache.touch(id.key());
+        let source = self.sources.source_mut(id)?;
+        let batch = source.run_mut().and_then(|run| run.batches.front_mut()).ok_or_else(ApiError::bad_request)?;
+        let position = batch.position_after(0);
+        // Each attempt to store the first message checks the batch again.
+        batch.previous = Position::mark(position.as_ref());
+        let missed = std::mem::take(&mut batch.missed).saturating_add(lost);
+        source.row.position = position;
+        source.row.missed = source.row.missed.saturating_add(missed);
+        source.row.lag = source.lag;
+        Ok(())
+    }
+
+    /// Moves a source to the position at which its origin goes on after a restart, and asks from there. So the restart counts once.
+    fn enter_history(&mut self, id: SourceId) -> Result<SourceId, ApiError> {
+        self.enter_batch(id, 0)?;
         self.pause_source(id, self.now);
         Ok(id)
     }
@@ -169,6 +214,7 @@ impl Keeper {
         };
         self.cache.touch(former_id.key());
         self.agenda.set(Owner::Source(former_id), None);
+        self.inherit_lives(former_id, id)?;
         let row = self.source_row_mut(id)?;
         *row = SourceRow { origin: row.origin.clone(), creator: row.creator.clone(), ..former.row };
         self.pause_source(id, self.now);
@@ -289,6 +335,7 @@ impl Keeper {
     /// Takes the position after the first batch, and confirms it. An idle copy changes no row.
     fn finish_batch(&mut self, id: SourceId) -> Result<(), ApiError> {
         self.open_batch(id)?;
+        let messages = self.state(id.stream)?.messages;
         let source = self.sources.source_mut(id)?;
         let run = source.run_mut().ok_or_else(ApiError::bad_request)?;
         let batch = run.batches.pop_front().ok_or_else(ApiError::bad_request)?;
@@ -298,6 +345,7 @@ impl Keeper {
         run.answered_at = Some(self.now);
         run.repeats_at = self.now.plus_millis(2 * COPY_IDLE_MS);
         source.lag = batch.lag;
+        source.has_surplus = batch.outlook.and_then(|outlook| outlook.holds).is_some_and(|holds| messages > holds);
         if source.row.position.as_ref() != Some(&batch.position) {
             self.source_row_mut(id)?.position = Some(batch.position);
         }

@@ -178,11 +178,12 @@ impl Keeper {
             self.catalog.stream(stream).ok().filter(|_| !source.is_template()).map(|stream| {
                 consumer_name(self.sites.own_name(), &stream.row.config.name, source.row.origin.selection)
             });
+        let has_position = source.row.position.as_ref().is_some_and(|position| !position.is_void());
         let always = json!({
             "name": origin.name,
             "lag": source.lag,
             "active": source.heard_at.map_or(-1, ns_since),
-            "complete": source.row.position.as_ref().is_some_and(|position| !position.is_void()) && source.lag == 0,
+            "complete": has_position && source.lag == 0 && !source.has_expired_early,
             "site": store,
             "state": state.code(),
             "copied": source.row.copied,
@@ -211,6 +212,7 @@ impl Keeper {
             Some(fault) => (fault.state, Some(Cow::Borrowed(fault))),
             None if source.run().is_none_or(|run| !run.has_followed) => (CopyState::Connecting, None),
             None if source.lag > 0 || source.held_bytes() > 0 => (CopyState::Copying, None),
+            None if source.has_expired_early || source.has_surplus => (CopyState::Copying, None),
             None => (CopyState::Current, None),
         }
     }

@@ -78,6 +78,7 @@ impl Keeper {
         match reply {
             Reply::Batch(batch) if batch.number == number => {
                 run.batch_bytes += batch_bytes(&batch);
+                run.clock_ns = batch.outlook.as_ref().map(|outlook| outlook.clock_ns).or(run.clock_ns);
                 run.batches.push_back(batch);
             }
             Reply::Batch(_) | Reply::Part => {}
@@ -179,8 +180,13 @@ impl Keeper {
         run.has_news = false;
         run.answered_at = Some(self.now);
         run.repeats_at = self.now.plus_millis(SILENCE_MS);
+        let clock_ns = run.clock_ns.take();
         if run.refusal.is_none() {
             source.heard_at = Some(self.now);
+        }
+        if let Some(ns) = clock_ns {
+            // Only a stream that is gone can fail this.
+            let _ = self.hear_clock(id, ns);
         }
     }
 
@@ -192,7 +198,7 @@ impl Keeper {
             self.fail_source(id, Fault { state: CopyState::Missing, error });
             return Ok(());
         }
-        let number = self.next_request_number();
+        let number = self.next_request_number() | Request::TAKES_OUTLOOK;
         let repeats_at = self.now.plus_millis(2 * COPY_PAUSE_MS_MIN);
         let run = Run { number, began: self.now, repeats_at, began_full: is_full, ..Run::default() };
         self.sources.source_mut(id)?.activity = Activity::Running(Box::new(run));

@@ -1,15 +1,23 @@
-//! Random accidents of a bucket and its mirror. A mirror that says `current` must equal its origin, and each one heals.
+//! Random accidents of streams and their copies.
+//!
+//! A mirror that says `current` must equal its origin, and each one heals. `missed` of a source counts each lost message that the
+//! source knew of, and no other.
 
+use std::collections::BTreeSet;
+
+use glocal_core::limits::{COPY_FULL_MS, RESUMPTIONS_MAX};
 use proptest::prelude::*;
 
 use super::stores::{HOME, PLANT, Stores, origin};
 use super::*;
 
-const DAY_NS: u64 = 24 * 3600 * 1_000_000_000;
+const HOUR_NS: u64 = 3600 * 1_000_000_000;
 const KEYS: u8 = 8;
 const VALUE_BYTES: usize = 900;
-/// Quota of the plant that holds only some of the keys.
+/// Quota of the plant that holds only some of the messages.
 const SMALL_QUOTA: u64 = 4000;
+
+type Backup = BTreeMap<Key, Bytes>;
 
 #[derive(Clone, Copy, Debug)]
 enum Event {
@@ -20,12 +28,16 @@ enum Event {
     },
     Cut(bool),
     Restart(usize),
+    /// The origin starts more often than a position has lives, and stores a message each time.
+    Restarts,
     Backup(usize),
     Restore(usize),
-    /// The origin loses its disk, and gets the bucket again.
+    /// The origin loses its disk, and gets the stream again.
     Replace,
-    /// The clock of the plant is days ahead for a moment.
-    Jump,
+    /// The clock of a store is off by so many days from now on.
+    Clock(usize, i8),
+    /// The clock of a store is days ahead for a moment.
+    Jump(usize),
     Look,
 }
 
@@ -37,65 +49,163 @@ fn event() -> impl Strategy<Value = Event> {
         2 => any::<bool>().prop_map(|is_small| Event::Quota { is_small }),
         2 => any::<bool>().prop_map(Event::Cut),
         2 => store().prop_map(Event::Restart),
+        1 => Just(Event::Restarts),
         2 => store().prop_map(Event::Backup),
         2 => store().prop_map(Event::Restore),
         1 => Just(Event::Replace),
-        1 => Just(Event::Jump),
+        2 => (store(), -1..=1_i8).prop_map(|(at, sign)| Event::Clock(at, 2 * sign)),
+        1 => store().prop_map(Event::Jump),
         3 => Just(Event::Look),
     ]
 }
 
-fn bucket(more: Value) -> Value {
-    answers::merged(json!({ "max_msgs_per_subject": 1, "discard": "new", "max_age": DAY_NS }), more)
+/// The origin `KV_c` at the home, and its copy of the same name at the plant.
+struct World {
+    stores: Stores,
+    origin: Value,
+    backups: [Backup; 3],
+    quota: u64,
+    published: usize,
 }
 
-/// Lets both ends have contact for some seconds. Returns true if the mirror is then current, and checks that claim.
-fn is_current_after(stores: &mut Stores, seconds: u64) -> bool {
-    stores.cut = None;
-    stores.pass(seconds * 1000);
-    let is_current = stores.shown(PLANT, "KV_c", "state") == "current";
-    assert!(!is_current || stores.stored(PLANT, "KV_c") == stores.stored(HOME, "KV_c"), "a current mirror differs");
-    is_current
-}
+impl World {
+    fn new(origin: Value, copy: Value) -> Self {
+        let origin = answers::merged(origin, json!({ "subjects": ["$KV.c.>"] }));
+        let mut stores = Stores::new(false);
+        stores.create(HOME, "KV_c", origin.clone());
+        stores.create(PLANT, "KV_c", copy);
+        let backups = stores.homes.each_ref().map(|home| home.rows.clone());
+        Self { stores, origin, backups, quota: 1 << 20, published: 0 }
+    }
 
-fn run(events: &[Event]) {
-    let mut stores = Stores::new(false);
-    let create = |stores: &mut Stores| stores.create(HOME, "KV_c", bucket(json!({ "subjects": ["$KV.c.>"] })));
-    create(&mut stores);
-    stores.create(PLANT, "KV_c", bucket(json!({ "mirror": origin("KV_c", "home") })));
-    let mut backups = stores.homes.each_ref().map(|home| home.rows.clone());
-    let mut quota = stores.homes[PLANT].keeper.quota.bytes;
+    /// Stores a message that differs from all others.
+    fn put(&mut self, key: u8) {
+        self.published += 1;
+        self.stores.publish(HOME, &format!("$KV.c.{key}"), &format!("{:0VALUE_BYTES$}", self.published));
+    }
 
-    for (index, event) in events.iter().enumerate() {
-        match *event {
-            Event::Put(key) => stores.publish(HOME, &format!("$KV.c.{key}"), &format!("{index:0VALUE_BYTES$}")),
-            Event::Purge(key) => {
-                drop(stores.ask(HOME, "STREAM.PURGE.KV_c", &json!({ "filter": format!("$KV.c.{key}") })));
-            }
-            Event::Quota { is_small } => quota = if is_small { SMALL_QUOTA } else { 1 << 20 },
+    /// Returns the numbers of the messages that a store has.
+    fn numbers(&self, at: usize) -> Vec<usize> {
+        self.stores.words(at, "KV_c").split_whitespace().map(|word| word.parse().unwrap()).collect()
+    }
+
+    fn purge(&mut self, body: &Value) {
+        self.stores.ask(HOME, "STREAM.PURGE.KV_c", body);
+    }
+
+    fn apply(&mut self, event: Event) {
+        let stores = &mut self.stores;
+        match event {
+            Event::Put(key) => self.put(key),
+            Event::Purge(key) => self.purge(&json!({ "filter": format!("$KV.c.{key}") })),
+            Event::Quota { is_small } => self.quota = if is_small { SMALL_QUOTA } else { 1 << 20 },
             Event::Cut(is_cut) => stores.cut = is_cut.then_some(PLANT),
             Event::Restart(at) => stores.restart(at, None),
-            Event::Backup(at) => backups[at] = stores.homes[at].rows.clone(),
-            Event::Restore(at) => stores.restart(at, Some(&backups[at])),
+            Event::Restarts => (0..RESUMPTIONS_MAX + 2).for_each(|_| {
+                self.stores.restart(HOME, None);
+                self.put(0);
+            }),
+            Event::Backup(at) => self.backups[at] = stores.homes[at].rows.clone(),
+            Event::Restore(at) => stores.restart(at, Some(&self.backups[at])),
             Event::Replace => {
                 stores.restart(HOME, Some(&BTreeMap::new()));
-                create(&mut stores);
+                stores.create(HOME, "KV_c", self.origin.clone());
             }
-            Event::Jump => {
-                stores.homes[PLANT].start_ns += 2 * DAY_NS;
-                stores.pass(100);
-                stores.homes[PLANT].start_ns -= 2 * DAY_NS;
+            Event::Clock(at, days) => {
+                stores.homes[at].start_ns =
+                    START_NS.saturating_add_signed(i64::from(days) * 24 * HOUR_NS.cast_signed());
+                stores.info(at, "KV_c");
             }
-            Event::Look => drop(is_current_after(&mut stores, 16)),
+            Event::Jump(at) => {
+                stores.homes[at].start_ns += 48 * HOUR_NS;
+                stores.info(at, "KV_c");
+                stores.homes[at].start_ns -= 48 * HOUR_NS;
+            }
+            Event::Look => stores.cut = None,
         }
-        stores.homes[PLANT].keeper.quota.bytes = quota;
+        self.stores.homes[PLANT].keeper.quota.bytes = self.quota;
+    }
+
+    /// Lets both ends have contact for some seconds. Returns true if the copy is then current.
+    fn is_current_after(&mut self, seconds: u64) -> bool {
+        self.stores.cut = None;
+        self.stores.pass(seconds * 1000);
+        self.stores.shown(PLANT, "KV_c", "state") == "current"
+    }
+}
+
+fn run_mirror(events: &[Event]) {
+    let bucket = json!({ "max_msgs_per_subject": 1, "discard": "new", "max_age": 24 * HOUR_NS });
+    let mut world = World::new(bucket.clone(), answers::merged(bucket, json!({ "mirror": origin("KV_c", "home") })));
+    let is_equal = |world: &World| world.stores.stored(PLANT, "KV_c") == world.stores.stored(HOME, "KV_c");
+    for event in events {
+        world.apply(*event);
+        if matches!(event, Event::Look) && world.is_current_after(16) {
+            assert!(is_equal(&world), "a current mirror has {:?} of {:?}", world.numbers(PLANT), world.numbers(HOME));
+        }
     }
 
     // With a small quota, too, a mirror heals once its origin holds no more than fits.
-    for key in 2..KEYS {
-        stores.ask(HOME, "STREAM.PURGE.KV_c", &json!({ "filter": format!("$KV.c.{key}") }));
+    (2..KEYS).for_each(|key| world.apply(Event::Purge(key)));
+    assert!(world.is_current_after(45), "{}", world.stores.info(PLANT, "KV_c")["mirror"]);
+    assert!(is_equal(&world), "a current mirror has {:?} of {:?}", world.numbers(PLANT), world.numbers(HOME));
+}
+
+/// Messages that a source must know of, by their numbers.
+#[derive(Clone, Debug, Default)]
+struct Knowledge {
+    known: BTreeSet<usize>,
+    lost: BTreeSet<usize>,
+}
+
+impl Knowledge {
+    /// Lets both ends have contact, and checks the source. `history` has all messages that the origin has stored, as far as it knows.
+    fn check(&mut self, world: &mut World, history: &[usize]) {
+        // A full source asks again only after a pause.
+        let is_current = world.is_current_after(16) || world.is_current_after(COPY_FULL_MS / 1000);
+        let (copied, held) = (world.numbers(PLANT), world.numbers(HOME));
+        assert!(copied.is_sorted_by(|a, b| a < b), "a message was repeated: {copied:?}");
+        self.known.extend(history);
+        self.lost.extend(self.known.iter().filter(|number| !copied.contains(number) && !held.contains(number)));
+        assert_eq!(world.stores.shown(PLANT, "KV_c", "missed"), self.lost.len(), "{self:?}, {copied:?} of {held:?}");
+        assert!(!is_current || held.iter().all(|number| copied.contains(number) || self.lost.contains(number)));
     }
-    assert!(is_current_after(&mut stores, 45), "{}", stores.info(PLANT, "KV_c")["mirror"]);
+}
+
+fn run_source(events: &[Event]) {
+    let mut world = World::new(json!({ "max_msgs": 14 }), json!({ "sources": [origin("KV_c", "home")] }));
+    let (mut knowledge, mut saved_knowledge) = (Knowledge::default(), Knowledge::default());
+    let (mut history, mut saved_history) = (Vec::new(), Vec::new());
+    for event in events.iter().copied().chain([Event::Quota { is_small: false }, Event::Look]) {
+        // A source without room hears of new messages only now and then, so its knowledge is certain only after a wait.
+        let has_contact = world.stores.cut.is_none();
+        let needs_knowledge =
+            matches!(event, Event::Cut(true) | Event::Backup(PLANT) | Event::Restore(HOME) | Event::Replace);
+        if has_contact && needs_knowledge {
+            knowledge.check(&mut world, &history);
+        }
+        let before = world.published;
+        match event {
+            Event::Purge(keep) => world.purge(&json!({ "keep": keep })),
+            _ => world.apply(event),
+        }
+        history.extend(before + 1..=world.published);
+        match event {
+            Event::Backup(HOME) => saved_history.clone_from(&history),
+            Event::Restore(HOME) => history.clone_from(&saved_history),
+            Event::Backup(_) => saved_knowledge = knowledge.clone(),
+            Event::Restore(_) => knowledge = saved_knowledge.clone(),
+            // The backup of the earlier stream would bring back messages that have counted as lost.
+            Event::Replace => {
+                history.clear();
+                saved_history.clear();
+                world.apply(Event::Backup(HOME));
+            }
+            Event::Look => knowledge.check(&mut world, &history),
+            _ => {}
+        }
+    }
+    assert!(world.is_current_after(0));
 }
 
 proptest! {
@@ -103,6 +213,11 @@ proptest! {
 
     #[test]
     fn a_mirror_that_says_current_equals_its_origin(events in prop::collection::vec(event(), 1..50)) {
-        run(&events);
+        run_mirror(&events);
+    }
+
+    #[test]
+    fn missed_counts_each_lost_message_that_the_copy_knew_of_and_no_other(events in prop::collection::vec(event(), 1..50)) {
+        run_source(&events);
     }
 }

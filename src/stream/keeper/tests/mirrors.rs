@@ -5,6 +5,8 @@ use std::sync::atomic::Ordering;
 use super::stores::{Agent, HOME, MILL, PLANT, Stores, origin};
 use super::*;
 
+const DAY_NS: u64 = 24 * 3600 * 1_000_000_000;
+
 fn bucket(more: Value) -> Value {
     let always = json!({
         "max_msgs_per_subject": 2, "discard": "new", "allow_rollup_hdrs": true, "allow_msg_ttl": true, "allow_direct": true,
@@ -244,17 +246,18 @@ fn a_mirror_tells_a_client_that_takes_it_for_a_bucket_of_its_own() {
 
 #[test]
 fn a_mirror_of_a_bucket_gets_back_what_a_wrong_clock_has_expired() {
-    const DAY_NS: u64 = 24 * 3600 * 1_000_000_000;
     for restarts in [false, true] {
         let mut stores = Stores::new(false);
         stores.create(HOME, "KV_c", bucket(json!({ "subjects": ["$KV.c.>"], "max_age": DAY_NS })));
         stores.create(PLANT, "KV_c", bucket(json!({ "mirror": origin("KV_c", "home"), "max_age": DAY_NS })));
         stores.publish(HOME, "$KV.c.a", "1");
         stores.pass(1000);
+        // After a start in a cut, the mirror has only its own clock.
+        stores.cut = Some(PLANT);
         stores.homes[PLANT].start_ns += 2 * DAY_NS;
+        stores.restart(PLANT, None);
         assert_eq!(stores.info(PLANT, "KV_c")["state"]["messages"], 0);
 
-        stores.cut = Some(PLANT);
         stores.homes[PLANT].start_ns -= 2 * DAY_NS;
         if restarts {
             stores.restart(PLANT, None);
@@ -265,6 +268,125 @@ fn a_mirror_of_a_bucket_gets_back_what_a_wrong_clock_has_expired() {
         stores.pass(6000);
         assert_eq!((stores.words(PLANT, "KV_c"), stores.shown(PLANT, "KV_c", "state")), ("1".into(), json!("current")));
     }
+}
+
+#[test]
+fn a_mirror_whose_clock_stays_ahead_of_its_origins_has_what_the_origin_has() {
+    for (name, limit, header) in [("KV_c", DAY_NS, ""), ("KV_c", 0, "Nats-TTL: 24h"), ("log", DAY_NS, "")] {
+        for (wrong_at, starts_in_cut) in [(PLANT, false), (PLANT, true), (HOME, false), (HOME, true)] {
+            let mut stores = Stores::new(false);
+            stores.create(HOME, name, bucket(json!({ "subjects": ["$KV.c.>"], "max_age": limit })));
+            stores.create(PLANT, name, bucket(json!({ "mirror": origin(name, "home"), "max_age": limit })));
+            stores.homes[wrong_at].start_ns =
+                if wrong_at == PLANT { START_NS + 2 * DAY_NS } else { START_NS - 2 * DAY_NS };
+            stores.send(HOME, "$KV.c.a", header, "value");
+            stores.pass(1000);
+            if starts_in_cut {
+                stores.cut = Some(PLANT);
+                stores.restart(PLANT, None);
+                assert_eq!(stores.info(PLANT, name)["state"]["messages"], 0);
+                stores.restart(PLANT, None);
+                stores.cut = None;
+            }
+            stores.pass(6000);
+            let found =
+                (stores.words(PLANT, name), stores.shown(PLANT, name, "state"), stores.shown(PLANT, name, "restarts"));
+            assert_eq!(
+                found,
+                ("value".into(), json!("current"), json!(u64::from(starts_in_cut))),
+                "{name} {header} {wrong_at}"
+            );
+            assert_eq!(stores.shown(PLANT, name, "missed"), 0);
+
+            // Without a link, the value ends when its origin would end it.
+            stores.cut = Some(PLANT);
+            stores.homes[PLANT].millis += 23 * 3_600_000;
+            assert_eq!(stores.info(PLANT, name)["state"]["messages"], 1);
+            stores.homes[PLANT].millis += 3_600_000;
+            assert_eq!(stores.info(PLANT, name)["state"]["messages"], 0);
+        }
+    }
+}
+
+#[test]
+fn a_mirror_that_has_the_only_copy_keeps_it_after_an_early_expiry_and_is_not_current() {
+    let mut stores = Stores::new(false);
+    stores.create(HOME, "S", json!({ "subjects": ["s.*"] }));
+    stores.create(PLANT, "S", json!({ "mirror": origin("S", "home"), "max_age": 3 * DAY_NS }));
+    stores.publish(HOME, "s.a", "old");
+    stores.homes.iter_mut().for_each(|home| home.start_ns += 2 * DAY_NS);
+    stores.publish(HOME, "s.b", "only");
+    stores.ask(HOME, "STREAM.PURGE.S", &json!({ "filter": "s.b" }));
+    stores.cut = Some(PLANT);
+    stores.homes[PLANT].start_ns += 2 * DAY_NS;
+    stores.restart(PLANT, None);
+    stores.cut = None;
+    stores.pass(6000);
+    assert_eq!((stores.words(PLANT, "S"), stores.shown(PLANT, "S", "state")), ("only".into(), json!("copying")));
+    stores.homes[HOME].start_ns += DAY_NS;
+    stores.pass(6000);
+    assert_eq!((stores.words(PLANT, "S"), stores.shown(PLANT, "S", "state")), ("only".into(), json!("current")));
+}
+
+#[test]
+fn a_mirror_is_not_current_while_it_has_values_that_its_origin_has_deleted() {
+    let mut stores = mirrored(false);
+    stores.publish(HOME, "$KV.c.gone", "gone");
+    stores.cut = Some(PLANT);
+    stores.ask(HOME, "STREAM.PURGE.KV_c", &json!({}));
+    stores.publish(HOME, "$KV.c.a", "new");
+    stores.restart(PLANT, None);
+
+    // The link breaks after the batch with the message, and before the one with the deletion.
+    stores.cut = None;
+    stores.loses_every = stores.carried + 3;
+    stores.homes[PLANT].keeper.set_reachable(None, true);
+    let requests = stores.homes[PLANT].pass(0);
+    stores.carry(PLANT, requests);
+    stores.cut = Some(PLANT);
+    assert_eq!(
+        (stores.words(PLANT, "KV_m"), stores.shown(PLANT, "KV_m", "state")),
+        ("gone new".into(), json!("copying"))
+    );
+    stores.cut = None;
+    stores.pass(16_000);
+    assert_eq!((stores.words(PLANT, "KV_m"), stores.shown(PLANT, "KV_m", "state")), ("new".into(), json!("current")));
+}
+
+#[test]
+fn an_unused_stream_with_a_large_limit_takes_no_more_from_mirrors_than_one_without() {
+    let mut stores = Stores::new(false);
+    stores.homes[PLANT].keeper.quota.bytes = 100_000;
+    stores.create(PLANT, "R", json!({ "subjects": ["r"], "max_bytes": 90_000 }));
+    stores.create(HOME, "S", json!({ "subjects": ["s"] }));
+    stores.create(PLANT, "S", json!({ "mirror": origin("S", "home") }));
+    let payload = "x".repeat(1000);
+    stores.publish(HOME, "s", &[payload.as_str(); 70].join(" "));
+    assert_eq!(stores.shown(PLANT, "S", "state"), "current");
+
+    stores.publish(PLANT, "r", "reading");
+    stores.publish(HOME, "s", &payload);
+    assert_eq!(stores.shown(PLANT, "S", "state"), "full");
+    stores.ask(PLANT, "STREAM.PURGE.S", &json!({ "keep": 5 }));
+    stores.pass(1000);
+    assert_eq!(stores.shown(PLANT, "S", "state"), "current");
+}
+
+#[test]
+fn a_mirrored_message_costs_the_same_beside_many_streams() {
+    let cost = |streams| {
+        let mut stores = Stores::new(false);
+        stores.homes[PLANT].keeper.quota = Quota { bytes: 400_000, streams: 1000, ..stores.homes[PLANT].keeper.quota };
+        (0..streams).for_each(|number| stores.create(PLANT, &format!("R{number}"), json!({})));
+        stores.create(HOME, "S", json!({ "subjects": ["s"] }));
+        stores.create(PLANT, "S", json!({ "mirror": origin("S", "home") }));
+        stores.publish(HOME, "s", &"x".repeat(150_000));
+        let before = stores.homes[PLANT].meter.cost;
+        stores.publish(HOME, "s", &["x"; 20].join(" "));
+        stores.homes[PLANT].meter.cost - before
+    };
+    let (alone, beside) = (cost(1), cost(300));
+    assert!(beside <= alone + alone / 20, "{alone} and {beside}");
 }
 
 #[test]

@@ -91,3 +91,15 @@ fn a_pinned_worker_gets_everything_until_it_pauses_or_is_unpinned() {
     home.ask("CONSUMER.UNPIN.S.c", &json!({ "group": "g" }));
     assert_eq!(workers(&mut home, 1), ["a"]);
 }
+
+#[test]
+fn the_last_messages_go_to_the_higher_of_two_pulls_that_are_sent_together() {
+    let mut home = home("prioritized");
+    assert_eq!(workers(&mut home, 3), ["", "", ""]);
+    assert_eq!(pull(&mut home, "low", json!({ "priority": 1, "batch": 1 })).len(), 1, "a backlog needs no wait");
+    assert!(pull(&mut home, "low", json!({ "priority": 1, "batch": 2 })).is_empty());
+    assert_eq!(pull(&mut home, "high", json!({ "batch": 1 })).len(), 2, "the rest is for the other one");
+    assert_eq!(workers(&mut home, 2), ["low", ""]);
+    assert!(pull(&mut home, "low", json!({ "priority": 1, "batch": 2 })).is_empty());
+    assert_eq!(home.pass(glocal_core::limits::PULL_PRIORITY_WAIT_MS).len(), 1);
+}

@@ -1,4 +1,4 @@
-//! Mistakes in the bodies of requests that delete.
+//! Mistakes in the bodies of requests that delete, and clients that refuse unknown keys of answers.
 
 use super::*;
 
@@ -34,4 +34,33 @@ fn a_mistake_in_a_body_never_widens_a_deletion() {
     assert_eq!(ask(&mut home, "STREAM.PURGE.S", r#"{"filter":"s.a","seq":null,"keep":null}"#)["purged"], 1);
     assert_eq!(ask(&mut home, "STREAM.MSG.DELETE.S", r#"{"seq":2,"no_erase":true}"#)["success"], true);
     assert_eq!(ask(&mut home, "STREAM.DELETE.S", "{ }")["success"], true);
+}
+
+#[test]
+fn a_client_that_refuses_unknown_keys_gets_only_those_of_nats_server() {
+    let mut home = Home::new();
+    home.create("S", json!({}));
+    home.create("M", json!({ "mirror": { "name": "S" } }));
+    home.create("C", json!({ "sources": [{ "name": "S" }] }));
+    let config =
+        json!({ "durable_name": "c", "ack_policy": "explicit", "max_deliver": 1, "max_ack_pending_per_subject": 1 });
+    home.ask("CONSUMER.CREATE.S.c", &json!({ "config": config }));
+    home.publish("S", "");
+    let job = home.pull("S", "c", 1).remove(0);
+    home.ack(&job, "-NAK");
+    for (request, added) in [
+        ("STREAM.INFO.M", "/mirror/missed"),
+        ("STREAM.INFO.C", "/sources/0/state"),
+        ("STREAM.LIST", "/streams/1/mirror/site"),
+        ("CONSUMER.INFO.S.c", "/num_dead"),
+        ("CONSUMER.LIST.S", "/consumers/0/config/max_ack_pending_per_subject"),
+    ] {
+        for keys in ["all", "nats"] {
+            let answers =
+                home.send(&format!("$JS.API.{request}"), format!("NATS/1.0\r\nGlocal-Keys: {keys}\r\n\r\n"), "");
+            let answer: Value = serde_json::from_slice(&answers[0].payload).unwrap();
+            assert!(answer.pointer(added.rsplit_once('/').unwrap().0).is_some(), "{answer}");
+            assert_eq!(answer.pointer(added).is_some(), keys == "all", "{answer}");
+        }
+    }
 }

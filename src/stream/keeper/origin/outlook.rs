@@ -1,0 +1,85 @@
+//! Outlook of a batch: the origin's clock, its lives, and the messages that a restore has left.
+//!
+//! A copy knows how many messages it lacks, but not their sequences. All of them belong to the lives that its position names. The
+//! origin counts its messages of these lives after the position. If there are fewer, a restore has lost the others.
+
+use glocal_core::jetstream::ApiError;
+
+use super::history::Continuation;
+use crate::keeper::walk::{Met, Walk};
+use crate::keeper::{ConsumerId, Keeper, Progress, StepError, StreamId, done};
+use crate::protocol::{Batch, Mode, Outlook, Position, Report, Request};
+
+/// Two upper bounds for [`Outlook::kept`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Kept {
+    /// Number of sequences between the position and the end of the latest common life.
+    sequences: u64,
+    /// Number of matching messages after the position, without those of later lives before `next`.
+    messages: u64,
+    /// First and last sequence of later lives that is yet to be searched.
+    next: u64,
+    last: u64,
+}
+
+impl Keeper {
+    /// Returns the outlook for any batch of a run, or `None` if the copy cannot read one.
+    pub(super) fn outlook(&self, stream: StreamId, number: u64) -> Result<Option<Outlook>, ApiError> {
+        let clock_ns = self.aging_ns(self.catalog.stream(stream)?);
+        Ok((number & Request::TAKES_OUTLOOK != 0).then(|| Outlook { clock_ns, ..Outlook::default() }))
+    }
+
+    /// Gives a batch its outlook. `before` is the position that the batch follows.
+    pub(super) fn add_outlook(
+        &mut self,
+        id: ConsumerId,
+        before: Option<&Position>,
+        batch: &mut Batch,
+    ) -> Result<(), ApiError> {
+        let kept = self.served_run(id)?.kept.take();
+        let Some(mut outlook) = self.outlook(id.stream, batch.number)? else { return Ok(()) };
+        outlook.kept = kept.map(|kept| kept.sequences.min(kept.messages));
+        let consumer = self.catalog.consumer(id)?;
+        let Some(row) = &consumer.row.copy else { return Ok(()) };
+        let deletions = &row.deletions;
+        let is_reported = batch.position.report == Report { id: deletions.report, is_partial: false };
+        if !deletions.noted.is_empty() || !(deletions.reported.is_empty() || is_reported) {
+            outlook.holds = Some(if consumer.filters.is_empty() { self.state(id.stream)?.messages } else { 0 });
+        }
+        if row.mode != Mode::Bucket && !before.is_some_and(|before| before.has_lives_of(&batch.position)) {
+            outlook.lives = self.all_lives(id.stream)?;
+        }
+        batch.outlook = Some(outlook);
+        Ok(())
+    }
+
+    /// Begins the count for a run whose consumer stands at its beginning. Returns `None` if the copy has no use for it.
+    pub(super) fn first_kept(&self, id: ConsumerId, from: Continuation) -> Result<Option<Kept>, ApiError> {
+        let consumer = self.catalog.consumer(id)?;
+        let position = consumer.run.as_ref().and_then(|run| run.position.as_ref()).filter(|_| from.restart.is_none());
+        let row = consumer.row.copy.as_ref().filter(|row| row.mode != Mode::Bucket);
+        let (Some(position), Some(row), Some(life)) = (position, row, from.life) else { return Ok(None) };
+        let sequences = life.end.saturating_sub(from.after);
+        // Schedules leave the count, although they were part of the lag.
+        if row.tally != position.tally.id || self.may_skip_schedules(id)? {
+            return Ok(Some(Kept { sequences, messages: sequences, next: 1, last: 0 }));
+        }
+        let messages = consumer.matched().saturating_sub(position.tally.messages);
+        let last = if sequences == 0 { 0 } else { self.state(id.stream)?.last };
+        Ok(Some(Kept { sequences, messages, next: life.end.saturating_add(1), last }))
+    }
+
+    /// Takes the messages of later lives out of the count.
+    pub(super) fn count_kept(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
+        let spans = self.spans(id.stream)?;
+        let consumer = self.catalog.consumer_mut(id)?;
+        let kept = consumer.run.as_mut().and_then(|run| run.kept.as_mut()).filter(|kept| kept.next <= kept.last);
+        let Some(Kept { messages, next, last, .. }) = kept else { return Ok(Progress::Done(())) };
+        done!(Walk::new(spans, &consumer.filters, *last).counting().run(&mut self.cache, next, |met| {
+            *messages = messages.saturating_sub(if let Met::Span(count) = met { count } else { 1 });
+            true
+        })?);
+        *last = 0;
+        Ok(Progress::Done(()))
+    }
+}
