@@ -301,6 +301,7 @@ impl Driver {
                 self.pending.retain(|(e, _), _| *e != edge);
                 if let Some(link) = self.shared.link(edge) {
                     link.outbox().with(Outbox::clear);
+                    link.set_silent(false);
                 }
                 return Outcome::Lists(self.control.edge_up(edge, effective, peer_incarnation));
             }
@@ -324,7 +325,7 @@ impl Driver {
             }
             Command::Transport { edge, is_tunnelled } => self.control.topology_mut().set_tunnelled(edge, is_tunnelled),
             Command::Rtt { edge, micros } => self.control.topology_mut().measured(edge, micros),
-            Command::Silence { edge, is_silent } => self.control.topology_mut().set_silent(edge, is_silent),
+            Command::Silence { edge, is_silent } => self.set_silent(edge, is_silent),
             Command::Change(change) => self.change(change),
             Command::PublishFrom { session, tenant } => {
                 self.control.publish_from(session, tenant);
@@ -388,6 +389,14 @@ impl Driver {
             retry_after_ms: None,
         };
         self.answers.push((session, denied.into()));
+    }
+
+    /// Notes that a peer has fallen silent, or answers again. Routes without a detour stay, but the home must lease no job over them.
+    fn set_silent(&mut self, edge: EdgeKey, is_silent: bool) {
+        self.control.topology_mut().set_silent(edge, is_silent);
+        if self.shared.link(edge).is_some_and(|link| link.set_silent(is_silent)) {
+            self.shared.reliable.home.note_rerouted();
+        }
     }
 
     /// Publishes the changes, then sends the answers, then the records.

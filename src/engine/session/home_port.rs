@@ -86,7 +86,7 @@ impl Response {
 pub enum Report {
     /// No session gets the delivery with this reply subject, which may be empty.
     Undelivered(Address, String),
-    /// A broker has no route or no room for deliveries (true), or has both again (false).
+    /// A broker has no route, is behind a silent edge, or has no room for deliveries (true), or can take them again (false).
     Congested(BrokerIndex, bool),
     /// A broker has lost its route or has restarted. Its pulls must end.
     Lost(BrokerIndex),
@@ -121,6 +121,8 @@ pub struct Port {
     held_bytes: usize,
     /// Other brokers from which pulls have come, each with its incarnation while a route leads to it.
     origins: BTreeMap<BrokerIndex, Option<u64>>,
+    /// Those of them whose route begins with a silent edge.
+    silent: BTreeSet<BrokerIndex>,
     /// Stores that copies have asked, each with its connection while there is one.
     stores: BTreeMap<Option<SiteName>, Option<copies::Reach>>,
     reports: Vec<Report>,
@@ -150,6 +152,7 @@ impl Port {
             held_bytes: 0,
             charge: Charge::new(Arc::clone(tenant.memory())),
             origins: BTreeMap::new(),
+            silent: BTreeSet::new(),
             stores: BTreeMap::new(),
             reports: Vec::new(),
             tenant,
@@ -295,21 +298,24 @@ impl Port {
     }
 
     /// Notes a pull from another broker. [`Self::follow_routes`] must then follow every change of the routes.
-    pub fn watch(&mut self, origin: BrokerIndex) {
+    pub fn watch(&mut self, shared: &Shared, origin: BrokerIndex) {
         let reach = self.reach(origin);
+        let link = self.tenant.table().routes().hop(origin).and_then(|hop| shared.link(hop.edge.key()));
+        let is_silent = link.is_some_and(|link| link.is_silent());
+        let is_news = if is_silent { self.silent.insert(origin) } else { self.silent.remove(&origin) };
         let old = self.origins.insert(origin, reach);
         if old.flatten().is_some() && old != Some(reach) {
             self.reports.push(Report::Lost(origin));
         }
-        if old != Some(reach) {
+        if old != Some(reach) || is_news {
             self.report_congestion(origin);
         }
     }
 
     /// Reports the brokers with pulls whose routes have changed.
-    pub fn follow_routes(&mut self) {
+    pub fn follow_routes(&mut self, shared: &Shared) {
         for origin in self.origins.keys().copied().collect::<Vec<_>>() {
-            self.watch(origin);
+            self.watch(shared, origin);
         }
     }
 
@@ -320,7 +326,7 @@ impl Port {
     }
 
     fn report_congestion(&mut self, origin: BrokerIndex) {
-        let is_unreached = self.origins.get(&origin) == Some(&None);
+        let is_unreached = self.origins.get(&origin) == Some(&None) || self.silent.contains(&origin);
         let is_congested = is_unreached || self.outboxes.contains_key(&(origin, Lane::Deliveries));
         self.reports.push(Report::Congested(origin, is_congested));
     }

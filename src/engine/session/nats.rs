@@ -33,6 +33,8 @@ use crate::session::client::{Client, Effects, Identity, Outgoing, Unpublished};
 use crate::session::machine::{CloseReason, Machine};
 use crate::shared::Shared;
 
+mod streams;
+
 /// Server version in INFO. Clients derive features from it. Each feature up to this version works, or is refused by name.
 const ADVERTISED_VERSION: &str = "2.14.0";
 /// Subject of the request for the client's own identity.
@@ -85,6 +87,8 @@ pub struct NatsSession {
     has_broker_urls: bool,
     client: Option<Client>,
     options: ConnectOptions,
+    /// True if the client's library can refuse an answer with a key that nats-server does not have.
+    refuses_added_keys: bool,
     /// Subscription numbers by the client's ids. Not a hash table, because its growth would stop the session for
     /// milliseconds.
     subscriptions: BTreeMap<Box<[u8]>, u32>,
@@ -110,6 +114,7 @@ impl NatsSession {
             tls_first,
             client: None,
             options: ConnectOptions::default(),
+            refuses_added_keys: false,
             subscriptions: BTreeMap::new(),
             next_sid: 1,
         }
@@ -145,6 +150,7 @@ impl NatsSession {
             return Err(NatsError::UnknownOperation);
         }
         self.options = ConnectOptions::parse(json)?;
+        self.refuses_added_keys = self.options.lang == streams::STRICT_LANGUAGE;
         let tenant = self.identity.tenant().ok_or(NatsError::BeforeConnect)?;
         let dialect = Dialect::Nats { headers: self.options.headers };
         self.client = Some(Client::open(&self.identity, tenant, dialect, Class::Live, self.options.echo, now));
@@ -213,7 +219,9 @@ impl NatsSession {
     }
 
     /// Returns false if the publish must be repeated later.
-    fn on_publish(&mut self, mut outgoing: Outgoing<'_>, now: Time, effects: &mut Effects) -> bool {
+    fn on_publish(&mut self, outgoing: Outgoing<'_>, now: Time, effects: &mut Effects) -> bool {
+        let marked = if self.refuses_added_keys { streams::ask_for_nats_keys(&outgoing) } else { None };
+        let mut outgoing = Outgoing { headers: marked.as_deref().unwrap_or(outgoing.headers), ..outgoing };
         let subject = outgoing.name;
         let reply = outgoing.reply;
         if !reply.is_empty() && subject == USER_INFO {
@@ -413,8 +421,8 @@ impl Machine for NatsSession {
         let refusal = match reason {
             CloseReason::Silent => Refusal::StaleConnection,
             CloseReason::Late => Refusal::AuthenticationTimeout,
-            // Clients know about the shutdown from lame duck mode, so the close needs no message.
-            CloseReason::Deny(Deny::ShuttingDown) => return,
+            // Clients know about the shutdown from lame duck mode, so the close needs no error.
+            CloseReason::Deny(Deny::ShuttingDown) => return self.end_pulls(out),
             // After an error, some clients would not connect again.
             CloseReason::Deny(Deny::Disconnected) => return,
             // Other brokers may still serve the tenant. This is the only error after which all clients try them.

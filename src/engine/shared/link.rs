@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::BytesMut;
 use glocal_core::count::Drop as DropReason;
@@ -32,13 +33,25 @@ pub struct Link {
     edge: Arc<Edge>,
     inbox: Inbox<EdgeLanes>,
     outbox: Inbox<Outbox>,
+    is_silent: AtomicBool,
 }
 
 impl Link {
     /// Creates a link with empty queues.
     #[must_use]
     pub fn new(edge: Arc<Edge>, config: HdwrrConfig) -> Self {
-        Self { edge, inbox: Inbox::new(EdgeLanes::new(config)), outbox: Inbox::new(Outbox::default()) }
+        let inbox = Inbox::new(EdgeLanes::new(config));
+        Self { edge, inbox, outbox: Inbox::new(Outbox::default()), is_silent: AtomicBool::new(false) }
+    }
+
+    /// Returns true while the bridge is up, but its peer does not answer.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.is_silent.load(Ordering::Acquire)
+    }
+
+    /// Sets the result of [`Self::is_silent`]. Returns true if it has changed.
+    pub(crate) fn set_silent(&self, is_silent: bool) -> bool {
+        self.is_silent.swap(is_silent, Ordering::AcqRel) != is_silent
     }
 
     /// Returns the edge.

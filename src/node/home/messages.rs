@@ -38,7 +38,7 @@ impl Task {
     pub(super) fn follow_routes(&mut self) {
         for tenant in std::mem::take(&mut self.routed) {
             let Some(served) = self.served.get_mut(&tenant) else { continue };
-            served.port.follow_routes();
+            served.port.follow_routes(&self.context.shared);
             served.port.follow_stores(&self.context.shared);
             self.routed.insert(tenant);
             self.report(tenant);
@@ -110,7 +110,7 @@ impl Task {
     /// Follows the route to a broker with pulls, so that no job is leased to it while it is gone.
     fn watch(&mut self, tenant: TenantKey, origin: BrokerIndex) {
         let Some(served) = self.served.get_mut(&tenant) else { return };
-        served.port.watch(origin);
+        served.port.watch(&self.context.shared, origin);
         self.routed.insert(tenant);
         self.report(tenant);
     }

@@ -68,7 +68,12 @@ pub(crate) fn repetition(single: Single, now: Time) -> Option<String> {
 
 /// Returns a header block with the window in front of the client's own headers, or `None` if there is no room for it.
 pub(crate) fn with_window(headers: &[u8], window_bytes: u64) -> Option<Vec<u8>> {
-    let mut block = format!("{FIRST_LINE}\r\n{WINDOW_HEADER}: {window_bytes}\r\n").into_bytes();
+    with_header(headers, WINDOW_HEADER, window_bytes)
+}
+
+/// Returns a header block with one header in front of the client's own ones, or `None` if there is no room for it.
+pub(crate) fn with_header(headers: &[u8], name: &str, value: impl std::fmt::Display) -> Option<Vec<u8>> {
+    let mut block = format!("{FIRST_LINE}\r\n{name}: {value}\r\n").into_bytes();
     let own = headers.splitn(2, |byte| *byte == b'\n').nth(1);
     block.extend_from_slice(own.filter(|lines| !lines.is_empty()).unwrap_or(b"\r\n"));
     (block.len() <= HEADERS_BYTES_MAX).then_some(block)
@@ -105,6 +110,14 @@ pub(crate) fn timeout(unfilled: Amount) -> String {
     let pending = format!("Nats-Pending-Messages: {messages}\r\nNats-Pending-Bytes: {bytes}");
     let status = StatusLine::RequestTimeout.line();
     format!("{FIRST_LINE} {status}\r\n{pending}\r\nGlocal-Unanswered: true\r\n\r\n")
+}
+
+/// Returns the status with which nats-server ends pulls at its shutdown.
+pub(crate) fn shutdown(Amount { messages, bytes }: Amount) -> String {
+    let bytes = bytes.unwrap_or(0);
+    format!(
+        "{FIRST_LINE} 409 Server Shutdown\r\nNats-Pending-Messages: {messages}\r\nNats-Pending-Bytes: {bytes}\r\n\r\n"
+    )
 }
 
 #[cfg(test)]

@@ -1,10 +1,12 @@
 //! Work of a session's broker for the session's pulls. The home is region-b.
 
+use glocal_core::deny::Deny;
 use glocal_core::limits::{CREDIT_BYTES_MAX, PULL_OVERDUE_MS, PULL_REPEAT_MS, SESSION_LANE_BYTES_MAX};
 
 use super::home::{LARGE, PULL};
 use super::*;
 use crate::session::home_port::{Report, Response};
+use crate::session::machine::{CloseReason, Machine as _};
 
 impl Line {
     /// Does a client's work for its pulls, as the node does after a wake-up.
@@ -13,8 +15,8 @@ impl Line {
         self.carry();
     }
 
-    /// Returns a NATS client in region-a that has sent a pull.
-    fn nats_puller(&mut self, body: &str) -> Client<crate::session::nats::NatsSession> {
+    /// Returns a NATS client in region-a with a subscribed inbox.
+    fn nats_client(&mut self, lang: &str) -> Client<crate::session::nats::NatsSession> {
         let shared = Arc::clone(&self.nodes[A].shared);
         let info = crate::session::nats::info(
             &shared,
@@ -24,8 +26,15 @@ impl Line {
         );
         let alice = crate::testing::principal("tenantA", "alice", glocal_core::access::identity::Role::Tenant);
         let mut alice = Client::new(crate::session::nats::NatsSession::new(shared, alice, info, false, None));
-        let connect = "CONNECT {\"verbose\":false,\"headers\":true}\r\nSUB _INBOX.a 1\r\n";
-        let pull = format!("{connect}PUB {PULL} _INBOX.a {}\r\n{body}\r\n", body.len());
+        let options = format!(r#"{{"verbose":false,"headers":true,"lang":"{lang}"}}"#);
+        alice.feed(&mut self.nodes[A], format!("CONNECT {options}\r\nSUB _INBOX.a 1\r\n").as_bytes()).unwrap();
+        alice
+    }
+
+    /// Returns a NATS client in region-a that has sent a pull.
+    fn nats_puller(&mut self, body: &str) -> Client<crate::session::nats::NatsSession> {
+        let mut alice = self.nats_client("go");
+        let pull = format!("PUB {PULL} _INBOX.a {}\r\n{body}\r\n", body.len());
         alice.feed(&mut self.nodes[A], pull.as_bytes()).unwrap();
         self.carry();
         alice
@@ -195,14 +204,62 @@ fn every_spelling_of_a_pull_gets_the_window_of_its_broker() {
 fn the_home_learns_that_a_broker_with_pulls_has_no_route() {
     let (mut line, mut port) = Line::homed();
     let origin = line.puller(A).1.origin;
-    port.watch(origin);
+    line.at_home(|shared, _| port.watch(shared, origin));
     assert_eq!(port.take_reports(), [Report::Congested(origin, false)]);
     let edge = line.nodes[B].key(1);
     line.nodes[B].driver.apply(Command::EdgeDown { edge });
     line.nodes[B].driver.commit(line.now);
-    port.follow_routes();
+    line.at_home(|shared, _| port.follow_routes(shared));
     assert_eq!(port.take_reports(), [Report::Lost(origin), Report::Congested(origin, true)]);
     line.reconnect(1, [7, 7]);
-    port.follow_routes();
+    line.at_home(|shared, _| port.follow_routes(shared));
     assert_eq!(port.take_reports(), [Report::Congested(origin, false)]);
+}
+
+#[test]
+fn the_home_leases_no_job_to_a_broker_behind_a_silent_edge() {
+    let (mut line, mut port) = Line::homed();
+    let origin = line.puller(A).1.origin;
+    line.at_home(|shared, _| port.watch(shared, origin));
+    port.take_reports();
+    let edge = line.nodes[B].key(1);
+    for is_silent in [true, false] {
+        line.nodes[B].driver.apply(Command::Silence { edge, is_silent });
+        line.nodes[B].driver.commit(line.now);
+        line.at_home(|shared, _| port.follow_routes(shared));
+        assert_eq!(port.take_reports(), [Report::Congested(origin, is_silent)]);
+    }
+}
+
+#[test]
+fn a_shutdown_ends_the_pulls_of_a_nats_client_with_a_status() {
+    let (mut line, _port) = Line::homed();
+    let alice = line.nats_puller("4");
+    let mut last = bytes::BytesMut::new();
+    alice.session.write_close(CloseReason::Deny(Deny::ShuttingDown), &mut last);
+    let text = String::from_utf8_lossy(&last);
+    assert!(
+        text.starts_with("HMSG _INBOX.a 1 ") && text.contains("409 Server Shutdown\r\nNats-Pending-Messages: 4\r\n"),
+        "{text}"
+    );
+}
+
+#[test]
+fn requests_of_a_client_that_refuses_unknown_keys_say_so() {
+    let own = "NATS/1.0\r\nGlocal-Keys: all\r\n\r\n";
+    for (lang, headers, expected) in
+        [("python", "", "NATS/1.0\r\nGlocal-Keys: nats\r\n\r\n"), ("python", own, own), ("python3", "", "")]
+    {
+        let (mut line, _port) = Line::homed();
+        let mut alice = line.nats_client(lang);
+        let size = headers.len();
+        let verb = if size == 0 {
+            "PUB $JS.API.STREAM.INFO.S _INBOX.a".into()
+        } else {
+            format!("HPUB $JS.API.STREAM.INFO.S _INBOX.a {size}")
+        };
+        alice.feed(&mut line.nodes[A], format!("{verb} {size}\r\n{headers}\r\n").as_bytes()).unwrap();
+        line.carry();
+        assert_eq!(line.requests()[0].headers, expected);
+    }
 }
