@@ -72,14 +72,20 @@ pub(crate) async fn catch_up(config: &Config, wait: &RefCell<Wait>) -> Result<bo
     let mut has_waited = false;
     loop {
         // Each attempt reads the clock again. The files may be right, and the clock not yet set.
-        match replace_invalid_files(config, wait).await {
-            Ok(has_changed) => return Ok(has_changed || has_waited),
-            Err(error) if error.is_transient() || may_pass(&error) => {
-                tracing::warn!("{error}; trying again in {} s", pause.as_secs());
-                wait.borrow_mut().failure = Some(error.to_string());
+        let failure = match replace_invalid_files(config, wait).await {
+            Ok(Files::Valid) => return Ok(has_waited),
+            Ok(Files::Replaced) => return Ok(true),
+            Ok(Files::Expired) => {
+                format!(
+                    "the controller's files have expired, too, by this machine's clock of {}: correct the wrong clock",
+                    unix_now()
+                )
             }
+            Err(error) if error.is_transient() || may_pass(&error) => error.to_string(),
             Err(error) => return Err(error),
-        }
+        };
+        tracing::warn!("{failure}; trying again in {} s", pause.as_secs());
+        wait.borrow_mut().failure = Some(failure);
         has_waited = true;
         tokio::time::sleep(pause).await;
         pause = PAUSE_MAX.min(pause * 2);
@@ -87,7 +93,7 @@ pub(crate) async fn catch_up(config: &Config, wait: &RefCell<Wait>) -> Result<bo
 }
 
 /// Asks the controller if a home or site with an unused `state_dir` has run before. Its files may have come from a backup, without
-/// a join. A site must start in a cut, so there is only one attempt.
+/// a join. A site must start in a cut, so there is only one attempt before the start.
 pub(crate) async fn ask_for_earlier_run(config: &Config, wait: &RefCell<Wait>) {
     if !missing_streams::is_unused(&config.state_dir) {
         return;
@@ -103,8 +109,23 @@ pub(crate) async fn ask_for_earlier_run(config: &Config, wait: &RefCell<Wait>) {
         Err(_) => Some("the controller does not answer".to_owned()),
     };
     if let Some(failure) = failure {
-        tracing::warn!("if this broker has stored streams before, it cannot tell that they are missing: {failure}");
+        tracing::warn!("if this broker has stored streams before, it cannot tell yet that they are missing: {failure}");
+        if let Err(error) = missing_streams::note_unasked(&config.state_dir) {
+            tracing::warn!("it will not ask its controller again: {error}");
+        }
     }
+}
+
+/// Repeats the question of a first start that got no answer. It must precede the first report, which makes the answer yes.
+async fn ask_again(context: &Context, controller: &Controller) -> Result<(), EnrollError> {
+    let state_dir = context.config().state_dir.clone();
+    if !missing_streams::is_unasked(&state_dir) {
+        return Ok(());
+    }
+    let files: NodeFiles = controller.get(api::NODE).await?;
+    missing_streams::take_answer(context, files.has_run)
+        .await
+        .map_err(|cause| EnrollError::File { path: state_dir, cause })
 }
 
 /// Returns the controller of a broker that its bundle file names as a home or a site. The start itself reports bad files.
@@ -121,18 +142,32 @@ const fn may_pass(error: &EnrollError) -> bool {
     matches!(error, EnrollError::Untrusted { .. } | EnrollError::NotValidYet { .. } | EnrollError::Duplicate(_))
 }
 
-async fn replace_invalid_files(config: &Config, wait: &RefCell<Wait>) -> Result<bool, EnrollError> {
+/// State of a broker's certificate and bundle after [`replace_invalid_files`].
+enum Files {
+    /// They needed no call, or the start will report their defect.
+    Valid,
+    Replaced,
+    /// The new ones have expired, too.
+    Expired,
+}
+
+async fn replace_invalid_files(config: &Config, wait: &RefCell<Wait>) -> Result<Files, EnrollError> {
     // The start itself reports files that cannot be read.
-    let Ok(configured) = read_roots(&config.fabric_root) else { return Ok(false) };
+    let Ok(configured) = read_roots(&config.fabric_root) else { return Ok(Files::Valid) };
     let roots = signers(config, &configured, unix_now());
-    let Ok(mut options) = credentials(config, &roots) else { return Ok(false) };
-    let Some(chain) = Chain::of(&options).ok().filter(|chain| chain.controller().is_some()) else { return Ok(false) };
+    let Ok(mut options) = credentials(config, &roots) else { return Ok(Files::Valid) };
+    let Some(chain) = Chain::of(&options).ok().filter(|chain| chain.controller().is_some()) else {
+        return Ok(Files::Valid);
+    };
     let (begins, ends) = (chain.name().not_before, chain.ends());
     let needs_certificate = !(begins..=ends).contains(&unix_now());
     let needs_bundle = has_only_expired_bundles(config, &roots);
     if needs_certificate {
         wait.borrow_mut().begin(format!("the certificate is valid only from {begins} to {ends}"));
         let chain = new_certificate(config, &options).await?;
+        if chain.ends() < unix_now() {
+            return Ok(Files::Expired);
+        }
         if let Some(identity) = &mut options.identity {
             identity.certificate = PemSource::Text(chain.to_pem());
         }
@@ -148,8 +183,11 @@ async fn replace_invalid_files(config: &Config, wait: &RefCell<Wait>) -> Result<
             write(&config.state_dir.join("bundle.glocal"), &bundle).map_err(of_file)?;
             store_files(config, &files, &bundle)
         })?;
+        if has_only_expired_bundles(config, &roots) {
+            return Ok(Files::Expired);
+        }
     }
-    Ok(needs_certificate || needs_bundle)
+    Ok(if needs_certificate || needs_bundle { Files::Replaced } else { Files::Valid })
 }
 
 fn has_only_expired_bundles(config: &Config, roots: &Roots) -> bool {
@@ -223,6 +261,7 @@ async fn keep_fetching(context: &Context) {
 async fn fetch(context: &Context, fetched: &mut Fetched) -> Result<(), EnrollError> {
     let options = credentials(&context.config(), context.trust().roots())?;
     let controller = Controller::of(&options)?;
+    ask_again(context, &controller).await?;
     let Fetched { tag, version } = &*fetched;
     let path = format!(
         "{}?tag={tag}&version={version}&extensions={}",

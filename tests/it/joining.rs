@@ -1,5 +1,6 @@
 //! Joining and renewal with the real commands, on machines that are directories.
 
+mod accidents;
 mod answers;
 mod away;
 mod clocks;

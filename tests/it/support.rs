@@ -3,6 +3,7 @@
 
 pub(crate) mod bounds;
 pub(crate) mod bridge;
+pub(crate) mod disk;
 pub(crate) mod fabric;
 pub(crate) mod faketime;
 pub(crate) mod initial;

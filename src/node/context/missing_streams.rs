@@ -5,6 +5,8 @@
 //! The file `missing-streams` then lists the tenants, one in each line, until the operator has imported, erased or confirmed each one.
 //! Until then, their publishes fail unless a known stream takes them. An empty file says that no streams are missing.
 //!
+//! A first start in a cut cannot ask the controller. The file `unasked-streams` lists the tenants until the controller has answered.
+//!
 //! The list also ends when the operator puts the store back. [`NO_STORE_FILE`] tells this store from one that the home has created.
 
 use std::collections::BTreeSet;
@@ -18,10 +20,12 @@ use glocal_files::SECRET;
 use glocal_store::NO_STORE_FILE;
 use parking_lot::Mutex;
 
+use super::Context;
 use crate::config::Config;
 use crate::os::state::STORE_FILE;
 
 const FILE: &str = "missing-streams";
+const UNASKED_FILE: &str = "unasked-streams";
 /// Number of tenants that the warning names.
 const NAMED: usize = 5;
 
@@ -51,14 +55,42 @@ pub fn note_earlier_run(state_dir: &Path) -> io::Result<()> {
     glocal_files::replace(&state_dir.join(NO_STORE_FILE), b"", SECRET)
 }
 
+/// Notes that the first start of a home or site has not reached its controller.
+///
+/// # Errors
+/// The error of the file system.
+pub fn note_unasked(state_dir: &Path) -> io::Result<()> {
+    glocal_files::make_secret_directories(state_dir)?;
+    glocal_files::replace(&state_dir.join(UNASKED_FILE), b"", SECRET)
+}
+
+/// Returns true if the controller has yet to say whether this broker has run before its first start.
+#[must_use]
+pub fn is_unasked(state_dir: &Path) -> bool {
+    state_dir.join(UNASKED_FILE).exists()
+}
+
+/// Takes the late answer of the controller. If the broker has run before, the streams of its tenants are missing from now on.
+///
+/// # Errors
+/// The error of the file system.
+pub async fn take_answer(context: &Context, has_run: bool) -> io::Result<()> {
+    for tenant in context.streams.missing.take_unasked(has_run)? {
+        if let Some(key) = context.shared.tenant(tenant.as_str()).map(|tenant| tenant.key()) {
+            context.streams.reopen(key).await;
+        }
+    }
+    Ok(())
+}
+
 /// Writes the list if the store is gone. It must run before the first incarnation is stored.
 pub(crate) fn detect(config: &Config, bundle: &Bundle) -> io::Result<()> {
     let has = |name| config.state_dir.join(name).exists();
     let file = config.state_dir.join(FILE);
     let note = config.state_dir.join(NO_STORE_FILE);
     if has(NO_STORE_FILE) && has(STORE_FILE) {
-        if has(FILE) {
-            glocal_files::remove(&file)?;
+        for list in [FILE, UNASKED_FILE].into_iter().filter(|list| has(list)) {
+            glocal_files::remove(&config.state_dir.join(list))?;
         }
         return glocal_files::remove(&note);
     }
@@ -75,10 +107,13 @@ pub(crate) fn detect(config: &Config, bundle: &Bundle) -> io::Result<()> {
     }
     let has_run = config.controller.is_some() || has(NO_STORE_FILE);
     let is_restored = !has_store && has_run && !has("incarnation");
-    if !is_restored && !has_orphaned_key {
-        return Ok(());
-    }
-    write(&file, &stored_here(config, bundle).collect())?;
+    let is_unasked = has(UNASKED_FILE) && !has_store && !has("incarnation");
+    let list = match (is_restored || has_orphaned_key, is_unasked) {
+        (true, _) => file,
+        (false, true) => config.state_dir.join(UNASKED_FILE),
+        (false, false) => return Ok(()),
+    };
+    write(&list, &stored_here(config, bundle).collect())?;
     glocal_files::replace(&note, b"", SECRET)
 }
 
@@ -147,9 +182,31 @@ impl MissingStreams {
         })
     }
 
+    /// Ends the list of tenants that wait for the controller's answer. If they `are_missing`, adds and returns them.
+    fn take_unasked(&self, are_missing: bool) -> io::Result<BTreeSet<TenantId>> {
+        let file = self.file.with_file_name(UNASKED_FILE);
+        let added = if are_missing { read(&file)? } else { BTreeSet::new() };
+        if !added.is_empty() {
+            let mut tenants = self.tenants.lock();
+            let all = tenants.union(&added).cloned().collect();
+            write(&self.file, &all)?;
+            *tenants = all;
+        }
+        glocal_files::remove(&file)?;
+        if let Some(warning) = self.warning(|tenant| added.contains(tenant)) {
+            tracing::warn!("{warning}");
+        }
+        Ok(added)
+    }
+
     /// Removes one tenant from the list, or all. Returns those that were in it.
     pub(crate) fn settle(&self, only: Option<&TenantId>) -> io::Result<Vec<TenantId>> {
         let mut tenants = self.tenants.lock();
+        let file = self.file.with_file_name(UNASKED_FILE);
+        let mut unasked = read(&file)?;
+        if unasked.extract_if(.., |tenant| only.is_none_or(|only| only == tenant)).count() > 0 {
+            write(&file, &unasked)?;
+        }
         let (settled, rest): (BTreeSet<_>, BTreeSet<_>) =
             tenants.iter().cloned().partition(|tenant| only.is_none_or(|only| only == tenant));
         if !settled.is_empty() {

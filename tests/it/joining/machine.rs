@@ -37,8 +37,8 @@ impl Machine {
     }
 
     /// Sets the clock to some days from now, also for running processes.
-    pub(super) fn set_day(&self, day: u32) {
-        std::fs::write(self.path("clock.new"), format!("+{day}d\n")).unwrap();
+    pub(super) fn set_day(&self, day: impl Into<i64>) {
+        std::fs::write(self.path("clock.new"), format!("{:+}d\n", day.into())).unwrap();
         std::fs::rename(self.path("clock.new"), self.path("clock")).unwrap();
     }
 
@@ -165,6 +165,10 @@ impl Broker {
 
     pub(super) fn has_ended(&mut self) -> bool {
         self.child.try_wait().unwrap().is_some()
+    }
+
+    pub(super) fn signal(&self, signal: rustix::process::Signal) {
+        rustix::process::kill_process(rustix::process::Pid::from_child(&self.child), signal).unwrap();
     }
 
     pub(super) fn kill(&mut self) {

@@ -7,14 +7,14 @@ use crate::support::eventually_blocking;
 
 /// Runs a command that must end with `code`, and returns all that it has said.
 #[track_caller]
-fn said(machine: &Machine, line: &str, code: i32) -> String {
+pub(super) fn said(machine: &Machine, line: &str, code: i32) -> String {
     let output = machine.command(&line.split(' ').collect::<Vec<_>>()).output().unwrap();
     assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
     String::from_utf8([output.stderr, output.stdout].concat()).unwrap()
 }
 
 #[track_caller]
-fn says(machine: &Machine, line: &str, code: i32, words: &str) {
+pub(super) fn says(machine: &Machine, line: &str, code: i32, words: &str) {
     let text = said(machine, line, code);
     assert!(text.contains(words), "{line}: {text}");
 }

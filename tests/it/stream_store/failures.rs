@@ -1,9 +1,7 @@
 //! Full, failing and slow disks, and jumps of the wall clock. `faults.c` causes all but the full disk, which is a small tmpfs.
 
 use std::fs::{self, File};
-use std::io::{Read, Write};
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use glocal_client::Publish;
@@ -11,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::{DISK_FULL, Queue, STREAM, SUBJECT, UNAVAILABLE};
 use super::{code, job, readiness, single, state_dir, unstored_traffic_continues};
+use crate::support::disk::SmallDisk;
 use crate::support::fabric::Fabric;
 use crate::support::node::{Local, Process, REGION_A};
 use crate::support::{PATIENCE, eventually};
@@ -28,38 +27,6 @@ pub(super) fn start_with_faults(fabric: &Fabric, guards_off: &str) -> Process {
     Process::start_with(fabric, REGION_A, &[], &env[..if guards_off.is_empty() { 2 } else { 3 }])
 }
 
-/// File system of 64 MiB as `state_dir`. It is mounted in the namespace of a child process, and ends with it.
-struct SmallDisk(Child, PathBuf);
-
-impl SmallDisk {
-    fn mount(fabric: &Fabric) -> Self {
-        let mut command = Command::new("unshare");
-        command.args([
-            "-Urm",
-            "sh",
-            "-c",
-            "mount -t tmpfs -o size=64m,mode=700 none /tmp && cd /tmp && echo && exec cat",
-        ]);
-        let mut holder = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("unshare, of util-linux");
-        holder.stdout.as_mut().unwrap().read_exact(&mut [0]).expect("this test needs user namespaces: unshare -Urm");
-        std::os::unix::fs::symlink(format!("/proc/{}/cwd", holder.id()), state_dir(fabric)).unwrap();
-        Self(holder, state_dir(fabric).join("ballast"))
-    }
-
-    /// Takes the last free byte.
-    fn fill(&self) {
-        let mut ballast = File::options().create(true).append(true).open(&self.1).unwrap();
-        while ballast.write_all(&vec![1; 1 << 20]).is_ok() {}
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        // `wait` closes the input of `cat`.
-        let _ = self.0.wait();
-    }
-}
-
 /// Publishes jobs from `next` on until the home refuses one, and returns this job.
 async fn put_until_full(queue: &Queue, mut next: u64) -> u64 {
     eventually("error 10047", async || {
@@ -74,7 +41,7 @@ async fn put_until_full(queue: &Queue, mut next: u64) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_refuses_only_new_messages() {
     let fabric = single();
-    let disk = SmallDisk::mount(&fabric);
+    let disk = SmallDisk::mount(&state_dir(&fabric));
     let node = Process::start(&fabric, REGION_A);
     let alice = Queue::create(&fabric, &node, "alice").await;
     let bob = Queue::create(&fabric, &node, "bob").await;
@@ -98,7 +65,7 @@ async fn a_full_disk_refuses_only_new_messages() {
     let alice = Queue::connect(&fabric, &node, "alice").await;
     assert_eq!(code(alice.put(next).await), DISK_FULL);
     alice.finish(&alice.take(1).await.unwrap()[0].1).await.unwrap();
-    fs::remove_file(&disk.1).unwrap();
+    disk.free();
     eventually("room", async || alice.put(next + 1).await.ok()).await;
     assert_eq!(node.status().unwrap()["disk_full"], false);
     drop(node);
@@ -111,7 +78,7 @@ async fn a_full_disk_refuses_only_new_messages() {
 async fn a_broker_starts_on_a_disk_without_a_free_byte_with_or_without_a_reserve() {
     for has_streams in [true, false] {
         let fabric = single();
-        let disk = SmallDisk::mount(&fabric);
+        let disk = SmallDisk::mount(&state_dir(&fabric));
         let ready = state_dir(&fabric).join("ready.json");
         let define = [("lame_duck_ms", "0"), ("ready_file", ready.to_str().unwrap())];
         let first = Local::start_with(&fabric, REGION_A, &define).await;
@@ -134,7 +101,7 @@ async fn a_broker_starts_on_a_disk_without_a_free_byte_with_or_without_a_reserve
             assert_eq!(ready.exists(), has_streams);
             fabric.client(next.at(), "alice").await.flush().await.unwrap();
         }
-        fs::remove_file(&disk.1).unwrap();
+        disk.free();
         eventually("the ready file", async || ready.exists().then_some(())).await;
     }
 }
@@ -142,7 +109,7 @@ async fn a_broker_starts_on_a_disk_without_a_free_byte_with_or_without_a_reserve
 #[tokio::test(flavor = "multi_thread")]
 async fn deleted_messages_make_room_on_a_disk_that_streams_have_filled() {
     let fabric = single();
-    let _disk = SmallDisk::mount(&fabric);
+    let _disk = SmallDisk::mount(&state_dir(&fabric));
     let node = Process::start(&fabric, REGION_A);
     let alice = Queue::create(&fabric, &node, "alice").await;
     let put = async || code(alice.0.publish(Publish::new(SUBJECT, vec![1; 500_000])).await);
