@@ -6,7 +6,7 @@ use glocal_core::limits::{CREDIT_BYTES_MAX, PULL_OVERDUE_MS, PULL_REPEAT_MS, SES
 use super::home::{LARGE, PULL};
 use super::*;
 use crate::session::home_port::{Report, Response};
-use crate::session::machine::{CloseReason, Machine as _};
+use crate::session::machine::CloseReason;
 
 impl Line {
     /// Does a client's work for its pulls, as the node does after a wake-up.
