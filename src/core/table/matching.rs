@@ -462,19 +462,20 @@ impl<'t> Search<'t> {
         if table.is_unopened() {
             matched.homes.push((None, HomeGroup::Serves));
         }
+        // A list comes into doubt when its renewal waits on a slow edge. Its lossy subscribers must not slow publishers from then on.
+        if !matched.lossy.is_empty() {
+            responding.sort_unstable();
+            matched.lossy.sort_unstable();
+            matched.lossy.dedup();
+            matched.lossy.retain(|broker| responding.binary_search(broker).is_err());
+            responding.extend(&matched.lossy);
+        }
         brokers.extend(&unsynced);
         responding.extend(unsynced);
         let routes = &table.routes;
         brokers.sort_unstable();
         brokers.dedup();
         responding.sort_unstable();
-        if !matched.lossy.is_empty() {
-            matched.lossy.sort_unstable();
-            matched.lossy.dedup();
-            matched.lossy.retain(|broker| responding.binary_search(broker).is_err());
-            responding.extend(&matched.lossy);
-            responding.sort_unstable();
-        }
         let observes = |broker: &&BrokerIndex| responding.binary_search(broker).is_err();
         let observers = brokers.iter().filter(observes).copied().collect();
         Match {

@@ -34,7 +34,7 @@ pub(super) fn group_of(name: &str, filter: &[u8]) -> String {
     if group.len() <= QUEUE_GROUP_BYTES_MAX {
         return group;
     }
-    let start = name.get(..name.floor_char_boundary(QUEUE_GROUP_BYTES_MAX - HASH_BYTES)).unwrap_or_default();
+    let start = (0..=QUEUE_GROUP_BYTES_MAX - HASH_BYTES).rev().find_map(|end| name.get(..end)).unwrap_or_default();
     format!("{start}/{:016x}", fnv1a(group.bytes()))
 }
 

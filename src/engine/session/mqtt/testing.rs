@@ -185,8 +185,9 @@ fn text(text: &str) -> Vec<u8> {
 }
 
 fn packet(first: u8, body: &[u8]) -> Vec<u8> {
-    assert!(body.len() < 128);
-    [&[first, u8::try_from(body.len()).unwrap()], body].concat()
+    let [low, high] = [body.len() % 128, body.len() / 128].map(|digit| u8::try_from(digit).unwrap());
+    let head = if high == 0 { vec![first, low] } else { vec![first, low | 0x80, high] };
+    [&head, body].concat()
 }
 
 /// Takes the bytes after a variable byte integer with their number.

@@ -190,11 +190,11 @@ fn a_member_with_a_full_queue_loses_no_job_before_it_is_given_up() {
 
 #[test]
 fn a_share_is_its_name_and_its_filter() {
-    let long = format!("$share/{}/plant/#", "a".repeat(105));
+    let long = format!("$share/{}/plant/#", "ü".repeat(62));
     for at in [A, B] {
         let mut line = Line::without_home();
         let mut members = ["$share/app/plant/#", "$share/app/plant/+/alarm", "$share/app/plant/7/alarm", &long]
-            .map(|filter| line.device(at, Hello { id: &filter[filter.len() - 9..], ..V5 }, &[(filter, 0)]));
+            .map(|filter| line.device(at, Hello { id: filter, ..V5 }, &[(filter, 0)]));
         let mut worker = line.client(at, "worker");
         line.say(at, &mut worker, in_group(1, "plant.>", "app/plant.>"));
         let mut sensor = line.device(A, V3, &[]);
