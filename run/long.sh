@@ -45,6 +45,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              bounds (run/bench/sites.sh; 15 min in all, needs root)
   mqtt       clients of MQTT work, and no acknowledged reading is lost in 20 cuts and kills (run/tests/mqtt_test.sh). Processor
              time and memory keep their bounds (run/bench/mqtt.sh)
+  judge      devices get from a hub and a site what they get from two Mosquittos with a bridge, through slow links, cuts, restarts and
+             kills; hosts of Sparkplug B know the state of 200 nodes (run/tests/mqtt_judge_test.sh; 15 min, needs a quiet machine)
   migrate    an account of nats-server moves under traffic and kills, with each kind of login, and a client works through 'glocal proxy'
              (run/tests/{migrate,proxy}_test.sh). A log of 1,000,000 messages moves at 50,000 a second, with memory that does not
              grow (run/bench/migrate.sh)
@@ -87,8 +89,8 @@ Each run takes a new seed for its random cases, and prints it. TEST_SEED=N repea
 END
 }
 
-PARTS=(release clients upgrade failover links cuts join firewall turns power flips cost kills cell sites mqtt migrate timing modes tunnels matrix
-    interference models http soak cellsoak differential fuzz package manual rustdoc deny workflow msrv)
+PARTS=(release clients upgrade failover links cuts join firewall turns power flips cost kills cell sites mqtt judge migrate timing modes tunnels
+    matrix interference models http soak cellsoak differential fuzz package manual rustdoc deny workflow msrv)
 
 # Targets of the release build for which no binary is named.
 UNBUILT=()
@@ -135,7 +137,7 @@ release_scripts() {
     for script in "$SOAK" "${BESIDE_SOAK[@]}"; do start_job "$script"; done
     JOBS_MAX=1
     for script in run/tests/*.sh; do
-        [[ $script == */nats_* || $script == */@(cell|firewall)_test.sh || " $SOAK ${BESIDE_SOAK[*]} " == *" $script "* ]] || start_job "$script"
+        [[ $script == */nats_* || $script == */@(cell|firewall|mqtt_judge)_test.sh || " $SOAK ${BESIDE_SOAK[*]} " == *" $script "* ]] || start_job "$script"
     done
     start_job "$MESH_BIN" demo
     start_job run/bench/hop.sh
@@ -268,6 +270,9 @@ part_mqtt() {
     run/bench/mqtt.sh || failed=1
     return "$failed"
 }
+
+# shellcheck disable=SC2329
+part_judge() { prepare python node mosquitto && MESH_BIN=$MESH_BIN CHECK_BOUNDS=1 run/tests/mqtt_judge_test.sh; }
 
 # shellcheck disable=SC2329
 part_migrate() {

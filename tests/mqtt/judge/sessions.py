@@ -1,0 +1,124 @@
+"""Scenarios about persistent sessions and wills."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from camera import Camera
+from mesh import require, until
+from packets import Message
+from paho_client import Options
+from pairs import Pair
+from retained import await_retained, expect_retained
+from verdict import eventually, expect
+
+SLEEPER = Options("sleeper", is_persistent=True)
+
+
+def numbered(count: int, size: int = 0) -> list[bytes]:
+    return [(b"%d " % number).ljust(size) for number in range(count)]
+
+
+async def check_queue(pair: Pair, payloads: list[bytes], end: Callable[[], Awaitable[None]] | None = None) -> None:
+    """Publishes for an absent subscriber at the site, whose broker may then end and start again."""
+    await (await pair.site.client("local/queue", options=SLEEPER)).leave()
+    writer = await pair.site.client()
+    await writer.publish_all([("local/queue", payload) for payload in payloads])
+    if end:
+        await end()
+        await pair.site.start()
+    sleeper = await pair.site.client(options=SLEEPER)
+    await eventually("messages", lambda: len(sleeper.messages), len(payloads))
+    expect(sleeper.payloads() == payloads, "the messages have another order")
+
+
+async def queue_through_restart(pair: Pair) -> None:
+    """20 messages wait for a persistent session through an orderly restart"""
+    await check_queue(pair, numbered(20), pair.site.stop)
+
+
+async def queue_through_kill(pair: Pair) -> None:
+    """20 messages wait for a persistent session through kill -9"""
+    await check_queue(pair, numbered(20), pair.site.kill)
+
+
+async def queue_of_readings(pair: Pair) -> None:
+    """3,000 readings wait for an absent subscriber"""
+    await check_queue(pair, numbered(3000))
+
+
+async def queue_of_pictures(pair: Pair) -> None:
+    """20 pictures of 200 kB wait for an absent subscriber"""
+    await check_queue(pair, numbered(20, 200_000))
+
+
+async def orders_across_a_cut(pair: Pair) -> None:
+    """30 orders from the hub reach a device at the site in their order, across a cut of 20 s"""
+    pair.shape(round_trip_seconds=0.08)
+    device = await pair.site.client("orders/press", options=SLEEPER)
+    office = await pair.hub.client()
+    await pair.await_crossing()
+    orders = numbered(30)
+    packet_ids = []
+    for second, order in enumerate(orders):
+        pair.wire.is_cut = 5 <= second < 25
+        packet_ids.append(office.send("orders/press", order))
+        await asyncio.sleep(1)
+    await pair.join()
+    for packet_id in packet_ids:
+        require(await office.answer(packet_id) == 0, "an order is refused")
+    # QoS 1 may deliver a message twice.
+    await eventually("orders", lambda: len(set(device.payloads())), len(orders))
+    expect(list(dict.fromkeys(device.payloads())) == orders, "the orders have another order")
+
+
+async def greeting_after_takeover(pair: Pair) -> None:
+    """100 devices that take their sessions over end as online at the hub, while a camera uses half of the link"""
+    await pair.slow_down(1_000_000)
+    topics = [f"plant/state/{number}" for number in range(100)]
+    watcher = await pair.hub.client("plant/state/#")
+    await pair.hub.client("plant/picture")
+    await pair.await_crossing()
+
+    async def greet(topic: str, greeting: bytes) -> None:
+        device = await pair.site.client(options=Options(topic, will=Message(topic, b"offline", 1)))
+        await device.publish(topic, greeting, qos=0)
+
+    for topic in topics:
+        await greet(topic, b"first")
+    await until("the hub has all greetings", lambda: len(watcher.messages) == len(topics))
+    async with Camera(await pair.site.client(), "plant/picture", 250_000, 0.25).filming():
+        for topic in topics:
+            await greet(topic, b"online")
+            await asyncio.sleep(0.05)
+    await eventually("wills and greetings", lambda: len(watcher.messages), 3 * len(topics))
+    offline = list(watcher.last_values().values()).count(b"offline")
+    expect(not offline, f"{offline} live devices end as offline")
+
+
+async def will_after_a_move(pair: Pair) -> None:
+    """a device that moves from the site to the hub stays online, with a round trip of 1.2 s"""
+    topic = "fleet/truck/state"
+    options = Options("truck", will=Message(topic, b"offline", 1, retain=True))
+    old = await pair.site.client(options=options)
+    await old.publish(topic, b"parked", retain=True)
+    await await_retained(pair.hub, topic, {topic: b"parked"})
+    await pair.await_crossing()
+    pair.shape(round_trip_seconds=1.2)
+    new = await pair.hub.client(options=options)
+    await new.publish(topic, b"online", retain=True)
+    await eventually("the old connection has ended", lambda: not old.paho.is_connected(), True)
+    # The will has crossed before these probes.
+    await pair.await_crossing()
+    pair.shape()
+    await expect_retained(pair, topic, b"online")
+
+
+ALL = [
+    queue_through_restart,
+    queue_through_kill,
+    queue_of_readings,
+    queue_of_pictures,
+    orders_across_a_cut,
+    greeting_after_takeover,
+    will_after_a_move,
+]
