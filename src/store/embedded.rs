@@ -185,8 +185,9 @@ impl Embedded {
         }
     }
 
-    pub(crate) fn with_cache(self, cache_bytes: usize) -> Self {
-        Self { cache_bytes, ..self }
+    pub(crate) const fn with_cache(mut self, cache_bytes: usize) -> Self {
+        self.cache_bytes = cache_bytes;
+        self
     }
 
     /// Returns an error if the store must be opened.

@@ -287,6 +287,13 @@ impl Embedded {
     }
 }
 
+impl Drop for Embedded {
+    fn drop(&mut self) {
+        // redb reads pages when it closes the file, and would unwind at a damaged one.
+        let _ = self.close(&mut self.database.lock());
+    }
+}
+
 fn with_hint(error: StoreError) -> StoreError {
     match error {
         StoreError::Corrupted(cause) => StoreError::Corrupted(format!("{cause}; {UNUSABLE_HINT}")),

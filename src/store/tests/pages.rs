@@ -2,11 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 
-use glocal_stream::store::{KeyRange, Term};
+use glocal_stream::store::{KeyRange, TenantChanges, Term};
 
 use super::served::Served;
-use super::{Image, Limits, REPLACE, Random, Site, key, refused, row, tenant, writes};
+use super::{Image, Limits, Model, REPLACE, Random, Site, apply, key, refused, row, tenant, writes};
+use crate::EncryptedStore;
+use crate::backend::Backend;
+use crate::embedded::Embedded;
 
 const PAGE_BYTES: usize = 4096;
 const LIMITS: Limits = Limits { log_bytes: 512 * 1024, ..Limits::DEFAULT };
@@ -245,4 +249,38 @@ fn outdated_copies_give_no_older_state() {
             failed => refused(failed, "streams."),
         }
     }
+}
+
+/// The cache is so small that redb also reads the pages of its running transaction again.
+#[test]
+fn a_write_that_is_lost_while_the_store_runs_is_noticed_and_no_sound_page_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = Embedded::new(dir.path()).with_cache(4 * PAGE_BYTES);
+    let store = EncryptedStore::new(Backend::Embedded(Box::new(files)), dir.path().join("stream-key"));
+    let site = Site { store, dir };
+    let mut random = Random(5);
+    let mut model = Model::new();
+    let mut earlier = Vec::new();
+    for _ in 0..6 {
+        let written: Vec<_> = (0..400).map(|_| row(random.below(2000), random.bytes(200))).collect();
+        let changes = TenantChanges { deleted: vec![random.range(2000)], ..writes("acme", Term(0), &written) };
+        apply(&mut model, &changes);
+        earlier = std::fs::read(site.path("streams.redb")).unwrap_or_default();
+        site.commit(changes).unwrap();
+        site.store.files().checkpoint().unwrap();
+        assert!(site.rows("acme") == model);
+    }
+    assert_eq!(site.store.warnings().len(), 0);
+
+    // All writes of the last checkpoint are lost.
+    let file = crate::disk::options().open(site.path("streams.redb")).unwrap();
+    file.write_all_at(&earlier[PAGE_BYTES..], PAGE_BYTES as u64).unwrap();
+    let mut failed = 0;
+    for key in (0..2000).map(key) {
+        match site.store.read(&tenant("acme"), &[KeyRange::new(key, key.next())], 1) {
+            Ok(read) => assert_eq!(read.rows.first().map(|row| &row.value), model.get(&key)),
+            Err(_) => failed += 1,
+        }
+    }
+    assert!((1..2000).contains(&failed), "{failed}");
 }
