@@ -416,6 +416,12 @@ impl Driver {
             self.shared.reliable.pullers.wake(&rerouted);
             self.shared.reliable.home.note_rerouted();
         }
+        if let Some(silenced) = self.control.topology_mut().take_silenced()
+            && silenced != *self.shared.reliable.silenced.read()
+        {
+            *self.shared.reliable.silenced.write() = silenced;
+            self.shared.reliable.home.note_rerouted();
+        }
 
         // Only now that the tables are published may a client read that it is subscribed.
         for (session, answer) in self.answers.drain(..) {

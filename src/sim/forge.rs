@@ -82,7 +82,8 @@ impl World {
             LinkMessage::Record(LinkRecord::State { edge, state }) => {
                 topology.order_of(edge).is_some_and(|known| state.order() <= known)
             }
-            LinkMessage::Record(LinkRecord::Observer(_) | LinkRecord::Home(_)) | LinkMessage::Neighbour(_) => false,
+            LinkMessage::Record(LinkRecord::Observer(_) | LinkRecord::Home(_) | LinkRecord::Silence(_))
+            | LinkMessage::Neighbour(_) => false,
         };
         is_old.then_some(message)
     }

@@ -29,7 +29,9 @@ pub use interest::{
 };
 
 pub use bundle::{AllowedApplied, AllowedUpdate, BundleGet, BundleNotice, BundlePart, SectionOffer};
-pub use link::{LinkAgree, LinkDigest, LinkDown, LinkHome, LinkKey, LinkObserver, LinkPropose, LinkUp, PathProbeAck};
+pub use link::{
+    LinkAgree, LinkDigest, LinkDown, LinkHome, LinkKey, LinkObserver, LinkPropose, LinkSilence, LinkUp, PathProbeAck,
+};
 
 use crate::data::LEN_BYTES;
 use crate::frame::CONTROL_HEAD_BYTES;
@@ -146,6 +148,7 @@ control! {
     InterestUpdate = 0x3b;
     EdgeExclusion = 0x3c;
     PresenceSum = 0x3d;
+    LinkSilence = 0x3f;
 }
 
 /// Kind of the keep-alive frame of release ccba7be. No later release sends it, and the number is never used again.

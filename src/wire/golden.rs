@@ -11,10 +11,10 @@ use crate::control::{
     Ack, AllowedApplied, AllowedSet, AllowedUpdate, AnnounceBroker, AnnounceSender, BridgeError, BridgeHello,
     BundleGet, BundleNotice, BundlePart, Control, Delivered, Denied, EdgeExclusion, Error, FEATURE_DEDICATED,
     ForgetHandles, Goodbye, Hello, InterestChange, InterestPull, InterestSum, InterestUpdate, LinkAgree, LinkDigest,
-    LinkDown, LinkHome, LinkKey, LinkObserver, LinkPropose, LinkUp, LossQuery, LossReport, Memberless, NoResponders,
-    Overflowed, PathProbeAck, Ping, Pong, Presence, PresenceEnd, PresenceRoot, PresenceSum, Ready, Routed,
-    SectionOffer, Subscribe, Subscribed, TenantAttach, TenantAttached, Undelivered, Unreached, Unsendable, Unserved,
-    Unsubscribe, Welcome,
+    LinkDown, LinkHome, LinkKey, LinkObserver, LinkPropose, LinkSilence, LinkUp, LossQuery, LossReport, Memberless,
+    NoResponders, Overflowed, PathProbeAck, Ping, Pong, Presence, PresenceEnd, PresenceRoot, PresenceSum, Ready,
+    Routed, SectionOffer, Subscribe, Subscribed, TenantAttach, TenantAttached, Undelivered, Unreached, Unsendable,
+    Unserved, Unsubscribe, Welcome,
 };
 use crate::data::{DataFrame, DataHead, DataKind};
 use crate::ext::ExtBuilder;
@@ -223,6 +223,10 @@ fn interest_controls() -> Vec<(&'static str, Control)> {
                 .into(),
         ),
         ("presence-sum", PresenceSum { digest: u64::MAX }.into()),
+        (
+            "link-silence",
+            LinkSilence { edge: text("a-b"), epoch: 8, by: 1, number: 3, incarnation: 8, signature: [6; 64] }.into(),
+        ),
     ]
 }
 

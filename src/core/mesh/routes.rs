@@ -6,7 +6,7 @@
 //! limit ends loops.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
 use crate::limits::{BROKER_INDEXES_MAX, MISSED_MS_MAX};
@@ -379,6 +379,12 @@ pub fn behind(brokers: usize, own: BrokerIndex, links: &[Link]) -> Behind {
 /// Returns true if `links` have a path between two brokers.
 pub(crate) fn joins(brokers: usize, [from, to]: [BrokerIndex; 2], links: &[Link]) -> bool {
     reach(from, None, &Around::new(brokers, links)).get(to.0 as usize) == Some(&true)
+}
+
+/// Returns the brokers that `links` join with `from`, including itself.
+pub(crate) fn reached(brokers: usize, from: BrokerIndex, links: &[Link]) -> BTreeSet<BrokerIndex> {
+    let seen = reach(from, None, &Around::new(brokers, links));
+    (0..).map(BrokerIndex).zip(seen).filter_map(|(broker, is_seen)| is_seen.then_some(broker)).collect()
 }
 
 fn contains(sets: &BTreeMap<EdgeKey, Vec<bool>>, edge: EdgeKey, broker: BrokerIndex) -> bool {

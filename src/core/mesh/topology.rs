@@ -24,6 +24,7 @@ use crate::time::{Time, UnixTime};
 pub(crate) mod digest;
 mod home;
 mod incarnation;
+mod notice;
 mod observer;
 mod own;
 mod record;
@@ -33,6 +34,7 @@ mod silence;
 pub use digest::{BUCKETS, Digest};
 pub use home::HomeRecord;
 pub use incarnation::{Incarnations, NextIncarnation};
+pub use notice::SilenceNotice;
 pub use observer::Observer;
 pub use record::{Consent, LinkCrypto, LinkKey, LinkRecord, LinkState, LinkStatement, PublicKey, Signature};
 
@@ -47,6 +49,8 @@ enum Item {
     Observer(BrokerIndex),
     /// Home record of a broker.
     Home(BrokerIndex),
+    /// Notice of a silence, by the index of its edge and of the end that has signed it.
+    Silence(usize, usize),
 }
 
 /// Reason why a record of a peer was refused. Only a wrong signature or number is the peer's fault.
@@ -86,6 +90,8 @@ struct FabricEdge {
     name: Label,
     ends: [BrokerIndex; 2],
     state: Option<LinkState>,
+    /// Latest notice of a silence from each end.
+    notices: [Option<Box<notice::Known>>; 2],
 }
 
 impl FabricEdge {
@@ -182,6 +188,8 @@ struct Changes {
     edges: bool,
     /// True if an observer record of another broker has changed.
     observers: bool,
+    /// True if other brokers may be behind silent edges than before.
+    silences: bool,
     /// Other brokers whose key was added or removed.
     keys: BTreeSet<BrokerIndex>,
 }
@@ -327,10 +335,12 @@ impl Topology {
             // An edge with the same name between other brokers is another edge.
             if let Some(same) = known.remove(&edge.name).filter(|known| known.ends == edge.ends) {
                 edge.state = same.state;
+                edge.notices = same.notices;
             }
         }
         self.names = self.edges.iter().enumerate().map(|(place, edge)| (edge.name.clone(), place)).collect();
         self.changes.observers = true;
+        self.changes.silences = true;
         self.brokers = brokers;
         self.review();
         let places = self.edges.len();
@@ -415,6 +425,9 @@ impl Topology {
                     .and_then(|edge| Some(LinkRecord::State { edge: edge.name.clone(), state: edge.state.clone()? })),
                 Item::Observer(broker) => self.observers.get(&broker).cloned().map(LinkRecord::Observer),
                 Item::Home(broker) => self.homes.get(&broker).cloned().map(LinkRecord::Home),
+                Item::Silence(place, by) => {
+                    self.edges.get(place).and_then(|edge| Some(LinkRecord::Silence(edge.notice(by)?.notice.clone())))
+                }
             };
             // The record may have been forgotten since it was marked.
             if let Some(record) = record {
@@ -438,6 +451,7 @@ impl Topology {
             LinkMessage::Record(LinkRecord::State { edge, state }) => self.on_state(key, &edge, state),
             LinkMessage::Record(LinkRecord::Observer(record)) => self.on_observer(key, record),
             LinkMessage::Record(LinkRecord::Home(record)) => self.on_home(key, record),
+            LinkMessage::Record(LinkRecord::Silence(notice)) => self.on_notice(key, notice),
         }
     }
 
@@ -554,7 +568,7 @@ impl Topology {
 fn edges_of(head: &Head, brokers: &Brokers) -> Vec<FabricEdge> {
     let numbered = head.edges.iter().filter_map(|edge| {
         let ends = [brokers.index(&edge.a)?, brokers.index(&edge.b)?];
-        Some(FabricEdge { name: edge.name.clone(), ends, state: None })
+        Some(FabricEdge { name: edge.name.clone(), ends, state: None, notices: [None, None] })
     });
     numbered.collect()
 }

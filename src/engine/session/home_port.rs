@@ -121,7 +121,7 @@ pub struct Port {
     held_bytes: usize,
     /// Other brokers from which pulls have come, each with its incarnation while a route leads to it.
     origins: BTreeMap<BrokerIndex, Option<u64>>,
-    /// Those of them whose route begins with a silent edge.
+    /// Those of them that are behind a silent edge.
     silent: BTreeSet<BrokerIndex>,
     /// Stores that copies have asked, each with its connection while there is one.
     stores: BTreeMap<Option<SiteName>, Option<copies::Reach>>,
@@ -301,7 +301,7 @@ impl Port {
     pub fn watch(&mut self, shared: &Shared, origin: BrokerIndex) {
         let reach = self.reach(origin);
         let link = self.tenant.table().routes().hop(origin).and_then(|hop| shared.link(hop.edge.key()));
-        let is_silent = link.is_some_and(|link| link.is_silent());
+        let is_silent = link.is_some_and(|link| link.is_silent()) || shared.reliable.silenced.read().contains(&origin);
         let is_news = if is_silent { self.silent.insert(origin) } else { self.silent.remove(&origin) };
         let old = self.origins.insert(origin, reach);
         if old.flatten().is_some() && old != Some(reach) {

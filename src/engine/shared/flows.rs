@@ -5,7 +5,7 @@
 //! Each tenant has one `Flow` for each of the two classes. Its `Outgoing` half is for messages that entered at this
 //! broker, its `Incoming` half for messages of other origins. Each half has a lock of its own.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -272,6 +272,8 @@ pub struct Reliable {
     pub home: Queues,
     /// Sessions that wait for news of their tenant's home.
     pub(crate) pullers: Pullers,
+    /// Brokers that can be reached only over edges which their ends have called silent.
+    pub(crate) silenced: RwLock<BTreeSet<BrokerIndex>>,
     /// Known incarnations of other brokers. Control frames of all other incarnations are refused.
     pub(crate) incarnations: RwLock<HashMap<BrokerIndex, u64>>,
     /// The node's memory, in which each tenant has its account.
@@ -295,6 +297,7 @@ impl Reliable {
             active: RwLock::default(),
             home: Queues::default(),
             pullers: Pullers::default(),
+            silenced: RwLock::default(),
             incarnations: RwLock::default(),
             memory,
             kept: Arc::new(Pool::new(bounds)),

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::{Bytes, BytesMut};
 use glocal_core::limits::LINK_RECORDS_AT_ONCE;
 use glocal_core::mesh::topology::{
-    Consent, Digest, HomeRecord, LinkKey, LinkMessage, LinkRecord, LinkState, NeighbourMessage, Observer,
+    Consent, Digest, HomeRecord, LinkKey, LinkMessage, LinkRecord, LinkState, NeighbourMessage, Observer, SilenceNotice,
 };
 use glocal_core::name::{Label, NodeId};
 use glocal_core::queue::inbox::Lanes;
@@ -75,6 +75,11 @@ pub fn to_wire(message: LinkMessage) -> Control {
             let Consent { incarnation, signature } = end;
             wire::LinkHome { node: node.to_string(), incarnation, seq, term, signature }.into()
         }
+        LinkMessage::Record(LinkRecord::Silence(SilenceNotice { edge, epoch, by, number, end })) => {
+            let Consent { incarnation, signature } = end;
+            let by = u8::try_from(by).unwrap_or(u8::MAX);
+            wire::LinkSilence { edge: edge.to_string(), epoch, by, number, incarnation, signature }.into()
+        }
     }
 }
 
@@ -132,6 +137,11 @@ pub fn from_wire(control: Control) -> Result<Result<LinkMessage, &'static str>, 
             let end = Consent { incarnation, signature };
             Ok(of_edge(&edge, LinkState::Down { epoch, by: usize::from(by), end }))
         }
+        Control::LinkSilence(wire::LinkSilence { edge, epoch, by, number, incarnation, signature }) => {
+            let end = Consent { incarnation, signature };
+            let record = |edge| LinkRecord::Silence(SilenceNotice { edge, epoch, by: usize::from(by), number, end });
+            Ok(Label::parse(&edge).map(|edge| LinkMessage::Record(record(edge))).map_err(|_| "edge"))
+        }
         other => Err(Box::new(other)),
     }
 }
@@ -165,6 +175,13 @@ mod tests {
         let observer = Observer { node: node("r/n"), seq: 2, present: true, end: consent(5) };
         let messages = [
             LinkMessage::Record(LinkRecord::Observer(observer)),
+            LinkMessage::Record(LinkRecord::Silence(SilenceNotice {
+                edge: label("e"),
+                epoch: 1,
+                by: 1,
+                number: 3,
+                end: consent(5),
+            })),
             LinkMessage::Record(LinkRecord::Home(HomeRecord { node: node("r/n"), seq: 2, term: 3, end: consent(5) })),
             LinkMessage::Neighbour(NeighbourMessage::Propose { epoch: 1, metric: 2 }),
             LinkMessage::Neighbour(NeighbourMessage::Agree { epoch: 1, end: consent(7) }),

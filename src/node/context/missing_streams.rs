@@ -203,8 +203,9 @@ impl MissingStreams {
     pub(crate) fn settle(&self, only: Option<&TenantId>) -> io::Result<Vec<TenantId>> {
         let mut tenants = self.tenants.lock();
         let file = self.file.with_file_name(UNASKED_FILE);
-        let mut unasked = read(&file)?;
-        if unasked.extract_if(.., |tenant| only.is_none_or(|only| only == tenant)).count() > 0 {
+        let (decided, unasked): (BTreeSet<_>, BTreeSet<_>) =
+            read(&file)?.into_iter().partition(|tenant| only.is_none_or(|only| only == tenant));
+        if !decided.is_empty() {
             write(&file, &unasked)?;
         }
         let (settled, rest): (BTreeSet<_>, BTreeSet<_>) =

@@ -16,6 +16,7 @@ const PART_HEAD_BYTES: usize = 20;
 
 /// Meaning of a message from the origin.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly every reply is a batch, and none is kept")]
 pub enum Reply {
     /// A complete batch.
     Batch(Batch),

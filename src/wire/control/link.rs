@@ -118,3 +118,20 @@ pub struct LinkHome {
     /// Signature by the broker's link key.
     pub signature: [u8; 64],
 }
+
+/// Notice that an edge is silent, or answers again.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct LinkSilence {
+    /// Name of the edge.
+    pub edge: String,
+    /// Epoch in which the edge is up.
+    pub epoch: u64,
+    /// The end that has signed: 0 for the one with the lesser name, or 1.
+    pub by: u8,
+    /// Number of the notice within the epoch. An odd one begins a silence, and an even one ends it.
+    pub number: u64,
+    /// Incarnation of that end.
+    pub incarnation: u64,
+    /// Signature by its link key.
+    pub signature: [u8; 64],
+}

@@ -93,6 +93,10 @@ fn check_bridge(control: &Control) -> Checked {
         Control::TenantAttach(TenantAttach { edge, .. })
         | Control::LinkUp(LinkUp { edge, .. })
         | Control::EdgeExclusion(EdgeExclusion { edge, .. }) => at_most("edge", edge.len(), LABEL_BYTES_MAX),
+        Control::LinkSilence(body) => {
+            at_most("edge", body.edge.len(), LABEL_BYTES_MAX)?;
+            ensure("by", body.by <= 1)
+        }
         Control::LinkDown(body) => {
             at_most("edge", body.edge.len(), LABEL_BYTES_MAX)?;
             ensure("by", body.by <= 1)

@@ -161,6 +161,8 @@ fn out_of_range() -> Vec<(&'static str, Control)> {
         LinkDigest.buckets = vec![0; 63];
         LinkObserver.node = long(128);
         LinkHome.node = long(128);
+        LinkSilence.edge = long(64);
+        LinkSilence.by = 2;
         AllowedUpdate.macs = vec![[0; 16]; 2049];
         SectionOffer.digests = vec![[0; 32]; 1025];
         BundlePart.bytes = vec![0; 32 * 1024 + 1];

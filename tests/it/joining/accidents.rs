@@ -156,7 +156,7 @@ fn a_site_heals_after_a_cut_that_has_outlasted_its_bundle_or_its_certificate() {
 fn after_ten_starts_of_a_site_an_import_at_either_end_repeats_nothing() {
     let mut plant = Plant::start(Machine::new());
     let put = |plant: &Plant, subject: &str| {
-        soon_says(&plant.device, &plant.at_site(&format!("stream put {subject} x --id {subject}")), "at site plant")
+        soon_says(&plant.device, &plant.at_site(&format!("stream put {subject} x --id {subject}")), "at site plant");
     };
     put(&plant, "log.old");
     plant.collected("log.old");
@@ -215,16 +215,28 @@ fn a_first_start_in_a_cut_misses_no_streams() {
 #[test]
 fn a_pull_behind_a_silent_edge_gets_no_job() {
     let mut plant = Plant::start(Machine::new());
-    let hq = &plant.hub.machine;
-    said(hq, "stream create jobs --queue --lease 10m", 0);
-    let pull = plant.at_site("stream pull jobs --count 9 --wait 60s");
-    let mut worker = plant.device.command(&pull.split(' ').collect::<Vec<_>>()).spawn().unwrap();
-    soon_says(hq, "request $JS.API.CONSUMER.INFO.jobs.workers {}", r#""num_waiting":1"#);
+    let (hq, mill) = (&plant.hub.machine, Machine::new());
+    mill.ok(&["join", &plant.hub.broker_token("mill/b1", 4010), "--no-start"]);
+    let _mill = mill.run_site();
+    said(hq, "fabric add site acme mill/b1 --wait", 0);
+    // The home has the silent edge itself, and the mill is one edge further away.
+    let stores = ["home", "mill"];
+    let mut workers = stores.map(|store| {
+        soon_says(hq, &format!("stream create jobs --queue --lease 10m --site {store}"), "created");
+        let pull = plant.at_site(&format!("stream pull jobs --count 9 --wait 60s --site {store}"));
+        let worker = plant.device.command(&pull.split(' ').collect::<Vec<_>>()).spawn().unwrap();
+        soon_says(hq, &format!("request $JS.{store}.API.CONSUMER.INFO.jobs.workers {{}}"), r#""num_waiting":1"#);
+        worker
+    });
     plant.broker.kill();
-    let _ = (worker.kill(), worker.wait());
+    for worker in &mut workers {
+        let _ = (worker.kill(), worker.wait());
+    }
     eventually_blocking("a silence", || (plant.hub.broker.metric("glocal_edge_silences_total", &[]) > 0).then_some(()));
     said(hq, "stream put jobs.a first", 0);
-    says(hq, "stream pull jobs --ack", 0, "first");
+    said(&plant.device, &format!("stream put jobs.a first --site mill --server {}", native_address(&mill)), 0);
+    let jobs = stores.map(|store| hq.command(&["stream", "pull", "jobs", "--site", store]).output().unwrap().stdout);
+    assert_eq!(jobs.map(|job| String::from_utf8_lossy(&job).contains("first")), [true, true]);
 }
 
 #[test]

@@ -75,6 +75,10 @@ fn a_broker_that_started_with_its_clock_ahead_bridges_when_the_clock_is_correcte
     let _broker = site.run_site();
     soon_says(&site, "edges", "correct the wrong clock");
     site.set_day(0);
+    // A message can pass in the moment before each refusal, so it proves nothing alone.
+    eventually_blocking("an earlier incarnation", || {
+        std::fs::read_to_string(site.path("log")).unwrap().contains("it starts an earlier incarnation").then_some(())
+    });
     soon_says(&device, &format!("stream put log.a x --server {}", native_address(&site)), "as message");
 }
 

@@ -67,6 +67,7 @@ impl Topology {
     pub fn tick(&mut self, now: Time, unix_ms: u64) {
         self.unix_ms = unix_ms;
         self.ticked = now;
+        self.review_notices();
         if now >= self.reviewed.plus_millis(LINK_REVIEW_MS) {
             self.reviewed = now;
             self.review();

@@ -3,7 +3,7 @@
 //! An edge is up if both ends have signed that, and down if either has. Both signatures are for one epoch of the edge,
 //! which is one bridge. No record names a tenant.
 
-use super::{HomeRecord, Observer};
+use super::{HomeRecord, Observer, SilenceNotice};
 use crate::name::{Label, NodeId};
 
 /// An Ed25519 signature.
@@ -71,6 +71,8 @@ pub enum LinkRecord {
     Observer(Observer),
     /// Term of a broker of a cell.
     Home(HomeRecord),
+    /// Silence of an edge that is up.
+    Silence(SilenceNotice),
 }
 
 /// Key with which a broker signs for its edges in one incarnation, certified by its leaf.

@@ -16,6 +16,7 @@ impl Topology {
         own.is_silent = is_silent;
         own.seeks_detour = true;
         self.avoid_if_silent(key);
+        self.announce_silence(key, is_silent);
         if !is_silent {
             self.propose_again(key);
         }

@@ -9,6 +9,7 @@ use crate::fake_link_crypto::{FakeLinkCrypto, RevokedCertificates};
 use crate::fixtures::{head, label, node};
 
 mod home;
+mod notice;
 mod review;
 
 /// Brokers and the edges between them. Each edge has a queue in both directions while it is up.

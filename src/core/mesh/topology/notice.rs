@@ -1,0 +1,143 @@
+//! Notices that an edge without a way around it is silent. They change no route, but a store leases no job to a broker behind it.
+//!
+//! A notice is only a hint. It is in no digest, and a broker of an older release skips it. Its end may be lost, so it holds for at most
+//! [`NOTICE_MS`]. An end announces at most one silence in [`LINK_RETURN_HOLD_MS`], because each notice floods the fabric.
+
+use std::collections::BTreeSet;
+
+use super::record::{begin, field};
+use super::{Consent, FabricEdge, Item, LinkError, LinkState, Topology};
+use crate::limits::{DEAD_MS_MIN, LINK_RETURN_HOLD_MS};
+use crate::mesh::edge::EdgeKey;
+use crate::mesh::routes::{self, BrokerIndex, Link};
+use crate::name::Label;
+use crate::time::Time;
+
+/// Time for which a notice holds, in milliseconds. By then most bridges have been closed as dead.
+const NOTICE_MS: u64 = 2 * DEAD_MS_MIN;
+
+/// Notice of one end that its peer is silent, or answers again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SilenceNotice {
+    /// The edge.
+    pub edge: Label,
+    /// Epoch in which the edge is up.
+    pub epoch: u64,
+    /// The end that has signed: 0 for the lesser one.
+    pub by: usize,
+    /// Number that grows with each notice of this end within the epoch. An odd one begins a silence, and an even one ends it.
+    pub number: u64,
+    /// Its signature.
+    pub end: Consent,
+}
+
+/// Notice with the time at which its silence became known here.
+#[derive(Debug)]
+pub(super) struct Known {
+    pub(super) notice: SilenceNotice,
+    since: Time,
+    holds: bool,
+}
+
+impl SilenceNotice {
+    /// Returns the bytes that the end signs.
+    #[must_use]
+    pub fn signed_bytes(fabric: &Label, edge: &Label, epoch: u64, incarnation: u64, number: u64) -> Vec<u8> {
+        let mut bytes = begin(b"glocal silence 1", fabric);
+        field(&mut bytes, edge.as_str().as_bytes());
+        bytes.extend([epoch, incarnation, number].map(u64::to_le_bytes).as_flattened());
+        bytes
+    }
+}
+
+impl FabricEdge {
+    const fn epoch_if_up(&self) -> Option<u64> {
+        if let Some(LinkState::Up { epoch, .. }) = self.state { Some(epoch) } else { None }
+    }
+
+    /// Returns the latest notice of one end, if it is of the present epoch.
+    pub(super) fn notice(&self, by: usize) -> Option<&Known> {
+        self.notices.get(by)?.as_deref().filter(|known| Some(known.notice.epoch) == self.epoch_if_up())
+    }
+
+    fn is_silent(&self) -> bool {
+        (0..2).any(|by| self.notice(by).is_some_and(|known| known.holds))
+    }
+}
+
+impl Topology {
+    /// Returns the brokers that can be reached only over silent edges, if they may have changed since the last call.
+    pub fn take_silenced(&mut self) -> Option<BTreeSet<BrokerIndex>> {
+        if !std::mem::take(&mut self.changes.silences) {
+            return None;
+        }
+        let reached = |takes_silent: bool| {
+            let edges =
+                self.edges.iter().filter(|edge| edge.epoch_if_up().is_some() && (takes_silent || !edge.is_silent()));
+            let links: Vec<_> =
+                edges.map(|&FabricEdge { ends: [a, b], .. }| Link { a, b, cost: 1, own: None }).collect();
+            routes::reached(self.brokers.len(), self.own, &links)
+        };
+        Some(&reached(true) - &reached(false))
+    }
+
+    fn notice(&self, place: usize, by: usize) -> Option<&Known> {
+        self.edges.get(place)?.notice(by)
+    }
+
+    /// Tells all brokers that the peer of an own edge is silent, or answers again. An edge with a detour is down by now.
+    pub(super) fn announce_silence(&mut self, key: EdgeKey, is_silent: bool) {
+        let Some((place, by)) = self.own_edges.get(&key).map(|own| (own.place, own.end)) else { return };
+        let Some((edge, epoch)) = self.edges.get(place).and_then(|edge| Some((edge.name.clone(), edge.epoch_if_up()?)))
+        else {
+            return;
+        };
+        let known = self.notice(place, by);
+        let number = known.map_or(1, |known| known.notice.number + 1);
+        let is_held =
+            is_silent && known.is_some_and(|known| self.ticked < known.since.plus_millis(LINK_RETURN_HOLD_MS));
+        if is_held || is_silent != (number % 2 == 1) {
+            return;
+        }
+        let bytes = SilenceNotice::signed_bytes(&self.fabric, &edge, epoch, self.incarnation, number);
+        let end = Consent { incarnation: self.incarnation, signature: self.crypto.sign(&bytes) };
+        // The peer would get the notice only after the silence.
+        self.adopt_notice(place, SilenceNotice { edge, epoch, by, number, end }, key);
+    }
+
+    pub(super) fn on_notice(&mut self, from: EdgeKey, notice: SilenceNotice) -> Result<(), LinkError> {
+        let place = *self.names.get(&notice.edge).ok_or(LinkError::Unknown)?;
+        let edge = self.edges.get(place).ok_or(LinkError::Unknown)?;
+        let signer = *edge.ends.get(notice.by).ok_or(LinkError::Range)?;
+        let is_known = self.notice(place, notice.by).is_some_and(|known| notice.number <= known.notice.number);
+        if is_known || signer == self.own || edge.epoch_if_up() != Some(notice.epoch) {
+            return Ok(());
+        }
+        let SilenceNotice { edge, epoch, number, end, .. } = &notice;
+        let key = self.keys.get(&signer).filter(|key| key.incarnation == end.incarnation).ok_or(LinkError::NoKey)?;
+        let bytes = SilenceNotice::signed_bytes(&self.fabric, edge, *epoch, end.incarnation, *number);
+        if !self.crypto.verify(&key.key, &bytes, &end.signature) {
+            return Err(LinkError::Signature);
+        }
+        self.adopt_notice(place, notice, from);
+        Ok(())
+    }
+
+    fn adopt_notice(&mut self, place: usize, notice: SilenceNotice, from: EdgeKey) {
+        let (by, holds) = (notice.by, notice.number % 2 == 1);
+        let since = self.notice(place, by).filter(|_| !holds).map_or(self.ticked, |known| known.since);
+        let Some(slot) = self.edges.get_mut(place).and_then(|edge| edge.notices.get_mut(by)) else { return };
+        *slot = Some(Box::new(Known { notice, since, holds }));
+        self.changes.silences = true;
+        self.flood(Item::Silence(place, by), Some(from));
+    }
+
+    /// Ends the notices whose time is over. While one holds, other edges may change the brokers behind it.
+    pub(super) fn review_notices(&mut self) {
+        let notices = self.edges.iter_mut().flat_map(|edge| edge.notices.iter_mut().flatten());
+        for known in notices.filter(|known| known.holds) {
+            known.holds = self.ticked < known.since.plus_millis(NOTICE_MS);
+            self.changes.silences = true;
+        }
+    }
+}
