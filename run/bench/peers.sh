@@ -16,7 +16,7 @@ PEERS=nats-2.9,nats-2.15,zenoh,mosquitto,activemq
 ROWS=pair-16,pair-256,pair-1024,request,connect,idle,link,transit,fanout
 usage() {
     cat <<END
-usage: run/bench/peers.sh [--rounds N] [--count N] [--only PEER,…] [--rows ROW,…] [--many N] [--write] [--install-only]
+usage: run/bench/peers.sh [--rounds N] [--count N] [--only PEER,…] [--rows ROW,…] [--many N] [--defaults] [--write] [--install-only]
 
   --rounds N      rounds of each broker in each row, after one that is not counted; figures are medians; 5
   --count N       messages of each round; requests, deliveries and new connections go with it; 400000
@@ -24,6 +24,7 @@ usage: run/bench/peers.sh [--rounds N] [--count N] [--only PEER,…] [--rows ROW
   --rows ROW,…    what is measured: $ROWS
   --many N        messages of 256 B to N subjects in turn, in a row of its own (many-N); with as many as --count, none repeats.
                   May be repeated. Without --rows, nothing else is measured
+  --defaults      gives each broker all processors and its default settings, and the pair-… rows 100 subjects in turn. No goals
   --write         replaces docs/figures/peers.md by the tables of this run, and draws their chart; needs Python 3.11
   --install-only  installs the others below target/peers, and ends
 
@@ -32,11 +33,12 @@ examples:
   run/bench/peers.sh                                                 everything, an hour
   run/bench/peers.sh --only nats-2.9,nats-2.15 --rows pair-16,pair-256 --rounds 3
   run/bench/peers.sh --only none --rows pair-256,connect,idle        this broker and the bare relay
+  run/bench/peers.sh --only nats-2.15 --defaults                     as users run the two brokers
   run/bench/peers.sh --only nats-2.9 --many 1 --many 100 --many 10000
 
-A peer that cannot be installed is left out, by name and with the reason, and so are the goals that need it. Brokers have
-the first processor and the load the second, where there are two. MESH_BIN and RAW_LOAD_BIN name other binaries than those
-that this script builds in target/release. KEEP=1 keeps the logs and every round's figures.
+A peer that cannot be installed is left out, by name and with the reason, and so are the goals that need it. Without
+--defaults, brokers have the first processor and the load the second. MESH_BIN and RAW_LOAD_BIN name other binaries than
+those that this script builds in target/release. KEEP=1 keeps the logs and every round's figures.
 END
 }
 
@@ -48,6 +50,7 @@ while [ $# -gt 0 ]; do
         --only) PEERS=${2:?--only needs names} && shift ;;
         --rows) ROWS=${2:?--rows needs names} && ROWS_NAMED=true && shift ;;
         --many) MANY+=("${2:?--many needs a number}") && shift ;;
+        --defaults) HAS_DEFAULTS=true ;;
         --write) WRITE=true ;;
         --install-only) INSTALL_ONLY=true ;;
         -h | --help) usage && exit 0 ;;
@@ -56,6 +59,7 @@ while [ $# -gt 0 ]; do
     shift
 done
 [ ${#MANY[@]} -eq 0 ] || $ROWS_NAMED || ROWS=
+if $HAS_DEFAULTS && $WRITE; then die 'the chart compares brokers on one core each' 'leave out --write or --defaults'; fi
 for row in ${ROWS//,/ }; do
     case $row in
         pair-16 | pair-256 | pair-1024 | request | connect | idle | link | transit | fanout) ;;
@@ -150,8 +154,10 @@ say "$("$MESH_BIN" --version), ${ROUNDS} rounds, a load of $BUSY" >&2
 if [ ${#MANY[@]} -gt 0 ] || wanted pair- || wanted request || wanted connect || wanted fanout; then
     start_glocal glocal glocal-nats
     for name in relay "${PRESENT[@]}"; do start "$name"; done
+    PAIRS="$BROKERS relay" SUBJECTS=()
+    if $HAS_DEFAULTS; then PAIRS=$BROKERS SUBJECTS=(--subjects 100); fi
     for size in 16 256 1024; do
-        if wanted "pair-$size,"; then turns "pair-$size" "$BROKERS relay" pair --size "$size" --count "$COUNT"; fi
+        if wanted "pair-$size,"; then turns "pair-$size" "$PAIRS" pair --size "$size" --count "$COUNT" "${SUBJECTS[@]}"; fi
     done
     for many in "${MANY[@]}"; do
         turns "many-$many" "$BROKERS" pair --size 256 --count "$COUNT" --subjects "$many"
@@ -207,5 +213,7 @@ if $WRITE; then
     write_figures peers 'Glocal beside other brokers' \
         "Medians of $ROUNDS rounds (least–greatest), $COUNT messages in each, brokers in turns." "$WORK/tables"
 fi
+# The goals are about the cost on one core.
+! $HAS_DEFAULTS || exit 0
 cat "$WORK/goals"
 ! grep -q ' short$' "$WORK/goals"

@@ -56,7 +56,8 @@ rate_of() {
 }
 
 part_rates() {
-    local line words
+    # shellcheck disable=SC2034 # read by 'on'
+    local line words HAS_DEFAULTS=true
     "$REPO/tests/clients/install.sh" python
     install_peers nats-2.15
     [ ${#LEFT_OUT[@]} -eq 0 ] || die "${LEFT_OUT[*]}"

@@ -29,7 +29,7 @@ Parts; without --part, all of them:
   neighbours the same as 'fairness', on a cell
   takeover   time until a publish succeeds after the active broker of a cell with idle tenants is killed
 
-  --server NAME   speed: glocal, nats-2.15 or postgres; may be repeated (default: all)
+  --server NAME   speed: glocal, nats-default, nats-2.15 (which syncs each message) or postgres; may be repeated (default: all)
   --load NAME     rates: only this load; may be repeated
   --baseline PATH fairness: also measures this binary of an earlier release, in turns
   --ballast N     rates, fairness, cell and neighbours: first stores this many messages in another stream of Glocal
@@ -42,7 +42,8 @@ Parts; without --part, all of them:
   --streams N     memory: streams in each of three steps (default 50000); below 25000 the store's cache distorts the result
 
 MESH_BIN and RAW_LOAD_BIN name other binaries than those that this script builds in target/release. The stores are in TMPDIR,
-by default /var/tmp; KEEP=1 keeps them and the logs. With two processors, the server has the first and the load the second.
+by default /var/tmp; KEEP=1 keeps them and the logs. Servers and load share all processors in the parts 'rates' and 'speed'. In
+the others, the server has the first processor and the load the second.
 END
 }
 
@@ -51,7 +52,7 @@ while [ $# -gt 0 ]; do
     case $1=${2:-} in
         --part=rates | --part=speed | --part=fairness | --part=long | --part=searches | --part=idle | --part=memory) PARTS+=("$2") ;;
         --part=cell | --part=neighbours | --part=takeover) PARTS+=("$2") ;;
-        --server=glocal | --server=nats-2.15 | --server=postgres) SERVERS+=("$2") ;;
+        --server=glocal | --server=nats-default | --server=nats-2.15 | --server=postgres) SERVERS+=("$2") ;;
         --load=?*) LOADS+=("$2") ;;
         --baseline=?*) BASELINE=$2 ;;
         --ballast=[1-9]*) BALLAST=$2 ;;
@@ -68,7 +69,7 @@ while [ $# -gt 0 ]; do
     shift 2
 done
 [ ${#PARTS[@]} -gt 0 ] || PARTS=(rates speed fairness long searches idle memory cell neighbours takeover)
-[ ${#SERVERS[@]} -gt 0 ] || SERVERS=(glocal nats-2.15 postgres)
+[ ${#SERVERS[@]} -gt 0 ] || SERVERS=(glocal nats-default nats-2.15 postgres)
 
 RAW_LOAD_BIN=${RAW_LOAD_BIN:-$TARGET_DIR/release/examples/raw-load}
 if $BUILD; then (cd "$REPO" && cargo build --release --quiet --bin glocal --example raw-load); fi
@@ -183,7 +184,7 @@ add_ballast() {
 }
 
 commits() { metric $HOME_NODE glocal_stream_commits_total || die '/metrics has not answered in time'; }
-row() { printf '%-20s %-10s %10s %11s %14s %13s %13s %6s %5s %12s\n' "$@"; }
+row() { printf '%-20s %-12s %10s %11s %14s %13s %13s %6s %5s %12s\n' "$@"; }
 heading() { row load server messages/s 'stored p99' 'delivered p99' 'finished p50' 'finished p99' cores load commits/msg; }
 
 is_ours() { [[ $1 == glocal || $1 == cell* ]]; }
@@ -230,13 +231,14 @@ source "$REPO/run/bench/streams-cell-lib.sh"
 MIXED=32,256,64,1024,256,128,4096,256,1024,16384
 
 part_speed() {
-    local server name
+    local server peer name HAS_DEFAULTS=true
     new_fabric 1
     for server in "${SERVERS[@]}"; do
         if [ "$server" != glocal ]; then
-            install_peers "$server"
+            peer=${server/nats-default/nats-2.15}
+            install_peers "$peer"
             [ ${#LEFT_OUT[@]} -eq 0 ] || die "${LEFT_OUT[*]}" 'or choose other servers with --server'
-            say "$server is version ${VERSION[$server]}"
+            say "$server is version ${VERSION[$peer]}"
         fi
         "serve_${server%-*}" "$server"
     done
@@ -252,7 +254,9 @@ part_speed() {
     [ -n "${PID[glocal]:-}" ] || return 0
     for name in maximum maximum_subjects maximum_ids; do
         judge "$name.per_s" "$(result "glocal.$name" per_s 0)" least 20000
-        for server in "${PRESENT[@]}"; do
+        # The goal is to be faster than the servers that sync, too.
+        for server in nats-2.15 postgres; do
+            [ -n "${PID[$server]:-}" ] || continue
             judge "$name.times_$server" "$(calculate "$(result "glocal.$name" per_s) / $(result "$server.$name" per_s)")" least 1
         done
     done

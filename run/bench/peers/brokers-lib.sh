@@ -13,6 +13,8 @@ STARTED=()
 PRESENT=() LEFT_OUT=()
 # What brokers run behind, in place of the shell, and the address on which they take clients.
 BROKER_IN=(on 0) BROKER_HOST=127.0.0.1
+# With true, no process is pinned, and Glocal has its default settings, as the other brokers have.
+HAS_DEFAULTS=false
 # Of a link's two ends: where clients reach what runs there, and the other end over the link.
 declare -A HOST=([left]=127.0.0.1 [right]=127.0.0.1) LINK_HOST=([left]=127.0.0.1 [right]=127.0.0.1)
 # What nats-server is told of accounts where two are joined by a route; then certificates say which user a client is.
@@ -52,7 +54,12 @@ write_figures() {
 }
 
 # on PROCESSOR COMMAND…: in place of this shell.
-on() { local cpu=$1 && shift; if [ "$(nproc)" -ge 2 ] && command -v taskset >/dev/null; then exec taskset -c "$cpu" "$@"; else exec "$@"; fi; }
+on() {
+    local cpu=$1
+    shift
+    if ! $HAS_DEFAULTS && [ "$(nproc)" -ge 2 ] && command -v taskset >/dev/null; then exec taskset -c "$cpu" "$@"; fi
+    exec "$@"
+}
 
 # broker LOG COMMAND…: in the background; its process is BROKER_PID.
 broker() {
@@ -94,12 +101,13 @@ await_port() { wait_for 30 listens "$2" || did_not_start "$1" "$3"; }
 
 # ── This broker ───────────────────────────────────────────────────────────────
 
-# start_glocal native nats: one broker under two names, or under one of them. It has a core of its own, hence the polling.
+# start_glocal native nats: one broker under two names, or under one of them. It polls if it has a core of its own.
 start_glocal() {
-    local name ready=$WORK/glocal.ready.json
+    local name ready=$WORK/glocal.ready.json tuning=()
+    $HAS_DEFAULTS || tuning=(-D runtime_threads=1 -D busy_poll_us=100)
     rm -f "$ready"
     broker "$WORK/glocal.log" "$MESH_BIN" run -c "$NODE/node.toml" -D broker_port=0 -D quic_port=0 -D bridge_port=0 -D ops_listen=off \
-        -D nats_port=0 -D runtime_threads=1 -D busy_poll_us=100 -D ready_file="$ready"
+        -D nats_port=0 "${tuning[@]}" -D ready_file="$ready"
     wait_for 20 test -s "$ready" || did_not_start glocal "$WORK/glocal.log"
     for name in "$@"; do
         PID[$name]=$BROKER_PID
@@ -112,14 +120,15 @@ start_glocal() {
 
 # start_glocal_mesh LINK TRANSIT: three brokers in a row; one link of it under the first name, both under the second.
 start_glocal_mesh() {
-    local node directory=$WORK/mesh
+    local node directory=$WORK/mesh tuning=()
+    $HAS_DEFAULTS || tuning=(-D runtime_threads=1)
     mkdir -p "$directory"
     plan_with_free_ports "$REPO/mesh-configs/two-region/fabric.toml" >"$directory/fabric.toml"
     MESH_DIR=$directory
     make_fabric
     declare -A at=() pid=()
     for node in global-broker-g region-a-broker-a region-b-broker-b; do
-        broker "$directory/$node.log" "$MESH_BIN" run -c "$directory/nodes/$node/node.toml" -D runtime_threads=1 \
+        broker "$directory/$node.log" "$MESH_BIN" run -c "$directory/nodes/$node/node.toml" "${tuning[@]}" \
             -D ready_file="$directory/$node.ready.json"
         pid[$node]=$BROKER_PID
         wait_for 20 test -s "$directory/$node.ready.json" || did_not_start "$node" "$directory/$node.log"
