@@ -246,7 +246,7 @@ part_kills() {
 part_cell() {
     local -x MESH_BIN=$MESH_BIN CHECK_BOUNDS=1
     prepare python node openssl postgres pgbouncer && run/tests/cell_test.sh && run/tests/cell_test.sh --rounds 200 --cells 3 &&
-        run/tests/lone_cell_test.sh --all &&
+        run/tests/cell_test.sh --mqtt && run/tests/lone_cell_test.sh --all &&
         GLOCAL_QUEUE_ROUNDS=1000 GLOCAL_POOL_MODE=statement cargo test -p glocal-store --lib settings -- --nocapture
 }
 
@@ -267,6 +267,7 @@ part_mqtt() {
     local failed=0
     prepare python node openssl mosquitto || return 1
     run/tests/mqtt_test.sh --rounds 20 || failed=1
+    run/tests/mqtt_test.sh --stored --rounds 20 || failed=1
     run/bench/mqtt.sh || failed=1
     return "$failed"
 }

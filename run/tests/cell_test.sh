@@ -9,7 +9,7 @@ source "$HERE/../postgres-lib.sh"
 
 usage() {
     cat <<'END'
-usage: run/tests/cell_test.sh [--short | --rounds N [--cells N] [--idle N] | --only NAME[,NAME…]]
+usage: run/tests/cell_test.sh [--short | --rounds N [--cells N] [--idle N] | --only NAME[,NAME…] | --mqtt]
 
 Without options, it runs one round of each fault, and then each scenario (about 2 min).
   --short      one round, in which the active broker is frozen
@@ -17,6 +17,7 @@ Without options, it runs one round of each fault, and then each scenario (about 
   --cells N    divides the rounds among N cells that run side by side
   --idle N     gives the cell N more tenants, which store nothing
   --only       runs these faults and scenarios
+  --mqtt       only sends orders with QoS 2 to stored MQTT sessions, through four changes of the active broker
 
 Faults:    kill freeze cut-middle cut-sync cut-answer late-commit handover stop restart crash promote
 Scenarios: long-freeze no-database wrong-key restore shrink move late-checkpoint unsynced
@@ -25,11 +26,16 @@ Publishes must succeed again within 5 s of a broker's failure, unless CHECK_BOUN
 END
 }
 
-ROUNDS=0 CELLS=1 IDLE=0 FIRST=0 OPTIONS=()
+ROUNDS=0 CELLS=1 IDLE=0 FIRST=0 OPTIONS=() CLIENT=python PROGRAM=tests/cell MQTT_EDITS=()
 while [ $# -gt 0 ]; do
     case $1 in
         --short) OPTIONS=(--only freeze) && export CHECK_BOUNDS=0 ;;
         --only) OPTIONS=(--only "${2:?}") && shift ;;
+        --mqtt)
+            CLIENT=mqtt PROGRAM=tests/mqtt/judge/takeovers.py
+            MQTT_EDITS=(-e '/^operator =/a mqtt = { stored = true }' -e '/^nats_port =/a mqtt_port = 0')
+            export PYTHONPATH=$REPO/tests/mqtt:$REPO/tests/cell:$REPO/tests/sites
+            ;;
         --rounds) ROUNDS=${2:?} && shift ;;
         --cells) CELLS=${2:?} && shift ;;
         --idle) IDLE=${2:?} && shift ;;
@@ -42,7 +48,7 @@ while [ $# -gt 0 ]; do
 done
 [[ $ROUNDS$FIRST$IDLE =~ ^[0-9]+$ && $CELLS =~ ^[1-9][0-9]*$ && ($CELLS -eq 1 || $CELLS -le $ROUNDS) ]] || { usage >&2 && exit 2; }
 need_binary
-"$REPO/tests/clients/install.sh" python
+"$REPO/tests/clients/install.sh" "$CLIENT"
 
 if [ "$CELLS" -gt 1 ]; then
     pids=()
@@ -68,7 +74,8 @@ postgres_directory "$MESH_DIR/db1"
 
 # Each broker reaches each of the two clusters through a port of the proxy.
 mapfile -t PORTS < <(free_ports 4)
-plan_with_free_ports "$REPO/mesh-configs/cell/fabric.toml" | sed \
+sed -e '' "${MQTT_EDITS[@]}" "$REPO/mesh-configs/cell/fabric.toml" >"$MESH_DIR/plan.toml"
+plan_with_free_ports "$MESH_DIR/plan.toml" | sed \
     -e "0,/db.example.com/ s/db.example.com/127.0.0.1:${PORTS[0]},127.0.0.1:${PORTS[1]}/" \
     -e "s/db.example.com/127.0.0.1:${PORTS[2]},127.0.0.1:${PORTS[3]}/" \
     -e "s|/etc/glocal/database-ca.pem|$MESH_DIR/db0/ca.pem|" \
@@ -81,7 +88,7 @@ printf '\n[[agent]]\nname = "app"\nregion = "site"\ntenant = "quiet"\n' >>"$MESH
 make_fabric
 
 export MESH_BIN MESH_DIR
-if "$REPO/tests/clients/python/.venv/bin/python" -B "$REPO/tests/cell" "${OPTIONS[@]}"; then
+if "$REPO/tests/clients/$CLIENT/.venv/bin/python" -B "$REPO/$PROGRAM" "${OPTIONS[@]}"; then
     pass 'the cell keeps its promises'
 else
     fail 'the cell keeps its promises'

@@ -13,7 +13,7 @@ hub and a site of Glocal. Each gets new brokers. Without a name, all run. Some h
 
 tests/mqtt/judge/known.py lists the scenarios that Glocal does not pass. The test fails if one of them passes, or if another one fails.
 
-  --short   only the scenario 'faults', which has no bound on time
+  --short   only the scenarios 'faults' and 'queue_through_kill'
   --on      only one of the two products
 
 MESH_BIN is the binary of Glocal. HUB_BIN and SITE_BIN give one broker another, such as that of an earlier release. KEEP=1 keeps the logs.
@@ -25,7 +25,7 @@ END
 OPTIONS=()
 for option in "$@"; do
     case $option in
-        --short) OPTIONS+=(faults) ;;
+        --short) OPTIONS+=(faults queue_through_kill) ;;
         -h | --help) usage && exit 0 ;;
         *) OPTIONS+=("$option") ;;
     esac
@@ -39,7 +39,7 @@ type -P mosquitto >/dev/null || die 'Mosquitto is missing' 'run/test.sh installs
 temporary_mesh mqtt-judge
 
 print_plan() {
-    printf 'fabric = "devices"\noperator = "operator"\n[[region]]\nname = "site"\n'
+    printf 'fabric = "devices"\noperator = "operator"\nmqtt = { stored = true }\n[[region]]\nname = "site"\n'
     printf '[[node]]\nname = "site/%s"\nrole = "%s"\nnats_port = 0\nmqtt_port = 0\n' hub region plant agent
     printf '[[edge]]\nname = "plant-hub"\ndial = "site/plant"\naccept = "site/hub"\ntenants = ["*"]\n'
     printf '[[tenant]]\nid = "acme"\nregions = ["site"]\nhome = "site/hub"\n'

@@ -6,7 +6,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 usage() {
     cat <<'END'
-usage: run/tests/mqtt_test.sh [--short] [--sequences N] [--rounds N] [--only CHECK[,CHECK…]]
+usage: run/tests/mqtt_test.sh [--short] [--stored] [--sequences N] [--rounds N] [--only CHECK[,CHECK…]]
 
 Tests mosquitto_pub, mosquitto_sub, paho-mqtt, MQTT.js and a bridge of Mosquitto; devices beside NATS, HTTP, streams and rules; bad packets,
 TLS 1.2 and other tenants. It starts its own Mosquitto on a free port, and needs Debian's packages mosquitto and mosquitto-clients.
@@ -14,6 +14,7 @@ TLS 1.2 and other tenants. It starts its own Mosquitto on a free port, and needs
   --sequences N   random sequences that must give the same packets as on Mosquitto (20)
   --rounds N      cuts and kills of the site, through which no acknowledged reading may be lost (3)
   --short         one round and one sequence
+  --stored        the plan stores the sessions
   --only          runs these checks, which are named as their functions
 
 TEST_SEED is the seed of the first sequence. KEEP=1 keeps the logs.
@@ -23,9 +24,11 @@ END
 }
 
 OPTIONS=()
+IS_STORED=false
 while [ $# -gt 0 ]; do
     case $1 in
         --short) OPTIONS+=(--rounds 1 --sequences 1) ;;
+        --stored) IS_STORED=true ;;
         --sequences | --rounds | --only) OPTIONS+=("$1" "${2:?"$1 needs a value"}") && shift ;;
         -h | --help) usage && exit 0 ;;
         *) usage >&2 && exit 2 ;;
@@ -42,7 +45,7 @@ temporary_mesh mqtt
 
 print_plan() {
     local ports='nats_port = 0\nnats_ws_port = 0\nhttp_port = 0\nmqtt_port = 0'
-    printf 'fabric = "devices"\noperator = "operator"\n[[region]]\nname = "site"\n'
+    printf 'fabric = "devices"\noperator = "operator"\nmqtt = { stored = %s }\n[[region]]\nname = "site"\n' "$IS_STORED"
     printf '[[node]]\nname = "site/hub"\nrole = "region"\n%b\n' "$ports"
     printf '[[node]]\nname = "site/plant"\nrole = "agent"\n%b\nsingle_port = %d\n' "$ports" "$(free_ports 1)"
     printf '[[edge]]\nname = "plant-hub"\ndial = "site/plant"\naccept = "site/hub"\ntenants = ["*"]\n'
@@ -59,6 +62,6 @@ print_plan >"$MESH_DIR/plan.toml"
 plan_with_free_ports "$MESH_DIR/plan.toml" >"$MESH_DIR/fabric.toml"
 make_fabric
 
-export MESH_BIN MESH_DIR GLOCAL_CONFIG_DIR=$MESH_DIR/contexts PYTHONPATH=$REPO/tests/cell:$REPO/tests/sites
+export IS_STORED MESH_BIN MESH_DIR GLOCAL_CONFIG_DIR=$MESH_DIR/contexts PYTHONPATH=$REPO/tests/cell:$REPO/tests/sites
 checks "$REPO/tests/clients/mqtt/.venv/bin/python" -B "$REPO/tests/mqtt" "${OPTIONS[@]}"
 summary

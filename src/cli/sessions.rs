@@ -82,9 +82,10 @@ fn show(out: &mut Out, survey: &Survey, common: &Common) -> anyhow::Result<()> {
     out.line(&view::summary(survey))?;
     let terminal = ratatui::crossterm::terminal::size().ok().filter(|(width, _)| *width > 0 && stdout_is_terminal());
     let mut hides_columns = false;
-    for list in List::ALL {
-        let mut header = list.header();
-        let mut rows: Vec<_> = list.rows(&survey.report).iter().map(|row| list.cells(row)).collect();
+    let report = &survey.report;
+    let lists = List::ALL.map(|list| (list.header(), list.rows(report).iter().map(|row| list.cells(row)).collect()));
+    let stored = (view::STORED_HEADER.to_vec(), report.stored.iter().map(view::stored_cells).collect::<Vec<_>>());
+    for (mut header, mut rows) in lists.into_iter().chain([stored]) {
         if let Some((width, _)) = terminal {
             hides_columns |= narrow(&mut header, &mut rows, survey.sort, width);
         }

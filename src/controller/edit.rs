@@ -8,7 +8,7 @@ use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_fabric::Plan;
 use glocal_fabric::diff::some;
 use glocal_fabric::plan::{Away, NodeRole, TenantPlan, loopback};
-use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, Value, value};
+use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Table, Value, value};
 
 pub use self::config::controller_config;
 pub use self::own_cas::{CaFile, with_own_cas};
@@ -101,6 +101,7 @@ pub fn first_plan(fabric: &Label, broker: &NewBroker, enroll_port: u16, tenants:
     document.insert("fabric", value(fabric.as_str()));
     document.insert("operator", value("operator"));
     document.insert("resigner", value(broker.id.to_string()));
+    document.insert("mqtt", value(InlineTable::from_iter([("stored", true)])));
     append(&mut document, "region").insert("name", value(broker.id.region().as_str()));
     let node = append(&mut document, "node");
     describe_broker(node, broker, NodeRole::Global);

@@ -89,8 +89,10 @@ drops! {
     Unasked = "unasked";
     /// It has QoS 0, and its subscriber is a parked MQTT session.
     Parked = "parked";
-    /// Its subscriber is a parked MQTT session whose queue is full.
+    /// Its subscriber is a parked or stored MQTT session, or another store, whose queue is full.
     ParkedFull = "parked-full";
+    /// It has waited for an MQTT session, and its publisher has been revoked or has lost the right for it meanwhile.
+    Revoked = "revoked";
 }
 
 impl Drop {

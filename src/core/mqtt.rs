@@ -11,6 +11,9 @@ use bytes::{Buf as _, BufMut as _};
 use crate::hash::fnv1a;
 use crate::name::{INBOX_TOKEN, Label, QueueGroup, RawFilter};
 
+pub mod message;
+pub mod stored;
+
 /// Returns a warning for a filter with the wildcards of MQTT. They are ordinary characters here, so it matches no topic.
 #[must_use]
 pub fn topic_warning(filter: &str) -> Option<String> {

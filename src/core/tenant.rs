@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwap, Guard};
@@ -20,6 +20,7 @@ use crate::delivery::replies::{ReplyRoute, ReplyRoutes};
 use crate::deny::{Deny, Escaped};
 use crate::keys::TenantKey;
 use crate::limits::TENANT_KEYS_MAX;
+use crate::mqtt::stored::StoreState;
 use crate::name::{Class, NodeId, RawName, TenantId};
 use crate::queue::claims::Claims;
 use crate::quota::memory::{Account, MemoryBounds, Pool};
@@ -52,6 +53,8 @@ pub struct State {
     replies: ReplyRoutes,
     sessions: AtomicU32,
     returns: AtomicU32,
+    /// Number of a [`StoreState`].
+    session_store: AtomicU8,
     ingress: Arc<Ingress>,
     commands: TenantCommands,
     memory: Arc<Account>,
@@ -112,6 +115,7 @@ impl Tenant {
             replies,
             sessions: AtomicU32::new(0),
             returns: AtomicU32::new(0),
+            session_store: AtomicU8::new(StoreState::Off as u8),
             lines: OnceLock::new(),
             sweeps: Arc::clone(sweeps),
         };
@@ -196,6 +200,18 @@ impl State {
     /// Returns how often the tenant has left the bundle and come back. It has lost its subscriptions each time.
     pub fn returns(&self) -> u32 {
         self.returns.load(Ordering::Acquire)
+    }
+
+    /// Returns the state of the tenant's store of MQTT sessions on this node.
+    #[inline]
+    pub fn session_store(&self) -> StoreState {
+        let number = self.session_store.load(Ordering::Acquire);
+        StoreState::ALL.get(usize::from(number)).copied().unwrap_or_default()
+    }
+
+    /// Sets [`Self::session_store`]. Only the task of the home calls this.
+    pub fn set_session_store(&self, state: StoreState) {
+        self.session_store.store(state as u8, Ordering::Release);
     }
 
     /// The tenant's counters on this node.

@@ -10,6 +10,7 @@ pub(crate) mod home;
 pub(crate) mod local;
 pub mod loss_report;
 pub(crate) mod publish;
+pub(crate) mod queued;
 pub mod reliable;
 pub mod routed;
 pub(crate) mod unreached;

@@ -23,6 +23,7 @@ use glocal_core::access::bundle::TenantIdForm;
 use glocal_core::keys::TenantKey;
 use glocal_core::mesh::edge::EdgeKey;
 use glocal_core::mesh::routes::{BrokerIndex, Brokers};
+use glocal_core::mqtt::stored::{Attachment, Event};
 use glocal_core::name::{Label, NodeId};
 use glocal_core::policy::Policy;
 use glocal_core::tenant::{Tenant, Tenants};
@@ -127,6 +128,11 @@ impl Shared {
         self.policy.policy.store(policy);
         self.policy.epoch.store(epoch, Ordering::Release);
         self.bundle.store(Arc::new(bundle));
+    }
+
+    /// Passes an event of a session store to its MQTT session.
+    pub fn tell_device(&self, attachment: Attachment, event: Event) {
+        self.devices.tell(attachment, event);
     }
 
     /// Returns the current incarnation of this node.

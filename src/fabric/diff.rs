@@ -115,6 +115,8 @@ fn extensions(lines: &mut Vec<String>, tenant: &str, before: &Section, after: &S
     };
     map(lines, &format!("{tenant}: site"), &sites(before), &sites(after));
     changed(lines, &format!("{tenant}: sealed"), &sealing(before), &sealing(after));
+    let mqtt = |section: &Section| section.mqtt().map_or_else(|| "in memory".to_owned(), |terms| terms.to_string());
+    changed(lines, &format!("{tenant}: MQTT sessions"), &mqtt(before), &mqtt(after));
     let excluded = |section: &Section| Vec::from_iter(section.excluded_brokers());
     set(lines, &format!("{tenant}: not served by"), &excluded(before), &excluded(after));
     let unknown = |section: &Section| -> BTreeMap<String, String> {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::Path;
 
-use glocal_core::access::bundle::{AgentRule, EdgeTerms, Grant, Site, StreamTerms};
+use glocal_core::access::bundle::{AgentRule, EdgeTerms, Grant, MqttTerms, Site, StreamTerms};
 use glocal_core::listener::{Listener, Ports};
 use glocal_core::name::{HostPort, Label, NodeId, TenantId};
 use glocal_core::quota::rate::RateLimits;
@@ -20,6 +20,7 @@ mod ca;
 mod controller;
 mod gaps;
 mod homes;
+mod mqtt;
 mod names;
 mod omitted;
 mod parse;
@@ -200,6 +201,8 @@ pub struct TenantPlan {
     pub sites: Vec<Site>,
     /// Brokers that may see its payloads, in ascending order. Empty if the tenant is not sealed.
     pub sealed_at: Vec<NodeId>,
+    /// Terms on which its stores keep MQTT sessions, or `None` if all sessions are in memory.
+    pub mqtt: Option<MqttTerms>,
 }
 
 /// One agent with a certificate.

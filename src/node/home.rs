@@ -34,6 +34,7 @@ mod ledger;
 mod messages;
 mod retries;
 mod role;
+mod sessions;
 mod tenants;
 mod unopened;
 
@@ -253,6 +254,7 @@ impl Task {
                 self.home.survey(&mut survey, self.now());
                 _ = done.send(Some(survey));
             }
+            Request::Sessions(tenant, query, done) => _ = done.send(self.survey_sessions(tenant, query)),
             Request::SiteBytes(done) => {
                 let sites = self.served.iter().filter(|(_, served)| served.site.is_some());
                 _ = done

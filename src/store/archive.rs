@@ -9,8 +9,8 @@
 //! ```
 //!
 //! So a reader detects records that are changed, missing, reordered or taken from another export. Version 1 has the same layout,
-//! but fewer kinds of rows. Version 3 adds the rows of sources and mirrors, and the name of the store. It is written only
-//! if it is needed.
+//! but fewer kinds of rows. Version 3 adds the rows of sources and mirrors, and the name of the store. Version 4 adds the rows of
+//! MQTT sessions. Each is written only if it is needed.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -20,10 +20,11 @@ use glocal_core::format::{self, UPGRADE_HINT};
 use glocal_core::limits::EXPORT_RECORD_BYTES_MAX;
 use glocal_core::name::{SiteName, TenantId};
 
-use crate::edit::Edit;
+use crate::edit::{Edit, Kinds};
 use crate::{Keys, StoreError, keys};
 
-const VERSION: u64 = 3;
+const VERSION: u64 = 4;
+const SESSIONS_MAGIC: [u8; 16] = *b"glocal-streams-4";
 const SOURCES_MAGIC: [u8; 16] = *b"glocal-streams-3";
 const MAGIC: [u8; 16] = *b"glocal-streams-2";
 const FIRST_MAGIC: [u8; 16] = *b"glocal-streams-1";
@@ -61,6 +62,14 @@ impl Place<'_> {
     }
 }
 
+const fn magic_for(kinds: Kinds) -> [u8; 16] {
+    match kinds {
+        Kinds::Streams => MAGIC,
+        Kinds::Sources => SOURCES_MAGIC,
+        Kinds::Sessions => SESSIONS_MAGIC,
+    }
+}
+
 impl<F> Archive<'_, F> {
     fn next_associated_data(&mut self) -> Vec<u8> {
         self.records += 1;
@@ -75,11 +84,11 @@ impl<'a, F: Write> Archive<'a, F> {
         tenant: &TenantId,
         store: &str,
         generation: u32,
-        has_sources: bool,
+        kinds: Kinds,
     ) -> Result<Self, StoreError> {
         let is_home = store == SiteName::HOME;
         let owner = if is_home { tenant.to_string() } else { format!("{tenant} {store}") };
-        let magic = if has_sources || !is_home { SOURCES_MAGIC } else { MAGIC };
+        let magic = magic_for(if is_home { kinds } else { kinds.max(Kinds::Sources) });
         let mut archive = Self { file, key, magic, id: keys::random()?, records: 0 };
         archive.file.write_all(&[archive.magic, archive.id].concat()).map_err(interrupted)?;
         archive.write_record(&[&generation.to_be_bytes(), owner.as_bytes()].concat())?;
@@ -87,8 +96,10 @@ impl<'a, F: Write> Archive<'a, F> {
     }
 
     pub(crate) fn write(&mut self, edit: &Edit) -> Result<(), StoreError> {
-        if self.magic != SOURCES_MAGIC && edit.has_sources() {
-            return Err(refused("met the tenant's first source or mirror, which changes its version; repeat it"));
+        if magic_for(edit.kinds()) > self.magic {
+            return Err(refused(
+                "met the tenant's first source, mirror or MQTT session, which changes its version; repeat it",
+            ));
         }
         let mut plain = Vec::with_capacity(edit.encoded_bytes());
         edit.encode(&mut plain);
@@ -114,7 +125,7 @@ impl<'a, F: Read> Archive<'a, F> {
         let magic = read_array(&mut file)?;
         format::check_magic(&magic, MAGIC_PREFIX, VERSION)
             .map_err(|newer| refused(&format!("{newer}; {UPGRADE_HINT}")))?;
-        if ![SOURCES_MAGIC, MAGIC, FIRST_MAGIC].contains(&magic) {
+        if ![SESSIONS_MAGIC, SOURCES_MAGIC, MAGIC, FIRST_MAGIC].contains(&magic) {
             return Err(refused("has an unknown format; name a file that 'glocal stream export' wrote"));
         }
 

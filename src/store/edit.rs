@@ -20,15 +20,37 @@ pub(crate) struct Edit {
 /// Changes in their order, each with the number of its space.
 pub(crate) type Edits = Vec<(u64, Edit)>;
 
+/// Kinds of rows that a store or an export has. Earlier releases cannot decode the keys of later kinds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kinds {
+    /// Those of 0.5.0.
+    #[default]
+    Streams,
+    /// Also sources and mirrors, since 0.6.0.
+    Sources,
+    /// Also MQTT sessions.
+    Sessions,
+}
+
+impl Kinds {
+    const fn of(kind: Kind) -> Self {
+        match kind {
+            Kind::Source => Self::Sources,
+            Kind::Session | Kind::Queued => Self::Sessions,
+            _ => Self::Streams,
+        }
+    }
+}
+
 impl Edit {
     pub(crate) fn is_empty(&self) -> bool {
         self.deleted.is_empty() && self.written.is_empty()
     }
 
-    /// Returns true if the changes name a row of a source or mirror. Releases before 0.6.0 cannot decode its key.
-    pub(crate) fn has_sources(&self) -> bool {
+    /// Returns the kinds of rows that a reader of the changes must know.
+    pub(crate) fn kinds(&self) -> Kinds {
         let deleted = self.deleted.iter().map(|range| range.start);
-        deleted.chain(self.written.iter().map(|row| row.key)).any(|key| key.kind == Kind::Source)
+        deleted.chain(self.written.iter().map(|row| row.key)).map(|key| Kinds::of(key.kind)).max().unwrap_or_default()
     }
 
     pub(crate) fn encoded_bytes(&self) -> usize {
@@ -63,9 +85,9 @@ impl Edit {
     }
 }
 
-/// Same as [`Edit::has_sources`], for the changes of several spaces.
-pub(crate) fn has_sources(edits: &[(u64, Edit)]) -> bool {
-    edits.iter().any(|(_, edit)| edit.has_sources())
+/// Same as [`Edit::kinds`], for the changes of several spaces.
+pub(crate) fn kinds(edits: &[(u64, Edit)]) -> Kinds {
+    edits.iter().map(|(_, edit)| edit.kinds()).max().unwrap_or_default()
 }
 
 pub(crate) fn encoded_bytes(edits: &[(u64, Edit)]) -> usize {

@@ -45,10 +45,10 @@ use self::reading::Bounds;
 pub(crate) use self::reading::Snapshot;
 pub use self::setup::Setup;
 pub(crate) use self::setup::cell_keys;
-use self::setup::{LOOK, OwnerRow, WITH_SOURCES};
+use self::setup::{LOOK, OwnerRow, version_for};
 use self::statement::Call;
 use self::vacuum::{Churn, Group};
-use crate::edit::{self, Edits};
+use crate::edit::{self, Edits, Kinds};
 use crate::heads::TenantHead;
 use crate::lag::Lag;
 use crate::limits::{
@@ -120,8 +120,8 @@ pub(crate) struct View {
     pub(crate) last_space: u64,
     /// Counter of the copies since a head was last replaced.
     readers: Arc<()>,
-    /// True if the database has the version for sources and mirrors.
-    has_sources: bool,
+    /// Kinds of rows that the version of the database allows.
+    kinds: Kinds,
 }
 
 /// Commits in the active memtable.
@@ -268,7 +268,7 @@ impl Postgres {
             logged,
             master_id: owner.master_id.into(),
             readers: Arc::default(),
-            has_sources: owner.has_sources,
+            kinds: owner.kinds,
         })
     }
 
@@ -287,8 +287,9 @@ impl Postgres {
     /// Stores changes durably, all or none.
     pub(crate) fn write(&self, changes: Changes<'_>) -> Result<(), StoreError> {
         let view = self.snapshot()?.view;
-        if !view.has_sources && edit::has_sources(&changes.edits) {
-            self.raise_version(view.fence)?;
+        let kinds = edit::kinds(&changes.edits);
+        if kinds > view.kinds {
+            self.raise_version(view.fence, kinds)?;
         }
         let is_plain = changes.heads.is_empty() && changes.mark.is_none() && changes.master_id.is_none();
         if is_plain && self.has_room(&view, &changes.edits) {
@@ -344,17 +345,21 @@ impl Postgres {
         Ok(())
     }
 
-    /// Gives the database the version for sources and mirrors. In another term this changes nothing, and the next commit fails.
-    fn raise_version(&self, fence: Fence) -> Result<(), StoreError> {
+    /// Gives the database the version for new kinds of rows. In another term this changes nothing, and the next commit fails.
+    fn raise_version(&self, fence: Fence, kinds: Kinds) -> Result<(), StoreError> {
+        let version = version_for(kinds);
         let waits = |age| self.waits(fence, Length::Short, age);
         let patience = Patience { retries: Duration::ZERO, waits: &waits };
         let raised = self.pool.schema(&patience).and_then(|schema| {
-            let sql = format!("UPDATE {schema}.glocal_owner SET version = {WITH_SOURCES} WHERE term = {}", fence.term);
+            let sql = format!(
+                "UPDATE {schema}.glocal_owner SET version = GREATEST(version, {version}) WHERE term = {}",
+                fence.term
+            );
             self.pool.script(&sql, &patience)
         });
         raised.map_err(|failure| self.error(failure))?;
         if let Some(view) = &mut self.state.lock().view {
-            view.has_sources = true;
+            view.kinds = view.kinds.max(kinds);
         }
         Ok(())
     }

@@ -12,7 +12,9 @@
 //! Versions 5 and 6 are 3 and 4 with a log of two generations, of which an earlier release would replay only one. A database has them
 //! only while it is in use: its last checkpoint before a stop sets the version back.
 //!
-//! Versions 7 and 8 take their place. Their log can also have [heads](crate::recent_heads), and the first rows of sources.
+//! Versions 7 and 8 take their place. Their log can also have [heads](crate::recent_heads), and the first rows of a new kind.
+//!
+//! Version 9 adds the rows of MQTT sessions to version 4, with the first such row. Version 10 is 9 in use.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -24,6 +26,7 @@ use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableErro
 use crate::StoreError;
 use crate::copies::Copies;
 use crate::disk::{Backend, DataFile};
+use crate::edit::Kinds;
 use crate::heads::HeadsMut;
 use crate::snapshot::{ROWS, spaces};
 use crate::tree::Tree;
@@ -47,29 +50,37 @@ const EARLIER_IN_USE_WITH_SOURCES: u64 = 6;
 const IN_USE: u64 = 7;
 /// [`WITH_SOURCES`] for a database in use.
 const IN_USE_WITH_SOURCES: u64 = 8;
+/// Version of a database that has had a row of an MQTT session.
+const WITH_SESSIONS: u64 = 9;
+/// [`WITH_SESSIONS`] for a database in use.
+const IN_USE_WITH_SESSIONS: u64 = 10;
 
 /// Properties that the version of an upgraded database tells.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Layout {
-    pub(crate) has_sources: bool,
+    pub(crate) kinds: Kinds,
     /// True if the log may take the records of this release.
     pub(crate) is_in_use: bool,
 }
 
 impl Layout {
     pub(crate) const fn of(version: u64) -> Self {
-        Self {
-            has_sources: matches!(version, WITH_SOURCES | EARLIER_IN_USE_WITH_SOURCES | IN_USE_WITH_SOURCES),
-            is_in_use: version >= IN_USE,
-        }
+        let kinds = match version {
+            WITH_SOURCES | EARLIER_IN_USE_WITH_SOURCES | IN_USE_WITH_SOURCES => Kinds::Sources,
+            WITH_SESSIONS | IN_USE_WITH_SESSIONS => Kinds::Sessions,
+            _ => Kinds::Streams,
+        };
+        Self { kinds, is_in_use: matches!(version, IN_USE | IN_USE_WITH_SOURCES | IN_USE_WITH_SESSIONS) }
     }
 
     pub(crate) const fn version(self) -> u64 {
-        match (self.is_in_use, self.has_sources) {
-            (false, false) => CURRENT,
-            (false, true) => WITH_SOURCES,
-            (true, false) => IN_USE,
-            (true, true) => IN_USE_WITH_SOURCES,
+        match (self.is_in_use, self.kinds) {
+            (false, Kinds::Streams) => CURRENT,
+            (false, Kinds::Sources) => WITH_SOURCES,
+            (false, Kinds::Sessions) => WITH_SESSIONS,
+            (true, Kinds::Streams) => IN_USE,
+            (true, Kinds::Sources) => IN_USE_WITH_SOURCES,
+            (true, Kinds::Sessions) => IN_USE_WITH_SESSIONS,
         }
     }
 }
@@ -117,6 +128,6 @@ pub(crate) fn of_file(path: &Path, copies: &Arc<Copies>) -> Option<u64> {
 
 /// Refuses the version of a later release.
 pub(crate) fn check(path: &Path, version: u64) -> Result<(), StoreError> {
-    format::check(version, IN_USE_WITH_SOURCES)
+    format::check(version, IN_USE_WITH_SESSIONS)
         .map_err(|newer| StoreError::NewerVersion(format!("{} {newer}; {UPGRADE_HINT}", path.display())))
 }

@@ -83,7 +83,8 @@ impl Checker {
             Kind::Summary => Some(key.a.saturating_mul(SPAN)),
             _ => None,
         };
-        Finding { kind: key.kind.name(), stream: self.names.get(&key.stream).cloned(), sequence, missing: 0 }
+        let stream = self.names.get(&key.stream).filter(|_| key.kind < Kind::Session).cloned();
+        Finding { kind: key.kind.name(), stream, sequence, missing: 0 }
     }
 
     fn decodes(&mut self, key: Key, value: &Bytes) -> bool {
@@ -106,7 +107,7 @@ impl Checker {
             Kind::Summary => Summary::decode(value).is_some(),
             Kind::Source => SourceRow::decode(value).is_some(),
             // These values have no decoder here. Only an export marks one as damaged.
-            Kind::Keys | Kind::Ids | Kind::Schedule => *value != UNREADABLE,
+            Kind::Keys | Kind::Ids | Kind::Schedule | Kind::Session | Kind::Queued => *value != UNREADABLE,
         }
     }
 }

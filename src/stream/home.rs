@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use glocal_core::access::bundle::MqttTerms;
 use glocal_core::jetstream::ApiError;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{
@@ -184,6 +185,12 @@ impl Home {
         if let Some(member) = self.member(tenant) {
             member.keeper.set_sites(sites);
         }
+    }
+
+    /// Says on which terms a tenant's store keeps its MQTT sessions. By default it keeps none. Returns true if the caller must
+    /// [reopen](Self::reopen) the tenant.
+    pub fn set_mqtt(&mut self, tenant: TenantKey, terms: Option<MqttTerms>) -> bool {
+        self.member(tenant).is_some_and(|member| member.keeper.set_mqtt(terms))
     }
 
     /// Says if a route leads to a site of a tenant, or with `None` to its home. By default one does. Each call with `true` makes

@@ -27,7 +27,7 @@
 //! | sources and mirrors | `source`, `mirror`, `path` |
 //! | reading without a consumer | `get`, `batch`, `latest`, `held_gets` |
 //! | serving sources and mirrors; the name of a site | `origin`, `domain` |
-//! | retained messages of MQTT | `retained` |
+//! | retained messages and sessions of MQTT | `retained`, `sessions` |
 //! | streams from another server | `migration` |
 //! | searches | `walk`, `search`, `count`, `spans` |
 //! | time | `expiry`, `overdue`, `schedule`, `schedule_list`, `jumps` |
@@ -112,6 +112,7 @@ mod routes;
 mod schedule;
 mod schedule_list;
 mod search;
+mod sessions;
 mod source;
 mod spans;
 mod streams;
@@ -146,6 +147,8 @@ pub use operation::{Answer, Author, Operation, Rights, Target};
 use owner::{ConsumerId, Owner, SourceId, StreamId};
 use progress::{MissingRows, Progress, StepError, done};
 use republish::Outbox;
+use sessions::Sessions;
+pub use sessions::{Receiver, SessionReport, SessionsReport};
 use source::Sources;
 pub use source::{CopyReport, CopyState, CopySums};
 pub use survey::{Backlog, Queue, QueueState, Storage, StreamReport};
@@ -236,6 +239,8 @@ pub(crate) struct Keeper {
     pub(crate) output: Output,
     catalog: Catalog,
     sources: Sources,
+    /// `None` if the tenant's MQTT sessions are in memory, and while the session store works.
+    sessions: Option<Box<Sessions>>,
     cache: Cache,
     ids: Ids,
     agenda: Agenda,
@@ -283,6 +288,7 @@ impl Keeper {
             output: Output::default(),
             catalog: Catalog::new(secret),
             sources: Sources::default(),
+            sessions: None,
             cache: Cache::default(),
             ids: Ids::default(),
             agenda: Agenda::default(),
@@ -399,6 +405,7 @@ impl Keeper {
         }
         self.cache.cost += operation.cost();
         let result = match operation.subject.split_at_checked("$JS.API.".len()) {
+            _ if operation.mqtt.is_some() => self.serve_session(operation),
             Some(("$JS.API.", request)) => self.serve_request(request, operation),
             Some(("$JS.ACK.", _)) => self.acknowledge(operation),
             _ if operation.is_flow() => {
@@ -443,7 +450,7 @@ impl Keeper {
             self.requests.refused += 1;
         }
         // Nobody tells this publisher, or that of a retained will, so the log and the metrics must.
-        if (operation.is_publish() && operation.reply.is_none()) || *operation.subject == *RETAIN_REQUEST {
+        if (operation.is_message() && operation.reply.is_none()) || *operation.subject == *RETAIN_REQUEST {
             self.lost.refused += 1;
         }
         if let Some(refusal) = self.refusal(operation, error) {
@@ -458,6 +465,7 @@ impl Keeper {
             Owner::Stream(stream) => self.maintain_stream(stream),
             Owner::Consumer(consumer) => self.maintain_consumer(consumer),
             Owner::Source(source) => self.maintain_source(source),
+            Owner::Sessions => self.maintain_sessions(),
             Owner::Outbox => Ok(self.send_from_outbox()),
             Owner::LongRequests => self.continue_aside(),
         };

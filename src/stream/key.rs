@@ -39,11 +39,15 @@ pub enum Kind {
     Summary = 13,
     /// Position of a source or mirror in its origin: `a` is its number.
     Source = 14,
+    /// State of MQTT sessions. In place of a stream, the key has the number of a table.
+    Session = 15,
+    /// Entry in the queue of an MQTT session: `a` is its sequence. In place of a stream, the key has the number of the session.
+    Queued = 16,
 }
 
 impl Kind {
     /// Every kind, in the order of its number.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 17] = [
         Self::Keys,
         Self::Tenant,
         Self::Stream,
@@ -59,6 +63,8 @@ impl Kind {
         Self::Pending,
         Self::Summary,
         Self::Source,
+        Self::Session,
+        Self::Queued,
     ];
 
     /// Returns the word for operators.
@@ -79,12 +85,19 @@ impl Kind {
             Self::Pending => "pending",
             Self::Summary => "summary",
             Self::Source => "source",
+            Self::Session => "session",
+            Self::Queued => "queued",
         }
     }
 
     /// Returns the work that a row of this kind causes in a checkpoint, as a number of adjacent rows.
     pub const fn weight(self) -> u64 {
         if matches!(self, Self::Subject) { SCATTERED_ROW_WEIGHT } else { 1 }
+    }
+
+    /// Returns true if `a` is a sequence and `b` is 0, so that no key lies between two rows in sequence.
+    pub const fn is_sequenced(self) -> bool {
+        matches!(self, Self::Message | Self::Queued)
     }
 
     /// Returns true if a home reads all rows of this kind when it opens a tenant. It cannot serve the tenant without one.

@@ -63,6 +63,9 @@ impl KeyRange {
     /// Range of the rows of all sources and mirrors.
     pub const SOURCES: Self = Self::new(Key::new(Kind::Source, 0, 0, 0), Key::new(Kind::Source, u32::MAX, 0, 0));
 
+    /// Range of the rows of all MQTT sessions, without the entries of their queues.
+    pub const SESSIONS: Self = Self::new(Key::new(Kind::Session, 0, 0, 0), Key::new(Kind::Session, u32::MAX, 0, 0));
+
     /// Returns the range from `start` to the key before `end`.
     #[must_use]
     pub const fn new(start: Key, end: Key) -> Self {
@@ -81,7 +84,7 @@ impl KeyRange {
         let Self { start, end, .. } = *self;
         let rows = if (start.kind, start.stream) != (end.kind, end.stream) {
             u64::MAX
-        } else if start.kind == Kind::Message {
+        } else if start.kind.is_sequenced() {
             end.a.saturating_sub(start.a)
         } else if start.next() == end {
             start.kind.weight()

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import getpass
 import json
+import os
 import ssl
 
 import nats
@@ -11,6 +12,8 @@ from api import Api
 from device import Device
 from mesh import DIRECTORY, GLOCAL, Violation, helper, ignore, require, run, until
 from stores import Store
+
+IS_STORED = os.environ.get("IS_STORED") == "true"
 
 
 def files_of(agent):
@@ -76,6 +79,11 @@ class Broker(Store):
     async def sessions(self):
         rows = json.loads(await self.command("sessions", "--json", "--limit", "100"))["sessions"]
         return [{**row, **row["session"]} for row in rows]
+
+    async def agents(self):
+        """Returns the agents with a session, in memory or in the store."""
+        report = json.loads(await self.command("sessions", "--json", "--limit", "100"))
+        return [row["agent"] for row in report["sessions"] + report.get("stored", []) if row["agent"]]
 
     async def count(self, metric, *labels):
         """Returns the sum of the series that have all these labels."""

@@ -11,7 +11,7 @@ import dataclasses
 import json
 import random
 
-from brokers import mosquitto
+from brokers import IS_STORED, mosquitto
 from mesh import PATIENCE_SECONDS, Violation, require, until
 from packets import Message
 from paho.mqtt.client import topic_matches_sub
@@ -65,7 +65,9 @@ class Generator:
         takes_over = client.is_connected and client.is_persistent and not clean
         # A persistent session stays at its broker, which is a documented difference.
         if clean or not client.is_persistent:
-            client.broker = self.chance.randrange(2)
+            # A clean start ends no stored session at another store.
+            if not (IS_STORED and client.is_persistent):
+                client.broker = self.chance.randrange(2)
             client.filters.clear()
         client.level = self.chance.choice([4, 5])
         client.is_connected = True

@@ -223,14 +223,14 @@ async def revocation(fabric):
     parked = await fabric.hub.device(4, "parked", "acme/thief", clean=False)
     await parked.subscribe("parked/thief", 1)
     await parked.leave()
-    require(any(one["agent"].endswith("thief") for one in await fabric.hub.sessions()), "the session is not parked")
+    require("site/thief" in await fabric.hub.agents(), "the session is not parked")
     thief = await fabric.hub.device(5, agent="acme/thief", will=Message("revoked/will", b"forged", 1))
     serial = (await run("openssl", "x509", "-noout", "-serial", "-in", files_of("acme/thief")[1])).strip().split("=")[1]
     await fabric.add_to_plan(f'[[revocation]]\ntenant = "acme"\nregion = "site"\nserial = "{serial}"\n')
     require(await thief.closed() >= 0x80, "the end has no reason")
 
     async def has_no_session():
-        return not any(one["agent"].endswith("thief") for one in await fabric.hub.sessions())
+        return "site/thief" not in await fabric.hub.agents()
 
     await until("the parked session has ended", has_no_session)
     await watcher.publish(Message("revoked/last", b"", 1))

@@ -105,6 +105,7 @@ fn tenant_lines(section: &Section, is_superuser: bool) -> Vec<String> {
     }
     lines.extend(section.streams.iter().map(|terms| format!("    streams {terms}")));
     lines.extend(section.sites().iter().map(|site| format!("    site    {} {}", site.name, site.terms)));
+    lines.extend(section.mqtt().map(|terms| format!("    MQTT    sessions {terms}")));
     for issuer in &section.issuers {
         lines.push(format!("    issuer  {} in {}", short(&issuer.key), join(issuer.regions.iter())));
     }
@@ -239,6 +240,14 @@ fn section_document(section: &Section) -> Value {
         "own_cas": own_ca::certificates(section).iter().map(ca_document).collect::<Vec<_>>(),
         "extensions": extensions,
         "excluded_brokers": texts(&Vec::from_iter(section.excluded_brokers())),
+        "mqtt": section.mqtt().map(|terms| json!({
+            "session_expiry_seconds": terms.session_seconds,
+            "backlog_messages": terms.backlog_messages,
+            "backlog_bytes": terms.backlog_bytes,
+            "queues_percent": terms.queues_percent,
+            "retained_percent": terms.retained_percent,
+            "retained_agent_percent": terms.retained_agent_percent,
+        })),
         "sealed": section.sealing().map(|sealing| json!({
             "key_id": hex(&sealing.key_id.0),
             "members": sealing.members.iter().map(|member| {

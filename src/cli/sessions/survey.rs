@@ -78,6 +78,7 @@ impl Surveyor {
         for rows in [&mut survey.report.tenants, &mut survey.report.agents, &mut survey.report.sessions] {
             rows.truncate(query.limit);
         }
+        survey.report.cut_stored(query);
         Ok(Survey { more_tenants, sort: query.sort, own: Some(own), ..survey })
     }
 

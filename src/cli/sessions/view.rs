@@ -1,14 +1,14 @@
 //! Columns and texts that `glocal sessions` and `glocal top` share. The caller escapes them for the terminal.
 
 use glocal_core::text::shell_word;
-use glocal_engine::inquiry::usage::{Report, Row, Sort};
+use glocal_engine::inquiry::usage::{Report, Row, Sort, Stored};
 use ratatui::text::Line;
 
 use super::remedy::Own;
 use super::survey::Survey;
 use crate::cli::inquire::Common;
 use crate::cli::output::counted;
-use crate::cli::stream::units::show_size;
+use crate::cli::stream::units::{show_duration, show_size};
 
 /// Number of columns with names. The others have figures, except for the filters of sessions.
 const NAME_COLUMNS: usize = 2;
@@ -41,7 +41,7 @@ impl List {
         header.extend([title(Sort::Messages), "REFUSED/S"]);
         header.extend(Sort::ALL.into_iter().skip(1).map(title));
         if self == Self::Sessions {
-            header.push("FILTERS");
+            header.extend(["CLIENT", "FILTERS"]);
         }
         header
     }
@@ -67,10 +67,33 @@ impl List {
         ]);
         if let Some(session) = &row.session {
             let more = if figures.subscriptions > session.filters.len() as u64 { " …" } else { "" };
+            let client_id = session.client_id.as_ref().map(|id| format!(" {id}")).unwrap_or_default();
+            cells.push(session.protocol.clone() + &client_id);
             cells.push(session.filters.join(" ") + more);
         }
         cells
     }
+}
+
+pub(super) const STORED_HEADER: [&str; 7] =
+    ["STORED SESSION", "AGENT", "BROKER", "STATE", "MESSAGES", "BACKLOG", "DROPPED"];
+
+/// Returns the cells of an MQTT session in a store.
+pub(super) fn stored_cells(row: &Stored) -> Vec<String> {
+    let (name, agent) = match &row.peer {
+        Some(store) => (format!("@{store}"), row.tenant.clone()),
+        None => {
+            let agent = format!("{}/{}", row.tenant, row.agent.as_deref().unwrap_or("(no name)"));
+            (row.client_id.clone().unwrap_or_default(), agent)
+        }
+    };
+    let state = match row.absent_s {
+        Some(seconds) => format!("absent for {}", show_duration(seconds.saturating_mul(1_000_000_000))),
+        None if row.connected => "connected".to_owned(),
+        None => "unreachable".to_owned(),
+    };
+    let figures = [row.backlog.to_string(), show_size(row.backlog_bytes), row.dropped.to_string()];
+    [name, agent, row.node.clone(), state].into_iter().chain(figures).collect()
 }
 
 /// Returns the title of the column that an order sorts by.

@@ -18,6 +18,7 @@ mod error;
 mod extensions;
 mod holding;
 mod home;
+mod mqtt;
 mod older;
 mod resign;
 mod revocations;
@@ -42,6 +43,7 @@ pub use extensions::{
 };
 pub use holding::{Awaited, Earlier, Holding, Piece, SignedHead, Standing};
 pub use home::{Cell, Home};
+pub use mqtt::MqttTerms;
 pub use older::NotInForce;
 pub use resign::{Resign, ResignHold, SignerState, amendment, resign, resign_pause_ms, successor};
 pub use rules::Extent;

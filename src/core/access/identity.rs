@@ -10,8 +10,10 @@ use crate::name::{Label, NodeId, TenantId};
 use crate::text::{Hex, hex};
 use crate::time::UnixTime;
 
+mod credential;
 mod leaf;
 
+pub use credential::Credential;
 #[cfg(test)]
 pub(crate) use leaf::tests::some_certificate;
 pub use leaf::{CertificateFacts, LeafName, certificate_facts, leaf_name, put_leaf_first};
@@ -89,6 +91,7 @@ pub struct Principal {
     issuer: Option<KeyId>,
     fingerprint: Option<Fingerprint>,
     serial: Option<Box<[u8]>>,
+    not_before: Option<UnixTime>,
     not_after: Option<UnixTime>,
 }
 
@@ -105,6 +108,7 @@ impl Principal {
             issuer: Some(issuer),
             fingerprint: Some(fingerprint),
             serial: Some(leaf.serial.into()),
+            not_before: Some(leaf.not_before),
             not_after: Some(leaf.not_after),
         }
     }
@@ -119,6 +123,7 @@ impl Principal {
             issuer: None,
             fingerprint: None,
             serial: None,
+            not_before: None,
             not_after: None,
         }
     }

@@ -8,6 +8,7 @@ use crate::limits::{
     MQTT_PAGE_EXPECTED_BYTES_MIN, MQTT_PAGES_BYTES_MAX, QUEUED_FRAME_OVERHEAD_BYTES, SESSION_NOTES_BYTES_MAX,
 };
 use crate::mesh::routes::BrokerIndex;
+use crate::mqtt::stored::Event;
 
 /// Event for the machine of a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +45,8 @@ pub enum Note {
         /// Payload.
         payload: Bytes,
     },
+    /// The session store has an event for the attachment with this number. Its window limits the deliveries.
+    Store(u32, Event),
     /// A new connection at this broker wants the session.
     Claimed,
 }

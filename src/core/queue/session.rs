@@ -1,7 +1,7 @@
 //! Sessions as routing sees them: queues for frames, and the subscriptions that lead to them.
 
 use core::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use crate::access::identity::{Principal, Role};
 use crate::count::Counter;
 use crate::limits::SUBSCRIPTION_RESERVED_BYTES;
+use crate::mqtt::stored::Takers;
 use crate::name::{Class, ClassSet, Filter, NameForm, QueueGroup, RawFilter, TenantPattern};
 use crate::queue::inbox::Inbox;
 use crate::queue::meter::Meter;
@@ -56,7 +57,10 @@ pub struct SessionHandle {
     meter: Arc<Meter>,
     is_disconnected: AtomicBool,
     is_parked: AtomicBool,
+    /// Number of the least [`Takers`] that include the session.
+    taker: AtomicU8,
     is_http: AtomicBool,
+    client_id: OnceLock<Box<str>>,
     hears_of_cuts: AtomicBool,
     /// Number of messages for which its lanes had no room.
     pub lost: Counter,
@@ -83,7 +87,9 @@ impl SessionHandle {
             meter: Arc::default(),
             is_disconnected: AtomicBool::new(false),
             is_parked: AtomicBool::new(false),
+            taker: AtomicU8::new(Takers::None as u8),
             is_http: AtomicBool::new(false),
+            client_id: OnceLock::new(),
             hears_of_cuts: AtomicBool::new(false),
             lost: Counter::default(),
         }
@@ -115,6 +121,16 @@ impl SessionHandle {
     /// Notes that the session's native frames are translated from and to HTTP.
     pub fn mark_http(&self) {
         self.is_http.store(true, Ordering::Relaxed);
+    }
+
+    /// Sets the client id of an MQTT session, once.
+    pub fn set_client_id(&self, client_id: &str) {
+        self.client_id.get_or_init(|| client_id.into());
+    }
+
+    /// Returns the client id of an MQTT session.
+    pub fn client_id(&self) -> Option<&str> {
+        self.client_id.get().map(|id| &**id)
     }
 
     /// Notes that the client wants to know of publishes that miss a broker.
@@ -231,6 +247,17 @@ impl SessionHandle {
     /// Returns true while the session has no connection. Queue groups then prefer their other members.
     pub fn is_parked(&self) -> bool {
         self.is_parked.load(Ordering::Relaxed)
+    }
+
+    /// Notes the least group that includes an MQTT session, or [`Takers::None`] if no session store knows it.
+    pub fn set_taker(&self, least: Takers) {
+        self.taker.store(least as u8, Ordering::Release);
+    }
+
+    /// Returns true if a session store gives the session the messages for `takers`.
+    #[inline]
+    pub fn is_among(&self, takers: Takers) -> bool {
+        (1..=takers as u8).contains(&self.taker.load(Ordering::Acquire))
     }
 
     /// Returns true after [`Self::disconnect`].

@@ -13,10 +13,12 @@ use super::trie::{Bookmark, Visitor};
 use super::withheld::{Withheld, Withholding};
 use super::{FarStreams, REMEMBERED, Table, Unreached};
 use crate::access::bundle::Section;
+use crate::access::identity::Role;
 use crate::deny::Deny;
 use crate::home::{HomeGroup, may_be_stored};
 use crate::limits::{WORK_DROPPED, WORK_FOUND, WORK_FOUND_MEMBER, WORK_TABLE_NODE};
 use crate::mesh::routes::{BrokerIndex, EdgeTargets, Routes};
+use crate::mqtt::stored::Interest;
 use crate::name::{Class, ClassSet, NameForm, QueueGroup, RawName};
 use crate::queue::session::{SessionHandle, Subscription};
 use crate::quota::work::Work;
@@ -98,6 +100,8 @@ pub struct Match {
     pub lossy: Vec<BrokerIndex>,
     /// Brokers that want the name if they are the tenant's home. `None` is this broker.
     pub homes: Vec<(Option<BrokerIndex>, HomeGroup)>,
+    /// Interest of this broker's store of MQTT sessions.
+    pub queued: Interest,
     /// True if this broker has not read the subjects of its streams yet, so that [`Self::homes`] has it for every name.
     pub is_unopened: bool,
     /// True if the store on this broker has lost its streams, so that any name may be that of a missing one.
@@ -353,6 +357,13 @@ impl<'t> Search<'t> {
         if let Some(group) = sub.queue().and_then(HomeGroup::of) {
             return self.found.matched.homes.push((None, group));
         }
+        // A session store subscribes with its interest as the tag. It also wants some messages of the other classes.
+        if let [bits] = *sub.tag()
+            && sub.session().principal().role() == Role::Internal
+        {
+            self.found.matched.queued = self.found.matched.queued.with(Interest(bits));
+            return;
+        }
         if !sub.classes().contains(self.class) {
             return;
         }
@@ -507,6 +518,7 @@ impl Match {
             observers: Vec::new(),
             lossy: Vec::new(),
             homes: Vec::new(),
+            queued: Interest::NONE,
             is_unopened: false,
             has_lost_streams: false,
             is_stored_far: false,

@@ -17,6 +17,7 @@ use glocal_core::table::{Match, SessionTarget, choose_local};
 use glocal_core::time::Time;
 
 use crate::deliver::batch::Batch;
+use crate::deliver::queued::{marked_takers, takes_from_store};
 use crate::message::matches::Pause;
 use crate::message::{Full, Message, encoder};
 use crate::shared::flows::LocalDelivery;
@@ -28,19 +29,22 @@ pub(crate) struct Piece<'f> {
     subs: &'f [Arc<Subscription>],
     /// True if this is the first piece for the session.
     is_first: bool,
+    /// All plain subscriptions of the session, or none for a member of a queue group.
+    plain: Option<&'f [Arc<Subscription>]>,
 }
 
 impl<'f> Piece<'f> {
     /// Returns the pieces for the plain subscriptions of a session.
     pub(crate) fn plain(target: &'f SessionTarget) -> impl Iterator<Item = Self> {
         let SessionTarget { session, form, subs } = target;
+        let plain = Some(subs.as_slice());
         let pieces = subs.chunks(encoder::of(session).turn_subs_max()).enumerate();
-        pieces.map(move |(at, subs)| Self { session, form: *form, subs, is_first: at == 0 })
+        pieces.map(move |(at, subs)| Self { session, form: *form, subs, is_first: at == 0, plain })
     }
 
     /// Returns the piece for the chosen member of a queue group.
     pub(crate) fn member(sub: &'f Arc<Subscription>) -> Self {
-        Self { session: sub.session(), form: sub.form(), subs: std::slice::from_ref(sub), is_first: true }
+        Self { session: sub.session(), form: sub.form(), subs: std::slice::from_ref(sub), is_first: true, plain: None }
     }
 }
 
@@ -96,7 +100,8 @@ impl LocalDelivery {
         mut goes_on: impl FnMut(&mut Batch) -> bool,
     ) -> bool {
         let mut may_follow = true;
-        for Piece { session, form, subs, is_first } in pieces.skip(self.pieces) {
+        let takers = self.takers.max(marked_takers(message));
+        for Piece { session, form, subs, is_first, plain } in pieces.skip(self.pieces) {
             // Checked only if another piece follows, so that a complete delivery never counts as paused.
             if !may_follow {
                 return false;
@@ -105,7 +110,8 @@ impl LocalDelivery {
             if is_first {
                 self.is_counted = false;
             }
-            let is_delivered = batch.deliver(session, form, subs.iter(), message);
+            let is_queued = plain.is_some_and(|plain| takes_from_store(takers, session, plain));
+            let is_delivered = is_queued || batch.deliver(session, form, subs.iter(), message);
             // A session with several pieces counts once.
             if is_delivered && !self.is_counted && subs.iter().any(|sub| !sub.is_observer()) {
                 self.sessions += 1;

@@ -20,6 +20,8 @@ use glocal_core::home::HomeGroup;
 use glocal_core::inquiry::is_inquiry;
 use glocal_core::limits::{TARGET_GROUPS_MAX, WORK_KEPT};
 use glocal_core::mesh::routes::{BrokerIndex, Routes};
+use glocal_core::mqtt::message::marked;
+use glocal_core::mqtt::stored::Takers;
 use glocal_core::name::{Class, Destination};
 use glocal_core::queue::session::{Dialect, SessionHandle};
 use glocal_core::table::Match;
@@ -29,6 +31,7 @@ use crate::deliver::answer;
 use crate::deliver::batch::Batch;
 use crate::deliver::home::{HomeCopy, Taker, enqueue};
 use crate::deliver::local::Uncollected;
+use crate::deliver::queued::{Entering, Queued};
 use crate::deliver::unreached::Missed;
 use crate::message::asked::Asked;
 use crate::message::{Full, Message, encoder};
@@ -53,6 +56,8 @@ pub(crate) struct Publisher<'p> {
     pub(crate) number: Option<u64>,
     /// True if a grant of another tenant permits the publish. The session must learn nothing about that tenant's subscribers.
     pub(crate) is_granted: bool,
+    /// The publisher as the session store needs it, unless the broker sends for itself.
+    pub(crate) entering: Option<&'p Entering<'p>>,
 }
 
 impl Publisher<'_> {
@@ -77,6 +82,10 @@ pub(crate) struct Progress {
     has_missed_home: bool,
     /// True if the subscribers have the message from an earlier publish.
     skips_subscribers: bool,
+    /// Receivers of a copy that the session store must still get, if there is one.
+    unqueued: Option<Queued>,
+    /// Receivers of the copy that it has got.
+    queued: Option<Queued>,
     /// Index of the current part.
     part: usize,
     /// Chosen members of the queue groups of this part.
@@ -101,6 +110,8 @@ impl Progress {
             is_at_home: false,
             has_missed_home: false,
             skips_subscribers: false,
+            unqueued: None,
+            queued: None,
             part: 0,
             members: Members::new(),
             has_room: false,
@@ -119,6 +130,17 @@ impl Progress {
         self
     }
 
+    /// Sets the receivers of a copy for the session store.
+    pub(crate) const fn queuing(mut self, queued: Option<Queued>) -> Self {
+        self.unqueued = queued;
+        self
+    }
+
+    /// Returns the receivers of the copy that the session store was given.
+    pub(crate) const fn queued(&self) -> Option<Queued> {
+        self.queued
+    }
+
     /// Returns true if the home or a site was given a copy.
     pub(crate) const fn is_at_home(&self) -> bool {
         self.is_at_home
@@ -126,7 +148,7 @@ impl Progress {
 
     /// Returns true if a target was given the message.
     pub(crate) const fn is_under_way(&self) -> bool {
-        self.local.pieces > 0 || self.part > 0 || self.is_at_home
+        self.local.pieces > 0 || self.part > 0 || self.is_at_home || self.queued.is_some()
     }
 
     const fn begin_next_part(&mut self) {
@@ -172,9 +194,16 @@ pub(crate) fn publish(
         publish_to_home(publisher, &found.routes, home, message, progress, now, batch)?;
     }
 
+    if progress.unqueued.is_some() {
+        publish_to_sessions(publisher, message, progress, now, batch)?;
+    }
+    let elsewhere = progress.queued.map(|queued| queued.elsewhere).filter(|takers| *takers != Takers::None);
+    let marked = elsewhere.map(|takers| marked(message.headers, takers, publisher.session.id()));
+    let headers = marked.as_deref().unwrap_or(message.headers);
+
     loop {
         let further = progress.part as u64;
-        let part = Message { seq: message.seq + further, groups_only: further > 0, ..*message };
+        let part = Message { seq: message.seq + further, groups_only: further > 0, headers, ..*message };
         if !progress.skips_subscribers {
             publish_part(publisher, found, &part, progress, now, batch)?;
         }
@@ -218,7 +247,7 @@ fn publish_part(
     }
     let as_reply = reply_route.map(|route| Message { reply_token: Some(route.token), ..*message });
     let message = as_reply.as_ref().unwrap_or(message);
-    let sessions = choose::sessions(publisher, found, message, &progress.members);
+    let sessions = choose::sessions(publisher, found, message, &progress.members, progress.local.takers);
     let mut brokers = TargetBrokers::new();
     choose::brokers(found, message, progress, reply_route, &mut brokers);
 
@@ -272,7 +301,7 @@ fn tell_missed(
     message: &Message<'_>,
     progress: &mut Progress,
 ) {
-    let Publisher { shared, session, number, is_granted } = *publisher;
+    let Publisher { shared, session, number, is_granted, .. } = *publisher;
     if !session.hears_of_cuts() {
         return;
     }
@@ -309,6 +338,29 @@ fn finish(message: &Message<'_>, progress: &mut Progress, batch: &mut Batch) -> 
         further: progress.part as u64,
         missed,
     }
+}
+
+/// Gives the session store its copy.
+#[inline(never)]
+fn publish_to_sessions(
+    publisher: &Publisher<'_>,
+    message: &Message<'_>,
+    progress: &mut Progress,
+    now: Time,
+    batch: &mut Batch,
+) -> Result<(), Full> {
+    let (Some(entering), Some(queued)) = (publisher.entering, progress.unqueued) else { return Ok(()) };
+    batch.work.add(WORK_KEPT);
+    batch.work.add_bytes(message.payload.len());
+    if queued.here == Takers::All {
+        // The store's deliveries must not overtake the earlier messages in this batch.
+        batch.push(publisher.shared, now);
+    }
+    entering.queue(message, queued, now)?;
+    progress.queued = progress.unqueued.take();
+    progress.local.takers = queued.here;
+    progress.reached.wanted |= queued != Queued::default();
+    Ok(())
 }
 
 /// Collects the copy for the tenant's home, in the class of that copy.
@@ -394,7 +446,7 @@ pub(crate) fn publish_to_broker(
     now: Time,
     batch: &mut Batch,
 ) -> Result<(), Full> {
-    let publisher = Publisher { shared, session, number: None, is_granted: false };
+    let publisher = Publisher { shared, session, number: None, is_granted: false, entering: None };
     reserve::in_windows(&publisher, std::slice::from_ref(&broker), message, now)?;
     queue_for_broker(shared, session, routes, broker, message, now, batch);
     Ok(())
@@ -410,7 +462,7 @@ pub(crate) fn queue_for_broker(
     now: Time,
     batch: &mut Batch,
 ) {
-    let publisher = Publisher { shared, session, number: None, is_granted: false };
+    let publisher = Publisher { shared, session, number: None, is_granted: false, entering: None };
     let mut brokers = TargetBrokers::new();
     brokers.push(broker);
     batch.begin();

@@ -18,6 +18,7 @@ use glocal_core::home::{HomeGroup, is_request};
 use glocal_core::inquiry::is_inquiry;
 use glocal_core::limits::TRACE_LISTED_MAX;
 use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::mqtt::stored::Interest;
 use glocal_core::name::{Class, Destination, NodeId, RawName};
 use glocal_core::policy::{Rule, Write};
 use glocal_core::queue::session::Subscription;
@@ -379,6 +380,12 @@ impl Tracer<'_> {
                 });
             }
         }
+        if is_for_stored_sessions(found, class) {
+            // The routing table has one entry for all absent sessions.
+            step.subscriber_count = step.subscriber_count.max(1);
+            let node = &self.shared.node;
+            step.notes.push(format!("{node} queues it for stored MQTT sessions; 'glocal sessions' lists them"));
+        }
     }
 
     /// Lists the subscribers that the tenant's rules keep from the name. Inboxes of other agents are withheld from every wide filter.
@@ -424,7 +431,7 @@ impl Tracer<'_> {
             let is_in_reach = local_subscriptions(&found).next().is_some()
                 || self.targets(&found).iter().any(|target| found.routes.hop(*target).is_some());
             // Brokers whose filters are not known yet match every name.
-            found.responders && is_in_reach && table.unsynced().is_empty()
+            is_for_stored_sessions(&found, *other) || (found.responders && is_in_reach && table.unsynced().is_empty())
         };
         let others: Vec<_> = Class::ALL.into_iter().filter(|other| *other != class).filter(is_wanted).collect();
         if others.is_empty() {
@@ -442,4 +449,8 @@ impl Tracer<'_> {
 fn local_subscriptions(found: &Match) -> impl Iterator<Item = &Arc<Subscription>> {
     let plain = found.sessions.iter().flat_map(|target| &target.subs);
     plain.chain(found.groups.iter().flat_map(|group| &group.locals)).filter(|sub| !sub.is_over())
+}
+
+const fn is_for_stored_sessions(found: &Match, class: Class) -> bool {
+    class.is_reliable() && found.queued.has(Interest::HERE)
 }

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::agent_name;
 use crate::shared::Shared;
+pub use crate::shared::devices::split_seat_key;
 pub use crate::shared::roster::{Counts, Figures};
 use crate::shared::roster::{Line, Sample};
 
@@ -112,7 +113,7 @@ impl Default for Query {
     }
 }
 
-/// The first rows of three lists.
+/// The first rows of four lists.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {
@@ -124,6 +125,9 @@ pub struct Report {
     pub agents: Vec<Row>,
     /// Sessions.
     pub sessions: Vec<Row>,
+    /// MQTT sessions in the stores.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stored: Vec<Stored>,
 }
 
 /// Lengths of the lists before they were cut.
@@ -136,6 +140,8 @@ pub struct Lengths {
     pub agents: usize,
     /// Number of sessions.
     pub sessions: usize,
+    /// Number of MQTT sessions in the stores.
+    pub stored: usize,
 }
 
 /// Usage of a tenant, an agent or a session.
@@ -169,6 +175,9 @@ pub struct Session {
     pub run: String,
     /// `native`, `nats`, `http` or `mqtt`.
     pub protocol: String,
+    /// Client id of an MQTT session.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client_id: Option<String>,
     /// Address of the client; `None` for a parked MQTT session.
     pub remote: Option<String>,
     /// Beginning of the certificate's fingerprint, as in log lines.
@@ -181,7 +190,40 @@ pub struct Session {
     pub filters: Vec<String>,
 }
 
+/// Queue that a store keeps for a persistent MQTT session, or for another store.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Stored {
+    /// Tenant.
+    pub tenant: String,
+    /// Broker that has the queue.
+    pub node: String,
+    /// `<region>/<agent>` of a client with a name.
+    pub agent: Option<String>,
+    /// Client id; `None` for another store.
+    pub client_id: Option<String>,
+    /// Name of the other store; `None` for a client.
+    pub peer: Option<String>,
+    /// True if the receiver reads the queue now.
+    pub connected: bool,
+    /// Seconds since the connection of a client has ended.
+    pub absent_s: Option<u64>,
+    /// Entries that the receiver has not acknowledged.
+    pub backlog: u64,
+    /// Their size.
+    pub backlog_bytes: u64,
+    /// Messages that a limit has ever kept from the receiver.
+    pub dropped: u64,
+}
+
 impl Report {
+    /// Sorts the stored sessions by their drops or their backlogs, and cuts the list. Among equals, other stores come first.
+    pub fn cut_stored(&mut self, query: Query) {
+        let size = |row: &Stored| if query.sort == Sort::Drops { row.dropped } else { row.backlog_bytes };
+        self.stored.sort_by_key(|row| (Reverse(size(row)), row.peer.is_none()));
+        self.stored.truncate(query.limit.min(USAGE_ROWS_MAX));
+    }
+
     /// Returns the report of this broker, without the sessions' filters. Sessions that have ended since their sample are left out.
     #[must_use]
     pub fn of(shared: &Shared, samples: &[Arc<Sample>], query: Query, now: Time) -> Self {
@@ -195,10 +237,11 @@ impl Report {
             Some(Row { figures: line.figures, ..Row::of_session(shared, &handle, since, now) })
         };
         Self {
-            counts: Lengths { tenants: tenant_count, agents: agent_count, sessions: session_count },
+            counts: Lengths { tenants: tenant_count, agents: agent_count, sessions: session_count, stored: 0 },
             tenants: tenants.into_iter().map(|line| Row { agent: None, ..sum(line) }).collect(),
             agents: agents.into_iter().map(sum).collect(),
             sessions: sessions.into_iter().filter_map(session).collect(),
+            stored: Vec::new(),
         }
     }
 
@@ -210,6 +253,8 @@ impl Report {
             all.counts.tenants = all.counts.tenants.saturating_add(report.counts.tenants);
             all.counts.agents = all.counts.agents.saturating_add(report.counts.agents);
             all.counts.sessions = all.counts.sessions.saturating_add(report.counts.sessions);
+            all.counts.stored = all.counts.stored.saturating_add(report.counts.stored);
+            all.stored.extend(report.stored);
             all.tenants.extend(report.tenants);
             all.agents.extend(report.agents);
             all.sessions.extend(report.sessions);
@@ -223,6 +268,7 @@ impl Report {
             rows.sort_by_key(|row| Reverse(query.sort.key(&row.figures)));
             rows.truncate(query.limit);
         }
+        all.cut_stored(query);
         all
     }
 }
@@ -241,6 +287,7 @@ impl Row {
             id: handle.id(),
             run: run_mark(shared),
             protocol: handle.protocol().to_owned(),
+            client_id: handle.client_id().map(str::to_owned),
             remote: handle.remote().map(|remote| remote.to_string()),
             uid: handle.principal().uid(),
             serial: handle.principal().serial(),

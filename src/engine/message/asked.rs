@@ -11,6 +11,12 @@ pub(crate) enum Asked {
     Retain(u64),
     /// The request with this number asks for retained messages.
     Page(u64),
+    /// The publish with this number waits for the commit of its entries in the session store.
+    Queued(u64),
+    /// The same for a publish that later ones must not overtake. With 0, it has no acknowledgement.
+    Ordered(u64),
+    /// The attachment with this number opens a session. Only a refusal comes this way.
+    Open(u64),
 }
 
 impl Asked {
@@ -19,6 +25,9 @@ impl Asked {
             Self::Commit(number) => ('c', number),
             Self::Retain(number) => ('r', number),
             Self::Page(number) => ('p', number),
+            Self::Queued(number) => ('q', number),
+            Self::Ordered(number) => ('a', number),
+            Self::Open(number) => ('o', number),
         };
         format!("{ANSWER_PREFIX}{kind}{number}")
     }
@@ -31,6 +40,9 @@ impl Asked {
             "c" => Some(Self::Commit(number)),
             "r" => Some(Self::Retain(number)),
             "p" => Some(Self::Page(number)),
+            "q" => Some(Self::Queued(number)),
+            "a" => Some(Self::Ordered(number)),
+            "o" => Some(Self::Open(number)),
             _ => None,
         }
     }

@@ -30,6 +30,7 @@ use crate::deliver::batch::{Batch, Prepared};
 use crate::deliver::home::Taker;
 use crate::deliver::local::Uncollected;
 use crate::deliver::publish::{Progress, Publisher, Reached, publish};
+use crate::deliver::queued::{Entering, MqttFacts, Plan, Queued};
 use crate::deliver::reliable;
 use crate::driver::Command;
 use crate::message::matches::{MatchCache, Pause};
@@ -142,6 +143,8 @@ pub(crate) struct Outgoing<'m> {
     pub(crate) number: Option<u64>,
     /// Parts that an earlier publish of the same message has done.
     pub(crate) done: Done,
+    /// Present for the publish of an MQTT client at a session store.
+    pub(crate) mqtt: Option<&'m MqttFacts<'m>>,
 }
 
 impl<'m> Outgoing<'m> {
@@ -192,6 +195,8 @@ pub(crate) struct Published {
     pub(crate) pending: bool,
     /// True if the tenant's home or a site was given a copy.
     pub(crate) is_at_home: bool,
+    /// Receivers of the copy that the session store was given.
+    pub(crate) queued: Option<Queued>,
 }
 
 /// Session that may subscribe and publish.
@@ -515,6 +520,8 @@ impl Client {
         let tenant = &resolution.tenant;
         let class = resolution.class;
         let is_call = resolution.takes_calls && !outgoing.reply.is_empty();
+        let (principal, session) = (&*identity.principal, &self.session);
+        let entering = Entering { shared, session, principal, mqtt: outgoing.mqtt, number: outgoing.number };
         let mut begun = match begun {
             Some(begun) => begun,
             None => {
@@ -527,7 +534,8 @@ impl Client {
                     }
                 }
                 check(identity, resolution, outgoing)?;
-                if resolution.home.is_some_and(|home| home.taker == Taker::Undecided) {
+                let plan = entering.plan(&outgoing.message(resolution, &self.sender, 0, 0), &resolution.found);
+                if plan == Plan::Undecided || resolution.home.is_some_and(|home| home.taker == Taker::Undecided) {
                     shared.reliable.home.note_wanted(key);
                     return Err(opening(&mut self.waiting, outgoing.name, now));
                 }
@@ -542,7 +550,8 @@ impl Client {
                 }
                 self.turn = self.turn.wrapping_add(1);
                 let seq = next_seq(&mut self.seqs, class);
-                Progress::new(seq, self.turn).skipping_subscribers(outgoing.done.subscribers)
+                let queued = plan.queued().filter(|_| !outgoing.done.queues);
+                Progress::new(seq, self.turn).skipping_subscribers(outgoing.done.subscribers).queuing(queued)
             }
         };
 
@@ -554,7 +563,7 @@ impl Client {
         let cleaned = sender::without(outgoing.headers).filter(|_| identity.principal.role() != Role::Internal);
         message.headers = cleaned.as_deref().unwrap_or(outgoing.headers);
         let is_granted = matches!(resolution.rule, Rule::Grant(_));
-        let publisher = Publisher { shared, session: &self.session, number: outgoing.number, is_granted };
+        let publisher = Publisher { shared, session, number: outgoing.number, is_granted, entering: Some(&entering) };
         let home = resolution.home.as_ref().filter(|_| !outgoing.done.store);
         let reached = match publish(&publisher, &resolution.found, home, &message, &mut begun, now, &mut effects.batch)
         {
@@ -588,7 +597,7 @@ impl Client {
             untold.write_due(now, &mut effects.replies);
         }
         effects.end_finished();
-        let published = published(outgoing, resolution, reached, begun.is_at_home());
+        let published = published(outgoing, resolution, reached, &begun);
         reliable::relieve(&mut effects.batch, shared, now);
         Ok(published)
     }
@@ -627,7 +636,9 @@ fn opening<'m>(waiting: &mut Option<Time>, name: &'m [u8], now: Time) -> Unpubli
     }
 }
 
-fn published(outgoing: &Outgoing<'_>, resolution: &Resolution, reached: Reached, is_at_home: bool) -> Published {
+fn published(outgoing: &Outgoing<'_>, resolution: &Resolution, reached: Reached, progress: &Progress) -> Published {
+    let is_at_home = progress.is_at_home();
+    let queued = progress.queued();
     if matches!(resolution.rule, Rule::Grant(_)) {
         // The sender must not learn how many subscribers another tenant has.
         return Published {
@@ -636,6 +647,7 @@ fn published(outgoing: &Outgoing<'_>, resolution: &Resolution, reached: Reached,
             no_responders: false,
             pending: reached.pending,
             is_at_home,
+            queued,
         };
     }
     Published {
@@ -644,6 +656,7 @@ fn published(outgoing: &Outgoing<'_>, resolution: &Resolution, reached: Reached,
         no_responders: !outgoing.reply.is_empty() && !reached.responders && resolution.found.in_sync,
         pending: reached.pending,
         is_at_home,
+        queued,
     }
 }
 

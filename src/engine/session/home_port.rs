@@ -41,6 +41,7 @@ use crate::shared::Shared;
 use crate::shared::caller::Caller;
 
 mod copies;
+mod sessions;
 
 pub use copies::CopyRequest;
 
@@ -104,6 +105,7 @@ pub struct Port {
     subscribed: Vec<((HomeGroup, RawFilter), u32)>,
     /// Deliver subjects with the numbers of the subscriptions that announce them.
     announced: BTreeMap<Arc<str>, u32>,
+    interests: sessions::Interests,
     last_sid: u32,
     /// True if the store has lost streams of the tenant, so that its list of subjects is incomplete.
     has_lost_streams: bool,
@@ -142,6 +144,7 @@ impl Port {
             session: Arc::new(SessionHandle::new(id, principal, false, inbox)),
             subscribed: Vec::new(),
             announced: BTreeMap::new(),
+            interests: BTreeMap::new(),
             last_sid: 0,
             has_lost_streams: false,
             outboxes: BTreeMap::new(),
@@ -243,7 +246,7 @@ impl Port {
     /// Returns the session as a caller, through which the rights of the tenant's agents can be found.
     #[must_use]
     pub fn caller(&self) -> Caller {
-        Caller::of_store(Arc::clone(&self.sender), Arc::clone(&self.tenant))
+        Caller::new(Arc::clone(&self.sender), Arc::clone(&self.tenant))
     }
 
     /// Ends the session. Returns the command that removes its subscriptions, and the answers for which there was no time.

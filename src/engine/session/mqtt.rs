@@ -17,6 +17,7 @@
 //! | `message`, `publish`, `answers`, `verdict` | a publish, and its acknowledgement |
 //! | `repeats`, `share` | publishes that a client sends again; shared subscriptions |
 //! | `output`, `outbox`, `reading` | deliveries, with retained messages |
+//! | `store`, `attachment`, `register` | the session at a broker with a session store |
 //! | `notes`, `away` | events from other tasks; the time without a connection |
 
 use core::net::SocketAddr;
@@ -38,6 +39,7 @@ use crate::session::machine::{CloseReason, Machine};
 use crate::shared::Shared;
 
 mod answers;
+mod attachment;
 mod away;
 mod berths;
 mod connect;
@@ -50,10 +52,12 @@ mod output;
 mod peer;
 mod publish;
 mod reading;
+mod register;
 mod repeats;
 mod rival;
 mod share;
 mod state;
+mod store;
 mod subscribe;
 mod verdict;
 
@@ -180,6 +184,7 @@ impl MqttSession {
         let Some(state) = &mut self.state else { return Ok(0) };
         let taken = state.take(buffer.get(used..).unwrap_or_default(), now, effects);
         state.client.finish_input(effects);
+        state.report_to_store(now);
         Ok(used + taken?)
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use glocal_core::access::bundle::Extent;
 use glocal_core::access::identity::{Principal, Role};
 use glocal_core::deny::{Access, Deny, Escaped};
+use glocal_core::mqtt::message::Message;
 use glocal_core::name::{Class, Destination, Filter, Label, REPLY_TOKEN, RawFilter, RawName, TenantId};
 use glocal_core::policy::{DenyLine, Read, Rule, Write};
 use glocal_core::sender;
@@ -23,8 +24,8 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// Returns a store's own session as a caller.
-    pub(crate) const fn of_store(sender: Arc<Sender>, tenant: Arc<Tenant>) -> Self {
+    /// Returns a session of this broker as a caller.
+    pub(crate) const fn new(sender: Arc<Sender>, tenant: Arc<Tenant>) -> Self {
         Self { sender, tenant }
     }
 
@@ -128,6 +129,30 @@ impl Caller {
     pub fn check_write(&self, shared: &Shared, name: RawName<'_>) -> Result<(), Deny> {
         let destination = Destination::of(self.tenant.id(), Class::Bulk, name);
         shared.policy().authorize(self.sender.principal()?, Write(destination)).map(drop)
+    }
+
+    /// Checks that the author of a queued message may publish it now.
+    ///
+    /// # Errors
+    /// The reason for refusing.
+    pub fn check_author(&self, shared: &Shared, author: Principal, message: &Message<'_>) -> Result<(), Deny> {
+        let author = Arc::new(author);
+        let destination = Destination::of(self.tenant.id(), Class::Ctrl, RawName::parse(message.name.as_bytes())?);
+        let policy = shared.policy();
+        let permit = policy.authorize(&author, Write(destination))?;
+        // The reply subject of a guest is that of a call, which its own broker has made.
+        if message.reply.is_empty() || author.tenant() != self.tenant.id() {
+            return Ok(());
+        }
+        policy.check_reply(&author, &self.tenant, permit.rule(), Class::Ctrl, message.reply)
+    }
+
+    /// Returns true if the rules let a client of the tenant read a name. Otherwise the message is counted as withheld.
+    #[must_use]
+    pub fn may_deliver(&self, reader: &Principal, name: &str) -> bool {
+        let Ok(name) = RawName::parse(name.as_bytes()) else { return false };
+        let checked = self.tenant.section().check_delivery(reader, name);
+        checked.inspect_err(|reason| self.tenant.counters().withhold(*reason, 1)).is_ok()
     }
 
     /// Checks that the sender may have a consumer deliver to a subject. The rules for reply subjects apply.

@@ -10,6 +10,7 @@ use glocal_core::access::identity::Principal;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::MQTT_RETAIN_AGAIN_MS;
 use glocal_core::mqtt::ANSWER_PREFIX;
+use glocal_core::mqtt::stored::{Attachment, Event};
 use glocal_core::queue::notes::Note;
 use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::memory::Trim as _;
@@ -31,6 +32,18 @@ impl SeatKey {
             None => format!("{tenant}/{} {client_id}", principal.uid()),
         }))
     }
+
+    /// Returns the key under which a session store has the session.
+    pub(crate) fn text(&self) -> Arc<str> {
+        Arc::clone(&self.0)
+    }
+}
+
+/// Returns the agent and the client id in the text of a [`SeatKey`]. A certificate without region and agent has no name.
+#[must_use]
+pub fn split_seat_key(key: &str) -> (Option<&str>, &str) {
+    let (owner, client_id) = key.split_once(' ').unwrap_or((key, ""));
+    (owner.split_once('/').map(|(_, agent)| agent).filter(|agent| agent.contains('/')), client_id)
 }
 
 /// Wish of a new connection for a seat that is taken.
@@ -120,6 +133,14 @@ impl Devices {
             session.note(Note::Answer { key: key.into(), payload: Bytes::copy_from_slice(payload) });
         }
         true
+    }
+
+    /// Passes an event of a session store to its session, unless that has ended.
+    pub(crate) fn tell(&self, attachment: Attachment, event: Event) {
+        let session = self.0.lock().sessions.get(&attachment.session).cloned();
+        if let Some(session) = session {
+            session.note(Note::Store(attachment.attempt, event));
+        }
     }
 
     /// Returns true if a tenant has a home that is not known to lack retained messages.

@@ -17,6 +17,7 @@ use glocal_core::delivery::reliable::outgoing::{Groups, Orphan, Outgoing, Snapsh
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{RELIABLE_NODE_BYTES_MAX, REQUESTS_BYTES_MAX, REQUESTS_KEPT_MAX, REQUESTS_KEPT_MS};
 use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::mqtt::stored::Takers;
 use glocal_core::name::{Class, Destination, RawName};
 use glocal_core::queue::claims::Claims;
 use glocal_core::queue::session::SessionHandle;
@@ -66,6 +67,8 @@ pub(crate) struct StoredMessage {
 /// Progress of the delivery of one message to subscribers here. [`crate::deliver::local`] advances it.
 #[derive(Debug, Default)]
 pub(crate) struct LocalDelivery {
+    /// MQTT sessions that get the message from the session store of this broker instead.
+    pub(crate) takers: Takers,
     /// Number of delivered pieces in the current list.
     pub(crate) pieces: usize,
     /// True if the session of the last piece is counted.

@@ -17,6 +17,7 @@ use glocal_core::limits::{
     HOME_TAKEN_BYTES_MAX, SLOW_CONSUMER_MS_MAX,
 };
 use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::mqtt::stored;
 use glocal_core::name::Class;
 use glocal_core::queue::inbox::{Inbox, Lanes};
 use glocal_core::queue::session::SessionHandle;
@@ -28,6 +29,7 @@ use hashbrown::HashMap;
 
 use super::Shared;
 use super::caller::Caller;
+use crate::message::asked::Asked;
 use crate::message::{Full, Message};
 
 /// Converts the number of a session to its token, and back. After a restart of its broker, an old token names no session.
@@ -58,6 +60,8 @@ pub struct Request {
     pub reply: Option<Address>,
     /// True sender.
     pub caller: Caller,
+    /// Request for the session store. It takes the place of headers and payload.
+    pub mqtt: Option<Arc<stored::Request>>,
 }
 
 /// Answer of a store to the request of a copy.
@@ -186,6 +190,35 @@ struct Queued {
     arrival: Arrival,
 }
 
+/// Limit of a queue for one arrival.
+#[derive(Clone, Copy)]
+enum Room<'r> {
+    /// That of all publishers. The session waits for it, if there is one.
+    Shared(Option<&'r Arc<SessionHandle>>),
+    /// That for the messages of the tenant's streams.
+    Own(&'r Arc<SessionHandle>),
+    Unlimited,
+}
+
+impl<'r> Room<'r> {
+    fn of(waiter: Option<&'r Arc<SessionHandle>>) -> Self {
+        waiter.filter(|session| session.principal().role() == Role::Internal).map_or(Self::Shared(waiter), Self::Own)
+    }
+}
+
+fn for_sessions(caller: Caller, incarnation: u64, request: stored::Request, asked: Option<Asked>) -> Arrival {
+    let origin = caller.sender.origin();
+    let token = token(caller.sender.info.session, incarnation);
+    Arrival::Request(Request {
+        subject: request.subject().into(),
+        headers: Bytes::new(),
+        payload: Bytes::new(),
+        reply: asked.map(|asked| Address { inbox: asked.reply_subject().into(), origin, token }),
+        caller,
+        mqtt: Some(Arc::new(request)),
+    })
+}
+
 impl Default for Queues {
     fn default() -> Self {
         Self(Inbox::new(Tenants::default()))
@@ -284,10 +317,44 @@ impl Queues {
                 payload: Bytes::copy_from_slice(payload),
                 reply: inbox.map(|inbox| Address { inbox: inbox.into(), origin, token }),
                 caller: Caller { sender: Arc::clone(sender), tenant: Arc::clone(tenant) },
+                mqtt: None,
             })
         };
         let bytes = subject.len() + reply.len() + headers.len() + payload.len();
-        self.add(tenant, destination.class(), bytes, waiter, now, request)
+        self.add(tenant, destination.class(), bytes, Room::of(waiter), now, request)
+    }
+
+    /// Queues the copy of a message for the session store. With `asked`, the publisher's session gets the answer.
+    ///
+    /// # Errors
+    /// [`Full`]. Then `waiter` is woken when there may be room.
+    pub(crate) fn push_for_sessions(
+        &self,
+        message: &Message<'_>,
+        request: stored::Request,
+        asked: Option<Asked>,
+        waiter: Option<&Arc<SessionHandle>>,
+        now: Time,
+    ) -> Result<(), Full> {
+        let caller = Caller { sender: Arc::clone(message.sender), tenant: Arc::clone(message.tenant) };
+        let bytes = request.bytes();
+        let make = || for_sessions(caller, message.incarnation, request, asked);
+        self.add(message.tenant, Class::Bulk, bytes, Room::of(waiter), now, make)
+    }
+
+    /// Queues another request for the session store. It needs no room, because each session has only a few.
+    pub(crate) fn tell_sessions(
+        &self,
+        shared: &Shared,
+        caller: &Caller,
+        request: stored::Request,
+        asked: Option<Asked>,
+        now: Time,
+    ) {
+        let class = if request.follows_publishes() { Class::Bulk } else { Class::Ctrl };
+        let bytes = request.bytes();
+        let make = || for_sessions(caller.clone(), shared.incarnation(), request, asked);
+        let _ = self.add(&caller.tenant, class, bytes, Room::Unlimited, now, make);
     }
 
     /// Queues an answer for the copy whose request had this key. Drops it unless a store of the tenant has sent it.
@@ -331,7 +398,7 @@ impl Queues {
         let Undelivered { token, inbox, reply } = body;
         let bytes = inbox.len() + reply.len();
         let report = || Arrival::Undelivered(Address { inbox: inbox.into(), origin, token }, reply);
-        let _ = self.add(tenant, Class::Ctrl, bytes, None, now, report);
+        let _ = self.add(tenant, Class::Ctrl, bytes, Room::of(None), now, report);
     }
 
     fn add(
@@ -339,15 +406,17 @@ impl Queues {
         tenant: &Tenant,
         class: Class,
         bytes: usize,
-        waiter: Option<&Arc<SessionHandle>>,
+        room: Room<'_>,
         now: Time,
         make: impl FnOnce() -> Arrival,
     ) -> Result<(), Full> {
         let key = tenant.key().own();
         let bytes = bytes + HOME_MESSAGE_OVERHEAD_BYTES;
-        let is_own = waiter.is_some_and(|session| session.principal().role() == Role::Internal);
-        let bytes_max =
-            if is_own { HOME_REPUBLISHED_BYTES_MAX } else { HOME_QUEUE_BYTES_MAX.min(tenant.memory().room()) };
+        let (bytes_max, waiter) = match room {
+            Room::Shared(waiter) => (HOME_QUEUE_BYTES_MAX.min(tenant.memory().room()), waiter),
+            Room::Own(session) => (HOME_REPUBLISHED_BYTES_MAX, Some(session)),
+            Room::Unlimited => (usize::MAX, None),
+        };
         let added = self.0.push_batch(|Tenants { queues, news, .. }| {
             let queue = queues.entry(key).or_insert_with(|| {
                 news.tenants.push(key);

@@ -30,10 +30,12 @@ pub(crate) struct Done {
     pub(crate) store: bool,
     /// True if the home has retained it.
     pub(crate) retaining: bool,
+    /// True if the session store has queued it.
+    pub(crate) queues: bool,
 }
 
 impl Done {
-    pub(crate) const ALL: Self = Self { subscribers: true, store: true, retaining: true };
+    pub(crate) const ALL: Self = Self { subscribers: true, store: true, retaining: true, queues: true };
 }
 
 /// Packet id of a publish, and the fingerprint of its message.

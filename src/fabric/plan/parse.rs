@@ -22,6 +22,7 @@ use super::away::{Lifetimes, read_lifetimes};
 use super::ca::{check_own_cas, read_ca};
 use super::controller::{check_controller, check_tenant_names};
 use super::homes::{check_homes, read_home, read_streams};
+use super::mqtt::read_mqtt;
 use super::names::{ReadName as _, label_name, namespace_name, node_name, tenant_name};
 use super::omitted::Omitted;
 use super::reach::warn_of_loopback;
@@ -243,6 +244,7 @@ fn read_tenants<'a>(
     operator: Option<&TenantId>,
 ) -> Vec<(TenantPlan, StoreKeys<'a>)> {
     let mut seen = BTreeSet::new();
+    let mqtt = read_mqtt(root, Default::default());
     each(root, "tenant", TENANTS_MAX, |table| {
         let id = table.required("id").and_then(|id| id.declaration(namespace_name));
         let is_shared = id.as_ref().is_some_and(|id| id.value.is_shared());
@@ -284,6 +286,7 @@ fn read_tenants<'a>(
             administrators: distinct(&administrators, "administrator"),
             weight: table.number("weight", 1..=TENANT_WEIGHT_MAX).unwrap_or(1),
             regions: distinct(&named, "region"),
+            mqtt: read_mqtt(table, mqtt).terms(),
             ca: read_ca(table),
             sealed_at: read_sealed_at(table, nodes),
             owner_only_replies: table.flag("owner_only_replies").unwrap_or(false),

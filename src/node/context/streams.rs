@@ -12,10 +12,11 @@ use glocal_core::keys::TenantKey;
 use glocal_core::limits::{ADMIN_REQUESTS_MAX, HOME_START_MS_MAX, STORE_CACHES};
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::quota::memory::Aside;
+use glocal_engine::inquiry::usage::Query;
 use glocal_engine::shared::Shared;
 use glocal_store::{Database, Local};
 use glocal_stream::home::{Faults, Survey};
-use glocal_stream::keeper::Totals;
+use glocal_stream::keeper::{SessionsReport, Totals};
 use glocal_stream::store::report;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
@@ -83,6 +84,8 @@ pub(crate) enum Request {
     Figures(oneshot::Sender<()>),
     Refusals(oneshot::Sender<Vec<HomeRefusal>>),
     SiteBytes(oneshot::Sender<Option<SiteBytes>>),
+    /// Asks for the first MQTT sessions of a tenant.
+    Sessions(TenantKey, Query, oneshot::Sender<Option<SessionsReport>>),
     /// Answered after the next step of this survey.
     Survey(Survey, oneshot::Sender<Option<Survey>>),
 }
@@ -164,6 +167,11 @@ impl Streams {
             survey = self.ask(|done| Request::Survey(survey, done)).await?;
         }
         Some(survey)
+    }
+
+    /// Returns the figures of a tenant's MQTT sessions, or `None` if its store has not read them or does not answer in time.
+    pub(crate) async fn sessions(&self, tenant: TenantKey, query: Query) -> Option<SessionsReport> {
+        self.ask(|done| Request::Sessions(tenant, query, done)).await
     }
 
     async fn ask<T: Default>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Request) -> T {

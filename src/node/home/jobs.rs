@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::STREAM_READ_BYTES;
+use glocal_core::mqtt::stored::{Attachment, Event};
 use glocal_core::name::TenantId;
 use glocal_engine::deliver::reliable;
 use glocal_engine::driver::Command;
@@ -30,6 +31,8 @@ pub(super) enum Done {
     Subscribed(TenantKey, Vec<Answer>),
     /// Other brokers know them, too.
     Announced(TenantKey, Vec<Answer>),
+    /// The interests of a session store are in force, so these answers may leave.
+    Interested(TenantKey, Vec<(Attachment, Event)>),
     TermAnnounced,
     Nothing,
 }
@@ -153,6 +156,7 @@ impl Task {
                 self.on_subscribed(tenant);
             }
             Done::Announced(tenant, answers) => self.release(tenant, answers),
+            Done::Interested(tenant, answers) => self.on_interested(tenant, answers),
             Done::TermAnnounced => self.is_announcing_term = false,
             Done::Nothing => {}
         }

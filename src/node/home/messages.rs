@@ -3,11 +3,14 @@
 use std::sync::Arc;
 
 use glocal_core::access::bundle::Extent;
+use glocal_core::access::identity::{Credential, Principal};
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::keys::TenantKey;
 use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::mqtt::message::Message;
 use glocal_core::name::{RawFilter, RawName};
+use glocal_core::time::UnixTime;
 use glocal_engine::session::home_port::{CopyRequest, Port, Report, Response};
 use glocal_engine::shared::caller::Caller;
 use glocal_engine::shared::home_queues::{Arrival, Copied, News, Request, Taken};
@@ -85,11 +88,11 @@ impl Task {
     /// Gives the home one message. While it cannot answer, only acknowledgements and pulls wait for it, as far as it has room.
     fn offer(&mut self, tenant: TenantKey, arrival: Arrival, is_answering: bool) {
         match arrival {
-            Arrival::Request(Request { subject, headers, payload, reply, caller }) => {
+            Arrival::Request(Request { subject, headers, payload, reply, caller, mqtt }) => {
                 let rights =
                     Arc::new(Checks { context: Arc::clone(&self.context), caller, subject: Arc::clone(&subject) });
                 let origin = reply.as_ref().map(|to| to.origin);
-                let operation = Operation { subject, headers, payload, reply, rights };
+                let operation = Operation { subject, headers, payload, reply, rights, mqtt };
                 let is_lost = self.is_of_lost_stream(tenant, &operation.subject);
                 if is_lost || (!is_answering && (operation.can_be_refused() || !self.home.has_room(tenant))) {
                     let refusal = self.home.turn_away(&operation);
@@ -115,7 +118,13 @@ impl Task {
         self.report(tenant);
     }
 
-    pub(super) fn send(&mut self, tenant: TenantKey, answers: Vec<Answer>) {
+    pub(super) fn send(&mut self, tenant: TenantKey, mut answers: Vec<Answer>) {
+        for notice in answers.extract_if(.., |answer| matches!(answer.target, Target::Broker(_))) {
+            if let Target::Broker(notice) = notice.target {
+                self.on_notice(tenant, notice);
+            }
+        }
+        self.apply_interests(tenant);
         let Some(served) = self.served.get_mut(&tenant) else {
             return self.send_unserved(tenant, answers.into_iter().filter_map(response));
         };
@@ -234,6 +243,14 @@ impl Checks {
         }
         false
     }
+
+    fn revokes(&self, credential: &Credential) -> bool {
+        self.context.trust().bundle().revokes(&credential.leaf, credential.issuer)
+    }
+
+    fn principal(&self, credential: &Credential) -> Principal {
+        credential.principal(self.context.trust().role_of(&credential.leaf.tenant))
+    }
 }
 
 impl Rights for Checks {
@@ -256,6 +273,24 @@ impl Rights for Checks {
     fn of_agent(&self, creator: &str) -> Option<Arc<dyn Rights>> {
         let caller = self.caller.as_agent(&self.context.shared, creator)?;
         Some(Arc::new(Self { context: Arc::clone(&self.context), caller, subject: Arc::clone(&self.subject) }))
+    }
+
+    fn may_have_published(&self, message: &Message<'_>, published: UnixTime) -> bool {
+        if message.author.is_empty() {
+            return true;
+        }
+        let Some(author) = Credential::decode(message.author, published) else { return false };
+        !self.revokes(&author)
+            && self.caller.check_author(&self.context.shared, self.principal(&author), message).is_ok()
+    }
+
+    fn may_receive(&self, credential: &[u8], name: &str) -> bool {
+        let reader = Credential::decode(credential, UnixTime(0));
+        reader.is_some_and(|reader| self.caller.may_deliver(&self.principal(&reader), name))
+    }
+
+    fn is_revoked(&self, credential: &[u8]) -> bool {
+        Credential::decode(credential, UnixTime(i64::MAX)).is_none_or(|credential| self.revokes(&credential))
     }
 
     fn subjects_of_home(&self) -> Arc<[RawFilter]> {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use glocal_core::access::bundle::{Section, Store, StreamTerms};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::HOME_INTEREST_MS_MAX;
+use glocal_core::mqtt::stored::StoreState;
 use glocal_core::name::{RawFilter, SiteName, TenantId};
 use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
@@ -14,6 +15,7 @@ use glocal_store::Role;
 use glocal_stream::keeper::{Answer, Quota, Sites};
 
 use super::messages::rights_of;
+use super::sessions::Interests;
 use super::{Done, Task};
 use crate::context::streams::served_store;
 use crate::os::random::rand_u64;
@@ -36,6 +38,7 @@ pub(super) struct Served {
     deliver_subjects: BTreeMap<Arc<str>, bool>,
     /// Answers that wait until other brokers know the subscriptions.
     pub(super) held: Vec<Answer>,
+    pub(super) interests: Interests,
 }
 
 /// Subjects of a tenant's streams.
@@ -58,7 +61,7 @@ impl Task {
     }
 
     /// Returns the store of a tenant that this broker serves. It serves none while it stands by.
-    fn store_in<'s>(&self, section: &'s Section) -> Option<Store<'s>> {
+    pub(super) fn store_in<'s>(&self, section: &'s Section) -> Option<Store<'s>> {
         served_store(section, &self.context.shared.node, self.role != Role::Embedded)
             .filter(|_| self.role != Role::Standby)
     }
@@ -83,8 +86,12 @@ impl Task {
             }
             let (close, unsent) = served.port.close();
             closings.push((tenant, close));
+            if let Some(tenant) = self.context.shared.tenants().by_key(tenant) {
+                tenant.set_session_store(StoreState::Off);
+            }
             self.send_unserved(tenant, unsent);
         }
+        self.review_session_stores();
         self.mark_sites();
         self.close_ports(closings);
         self.refusing.retain(|_, port| port.is_waiting());
@@ -139,6 +146,11 @@ impl Task {
         let sites = self.sites(&tenant);
         let site = sites.own.clone();
         self.home.set_sites(key, sites);
+        let mqtt = tenant.section().mqtt();
+        let has_switched = self.home.set_mqtt(key, mqtt) && self.served.contains_key(&key);
+        if has_switched && mqtt.is_some() {
+            tenant.set_session_store(StoreState::Opening);
+        }
 
         let served = self.served.entry(key).or_insert_with(|| {
             self.opening.insert(key);
@@ -152,11 +164,12 @@ impl Task {
                 wanted: None,
                 deliver_subjects: BTreeMap::new(),
                 held: Vec::new(),
+                interests: Interests::default(),
             })
         });
         self.home.set_rights(key, rights_of(&self.context, &served.port));
         // The store admits rows by generation, so it must be asked again.
-        if served.generation != generation {
+        if served.generation != generation || has_switched {
             served.generation = generation;
             self.reopen(key);
         }
@@ -181,6 +194,10 @@ impl Task {
 
     /// Subscribes to the subjects of a tenant's streams. If they cannot be read, known ones stay.
     pub(super) fn subscribe(&mut self, tenant: TenantKey, subjects: Subjects) {
+        let of_bundle = self.context.shared.tenants().by_key(tenant).cloned();
+        if let Some(of) = of_bundle.filter(|of| matches!(subjects, Subjects::Unreadable) && self.stores_sessions(of)) {
+            of.set_session_store(StoreState::Degraded);
+        }
         let Some(served) = self.served.get_mut(&tenant) else { return };
         match subjects {
             Subjects::Known(_) => served.knows_subjects = true,

@@ -33,6 +33,7 @@ impl Task {
         stored.extend(lost.map(|tenant| tenant.key()));
         stored.sort_unstable();
         stored.dedup();
+        self.open_empty_session_stores(&stored);
         self.mark(stored);
         self.listings -= 1;
     }

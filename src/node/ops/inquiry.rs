@@ -4,6 +4,7 @@
 //! for it, in turns, and each pays for its time with its share of the processor.
 
 pub(crate) mod desk;
+pub(crate) mod stored;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -37,7 +38,7 @@ pub(crate) async fn answer_operator(
 ) -> Result<String, String> {
     let tenant = permit.tenant();
     Ok(match (question, tenant) {
-        (Question::Usage(query), _) => encode(&usage(context, tenant, query).await?),
+        (Question::Usage(query), _) => encode(&Job::free(context).usage(tenant, query).await?),
         (Question::Disconnect { session, run }, _) => {
             encode(&disconnect(context, tenant, session, run.as_deref(), "the operator")?)
         }
@@ -55,12 +56,12 @@ fn own_site(context: &Context, tenant: &Tenant) -> OwnSite {
     OwnSite { serves_mqtt, ..OwnSite::of(tenant, &context.shared.node) }
 }
 
-/// Returns the operator's report about the sessions of one tenant, or of all. Waits for a second reading if nobody has asked lately.
+/// Returns the operator's report about all connections. Waits for a second reading if nobody has asked lately.
 ///
 /// # Errors
 /// A text for the operator.
-pub(crate) async fn usage(context: &Context, tenant: Option<&Arc<Tenant>>, query: Query) -> Result<Report, String> {
-    Job::free(context).usage(tenant, query).await
+pub(crate) async fn usage(context: &Context, query: Query) -> Result<Report, String> {
+    Job::free(context).report(|roster, now| roster.sample(None, now), query).await
 }
 
 /// Works as [`usage`], for the agents of all tenants for which `keep` returns true.
@@ -120,7 +121,9 @@ impl<'j> Job<'j> {
 
     async fn usage(&self, tenant: Option<&Arc<Tenant>>, query: Query) -> Result<Report, String> {
         let one = tenant.map(|tenant| tenant.key());
-        self.report(move |roster, now| roster.sample(one, now), query).await
+        let mut report = self.report(move |roster, now| roster.sample(one, now), query).await?;
+        self.add_stored(&mut report, one, query).await;
+        Ok(report)
     }
 
     /// Returns the report about the samples that `take` returns.

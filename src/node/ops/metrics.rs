@@ -28,6 +28,7 @@ use crate::ops::protocol::status::Outlook;
 use crate::ops::telemetry;
 use crate::reload::awaited;
 
+mod mqtt;
 mod sites;
 
 /// Renders all metrics of the node.
@@ -111,6 +112,7 @@ impl Collector for NodeCollector {
         self.storage(&mut encoder)?;
         self.copies(&mut encoder)?;
         self.sites(&mut encoder)?;
+        self.mqtt(&mut encoder)?;
         self.memory(&mut encoder)?;
         self.tenants(&mut encoder)
     }

@@ -12,6 +12,7 @@
 
 mod attention;
 mod chart;
+mod devices;
 mod edges;
 mod files;
 mod guard;

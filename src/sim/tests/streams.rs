@@ -176,7 +176,14 @@ impl World {
         let headers = if header.is_empty() { String::new() } else { format!("NATS/1.0\r\n{header}\r\n\r\n") };
         let reply = Some(Address { inbox: "_INBOX.a".into(), origin: BrokerIndex(0), token: self.numbers });
         let payload = payload.to_owned().into();
-        Operation { subject: subject.into(), headers: headers.into(), payload, reply, rights: Arc::new(Owner) }
+        Operation {
+            subject: subject.into(),
+            headers: headers.into(),
+            payload,
+            reply,
+            rights: Arc::new(Owner),
+            mqtt: None,
+        }
     }
 
     /// Sends a request, and returns its number.
@@ -273,6 +280,7 @@ impl World {
                             });
                         }
                         Target::Store { .. } => self.requests.push((tenant, answer)),
+                        Target::Broker(_) => {}
                         Target::Subject(_) | Target::Republished(_) => {
                             if let Some(unsent) = &mut self.unsent {
                                 unsent.push(answer.payload.len());

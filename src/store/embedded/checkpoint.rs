@@ -119,7 +119,7 @@ impl Embedded {
         }
         let mut edits = frozen.memtable.to_edits();
         let heads = edits.pop_if(|(space, _)| *space == recent_heads::SPACE).unwrap_or_default().1.written;
-        frozen.layout.has_sources |= edit::has_sources(&edits);
+        frozen.layout.kinds = frozen.layout.kinds.max(edit::kinds(&edits));
         // The batch must live until the ledger counts its values.
         let spill = self.spill(&mut edits)?;
         frozen.grown.extend(spill.as_ref().map(|batch| batch.segment));

@@ -11,13 +11,16 @@ use super::lease::Owner;
 use super::place::{self, Place};
 use super::pool::{Patience, Pool};
 use super::statement::Call;
+use crate::edit::Kinds;
 use crate::limits::STATEMENT_MS_MAX;
 use crate::{Keys, StoreError};
 
 /// Version of the tables and functions that this release uses.
 const VERSION: i32 = 1;
 /// Version of the same tables once they have had a row of a source or mirror, which releases before 0.6.0 cannot read.
-pub(super) const WITH_SOURCES: i32 = 2;
+const WITH_SOURCES: i32 = 2;
+/// Version of the same tables once they have had a row of an MQTT session.
+const WITH_SESSIONS: i32 = 3;
 const SCHEMA: &str = include_str!("schema.sql");
 /// Oldest release of PostgreSQL, as in `server_version_num`.
 const SERVER_VERSION_MIN: i32 = 150_000;
@@ -32,17 +35,17 @@ pub(super) struct OwnerRow {
     pub(super) broker: Option<String>,
     pub(super) master_id: Vec<u8>,
     pub(super) log_rows: u64,
-    /// True if the version is [`WITH_SOURCES`].
-    pub(super) has_sources: bool,
+    /// Kinds of rows that the version allows.
+    pub(super) kinds: Kinds,
 }
 
 impl OwnerRow {
     pub(super) fn parse(rows: &[tokio_postgres::Row]) -> Result<Self, StoreError> {
         let row = rows.first().ok_or_else(|| StoreError::Corrupted("the table glocal_owner is empty".to_owned()))?;
         let version: i32 = column(row, 0)?;
-        if !(VERSION..=WITH_SOURCES).contains(&version) {
+        if !(VERSION..=WITH_SESSIONS).contains(&version) {
             return Err(StoreError::NewerVersion(format!(
-                "the database has layout {version}, and this release knows only layouts up to {WITH_SOURCES}; upgrade glocal"
+                "the database has layout {version}, and this release knows only layouts up to {WITH_SESSIONS}; upgrade glocal"
             )));
         }
         let broker: Option<String> = column(row, 2)?;
@@ -52,8 +55,21 @@ impl OwnerRow {
             is_free: broker.is_none(),
             is_spare: column(row, 6)?,
         };
-        let has_sources = version == WITH_SOURCES;
-        Ok(Self { owner, broker, master_id: column(row, 1)?, log_rows: number(row, 5)?, has_sources })
+        let kinds = match version {
+            WITH_SESSIONS => Kinds::Sessions,
+            WITH_SOURCES => Kinds::Sources,
+            _ => Kinds::Streams,
+        };
+        Ok(Self { owner, broker, master_id: column(row, 1)?, log_rows: number(row, 5)?, kinds })
+    }
+}
+
+/// Returns the version of a database with these kinds of rows.
+pub(super) const fn version_for(kinds: Kinds) -> i32 {
+    match kinds {
+        Kinds::Streams => VERSION,
+        Kinds::Sources => WITH_SOURCES,
+        Kinds::Sessions => WITH_SESSIONS,
     }
 }
 

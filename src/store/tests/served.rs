@@ -70,7 +70,8 @@ impl Served {
         let reply = Some(Address { inbox: "_INBOX.test".into(), origin: BrokerIndex(1), token: self.requests });
         let headers = if header.is_empty() { Bytes::new() } else { format!("NATS/1.0\r\n{header}\r\n\r\n").into() };
         let payload = payload.to_owned().into();
-        let operation = Operation { subject: subject.into(), headers, payload, reply, rights: Arc::new(Owner) };
+        let operation =
+            Operation { subject: subject.into(), headers, payload, reply, rights: Arc::new(Owner), mqtt: None };
         self.home.offer(TenantKey(tenant.into()), operation);
         self.requests
     }

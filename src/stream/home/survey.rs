@@ -3,12 +3,14 @@
 use std::cmp::Reverse;
 
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{SURVEY_COPIES_MAX, SURVEY_QUEUES_MAX, SURVEY_STEP_ITEMS, SURVEY_STREAMS_MAX};
+use glocal_core::limits::{
+    SURVEY_COPIES_MAX, SURVEY_QUEUES_MAX, SURVEY_STEP_ITEMS, SURVEY_STREAMS_MAX, SURVEY_TENANT_QUEUES_MAX,
+};
 use glocal_core::name::SiteName;
 
 use super::Home;
 use crate::Now;
-use crate::keeper::{CopyReport, CopySums, Queue, Storage, StreamReport};
+use crate::keeper::{CopyReport, CopySums, Queue, SessionsReport, Storage, StreamReport};
 
 /// Storage and backlog of a home's tenants.
 #[derive(Debug, Default)]
@@ -23,6 +25,8 @@ pub struct Survey {
     pub copy_sums: Vec<(TenantKey, Option<SiteName>, CopySums)>,
     /// The [`SURVEY_STREAMS_MAX`] largest streams, sorted likewise.
     pub streams: Vec<(TenantKey, StreamReport)>,
+    /// Tenants whose store keeps MQTT sessions. Each lists at most [`SURVEY_TENANT_QUEUES_MAX`] clients.
+    pub mqtt: Vec<(TenantKey, SessionsReport)>,
     /// Damaged rows that the home has met since its start.
     pub damaged: u64,
     /// Publishes and acknowledgements that it has dropped without an answer since then.
@@ -55,6 +59,18 @@ impl Survey {
 }
 
 impl Home {
+    /// Returns the figures of a tenant's MQTT sessions, with the `limit` clients that have the largest backlogs or the most drops.
+    #[must_use]
+    pub fn survey_sessions(
+        &self,
+        tenant: TenantKey,
+        limit: usize,
+        is_by_drops: bool,
+        now: Now,
+    ) -> Option<SessionsReport> {
+        self.members.get(&tenant)?.keeper.survey_sessions(limit, is_by_drops, now)
+    }
+
     /// Adds the next tenants to a survey, until it has visited [`SURVEY_STEP_ITEMS`] tenants, streams, consumers and
     /// copies.
     pub fn survey(&mut self, survey: &mut Survey, now: Now) {
@@ -71,6 +87,10 @@ impl Home {
             }
             let (storage, queues) = member.keeper.survey(now);
             items += storage.consumers + storage.streams + member.keeper.copy_count() as u64;
+            if let Some(report) = member.keeper.survey_sessions(SURVEY_TENANT_QUEUES_MAX, false, now) {
+                items += report.persistent;
+                survey.mqtt.push((*tenant, report));
+            }
             if storage.streams > 0 {
                 survey.tenants.push((*tenant, storage));
                 survey.queues.extend(queues.into_iter().map(|queue| (*tenant, queue)));

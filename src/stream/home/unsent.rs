@@ -45,6 +45,6 @@ impl Unsent {
 
 fn published_bytes(answers: &[Answer]) -> u64 {
     let published =
-        answers.iter().filter(|answer| !matches!(answer.target, Target::Requester { .. } | Target::Store { .. }));
+        answers.iter().filter(|answer| matches!(answer.target, Target::Subject(_) | Target::Republished(_)));
     published.map(|answer| (answer.headers.len() + answer.payload.len() + HOME_MESSAGE_OVERHEAD_BYTES) as u64).sum()
 }

@@ -22,7 +22,7 @@ pub(super) struct Agenda {
     lead: u64,
 }
 
-/// Order of the owners whose work is due at the same time: the tenant, its outbox, each stream before its consumers and then its
+/// Order of the owners whose work is due at the same time: the tenant, its outbox, its sessions, each stream before its consumers and then its
 /// sources, the long requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
@@ -35,6 +35,7 @@ struct Rank {
 impl Rank {
     const FIRST: Self = Self { stream: 0, is_source: false, number: 0 };
     const OUTBOX: Self = Self { is_source: true, ..Self::FIRST };
+    const SESSIONS: Self = Self { number: 1, ..Self::OUTBOX };
     const LAST: Self = Self { stream: u32::MAX, is_source: true, number: u32::MAX };
 
     const fn of(owner: Owner) -> Self {
@@ -44,6 +45,7 @@ impl Rank {
             Owner::Consumer(id) => Self { stream: id.stream.0, is_source: false, number: id.number },
             Owner::Source(id) => Self { stream: id.stream.0, is_source: true, number: id.number },
             Owner::Outbox => Self::OUTBOX,
+            Owner::Sessions => Self::SESSIONS,
             Owner::LongRequests => Self::LAST,
         }
     }
@@ -52,6 +54,7 @@ impl Rank {
         match self {
             Self::FIRST => Owner::Tenant,
             Self::OUTBOX => Owner::Outbox,
+            Self::SESSIONS => Owner::Sessions,
             Self::LAST => Owner::LongRequests,
             Self { stream, is_source: true, number } => Owner::Source(SourceId { stream: StreamId(stream), number }),
             Self { stream, number: 0, .. } => Owner::Stream(StreamId(stream)),

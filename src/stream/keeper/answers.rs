@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use glocal_core::jetstream::{ApiError, ErrorKind, StatusLine};
 use glocal_core::limits::HEADERS_BYTES_MAX;
+use glocal_core::mqtt::stored::Notice;
 use glocal_core::name::RawName;
 use glocal_core::sender::{self, SENDER_HEADER};
 use serde_json::{Value, json};
@@ -29,6 +30,10 @@ impl Answer {
             is_delivery: false,
             awaits_interest: false,
         }
+    }
+
+    pub(super) fn notice(notice: Notice) -> Self {
+        Self::new(Target::Broker(notice), Bytes::new())
     }
 
     /// Returns a message without subject of its own.
@@ -68,7 +73,7 @@ impl Answer {
 impl Operation {
     /// Returns true for a publish or an acknowledgement. Requests, pulls and flow control are repeated by their senders.
     pub(crate) fn is_counted_if_lost(&self) -> bool {
-        !self.subject.starts_with("$JS.API.") && !self.is_flow()
+        self.is_message() || (self.mqtt.is_none() && !self.subject.starts_with("$JS.API.") && !self.is_flow())
     }
 
     /// Returns the refusal, if the operation gets one. That of a publish names the `stream`.

@@ -59,6 +59,7 @@ impl Keeper {
         // The fifth token keeps its dots, because it can be the filter of a new consumer.
         let tokens: Vec<&str> = request.splitn(5, '.').collect();
         let mut content = done!(self.carry_out(&tokens, operation)?);
+        self.note_api_request(&tokens);
         fit_keys(&mut content, operation);
         let Some(to) = operation.reply.clone() else {
             // The answer was made all the same, so the tenant pays for it.

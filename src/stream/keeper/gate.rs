@@ -13,6 +13,7 @@
 //! | source, mirror | its creator | read the message, and write the copy | in turns, where it is stored |
 //! | republishing | the agent that has set it | read the message, and write the new subject | in turns, when it leaves |
 //! | delivery, get | the reader | read the message | as [`super::budget`] says |
+//! | queue of an MQTT session | its publisher, and its reader | still write the message, and read it | at its broker |
 //! | marker | the store | | with the message that it replaces |
 //! | stored advisory | the store | | afterwards; the consumer pauses |
 //!
@@ -26,6 +27,7 @@ mod headers;
 mod moves;
 mod publishes;
 mod reads;
+mod sessions;
 
 use std::fmt;
 use std::sync::Arc;

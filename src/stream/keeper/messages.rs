@@ -84,6 +84,7 @@ impl Keeper {
             self.check_from(stream, seq)?;
         }
         self.agenda.unsettle(stream, bytes / BYTES_PER_TRIM);
+        self.note_appended(message);
         Ok(seq)
     }
 

@@ -7,8 +7,11 @@ use bytes::Bytes;
 use glocal_core::access::bundle::Extent;
 use glocal_core::delivery::replies::Address;
 use glocal_core::home::{ACK_PREFIX, FLOW_PREFIX, LISTEN_SUBJECT, PULL_PREFIX};
+use glocal_core::mqtt::message::Message;
+use glocal_core::mqtt::stored::{Notice, Request};
 use glocal_core::name::{RawFilter, RawName, SiteName};
 use glocal_core::site::COPY_PREFIX;
+use glocal_core::time::UnixTime;
 
 /// Sender of a message, as far as the keeper tells senders apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +62,21 @@ pub trait Rights: Send + Sync {
         None
     }
 
+    /// Returns true if the author of a queued message is not revoked, and could publish it now. Only the store's own rights know that.
+    fn may_have_published(&self, _message: &Message<'_>, _published: UnixTime) -> bool {
+        false
+    }
+
+    /// Returns true if the client with this credential may read a name. A refusal is counted as a withheld message.
+    fn may_receive(&self, _credential: &[u8], _name: &str) -> bool {
+        false
+    }
+
+    /// Returns true if the certificate of a credential is revoked.
+    fn is_revoked(&self, _credential: &[u8]) -> bool {
+        false
+    }
+
     /// Returns the subjects of the home's streams, as far as the broker of this store remembers them.
     fn subjects_of_home(&self) -> Arc<[RawFilter]> {
         Arc::default()
@@ -98,13 +116,24 @@ pub struct Operation {
     pub reply: Option<Address>,
     /// Rights of the sender.
     pub rights: Arc<dyn Rights>,
+    /// Request of an MQTT session at this broker. It takes the place of headers and payload.
+    pub mqtt: Option<Arc<Request>>,
 }
 
 impl Operation {
     /// Returns the size of the operation for the order of tenants.
     pub fn bytes(&self) -> u64 {
         const OVERHEAD: usize = 64;
-        (self.subject.len() + self.headers.len() + self.payload.len() + OVERHEAD) as u64
+        (self.subject.len() + self.headers.len() + self.payload.len() + self.mqtt_bytes() + OVERHEAD) as u64
+    }
+
+    fn mqtt_bytes(&self) -> usize {
+        self.mqtt.as_deref().map_or(0, Request::bytes)
+    }
+
+    /// Returns true for a publish to a stream, or to the session store.
+    pub(super) fn is_message(&self) -> bool {
+        self.is_publish() || matches!(self.mqtt.as_deref(), Some(Request::Publish(_)))
     }
 
     /// Returns the cost of deciding and storing the operation, see [`super::Keeper::take_cost`].
@@ -144,7 +173,7 @@ impl Operation {
 
     /// Returns true for a request of the API. Pulls and the requests of copies do not count.
     pub(super) fn is_request(&self) -> bool {
-        !self.is_publish() && !self.is_copy() && self.can_be_refused()
+        !self.is_publish() && !self.is_copy() && self.mqtt.is_none() && self.can_be_refused()
     }
 
     /// Returns true if clients understand an error as the answer. They do not for acknowledgements and pulls.
@@ -188,6 +217,8 @@ pub enum Target {
         /// Name of the origin.
         stream: String,
     },
+    /// This broker itself.
+    Broker(Notice),
 }
 
 /// Message that the home sends after the commit.

@@ -24,6 +24,7 @@ use serde_json::json;
 use super::catalog::config_bytes;
 use super::consumer::Consumer;
 use super::job::Scope;
+use super::sessions::is_peer_request;
 use super::{Address, Answer, ConsumerId, Keeper, Operation, Owner, Progress, StepError, StreamId, done};
 use crate::config::{ConsumerConfig, Retention};
 use crate::key::Kind;
@@ -58,6 +59,9 @@ impl Keeper {
     pub(super) fn serve_copy(&mut self, origin: &str, operation: &Operation) -> Result<Progress, StepError> {
         if !operation.rights.is_store() {
             return Err(ApiError::not_permitted().into());
+        }
+        if is_peer_request(&operation.payload) {
+            return self.serve_peer(operation).unwrap_or_else(|| Err(unreadable().into()));
         }
         let request = Request::decode(&operation.payload).ok_or_else(unreadable)?;
         if request.want == Want::Claim {

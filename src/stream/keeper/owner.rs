@@ -69,6 +69,8 @@ pub(super) enum Owner {
     Stream(StreamId),
     Consumer(ConsumerId),
     Source(SourceId),
+    /// The store of MQTT sessions, see [`super::sessions`].
+    Sessions,
     /// The republished messages that wait for the tenant's rate, see [`super::republish`].
     Outbox,
     /// The requests that have stepped aside, see [`super::aside`].

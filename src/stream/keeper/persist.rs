@@ -34,6 +34,8 @@ pub(super) struct Opening {
     revisions: Revisions,
     /// Rows of states and positions that must still come.
     awaited: BTreeSet<Key>,
+    /// Ranges after damaged rows of sessions, the next one last.
+    later: Vec<KeyRange>,
 }
 
 impl Opening {
@@ -49,7 +51,13 @@ impl Opening {
 impl Default for Opening {
     fn default() -> Self {
         let rest = KeyRange::new(TENANT_KEY, Key::new(Kind::Index, 0, 0, 0));
-        Self { rest, pulls: BTreeMap::new(), revisions: Revisions::default(), awaited: BTreeSet::new() }
+        Self {
+            rest,
+            pulls: BTreeMap::new(),
+            revisions: Revisions::default(),
+            awaited: BTreeSet::new(),
+            later: Vec::new(),
+        }
     }
 }
 
@@ -57,6 +65,18 @@ impl Keeper {
     /// Returns true if the keeper has read its catalog.
     pub(crate) const fn is_open(&self) -> bool {
         self.opening.is_none()
+    }
+
+    fn is_opening_sessions(&self, asked: KeyRange) -> bool {
+        !self.is_open() && asked.start.kind == Kind::Session
+    }
+
+    /// Skips rows of sessions that cannot be read, so that they do not keep the tenant's streams closed.
+    fn open_without(&mut self, asked: KeyRange, damaged: KeyRange) {
+        let Some(opening) = &mut self.opening else { return };
+        opening.later.push(KeyRange::new(damaged.end.min(asked.end), asked.end));
+        opening.rest = KeyRange::new(asked.start, damaged.start.max(asked.start));
+        self.output.damaged.push(damaged.start);
     }
 
     /// Takes the result of reading the range `asked`. After an error the caller must call [`Self::reset`].
@@ -73,6 +93,14 @@ impl Keeper {
             }
             Err(ReadError::Lost(lost)) if self.is_open() => {
                 self.note_lost(asked, lost);
+                return Ok(());
+            }
+            Err(ReadError::Damaged(key)) if self.is_opening_sessions(asked) && asked.contains(&key) => {
+                self.open_without(asked, KeyRange::new(key, key.next()));
+                return Ok(());
+            }
+            Err(ReadError::Lost(lost)) if self.is_opening_sessions(asked) => {
+                self.open_without(asked, lost);
                 return Ok(());
             }
             result => result?,
@@ -102,7 +130,8 @@ impl Keeper {
                 return Err(ReadError::Damaged(*missing));
             }
         }
-        let next = rest.first().copied().or_else(|| self.catalog_after(asked));
+        let next = rest.first().copied().or_else(|| self.opening.as_mut()?.later.pop());
+        let next = next.or_else(|| self.catalog_after(asked));
         match (&mut self.opening, next) {
             (Some(opening), Some(next)) => opening.rest = next,
             _ => self.open(),
@@ -115,10 +144,14 @@ impl Keeper {
         if read.end < PENDING_ROWS.end && !self.catalog.consumers.is_empty() {
             return Some(PENDING_ROWS);
         }
-        (read.end < KeyRange::SOURCES.end && !self.copying_streams().is_empty()).then_some(KeyRange::SOURCES)
+        if read.end < KeyRange::SOURCES.end && !self.copying_streams().is_empty() {
+            return Some(KeyRange::SOURCES);
+        }
+        (read.end.kind < Kind::Session && self.sessions.is_some()).then_some(KeyRange::SESSIONS)
     }
 
-    fn load(&mut self, Row { key, value }: &Row) -> Option<()> {
+    fn load(&mut self, row: &Row) -> Option<()> {
+        let Row { key, value } = row;
         // Rows come in the order of their keys, so a stream or consumer is loaded before the rows that belong to it.
         let stream = StreamId::of(*key);
         match key.kind {
@@ -167,6 +200,7 @@ impl Keeper {
                 let source = Source::new(SourceRow::decode(value)?, self.now);
                 self.sources.all.insert(SourceId::of(*key)?, Box::new(source));
             }
+            Kind::Session => self.load_session_row(row),
             _ => return None,
         }
         Some(())
@@ -203,6 +237,7 @@ impl Keeper {
                 self.agenda.wake(Owner::Source(SourceId::planner(stream)), self.now);
             }
         }
+        self.open_sessions();
     }
 
     pub(crate) fn has_changes(&self) -> bool {
@@ -232,7 +267,7 @@ impl Keeper {
                 continue;
             }
             // No key lies between two messages in sequence, so their deletions join into one range.
-            let end = if key.kind == Kind::Message { Key { a: key.a + 1, ..key } } else { key.next() };
+            let end = if key.kind.is_sequenced() { Key { a: key.a + 1, ..key } } else { key.next() };
             match deleted.last_mut() {
                 Some(last) if last.end == key => last.end = end,
                 _ => deleted.push(KeyRange::new(key, end)),
@@ -257,6 +292,7 @@ impl Keeper {
             Kind::Ids => self.ids.encode(key)?,
             Kind::Pending => self.encode_pending(key)?,
             Kind::Source => self.sources.all.get(&SourceId::of(key)?)?.row.encode(),
+            Kind::Session => return self.session_row(key),
             _ => return self.cache.encoded(key),
         };
         // A block without open messages has no row.
@@ -278,9 +314,11 @@ impl Keeper {
             Some(opening) => std::mem::take(&mut opening.revisions),
             None => self.revisions(),
         };
+        let (sessions, notices) = self.restart_sessions();
         let old = std::mem::replace(self, Self::new(self.quota, self.catalog.secret()));
         self.opening.get_or_insert_default().revisions = revisions;
         self.sites = old.sites;
+        self.sessions = sessions;
         self.clock = old.clock;
         self.sources = old.sources.after_reset();
         self.gate = old.gate;
@@ -328,6 +366,7 @@ impl Keeper {
             .into_iter()
             .map(|to| Answer::status(to, StatusLine::LeadershipChange.line()))
             .chain(interruptions)
+            .chain(notices)
             .collect()
     }
 

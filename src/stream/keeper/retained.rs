@@ -18,7 +18,7 @@ use super::messages::READ_AHEAD;
 use super::walk::Walk;
 use super::{Answer, Keeper, Operation, Owner, Progress, Rights, StepError, StreamId, done};
 use crate::config::{StreamConfig, literal};
-use crate::rows::Stored;
+use crate::rows::{Stored, StreamRow};
 
 /// Page that a request has collected so far.
 #[derive(Debug)]
@@ -56,6 +56,12 @@ impl Keeper {
         if literal(&publish.subject).is_none() || message.headers.len() > HEADERS_BYTES_MAX {
             return Err(ApiError::message_too_large().into());
         }
+        if self.sessions.is_some() {
+            check_retained_publish(&publish, &Directives::parse(&publish.headers))?;
+        }
+        if let Some(result) = self.retain_for_broker(&message, request) {
+            return result;
+        }
         let stream = self.catalog.stream_id(RETAINED_STREAM).ok();
         if stream.is_some() && !message.payload.is_empty() {
             return self.publish(&publish);
@@ -76,6 +82,20 @@ impl Keeper {
         }
         self.answer(request, json!({ "stream": RETAINED_STREAM, "seq": 0 }).to_string().into());
         Ok(Progress::Done(()))
+    }
+
+    /// Creates the stream for the session store, in one step.
+    pub(super) fn create_retained_stream(&mut self) -> Result<StreamId, ApiError> {
+        let (config, filters) = retained_config()?;
+        if self.catalog.stream_count() >= self.quota.streams as usize {
+            return Err(ApiError::too_many_streams());
+        }
+        self.cache.visit(self.catalog.filters.len());
+        if self.catalog.filters.iter().any(|stored| filters.iter().any(|filter| filter.overlaps(&stored.filter))) {
+            return Err(ApiError::stream_config(format!("another stream has subjects below '{RETAINED_PREFIX}'")));
+        }
+        self.check_config(&config, 0)?;
+        self.put_new_stream(StreamRow::new(config, self.clock.ns), filters)
     }
 
     /// Answers with the next retained messages that match some filters, and that the sender may read.

@@ -137,7 +137,7 @@ impl Keeper {
             return Err(ApiError::bytes_full().into());
         }
 
-        let used_bytes = self.catalog.tenant.bytes + allowance.ahead.bytes;
+        let used_bytes = self.catalog.tenant.bytes + self.queued_bytes() + allowance.ahead.bytes;
         let quota_bytes = self.quota.bytes.saturating_add(allowance.credit_bytes);
         // A stream at its own limit deletes old messages next, so it may exceed the quota by this one.
         if used_bytes + message.bytes > quota_bytes

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use glocal_core::access::bundle::MqttTerms;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::RawName;
 use glocal_core::time::Time;
@@ -24,6 +25,7 @@ mod copier;
 mod costs;
 mod counters;
 mod damage;
+mod devices;
 mod expiry;
 mod fast;
 mod flow;
@@ -51,6 +53,8 @@ mod retained;
 mod schedules;
 mod search_model;
 mod senders;
+mod session_model;
+mod sessions;
 mod settings;
 mod sources;
 mod stores;
@@ -120,6 +124,10 @@ pub(super) struct Home {
     pub(super) rights: Arc<dyn Rights>,
     /// True if the next commit fails and is stored all the same, false if it fails and is not stored.
     pub(super) fails: Option<bool>,
+    /// Number of commits that succeed before `fails` applies.
+    pub(super) good_commits: u32,
+    /// Terms of stored MQTT sessions after a start.
+    pub(super) mqtt: Option<MqttTerms>,
     /// True if every step is followed by a commit and a check of the rows, and begins with an empty cache.
     pub(super) is_cold: bool,
     /// Row that does not decrypt.
@@ -172,6 +180,8 @@ impl Home {
             reads: 0,
             rights: Arc::new(All),
             fails: None,
+            good_commits: 0,
+            mqtt: None,
             is_cold: false,
             damaged: None,
             lost: None,
@@ -249,7 +259,8 @@ impl Home {
         if let Some((_, changed)) = &mut self.lost {
             changed.extend(written.iter().map(|row| KeyRange::new(row.key, row.key.next())).chain(deleted.clone()));
         }
-        let fails = self.fails.take();
+        let fails = self.fails.take_if(|_| self.good_commits == 0);
+        self.good_commits = self.good_commits.saturating_sub(1);
         if fails != Some(false) {
             for range in deleted {
                 let keys: Vec<_> = self.rows.range(range.start..range.end).map(|(key, _)| *key).collect();
@@ -267,7 +278,7 @@ impl Home {
         let headers = Bytes::copy_from_slice(headers.as_ref());
         let payload = Bytes::from(payload.to_owned());
         let rights = Arc::clone(&self.rights);
-        let operation = Operation { subject: Arc::from(subject), headers, payload, reply, rights };
+        let operation = Operation { subject: Arc::from(subject), headers, payload, reply, rights, mqtt: None };
         self.run(Some(&operation))
     }
 
@@ -315,6 +326,7 @@ impl Home {
     pub(super) fn restart(&mut self) {
         let gate = std::mem::take(&mut self.keeper.gate);
         self.keeper = Keeper { gate, ..Keeper::new(self.keeper.quota, 8) };
+        self.keeper.set_mqtt(self.mqtt);
     }
 
     /// Sends a request and returns its answer.
@@ -376,7 +388,7 @@ pub(crate) fn is_event(answer: &Answer) -> bool {
     match &answer.target {
         Target::Subject(subject) => subject.split('.').nth(4).is_some_and(|token| tokens.contains(&token)),
         Target::Republished(_) => true,
-        Target::Requester { .. } | Target::Store { .. } => false,
+        Target::Requester { .. } | Target::Store { .. } | Target::Broker(_) => false,
     }
 }
 

@@ -92,7 +92,8 @@ impl Keeper {
         let message_bytes = self.held_payload.len() as u64 + self.outbox.bytes();
         let waiting_bytes = held_bytes + message_bytes + self.flow.len() as u64 * WINDOW_BYTES;
         let listeners_bytes = self.listeners.len() as u64 * PULL_BYTES;
-        self.memory_bytes() + self.finished_bytes() + cached_bytes + waiting_bytes + listeners_bytes + self.scan_bytes()
+        let reader_bytes = listeners_bytes + self.scan_bytes() + self.session_bytes();
+        self.memory_bytes() + self.finished_bytes() + cached_bytes + waiting_bytes + reader_bytes
     }
 
     pub(super) fn finished_bytes(&self) -> u64 {
@@ -178,7 +179,7 @@ impl Keeper {
         let item = match next {
             Some(Owner::Stream(id)) => self.stream_figures(id)?,
             Some(Owner::Consumer(id)) => done!(self.consumer_figures(id)?),
-            Some(Owner::Tenant | Owner::Source(_) | Owner::Outbox | Owner::LongRequests) | None => {
+            Some(Owner::Tenant | Owner::Source(_) | Owner::Outbox | Owner::Sessions | Owner::LongRequests) | None => {
                 let items = std::mem::take(&mut self.job().items);
                 let page = Page { total, offset, limit: METRICS_PAGE };
                 return Ok(Progress::Done(self.page("metrics", page, items.into_iter())));

@@ -8,7 +8,7 @@ use glocal_stream::check::{Checker, Outline};
 
 use super::{Model, apply, home, parts};
 use crate::archive::{Archive, Place};
-use crate::edit::Edit;
+use crate::edit::{Edit, Kinds};
 use crate::{Keys, StoreError};
 
 /// Checks one input as a file and as a list of records. Returns the number of messages that a home delivers from its rows.
@@ -44,7 +44,7 @@ fn tenant() -> TenantId {
 
 fn write(edits: &[Edit], key: &Keys) -> Vec<u8> {
     let mut file = Vec::new();
-    let mut archive = Archive::create(&mut file, key, &tenant(), "home", 1, true).unwrap();
+    let mut archive = Archive::create(&mut file, key, &tenant(), "home", 1, Kinds::Sessions).unwrap();
     for edit in edits {
         archive.write(edit).unwrap();
     }

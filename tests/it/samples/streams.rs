@@ -143,6 +143,7 @@ impl Site {
             payload: Bytes::from(payload.to_owned()),
             reply: Some(Address { inbox: "_INBOX.sample".into(), origin: BrokerIndex(0), token: 0 }),
             rights: Arc::new(Everything),
+            mqtt: None,
         };
         self.home.offer(TENANT, operation);
         self.work().await

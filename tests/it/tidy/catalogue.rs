@@ -22,6 +22,7 @@ const LIMITS: &[&str] = &[
     "src/core/limits/memory.rs",
     "src/core/limits/migration.rs",
     "src/core/limits/mqtt.rs",
+    "src/core/limits/mqtt_store.rs",
     "src/core/limits/page.rs",
     "src/core/limits/processor.rs",
     "src/core/limits/reliable.rs",

@@ -71,6 +71,30 @@ async def orders_across_a_cut(pair: Pair) -> None:
     expect(list(dict.fromkeys(device.payloads())) == orders, "the orders have another order")
 
 
+async def orders_through_kills(pair: Pair) -> None:
+    """600 orders with QoS 2 reach devices at both brokers once and in their order, while each broker is killed three times"""
+    ends = [pair.hub, pair.site]
+    lasting = {"is_persistent": True, "reconnects": True}
+    devices = [
+        await end.client("orders/press", qos=2, options=Options(f"press{number}", **lasting))
+        for number, end in enumerate(ends)
+    ]
+    office = await pair.hub.client(options=Options("office", **lasting))
+    await pair.await_crossing()
+    orders = numbered(600)
+    for number, end in enumerate(ends * 3):
+        packet_ids = [office.send("orders/press", order, 2) for order in orders[100 * number :][:100]]
+        await office.answer(packet_ids[15 * number])
+        await end.kill()
+        await end.start()
+        await pair.join()
+        for packet_id in packet_ids:
+            require(await office.answer(packet_id) == 0, "an order is refused")
+    for device in devices:
+        await eventually("orders", lambda device=device: len(set(device.payloads())), len(orders))
+        expect(device.payloads() == orders, f"the orders are repeated or in another order: {device.payloads()}")
+
+
 async def greeting_after_takeover(pair: Pair) -> None:
     """100 devices that take their sessions over end as online at the hub, while a camera uses half of the link"""
     await pair.slow_down(1_000_000)
@@ -119,6 +143,7 @@ ALL = [
     queue_of_readings,
     queue_of_pictures,
     orders_across_a_cut,
+    orders_through_kills,
     greeting_after_takeover,
     will_after_a_move,
 ]

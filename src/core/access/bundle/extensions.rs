@@ -33,8 +33,12 @@ pub const SITES: u16 = 5;
 /// Type of the extension with the tenants that have the name of a removed one. It is not critical, because only signers use it.
 pub const SUCCESSORS: u16 = 6;
 
+/// Type of the extension with the [terms of stored MQTT sessions](super::MqttTerms). It is not critical: a broker that does not know
+/// it keeps the sessions in memory.
+pub(super) const STORED_MQTT: u16 = 7;
+
 /// Types of extensions that this release knows, in ascending order.
-pub const KNOWN_EXTENSIONS: &[u16] = &[OWN_CAS, SEALED, CELL, EXCLUDED_BROKERS, SITES, SUCCESSORS];
+pub const KNOWN_EXTENSIONS: &[u16] = &[OWN_CAS, SEALED, CELL, EXCLUDED_BROKERS, SITES, SUCCESSORS, STORED_MQTT];
 
 /// Number of bytes at the start of a section's id that do not depend on its critical types.
 pub const LINEAGE_BYTES: usize = 8;

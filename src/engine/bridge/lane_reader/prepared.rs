@@ -6,6 +6,7 @@ use std::sync::Arc;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::loss_report::{self, Counts};
 use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::mqtt::message::mark_of;
 use glocal_core::name::{Destination, OwnedName};
 use glocal_core::quota::work::Work;
 use glocal_core::table::Withholding;
@@ -74,7 +75,9 @@ impl Lane {
         let way = self.ways.get(place)?;
         let holds = way.decided_in == decided_in(incoming, tenant) && way.prepared.is_current(way.incarnation);
         let known = self.senders.get_mut(&way.handle).filter(|known| relay.seq > known.last_seq)?;
-        if !holds || !Prepared::takes(relay.payload) {
+        // Some MQTT sessions ignore a marked message.
+        let is_marked = !relay.headers.is_empty() && way.here.is_some() && mark_of(relay.headers).is_some();
+        if !holds || !Prepared::takes(relay.payload) || is_marked {
             return None;
         }
 

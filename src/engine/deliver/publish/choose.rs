@@ -7,6 +7,7 @@ use glocal_core::delivery::replies::ReplyRoute;
 use glocal_core::home::HomeGroup;
 use glocal_core::limits::{MEMBERS_PER_WORK, TARGET_GROUPS_MAX, WORK_GROUP};
 use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::mqtt::stored::Takers;
 use glocal_core::name::QueueGroup;
 use glocal_core::queue::session::{SessionHandle, Subscription};
 use glocal_core::quota::work::Work;
@@ -17,6 +18,7 @@ use smallvec::SmallVec;
 use super::{Progress, Publisher};
 use crate::deliver::answer;
 use crate::deliver::local::Piece;
+use crate::deliver::queued::takes_from_store;
 use crate::message::{Message, TargetGroups};
 use crate::shared::Shared;
 
@@ -39,12 +41,15 @@ pub(super) struct Sessions<'s> {
     plain: &'s [SessionTarget],
     members: &'s [Member],
     publisher: &'s SessionHandle,
+    /// MQTT sessions that get the message from the session store.
+    takers: Takers,
 }
 
 impl<'s> Sessions<'s> {
     /// Returns the sessions that need room in a reliable class. Observers and lossy subscriptions never slow a publisher.
     pub(super) fn needing_room(self) -> impl Iterator<Item = &'s Arc<SessionHandle>> {
-        let plain = self.plain().filter(|target| target.subs.iter().any(|sub| sub.needs_room()));
+        let plain = self.plain().filter(move |target| !takes_from_store(self.takers, &target.session, &target.subs));
+        let plain = plain.filter(|target| target.subs.iter().any(|sub| sub.needs_room()));
         let members = self.members().filter(|sub| sub.needs_room());
         plain.map(|target| &target.session).chain(members.map(|sub| sub.session()))
     }
@@ -157,9 +162,10 @@ pub(super) fn sessions<'s>(
     found: &'s Match,
     message: &Message<'_>,
     members: &'s [Member],
+    takers: Takers,
 ) -> Sessions<'s> {
     let plain = if message.groups_only { &[] } else { found.sessions.as_slice() };
-    Sessions { plain, members, publisher: publisher.session }
+    Sessions { plain, members, publisher: publisher.session, takers }
 }
 
 /// Adds the other brokers that get a copy to the empty list `brokers`, each once.

@@ -11,6 +11,7 @@ use glocal_core::delivery::reliable::incoming::{Deliverer, Position, Verdict};
 use glocal_core::delivery::reliable::outgoing::Step;
 use glocal_core::home::HomeGroup;
 use glocal_core::limits::DELIVERED_AT_ONCE_MAX;
+use glocal_core::mqtt::stored::{Interest, StoreState, Takers};
 use glocal_core::name::QueueGroup;
 use glocal_core::table::Match;
 use glocal_core::tenant::Tenant;
@@ -20,6 +21,7 @@ use smallvec::SmallVec;
 
 use crate::deliver::batch::Batch;
 use crate::deliver::local::{Piece, Served, Uncollected, members};
+use crate::deliver::queued::{marked_takers, queue_arrived, takes_from_store};
 use crate::deliver::{answer, home, routed};
 use crate::message::Message;
 use crate::shared::Shared;
@@ -208,11 +210,15 @@ fn deliver(
     let sessions = if message.groups_only { &[] } else { found.sessions.as_slice() };
     // Room is checked once, before the first copy. A delivery that has begun must not stop for it.
     if local.pieces == 0 {
-        let plain = sessions.iter().filter(|target| target.subs.iter().any(|sub| sub.needs_room()));
+        let is_queued = found.queued.has(Interest::HERE) && message.tenant.session_store() == StoreState::Open;
+        let takers = marked_takers(message).max(if is_queued { Takers::Persistent } else { Takers::None });
+        let plain = sessions.iter().filter(|target| !takes_from_store(takers, &target.session, &target.subs));
+        let plain = plain.filter(|target| target.subs.iter().any(|sub| sub.needs_room()));
         let members_of = members.iter().filter_map(|(_, sub)| Some(sub.filter(|sub| sub.needs_room())?.session()));
         if !batch.have_room(plain.map(|target| &target.session).chain(members_of), message, now) {
             return Err(Uncollected::Full);
         }
+        local.takers = queue_arrived(shared, message, found, now)?;
     }
     if !local.deliver(sessions.iter().flat_map(Piece::plain), message, batch, goes_on) {
         return Err(Uncollected::Paused);

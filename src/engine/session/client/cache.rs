@@ -10,6 +10,7 @@ use glocal_core::call::is_answer;
 use glocal_core::deny::Deny;
 use glocal_core::home::HomeGroup;
 use glocal_core::limits::PREPARED_COPIES_MAX;
+use glocal_core::mqtt::stored::Interest;
 use glocal_core::name::{Class, Destination, OwnedName};
 use glocal_core::policy::{Permit, Rule, Scope, Write};
 use glocal_core::queue::session::SessionHandle;
@@ -205,6 +206,11 @@ impl MatchCache<Resolution> {
                 Ok((resolution, bytes))
             },
         )
+    }
+
+    /// Returns the session store's interest in a name, if a decision is cached. That may be outdated.
+    pub(super) fn interest_in(&mut self, class: Class, text: &[u8]) -> Option<Interest> {
+        self.get_mut(key(class, text)).map(|resolution| resolution.found.queued)
     }
 
     /// Returns the cached resolution of a name and its prepared copies, if it still holds and has them.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use glocal_core::deny::Deny;
 use glocal_core::mqtt::session_group;
+use glocal_core::mqtt::stored::Interest;
 use glocal_core::name::{Class, Destination, Filter};
 use glocal_core::policy::{Read, Write};
 use glocal_core::tenant::Tenant;
@@ -12,6 +13,7 @@ use super::{Client, Effects, Identity, Outgoing};
 use crate::deliver::device::Device;
 use crate::driver::Command;
 use crate::message::sender::Sender;
+use crate::shared::caller::Caller;
 
 impl Client {
     /// Returns the session's own tenant.
@@ -22,6 +24,16 @@ impl Client {
     /// Returns the session as the sender of the broker's own messages.
     pub(crate) fn device<'d>(&'d self, identity: &'d Identity) -> Device<'d> {
         Device { shared: &identity.shared, tenant: self.tenant(), session: &self.session, sender: &self.sender }
+    }
+
+    /// Returns the session as the sender of requests to its session store.
+    pub(crate) fn caller(&self) -> Caller {
+        Caller::new(Arc::clone(&self.sender), Arc::clone(self.tenant()))
+    }
+
+    /// Returns true if the session store has no interest in a name, as far as the last decision about it knows.
+    pub(crate) fn is_unqueued(&mut self, name: &[u8]) -> bool {
+        self.cache.interest_in(Class::Live, name) == Some(Interest::NONE)
     }
 
     /// Goes on with the session on a new connection of the same agent. `identity` gets the session's number.

@@ -3,6 +3,7 @@
 //! | the message | is acknowledged |
 //! | --- | --- |
 //! | went to a store | after the commit; never if it was refused, or if no answer comes |
+//! | went to the session store | likewise. With that, it waits for other brokers only if no other store wants it |
 //! | has missed a stream that may store it | never |
 //! | is in no stream | when all reachable brokers with subscribers have it |
 //!
@@ -15,12 +16,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::BytesMut;
 use glocal_core::limits::{MQTT_COMMIT_MS_MAX, MQTT_LOGGED_TOPIC_BYTES_MAX, MQTT_RECEIVE_MAX, MQTT_RETAIN_MS_MAX};
+use glocal_core::mqtt::stored::Takers;
 use glocal_core::time::Time;
 use glocal_wire::control::clip;
 use glocal_wire::mqtt::{Code, Qos, Step, Version, encode};
 
 use super::end::{Refusal, for_publish};
 use super::peer::Peer;
+use crate::session::client::Published;
 use crate::shared::repeats::{Done, PUBLISH_BYTES, PublishKey};
 
 /// Number of entries for which an empty queue keeps memory.
@@ -37,6 +40,8 @@ pub(super) struct Answers {
     unanswered: BTreeMap<u16, (u64, Done)>,
     /// True if a refusal ends the last connection, or has ended it.
     has_refused: bool,
+    /// Packet ids of QoS 2 that a refusal has freed since the last look.
+    freed: Vec<u16>,
 }
 
 /// Publish of QoS 1 or 2, as its client has sent it.
@@ -71,6 +76,7 @@ struct Pending {
     is_open: bool,
     awaits_brokers: bool,
     store: Store,
+    awaits_queues: bool,
     awaits_retaining: bool,
     refusal: Option<Box<Refusal>>,
 }
@@ -87,15 +93,15 @@ enum Store {
 impl Pending {
     fn is_decided(&self) -> bool {
         let is_safe = self.store == Store::Committed || (self.store == Store::None && !self.awaits_brokers);
-        !self.is_open && (self.refusal.is_some() || (is_safe && !self.awaits_retaining))
+        !self.is_open && (self.refusal.is_some() || (is_safe && !self.awaits_retaining && !self.awaits_queues))
     }
 
     fn awaits_store(&self) -> bool {
-        self.store == Store::Awaited && self.refusal.is_none()
+        (self.store == Store::Awaited || self.awaits_queues) && self.refusal.is_none()
     }
 
     fn result(&self) -> Done {
-        if self.refusal.is_none() && self.store != Store::Awaited {
+        if self.refusal.is_none() && self.store != Store::Awaited && !self.awaits_queues {
             return Done::ALL;
         }
         Done { store: self.done.store || self.store == Store::Committed, ..self.done }
@@ -140,6 +146,7 @@ impl Answers {
                 is_open,
                 awaits_brokers: is_open,
                 store: if is_open { Store::Awaited } else { Store::None },
+                awaits_queues: is_open,
                 awaits_retaining: false,
                 refusal: None,
             });
@@ -178,20 +185,56 @@ impl Answers {
         number.and(self.pending.back()).map(|last| last.done).unwrap_or_default()
     }
 
+    /// Returns the packet id of the current publish.
+    pub(super) fn packet_id(&self, number: Option<u64>) -> Option<u16> {
+        number.and(self.pending.back()).map(|last| last.id)
+    }
+
     fn find(&mut self, number: u64) -> Option<&mut Pending> {
         self.pending.get_mut(usize::try_from(number.checked_sub(self.answered + 1)?).ok()?)
     }
 
     /// Records that the current message is published, and for whom it waits.
-    pub(super) fn accept(&mut self, number: Option<u64>, awaits_brokers: bool, is_at_store: bool, now: Time) {
+    pub(super) fn accept(&mut self, number: Option<u64>, published: &Published, now: Time) {
         let Some(pending) = number.and_then(|number| self.find(number)) else { return };
         pending.is_open = false;
         pending.since = now;
         pending.done.subscribers = true;
-        pending.awaits_brokers &= awaits_brokers;
-        if !is_at_store {
+        // A link that has just failed must not stop a publisher whose message waits for it on disk.
+        let is_safe_in_a_cut = published.queued.is_some_and(|queued| queued.elsewhere != Takers::None);
+        pending.awaits_brokers &= published.pending && !is_safe_in_a_cut;
+        if !published.is_at_home {
             pending.store = Store::None;
         }
+        if published.queued.is_none() {
+            pending.awaits_queues = false;
+            pending.done.queues = true;
+        }
+    }
+
+    /// Records that the session store has a message in all its queues.
+    pub(super) fn on_queued(&mut self, number: u64) {
+        if let Some(pending) = self.find(number) {
+            pending.awaits_queues = false;
+            pending.done.queues = true;
+        }
+    }
+
+    /// Records that no waiting publish may be acknowledged, and that its repeat must do everything again.
+    pub(super) fn refuse_all(&mut self, refusal: &Refusal) {
+        for pending in &mut self.pending {
+            pending.refusal.get_or_insert_with(|| Box::new(refusal.clone()));
+            pending.done = Done::default();
+        }
+    }
+
+    /// Returns true if nothing is known that a repeat could need.
+    pub(super) fn is_empty(&self) -> bool {
+        self.pending.is_empty() && self.unreleased.is_empty() && self.unanswered.is_empty()
+    }
+
+    pub(super) fn take_freed(&mut self) -> Vec<u16> {
+        std::mem::take(&mut self.freed)
     }
 
     /// Records that the current message is not published.
@@ -250,7 +293,8 @@ impl Answers {
         if first.awaits_retaining {
             return Some(first.since.plus_millis(MQTT_RETAIN_MS_MAX));
         }
-        (first.store == Store::Awaited || self.is_ending()).then(|| first.since.plus_millis(MQTT_COMMIT_MS_MAX))
+        (first.store == Store::Awaited || first.awaits_queues || self.is_ending())
+            .then(|| first.since.plus_millis(MQTT_COMMIT_MS_MAX))
     }
 
     /// Ends a wait of the first publish that has lasted too long. Returns true if it was the one for its retaining.
@@ -314,6 +358,7 @@ impl Answers {
         }
         if first.refusal.is_some() && first.qos == Qos::Two {
             self.unreleased.remove(&first.id);
+            self.freed.extend(is_answered.then_some(first.id));
         }
         if !is_answered && first.fingerprint != 0 && first.result() != Done::default() {
             // A client that repeats its messages has no more than these.

@@ -25,6 +25,7 @@ impl State {
             self.handle().set_parked(true);
             self.abandon_publish();
             self.answers.orphan();
+            self.leave_store(now);
             self.outbox.rewind();
             self.leaving = self.leaving.as_ref().map(|_| Box::default());
             self.aliases.clear();
@@ -77,6 +78,9 @@ impl State {
         let is_due = |state: &Self| state.is_discarded || now >= state.next_deadline(since);
         let retries_at = if is_due(self) { self.publish_will(now, effects) } else { None };
         let retries_at = if !has_handed_on || self.has_queued_shares() { Some(Time::IMMEDIATELY) } else { retries_at };
+        self.end_stored_will(now);
+        // The next connection of the client must not overtake a message that is on its way through the session store.
+        let retries_at = retries_at.or_else(|| self.store.detour.ends_at().filter(|_| is_due(self)));
         self.phase = Phase::Away { since, retries_at };
         let has_ended = retries_at.is_none() && is_due(self);
         if has_ended {

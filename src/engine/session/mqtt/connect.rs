@@ -6,6 +6,7 @@ use glocal_core::deny::{Access, Deny};
 use glocal_core::limits::{
     MQTT_CLIENT_ID_BYTES_MAX, MQTT_RECEIVE_MAX, MQTT_TAKEOVER_LOOK_MS, MQTT_TOPIC_ALIASES_MAX, WORK_SUBSCRIPTION,
 };
+use glocal_core::mqtt::stored::StoreState;
 use glocal_core::name::Class;
 use glocal_core::queue::session::Dialect;
 use glocal_core::quota::memory::Reserved;
@@ -44,8 +45,10 @@ impl MqttSession {
 
     /// Returns false while another connection has the session.
     fn on_connect(&mut self, connect: &Connect<'_>, now: Time, effects: &mut Effects) -> Result<bool, MqttEnd> {
-        self.peer = Peer::of(connect);
-        let tenant = self.identity.tenant().ok_or_else(|| self.refusal(Deny::UnknownTenant))?;
+        let tenant = self.identity.tenant();
+        let at_store = tenant.as_ref().filter(|tenant| tenant.session_store() != StoreState::Off);
+        self.peer = Peer::of(connect, at_store.and_then(|tenant| Some(tenant.section().mqtt()?.session_seconds)));
+        let tenant = tenant.ok_or_else(|| self.refusal(Deny::UnknownTenant))?;
         check(connect)?;
         if self.is_astray(&tenant) {
             let text =
@@ -71,12 +74,15 @@ impl MqttSession {
         let listens = if can_return && !is_present { state.listen_for_rivals(effects) } else { Ok(()) };
         let rivals = if assigned.is_none() && state.look_for_rivals(effects) { Rivals::Unasked } else { Rivals::Gone };
         let properties = self.announcements(connect, assigned.as_deref(), retains);
-        state.phase = Phase::Greeting(Box::new(Greeting { is_present, properties, will, rivals }));
+        let begun = state.begin_connection(self.random, will.is_some(), now);
+        let opens_clean = Some(connect.is_clean);
+        state.phase = Phase::Greeting(Box::new(Greeting { is_present, properties, will, rivals, opens_clean }));
         state.is_discarded = listens.is_err();
         state.handle().set_parked(false);
         self.handle = Some(Arc::clone(state.handle()));
         self.state = Some(state);
-        listens.map(|()| true).map_err(|reason| self.refusal(reason))
+        listens.map_err(|reason| self.refusal(reason))?;
+        begun.map(|()| true)
     }
 
     /// Returns true for a device of another region, at a broker that never reaches its streams. All its readings would be acknowledged
@@ -132,6 +138,7 @@ impl MqttSession {
         let key = SeatKey::new(&self.identity.principal, client_id);
         let client = Client::open(&self.identity, tenant, Dialect::Mqtt, Class::Live, true, now);
         client.handle().tell_of_cuts();
+        client.handle().set_client_id(client_id);
         let claim = if is_clean { Claim::Clean } else { Claim::Resume };
         let Err(number) = shared.devices.enter(&key, claim, client.handle(), self.berth_number) else {
             let state = State::new(self.identity.clone(), client, client_id, Seat { shared, key }, self.peer);

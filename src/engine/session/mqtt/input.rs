@@ -1,6 +1,6 @@
 //! Packets of a client after its `CONNECT`.
 
-use glocal_core::limits::{MQTT_PARKED_SECONDS_MAX, WORK_OPERATION, WORK_PING};
+use glocal_core::limits::{MQTT_RECEIVE_MAX, WORK_OPERATION, WORK_PING};
 use glocal_core::time::Time;
 use glocal_wire::mqtt::{Code, Limits, MqttError, Next, Packet, Step, encode, next_packet};
 
@@ -17,10 +17,9 @@ impl State {
             return Ok(0);
         }
         self.settle(now, effects)?;
-        if !self.greet(now, effects) {
+        if !self.greet(now, effects) || !self.answer_deferred(now, effects) {
             return Ok(0);
         }
-        self.write_deferred(effects);
         let used = self.take_packets(buffer, now, effects);
         self.charge_memory();
         used
@@ -80,7 +79,12 @@ impl State {
                 self.on_subscribe(id, subscription_id, filters, now, effects)?;
             }
             Packet::Unsubscribe { id, filters } => self.on_unsubscribe(id, filters, effects),
-            Packet::Step { step, id, code } => self.on_step(step, id, code, effects),
+            Packet::Step { step: Step::Release, .. } if self.has_many_releases() => {
+                // The next answer of the store wakes the session.
+                effects.wait(None);
+                return Ok(false);
+            }
+            Packet::Step { step, id, code } => self.on_step(step, id, code, now, effects),
             Packet::Ping if !self.client.may_command(now, effects) => return Ok(false),
             Packet::Ping => {
                 effects.batch.work.add(WORK_PING);
@@ -92,12 +96,18 @@ impl State {
         Ok(true)
     }
 
-    fn on_step(&mut self, step: Step, id: u16, code: u8, effects: &mut Effects) {
+    fn has_many_releases(&self) -> bool {
+        self.store.attached.as_ref().is_some_and(|attached| attached.releases >= MQTT_RECEIVE_MAX)
+    }
+
+    fn on_step(&mut self, step: Step, id: u16, code: u8, now: Time, effects: &mut Effects) {
         let (answer, is_known) = match step {
-            Step::Release => (Step::Complete, self.answers.release(id)),
+            Step::Release => (Step::Complete, Some(self.answers.release(id)).filter(|_| !self.release_stored(id, now))),
             Step::Received if code < Code::FAILURE => (Step::Release, self.outbox.receive(id, &mut effects.batch.work)),
             _ => return self.outbox.finish(id, step, &mut effects.batch.work),
         };
+        // Without a result, the answer follows the commit of the session store.
+        let Some(is_known) = is_known else { return };
         let code = if is_known { Code::Success } else { Code::PacketIdNotFound };
         encode::step(&mut effects.replies, self.peer.version, answer, id, code, &[]);
     }
@@ -107,7 +117,7 @@ impl State {
             Some(1..) if !self.peer.is_persistent() => {
                 return MqttError::Violation("DISCONNECT has a Session Expiry Interval, and CONNECT had none").into();
             }
-            Some(seconds) => self.peer.expiry_seconds = seconds.min(MQTT_PARKED_SECONDS_MAX),
+            Some(seconds) => self.peer.expiry_seconds = seconds.min(self.peer.expiry_seconds_max),
             None => {}
         }
         if code == Code::Success as u8 {

@@ -17,6 +17,7 @@ pub(super) struct Message<'m> {
     pub(super) payload: &'m [u8],
     pub(super) qos: Qos,
     pub(super) retain: bool,
+    pub(super) is_will: bool,
 }
 
 impl<'m> Message<'m> {
@@ -101,6 +102,13 @@ impl Will {
     }
 
     pub(super) fn message(&self) -> Message<'_> {
-        Message { name: &self.name, extras: &self.extras, payload: &self.payload, qos: self.qos, retain: self.retain }
+        Message {
+            name: &self.name,
+            extras: &self.extras,
+            payload: &self.payload,
+            qos: self.qos,
+            retain: self.retain,
+            is_will: true,
+        }
     }
 }

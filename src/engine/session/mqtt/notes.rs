@@ -19,6 +19,7 @@ impl State {
     /// Handles the notes and the time, and appends the answers that are due.
     pub(super) fn settle(&mut self, now: Time, effects: &mut Effects) -> Result<(), MqttEnd> {
         self.take_notes(now, effects);
+        self.tend_store(now, effects);
         if self.answers.expire(now) {
             self.count_not_retained(1);
         }
@@ -51,6 +52,16 @@ impl State {
                     Some(Asked::Commit(number)) => self.on_commit(number, &payload),
                     Some(Asked::Retain(number)) => self.on_retained(number, &payload, now),
                     Some(Asked::Page(number)) => self.on_page(number, &payload, now),
+                    Some(Asked::Queued(number)) => self.on_queued(number, &payload),
+                    Some(Asked::Ordered(number)) => {
+                        self.store.detour.note_answer();
+                        self.on_queued(number, &payload);
+                    }
+                    Some(Asked::Open(attempt)) => {
+                        if let (Verdict::Refused(_, refusal), _) = Verdict::of_sessions(&payload) {
+                            self.on_open_refused(attempt, &refusal, now, effects);
+                        }
+                    }
                     None => {}
                 },
                 Note::Discarded { key, bytes } => {
@@ -58,6 +69,7 @@ impl State {
                         self.reading.on_discarded(number, bytes, now);
                     }
                 }
+                Note::Store(attempt, event) => self.on_store_event(attempt, event, now, effects),
                 Note::Rival { broker, payload } => self.on_rival(broker, &payload),
                 Note::Claimed => match self.seat.as_ref().and_then(|seat| seat.shared.devices.claim(&seat.key)) {
                     Some(Claim::Clean) => self.discard(MqttEnd::TakenOver),
@@ -73,6 +85,20 @@ impl State {
             Verdict::Committed => self.answers.on_stored(number, true),
             Verdict::NoStream => self.answers.on_stored(number, false),
             Verdict::Refused(_, refusal) => self.answers.refuse(number, refusal),
+        }
+    }
+
+    fn on_queued(&mut self, number: u64, payload: &[u8]) {
+        match Verdict::of_sessions(payload) {
+            (Verdict::Committed | Verdict::NoStream, _) => self.answers.on_queued(number),
+            (Verdict::Refused(_, refusal), true) => {
+                self.answers.on_queued(number);
+                self.refuse_retaining(number, refusal);
+            }
+            (Verdict::Refused(_, refusal), false) => {
+                self.count_not_retained(usize::from(number == 0));
+                self.answers.refuse(number, refusal);
+            }
         }
     }
 

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use bytes::BytesMut;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::{MEMBERS_PER_WORK, MQTT_UNANSWERED_BYTES_MAX, QUEUED_FRAME_OVERHEAD_BYTES};
+use glocal_core::mqtt::stored::{Acknowledgement, STORED_PACKET_IDS, packet_id};
 use glocal_core::name::Class;
 use glocal_core::quota::work::Work;
 use glocal_core::time::Time;
@@ -26,6 +27,31 @@ pub(super) struct Arrival {
     pub(super) at: Time,
     /// Time that it has spent in a stream before.
     pub(super) age_seconds: u32,
+    /// Present if it has come from the session store.
+    pub(super) entry: Option<Entry>,
+}
+
+/// Entry of the session's queue in the session store.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Entry {
+    pub(super) seq: u64,
+    /// True if an earlier connection may have got it.
+    pub(super) is_repeat: bool,
+    /// True if its packet id comes from its sequence, and the store keeps it until the client has answered.
+    pub(super) has_packet_id: bool,
+}
+
+/// Part of the session store in a delivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kept {
+    /// It has none.
+    Nothing,
+    /// It has the entry with this sequence.
+    Entry(u64),
+    /// It must commit the client's `PUBREC` before `PUBREL` may leave. Otherwise it could send the message again after a kill.
+    Receipt,
+    /// It has the packet id, until `PUBCOMP`.
+    PacketId,
 }
 
 /// Record with its own memory.
@@ -59,6 +85,7 @@ struct Unanswered {
     awaits: Step,
     /// The message, while a persistent session may have to send it again, or another member of its share may get it.
     held: Option<Held>,
+    kept: Kept,
 }
 
 #[derive(Debug, Default)]
@@ -74,6 +101,10 @@ pub(super) struct Outbox {
     /// Memory that the tenant grants one holder, as of the last look. `None` if there is no shortage.
     room_bytes: Option<usize>,
     last_id: u16,
+    /// Number of the lowest packet ids that belong to the session store.
+    stored_ids: u16,
+    /// News for the session store.
+    acknowledgements: Vec<Acknowledgement>,
     topic: Vec<u8>,
 }
 
@@ -93,7 +124,7 @@ impl Outbox {
     }
 
     fn next_id(&self) -> u16 {
-        self.last_id.wrapping_add(1).max(1)
+        self.last_id.wrapping_add(1).max(self.stored_ids + 1)
     }
 
     /// Appends the packet of a record. For QoS 1 and 2, the outbox must be open.
@@ -109,6 +140,9 @@ impl Outbox {
         now: Time,
         out: &mut BytesMut,
     ) -> Result<(), DropReason> {
+        if let Some(entry) = arrival.entry {
+            return self.send_entry(record, (arrival, entry), peer, now, out);
+        }
         let id = self.next_id();
         let packet = Packet { record, arrival, id, is_duplicate: false };
         packet.write(peer, now, &mut self.topic, out)?;
@@ -116,19 +150,93 @@ impl Outbox {
             let held = (peer.is_persistent() || record.share.is_some()).then(|| Held::new(record, arrival));
             self.unanswered_bytes += held.as_ref().map_or(0, Held::held_bytes);
             let awaits = if record.qos == Qos::One { Step::Ack } else { Step::Received };
-            self.unanswered.push_back(Unanswered { id, awaits, held });
+            self.unanswered.push_back(Unanswered { id, awaits, held, kept: Kept::Nothing });
             self.last_id = id;
         }
         Ok(())
     }
 
-    /// Handles `PUBREC`. Returns false if no delivery of QoS 2 has the id.
-    pub(super) fn receive(&mut self, id: u16, work: &mut Work) -> bool {
+    fn send_entry(
+        &mut self,
+        record: &Record<'_>,
+        (arrival, entry): (Arrival, Entry),
+        peer: &Peer,
+        now: Time,
+        out: &mut BytesMut,
+    ) -> Result<(), DropReason> {
+        if !entry.has_packet_id {
+            self.acknowledgements.push(Acknowledgement::Done(entry.seq));
+            return self.send(record, Arrival { entry: None, ..arrival }, peer, now, out);
+        }
+        let id = packet_id(entry.seq);
+        let packet = Packet { record, arrival, id, is_duplicate: entry.is_repeat };
+        packet.write(peer, now, &mut self.topic, out).inspect_err(|_| self.give_up(entry, record.qos))?;
+        let awaits = if record.qos == Qos::One { Step::Ack } else { Step::Received };
+        self.unanswered.push_back(Unanswered { id, awaits, held: None, kept: Kept::Entry(entry.seq) });
+        Ok(())
+    }
+
+    /// Records that the client does not get an entry. If an earlier connection has got it, the client may still hold its packet id.
+    pub(super) fn give_up(&mut self, entry: Entry, qos: Qos) {
+        let needs_release = entry.is_repeat && entry.has_packet_id && qos == Qos::Two;
+        let acknowledgement = if needs_release { Acknowledgement::Received } else { Acknowledgement::Done };
+        self.acknowledgements.push(acknowledgement(entry.seq));
+    }
+
+    /// Handles `PUBREC`. Returns false if no delivery of QoS 2 has the id, and `None` if [`Self::release`] sends the answer.
+    pub(super) fn receive(&mut self, id: u16, work: &mut Work) -> Option<bool> {
         let found = self.position(id, work).and_then(|position| self.unanswered.get_mut(position));
-        let Some(delivery) = found.filter(|delivery| delivery.awaits != Step::Ack) else { return false };
+        let Some(delivery) = found.filter(|delivery| delivery.awaits != Step::Ack) else { return Some(false) };
         delivery.awaits = Step::Complete;
         self.unanswered_bytes -= delivery.held.take().as_ref().map_or(0, Held::held_bytes);
-        true
+        if let Kept::Entry(seq) = delivery.kept {
+            delivery.kept = Kept::Receipt;
+            self.acknowledgements.push(Acknowledgement::Received(seq));
+        }
+        (delivery.kept != Kept::Receipt).then_some(true)
+    }
+
+    /// Appends the `PUBREL` of a delivery that the session store will not repeat.
+    pub(super) fn release(&mut self, id: u16, peer: &Peer, out: &mut BytesMut) {
+        match self.unanswered.iter_mut().find(|delivery| (delivery.id, delivery.kept) == (id, Kept::Receipt)) {
+            Some(delivery) => {
+                delivery.kept = Kept::PacketId;
+                encode::step(out, peer.version, Step::Release, id, Code::Success, &[]);
+            }
+            None => self.resume_release(id),
+        }
+    }
+
+    /// Plans the `PUBREL` for a delivery of an earlier connection.
+    pub(super) fn resume_release(&mut self, id: u16) {
+        self.unanswered.push_back(Unanswered { id, awaits: Step::Complete, held: None, kept: Kept::PacketId });
+        self.unsent += 1;
+    }
+
+    pub(super) const fn leave_ids_to_store(&mut self) {
+        self.stored_ids = STORED_PACKET_IDS;
+    }
+
+    pub(super) fn has_unanswered(&self) -> bool {
+        !self.unanswered.is_empty()
+    }
+
+    pub(super) fn take_acknowledgements(&mut self) -> Vec<Acknowledgement> {
+        std::mem::take(&mut self.acknowledgements)
+    }
+
+    /// Forgets all that the session store will send again. Its other entries become plain messages.
+    pub(super) fn forget_entries(&mut self) {
+        self.acknowledgements = Vec::new();
+        self.unanswered.retain(|delivery| delivery.kept == Kept::Nothing);
+        self.unsent = self.unsent.min(self.unanswered.len());
+        self.backlog.retain_mut(|held| held.arrival.entry.take().is_none_or(|entry| !entry.has_packet_id));
+        self.backlog_bytes = self.backlog.iter().map(Held::held_bytes).sum();
+    }
+
+    /// Returns the time at which the first waiting message has come, if it is an entry of the session store.
+    pub(super) fn entries_since(&self) -> Option<Time> {
+        self.backlog.front().filter(|held| held.arrival.entry.is_some()).map(|held| held.arrival.at)
     }
 
     /// Handles a packet that ends a delivery. Ignores one that no delivery waits for.
@@ -148,8 +256,13 @@ impl Outbox {
 
     fn remove(&mut self, position: usize) {
         self.unsent -= usize::from(position + self.unsent >= self.unanswered.len());
-        let held = self.unanswered.remove(position).and_then(|delivery| delivery.held);
+        let Some(Unanswered { id, held, kept, .. }) = self.unanswered.remove(position) else { return };
         self.unanswered_bytes -= held.as_ref().map_or(0, Held::held_bytes);
+        match kept {
+            Kept::Nothing => {}
+            Kept::Entry(seq) => self.acknowledgements.push(Acknowledgement::Done(seq)),
+            Kept::Receipt | Kept::PacketId => self.acknowledgements.push(Acknowledgement::Complete(id)),
+        }
         if self.unanswered.is_empty() {
             self.unanswered.shrink_to(KEEP_ENTRIES);
         }
@@ -204,9 +317,14 @@ impl Outbox {
 
     /// Appends a message to those that wait.
     pub(super) fn hold(&mut self, record: &Record<'_>, arrival: Arrival) {
+        self.hold_at(self.backlog.len(), record, arrival);
+    }
+
+    /// Puts a message at a position among those that wait.
+    pub(super) fn hold_at(&mut self, position: usize, record: &Record<'_>, arrival: Arrival) {
         let held = Held::new(record, arrival);
         self.backlog_bytes += held.held_bytes();
-        self.backlog.push_back(held);
+        self.backlog.insert(position, held);
     }
 
     /// Removes the first waiting message.

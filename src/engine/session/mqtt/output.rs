@@ -53,6 +53,7 @@ impl State {
                 Phase::Connected => {
                     (self.looks_at.is_none() && !lanes.is_empty())
                         || (self.deferred.is_none() && self.reading.is_due())
+                        || !self.store.unrestored.is_empty()
                         || (has_room && self.has_output(lanes))
                 }
             };
@@ -73,7 +74,7 @@ impl State {
             Phase::Connected => [self.looks_at, self.reading.wakes_at()],
             Phase::Away { since, retries_at } => [retries_at.or_else(|| Some(self.next_deadline(since))), None],
         };
-        own.into_iter().chain([self.answers.wakes_at()]).flatten().min()
+        own.into_iter().chain([self.answers.wakes_at(), self.store.wakes_at()]).flatten().min()
     }
 
     /// Does one turn of work for a session with a connection.
@@ -93,6 +94,7 @@ impl State {
             self.client.tenant().counters().class(class).written.add(written);
         }
         self.ask_for_page(now, effects);
+        self.report_to_store(now);
         self.charge_memory();
         self.look(is_left, now)
     }
@@ -107,13 +109,34 @@ impl State {
                 self.count_lost(class, reason, 1);
             }
         }
+        self.hold_older(turn);
         while turn.has_room()
             && self.outbox.is_open(&self.peer)
             && let Some(held) = self.outbox.take_held()
+            && let Some(record) = held.record()
         {
             turn.effects.batch.work.add(WORK_SESSION_COPY);
-            if let Some(record) = held.record().filter(|record| may_read(&self.identity, record.name)) {
+            if may_read(&self.identity, record.name) {
                 self.send_live(&record, held.arrival, turn);
+            } else if let Some(entry) = held.arrival.entry {
+                self.outbox.give_up(entry, record.qos);
+            }
+        }
+    }
+
+    /// Puts the messages in the lanes before the entries of the session store, if they have come earlier. This keeps the order of a
+    /// publisher's messages on both ways, and a long queue in the store does not stop the lanes.
+    fn hold_older(&mut self, turn: &mut Turn<'_>) {
+        let Some(since) = self.outbox.entries_since() else { return };
+        let is_older = |lanes: &SessionLanes, class: &Class| lanes.since(*class).is_some_and(|at| at <= since);
+        let mut position = 0;
+        while let Ok((frame, arrival)) =
+            self.pop_frame(|lanes| next_lane(lanes, true).filter(|class| is_older(lanes, class)), turn.now)
+        {
+            for record in records(&frame) {
+                turn.effects.batch.work.add(WORK_SESSION_COPY);
+                self.outbox.hold_at(position, &record, arrival);
+                position += 1;
             }
         }
     }
@@ -122,7 +145,9 @@ impl State {
     fn send_lanes(&mut self, turn: &mut Turn<'_>) -> bool {
         loop {
             let takes_reliable = self.outbox.is_open(&self.peer) && !self.outbox.has_backlog();
-            let choose = |lanes: &SessionLanes| next_lane(lanes, takes_reliable).filter(|_| turn.has_room());
+            // A note may be an earlier message of the same publisher, from the session store.
+            let is_due = || turn.has_room() && (self.store.attached.is_none() || !self.handle().has_notes());
+            let choose = |lanes: &SessionLanes| next_lane(lanes, takes_reliable).filter(|_| is_due());
             let (frame, arrival) = match self.pop_frame(choose, turn.now) {
                 Ok(popped) => popped,
                 Err(is_left) => return is_left,
@@ -158,7 +183,7 @@ impl State {
         });
         self.count_drops(&mut drops);
         let (class, frame) = popped?;
-        let arrival = Arrival { class, at: frame.queued, age_seconds: 0 };
+        let arrival = Arrival { class, at: frame.queued, age_seconds: 0, entry: None };
         Ok((frame, arrival))
     }
 
@@ -205,7 +230,7 @@ impl State {
                 payload,
             };
             self.client.tenant().counters().class(Class::Bulk).delivered.add(1);
-            self.send(&record, Arrival { class: Class::Bulk, at: turn.now, age_seconds }, turn);
+            self.send(&record, Arrival { class: Class::Bulk, at: turn.now, age_seconds, entry: None }, turn);
         }
         self.reading.set_page(page.slice_ref(rest));
         rest.is_empty()

@@ -11,6 +11,8 @@ pub(super) struct Peer {
     pub(super) keep_alive: u16,
     /// Time for which the session outlives the connection, within the broker's limit.
     pub(super) expiry_seconds: u32,
+    /// That limit.
+    pub(super) expiry_seconds_max: u32,
     /// Maximum number of deliveries that the client has not acknowledged.
     pub(super) unanswered_max: usize,
     pub(super) packet_bytes_max: usize,
@@ -26,13 +28,16 @@ impl Peer {
             is_bridge: false,
             keep_alive: 0,
             expiry_seconds: 0,
+            expiry_seconds_max: 0,
             unanswered_max: MQTT_UNANSWERED_MAX as usize,
             packet_bytes_max: usize::MAX,
             wants_problems: true,
         }
     }
 
-    pub(super) fn of(connect: &Connect<'_>) -> Self {
+    /// Reads the wishes of a client. A session store has its own limit for the life of a session.
+    pub(super) fn of(connect: &Connect<'_>, stored_seconds_max: Option<u32>) -> Self {
+        let expiry_seconds_max = stored_seconds_max.unwrap_or(MQTT_PARKED_SECONDS_MAX);
         let number = |id| connect.properties.number(id);
         let expiry_seconds = match connect.version {
             Version::V3 if !connect.is_clean => u32::MAX,
@@ -42,7 +47,8 @@ impl Peer {
             version: connect.version,
             is_bridge: connect.is_bridge,
             keep_alive: connect.keep_alive,
-            expiry_seconds: expiry_seconds.min(MQTT_PARKED_SECONDS_MAX),
+            expiry_seconds: expiry_seconds.min(expiry_seconds_max),
+            expiry_seconds_max,
             unanswered_max: number(id::RECEIVE_MAXIMUM).unwrap_or(u32::MAX).min(MQTT_UNANSWERED_MAX.into()) as usize,
             packet_bytes_max: number(id::MAXIMUM_PACKET_SIZE).unwrap_or(u32::MAX) as usize,
             wants_problems: number(id::REQUEST_PROBLEM_INFORMATION) != Some(0),

@@ -1,18 +1,27 @@
 //! `PUBLISH` of a client.
 
+use std::sync::Arc;
+
+use glocal_core::access::identity::Credential;
 use glocal_core::deny::{Access, Deny};
+use glocal_core::hash::fnv1a;
 use glocal_core::limits::{
-    HEADERS_BYTES_MAX, MQTT_RECEIVE_MAX, MQTT_TOPIC_ALIASES_MAX, RAW_BYTES_MAX, WORK_DECISION, WORK_KEPT,
+    HEADERS_BYTES_MAX, MQTT_GREETINGS_MAX, MQTT_RECEIVE_MAX, MQTT_TOPIC_ALIASES_MAX, RAW_BYTES_MAX, WORK_DECISION,
+    WORK_KEPT,
 };
+use glocal_core::mqtt::message::{self as queued, Writer};
+use glocal_core::mqtt::stored::{self, StoreState, Takers};
 use glocal_core::mqtt::{RESPONSE_HEADER, RETAIN_REQUEST, Retained};
+use glocal_core::sender;
 use glocal_core::time::Time;
 use glocal_wire::mqtt::headers::Facts;
-use glocal_wire::mqtt::names::name_into;
+use glocal_wire::mqtt::names::{is_reserved, name_into};
 use glocal_wire::mqtt::{Code, MqttError, Publish, Qos, Version, headers, id};
 
 use super::end::{MqttEnd, Refusal, code_of};
-use super::message::{Extras, Message, Untranslated, translate};
+use super::message::{Extras, Message, Untranslated, Will, translate};
 use super::state::State;
+use crate::deliver::queued::MqttFacts;
 use crate::message::asked::Asked;
 use crate::message::{Body, Full};
 use crate::session::client::{Effects, Outgoing, Published, Unpublished};
@@ -41,7 +50,14 @@ impl State {
             && !publish.retain
             && publish.properties.is_empty()
             && name_into(publish.topic, &mut self.name).is_ok()
+            && (!self.store.is_ordered || self.may_pass_store())
             && self.client.offer_plain(&self.identity, None, &self.name, body, now, effects)
+    }
+
+    /// Returns true if the current message of QoS 0 needs no place among the earlier ones in a session store.
+    fn may_pass_store(&mut self) -> bool {
+        let is_free = self.store.published >= MQTT_GREETINGS_MAX && self.store.detour.ends_at().is_none();
+        self.store.state == StoreState::Off || (is_free && self.client.is_unqueued(&self.name))
     }
 
     /// Returns false if the packet must be repeated later.
@@ -69,7 +85,7 @@ impl State {
         }
 
         match self.attempt_packet(&publish, number, now, effects)? {
-            Attempt::Published(published) => self.answers.accept(number, published.pending, published.is_at_home, now),
+            Attempt::Published(published) => self.answers.accept(number, &published, now),
             Attempt::Refused(refusal) => self.answers.reject(number, refusal),
             Attempt::Waits(until) => {
                 effects.wait(until);
@@ -121,13 +137,16 @@ impl State {
         }
         let mut name = std::mem::take(&mut self.name);
         let attempt = match translate(publish, &mut name) {
-            Ok(extras) => {
-                self.attempt(&Message { name: &name, extras: &extras, payload, qos, retain }, number, now, effects)
-            }
+            Ok(extras) => self.attempt(
+                &Message { name: &name, extras: &extras, payload, qos, retain, is_will: false },
+                number,
+                now,
+                effects,
+            ),
             Err(Untranslated::Broken(error)) => return Err(error.into()),
             Err(Untranslated::Denied(reason)) => {
                 // An invalid publish also takes tokens from the rate limiter.
-                let message = Message { name: b"", extras: &Extras::default(), payload, qos, retain };
+                let message = Message { name: b"", extras: &Extras::default(), payload, qos, retain, is_will: false };
                 let paid = self.client.pay(&message.outgoing(number), now);
                 if paid.is_ok() {
                     self.client.done();
@@ -154,9 +173,16 @@ impl State {
         effects: &mut Effects,
     ) -> Attempt {
         let done = self.answers.done(number);
-        let outgoing = Outgoing { done, ..message.outgoing(number) };
+        let state = self.client.tenant().session_store();
+        let key = (state != StoreState::Off).then(|| self.key());
+        let mqtt = key.as_ref().map(|key| self.facts(key, state, message, number, now));
+        let is_stored_retained = mqtt.is_some_and(|mqtt| mqtt.writer.is_some());
+        if self.store.detour.is_full() && !is_stored_retained {
+            return Attempt::Waits(self.store.detour.ends_at());
+        }
+        let outgoing = Outgoing { done, mqtt: mqtt.as_ref(), ..message.outgoing(number) };
         // The home gets its copy first. So a subscription that misses the live message finds the retained one.
-        if message.retain && !self.is_retained && !done.retaining {
+        if message.retain && !is_stored_retained && !self.is_retained && !done.retaining {
             if let Err(unpublished) = self.client.pay(&outgoing, now) {
                 return self.unpublished(unpublished, message.name, now, effects);
             }
@@ -171,7 +197,62 @@ impl State {
             Err(unpublished) => self.unpublished(unpublished, message.name, now, effects),
         };
         self.is_retained &= matches!(attempt, Attempt::Waits(_) | Attempt::Later);
+        if let Attempt::Published(published) = &attempt {
+            self.store.published = self.store.published.saturating_add(1);
+            self.store.is_ordered |= message.retain;
+            if published.queued.is_some_and(|queued| queued.here == Takers::All) {
+                self.store.detour.add(is_stored_retained, now);
+            }
+        }
         attempt
+    }
+
+    /// Returns what the session store must know about a message.
+    fn facts<'k>(
+        &self,
+        key: &'k Arc<str>,
+        state: StoreState,
+        message: &Message<'_>,
+        number: Option<u64>,
+        now: Time,
+    ) -> MqttFacts<'k> {
+        // While the store is opening, the publish waits.
+        let is_working = state != StoreState::Degraded;
+        let writer = (message.retain && is_working && !is_reserved(message.name)).then(|| self.writer(now));
+        let is_for_all = writer.is_some() || (is_working && self.store.detour.ends_at().is_some());
+        let has_id = message.qos == Qos::Two && self.store.is_persistent;
+        MqttFacts {
+            key,
+            qos: message.qos,
+            is_will: message.is_will,
+            is_greeting: self.store.published < MQTT_GREETINGS_MAX,
+            writer,
+            is_ordered: self.store.is_ordered || is_for_all,
+            is_for_all,
+            packet_id: self.answers.packet_id(number).filter(|_| has_id),
+        }
+    }
+
+    fn writer(&self, now: Time) -> Writer {
+        let age_ms = now.micros_since(self.store.connected_at) / 1000;
+        Writer { client: fnv1a(self.key.bytes()), connection: self.store.connection, age_ms }
+    }
+
+    /// Returns a will in the form in which a session store publishes it after a kill.
+    pub(super) fn stored_will(&self, will: &Will) -> stored::Will {
+        let Message { name, extras, payload, qos, retain, .. } = will.message();
+        let message = queued::Message {
+            qos: qos as u8,
+            is_will: true,
+            is_greeting: false,
+            writer: retain.then(|| self.writer(self.store.connected_at)),
+            author: &Credential::encode(&self.identity.principal),
+            name: std::str::from_utf8(name).unwrap_or_default(),
+            reply: &extras.reply,
+            headers: &sender::without(&extras.headers).unwrap_or_else(|| extras.headers.clone()),
+            payload,
+        };
+        stored::Will { message: message.encode().into(), delay_seconds: will.delay_seconds }
     }
 
     /// Asks the home to retain a message. Without a home in reach, that is only counted.

@@ -40,7 +40,7 @@ impl State {
         may_have
     }
 
-    /// Sends `CONNACK` when the rivals are gone. Returns false until then.
+    /// Sends `CONNACK` when the rivals are gone, and a stored session is open. Returns false until then.
     pub(super) fn greet(&mut self, now: Time, effects: &mut Effects) -> bool {
         let is_unasked = matches!(&self.phase, Phase::Greeting(greeting) if matches!(greeting.rivals, Rivals::Unasked));
         let asked = is_unasked.then(|| self.claim(now, effects));
@@ -55,6 +55,10 @@ impl State {
             effects.wait(Some(*until));
             return false;
         }
+        if !self.open_stored(now, effects) {
+            return false;
+        }
+        let Phase::Greeting(greeting) = &mut self.phase else { return true };
         let properties = greeting.properties.bytes();
         encode::connack(&mut effects.replies, self.peer.version, greeting.is_present, Code::Success, properties);
         self.will = greeting.will.take();

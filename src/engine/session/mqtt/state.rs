@@ -13,11 +13,13 @@ use glocal_core::time::Time;
 use glocal_wire::mqtt::PropertyWriter;
 
 use super::answers::Answers;
+use super::attachment::Stored;
 use super::end::MqttEnd;
 use super::message::Will;
 use super::outbox::Outbox;
 use super::peer::Peer;
-use super::reading::Reading;
+use super::reading::{Job, Reading};
+use crate::message::record::Tag;
 use crate::message::sender::Sender;
 use crate::session::client::{Client, Identity};
 use crate::shared::Shared;
@@ -28,6 +30,8 @@ pub(super) struct State {
     pub(super) identity: Identity,
     pub(super) client: Client,
     pub(super) client_id: Box<str>,
+    /// Agent and client id, as a session store has them.
+    pub(super) key: Arc<str>,
     /// `None` when the session has ended.
     pub(super) seat: Option<Seat>,
     pub(super) peer: Peer,
@@ -39,6 +43,7 @@ pub(super) struct State {
     /// Broker of the session that has taken this one over, and waits for its end.
     pub(super) successor: Option<BrokerIndex>,
     pub(super) will: Option<Box<Will>>,
+    pub(super) store: Stored,
 
     /// Name of the current publish.
     pub(super) name: Vec<u8>,
@@ -52,6 +57,8 @@ pub(super) struct State {
 
     /// Filters, each with the first of its two subscription numbers.
     pub(super) subscriptions: BTreeMap<Box<str>, u32>,
+    /// Tags by these numbers, each with true if the second number is in use.
+    pub(super) tags: BTreeMap<u32, (Tag, bool)>,
     pub(super) last_sid: u32,
     /// Present once the session has had a shared subscription.
     pub(super) leaving: Option<Box<Leaving>>,
@@ -87,6 +94,8 @@ pub(super) struct Greeting {
     pub(super) properties: PropertyWriter,
     pub(super) will: Option<Box<Will>>,
     pub(super) rivals: Rivals,
+    /// The flag Clean Start, until the session store has been told.
+    pub(super) opens_clean: Option<bool>,
 }
 
 /// Older sessions of the same client at other brokers.
@@ -133,6 +142,14 @@ pub(super) struct Deferred {
     pub(super) problem: String,
     /// New subscriptions by their first number, each with the position of its code and its filter.
     pub(super) added: BTreeMap<u32, (usize, Box<str>)>,
+    /// Reading of the retained messages for those that want them.
+    pub(super) jobs: BTreeMap<u32, Job>,
+    /// Filters of an `UNSUBSCRIBE`.
+    pub(super) removed: Vec<Box<str>>,
+    /// True once a session store has been given the change, or needs none.
+    pub(super) is_registered: bool,
+    /// True if that store sends the retained messages.
+    pub(super) has_values: bool,
 }
 
 /// Seat of a session. It is free again when this is dropped.
@@ -155,6 +172,7 @@ impl State {
             identity,
             client,
             client_id: client_id.into(),
+            key: seat.key.text(),
             seat: Some(seat),
             peer,
             phase: Phase::Connected,
@@ -162,12 +180,14 @@ impl State {
             is_discarded: false,
             successor: None,
             will: None,
+            store: Stored::default(),
             name: Vec::new(),
             aliases: BTreeMap::new(),
             is_retained: false,
             answers: Answers::default(),
             returning: None,
             subscriptions: BTreeMap::new(),
+            tags: BTreeMap::new(),
             last_sid: 0,
             leaving: None,
             paid_filters: 0,

@@ -19,7 +19,7 @@ use crate::message::record::Tag;
 use crate::session::client::Effects;
 
 /// Form of [`SENDER_PREFIX`] in a filter of MQTT.
-const SENDER_LEVEL: &str = "$SENDER/";
+pub(super) const SENDER_LEVEL: &str = "$SENDER/";
 
 impl State {
     /// Charges the filters of a packet to the rate limit of commands. Returns false if the session must wait.
@@ -52,16 +52,13 @@ impl State {
                 Ok(Mapped { group: Some(_), .. }) if options.no_local && !self.peer.is_bridge => {
                     return Err(MqttError::Violation("a shared subscription has No Local").into());
                 }
-                Ok(mapped) => {
-                    let has_dollar = mapped.filters.iter().any(|filter| has_dollar(filter));
-                    let tag = Tag { options, id: subscription_id.unwrap_or(0), has_dollar };
-                    self.subscribe(text, &mapped, tag, now, effects)
-                }
+                Ok(mapped) => self.subscribe(text, &mapped, options, subscription_id.unwrap_or(0), now, effects),
                 Err(Untranslated::Denied(reason)) => Err(reason),
                 Err(Untranslated::Broken(error)) => return Err(error.into()),
             };
             match added {
-                Ok(sid) => {
+                Ok((sid, job)) => {
+                    answer.jobs.extend(job.map(|job| (sid, job)));
                     answer.added.insert(sid, (answer.codes.len(), text.into()));
                     answer.codes.push(options.qos as u8);
                 }
@@ -78,15 +75,17 @@ impl State {
         Ok(())
     }
 
-    /// Adds or replaces a subscription, and returns its first number.
-    fn subscribe(
+    /// Adds or replaces a subscription, and returns its first number, and the job for its retained messages.
+    pub(super) fn subscribe(
         &mut self,
         text: &str,
         mapped: &Mapped<'_>,
-        tag: Tag,
+        options: Options,
+        id: u32,
         now: Time,
         effects: &mut Effects,
-    ) -> Result<u32, Deny> {
+    ) -> Result<(u32, Option<Job>), Deny> {
+        let tag = Tag { options, id, has_dollar: mapped.filters.iter().any(|filter| has_dollar(filter)) };
         // The number 0 belongs to the session's own name.
         self.last_sid = self.last_sid.wrapping_add(2).max(2);
         let sid = self.last_sid;
@@ -108,20 +107,20 @@ impl State {
             parent.into_iter().chain([filter]).map(|filter| String::from_utf8_lossy(filter)).collect();
 
         // The old subscription ends last, so that no message is missed.
+        self.tags.insert(sid, (tag, parent.is_some()));
         let old = self.subscriptions.insert(text.into(), sid);
         if let Some(old) = old {
             self.end_subscription(old, effects);
         }
         let wants_retained = tag.options.retain_handling == 0 || (tag.options.retain_handling == 1 && old.is_none());
-        if wants_retained && mapped.group.is_none() && self.client.tenant().section().streams.is_some() {
-            self.reading.add(Job::new(text, sid, permitted.join(" "), tag, now), &self.subscriptions);
-        }
-        Ok(sid)
+        let has_job = wants_retained && mapped.group.is_none() && self.client.tenant().section().streams.is_some();
+        Ok((sid, has_job.then(|| Job::new(text, sid, permitted.join(" "), tag, now))))
     }
 
     pub(super) fn on_unsubscribe(&mut self, id: u16, filters: Filters<'_>, effects: &mut Effects) {
         let mut answer = Deferred { id, ..Deferred::default() };
         for (text, _) in filters {
+            answer.removed.push(text.into());
             let sid = self.subscriptions.remove(text);
             if let Some(sid) = sid {
                 self.end_subscription(sid, effects);
@@ -131,7 +130,8 @@ impl State {
         self.deferred = Some(Box::new(answer));
     }
 
-    fn end_subscription(&self, first: u32, effects: &mut Effects) {
+    fn end_subscription(&mut self, first: u32, effects: &mut Effects) {
+        self.tags.remove(&first);
         let session = self.identity.id;
         effects.commands.extend([first, first + 1].map(|sid| Command::Unsubscribe { session, sid, max: None }));
     }
@@ -163,7 +163,12 @@ impl State {
     /// Appends the answer whose commands have taken effect.
     pub(super) fn write_deferred(&mut self, effects: &mut Effects) {
         let Some(answer) = self.deferred.take() else { return };
-        let Deferred { is_subscribe, id, codes, problem, .. } = *answer;
+        let Deferred { is_subscribe, id, codes, problem, jobs, has_values, .. } = *answer;
+        if !has_values || self.store.attached.is_none() {
+            for job in jobs.into_values() {
+                self.reading.add(job, &self.subscriptions);
+            }
+        }
         if is_subscribe {
             let problem = self.peer.problem(&problem, codes.len());
             encode::suback(&mut effects.replies, self.peer.version, id, &codes, problem.bytes());

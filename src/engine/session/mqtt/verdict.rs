@@ -31,6 +31,19 @@ struct Error {
 }
 
 impl Verdict {
+    /// Reads an answer of the session store. Returns true, too, if the message is queued although it is not retained.
+    pub(super) fn of_sessions(payload: &[u8]) -> (Self, bool) {
+        let mut verdict = Self::read(payload);
+        let Self::Refused(_, refusal) = &mut verdict else { return (verdict, false) };
+        let answer = serde_json::from_slice::<Answer>(payload).ok();
+        let is_queued = answer.as_ref().is_some_and(|answer| answer.seq.is_some());
+        if let Some(error) = answer.and_then(|answer| answer.error) {
+            refusal.text =
+                format!("the store of sessions refuses: {}", clip(error.description.as_bytes(), TEXT_BYTES_MAX));
+        }
+        (verdict, is_queued)
+    }
+
     pub(super) fn read(payload: &[u8]) -> Self {
         if payload.is_empty() {
             return Self::NoStream;

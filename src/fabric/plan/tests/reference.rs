@@ -28,6 +28,9 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["resigner", "name of a `[[node]]`, or `\"off\"`", "the first broker of the highest role",
          "Broker that [renews the bundle](OPERATIONS.md#renew-the-bundle). It gets a key that can sign any rule. \
           A fabric that was made without one gets none by default."],
+        ["mqtt", "table", "`{ stored = false }`",
+         "With `stored = true`, homes and sites [keep MQTT sessions on disk](MQTT.md#stored-sessions). Its other keys are \
+          [their limits](MQTT.md#limits-of-the-queues)."],
     ]),
     ("region", "A place, or a group of places, with a CA of its own.", &[
         ["name", "name", REQUIRED, "`OU=` in the certificates of the region."],
@@ -111,6 +114,7 @@ const TABLES: &[(&str, &str, &[Key])] = &[
          "Shares of its classes within its own share."],
         ["edge_bytes_per_s", NUMBER, "no limit", "Cap on each edge."],
         ["edge_class_bytes_per_s", "table of sizes by class", "`{}`", "Caps of single classes on each edge."],
+        ["mqtt", "table", "that of the fabric", "The same keys as the fabric's `mqtt`, for this tenant."],
     ]),
     ("tenant.site", "A further store of the tenant above it, which keeps working while it is cut off. The tenant needs the key `home`.\n\
                      [OPERATIONS.md](OPERATIONS.md#add-move-or-remove-a-site) says how to move or rename a site.", &[

@@ -15,7 +15,7 @@ use crate::ops::inquiry;
 pub(super) async fn ask(context: &Context, query: &Query) -> Result<Report, String> {
     let asked = usage::Query { sort: query.sort.parse()?, limit: query.rows.min(PAGE_ROWS_MAX) };
     if query.find.is_empty() {
-        return inquiry::usage(context, None, asked).await;
+        return inquiry::usage(context, asked).await;
     }
     let find = query.find.clone();
     let matches = move |principal: &Principal| {
@@ -47,6 +47,7 @@ fn row(Row { tenant, agent, figures, session, .. }: &Row) -> Option<Value> {
         "agent": agent,
         "remote": session.remote,
         "protocol": session.protocol,
+        "client": session.client_id,
         "filters": session.filters.join("  "),
         "messages": Sort::Messages.key(figures).0,
         "bytes": figures.per_s.bytes,

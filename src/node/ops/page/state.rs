@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::attention::Attention;
 use super::sampler::{Sampler, Samples};
 use super::table::Query;
-use super::{edges, queues, sessions, streams, tenants};
+use super::{devices, edges, queues, sessions, streams, tenants};
 use crate::context::Context;
 use crate::ops::protocol::status::Outlook;
 use crate::ops::reports;
@@ -42,7 +42,8 @@ fn table(context: &Context, samples: &Samples, query: &Query) -> Result<Value, S
         "queues" => queues::table(&all, &samples.survey, query),
         "streams" => streams::table(&all, &context.shared.node, &samples.survey, query),
         "copies" => streams::copies(&all, &samples.survey, query),
-        _ => Err("the tables are edges, tenants, sessions, queues, streams and copies".to_owned()),
+        "devices" => devices::table(&all, &samples.survey, query),
+        _ => Err("the tables are edges, tenants, sessions, queues, streams, copies and devices".to_owned()),
     }
 }
 

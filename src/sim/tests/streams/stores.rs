@@ -164,7 +164,7 @@ impl Stores {
             let to = match &answer.target {
                 Target::Store { site: wanted, .. } => (0..3).find(|store| site(*store) == *wanted).unwrap(),
                 Target::Requester { to, .. } => (0..3).find(|store| broker(*store) == to.origin).unwrap(),
-                Target::Subject(_) | Target::Republished(_) => continue,
+                Target::Subject(_) | Target::Republished(_) | Target::Broker(_) => continue,
             };
             assert!(answer.payload.len() <= SMALL.payload_bytes as usize);
             if self.is_cut[from] || self.is_cut[to] || self.random.chance(self.faults) {
@@ -185,10 +185,10 @@ impl Stores {
             Target::Store { stream, .. } => {
                 let subject = format!("{COPY_PREFIX}{stream}").into();
                 let reply = Some(Address { inbox: reply.into(), origin: broker(from), token: COPY_TOKEN });
-                home.offer(TENANT, Operation { subject, headers, payload, reply, rights: Arc::new(Owner) });
+                home.offer(TENANT, Operation { subject, headers, payload, reply, rights: Arc::new(Owner), mqtt: None });
             }
             Target::Requester { to, .. } => home.copied(TENANT, site(from).as_ref(), &to.inbox, &headers, payload),
-            Target::Subject(_) | Target::Republished(_) => {}
+            Target::Subject(_) | Target::Republished(_) | Target::Broker(_) => {}
         }
     }
 }
@@ -200,7 +200,9 @@ impl World {
             let Target::Store { stream, .. } = target else { continue };
             let subject = format!("{COPY_PREFIX}{stream}").into();
             let reply = Some(Address { inbox: reply.into(), origin: BrokerIndex(0), token: COPY_TOKEN });
-            origin.home.offer(tenant, Operation { subject, headers, payload, reply, rights: Arc::new(Owner) });
+            origin
+                .home
+                .offer(tenant, Operation { subject, headers, payload, reply, rights: Arc::new(Owner), mqtt: None });
         }
         for Received { tenant, answer, .. } in origin.received.extract_if(.., |received| received.token == COPY_TOKEN) {
             let Target::Requester { to, .. } = answer.target else { continue };

@@ -27,6 +27,7 @@ const FRUITLESS_RUNS_TOLERATED: u32 = 8;
 impl Keeper {
     /// Notes if a route leads to a store. With a new route, its copies ask at once.
     pub(crate) fn set_reachable(&mut self, site: Option<&SiteName>, is_reachable: bool) {
+        self.set_peer_reachable(site, is_reachable);
         let store = SiteName::store_name(site);
         if !is_reachable {
             self.sources.unreachable.insert(store.to_owned());
@@ -47,7 +48,7 @@ impl Keeper {
 
     /// Takes a message that the store `from` has sent to the reply key of a request. Only the latest request counts.
     pub(crate) fn copied(&mut self, from: Option<&SiteName>, key: &str, headers: &[u8], payload: Bytes) {
-        if self.answer_claim(from, key, &payload) {
+        if self.answer_peer(from, key, &payload) || self.answer_claim(from, key, &payload) {
             return;
         }
         let Some((id, number)) = parse_key(key) else { return };

@@ -24,8 +24,14 @@ pub(super) fn begin(home: &mut Home, subject: &str, payload: &str) -> Step {
 fn begin_with(home: &mut Home, subject: &str, headers: &'static str, payload: &str) -> Step {
     let reply = Some(Address { inbox: Arc::from(subject), origin: BrokerIndex(1), token: 2 });
     let payload = Bytes::from(payload.to_owned());
-    let operation =
-        Operation { subject: subject.into(), headers: headers.into(), payload, reply, rights: Arc::new(All) };
+    let operation = Operation {
+        subject: subject.into(),
+        headers: headers.into(),
+        payload,
+        reply,
+        rights: Arc::new(All),
+        mqtt: None,
+    };
     loop {
         match home.keeper.step(Some(&operation), home.now()) {
             Step::Missing(range) => home.read(range),

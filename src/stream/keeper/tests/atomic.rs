@@ -63,6 +63,7 @@ fn no_commit_has_a_part_of_a_batch_or_its_jobs_alone() {
         payload: Bytes::new(),
         reply: None,
         rights: Arc::new(All),
+        mqtt: None,
     };
     let mut states = Vec::new();
     home.keeper.cache.evict();

@@ -162,6 +162,7 @@ fn put_all(home: &mut Home, keys: impl Iterator<Item = usize>) -> (usize, u64) {
         payload: Bytes::new(),
         reply: None,
         rights: Arc::new(All),
+        mqtt: None,
     };
     let operations: Vec<_> = keys.map(put).collect();
     home.run(None);

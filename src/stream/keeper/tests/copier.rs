@@ -77,6 +77,7 @@ impl Copier {
             payload: self.request.encode().into(),
             reply: Some(Address { inbox: "$JS.FC.COPY.1".into(), origin: BrokerIndex(3), token: 4 }),
             rights: Arc::clone(&self.rights),
+            mqtt: None,
         }))
     }
 

@@ -17,7 +17,8 @@ pub(super) fn fill(home: &mut Home, subjects: impl Iterator<Item = String>) {
     for (number, subject) in subjects.enumerate() {
         let rights = Arc::clone(&rights);
         let empty = Bytes::new;
-        let operation = Operation { subject: subject.into(), headers: empty(), payload: empty(), reply: None, rights };
+        let operation =
+            Operation { subject: subject.into(), headers: empty(), payload: empty(), reply: None, rights, mqtt: None };
         loop {
             match home.keeper.step(Some(&operation), home.now()) {
                 Step::Missing(range) => home.read(range),

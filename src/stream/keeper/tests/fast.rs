@@ -12,8 +12,14 @@ fn home() -> Home {
 /// Sends a message whose reply subject ends with `tail`, and returns the answers.
 fn send(home: &mut Home, tail: &str, payload: &'static str) -> Vec<Value> {
     let reply = Some(Address { inbox: format!("_INBOX.id.2.{tail}.$FI").into(), origin: BrokerIndex(1), token: 2 });
-    let operation =
-        Operation { subject: "S".into(), headers: Bytes::new(), payload: payload.into(), reply, rights: Arc::new(All) };
+    let operation = Operation {
+        subject: "S".into(),
+        headers: Bytes::new(),
+        payload: payload.into(),
+        reply,
+        rights: Arc::new(All),
+        mqtt: None,
+    };
     home.run(Some(&operation)).iter().map(|answer| serde_json::from_slice(&answer.payload).unwrap()).collect()
 }
 

@@ -26,6 +26,7 @@ fn send_as(home: &mut Home, token: u64, subject: &str, headers: &'static str, pa
         payload: payload.into(),
         reply,
         rights: Arc::new(All),
+        mqtt: None,
     };
     home.run(Some(&operation))
 }

@@ -259,6 +259,7 @@ fn a_migrated_message_keeps_its_headers_and_is_no_letter() {
         payload,
         reply: None,
         rights,
+        mqtt: None,
     }));
     home.ask("MIGRATE.OPEN.M", &json!({ "last_seq": 1 }));
     assert!(home.stored("M", 1).1.contains("Glocal-Dead-Subject: S\r\nGlocal-Dead-Stream: S"));
@@ -370,8 +371,14 @@ fn no_answer_tells_whether_a_denied_name_is_retained() {
     let send = |home: &mut Home, subject: &str, payload: Vec<u8>| {
         let reply = Some(Address { inbox: Arc::from("_INBOX.test"), origin: BrokerIndex(1), token: 2 });
         let rights = Arc::clone(&home.rights);
-        let operation =
-            Operation { subject: subject.into(), headers: Bytes::new(), payload: payload.into(), reply, rights };
+        let operation = Operation {
+            subject: subject.into(),
+            headers: Bytes::new(),
+            payload: payload.into(),
+            reply,
+            rights,
+            mqtt: None,
+        };
         home.run(Some(&operation)).remove(0).payload
     };
     let answers_with = |name: &str| {

@@ -131,7 +131,8 @@ fn flood(home: &mut Home, count: usize, subject: impl Fn(usize) -> String, paylo
         let reply = Some(Address { inbox: Arc::from("_INBOX.flood"), origin: BrokerIndex(1), token: 2 });
         let subject = subject(number).into();
         let rights = Arc::new(All);
-        let operation = Operation { subject, headers: Bytes::new(), payload: payload.into(), reply, rights };
+        let operation =
+            Operation { subject, headers: Bytes::new(), payload: payload.into(), reply, rights, mqtt: None };
         loop {
             match home.keeper.step(Some(&operation), home.now()) {
                 Step::Missing(range) => home.read(range),

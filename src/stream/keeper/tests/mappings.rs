@@ -35,7 +35,7 @@ fn republished(home: &mut Home) -> Vec<(Arc<str>, Answer)> {
 fn circulate(home: &mut Home) {
     for _ in 0..20 {
         for (subject, Answer { headers, payload, .. }) in republished(home) {
-            home.run(Some(&Operation { subject, headers, payload, reply: None, rights: Arc::new(Store) }));
+            home.run(Some(&Operation { subject, headers, payload, reply: None, rights: Arc::new(Store), mqtt: None }));
         }
     }
     assert!(republished(home).is_empty(), "a message goes round for ever");

@@ -46,8 +46,14 @@ fn store(home: &mut Home, parcel: &Parcel) -> Value {
     let reply = Some(Address { inbox: "_INBOX.test".into(), origin: BrokerIndex(1), token: 2 });
     let subject = "$JS.API.MIGRATE.STORE.S".into();
     let rights = Arc::clone(&home.rights);
-    let answers =
-        home.run(Some(&Operation { subject, headers: Bytes::new(), payload: parcel.encode(), reply, rights }));
+    let answers = home.run(Some(&Operation {
+        subject,
+        headers: Bytes::new(),
+        payload: parcel.encode(),
+        reply,
+        rights,
+        mqtt: None,
+    }));
     serde_json::from_slice(&answers[0].payload).unwrap()
 }
 

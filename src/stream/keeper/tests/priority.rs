@@ -15,7 +15,14 @@ fn pull(home: &mut Home, worker: &str, more: Value) -> Vec<Answer> {
     let body = answers::merged(json!({ "batch": 2, "group": "g" }), more).to_string();
     let reply = Some(Address { inbox: worker.into(), origin: BrokerIndex(1), token: 2 });
     let subject = "$JS.API.CONSUMER.MSG.NEXT.S.c".into();
-    home.run(Some(&Operation { subject, headers: Bytes::new(), payload: body.into(), reply, rights: Arc::new(All) }))
+    home.run(Some(&Operation {
+        subject,
+        headers: Bytes::new(),
+        payload: body.into(),
+        reply,
+        rights: Arc::new(All),
+        mqtt: None,
+    }))
 }
 
 /// Publishes a message, and returns the deliveries that follow.

@@ -36,6 +36,7 @@ impl Listener {
             payload: payload.to_owned().into(),
             reply: Some(self.address()),
             rights: Arc::clone(&home.rights),
+            mqtt: None,
         };
         home.run(Some(&operation))
     }

@@ -26,8 +26,14 @@ impl Home {
     fn ask_for_device(&mut self, subject: &str, payload: Vec<u8>) -> Bytes {
         let reply = Some(Address { inbox: Arc::from("$MQTT.answer.c1"), origin: BrokerIndex(1), token: 2 });
         let rights = Arc::clone(&self.rights);
-        let operation =
-            Operation { subject: subject.into(), headers: Bytes::new(), payload: payload.into(), reply, rights };
+        let operation = Operation {
+            subject: subject.into(),
+            headers: Bytes::new(),
+            payload: payload.into(),
+            reply,
+            rights,
+            mqtt: None,
+        };
         let mut answers = self.run(Some(&operation));
         answers.retain(|answer| matches!(answer.target, Target::Requester { .. }));
         assert_eq!(answers.len(), 1, "{subject}");

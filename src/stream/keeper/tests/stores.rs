@@ -173,6 +173,7 @@ impl Stores {
                     payload: answer.payload,
                     reply: Some(Address { inbox, origin: BrokerIndex(5), token: from as u64 }),
                     rights: self.sender.clone().unwrap_or_else(|| Arc::clone(&self.peer) as Arc<dyn Rights>),
+                    mqtt: None,
                 }))
             }
             Target::Requester { to, .. } => {
@@ -180,7 +181,7 @@ impl Stores {
                 home.keeper.copied(site(from).as_ref(), key, &answer.headers, answer.payload);
                 home.run(None)
             }
-            Target::Subject(_) | Target::Republished(_) => unreachable!(),
+            Target::Subject(_) | Target::Republished(_) | Target::Broker(_) => unreachable!(),
         }
     }
 

@@ -143,6 +143,7 @@ const fn explain_drop(reason: DropReason) -> (&'static str, &'static str) {
             "An MQTT client is away. Its session keeps only messages with QoS 1 and 2, and only as many as fit.",
             "sessions --sort drops",
         ),
+        R::Revoked => ("A queued MQTT message was dropped, because its publisher has lost the right to it.", "status"),
         R::Unasked => ("A request of another tenant was answered twice or too late, or has lost its grant.", "top"),
         R::BadTarget | R::Malformed => ("A neighbour has sent a wrong frame.", "edges"),
         R::Late | R::Gone | R::Early | R::Repeat | R::Unsaid => {

@@ -26,7 +26,9 @@ function badge(state) {
   const levels = { ok: "good", up: "good", paused: "neutral", unknown: "neutral", unused: "neutral", full: "warning", "giving-up": "warning" };
   /** @type {Record<string, string>} */
   const ofCopies = { current: "good", copying: "good", connecting: "neutral", unreachable: "warning" };
-  const level = levels[state] ?? ofCopies[state] ?? "critical";
+  /** @type {Record<string, string>} */
+  const ofDevices = { connected: "good", absent: "neutral" };
+  const level = levels[state] ?? ofCopies[state] ?? ofDevices[state] ?? "critical";
   return html("span", { class: `badge ${level}` }, state);
 }
 
@@ -109,6 +111,8 @@ export const VIEWS = [
         { key: "tenant", title: "Tenant", isFixed: true },
         { key: "agent", title: "Agent", isFixed: true },
         { key: "remote", title: "Address", isFixed: true },
+        { key: "protocol", title: "Protocol", isFixed: true },
+        { key: "client", title: "Client id", isFixed: true },
         { key: "messages", title: "Publishes/s", number: rate },
         { key: "bytes", title: "Payload", number: bytesPerSecond },
         { key: "received", title: "Received/s", number: rate },
@@ -185,6 +189,28 @@ export const VIEWS = [
         { key: "silence", title: "No contact for", number: duration },
         { key: "missed", title: "Missed", number: count, isBad: isAny },
         { key: "restarts", title: "Restarts", number: count },
+      ],
+    },
+  },
+  {
+    name: "devices",
+    title: "Devices",
+    charts: [],
+    table: {
+      name: "devices",
+      title: "Stored MQTT sessions on this broker",
+      hint: "Tenant, agent, client id, store or state",
+      sort: "backlog",
+      columns: [
+        { key: "tenant", title: "Tenant", text: sessionsOf },
+        { key: "agent", title: "Agent" },
+        { key: "client", title: "Client id" },
+        { key: "peer", title: "Other store" },
+        { key: "state", title: "State", text: badge },
+        { key: "absent", title: "Absent for", number: duration },
+        { key: "waiting", title: "Messages", number: count },
+        { key: "backlog", title: "Backlog", number: bytes },
+        { key: "dropped", title: "Dropped", number: count, isBad: isAny },
       ],
     },
   },

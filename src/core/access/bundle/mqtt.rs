@@ -1,0 +1,82 @@
+//! Terms on which the stores of a tenant keep its MQTT sessions. Only the fabric's operator sets them.
+
+use std::fmt;
+
+use bytes::{Buf as _, BufMut as _};
+
+use super::extensions::STORED_MQTT;
+use super::{Extension, Section};
+use crate::limits::{
+    MQTT_BACKLOG_BYTES_DEFAULT, MQTT_BACKLOG_MESSAGES_DEFAULT, MQTT_QUOTA_PERCENT_DEFAULT, MQTT_SESSION_SECONDS_DEFAULT,
+};
+
+/// Limits of the stored sessions and retained messages at each store of a tenant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MqttTerms {
+    /// Longest time for which a session outlives its connection.
+    pub session_seconds: u32,
+    /// Maximum number of messages that wait for one session.
+    pub backlog_messages: u32,
+    /// Maximum size of these messages in bytes.
+    pub backlog_bytes: u64,
+    /// Part of the store's quota for all queues.
+    pub queues_percent: u8,
+    /// Part of the store's quota for retained messages.
+    pub retained_percent: u8,
+    /// Part of that for the retained messages of one agent.
+    pub retained_agent_percent: u8,
+}
+
+impl Default for MqttTerms {
+    fn default() -> Self {
+        Self {
+            session_seconds: MQTT_SESSION_SECONDS_DEFAULT,
+            backlog_messages: MQTT_BACKLOG_MESSAGES_DEFAULT,
+            backlog_bytes: MQTT_BACKLOG_BYTES_DEFAULT,
+            queues_percent: MQTT_QUOTA_PERCENT_DEFAULT,
+            retained_percent: MQTT_QUOTA_PERCENT_DEFAULT,
+            retained_agent_percent: MQTT_QUOTA_PERCENT_DEFAULT,
+        }
+    }
+}
+
+impl Section {
+    /// Returns the terms of stored MQTT sessions. Returns `None` if the sessions are in memory. Later releases may add bytes.
+    #[must_use]
+    pub fn mqtt(&self) -> Option<MqttTerms> {
+        let mut bytes = self.extension(STORED_MQTT)?;
+        Some(MqttTerms {
+            session_seconds: bytes.try_get_u32_le().ok()?,
+            backlog_messages: bytes.try_get_u32_le().ok()?,
+            backlog_bytes: bytes.try_get_u64_le().ok()?,
+            queues_percent: bytes.try_get_u8().ok()?,
+            retained_percent: bytes.try_get_u8().ok()?,
+            retained_agent_percent: bytes.try_get_u8().ok()?,
+        })
+    }
+
+    /// Sets [`Self::mqtt`].
+    pub fn set_mqtt(&mut self, terms: Option<MqttTerms>) {
+        self.extensions.retain(|extension| extension.kind != STORED_MQTT);
+        let Some(terms) = terms else { return };
+        let mut bytes = Vec::new();
+        bytes.put_u32_le(terms.session_seconds);
+        bytes.put_u32_le(terms.backlog_messages);
+        bytes.put_u64_le(terms.backlog_bytes);
+        bytes.put_slice(&[terms.queues_percent, terms.retained_percent, terms.retained_agent_percent]);
+        self.extensions.push(Extension { kind: STORED_MQTT, critical: false, bytes });
+        self.extensions.sort_by_key(|extension| extension.kind);
+    }
+}
+
+impl fmt::Display for MqttTerms {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { session_seconds, backlog_messages, backlog_bytes, queues_percent, retained_percent, .. } = self;
+        write!(
+            f,
+            "stored for {session_seconds} s, each with at most {backlog_messages} messages and {backlog_bytes} bytes; "
+        )?;
+        write!(f, "{queues_percent} % of the quota for queues, and {retained_percent} % for retained messages, ")?;
+        write!(f, "of which {} % for one agent", self.retained_agent_percent)
+    }
+}

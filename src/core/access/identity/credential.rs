@@ -1,0 +1,86 @@
+//! Identity of a client, for checks long after its connection has ended.
+
+use bytes::{Buf as _, BufMut as _};
+
+use super::{KeyId, LeafName, Principal, Role};
+use crate::name::{Label, TenantId};
+use crate::time::UnixTime;
+
+/// Names of a client, and the facts about its certificate by which it can be revoked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Credential {
+    /// The certificate. Its end is not recorded.
+    pub leaf: LeafName,
+    /// Key that has issued it, or zeros if only the client's own broker knows that.
+    pub issuer: KeyId,
+}
+
+impl Credential {
+    /// Returns the encoded credential of a principal: four texts after one byte of length, and then issuer and start of its
+    /// certificate, if they are known.
+    #[must_use]
+    pub fn encode(principal: &Principal) -> Vec<u8> {
+        let Principal { tenant, region, agent, serial, issuer, not_before, .. } = principal;
+        let [region, agent] = [region, agent].map(|label| label.as_ref().map_or("", Label::as_str).as_bytes());
+        let mut out = Vec::with_capacity(128);
+        for text in [tenant.as_str().as_bytes(), region, agent, serial.as_deref().unwrap_or_default()] {
+            let length = u8::try_from(text.len()).unwrap_or(u8::MAX);
+            out.put_u8(length);
+            out.extend(text.iter().take(length.into()));
+        }
+        if let Some((issuer, not_before)) = issuer.zip(*not_before) {
+            out.put_slice(&issuer.0);
+            out.put_i64(not_before.0);
+        }
+        out
+    }
+
+    /// Reverses [`Self::encode`]. A certificate whose start is not known was issued before `used`, the time of its use.
+    #[must_use]
+    pub fn decode(mut rest: &[u8], used: UnixTime) -> Option<Self> {
+        let mut text = || {
+            let length = rest.try_get_u8().ok()?;
+            rest.split_off(..usize::from(length))
+        };
+        let label = |bytes: &[u8]| Label::parse(std::str::from_utf8(bytes).ok()?).ok();
+        let tenant = TenantId::parse(std::str::from_utf8(text()?).ok()?).ok()?;
+        let region = label(text()?);
+        let agent = label(text()?);
+        let serial = text()?.to_vec();
+        let (issuer, not_before) = match rest.split_first_chunk() {
+            Some((issuer, mut start)) => (KeyId(*issuer), UnixTime(start.try_get_i64().ok()?)),
+            None => (KeyId([0; 32]), used),
+        };
+        let leaf = LeafName { tenant, region, agent, node: None, serial, not_before, not_after: UnixTime(i64::MAX) };
+        Some(Self { leaf, issuer })
+    }
+
+    /// Returns the client as a principal. `role` is that of its tenant.
+    #[must_use]
+    pub fn principal(&self, role: Role) -> Principal {
+        let LeafName { tenant, region, agent, .. } = &self.leaf;
+        Principal::announced(tenant.clone(), region.clone(), agent.clone()).in_role(role)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Fingerprint;
+    use super::*;
+
+    #[test]
+    fn a_credential_keeps_what_a_revocation_needs() {
+        let tenant = TenantId::parse("acme").unwrap();
+        let [region, agent] = ["east", "alice"].map(|text| Label::parse(text).ok());
+        let (not_before, not_after) = (UnixTime(5), UnixTime(i64::MAX));
+        let leaf = LeafName { tenant, region, agent, node: None, serial: vec![1, 2], not_before, not_after };
+        let principal = Principal::from_leaf(leaf.clone(), Role::Tenant, KeyId([7; 32]), Fingerprint([8; 32]));
+        let local = Credential::decode(&Credential::encode(&principal), UnixTime(9)).unwrap();
+        assert_eq!(local, Credential { leaf, issuer: KeyId([7; 32]) });
+
+        let announced = local.principal(Role::Tenant);
+        let remote = Credential::decode(&Credential::encode(&announced), UnixTime(9)).unwrap();
+        assert_eq!((remote.principal(Role::Tenant), remote.leaf.not_before), (announced, UnixTime(9)));
+        assert_eq!(Credential::decode(b"", UnixTime(9)), None);
+    }
+}

@@ -1,0 +1,144 @@
+//! Messages in the queues of a session store, and the mark on their live copies.
+//!
+//! The encoding is stored, and travels between stores. All numbers are big-endian.
+
+use bytes::{Buf as _, BufMut as _};
+
+use super::stored::Takers;
+
+/// Header of a live copy that some MQTT sessions must ignore, because they get the message from a session store.
+pub const QUEUED_HEADER: &str = "Glocal-Mqtt-Queued";
+
+const WILL: u8 = 1 << 2;
+const GREETING: u8 = 1 << 3;
+const RETAINED: u8 = 1 << 4;
+
+/// Connection that has retained a message.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Writer {
+    /// Hash of its agent and client id.
+    pub client: u64,
+    /// Number that tells it from the other connections of this client.
+    pub connection: u32,
+    /// Its age at the publish. Unlike a time, an age needs no common clock.
+    pub age_ms: u64,
+}
+
+/// Message for MQTT sessions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Message<'m> {
+    /// QoS of the publish.
+    pub qos: u8,
+    /// True for a will.
+    pub is_will: bool,
+    /// True for the first messages of a connection. They announce a device, so a slow link does not drop them.
+    pub is_greeting: bool,
+    /// Present if the message is retained.
+    pub writer: Option<Writer>,
+    /// An encoded [`crate::access::identity::Credential`] of the publisher, or empty for a store.
+    pub author: &'m [u8],
+    /// Raw name.
+    pub name: &'m str,
+    /// Reply subject, or empty.
+    pub reply: &'m [u8],
+    /// Header block, or empty.
+    pub headers: &'m [u8],
+    /// Payload.
+    pub payload: &'m [u8],
+}
+
+impl<'m> Message<'m> {
+    /// Returns a byte of flags, the writer, four parts after their lengths, and the payload.
+    pub fn encode(&self) -> Vec<u8> {
+        let parts = [self.author, self.name.as_bytes(), self.reply, self.headers];
+        let writer_bytes = if self.writer.is_some() { 20 } else { 0 };
+        let part_bytes: usize = parts.iter().map(|part| 2 + part.len()).sum();
+        let mut out = Vec::with_capacity(1 + writer_bytes + part_bytes + self.payload.len());
+
+        let flag = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
+        let kind = flag(self.is_will, WILL) | flag(self.is_greeting, GREETING);
+        out.put_u8(self.qos | kind | flag(self.writer.is_some(), RETAINED));
+        if let Some(writer) = self.writer {
+            out.put_u64(writer.client);
+            out.put_u32(writer.connection);
+            out.put_u64(writer.age_ms);
+        }
+        for part in parts {
+            // The limits of names and headers are below 64 KiB.
+            out.put_u16(u16::try_from(part.len()).unwrap_or(u16::MAX));
+            out.put_slice(part);
+        }
+        out.put_slice(self.payload);
+        out
+    }
+
+    /// Reverses [`Self::encode`]. Returns `None` for other bytes.
+    #[must_use]
+    pub fn decode(mut rest: &'m [u8]) -> Option<Self> {
+        let flags = rest.try_get_u8().ok()?;
+        let qos = Some(flags & 3).filter(|qos| *qos <= 2)?;
+        let mut writer = None;
+        if flags & RETAINED != 0 {
+            let client = rest.try_get_u64().ok()?;
+            let connection = rest.try_get_u32().ok()?;
+            writer = Some(Writer { client, connection, age_ms: rest.try_get_u64().ok()? });
+        }
+        let mut part = || {
+            let length = rest.try_get_u16().ok()?;
+            rest.split_off(..usize::from(length))
+        };
+        let author = part()?;
+        let name = std::str::from_utf8(part()?).ok()?;
+        let reply = part()?;
+        let headers = part()?;
+        let is_will = flags & WILL != 0;
+        let is_greeting = flags & GREETING != 0;
+        Some(Self { qos, is_will, is_greeting, writer, author, name, reply, headers, payload: rest })
+    }
+}
+
+/// Returns a header block whose last header is the mark. The mark names the publisher's session, so it has no effect if a
+/// subscriber publishes the same headers again. A store itself has the number 0.
+#[must_use]
+pub fn marked(block: &[u8], takers: Takers, session: u64) -> Vec<u8> {
+    let start = block.strip_suffix(b"\r\n").unwrap_or(b"NATS/1.0\r\n");
+    let letter = if takers == Takers::All { 'a' } else { 'p' };
+    [start, format!("{QUEUED_HEADER}: {letter}{session:x}\r\n\r\n").as_bytes()].concat()
+}
+
+/// Returns the sessions that must ignore a live copy, and the number in its mark.
+#[inline]
+#[must_use]
+pub fn mark_of(block: &[u8]) -> Option<(Takers, u64)> {
+    let lines = block.strip_suffix(b"\r\n\r\n")?;
+    let last = lines.get(memchr::memrchr(b'\n', lines)? + 1..)?;
+    let (letter, number) = last.strip_prefix(QUEUED_HEADER.as_bytes())?.strip_prefix(b": ")?.split_first()?;
+    let session = u64::from_str_radix(std::str::from_utf8(number).ok()?, 16).ok()?;
+    Some((if *letter == b'a' { Takers::All } else { Takers::Persistent }, session))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_returns_unchanged_and_a_cut_one_is_refused() {
+        let writer = Some(Writer { client: 1, connection: 2, age_ms: 3 });
+        let plain = Message { qos: 2, author: b"A", name: "a.b", reply: b"r", headers: b"h", ..Message::default() };
+        for message in [plain, Message { writer, is_will: true, is_greeting: true, payload: b"42", ..plain }] {
+            let encoded = message.encode();
+            assert_eq!((Message::decode(&encoded), encoded.capacity()), (Some(message), encoded.len()));
+            assert!((0..encoded.len() - message.payload.len()).all(|end| Message::decode(&encoded[..end]).is_none()));
+        }
+    }
+
+    #[test]
+    fn only_the_last_header_is_a_mark() {
+        let once = marked(b"", Takers::All, 0xab);
+        assert_eq!(once, b"NATS/1.0\r\nGlocal-Mqtt-Queued: aab\r\n\r\n");
+        assert_eq!(mark_of(&once), Some((Takers::All, 0xab)));
+        assert_eq!(mark_of(&marked(&once, Takers::Persistent, 7)), Some((Takers::Persistent, 7)));
+        assert_eq!(mark_of(b"NATS/1.0\r\nGlocal-Mqtt-Queued: a1\r\nA: b\r\n\r\n"), None);
+        assert_eq!(mark_of(b""), None);
+    }
+}

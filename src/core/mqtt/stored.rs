@@ -1,0 +1,297 @@
+//! Requests and events between an MQTT connection and the session store of its own broker.
+//!
+//! A *session store* is the part of a tenant's store that keeps persistent sessions, their queues and the retained messages. Both
+//! ends are in one process, so no client and no other broker can make a [`Request`].
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::count::Drop as DropReason;
+use crate::name::RawFilter;
+
+/// Subject of the requests whose refusal their sender can act on.
+pub const REFUSABLE_SUBJECT: &str = "$JS.API.GLOCAL.MQTT.SESSION";
+
+/// Subject of the other requests. They wait for a slow store, and are repeated after a failed commit.
+pub const PATIENT_SUBJECT: &str = "$JS.MQTT.SESSION";
+
+/// Number of packet ids for the entries of a queue. The higher ids are for messages that are not stored.
+pub const STORED_PACKET_IDS: u16 = 32_767;
+
+/// Returns the packet id of an entry. It is the same after a restart, as QoS 2 requires.
+#[must_use]
+pub fn packet_id(seq: u64) -> u16 {
+    u16::try_from(seq % u64::from(STORED_PACKET_IDS)).unwrap_or(0) + 1
+}
+
+/// State of a tenant's session store on this broker.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum StoreState {
+    /// This broker has none. Sessions are in memory, and retained messages at the home.
+    #[default]
+    Off,
+    /// Its sessions are not known yet, so publishers must wait.
+    Opening,
+    /// It works.
+    Open,
+    /// It can queue nothing now. Clients without a stored session go on without it.
+    Degraded,
+}
+
+impl StoreState {
+    /// All states, in the order of their numbers.
+    pub const ALL: [Self; 4] = [Self::Off, Self::Opening, Self::Open, Self::Degraded];
+}
+
+/// MQTT sessions that get a message from the session store, and so ignore its live copy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Takers {
+    /// No session.
+    #[default]
+    None,
+    /// Persistent sessions with a subscription of QoS 1 or 2.
+    Persistent,
+    /// All sessions that the store knows.
+    All,
+}
+
+/// Interest of a session store in a name or filter, as a set.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Interest(pub u8);
+
+impl Interest {
+    /// Nobody wants the name.
+    pub const NONE: Self = Self(0);
+    /// A persistent session at this store wants it with QoS 1 or 2.
+    pub const HERE: Self = Self(1);
+    /// An MQTT session at another store wants it.
+    pub const PEER: Self = Self(2);
+    /// A persistent session at another store wants it with QoS 1 or 2.
+    pub const PERSISTENT_AT_PEER: Self = Self(4);
+
+    /// Returns true if the sets have a common member.
+    #[must_use]
+    pub const fn has(self, other: Self) -> bool {
+        self.0 & other.0 != 0
+    }
+
+    /// Returns the union of two sets.
+    #[must_use]
+    pub const fn with(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+}
+
+/// One period in which a connection uses the session store. Requests and events of earlier periods are ignored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Attachment {
+    /// Number of the session at its broker.
+    pub session: u64,
+    /// Number of the period within that session.
+    pub attempt: u32,
+}
+
+/// Subscription of a client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Subscription {
+    /// Filter as the client wrote it.
+    pub text: Box<str>,
+    /// Filters of names that match the same topics and do not overlap. A shared subscription has none: it stays live.
+    pub filters: Box<[RawFilter]>,
+    /// Byte of options, as in a `SUBSCRIBE` of MQTT 5.
+    pub options: u8,
+    /// Subscription identifier, or 0.
+    pub id: u32,
+    /// True if the messages get the header with their sender.
+    pub wants_sender: bool,
+}
+
+impl Subscription {
+    /// Returns the highest QoS of its messages.
+    pub const fn qos(&self) -> u8 {
+        self.options & 3
+    }
+
+    /// Returns true for No Local.
+    pub const fn skips_own(&self) -> bool {
+        self.options & 4 != 0
+    }
+
+    /// Returns true for Retain As Published.
+    pub const fn keeps_retain_flag(&self) -> bool {
+        self.options & 8 != 0
+    }
+
+    /// Returns the Retain Handling: 0 for always, 1 for a new subscription, 2 for never.
+    pub const fn retain_handling(&self) -> u8 {
+        self.options >> 4 & 3
+    }
+}
+
+/// Will of a persistent session.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Will {
+    /// An encoded [`super::message::Message`].
+    pub message: Bytes,
+    /// Will Delay Interval.
+    pub delay_seconds: u32,
+}
+
+/// Contents of [`Request::Open`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Open {
+    /// Agent and client id.
+    pub key: Arc<str>,
+    /// An encoded [`crate::access::identity::Credential`] of the client.
+    pub credential: Bytes,
+    /// Number that tells this connection from others with the same key.
+    pub connection: u32,
+    /// True if an earlier session must end.
+    pub is_clean: bool,
+    /// Time for which the session outlives the connection.
+    pub expiry_seconds: u32,
+    /// Will, which the store publishes if the broker is killed.
+    pub will: Option<Will>,
+}
+
+/// Contents of [`Request::Publish`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Publish {
+    /// An encoded [`super::message::Message`].
+    pub message: Bytes,
+    /// Receivers at this store.
+    pub here: Takers,
+    /// Receivers at other stores.
+    pub elsewhere: Takers,
+    /// Key of the publisher's session, if it speaks MQTT.
+    pub key: Option<Arc<str>>,
+    /// Packet id, if the message has QoS 2 and the session is persistent. A message with the same id is a repeat until its release.
+    pub packet_id: Option<u16>,
+}
+
+/// Request to a session store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Request {
+    /// Begins or resumes a session. The answer is [`Event::Opened`] or [`Event::Declined`].
+    Open(Attachment, Open),
+    /// Adds or replaces subscriptions, each with true if it needs the retained messages. The answer is [`Event::Subscribed`].
+    Subscribe(Attachment, Vec<(Subscription, bool)>),
+    /// Ends the subscriptions with these texts. The answer is [`Event::Subscribed`].
+    Unsubscribe(Attachment, Vec<Box<str>>),
+    /// Reports the client's answers to deliveries.
+    Acknowledge(Attachment, Vec<Acknowledgement>),
+    /// Ends the period. The session stays for this many seconds.
+    Close(Attachment, u32),
+    /// Ends the session with this key, unless it has a connection.
+    Discard(Arc<str>),
+    /// Deletes the will of a session and a connection.
+    EndWill(Arc<str>, u32),
+    /// Queues a message for its receivers, and retains it if it asks for that. The answer goes to the reply subject.
+    Publish(Publish),
+    /// Frees the packet id of a publish of a session. The answer is [`Event::Released`], if there is an attachment for it.
+    Release(Arc<str>, u16, Option<Attachment>),
+}
+
+impl Request {
+    /// Returns the subject under which the store gets the request.
+    pub const fn subject(&self) -> &'static str {
+        if matches!(self, Self::Open(..) | Self::Publish(_)) { REFUSABLE_SUBJECT } else { PATIENT_SUBJECT }
+    }
+
+    /// Returns true if the request must stay behind earlier publishes of its session.
+    pub const fn follows_publishes(&self) -> bool {
+        matches!(self, Self::Publish(_) | Self::EndWill(..) | Self::Release(..))
+    }
+
+    /// Returns the approximate size of the request in bytes.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Open(_, open) => open.key.len() + open.will.as_ref().map_or(0, |will| will.message.len()),
+            Self::Subscribe(_, added) => added.iter().map(|(sub, _)| 3 * sub.text.len() + size_of_val(sub)).sum(),
+            Self::Unsubscribe(_, texts) => texts.iter().map(|text| text.len() + size_of_val(text)).sum(),
+            Self::Acknowledge(_, list) => size_of_val(list.as_slice()),
+            Self::Publish(publish) => publish.message.len(),
+            Self::Close(..) | Self::Discard(_) | Self::EndWill(..) | Self::Release(..) => 0,
+        }
+    }
+}
+
+/// Step of a delivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Acknowledgement {
+    /// The entry with this sequence needs nothing more.
+    Done(u64),
+    /// The client has sent `PUBREC` for the entry with this sequence. The answer is [`Event::Received`].
+    Received(u64),
+    /// The client has sent `PUBCOMP` for this packet id.
+    Complete(u16),
+}
+
+/// Entry of a session's queue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Delivery {
+    /// Sequence in the queue.
+    pub seq: u64,
+    /// QoS of the delivery.
+    pub qos: u8,
+    /// Retain flag of the delivery.
+    pub is_retained: bool,
+    /// True if the message gets the header with its sender.
+    pub wants_sender: bool,
+    /// True if an earlier connection may have got it.
+    pub is_repeat: bool,
+    /// Time that the message has spent in queues.
+    pub age_seconds: u32,
+    /// Subscription identifiers, four bytes each.
+    pub ids: Bytes,
+    /// An encoded [`super::message::Message`].
+    pub message: Bytes,
+}
+
+/// Contents of [`Event::Opened`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Opened {
+    /// True if the session existed.
+    pub is_present: bool,
+    /// True if the session is on disk.
+    pub is_persistent: bool,
+    /// Its subscriptions.
+    pub subscriptions: Vec<Subscription>,
+    /// Packet ids of deliveries that need a `PUBREL`.
+    pub releasing: Vec<u16>,
+}
+
+/// Event for one attachment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Event {
+    /// The session is open.
+    Opened(Box<Opened>),
+    /// This broker has no session store, or none yet.
+    Declined,
+    /// The period has ended. A persistent session is as the last commit has left it.
+    Detached,
+    /// A change of subscriptions is in force, except those with these texts, for which there is no room.
+    Subscribed(Vec<Box<str>>),
+    /// A message for the client.
+    Delivery(Box<Delivery>),
+    /// The delivery with this packet id will not be repeated, so its `PUBREL` may leave.
+    Received(u16),
+    /// The packet id of a publish is free, so its `PUBCOMP` may leave.
+    Released(u16),
+}
+
+/// Result of a session store for its own broker.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Notice {
+    /// An event for a connection.
+    Event(Attachment, Event),
+    /// The rows were read. The store has exactly these interests.
+    Loaded(Vec<(RawFilter, Interest)>),
+    /// The interest in a filter has changed.
+    Interest(RawFilter, Interest),
+    /// The state has changed.
+    State(StoreState),
+    /// A number of messages were dropped.
+    Dropped(DropReason, u64),
+}

@@ -1,0 +1,213 @@
+//! Copies of messages for the session store of this broker, which gives them to MQTT sessions here and at other stores.
+//!
+//! A session that gets a message from a store must ignore its live copy. At this broker, the delivery knows these sessions. For other
+//! brokers, the live copy has a [mark](glocal_core::mqtt::message::marked).
+
+use std::sync::Arc;
+
+use glocal_core::access::identity::{Credential, Principal, Role};
+use glocal_core::count::Drop as DropReason;
+use glocal_core::limits::HEADERS_BYTES_MAX;
+use glocal_core::mqtt::message::{self, Writer, mark_of};
+use glocal_core::mqtt::stored::{Interest, Publish, Request, StoreState, Takers};
+use glocal_core::queue::session::{SessionHandle, Subscription};
+use glocal_core::table::Match;
+use glocal_core::time::Time;
+use glocal_wire::mqtt::headers::Facts;
+use glocal_wire::mqtt::{Qos, names};
+
+use crate::message::asked::Asked;
+use crate::message::{Full, Message};
+use crate::shared::Shared;
+
+/// Room for the mark in a header block, in bytes.
+const MARK_BYTES: usize = 64;
+
+/// Facts about the publish of an MQTT client that only its session knows.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MqttFacts<'m> {
+    pub(crate) key: &'m Arc<str>,
+    pub(crate) qos: Qos,
+    pub(crate) is_will: bool,
+    pub(crate) is_greeting: bool,
+    /// Present if the session store must retain the message.
+    pub(crate) writer: Option<Writer>,
+    /// True if a message with QoS 0 must keep its order with the connection's will and retained messages.
+    pub(crate) is_ordered: bool,
+    /// True if clean sessions here get the message from the store, too.
+    pub(crate) is_for_all: bool,
+    /// Packet id by which the store knows a repeat.
+    pub(crate) packet_id: Option<u16>,
+}
+
+/// Sessions that get a message from session stores.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Queued {
+    pub(crate) here: Takers,
+    pub(crate) elsewhere: Takers,
+}
+
+/// Decision about the copy for the session store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Plan {
+    /// It gets none.
+    Live,
+    /// It has not read its sessions yet. The publisher must wait.
+    Undecided,
+    Queue(Queued),
+}
+
+/// Message that enters at this broker, with its publisher.
+#[derive(Clone, Copy)]
+pub(crate) struct Entering<'e> {
+    pub(crate) shared: &'e Shared,
+    pub(crate) session: &'e Arc<SessionHandle>,
+    pub(crate) principal: &'e Principal,
+    pub(crate) mqtt: Option<&'e MqttFacts<'e>>,
+    /// Number of a publish whose answer waits for the commit.
+    pub(crate) number: Option<u64>,
+}
+
+impl Plan {
+    pub(crate) const fn queued(self) -> Option<Queued> {
+        if let Self::Queue(queued) = self { Some(queued) } else { None }
+    }
+}
+
+impl Entering<'_> {
+    /// Decides about the copy for the session store.
+    #[inline]
+    pub(crate) fn plan(&self, message: &Message<'_>, found: &Match) -> Plan {
+        let is_ordered = message.destination.class().is_reliable() || self.mqtt.is_some_and(|mqtt| mqtt.is_ordered);
+        match message.tenant.session_store() {
+            StoreState::Off => Plan::Live,
+            _ if !is_ordered || !is_for_sessions(message) => Plan::Live,
+            state => self.plan_at_store(state, message, found.queued),
+        }
+    }
+
+    fn plan_at_store(&self, state: StoreState, message: &Message<'_>, interest: Interest) -> Plan {
+        let takers = |is_wanted: bool, takers| if is_wanted { takers } else { Takers::None };
+        let mut queued =
+            Queued { here: takers(interest.has(Interest::HERE), Takers::Persistent), elsewhere: Takers::None };
+        let is_awaited = self.number.is_some() && self.mqtt.is_some();
+        match (state, self.mqtt) {
+            // The store's own messages cannot wait for it.
+            (StoreState::Opening, _) if self.principal.role() == Role::Internal => queued.here = Takers::Persistent,
+            (StoreState::Opening, _) => return Plan::Undecided,
+            (StoreState::Open, Some(mqtt)) => {
+                let is_for_tables = mqtt.writer.is_some() && !message.tenant.section().sites().is_empty();
+                queued.elsewhere = takers(is_for_tables || interest.has(Interest::PEER), Takers::All);
+            }
+            (StoreState::Open, None) => {
+                queued.elsewhere = takers(interest.has(Interest::PERSISTENT_AT_PEER), Takers::Persistent);
+            }
+            // The store refuses the message, and its publisher repeats it.
+            _ if is_awaited => queued.elsewhere = takers(interest.has(Interest::PERSISTENT_AT_PEER), Takers::All),
+            _ => {
+                count_unqueued(message, interest.has(Interest::HERE.with(Interest::PERSISTENT_AT_PEER)));
+                queued = Queued::default();
+            }
+        }
+        if self.mqtt.is_some_and(|mqtt| mqtt.is_for_all) {
+            queued.here = Takers::All;
+        }
+        if message.headers.len() + MARK_BYTES > HEADERS_BYTES_MAX {
+            count_unqueued(message, queued.elsewhere != Takers::None);
+            queued.elsewhere = Takers::None;
+        }
+        let has_id = self.mqtt.is_some_and(|mqtt| mqtt.packet_id.is_some());
+        if queued == Queued::default() && !has_id { Plan::Live } else { Plan::Queue(queued) }
+    }
+
+    /// Gives the session store its copy.
+    ///
+    /// # Errors
+    /// [`Full`]. Then the session is woken when there may be room.
+    pub(crate) fn queue(&self, message: &Message<'_>, queued: Queued, now: Time) -> Result<(), Full> {
+        let author =
+            if self.principal.role() == Role::Internal { Vec::new() } else { Credential::encode(self.principal) };
+        let mut copy = copy_of(message, &author);
+        let mut asked = None;
+        if let Some(&MqttFacts { qos, is_will, is_greeting, writer, is_for_all, .. }) = self.mqtt {
+            copy = message::Message { qos: qos as u8, is_will, is_greeting, writer, ..copy };
+            asked = if is_for_all {
+                Some(Asked::Ordered(self.number.unwrap_or(0)))
+            } else {
+                self.number.map(Asked::Queued)
+            };
+        }
+        let request = Request::Publish(Publish {
+            message: copy.encode().into(),
+            here: queued.here,
+            elsewhere: queued.elsewhere,
+            key: self.mqtt.map(|mqtt| Arc::clone(mqtt.key)),
+            packet_id: self.mqtt.and_then(|mqtt| mqtt.packet_id),
+        });
+        self.shared.reliable.home.push_for_sessions(message, request, asked, Some(self.session), now)
+    }
+}
+
+/// Gives the session store a message of a reliable class from another broker, if a persistent session wants it. Returns the sessions
+/// that must then ignore it.
+///
+/// # Errors
+/// [`Full`].
+#[inline]
+pub(crate) fn queue_arrived(shared: &Shared, message: &Message<'_>, found: &Match, now: Time) -> Result<Takers, Full> {
+    let state = message.tenant.session_store();
+    let is_wanted = state == StoreState::Opening || (state != StoreState::Off && found.queued.has(Interest::HERE));
+    if !is_wanted || message.groups_only || !is_for_sessions(message) {
+        return Ok(Takers::None);
+    }
+    if state == StoreState::Degraded {
+        count_unqueued(message, true);
+        return Ok(Takers::None);
+    }
+    let sender = message.sender.principal().ok().filter(|_| !message.sender.is_nameless());
+    let author = sender.map(|sender| Credential::encode(sender)).unwrap_or_default();
+    let encoded = copy_of(message, &author).encode().into();
+    let publish =
+        Publish { message: encoded, here: Takers::Persistent, elsewhere: Takers::None, key: None, packet_id: None };
+    shared.reliable.home.push_for_sessions(message, Request::Publish(publish), None, None, now)?;
+    Ok(Takers::Persistent)
+}
+
+/// Returns the sessions here that must ignore a message because of its mark.
+#[inline]
+pub(crate) fn marked_takers(message: &Message<'_>) -> Takers {
+    if message.headers.is_empty() {
+        return Takers::None;
+    }
+    let sender = message.sender;
+    match mark_of(message.headers) {
+        Some((takers, 0)) if sender.is_nameless() => takers,
+        // The mark of a publisher here is for other brokers.
+        Some((takers, session)) if session == sender.info.session && !sender.is_session(session) => takers,
+        _ => Takers::None,
+    }
+}
+
+/// Returns true if a session gets the message for these plain subscriptions from the session store.
+#[inline]
+pub(crate) fn takes_from_store(takers: Takers, session: &SessionHandle, subs: &[Arc<Subscription>]) -> bool {
+    takers != Takers::None
+        && session.is_among(takers)
+        && (takers == Takers::All || subs.iter().any(|sub| !sub.is_lossy()))
+}
+
+/// Returns true if a message has a topic, and no session store has it already.
+fn is_for_sessions(message: &Message<'_>) -> bool {
+    !names::is_reserved(message.destination.raw().as_str().as_bytes()) && marked_takers(message) == Takers::None
+}
+
+fn copy_of<'m>(message: &Message<'m>, author: &'m [u8]) -> message::Message<'m> {
+    let Message { destination, reply, headers, payload, .. } = *message;
+    let qos = if Facts::read(headers).qos == Some(Qos::Two) { 2 } else { 1 };
+    message::Message { qos, author, name: destination.raw().as_str(), reply, headers, payload, ..Default::default() }
+}
+
+/// Counts a message that only its live copy can bring to a persistent session.
+fn count_unqueued(message: &Message<'_>, is_wanted: bool) {
+    message.counters().dropped(DropReason::Congested, is_wanted.into());
+}

@@ -1,0 +1,67 @@
+//! Part of a port that serves the store of MQTT sessions: it enters the store's interests into the routing table.
+//!
+//! The interest of persistent sessions is announced, so that other brokers send their messages also while the clients are away. That
+//! of other stores stays here: it concerns only the messages that enter at this broker.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use glocal_core::mqtt::stored::Interest;
+use glocal_core::name::{Filter, RawFilter};
+use glocal_core::policy::Read;
+
+use super::Port;
+use crate::driver::Command;
+use crate::shared::Shared;
+
+/// Subscriptions for one filter: the announced one and the other one, each with its interest and its number.
+pub(super) type Interests = BTreeMap<RawFilter, [(Interest, u32); 2]>;
+
+impl Port {
+    /// Appends the commands after which the session store has exactly these interests.
+    pub fn set_interests(&mut self, shared: &Shared, all: Vec<(RawFilter, Interest)>, commands: &mut Vec<Command>) {
+        let mut wanted: BTreeMap<_, _> = self.interests.keys().map(|filter| (filter.clone(), Interest::NONE)).collect();
+        wanted.extend(all);
+        for (filter, interest) in wanted {
+            self.set_interest(shared, filter, interest, commands);
+        }
+    }
+
+    /// Appends the commands for a new interest of the session store in a filter.
+    pub fn set_interest(
+        &mut self,
+        shared: &Shared,
+        filter: RawFilter,
+        interest: Interest,
+        commands: &mut Vec<Command>,
+    ) {
+        let mut subs = self.interests.remove(&filter).unwrap_or_default();
+        let parts = [Interest(interest.0 & Interest::HERE.0), Interest(interest.0 & !Interest::HERE.0)];
+        for ((known, sid), part) in subs.iter_mut().zip(parts).filter(|((known, _), part)| known != part) {
+            let old_sid = (*known != Interest::NONE).then_some(*sid);
+            if part != Interest::NONE {
+                commands.extend(self.subscribe_for_sessions(shared, &filter, part));
+            }
+            // The old subscription ends last, so that no message is missed.
+            commands.extend(old_sid.map(|sid| Command::Unsubscribe { session: self.session.id(), sid, max: None }));
+            (*known, *sid) = (part, self.last_sid);
+        }
+        if interest != Interest::NONE {
+            self.interests.insert(filter, subs);
+        }
+    }
+
+    fn subscribe_for_sessions(&mut self, shared: &Shared, filter: &RawFilter, interest: Interest) -> Option<Command> {
+        self.last_sid = self.last_sid.wrapping_add(1);
+        let filter = Filter::qualify(self.tenant.id(), filter.as_str().as_bytes()).ok()?;
+        let permit = shared.policy().authorize(self.session.principal(), Read(filter)).ok()?;
+        Some(Command::Subscribe {
+            session: Arc::clone(&self.session),
+            sid: self.last_sid,
+            tag: Box::new([interest.0]),
+            permit,
+            queue: None,
+            local_only: interest != Interest::HERE,
+        })
+    }
+}

@@ -1,0 +1,144 @@
+//! A connection's use of the session store of its broker, see [`glocal_core::mqtt::stored`].
+
+use std::sync::Arc;
+
+use glocal_core::limits::{MQTT_FOLLOWERS_MAX, MQTT_STORE_ANSWER_MS_MAX};
+use glocal_core::mqtt::stored::{Attachment, Request, StoreState, Subscription};
+use glocal_core::seat::Seat;
+use glocal_core::time::Time;
+
+use crate::message::asked::Asked;
+use crate::shared::Shared;
+use crate::shared::caller::Caller;
+
+/// Period in which the store knows the connection. It ends when this is dropped.
+#[derive(Debug)]
+pub(super) struct Attached {
+    shared: Arc<Shared>,
+    caller: Caller,
+    pub(super) attachment: Attachment,
+    /// Time for which the session stays afterwards.
+    pub(super) expiry_seconds: u32,
+    /// True once the store has answered.
+    pub(super) is_open: bool,
+    /// Number of changes of subscriptions that it has not answered.
+    pub(super) changes: u32,
+    /// Number of releases that it has not answered.
+    pub(super) releases: u16,
+    /// Time by which it must send its next answer.
+    gives_up_at: Time,
+}
+
+/// Messages of a session that clean sessions get from the store. Later ones must not overtake them on the direct way.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Detour {
+    /// Number of those that the store has not answered.
+    unanswered: u32,
+    /// Number of those since the last retained one.
+    followers: u8,
+    /// Time after which their answers count as lost.
+    until: Time,
+}
+
+/// State of a session that concerns the session store.
+#[derive(Debug, Default)]
+pub(super) struct Stored {
+    /// State of the store at the last look.
+    pub(super) state: StoreState,
+    pub(super) attached: Option<Box<Attached>>,
+    /// Number of the last period.
+    pub(super) attempt: u32,
+    /// Time of the next attempt, after the store has given a clean session up.
+    pub(super) retries_at: Option<Time>,
+    /// True if the session is on disk.
+    pub(super) is_persistent: bool,
+    /// True if the store has the will of the connection.
+    pub(super) has_will: bool,
+    /// Subscriptions of a resumed session that are not in the routing table yet.
+    pub(super) unrestored: Vec<Subscription>,
+    pub(super) detour: Detour,
+    /// Number that tells the connection from others of its client.
+    pub(super) connection: u32,
+    pub(super) connected_at: Time,
+    /// Number of its publishes, up to the limit of greetings.
+    pub(super) published: u8,
+    /// True if it has a will or has retained a message. Its messages with QoS 0 then keep their order with these.
+    pub(super) is_ordered: bool,
+    /// At a standby of a cell: the active broker when the connection began.
+    pub(super) active: Option<Seat>,
+}
+
+impl Attached {
+    pub(super) const fn new(shared: Arc<Shared>, caller: Caller, attachment: Attachment, expiry_seconds: u32) -> Self {
+        Self {
+            shared,
+            caller,
+            attachment,
+            expiry_seconds,
+            is_open: false,
+            changes: 0,
+            releases: 0,
+            gives_up_at: Time(0),
+        }
+    }
+
+    /// Sends a request whose answer the connection waits for. The caller counts it afterwards.
+    pub(super) fn ask(&mut self, request: Request, now: Time) {
+        let asked = matches!(request, Request::Open(..)).then_some(Asked::Open(self.attachment.attempt.into()));
+        if asked.is_some() || self.gives_up_at().is_none() {
+            self.note_answer(now);
+        }
+        self.shared.reliable.home.tell_sessions(&self.shared, &self.caller, request, asked, now);
+    }
+
+    /// Gives the store time for its next answer.
+    pub(super) const fn note_answer(&mut self, now: Time) {
+        self.gives_up_at = now.plus_millis(MQTT_STORE_ANSWER_MS_MAX);
+    }
+
+    pub(super) fn gives_up_at(&self) -> Option<Time> {
+        (!self.is_open || self.changes > 0 || self.releases > 0).then_some(self.gives_up_at)
+    }
+}
+
+impl Drop for Attached {
+    fn drop(&mut self) {
+        let close = Request::Close(self.attachment, self.expiry_seconds);
+        self.shared.reliable.home.tell_sessions(&self.shared, &self.caller, close, None, self.gives_up_at);
+    }
+}
+
+impl Detour {
+    /// Returns the time until which messages are under way, if there are any.
+    pub(super) fn ends_at(&self) -> Option<Time> {
+        (self.unanswered > 0).then_some(self.until)
+    }
+
+    /// Returns true if the next plain message must wait. Otherwise a steady publisher would never return to the direct way.
+    pub(super) const fn is_full(&self) -> bool {
+        self.unanswered > 0 && self.followers >= MQTT_FOLLOWERS_MAX
+    }
+
+    pub(super) const fn add(&mut self, is_retained: bool, now: Time) {
+        self.unanswered += 1;
+        self.followers = if is_retained { 0 } else { self.followers.saturating_add(1) };
+        self.until = now.plus_millis(MQTT_STORE_ANSWER_MS_MAX);
+    }
+
+    pub(super) const fn note_answer(&mut self) {
+        self.unanswered = self.unanswered.saturating_sub(1);
+    }
+
+    pub(super) fn expire(&mut self, now: Time) {
+        if now >= self.until {
+            self.unanswered = 0;
+        }
+    }
+}
+
+impl Stored {
+    pub(super) fn wakes_at(&self) -> Option<Time> {
+        let attached = self.attached.as_ref().map_or(self.retries_at, |attached| attached.gives_up_at());
+        attached.into_iter().chain(self.detour.ends_at()).min()
+    }
+}

@@ -1,0 +1,118 @@
+//! Subscriptions at a broker with a session store. They are in the routing table, for live messages, and in the store.
+
+use glocal_core::limits::{MQTT_FILTERS_MAX, WORK_SUBSCRIPTION};
+use glocal_core::mqtt::stored::{Request, StoreState, Subscription};
+use glocal_core::name::RawFilter;
+use glocal_core::time::Time;
+use glocal_wire::mqtt::Options;
+use glocal_wire::mqtt::names::map_filter;
+
+use super::state::State;
+use super::subscribe::SENDER_LEVEL;
+use crate::session::client::Effects;
+
+impl State {
+    /// Answers a `SUBSCRIBE` or `UNSUBSCRIBE` whose commands have taken effect. Returns false while the store must answer first.
+    pub(super) fn answer_deferred(&mut self, now: Time, effects: &mut Effects) -> bool {
+        let Some(answer) = &mut self.deferred else { return true };
+        if !std::mem::replace(&mut answer.is_registered, true) {
+            self.register_deferred(now);
+        }
+        match self.store.attached.as_ref().filter(|attached| attached.changes > 0) {
+            Some(attached) => effects.wait(attached.gives_up_at()),
+            None => self.write_deferred(effects),
+        }
+        self.deferred.is_none()
+    }
+
+    /// Gives the store the changes of the current packet.
+    fn register_deferred(&mut self, now: Time) {
+        let has_store = matches!(self.store.state, StoreState::Open | StoreState::Opening);
+        let is_first = self.store.attached.is_none() && self.store.retries_at.is_none() && !self.peer.is_persistent();
+        if has_store && is_first && !self.subscriptions.is_empty() {
+            self.attach(true, now);
+        }
+        let (Some(answer), Some(attached)) = (&self.deferred, &self.store.attached) else { return };
+        let request = if answer.is_subscribe {
+            let added = answer.added.iter().filter(|(sid, (_, text))| self.subscriptions.get(text) == Some(sid));
+            let stored = |(sid, (_, text)): (&u32, &(usize, Box<str>))| {
+                Some((self.stored_subscription(text, *sid)?, has_store && answer.jobs.contains_key(sid)))
+            };
+            Request::Subscribe(attached.attachment, added.filter_map(stored).collect())
+        } else {
+            Request::Unsubscribe(attached.attachment, answer.removed.clone())
+        };
+        if let Some(answer) = &mut self.deferred {
+            answer.has_values = has_store;
+        }
+        self.change_stored(request, now);
+    }
+
+    /// Gives a store that the session has just begun to use all subscriptions, except those of the current packet.
+    pub(super) fn register_subscriptions(&mut self, needs_values: bool, now: Time) {
+        let Some(attachment) = self.store.attached.as_ref().map(|attached| attached.attachment) else { return };
+        let is_current = |sid| self.deferred.as_ref().is_some_and(|answer| answer.added.contains_key(sid));
+        let known = self.subscriptions.iter().filter(|(_, sid)| !is_current(*sid));
+        let known = known.filter_map(|(text, sid)| self.stored_subscription(text, *sid));
+        let known: Vec<_> = known
+            .map(|sub| (needs_values && sub.retain_handling() != 2, sub))
+            .map(|(needs, sub)| (sub, needs))
+            .collect();
+        if !known.is_empty() {
+            self.change_stored(Request::Subscribe(attachment, known), now);
+        }
+    }
+
+    fn change_stored(&mut self, request: Request, now: Time) {
+        if let Some(attached) = &mut self.store.attached {
+            attached.ask(request, now);
+            attached.changes += 1;
+        }
+    }
+
+    /// Returns a subscription in the store's form.
+    fn stored_subscription(&self, text: &str, sid: u32) -> Option<Subscription> {
+        let (tag, has_parent) = self.tags.get(&sid)?;
+        let mapped = map_filter(text.strip_prefix(SENDER_LEVEL).unwrap_or(text)).ok()?;
+        // The filter for the name `a` of `a/#` comes first.
+        let skipped =
+            if mapped.group.is_some() { usize::MAX } else { mapped.filters.len() - 1 - usize::from(*has_parent) };
+        let filters = mapped.filters.iter().skip(skipped).filter_map(|filter| RawFilter::parse(filter).ok());
+        let wants_sender = text.starts_with(SENDER_LEVEL);
+        Some(Subscription {
+            text: text.into(),
+            filters: filters.collect(),
+            options: tag.options.to_byte(),
+            id: tag.id,
+            wants_sender,
+        })
+    }
+
+    /// Handles the store's answer to a change. It has had no room for the subscriptions with these texts.
+    pub(super) fn on_registered(&mut self, refused: &[Box<str>], effects: &mut Effects) {
+        for sid in refused.iter().filter_map(|text| self.subscriptions.get(text).copied()).collect::<Vec<_>>() {
+            self.on_refused(sid, true, effects);
+        }
+        // The answer precedes the retained messages, which may be among the next events.
+        let is_answered = self.store.attached.as_ref().is_some_and(|attached| attached.changes == 0);
+        if is_answered && self.deferred.as_ref().is_some_and(|answer| answer.is_registered) {
+            self.write_deferred(effects);
+        }
+    }
+
+    /// Adds some subscriptions of a resumed session to the routing table.
+    ///
+    /// One that the rules no longer allow stays in the store, which checks each of its messages.
+    pub(super) fn restore_subscriptions(&mut self, now: Time, effects: &mut Effects) {
+        let start = self.store.unrestored.len().saturating_sub(MQTT_FILTERS_MAX);
+        for Subscription { text, options, id, .. } in self.store.unrestored.split_off(start) {
+            effects.batch.work.add(WORK_SUBSCRIPTION);
+            let mapped = map_filter(text.strip_prefix(SENDER_LEVEL).unwrap_or(&text)).ok();
+            if let Some((mapped, options)) = mapped.zip(Options::from_byte(options))
+                && !self.subscriptions.contains_key(&text)
+            {
+                let _ = self.subscribe(&text, &mapped, options, id, now, effects);
+            }
+        }
+    }
+}

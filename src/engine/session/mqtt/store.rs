@@ -1,0 +1,326 @@
+//! A session at a broker with a session store: its opening, the store's events, and its end.
+//!
+//! A persistent session belongs to the store. A connection borrows it, and keeps nothing of it afterwards. A clean session is known to
+//! the store from its first subscription on, and works without the store if that fails.
+
+use std::sync::Arc;
+
+use glocal_core::access::identity::{Credential, Role};
+use glocal_core::limits::{MQTT_PARKED_SECONDS_MAX, MQTT_REPEAT_MS_MAX, MQTT_STORE_RETRY_MS, WORK_SESSION_COPY};
+use glocal_core::mqtt::message::Message;
+use glocal_core::mqtt::stored::{Attachment, Delivery, Event, Open, Opened, Request, StoreState, Takers};
+use glocal_core::name::Class;
+use glocal_core::seat::Seat;
+use glocal_core::sender;
+use glocal_core::time::{Time, UnixTime};
+use glocal_wire::mqtt::{Code, Qos, Step, encode, names};
+
+use super::attachment::{Attached, Stored};
+use super::end::{MqttEnd, Refusal};
+use super::outbox::{Arrival, Entry};
+use super::state::{Phase, State};
+use crate::message::record::{Record, Retain};
+use crate::session::client::Effects;
+
+const NO_ACTIVE_BROKER: &str = "the tenant's cell is changing its active broker: connect again";
+
+impl State {
+    /// Prepares the session for a new connection. `random` is 64 random bits.
+    ///
+    /// # Errors
+    /// The tenant's sessions are in a cell without an active broker. Nothing that the client sends could be queued.
+    pub(super) fn begin_connection(&mut self, random: u64, has_will: bool, now: Time) -> Result<(), MqttEnd> {
+        let state = self.client.tenant().session_store();
+        let Stored { attempt, detour, is_persistent, .. } = self.store;
+        self.store = Stored {
+            state,
+            attempt,
+            detour,
+            is_persistent: is_persistent && state != StoreState::Off,
+            connection: u32::try_from(random >> 32).unwrap_or(0),
+            connected_at: now,
+            is_ordered: has_will,
+            ..Stored::default()
+        };
+        if !self.store.is_persistent {
+            self.handle().set_taker(Takers::None);
+        }
+        self.store.active = self.active_elsewhere();
+        if self.store.active.is_some_and(Seat::is_vacant) {
+            return Err(MqttEnd::refused(Code::ServerUnavailable, NO_ACTIVE_BROKER));
+        }
+        Ok(())
+    }
+
+    /// Returns the seat of the tenant's cell, if that stores the sessions and this broker stands by.
+    fn active_elsewhere(&self) -> Option<Seat> {
+        let shared = &self.identity.shared;
+        let tenant = self.client.tenant();
+        let section = tenant.section();
+        let cell = section.streams.as_ref().map(|terms| &terms.home).filter(|home| home.is_cell())?;
+        let stands_by = self.store.state == StoreState::Off && section.mqtt().is_some() && cell.contains(&shared.node);
+        Seat::find(cell, &shared.brokers(), tenant.table().routes()).filter(|_| stands_by)
+    }
+
+    /// Opens the stored session of a new connection. Returns false until its subscriptions are in force.
+    pub(super) fn open_stored(&mut self, now: Time, effects: &mut Effects) -> bool {
+        let Phase::Greeting(greeting) = &mut self.phase else { return true };
+        if let Some(is_clean) = greeting.opens_clean.take().filter(|_| self.store.state != StoreState::Off) {
+            if is_clean && !self.peer.is_persistent() {
+                self.tell_store(Request::Discard(self.key()), now);
+            } else if self.may_attach() {
+                self.attach(is_clean, now);
+            }
+        }
+        if let Some(attached) = self.store.attached.as_ref().filter(|attached| !attached.is_open) {
+            effects.wait(attached.gives_up_at());
+            return false;
+        }
+        effects.more = !effects.commands.is_empty() || !self.store.unrestored.is_empty();
+        !effects.more
+    }
+
+    /// Returns false while a session that has been in memory uses packet ids that the store would use.
+    fn may_attach(&self) -> bool {
+        self.store.is_persistent || !self.peer.is_persistent() || !self.outbox.has_unanswered()
+    }
+
+    /// Begins a period with the store, and gives it the session's subscriptions.
+    pub(super) fn attach(&mut self, is_clean: bool, now: Time) {
+        let has_missed_values = self.store.retries_at.take().is_some();
+        self.store.attempt += 1;
+        let attachment = Attachment { session: self.identity.id, attempt: self.store.attempt };
+        let expiry_seconds = self.peer.expiry_seconds;
+        let will = if let Phase::Greeting(greeting) = &self.phase { &greeting.will } else { &self.will };
+        let will = will.as_ref().filter(|_| self.peer.is_persistent()).map(|will| self.stored_will(will));
+        self.store.has_will = will.is_some();
+        let credential = Credential::encode(&self.identity.principal).into();
+        let open =
+            Open { key: self.key(), credential, connection: self.store.connection, is_clean, expiry_seconds, will };
+
+        let mut attached =
+            Attached::new(Arc::clone(&self.identity.shared), self.client.caller(), attachment, expiry_seconds);
+        attached.ask(Request::Open(attachment, open), now);
+        self.store.attached = Some(Box::new(attached));
+        if self.peer.is_persistent() {
+            self.outbox.leave_ids_to_store();
+        }
+        // An open session keeps its group until the store has answered.
+        let is_persistent = self.peer.is_persistent() || self.store.is_persistent;
+        self.handle().set_taker(if is_persistent { Takers::Persistent } else { Takers::All });
+        self.register_subscriptions(has_missed_values, now);
+    }
+
+    /// Follows the store's state and the time.
+    pub(super) fn tend_store(&mut self, now: Time, effects: &mut Effects) {
+        self.store.detour.expire(now);
+        let state = self.client.tenant().session_store();
+        if (state == StoreState::Off && self.store.state == state && self.store.active.is_none())
+            || matches!(self.phase, Phase::Away { .. })
+        {
+            return;
+        }
+        let has_changed = std::mem::replace(&mut self.store.state, state) != state;
+        if has_changed || self.store.active.is_some() {
+            let active = self.active_elsewhere();
+            // The broker that was active may have lost messages that this one has not acknowledged yet.
+            let has_moved = self.store.active.is_some() && self.store.active != active;
+            if has_moved || active.is_some_and(Seat::is_vacant) {
+                self.answers.refuse_all(&Refusal { code: Code::Unspecified, text: NO_ACTIVE_BROKER.to_owned() });
+                self.end.get_or_insert(MqttEnd::refused(Code::ServerUnavailable, NO_ACTIVE_BROKER));
+            }
+            self.store.active = active;
+        }
+
+        if self.store.attached.as_ref().and_then(|attached| attached.gives_up_at()).is_some_and(|time| time <= now) {
+            self.detach("the store of sessions has not answered in time", now, effects);
+        }
+        self.restore_subscriptions(now, effects);
+        if self.store.attached.is_some() || self.store.retries_at.is_some_and(|time| now < time) {
+            return;
+        }
+        let needs_store = self.peer.is_persistent() || !self.subscriptions.is_empty();
+        let is_free = matches!(self.phase, Phase::Connected) && self.deferred.is_none() && self.end.is_none();
+        if state == StoreState::Open && needs_store && is_free && self.may_attach() {
+            self.attach(!self.peer.is_persistent(), now);
+        } else if let Some(time) = &mut self.store.retries_at {
+            *time = now.plus_millis(MQTT_STORE_RETRY_MS);
+        }
+    }
+
+    /// Handles an event of the store.
+    pub(super) fn on_store_event(&mut self, attempt: u32, event: Event, now: Time, effects: &mut Effects) {
+        let Some(attached) = self.store.attached.as_mut().filter(|attached| attached.attachment.attempt == attempt)
+        else {
+            return;
+        };
+        attached.note_answer(now);
+        match event {
+            Event::Opened(opened) => {
+                attached.is_open = true;
+                self.on_opened(*opened);
+            }
+            Event::Declined => {
+                self.store.is_persistent = false;
+                self.give_store_up(effects);
+            }
+            Event::Detached => self.detach("the store of sessions has begun again: connect again", now, effects),
+            Event::Subscribed(refused) => {
+                attached.changes = attached.changes.saturating_sub(1);
+                self.on_registered(&refused, effects);
+            }
+            Event::Delivery(delivery) => self.on_delivery(&delivery, now, effects),
+            Event::Received(id) => self.outbox.release(id, &self.peer, &mut effects.replies),
+            Event::Released(id) => {
+                attached.releases = attached.releases.saturating_sub(1);
+                encode::step(&mut effects.replies, self.peer.version, Step::Complete, id, Code::Success, &[]);
+            }
+        }
+    }
+
+    /// Handles the store's refusal to open the session.
+    pub(super) fn on_open_refused(&mut self, attempt: u64, refusal: &Refusal, now: Time, effects: &mut Effects) {
+        if self.store.attached.as_ref().is_some_and(|attached| u64::from(attached.attachment.attempt) == attempt) {
+            self.detach(&refusal.text, now, effects);
+        }
+    }
+
+    fn on_opened(&mut self, Opened { is_present, is_persistent, subscriptions, releasing }: Opened) {
+        if let Phase::Greeting(greeting) = &mut self.phase {
+            // A parked part of a stored session is no session by itself.
+            greeting.is_present = is_present || (greeting.is_present && !self.store.is_persistent);
+        }
+        self.store.is_persistent = is_persistent;
+        self.store.unrestored = subscriptions;
+        if is_persistent {
+            self.handle().set_taker(Takers::Persistent);
+            self.outbox.leave_ids_to_store();
+        }
+        for id in releasing {
+            self.outbox.resume_release(id);
+        }
+    }
+
+    /// Ends the period after a fault of the store. A client that may have a stored session must connect again.
+    fn detach(&mut self, reason: &str, now: Time, effects: &mut Effects) {
+        if self.store.is_persistent || matches!(self.phase, Phase::Greeting(_)) {
+            self.end.get_or_insert(MqttEnd::refused(Code::ServerUnavailable, reason));
+            // The live copies that the session ignores are still queued for it.
+            self.store.attached = None;
+            return self.outbox.forget_entries();
+        }
+        self.store.retries_at = Some(now.plus_millis(MQTT_STORE_RETRY_MS));
+        self.give_store_up(effects);
+    }
+
+    /// Goes on as a session in memory.
+    fn give_store_up(&mut self, effects: &mut Effects) {
+        self.handle().set_taker(Takers::None);
+        self.store.attached = None;
+        self.outbox.forget_entries();
+        if self.deferred.as_ref().is_some_and(|answer| answer.is_registered) {
+            self.write_deferred(effects);
+        }
+    }
+
+    fn on_delivery(&mut self, delivery: &Delivery, now: Time, effects: &mut Effects) {
+        let Delivery { seq, is_repeat, age_seconds, .. } = *delivery;
+        let qos = Qos::from_bits(delivery.qos).unwrap_or(Qos::One);
+        let entry = Entry { seq, is_repeat, has_packet_id: self.store.is_persistent && qos != Qos::Zero };
+        let Some(message) =
+            Message::decode(&delivery.message).filter(|message| !names::is_reserved(message.name.as_bytes()))
+        else {
+            return self.outbox.give_up(entry, qos);
+        };
+        effects.batch.work.add(WORK_SESSION_COPY);
+        effects.batch.work.add_bytes(delivery.message.len());
+        let with_sender = if delivery.wants_sender { self.with_sender(&message) } else { None };
+        let record = Record {
+            qos,
+            retain: if delivery.is_retained { Retain::Always } else { Retain::Never },
+            share: None,
+            ids: &delivery.ids,
+            name: message.name.as_bytes(),
+            reply: message.reply,
+            headers: with_sender.as_deref().unwrap_or(message.headers),
+            payload: message.payload,
+        };
+        let class = if qos == Qos::Zero { Class::Live } else { Class::Ctrl };
+        self.client.tenant().counters().class(class).delivered.add(1);
+        self.outbox.hold(&record, Arrival { class, at: now, age_seconds, entry: Some(entry) });
+    }
+
+    /// Returns the headers of a message with its author. The agents of other tenants stay hidden.
+    fn with_sender(&self, message: &Message<'_>) -> Option<Vec<u8>> {
+        let author = Credential::decode(message.author, UnixTime(0))?.principal(Role::Tenant);
+        let is_own = author.tenant() == self.identity.principal.tenant();
+        let name = if is_own { sender::value_of(&author) } else { author.tenant().to_string() };
+        sender::with(message.headers, &name)
+    }
+
+    /// Handles `PUBREL`. Returns false if the session is not stored. Otherwise `PUBCOMP` waits for the commit, because the client may
+    /// then use the id for a new message.
+    pub(super) fn release_stored(&mut self, id: u16, now: Time) -> bool {
+        let key = self.key();
+        let Some(attached) = self.store.attached.as_mut().filter(|_| self.store.is_persistent) else { return false };
+        attached.ask(Request::Release(key, id, Some(attached.attachment)), now);
+        attached.releases += 1;
+        true
+    }
+
+    /// Tells the store of the deliveries that are done, and of the packet ids that a refusal has freed.
+    pub(super) fn report_to_store(&mut self, now: Time) {
+        for id in self.answers.take_freed() {
+            if self.store.is_persistent {
+                self.tell_store(Request::Release(self.key(), id, None), now);
+            }
+        }
+        let acknowledgements = self.outbox.take_acknowledgements();
+        if let Some(attached) = self.store.attached.as_ref().filter(|_| !acknowledgements.is_empty()) {
+            self.tell_store(Request::Acknowledge(attached.attachment, acknowledgements), now);
+        }
+    }
+
+    /// Gives the session back at the end of its connection, and decides for how long its other parts stay in memory.
+    pub(super) fn leave_store(&mut self, now: Time) {
+        self.report_to_store(now);
+        let is_unknown = matches!(&self.phase, Phase::Greeting(greeting) if !greeting.is_present);
+        let is_removed = self.handle().is_disconnected();
+        if let Some(mut attached) = self.store.attached.take() {
+            // A client that was never accepted would not know that its session is new.
+            let ends = is_removed || (is_unknown && attached.is_open);
+            attached.expiry_seconds = if ends { 0 } else { self.peer.expiry_seconds };
+        }
+        self.store.retries_at = None;
+        self.store.unrestored = Vec::new();
+        self.outbox.forget_entries();
+
+        let mut seconds = MQTT_PARKED_SECONDS_MAX;
+        if !self.store.is_persistent {
+            self.handle().set_taker(Takers::None);
+        } else if self.leaving.is_none() {
+            // Only shared subscriptions need the session in memory for long.
+            let is_in_use = !self.answers.is_empty() || self.outbox.len() > 0;
+            let repeat_seconds = if is_in_use { u32::try_from(MQTT_REPEAT_MS_MAX / 1000).unwrap_or(0) } else { 0 };
+            seconds = repeat_seconds.max(self.will.as_ref().map_or(0, |will| will.delay_seconds));
+        }
+        self.peer.expiry_seconds = self.peer.expiry_seconds.min(seconds);
+    }
+
+    /// Deletes the store's copy of a will that is published or void.
+    pub(super) fn end_stored_will(&mut self, now: Time) {
+        if self.will.is_none() && std::mem::take(&mut self.store.has_will) {
+            self.tell_store(Request::EndWill(self.key(), self.store.connection), now);
+        }
+    }
+
+    fn tell_store(&self, request: Request, now: Time) {
+        let shared = &self.identity.shared;
+        shared.reliable.home.tell_sessions(shared, &self.client.caller(), request, None, now);
+    }
+
+    /// Returns the session's agent and client id.
+    pub(super) fn key(&self) -> Arc<str> {
+        Arc::clone(&self.key)
+    }
+}

@@ -1,0 +1,35 @@
+//! The table `mqtt` of the plan and of a tenant. A key of the tenant overrides that of the plan.
+
+use glocal_core::access::bundle::MqttTerms;
+use glocal_settings::Reader;
+use glocal_settings::units::SECOND;
+
+/// Settings of stored MQTT sessions. The limits of the plan also count for a tenant that switches the sessions on for itself.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct MqttSettings {
+    is_stored: bool,
+    limits: MqttTerms,
+}
+
+impl MqttSettings {
+    pub(super) fn terms(self) -> Option<MqttTerms> {
+        self.is_stored.then_some(self.limits)
+    }
+}
+
+pub(super) fn read_mqtt(parent: &Reader<'_>, default: MqttSettings) -> MqttSettings {
+    let Some(table) = parent.table("mqtt") else { return default };
+    let percent = |key, default: u8| table.number(key, 1..=100).unwrap_or(default);
+    let old = default.limits;
+    let limits = MqttTerms {
+        session_seconds: table.duration("session_expiry", SECOND, 1..=u32::MAX).unwrap_or(old.session_seconds),
+        backlog_messages: table.number("backlog_messages", 1..=u32::MAX).unwrap_or(old.backlog_messages),
+        backlog_bytes: table.size("backlog_bytes", 1..=i64::MAX.unsigned_abs()).unwrap_or(old.backlog_bytes),
+        queues_percent: percent("queues_percent", old.queues_percent),
+        retained_percent: percent("retained_percent", old.retained_percent),
+        retained_agent_percent: percent("retained_agent_percent", old.retained_agent_percent),
+    };
+    let is_stored = table.flag("stored").unwrap_or(default.is_stored);
+    table.finish();
+    MqttSettings { is_stored, limits }
+}

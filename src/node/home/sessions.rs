@@ -1,0 +1,129 @@
+//! Passes the notices of the tenants' stores of MQTT sessions to the broker.
+
+use std::sync::Arc;
+
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::USAGE_ROWS_MAX;
+use glocal_core::mqtt::stored::{Attachment, Event, Notice, StoreState};
+use glocal_core::name::Class;
+use glocal_core::tenant::Tenant;
+use glocal_engine::driver::Command;
+use glocal_engine::inquiry::usage::{Query, Sort};
+use glocal_stream::keeper::SessionsReport;
+
+use super::{Done, Task};
+
+/// Changes of one session store's interests on their way into the routing table.
+#[derive(Default)]
+pub(super) struct Interests {
+    commands: Vec<Command>,
+    /// True while the control task applies earlier ones.
+    is_applying: bool,
+    /// Answers to subscriptions. A client may publish as soon as it has one.
+    answers: Vec<(Attachment, Event)>,
+    /// True if the store is open as soon as the table has its interests.
+    opens: bool,
+}
+
+impl Interests {
+    const fn are_in_force(&self) -> bool {
+        self.commands.is_empty() && !self.is_applying
+    }
+}
+
+impl Task {
+    /// Returns true if this broker stores the MQTT sessions of a tenant.
+    pub(super) fn stores_sessions(&self, tenant: &Tenant) -> bool {
+        let section = tenant.section();
+        section.mqtt().is_some() && self.store_in(&section).is_some()
+    }
+
+    /// Makes publishers wait for the sessions of the tenants that are not open yet, and frees those of all other tenants.
+    pub(super) fn review_session_stores(&self) {
+        for tenant in self.context.shared.tenants().iter() {
+            if !self.stores_sessions(tenant) {
+                tenant.set_session_store(StoreState::Off);
+            } else if !self.served.contains_key(&tenant.key()) && tenant.session_store() != StoreState::Open {
+                tenant.set_session_store(StoreState::Opening);
+            }
+        }
+    }
+
+    /// Notes that the tenants without rows have no sessions, so that their messages need not open them.
+    pub(super) fn open_empty_session_stores(&self, stored: &[TenantKey]) {
+        let is_empty = |tenant: &&Arc<Tenant>| {
+            let key = tenant.key();
+            let is_home = self.store_in(&tenant.section()).is_some_and(|store| store.site.is_none());
+            is_home && !self.served.contains_key(&key) && stored.binary_search(&key).is_err()
+        };
+        for tenant in self.context.shared.tenants().iter().filter(is_empty) {
+            if tenant.session_store() == StoreState::Opening {
+                tenant.set_session_store(StoreState::Open);
+            }
+        }
+    }
+
+    pub(super) fn survey_sessions(&self, tenant: TenantKey, query: Query) -> Option<SessionsReport> {
+        self.home.survey_sessions(tenant, query.limit.min(USAGE_ROWS_MAX), query.sort == Sort::Drops, self.now())
+    }
+
+    /// Carries out a notice. [`Self::apply_interests`] must follow.
+    pub(super) fn on_notice(&mut self, key: TenantKey, notice: Notice) {
+        let shared = &self.context.shared;
+        let tenants = shared.tenants();
+        let Some(tenant) = tenants.by_key(key) else { return };
+        match (notice, self.served.get_mut(&key)) {
+            (Notice::Event(attachment, event @ Event::Subscribed(_)), Some(served))
+                if !served.interests.are_in_force() =>
+            {
+                served.interests.answers.push((attachment, event));
+            }
+            (Notice::Event(attachment, event), _) => shared.tell_device(attachment, event),
+            (Notice::Dropped(reason, messages), _) => tenant.counters().class(Class::Ctrl).dropped(reason, messages),
+            (Notice::Loaded(all), Some(served)) => {
+                served.port.set_interests(shared, all, &mut served.interests.commands);
+            }
+            (Notice::Interest(filter, interest), Some(served)) => {
+                served.port.set_interest(shared, filter, interest, &mut served.interests.commands);
+            }
+            (Notice::State(state), Some(served)) => {
+                served.interests.opens = state == StoreState::Open && !served.interests.are_in_force();
+                if !served.interests.opens {
+                    tenant.set_session_store(state);
+                }
+            }
+            (Notice::Loaded(_) | Notice::Interest(..) | Notice::State(_), None) => {}
+        }
+    }
+
+    /// Begins the next change of the routing table for a tenant's session store.
+    pub(super) fn apply_interests(&mut self, key: TenantKey) {
+        let Some(interests) = self.served.get_mut(&key).map(|served| &mut served.interests) else { return };
+        if interests.is_applying {
+            // One change runs at a time. Its end leads here again.
+            return;
+        }
+        let answers = std::mem::take(&mut interests.answers);
+        if !interests.commands.is_empty() {
+            interests.is_applying = true;
+            let commands = std::mem::take(&mut interests.commands);
+            return self.command(key, commands, Done::Interested(key, answers));
+        }
+        if std::mem::take(&mut interests.opens) {
+            self.on_notice(key, Notice::State(StoreState::Open));
+        }
+        for (attachment, event) in answers {
+            self.context.shared.tell_device(attachment, event);
+        }
+    }
+
+    pub(super) fn on_interested(&mut self, key: TenantKey, answers: Vec<(Attachment, Event)>) {
+        if let Some(served) = self.served.get_mut(&key) {
+            served.interests.is_applying = false;
+        }
+        for (attachment, event) in answers {
+            self.context.shared.tell_device(attachment, event);
+        }
+        self.apply_interests(key);
+    }
+}

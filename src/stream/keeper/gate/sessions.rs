@@ -1,0 +1,50 @@
+//! Messages of the session store. They wait in queues, so their rights are checked again on their way.
+
+use glocal_core::home::may_be_stored;
+use glocal_core::jetstream::ApiError;
+use glocal_core::mqtt::message::Message;
+use glocal_core::mqtt::ruled_name;
+use glocal_core::time::UnixTime;
+
+use super::{Admission, Locked, Payment, headers};
+use crate::config::literal;
+use crate::keeper::{Keeper, StepError, StreamId};
+use crate::rows::Stored;
+
+impl Keeper {
+    /// Admits a retained message. Its own broker has checked the publisher, or [`Self::may_pass_on`] has.
+    pub(in crate::keeper) fn admit_retained(stream: StreamId, message: Stored) -> Result<Admission, ApiError> {
+        // Readers of stored messages are not checked for the ownership of inboxes.
+        if !literal(ruled_name(&message.subject)).is_some_and(may_be_stored) {
+            return Err(ApiError::not_permitted());
+        }
+        let message = Stored { headers: headers::of_client(&message.headers), ..message };
+        Ok(Admission { stream, message, payment: Payment::ByOperation })
+    }
+
+    /// Opens a retained message for the session store. It reaches a client only after [`Self::may_receive`].
+    pub(in crate::keeper) fn read_for_sessions(
+        &mut self,
+        stream: StreamId,
+        seq: u64,
+        ahead: u64,
+    ) -> Result<Stored, StepError> {
+        self.message(stream, seq, ahead).map(|Locked(message)| message)
+    }
+
+    /// Returns true if the author of a message that was published at the time `ns` could publish it now.
+    pub(in crate::keeper) fn may_pass_on(&self, message: &Message<'_>, ns: u64) -> bool {
+        let published = UnixTime::of_millis(ns / 1_000_000);
+        self.gate.store.as_ref().is_some_and(|store| store.may_have_published(message, published))
+    }
+
+    /// Returns true if the client with this credential may read a name.
+    pub(in crate::keeper) fn may_receive(&self, credential: &[u8], name: &str) -> bool {
+        self.gate.store.as_ref().is_some_and(|store| store.may_receive(credential, name))
+    }
+
+    /// Returns true if the certificate of a credential is revoked.
+    pub(in crate::keeper) fn is_revoked(&self, credential: &[u8]) -> bool {
+        self.gate.store.as_ref().is_some_and(|store| store.is_revoked(credential))
+    }
+}

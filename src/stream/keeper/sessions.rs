@@ -1,0 +1,204 @@
+//! The session store: persistent MQTT sessions, their queues, the retained messages, and the peer sessions between stores.
+//!
+//! ```text
+//!   publisher ──► retained table ──► fan-out ──► queue of a client ──► its connection
+//!                      ▲                    └──► queue of a peer ────► another store
+//!   another store ─────┘
+//! ```
+//!
+//! Every receiver has one queue, and every message takes its place in all of them before the next message does. So each receiver
+//! sees the messages in the order in which they have changed the retained table. A clean session has a queue, too, for the messages
+//! that must keep this order. It ends with the connection.
+//!
+//! Each site and the home keep a queue for each other, see `peers`. Two sites exchange their messages through the home.
+//!
+//! The store works in the keeper's steps and commits, so an event or a batch leaves only after its rows are stored.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `host` | the calls of the keeper |
+//! | `rows`, `entry` | stored forms |
+//! | `queues`, `filters`, `table` | the queues; the filters with their holders; the retained messages |
+//! | `clients`, `subscriptions`, `deliver` | sessions of clients |
+//! | `publish`, `fan_out`, `scan` | a new message; its way into the queues; retained messages for a new filter |
+//! | `peers` | sessions of other stores |
+//! | `chores` | work without a request |
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use glocal_core::access::bundle::MqttTerms;
+use glocal_core::mqtt::stored::{Attachment, Event, Notice, Request, StoreState};
+use glocal_core::time::Timers;
+
+use super::{Keeper, MissingRows, Operation, Progress, StepError, done};
+
+mod chores;
+mod clients;
+mod deliver;
+mod entry;
+mod fan_out;
+mod filters;
+mod host;
+mod peers;
+mod publish;
+mod queues;
+mod report;
+mod rows;
+mod scan;
+mod subscriptions;
+mod table;
+
+use chores::Chores;
+use clients::Client;
+use fan_out::FanOut;
+use filters::Filters;
+use peers::Peer;
+pub(super) use peers::is_peer_request;
+use queues::Queues;
+pub use report::{Receiver, SessionReport, SessionsReport};
+use scan::Scans;
+use table::Table;
+
+/// Number of a session, which is also that of its queue.
+type Number = u32;
+
+/// Sessions of one tenant at one store.
+#[derive(Debug)]
+pub(super) struct Sessions {
+    terms: MqttTerms,
+    /// True if the store ends when the keeper begins again. Its rows stay.
+    is_switched_off: bool,
+    /// State that the broker was told last.
+    state: StoreState,
+    clients: BTreeMap<Number, Box<Client>>,
+    /// Clients whose session has not ended, by agent and client id.
+    by_key: BTreeMap<Arc<str>, Number>,
+    attached: BTreeMap<Attachment, Number>,
+    peers: BTreeMap<Number, Box<Peer>>,
+    last_number: Number,
+    queues: Queues,
+    filters: Filters,
+    table: Table,
+    /// Messages that are not in all their queues yet. Every other change waits for them.
+    fan_outs: VecDeque<FanOut>,
+    scans: BTreeMap<Number, Scans>,
+    /// Sessions that may be able to send.
+    ready: BTreeSet<Number>,
+    /// Peers with entries that this store has not taken yet.
+    inbound: BTreeSet<Number>,
+    timers: Timers<Number>,
+    chores: Chores,
+    /// Estimated memory of sessions, filters and pending values, in bytes.
+    memory_bytes: u64,
+}
+
+impl Sessions {
+    pub(super) fn new(terms: MqttTerms) -> Self {
+        Self {
+            terms,
+            is_switched_off: false,
+            state: StoreState::Opening,
+            clients: BTreeMap::new(),
+            by_key: BTreeMap::new(),
+            attached: BTreeMap::new(),
+            peers: BTreeMap::new(),
+            last_number: 0,
+            queues: Queues::default(),
+            filters: Filters::default(),
+            table: Table::default(),
+            fan_outs: VecDeque::new(),
+            scans: BTreeMap::new(),
+            ready: BTreeSet::new(),
+            inbound: BTreeSet::new(),
+            timers: Timers::default(),
+            chores: Chores::default(),
+            memory_bytes: 0,
+        }
+    }
+
+    /// Makes one step of a request of a connection.
+    fn serve(&mut self, keeper: &mut Keeper, request: &Request, operation: &Operation) -> Result<Progress, StepError> {
+        // A publish waits for its own fan-out, too, so it must tell the two waits apart.
+        if !matches!(request, Request::Publish(_)) {
+            done!(self.catch_up(keeper)?);
+        }
+        match request {
+            Request::Publish(publish) => return self.publish(keeper, publish, operation),
+            Request::Open(attachment, open) => return self.open(keeper, *attachment, open),
+            Request::Subscribe(attachment, added) => return Ok(self.subscribe(keeper, *attachment, added)),
+            Request::Unsubscribe(attachment, texts) => return Ok(self.unsubscribe(keeper, *attachment, texts)),
+            Request::Discard(key) => return Ok(self.discard(keeper, key)?),
+            Request::Acknowledge(attachment, list) => self.acknowledge(keeper, *attachment, list),
+            Request::Close(attachment, expiry_seconds) => self.close(keeper, *attachment, *expiry_seconds),
+            Request::EndWill(key, connection) => self.end_will(keeper, key, *connection),
+            Request::Release(key, id, attachment) => self.release(keeper, key, *id, *attachment),
+        }
+        Ok(Progress::Done(()))
+    }
+
+    /// Makes one step towards the state in which all messages are in their queues, and all queues keep their limits.
+    fn catch_up(&mut self, keeper: &mut Keeper) -> Result<Progress, MissingRows> {
+        if !self.queues.is_overfull() {
+            self.fan_out(keeper);
+        }
+        if self.queues.is_overfull() {
+            self.trim(keeper)?;
+        }
+        Ok(if self.is_behind() { Progress::More } else { Progress::Done(()) })
+    }
+
+    fn is_behind(&self) -> bool {
+        !self.fan_outs.is_empty() || self.queues.is_overfull()
+    }
+
+    /// Returns a number that no session and no queue has.
+    fn next_number(&mut self) -> Number {
+        loop {
+            self.last_number = self.last_number.wrapping_add(1).max(1);
+            let number = self.last_number;
+            if !self.clients.contains_key(&number) && !self.peers.contains_key(&number) && !self.queues.has(number) {
+                return number;
+            }
+        }
+    }
+
+    /// Returns true if the store may take this much more memory.
+    const fn has_memory(&self, keeper: &Keeper, bytes: u64) -> bool {
+        self.memory_bytes + bytes <= keeper.memory_bytes_max
+    }
+
+    /// Tells the broker of a new state.
+    fn announce_state(&mut self, keeper: &mut Keeper) {
+        // A home of an earlier release has no peer sessions. Its sites must go on as that release did.
+        let state = if self.peers.values().any(|peer| peer.has_refused && !peer.has_answered) {
+            StoreState::Off
+        } else if keeper.is_full {
+            StoreState::Degraded
+        } else {
+            StoreState::Open
+        };
+        if std::mem::replace(&mut self.state, state) != state {
+            keeper.notify_now(Notice::State(state));
+        }
+    }
+
+    /// Returns the notices for the broker when the keeper forgets its state.
+    fn farewells(&self) -> impl Iterator<Item = Notice> {
+        self.attached.keys().map(|attachment| Notice::Event(*attachment, Event::Detached))
+    }
+}
+
+/// Takes a refusal for a result. It comes from a damaged row, and timed work has nobody to refuse.
+fn tolerate<T>(result: Result<T, StepError>) -> Result<Option<T>, MissingRows> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(StepError::Refused(_)) => Ok(None),
+        Err(StepError::Missing(range)) => Err(MissingRows(range)),
+    }
+}
+
+/// Returns a part of a size.
+fn percent_of(bytes: u64, percent: u8) -> u64 {
+    bytes / 100 * u64::from(percent)
+}

@@ -1,0 +1,221 @@
+//! Work of the session store that no request brings: sending, taking the entries of peers, timers, and cleaning up.
+
+use std::collections::BTreeSet;
+
+use glocal_core::count::Drop as DropReason;
+use glocal_core::limits::{MQTT_STEP_ITEMS_MAX, MQTT_STORE_RETRY_MS};
+use glocal_core::mqtt::stored::StoreState;
+use glocal_core::name::RawFilter;
+use glocal_core::time::Time;
+
+use super::filters::Own;
+use super::{Number, Sessions};
+use crate::clock::earliest;
+use crate::keeper::{Keeper, MissingRows, Progress};
+
+/// Kinds of work. They take turns, so that none starves.
+#[derive(Clone, Copy, Debug, Default)]
+enum Turn {
+    #[default]
+    Send,
+    Receive,
+    Timer,
+    Clean,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Chores {
+    turn: Turn,
+    /// Sessions that have sent and received last.
+    last_sender: Number,
+    last_receiver: Number,
+    /// Sessions that have ended, and still have rows.
+    pub(super) ended: BTreeSet<Number>,
+    /// Filters whose holders may have changed with a start.
+    pub(super) unreviewed: Vec<RawFilter>,
+    /// Number from which the sessions must be compared with a new bundle.
+    review_from: Option<Number>,
+    /// True if the work that needs room on the disk has stopped.
+    is_stopped: bool,
+    /// Peer whose queue is too long for the current publish.
+    pub(super) slowing_peer: Option<Number>,
+}
+
+impl Turn {
+    const fn next(self) -> Self {
+        match self {
+            Self::Send => Self::Receive,
+            Self::Receive => Self::Timer,
+            Self::Timer => Self::Clean,
+            Self::Clean => Self::Send,
+        }
+    }
+}
+
+impl Chores {
+    /// Plans to compare all sessions with the bundle.
+    pub(super) const fn review(&mut self) {
+        self.review_from = Some(0);
+    }
+}
+
+impl Sessions {
+    /// Returns the time of the next work.
+    pub(super) fn wakes_at(&self, keeper: &Keeper) -> Option<Time> {
+        let can_receive = !self.inbound.is_empty() && !keeper.is_full;
+        if self.is_behind() || !self.ready.is_empty() || can_receive || self.has_chores(keeper) {
+            return Some(keeper.now);
+        }
+        let linger_ends = self.filters.lingering.first().map(|(ns, _)| keeper.clock.time_at(*ns));
+        // The keeper learns of free space only in a step.
+        let looks_at = (self.state == StoreState::Degraded).then(|| keeper.now.plus_millis(MQTT_STORE_RETRY_MS));
+        earliest(self.timers.first(), earliest(linger_ends, looks_at))
+    }
+
+    /// Makes one step.
+    pub(super) fn work(&mut self, keeper: &mut Keeper) -> Result<(), MissingRows> {
+        if self.is_behind() {
+            return self.catch_up(keeper).map(drop);
+        }
+        if std::mem::replace(&mut self.chores.is_stopped, keeper.is_full) && !keeper.is_full {
+            self.ready.extend(self.scans.keys());
+        }
+        for _ in 0..4 {
+            let has_worked = match self.chores.turn {
+                Turn::Send => self.send_next(keeper)?,
+                Turn::Receive => self.receive_next(keeper)?,
+                Turn::Timer => self.tend_next(keeper)?,
+                Turn::Clean => self.clean(keeper)?,
+            };
+            self.chores.turn = self.chores.turn.next();
+            if has_worked {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn send_next(&mut self, keeper: &mut Keeper) -> Result<bool, MissingRows> {
+        let Some(number) = following(&self.ready, self.chores.last_sender) else { return Ok(false) };
+        // A batch waits for the entries that the store makes itself, so that it is not sent for each of them.
+        let made = match self.scan(keeper, number)? {
+            Progress::Done(()) => self.list_filters(keeper, number),
+            Progress::More => Progress::More,
+        };
+        let cursor = |sessions: &Self| sessions.queues.get(number).map(|queue| queue.cursor);
+        let before = cursor(self);
+        let sent = match made {
+            Progress::More => Progress::More,
+            Progress::Done(()) if self.peers.contains_key(&number) => self.send_batch(keeper, number)?,
+            Progress::Done(()) => self.send_backlog(keeper, number)?,
+        };
+        // A cursor that has moved may let a scan go on.
+        if sent == Progress::Done(()) && cursor(self) == before {
+            self.ready.remove(&number);
+        }
+        self.chores.last_sender = number;
+        Ok(true)
+    }
+
+    fn receive_next(&mut self, keeper: &mut Keeper) -> Result<bool, MissingRows> {
+        let Some(number) = following(&self.inbound, self.chores.last_receiver).filter(|_| !keeper.is_full) else {
+            return Ok(false);
+        };
+        self.take_entry(keeper, number)?;
+        self.chores.last_receiver = number;
+        Ok(true)
+    }
+
+    fn tend_next(&mut self, keeper: &mut Keeper) -> Result<bool, MissingRows> {
+        let Some(number) = self.timers.due(keeper.now).next() else { return Ok(false) };
+        if self.clients.contains_key(&number) {
+            self.tend_client(keeper, number)?;
+        } else {
+            self.timers.set(number, None);
+            self.tend_peer(keeper, number);
+        }
+        Ok(true)
+    }
+
+    fn has_chores(&self, keeper: &Keeper) -> bool {
+        let Chores { ended, unreviewed, review_from, is_stopped, .. } = &self.chores;
+        !ended.is_empty()
+            || !unreviewed.is_empty()
+            || review_from.is_some()
+            || *is_stopped != keeper.is_full
+            || self.table.is_counting()
+            || self.stale_filter(keeper).is_some()
+    }
+
+    /// Returns a filter without subscribers that must end: its time is over, or it takes memory that sessions may need.
+    fn stale_filter(&self, keeper: &Keeper) -> Option<&RawFilter> {
+        let (ns, filter) = self.filters.lingering.first()?;
+        (*ns <= keeper.clock.ns || !self.has_memory(keeper, keeper.memory_bytes_max / 4)).then_some(filter)
+    }
+
+    fn clean(&mut self, keeper: &mut Keeper) -> Result<bool, MissingRows> {
+        if let Some(from) = self.chores.review_from {
+            self.review(keeper, from);
+        } else if let Some(filter) = self.chores.unreviewed.pop() {
+            self.change_filter(keeper, &filter, |_| {});
+        } else if let Some(&number) = self.chores.ended.first() {
+            self.dismantle(keeper, number)?;
+        } else if let Some(filter) = self.stale_filter(keeper).cloned() {
+            self.change_filter(keeper, &filter, |holders| holders.own = Own::default());
+        } else if self.table.is_counting() {
+            self.table.count(keeper)?;
+        } else {
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    /// Ends the sessions of some revoked clients, and those of sites that have left the plan.
+    fn review(&mut self, keeper: &mut Keeper, from: Number) {
+        if from == 0 {
+            self.review_peers(keeper);
+        }
+        let numbers: Vec<_> = self.clients.range(from..).map(|(number, _)| *number).take(MQTT_STEP_ITEMS_MAX).collect();
+        self.chores.review_from = numbers.last().and_then(|last| last.checked_add(1));
+        keeper.cache.visit(16 * numbers.len());
+        for number in numbers {
+            let Some(client) = self.clients.get_mut(&number).filter(|client| !client.has_ended) else { continue };
+            if keeper.is_revoked(&client.credential) {
+                self.end_client(keeper, number);
+            } else if let Some(ends_at) = &mut client.ends_at {
+                // The operator may have shortened the life of sessions.
+                *ends_at = (*ends_at).min(keeper.now.plus_millis(u64::from(self.terms.session_seconds) * 1000));
+                self.timers.wake(number, *ends_at);
+            }
+        }
+    }
+
+    /// Deletes some rows of a session that has ended.
+    fn dismantle(&mut self, keeper: &mut Keeper, number: Number) -> Result<(), MissingRows> {
+        self.dismantle_client(keeper, number);
+        self.dismantle_peer(keeper, number);
+        if self.clients.contains_key(&number) || self.peers.contains_key(&number) {
+            return Ok(());
+        }
+        for step in 0..MQTT_STEP_ITEMS_MAX {
+            let found = match self.queues.peek(&mut keeper.cache, number) {
+                // The cache is emptied only after a step that ends without missing rows.
+                Err(_) if step > 0 => return Ok(()),
+                found => found?,
+            };
+            let Some(found) = found else {
+                self.queues.forget(&mut keeper.cache, number);
+                self.chores.ended.remove(&number);
+                return Ok(());
+            };
+            self.queues.remove(&mut keeper.cache, number, found.seq, found.bytes());
+            keeper.count_dropped(DropReason::Gone, 1);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the next number of a set after the last one, in a circle.
+fn following(numbers: &BTreeSet<Number>, last: Number) -> Option<Number> {
+    numbers.range(last.saturating_add(1)..).next().or_else(|| numbers.first()).copied()
+}

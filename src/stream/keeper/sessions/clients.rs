@@ -1,0 +1,306 @@
+//! Sessions of clients: their beginning, their time without a connection, and their end.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use glocal_core::jetstream::ApiError;
+use glocal_core::limits::{MQTT_STEP_ITEMS_MAX, MQTT_STORED_SESSION_BYTES};
+use glocal_core::mqtt::stored::{Attachment, Event, Notice, Open, Opened, StoreState, Subscription, Will};
+use glocal_core::time::Time;
+
+use super::{Number, Sessions};
+use crate::keeper::{Keeper, MissingRows, Progress, StepError, done};
+
+/// Estimated memory of one packet id in a set, in bytes.
+pub(super) const PACKET_ID_BYTES: u64 = 16;
+
+/// Use of a packet id that a session has yet to complete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum PacketId {
+    /// The client has published with this id, and has not released it.
+    Unreleased(u16),
+    /// The client has received a delivery with this id, and has not completed it.
+    Releasing(u16),
+}
+
+/// Will in the row of a session.
+#[derive(Clone, Debug)]
+pub(super) struct StoredWill {
+    pub(super) will: Will,
+    pub(super) connection: u32,
+    /// Time at which that connection has begun.
+    pub(super) connected_ns: u64,
+    /// Time at which the store publishes the will, if the connection was in an earlier life of the store. Otherwise it publishes
+    /// its will itself.
+    pub(super) due: Option<Time>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Client {
+    pub(super) key: Arc<str>,
+    /// Credential of its last connection.
+    pub(super) credential: Bytes,
+    /// True if the session has rows besides those of its queue.
+    pub(super) is_persistent: bool,
+    pub(super) expiry_seconds: u32,
+    /// Time at which its connection has ended, or 0 while it has one.
+    pub(super) absent_ns: u64,
+    /// Time of its end, while it has no connection.
+    pub(super) ends_at: Option<Time>,
+    pub(super) will: Option<Box<StoredWill>>,
+    /// Subscriptions by the keyed hash of their text.
+    pub(super) subscriptions: BTreeMap<u64, Box<Subscription>>,
+    pub(super) packet_ids: BTreeSet<PacketId>,
+    pub(super) attachment: Option<Attachment>,
+    /// Sequence of the first entry for this attachment. Earlier ones with QoS 0 are dropped.
+    pub(super) attached_from: u64,
+    /// True if the session has ended, and only its rows are left.
+    pub(super) has_ended: bool,
+}
+
+impl Client {
+    /// Returns the estimated memory without subscriptions and packet ids, in bytes.
+    pub(super) fn bytes(&self) -> u64 {
+        let will_bytes = self.will.as_ref().map_or(0, |will| will.will.message.len());
+        MQTT_STORED_SESSION_BYTES + (self.key.len() + self.credential.len() + will_bytes) as u64
+    }
+
+    fn will_due(&self) -> Option<Time> {
+        self.will.as_ref()?.due
+    }
+}
+
+impl Sessions {
+    pub(super) fn open(
+        &mut self,
+        keeper: &mut Keeper,
+        attachment: Attachment,
+        open: &Open,
+    ) -> Result<Progress, StepError> {
+        if self.state == StoreState::Off {
+            keeper.notify_now(Notice::Event(attachment, Event::Declined));
+            return Ok(Progress::Done(()));
+        }
+        let resumed = done!(self.take_over(keeper, open)?);
+        let number = match resumed {
+            Some(number) => number,
+            None => self.add_client(keeper, open)?,
+        };
+        let attached_from = self.queues.get(number).map_or(0, |queue| queue.next);
+        let connected_ns = keeper.clock.ns;
+        self.change_client(keeper, number, |client| {
+            let will = open.will.clone().filter(|_| client.is_persistent);
+            client.will =
+                will.map(|will| Box::new(StoredWill { will, connection: open.connection, connected_ns, due: None }));
+            client.credential = open.credential.clone();
+            client.expiry_seconds = open.expiry_seconds;
+            client.absent_ns = 0;
+            client.ends_at = None;
+            client.attachment = Some(attachment);
+            client.attached_from = attached_from;
+        });
+        self.attached.insert(attachment, number);
+        self.timers.set(number, None);
+        self.ready.insert(number);
+
+        let Some(client) = self.clients.get(&number) else { return Ok(Progress::Done(())) };
+        keeper.cache.visit(client.subscriptions.len() + client.packet_ids.len());
+        let releasing = |id: &PacketId| if let PacketId::Releasing(id) = id { Some(*id) } else { None };
+        let opened = Opened {
+            is_present: resumed.is_some(),
+            is_persistent: client.is_persistent,
+            subscriptions: client.subscriptions.values().map(|sub| Subscription::clone(sub)).collect(),
+            releasing: client.packet_ids.iter().filter_map(releasing).collect(),
+        };
+        self.answer_client(keeper, number, Event::Opened(Box::new(opened)));
+        Ok(Progress::Done(()))
+    }
+
+    /// Takes a session from its earlier connection. Returns it if it goes on, and ends it otherwise.
+    fn take_over(&mut self, keeper: &mut Keeper, open: &Open) -> Result<Progress<Option<Number>>, MissingRows> {
+        let Some((&number, client)) = self.by_key.get(&open.key).and_then(|number| self.clients.get_key_value(number))
+        else {
+            return Ok(Progress::Done(None));
+        };
+        let has_expired = client.ends_at.is_some_and(|time| time <= keeper.now);
+        if open.is_clean || !client.is_persistent || has_expired || keeper.is_revoked(&client.credential) {
+            return Ok(self.end_with_will(keeper, number)?.map(|()| None));
+        }
+        if client.will_due().is_some_and(|time| time <= keeper.now) {
+            self.publish_will(keeper, number)?;
+            return Ok(Progress::More);
+        }
+        self.detach(keeper, number, true);
+        Ok(Progress::Done(Some(number)))
+    }
+
+    fn add_client(&mut self, keeper: &Keeper, open: &Open) -> Result<Number, ApiError> {
+        let is_persistent = open.expiry_seconds > 0;
+        let client = Client { key: Arc::clone(&open.key), is_persistent, ..Client::default() };
+        if is_persistent && keeper.is_full {
+            return Err(ApiError::no_storage());
+        }
+        if !self.has_memory(keeper, client.bytes()) {
+            return Err(ApiError::no_memory());
+        }
+        let number = self.next_number();
+        self.insert_client(number, client);
+        Ok(number)
+    }
+
+    pub(super) fn insert_client(&mut self, number: Number, client: Client) {
+        self.memory_bytes += client.bytes();
+        self.by_key.insert(Arc::clone(&client.key), number);
+        self.clients.insert(number, Box::new(client));
+    }
+
+    /// Changes the fields of a session that its row has.
+    pub(super) fn change_client(&mut self, keeper: &mut Keeper, number: Number, change: impl FnOnce(&mut Client)) {
+        let Some(client) = self.clients.get_mut(&number) else { return };
+        self.memory_bytes -= client.bytes();
+        change(client);
+        self.memory_bytes += client.bytes();
+        if client.is_persistent {
+            client.store(keeper, number);
+        }
+    }
+
+    /// Answers a request of a session's connection. Only a persistent session must wait for the commit.
+    pub(super) fn answer_client(&self, keeper: &mut Keeper, number: Number, event: Event) {
+        let Some((client, attachment)) =
+            self.clients.get(&number).and_then(|client| Some((client, client.attachment?)))
+        else {
+            return;
+        };
+        let notice = Notice::Event(attachment, event);
+        if client.is_persistent { keeper.notify(notice) } else { keeper.notify_now(notice) }
+    }
+
+    pub(super) fn close(&mut self, keeper: &mut Keeper, attachment: Attachment, expiry_seconds: u32) {
+        let Some(&number) = self.attached.get(&attachment) else { return };
+        self.detach(keeper, number, false);
+        if expiry_seconds == 0 || !self.clients.get(&number).is_some_and(|client| client.is_persistent) {
+            return self.end_client(keeper, number);
+        }
+        let absent_ns = keeper.clock.ns;
+        self.change_client(keeper, number, |client| {
+            client.expiry_seconds = expiry_seconds;
+            client.absent_ns = absent_ns;
+        });
+        self.plan_absence(keeper, number);
+    }
+
+    /// Takes a session from its connection, if it has one.
+    fn detach(&mut self, keeper: &mut Keeper, number: Number, is_told: bool) {
+        let Some(attachment) = self.clients.get_mut(&number).and_then(|client| client.attachment.take()) else {
+            return;
+        };
+        self.attached.remove(&attachment);
+        self.queues.rewind(number);
+        if is_told {
+            keeper.notify_now(Notice::Event(attachment, Event::Detached));
+        }
+    }
+
+    /// Sets the time at which a session without a connection ends. From here on, a jump of the wall clock does not change it.
+    pub(super) fn plan_absence(&mut self, keeper: &Keeper, number: Number) {
+        let Some(client) = self.clients.get_mut(&number) else { return };
+        let seconds = client.expiry_seconds.min(self.terms.session_seconds);
+        let ends_at = keeper.clock.time_at(keeper.clock.past(client.absent_ns) + u64::from(seconds) * 1_000_000_000);
+        client.ends_at = Some(ends_at);
+        self.timers.set(number, Some(client.will_due().map_or(ends_at, |due| due.min(ends_at))));
+    }
+
+    /// Does the timed work of a client's session.
+    pub(super) fn tend_client(&mut self, keeper: &mut Keeper, number: Number) -> Result<(), MissingRows> {
+        let Some(client) = self.clients.get(&number) else { return Ok(()) };
+        if client.ends_at.is_some_and(|time| time <= keeper.now) {
+            return self.end_with_will(keeper, number).map(drop);
+        }
+        if client.will_due().is_some_and(|time| time <= keeper.now) {
+            return self.publish_will(keeper, number);
+        }
+        self.timers.set(number, [client.ends_at, client.will_due()].into_iter().flatten().min());
+        self.ready.insert(number);
+        Ok(())
+    }
+
+    /// Ends the session with a key, for a new connection that wants none.
+    pub(super) fn discard(&mut self, keeper: &mut Keeper, key: &str) -> Result<Progress, MissingRows> {
+        match self.by_key.get(key) {
+            Some(&number) => self.end_with_will(keeper, number),
+            None => Ok(Progress::Done(())),
+        }
+    }
+
+    pub(super) fn end_will(&mut self, keeper: &mut Keeper, key: &str, connection: u32) {
+        let Some(&number) = self.by_key.get(key) else { return };
+        let will = self.clients.get(&number).and_then(|client| client.will.as_ref());
+        if will.is_some_and(|will| will.connection == connection) {
+            self.change_client(keeper, number, |client| client.will = None);
+        }
+    }
+
+    /// Ends a session, after a will that only this store still knows.
+    fn end_with_will(&mut self, keeper: &mut Keeper, number: Number) -> Result<Progress, MissingRows> {
+        if self.clients.get(&number).is_some_and(|client| client.will_due().is_some()) {
+            self.publish_will(keeper, number)?;
+            return Ok(Progress::More);
+        }
+        self.end_client(keeper, number);
+        Ok(Progress::Done(()))
+    }
+
+    /// Ends a session at once. Later steps may have to delete its other rows.
+    pub(super) fn end_client(&mut self, keeper: &mut Keeper, number: Number) {
+        self.detach(keeper, number, true);
+        self.change_client(keeper, number, |client| client.has_ended = true);
+        if let Some(client) = self.clients.get(&number) {
+            self.by_key.remove(&client.key);
+        }
+        self.scans.remove(&number);
+        self.timers.set(number, None);
+        self.chores.ended.insert(number);
+        self.dismantle_client(keeper, number);
+    }
+
+    /// Deletes some subscriptions and packet ids of a session that has ended, and the session with the last of them.
+    pub(super) fn dismantle_client(&mut self, keeper: &mut Keeper, number: Number) {
+        for _ in 0..MQTT_STEP_ITEMS_MAX {
+            let Some(client) = self.clients.get(&number) else { return };
+            if let Some(&id) = client.subscriptions.keys().next() {
+                self.replace_subscription(keeper, number, id, None);
+            } else if let Some(&id) = client.packet_ids.first() {
+                self.set_packet_id(keeper, number, id, false);
+            } else {
+                self.memory_bytes -= client.bytes();
+                self.clients.remove(&number);
+            }
+        }
+    }
+
+    /// Adds or removes a packet id of a session. Returns true if that has changed anything.
+    pub(super) fn set_packet_id(&mut self, keeper: &mut Keeper, number: Number, id: PacketId, is_used: bool) -> bool {
+        let Some(client) = self.clients.get_mut(&number) else { return false };
+        let has_changed = if is_used { client.packet_ids.insert(id) } else { client.packet_ids.remove(&id) };
+        if has_changed {
+            self.memory_bytes =
+                if is_used { self.memory_bytes + PACKET_ID_BYTES } else { self.memory_bytes - PACKET_ID_BYTES };
+            if client.is_persistent {
+                id.store(keeper, number, is_used);
+            }
+        }
+        has_changed
+    }
+
+    /// Frees the packet id of a publish.
+    pub(super) fn release(&mut self, keeper: &mut Keeper, key: &str, id: u16, attachment: Option<Attachment>) {
+        if let Some(&number) = self.by_key.get(key) {
+            self.set_packet_id(keeper, number, PacketId::Unreleased(id), false);
+        }
+        if let Some(attachment) = attachment {
+            keeper.notify(Notice::Event(attachment, Event::Released(id)));
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Deliveries from the queue of a client to its connection.
+
+use bytes::Bytes;
+use glocal_core::count::Drop as DropReason;
+use glocal_core::limits::{MQTT_STEP_ITEMS_MAX, MQTT_WINDOW_BYTES_MAX, MQTT_WINDOW_MESSAGES_MAX};
+use glocal_core::mqtt::message::Message;
+use glocal_core::mqtt::stored::{Acknowledgement, Attachment, Delivery, Event, Notice, STORED_PACKET_IDS, packet_id};
+
+use super::clients::PacketId;
+use super::entry::{Audience, ForClient};
+use super::queues::Amount;
+use super::{Number, Sessions};
+use crate::keeper::headers::raw_value;
+use crate::keeper::{Keeper, MissingRows, Progress};
+
+/// Header of a message that was published with the retain flag.
+const RETAIN_HEADER: &str = "Glocal-Mqtt-Retain";
+
+/// Message for one client.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Offer<'m> {
+    pub(super) message: &'m Message<'m>,
+    pub(super) encoded: &'m Bytes,
+    pub(super) ns: u64,
+    pub(super) audience: Audience,
+    /// True if the client has published it.
+    pub(super) is_own: bool,
+}
+
+impl Sessions {
+    /// Queues a message once for all of a client's matching subscriptions, which have these ids.
+    pub(super) fn offer(&mut self, keeper: &mut Keeper, number: Number, ids: &[u64], offer: Offer<'_>) {
+        let Some(entry) = self.entry_for(keeper, number, ids, offer) else { return };
+        let value = entry.encode();
+        let bytes = value.len() as u64;
+        let Some(attachment) = self.clients.get(&number).map(|client| client.attachment) else { return };
+        let next = self.queues.get(number).map_or(0, |queue| queue.next);
+        let is_caught_up = self.queues.get(number).is_none_or(|queue| queue.cursor == next);
+        let attachment = attachment.filter(|_| is_caught_up && self.may_send(number, next));
+
+        let limit = Amount { messages: self.terms.backlog_messages.into(), bytes: self.terms.backlog_bytes };
+        let seq = self.queues.append(&mut keeper.cache, number, value, limit);
+        if let Some(attachment) = attachment {
+            self.send(keeper, (number, attachment), (seq, bytes), entry);
+        }
+    }
+
+    /// Returns the entry for a client, or `None` if it does not get the message from its queue.
+    fn entry_for(&self, keeper: &mut Keeper, number: Number, ids: &[u64], offer: Offer<'_>) -> Option<ForClient> {
+        let Offer { message, encoded, ns, audience, is_own } = offer;
+        let client = self.clients.get(&number).filter(|client| !client.has_ended)?;
+        let is_value = audience.is_value();
+        let mut entry = ForClient {
+            ns,
+            qos: 0,
+            is_retained: is_value,
+            wants_sender: false,
+            ids: Bytes::new(),
+            message: encoded.clone(),
+        };
+        let mut granted = None;
+        let mut identifiers = Vec::new();
+        for (id, subscription) in ids.iter().filter_map(|id| client.subscriptions.get_key_value(id)) {
+            // A new subscription has never had the value that a deletion takes back.
+            let is_needless = || message.payload.is_empty() && self.awaits_scan(number, *id);
+            let skips_value = is_value && (subscription.retain_handling() == 2 || is_needless());
+            if skips_value || (is_own && subscription.skips_own()) {
+                continue;
+            }
+            granted = granted.max(Some(subscription.qos()));
+            entry.is_retained |=
+                subscription.keeps_retain_flag() && raw_value(message.headers, RETAIN_HEADER).is_some();
+            entry.wants_sender |= subscription.wants_sender;
+            if subscription.id != 0 {
+                identifiers.extend(subscription.id.to_be_bytes());
+            }
+        }
+        let granted = granted?;
+        if audience == Audience::Persistent && (granted == 0 || !client.is_persistent) {
+            return None;
+        }
+        // An entry that the client never gets would still show as a gap between its packet ids.
+        if !keeper.may_receive(&client.credential, message.name) {
+            return None;
+        }
+        let qos = granted.min(message.qos);
+        if qos == 0 && client.attachment.is_none() {
+            keeper.count_dropped(DropReason::Parked, 1);
+            return None;
+        }
+        Some(ForClient { qos, ids: identifiers.into(), ..entry })
+    }
+
+    /// Returns true if the window has room for an entry, and its packet id is free.
+    fn may_send(&self, number: Number, seq: u64) -> bool {
+        let is_releasing = |client: &super::Client| client.packet_ids.contains(&PacketId::Releasing(packet_id(seq)));
+        if self.clients.get(&number).is_none_or(|client| is_releasing(client)) {
+            return false;
+        }
+        self.queues.get(number).is_none_or(|queue| {
+            let oldest = queue.in_flight.first_key_value().map_or(seq, |(oldest, _)| *oldest);
+            queue.in_flight.len() < MQTT_WINDOW_MESSAGES_MAX
+                && queue.in_flight_bytes < MQTT_WINDOW_BYTES_MAX
+                && seq - oldest < STORED_PACKET_IDS.into()
+        })
+    }
+
+    fn send(
+        &mut self,
+        keeper: &mut Keeper,
+        (number, attachment): (Number, Attachment),
+        (seq, bytes): (u64, u64),
+        entry: ForClient,
+    ) {
+        let ForClient { ns, qos, is_retained, wants_sender, ids, message } = entry;
+        let is_repeat = self.queues.send(&mut keeper.cache, number, seq, bytes);
+        let age_ns = keeper.clock.ns.saturating_sub(keeper.clock.past(ns));
+        let age_seconds = u32::try_from(age_ns / 1_000_000_000).unwrap_or(u32::MAX);
+        let delivery = Delivery { seq, qos, is_retained, wants_sender, is_repeat, age_seconds, ids, message };
+        keeper.cache.visit(8);
+        keeper.notify(Notice::Event(attachment, Event::Delivery(Box::new(delivery))));
+    }
+
+    /// Sends waiting entries of a client, as far as its window has room.
+    pub(super) fn send_backlog(&mut self, keeper: &mut Keeper, number: Number) -> Result<Progress, MissingRows> {
+        let Some((attachment, attached_from)) =
+            self.clients.get(&number).and_then(|client| Some((client.attachment?, client.attached_from)))
+        else {
+            return Ok(Progress::Done(()));
+        };
+        for _ in 0..MQTT_STEP_ITEMS_MAX {
+            // A full window needs no read.
+            let has_room = self.queues.get(number).is_some_and(|queue| queue.in_flight_bytes < MQTT_WINDOW_BYTES_MAX);
+            let found = if has_room { self.queues.peek(&mut keeper.cache, number)? } else { None };
+            let Some(found) = found.filter(|found| self.may_send(number, found.seq)) else {
+                return Ok(Progress::Done(()));
+            };
+            let entry = ForClient::decode(&found.value);
+            let was_sent = self.queues.get(number).is_some_and(|queue| found.seq < queue.sent);
+            let reason = match entry.as_ref().and_then(|entry| Some((entry, Message::decode(&entry.message)?))) {
+                None => Some(DropReason::Malformed),
+                Some((entry, _)) if entry.qos == 0 && found.seq < attached_from => Some(DropReason::Parked),
+                Some((entry, message)) => (!keeper.may_pass_on(&message, entry.ns)).then_some(DropReason::Revoked),
+            };
+            if let Some(reason) = reason {
+                keeper.count_dropped(reason, 1);
+                self.queues.remove(&mut keeper.cache, number, found.seq, found.bytes());
+                // The client may hold the packet id, and would take a later message with it for a repeat.
+                if was_sent && entry.is_some_and(|entry| entry.qos == 2) {
+                    self.begin_release(keeper, (number, attachment), found.seq);
+                }
+            } else if let Some(entry) = entry {
+                self.send(keeper, (number, attachment), (found.seq, found.bytes()), entry);
+            }
+        }
+        Ok(Progress::More)
+    }
+
+    pub(super) fn acknowledge(&mut self, keeper: &mut Keeper, attachment: Attachment, list: &[Acknowledgement]) {
+        let Some(&number) = self.attached.get(&attachment) else { return };
+        for acknowledgement in list {
+            match *acknowledgement {
+                Acknowledgement::Done(seq) => _ = self.queues.confirm(&mut keeper.cache, number, seq),
+                Acknowledgement::Received(seq) => {
+                    if self.queues.confirm(&mut keeper.cache, number, seq).is_some() {
+                        self.begin_release(keeper, (number, attachment), seq);
+                    }
+                }
+                Acknowledgement::Complete(id) => _ = self.set_packet_id(keeper, number, PacketId::Releasing(id), false),
+            }
+        }
+        if self.scans.contains_key(&number) || self.queues.get(number).is_some_and(|queue| queue.cursor < queue.next) {
+            self.ready.insert(number);
+        }
+    }
+
+    fn begin_release(&mut self, keeper: &mut Keeper, (number, attachment): (Number, Attachment), seq: u64) {
+        let id = packet_id(seq);
+        self.set_packet_id(keeper, number, PacketId::Releasing(id), true);
+        keeper.notify(Notice::Event(attachment, Event::Received(id)));
+    }
+}

@@ -1,0 +1,187 @@
+//! Entries of queues. Each is the value of one row, and begins with the time of its message.
+//!
+//! The rest of an entry for a peer travels unchanged, see [`super::peers`].
+
+use bytes::Bytes;
+use glocal_core::mqtt::stored::Takers;
+use glocal_core::name::RawFilter;
+
+use crate::codec::{Read, Write as _};
+
+/// Sessions that get a message, and the way in which they get it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Audience {
+    Nobody,
+    /// See [`Takers::Persistent`].
+    Persistent,
+    /// See [`Takers::All`].
+    All,
+    /// The message is no news, but the present value of its topic. Subscribers get it with the retain flag if it changes the table.
+    Value,
+    /// A value whose live copy has no mark. Subscribers get it only if it has waited, because they may then have missed that copy.
+    Silent,
+}
+
+/// Demand of a store for the messages of a filter. Each one includes those before it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Want {
+    #[default]
+    Nothing,
+    /// Only the last retained message of each topic. The filter has no subscriber now.
+    Values,
+    /// The messages of MQTT clients, as far as the link has room.
+    Lossy,
+    /// All messages of MQTT clients.
+    Reliable,
+    /// Also those of other protocols.
+    Persistent,
+}
+
+/// Condition under which a slow link drops a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Loss {
+    Never,
+    /// It has QoS 0.
+    Plain,
+    /// Only subscriptions with QoS 0 want it.
+    Lossy,
+}
+
+impl Audience {
+    pub(super) const ALL: [Self; 5] = [Self::Nobody, Self::Persistent, Self::All, Self::Value, Self::Silent];
+
+    pub(super) const fn of(takers: Takers) -> Self {
+        match takers {
+            Takers::None => Self::Nobody,
+            Takers::Persistent => Self::Persistent,
+            Takers::All => Self::All,
+        }
+    }
+
+    pub(super) const fn is_value(self) -> bool {
+        matches!(self, Self::Value | Self::Silent)
+    }
+}
+
+impl Want {
+    pub(super) const ALL: [Self; 5] = [Self::Nothing, Self::Values, Self::Lossy, Self::Reliable, Self::Persistent];
+}
+
+impl Loss {
+    const ALL: [Self; 3] = [Self::Never, Self::Plain, Self::Lossy];
+}
+
+/// Reads a variant by its position in a list.
+pub(super) fn variant<T: Copy>(read: &mut Read<'_>, all: &[T]) -> Option<T> {
+    all.get(usize::try_from(read.number()?).ok()?).copied()
+}
+
+pub(super) fn filter(read: &mut Read<'_>) -> Option<RawFilter> {
+    RawFilter::parse(read.bytes()?).ok()
+}
+
+/// Entry for a client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct ForClient {
+    pub(super) ns: u64,
+    pub(super) qos: u8,
+    pub(super) is_retained: bool,
+    pub(super) wants_sender: bool,
+    pub(super) ids: Bytes,
+    pub(super) message: Bytes,
+}
+
+impl ForClient {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(12 + self.ids.len() + self.message.len());
+        let flags = self.qos | u8::from(self.is_retained) << 2 | u8::from(self.wants_sender) << 3;
+        out.number(self.ns).number(flags.into()).bytes(&self.ids).extend_from_slice(&self.message);
+        out
+    }
+
+    pub(super) fn decode(value: &Bytes) -> Option<Self> {
+        let mut read = Read(value);
+        let ns = read.number()?;
+        let flags = u8::try_from(read.number()?).ok()?;
+        let ids = value.slice_ref(read.bytes()?);
+        let message = value.slice_ref(read.0);
+        Some(Self { ns, qos: flags & 3, is_retained: flags & 4 != 0, wants_sender: flags & 8 != 0, ids, message })
+    }
+}
+
+/// Contents of an entry for a peer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Item {
+    /// Only [`ForPeer::seen`] counts. An item of a later release reads as this one.
+    Nothing,
+    Message(Audience, Loss, Bytes),
+    /// The sender's new demand for a filter, with true if it needs the filter's retained messages.
+    Want(RawFilter, Want, bool),
+    /// Digest of all demands of the sender. A receiver that has other ones answers with [`Self::AskList`].
+    Check(u64),
+    AskList,
+    /// The sender has no demands but those that follow, up to [`Self::ListEnd`].
+    ListBegin,
+    ListEnd,
+    /// The home has no retained messages for this filter but those that follow, up to [`Self::ValuesEnd`].
+    ValuesBegin(RawFilter),
+    ValuesEnd(RawFilter),
+}
+
+/// Entry for a peer, without its time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct ForPeer {
+    /// Position of the sender in the opposite queue when it made the entry.
+    pub(super) seen: u64,
+    pub(super) item: Item,
+}
+
+impl ForPeer {
+    /// Returns the value of the entry's row.
+    pub(super) fn encode(&self, ns: u64) -> Vec<u8> {
+        let mut out = Vec::new();
+        out.number(ns).number(self.seen);
+        match &self.item {
+            Item::Nothing => out.number(0),
+            Item::Message(audience, loss, message) => {
+                out.reserve_exact(3 + message.len());
+                out.number(1).number(*audience as u64).number(*loss as u64).extend_from_slice(message);
+                &mut out
+            }
+            Item::Want(filter, want, needs_values) => {
+                out.number(2).bytes(filter.as_str().as_bytes()).number(*want as u64).number((*needs_values).into())
+            }
+            Item::Check(digest) => out.number(3).number(*digest),
+            Item::AskList => out.number(4),
+            Item::ListBegin => out.number(5),
+            Item::ListEnd => out.number(6),
+            Item::ValuesBegin(filter) => out.number(7).bytes(filter.as_str().as_bytes()),
+            Item::ValuesEnd(filter) => out.number(8).bytes(filter.as_str().as_bytes()),
+        };
+        out
+    }
+
+    /// Splits the value of a row into its time and the part that travels.
+    pub(super) fn split(value: &Bytes) -> Option<(u64, Bytes)> {
+        let mut read = Read(value);
+        Some((read.number()?, value.slice_ref(read.0)))
+    }
+
+    /// Reads the part that travels.
+    pub(super) fn decode(body: &Bytes) -> Option<Self> {
+        let read = &mut Read(body);
+        let seen = read.number()?;
+        let item = match read.number()? {
+            1 => Item::Message(variant(read, &Audience::ALL)?, variant(read, &Loss::ALL)?, body.slice_ref(read.0)),
+            2 => Item::Want(filter(read)?, variant(read, &Want::ALL)?, read.number()? != 0),
+            3 => Item::Check(read.number()?),
+            4 => Item::AskList,
+            5 => Item::ListBegin,
+            6 => Item::ListEnd,
+            7 => Item::ValuesBegin(filter(read)?),
+            8 => Item::ValuesEnd(filter(read)?),
+            _ => Item::Nothing,
+        };
+        Some(Self { seen, item })
+    }
+}

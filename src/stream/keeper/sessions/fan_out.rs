@@ -1,0 +1,149 @@
+//! The way of a message into the queues of its receivers.
+//!
+//! A message for many receivers takes several steps, and a commit may follow each of them. It then has rows of its own until its
+//! last receiver has it. So after a kill, every receiver still gets it once.
+
+use bytes::Bytes;
+use glocal_core::count::Drop as DropReason;
+use glocal_core::limits::{MQTT_FAN_OUT_COST_MAX, MQTT_STEP_ITEMS_MAX};
+use glocal_core::mqtt::message::Message;
+
+use super::deliver::Offer;
+use super::entry::{Audience, ForClient, ForPeer, Item, Want};
+use super::{Number, Sessions, percent_of};
+use crate::keeper::{Keeper, MissingRows};
+
+#[derive(Debug)]
+pub(super) struct FanOut {
+    /// An encoded [`Message`].
+    pub(super) message: Bytes,
+    pub(super) ns: u64,
+    /// Receivers among this store's clients.
+    pub(super) here: Audience,
+    /// Receivers at other stores.
+    pub(super) elsewhere: Audience,
+    /// Session from which the message has come, or 0.
+    pub(super) source: Number,
+    /// Lowest number of a session that may still lack the message.
+    pub(super) next: Number,
+    /// Number of its rows, once it has some.
+    pub(super) row: Option<u64>,
+    /// The receivers that are left, highest number first: subscriptions of clients by their ids, and peers with their demands.
+    pub(super) receivers: Option<Vec<(Number, u64)>>,
+}
+
+impl FanOut {
+    pub(super) const fn new(message: Bytes, ns: u64, here: Audience, elsewhere: Audience, source: Number) -> Self {
+        Self { message, ns, here, elsewhere, source, next: 0, row: None, receivers: None }
+    }
+}
+
+impl Sessions {
+    /// Begins the fan-out of a message. It needs no read, so it may follow the other changes of a step.
+    pub(super) fn begin_fan_out(&mut self, keeper: &mut Keeper, mut fan_out: FanOut) {
+        if let Some(last) = self.fan_outs.back() {
+            fan_out.store(keeper, last.row.map_or(0, |row| row + 1));
+            return self.fan_outs.push_back(fan_out);
+        }
+        self.fan_outs.push_back(fan_out);
+        self.fan_out(keeper);
+    }
+
+    /// Queues the first unfinished message for some more receivers.
+    pub(super) fn fan_out(&mut self, keeper: &mut Keeper) {
+        let Some(mut fan_out) = self.fan_outs.pop_front() else { return };
+        let encoded = fan_out.message.clone();
+        let Some(message) = Message::decode(&encoded) else { return fan_out.erase(keeper) };
+        let mut receivers = fan_out.receivers.take().unwrap_or_else(|| self.receivers(keeper, &fan_out, &message));
+
+        let cost_before = keeper.cache.cost;
+        let mut copied_bytes = 0;
+        let mut ids = Vec::new();
+        while keeper.cache.cost - cost_before + copied_bytes < MQTT_FAN_OUT_COST_MAX
+            && let Some(&(number, _)) = receivers.last()
+        {
+            ids.clear();
+            ids.extend(std::iter::from_fn(|| receivers.pop_if(|(next, _)| *next == number)).map(|(_, id)| id));
+            copied_bytes += encoded.len() as u64;
+            keeper.cache.visit(8 + ids.len());
+            if self.peers.contains_key(&number) {
+                let want = ids.last().and_then(|want| Want::ALL.get(usize::try_from(*want).ok()?));
+                self.offer_to_peer(keeper, number, want.copied().unwrap_or_default(), &fan_out, &message);
+            } else {
+                let is_own = number == fan_out.source;
+                let offer =
+                    Offer { message: &message, encoded: &encoded, ns: fan_out.ns, audience: fan_out.here, is_own };
+                self.offer(keeper, number, &ids, offer);
+            }
+        }
+        self.limit_queues(keeper);
+
+        let Some(&(next, _)) = receivers.last() else { return fan_out.erase(keeper) };
+        fan_out.next = next;
+        fan_out.receivers = Some(receivers);
+        fan_out.store(keeper, 0);
+        self.fan_outs.push_front(fan_out);
+    }
+
+    fn receivers(&self, keeper: &mut Keeper, fan_out: &FanOut, message: &Message<'_>) -> Vec<(Number, u64)> {
+        let is_for_clients = !matches!(fan_out.here, Audience::Nobody | Audience::Silent);
+        let is_for_peers = fan_out.elsewhere != Audience::Nobody;
+        let mut receivers = Vec::new();
+        let lookups = self.filters.find(message.name, |holders| {
+            if is_for_clients {
+                receivers.extend(&holders.subscriptions);
+            }
+            let peers = holders.peers.iter().filter(|(peer, _)| is_for_peers && *peer != fan_out.source);
+            receivers.extend(peers.map(|(peer, want)| (*peer, *want as u64)));
+        });
+        // The home has every retained message.
+        if is_for_peers && message.writer.is_some() && keeper.site().is_some() {
+            receivers.extend(self.peers.keys().map(|home| (*home, Want::Values as u64)));
+        }
+        keeper.cache.visit(4 * lookups + receivers.len());
+        receivers.retain(|(number, _)| *number >= fan_out.next);
+        receivers.sort_unstable_by(|one, other| other.cmp(one));
+        receivers
+    }
+
+    /// Plans to trim the queues if they exceed their part of the quota.
+    pub(super) fn limit_queues(&mut self, keeper: &mut Keeper) {
+        self.queues.limit_all(&mut keeper.cache, percent_of(keeper.quota.bytes, self.terms.queues_percent));
+    }
+
+    /// Drops some of the oldest entries of the queues that are too long.
+    pub(super) fn trim(&mut self, keeper: &mut Keeper) -> Result<(), MissingRows> {
+        for step in 0..MQTT_STEP_ITEMS_MAX {
+            let excess = match self.queues.excess(&keeper.cache) {
+                // The cache is emptied only after a step that ends without missing rows.
+                Err(_) if step > 0 => return Ok(()),
+                excess => excess?,
+            };
+            let Some((number, found)) = excess else { continue };
+            let is_message = match self.peers.get_mut(&number) {
+                None => ForClient::decode(&found.value).is_some(),
+                Some(peer) if peer.last_values.has(found.seq) => {
+                    self.queues.spare(number, &found);
+                    continue;
+                }
+                Some(peer) => {
+                    let entry = ForPeer::split(&found.value).and_then(|(_, body)| ForPeer::decode(&body));
+                    let is_message = entry.is_some_and(|entry| matches!(entry.item, Item::Message(..)));
+                    peer.needs_check |= !is_message;
+                    is_message
+                }
+            };
+            self.queues.remove(&mut keeper.cache, number, found.seq, found.bytes());
+            if is_message {
+                self.count_loss(keeper, number, DropReason::ParkedFull);
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts a message that a limit has kept from a session.
+    pub(super) fn count_loss(&mut self, keeper: &mut Keeper, number: Number, reason: DropReason) {
+        self.queues.change(&mut keeper.cache, number).dropped += 1;
+        keeper.count_dropped(reason, 1);
+    }
+}

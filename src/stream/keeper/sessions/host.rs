@@ -1,0 +1,170 @@
+//! Calls between the keeper and its session store.
+//!
+//! The store is taken out of the keeper while it works, so that it can use the keeper's rows and streams.
+
+use bytes::Bytes;
+use glocal_core::access::bundle::MqttTerms;
+use glocal_core::count::Drop as DropReason;
+use glocal_core::mqtt::stored::{Event, Notice, Request, StoreState};
+use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM, Retained};
+use glocal_core::name::SiteName;
+use glocal_core::time::Time;
+
+use super::Sessions;
+use super::peers::PEER_KEY;
+use crate::keeper::{Answer, Keeper, Operation, Owner, Progress, StepError, Target};
+use crate::key::Key;
+use crate::rows::Stored;
+use crate::store::Row;
+
+impl Keeper {
+    /// Sets the terms of stored sessions. Returns true if the keeper must read its rows again.
+    pub(crate) fn set_mqtt(&mut self, terms: Option<MqttTerms>) -> bool {
+        if let (Some(sessions), Some(terms)) = (&mut self.sessions, terms) {
+            sessions.terms = terms;
+            sessions.is_switched_off = false;
+            sessions.chores.review();
+            self.agenda.wake(Owner::Sessions, self.now);
+            return false;
+        }
+        let has_changed = self.sessions.is_some() != terms.is_some();
+        if terms.is_some() {
+            self.sessions = terms.map(|terms| Box::new(Sessions::new(terms)));
+        } else if let Some(sessions) = &mut self.sessions {
+            sessions.is_switched_off = true;
+        }
+        has_changed
+    }
+
+    /// Returns a new session store for a keeper that begins again, and the notices about the end of this one.
+    pub(in crate::keeper) fn restart_sessions(&self) -> (Option<Box<Sessions>>, Vec<Answer>) {
+        let Some(old) = &self.sessions else { return (None, Vec::new()) };
+        let is_on = !old.is_switched_off;
+        let state = if is_on && old.state != StoreState::Off { StoreState::Degraded } else { StoreState::Off };
+        // A store that was just switched on has told the broker nothing, and keeps its publishers waiting.
+        let state = (!is_on || old.state != StoreState::Opening).then_some(Notice::State(state));
+        let notices = state.into_iter().chain(old.farewells());
+        (is_on.then(|| Box::new(Sessions::new(old.terms))), notices.map(Answer::notice).collect())
+    }
+
+    /// Runs a function of an open session store, and plans its further work. Returns `None` if there is no such store.
+    fn with_sessions<T>(&mut self, run: impl FnOnce(&mut Sessions, &mut Self) -> T) -> Option<T> {
+        let is_open = self.is_open();
+        let mut sessions = self.sessions.take_if(|_| is_open)?;
+        let result = run(&mut sessions, self);
+        sessions.announce_state(self);
+        if let Some(time) = sessions.wakes_at(self) {
+            self.agenda.wake(Owner::Sessions, time);
+        }
+        self.sessions = Some(sessions);
+        Some(result)
+    }
+
+    /// Loads a row of the session store. A damaged one is reported, and does not keep the streams from opening.
+    pub(in crate::keeper) fn load_session_row(&mut self, row: &Row) {
+        if self.sessions.as_mut().is_some_and(|sessions| sessions.load(row).is_none()) {
+            self.output.damaged.push(row.key);
+        }
+    }
+
+    /// Starts the session store after its last row.
+    pub(in crate::keeper) fn open_sessions(&mut self) {
+        self.with_sessions(Sessions::start);
+    }
+
+    /// Returns the value of a row that the session store encodes only for the commit.
+    pub(in crate::keeper) fn session_row(&self, key: Key) -> Option<Bytes> {
+        match &self.sessions {
+            Some(sessions) if Sessions::is_queue_row(key) => sessions.queues.encode(key),
+            _ => self.cache.encoded(key),
+        }
+    }
+
+    /// Makes one step of the request of a connection.
+    pub(in crate::keeper) fn serve_session(&mut self, operation: &Operation) -> Result<Progress, StepError> {
+        let Some(request) = operation.mqtt.as_deref() else { return Ok(Progress::Done(())) };
+        if let Some(result) = self.with_sessions(|sessions, keeper| sessions.serve(keeper, request, operation)) {
+            return result;
+        }
+        match request {
+            Request::Open(attachment, _) => self.notify_now(Notice::Event(*attachment, Event::Declined)),
+            _ => self.answer(operation, Bytes::new()),
+        }
+        Ok(Progress::Done(()))
+    }
+
+    /// Makes one step of the request of a peer. Returns `None` if this store has no sessions.
+    pub(in crate::keeper) fn serve_peer(&mut self, operation: &Operation) -> Option<Result<Progress, StepError>> {
+        self.with_sessions(|sessions, keeper| sessions.serve_peer(keeper, operation))
+    }
+
+    /// Makes one step of a request to retain a message, from a broker without a session store. Returns `None` if this store has none.
+    pub(in crate::keeper) fn retain_for_broker(
+        &mut self,
+        message: &Retained<'_>,
+        operation: &Operation,
+    ) -> Option<Result<Progress, StepError>> {
+        self.with_sessions(|sessions, keeper| sessions.retain_for_broker(keeper, message, operation))
+    }
+
+    /// Makes one step of timed work, and returns the time of the next one.
+    pub(in crate::keeper) fn maintain_sessions(&mut self) -> Result<Progress<Option<Time>>, StepError> {
+        let next = self.with_sessions(|sessions, keeper| sessions.work(keeper).map(|()| sessions.wakes_at(keeper)));
+        Ok(Progress::Done(next.transpose()?.flatten()))
+    }
+
+    /// Passes a message on to the other stores, if a client of another protocol has stored it as a retained one.
+    #[inline]
+    pub(in crate::keeper) fn note_appended(&mut self, message: &Stored) {
+        if self.sessions.is_some() && message.subject.starts_with(RETAINED_PREFIX) {
+            self.with_sessions(|sessions, keeper| sessions.pass_value_on(keeper, message));
+        }
+    }
+
+    /// Compares the retained messages of the stores again, if a request has deleted some of them.
+    pub(in crate::keeper) fn note_api_request(&mut self, tokens: &[&str]) {
+        if let ["STREAM", "PURGE" | "DELETE", RETAINED_STREAM] | ["STREAM", "MSG", "DELETE", RETAINED_STREAM] = tokens {
+            self.with_sessions(Sessions::compare_values);
+        }
+    }
+
+    /// Takes the answer of a peer. Returns false if the key is not that of a peer session.
+    pub(in crate::keeper) fn answer_peer(&mut self, from: Option<&SiteName>, key: &str, payload: &Bytes) -> bool {
+        if key == PEER_KEY {
+            self.with_sessions(|sessions, keeper| sessions.take_part(keeper, from, payload));
+        }
+        key == PEER_KEY
+    }
+
+    pub(in crate::keeper) fn set_peer_reachable(&mut self, site: Option<&SiteName>, is_reachable: bool) {
+        self.with_sessions(|sessions, keeper| sessions.set_reachable(keeper, site, is_reachable));
+    }
+
+    /// Returns the size of all queues, which counts for the tenant's quota.
+    pub(in crate::keeper) fn queued_bytes(&self) -> u64 {
+        self.sessions.as_ref().map_or(0, |sessions| sessions.queues.bytes())
+    }
+
+    /// Returns the estimated memory of the session store, in bytes.
+    pub(in crate::keeper) fn session_bytes(&self) -> u64 {
+        self.sessions.as_ref().map_or(0, |sessions| sessions.memory_bytes + sessions.inbound_bytes())
+    }
+
+    /// Tells the broker something after the commit.
+    pub(super) fn notify(&mut self, notice: Notice) {
+        self.output.answers.push(Answer::notice(notice));
+    }
+
+    /// Tells the broker something that depends on no commit.
+    pub(super) fn notify_now(&mut self, notice: Notice) {
+        self.output.heartbeats.push(Answer::notice(notice));
+    }
+
+    pub(super) fn count_dropped(&mut self, reason: DropReason, messages: u64) {
+        match self.output.heartbeats.last_mut().map(|last| &mut last.target) {
+            Some(Target::Broker(Notice::Dropped(last, count))) if *last == reason => *count += messages,
+            _ if messages > 0 => self.notify_now(Notice::Dropped(reason, messages)),
+            _ => {}
+        }
+    }
+}

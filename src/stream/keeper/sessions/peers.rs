@@ -1,0 +1,241 @@
+//! Peer sessions: the queues that a site and the home keep for each other.
+//!
+//! Each end reads the other one's queue as a copy reads its origin. It asks with its committed position, and the answers are
+//! batches, each of which names the position that it follows. A position commits together with all that its entry causes. So an
+//! entry has its effect once and in order, whatever is lost, repeated or killed.
+//!
+//! The queue also carries the filters of its store, so a filter arrives before the later messages of its client. A digest at the
+//! beginning of each run finds lists that differ, as after a restore.
+//!
+//! # Retained messages
+//!
+//! The order of arrival at the home decides, so no clock is needed.
+//!
+//! - A site's write is *pending* until an entry of the home shows that the home has taken it. Values before that entry are older.
+//!   Subscribers get them, but the table keeps its own value, and repeats it for them in the end.
+//! - If the home does not take a write, it sends its own value back.
+//! - For a new filter of a site, the home sends all its values. The site deletes the others.
+//! - No limit drops the last retained message of a topic from a queue.
+
+use std::collections::BTreeSet;
+
+use glocal_core::limits::{COPY_BATCH_BYTES, MQTT_STEP_ITEMS_MAX, MQTT_VALUES_WAIT_MS_MAX};
+use glocal_core::name::{RawFilter, SiteName};
+
+use super::entry::{ForPeer, Item, Want};
+use super::queues::Amount;
+use super::{Number, Sessions};
+use crate::keeper::Keeper;
+
+mod last_values;
+mod offer;
+mod receive;
+mod send;
+mod take;
+mod wants;
+mod wire;
+
+pub(in crate::keeper::sessions) use last_values::LastValue;
+use last_values::LastValues;
+use offer::Held;
+use receive::Receiving;
+use send::Sending;
+use take::Snapshot;
+use wants::Listing;
+pub(in crate::keeper) use wire::is_peer_request;
+
+/// Last token of the reply subject of a peer session's requests.
+pub(super) const PEER_KEY: &str = "mqtt";
+
+#[derive(Debug, Default)]
+pub(super) struct Peer {
+    /// The other store; `None` for the home.
+    pub(super) site: Option<SiteName>,
+    /// True once it has shown that it has peer sessions.
+    pub(super) has_answered: bool,
+    /// True if it has refused a request, as a home of an earlier release does.
+    pub(super) has_refused: bool,
+    pub(super) has_ended: bool,
+    is_unreachable: bool,
+    /// The run in which it reads this store's queue.
+    sending: Option<Sending>,
+    receiving: Receiving,
+    /// Its filters, and their digest.
+    wanted: BTreeSet<RawFilter>,
+    digest: u64,
+    /// Those of them that its present list has not named yet.
+    unlisted: BTreeSet<RawFilter>,
+    /// Progress of a list of this store's filters.
+    listing: Option<Listing>,
+    /// True if its view of these filters must be checked.
+    pub(super) needs_check: bool,
+    /// Sequence after the last check in the queue.
+    checked: u64,
+    snapshot: Option<Snapshot>,
+    pub(super) last_values: LastValues,
+    held: Held,
+}
+
+impl Peer {
+    pub(super) fn new(site: Option<SiteName>, has_answered: bool) -> Self {
+        Self { site, has_answered, ..Self::default() }
+    }
+
+    /// Returns true if both directions have a run.
+    pub(super) const fn is_connected(&self) -> bool {
+        self.sending.is_some() && !self.is_unreachable
+    }
+}
+
+impl Sessions {
+    fn peer_number(&self, site: Option<&SiteName>) -> Option<Number> {
+        let found = self.peers.iter().find(|(_, peer)| peer.site.as_ref() == site && !peer.has_ended);
+        found.map(|(number, _)| *number)
+    }
+
+    /// Begins to read the queues of the peers. A site keeps a queue for its home even before their first contact.
+    pub(super) fn start_peers(&mut self, keeper: &mut Keeper) {
+        self.review_peers(keeper);
+        if keeper.site().is_some() && self.peer_number(None).is_none() {
+            self.add_peer(keeper, None);
+        }
+        for number in self.peers.keys().copied().collect::<Vec<_>>() {
+            self.skip_sequences(keeper, number);
+            self.begin_run(keeper, number);
+        }
+    }
+
+    fn add_peer(&mut self, keeper: &mut Keeper, site: Option<SiteName>) -> Number {
+        let number = self.next_number();
+        let peer = Peer::new(site, false);
+        keeper.store_peer(number, Some(&peer));
+        self.peers.insert(number, Box::new(peer));
+        self.skip_sequences(keeper, number);
+        number
+    }
+
+    fn note_answer(&mut self, keeper: &mut Keeper, number: Number) {
+        if let Some(peer) = self.peers.get_mut(&number).filter(|peer| !peer.has_answered) {
+            peer.has_answered = true;
+            keeper.store_peer(number, Some(peer));
+        }
+    }
+
+    /// Continues a queue at the time in microseconds. So sequences never repeat, even if the rows come from a backup.
+    fn skip_sequences(&mut self, keeper: &mut Keeper, number: Number) {
+        let micros = keeper.clock.ns / 1000;
+        let queue = self.queues.change(&mut keeper.cache, number);
+        queue.next = queue.next.max(micros);
+    }
+
+    /// Ends the sessions of stores that are no peers of this one any more.
+    pub(super) fn review_peers(&mut self, keeper: &mut Keeper) {
+        let has_left = |peer: &Peer| !peer.has_ended && !is_peer(keeper, peer.site.as_ref());
+        let left: Vec<_> = self.peers.iter().filter(|(_, peer)| has_left(peer)).map(|(number, _)| *number).collect();
+        for number in left {
+            self.stop_runs(keeper, number);
+            self.peers.entry(number).and_modify(|peer| peer.has_ended = true);
+            keeper.store_peer(number, None);
+            self.scans.remove(&number);
+            self.chores.ended.insert(number);
+        }
+    }
+
+    /// Returns the session of a row. If the session has ended, the result is one that only deletes its rows.
+    fn peer_of_row(&mut self, number: Number) -> &mut Peer {
+        self.peers.entry(number).or_insert_with(|| {
+            self.chores.ended.insert(number);
+            Box::new(Peer { has_ended: true, ..Peer::default() })
+        })
+    }
+
+    /// Deletes some rows of a peer session that has ended, and the session with the last of them.
+    pub(super) fn dismantle_peer(&mut self, keeper: &mut Keeper, number: Number) {
+        for _ in 0..MQTT_STEP_ITEMS_MAX {
+            let Some(peer) = self.peers.get(&number) else { return };
+            if let Some(filter) = peer.wanted.first().cloned() {
+                self.set_want(keeper, number, &filter, Want::Nothing);
+            } else if let Some((seq, _)) = peer.last_values.first() {
+                self.forget_last_value(keeper, number, seq);
+            } else {
+                self.peers.remove(&number);
+            }
+        }
+    }
+
+    pub(super) fn set_reachable(&mut self, keeper: &mut Keeper, site: Option<&SiteName>, is_reachable: bool) {
+        let Some(number) = self.peer_number(site) else { return };
+        self.peers.entry(number).and_modify(|peer| peer.is_unreachable = !is_reachable);
+        self.stop_runs(keeper, number);
+        if is_reachable {
+            self.begin_run(keeper, number);
+        } else {
+            // New subscriptions wait for the home no longer.
+            self.ready.extend(self.scans.keys());
+        }
+    }
+
+    /// Forgets both runs of a session. Its publishers go on.
+    fn stop_runs(&mut self, keeper: &mut Keeper, number: Number) {
+        let Some(peer) = self.peers.get_mut(&number) else { return };
+        peer.sending = None;
+        peer.receiving.stop();
+        peer.held.release_all(keeper);
+        self.inbound.remove(&number);
+        self.queues.rewind(number);
+    }
+
+    /// Does the timed work of a peer session, and sets its next time.
+    pub(super) fn tend_peer(&mut self, keeper: &mut Keeper, number: Number) {
+        let Some(peer) = self.peers.get_mut(&number) else { return };
+        peer.held.release(keeper);
+        let times = [peer.held.wakes_at(), peer.receiving.asks_at];
+        for time in times.into_iter().flatten().filter(|time| *time > keeper.now) {
+            self.timers.wake(number, time);
+        }
+        if peer.receiving.asks_at.is_some_and(|time| time <= keeper.now) {
+            self.ask(keeper, number);
+        }
+        self.ready.insert(number);
+    }
+
+    /// Appends an entry that is no message.
+    pub(super) fn append_item(&mut self, keeper: &mut Keeper, number: Number, item: Item) {
+        self.append_entry(keeper, number, item, keeper.clock.ns);
+        self.limit_queues(keeper);
+    }
+
+    /// Appends an entry with a time. Returns its sequence and its size.
+    fn append_entry(&mut self, keeper: &mut Keeper, number: Number, item: Item, ns: u64) -> Option<(u64, u64)> {
+        let peer = self.peers.get_mut(&number).filter(|peer| !peer.has_ended)?;
+        let seen = self.queues.get(number).map_or(0, |queue| queue.received);
+        let value = ForPeer { seen, item }.encode(ns);
+        let bytes = value.len() as u64;
+        if let Some(sending) = &mut peer.sending {
+            sending.note_appended(bytes, keeper.now);
+            self.ready.insert(number);
+        }
+        Some((self.queues.append(&mut keeper.cache, number, value, Amount::UNLIMITED), bytes))
+    }
+
+    /// Returns true if a peer can answer a new entry soon.
+    pub(super) fn is_near(&self, keeper: &Keeper, number: Number) -> bool {
+        let Some(sending) = self.peers.get(&number).and_then(|peer| peer.sending.as_ref()) else { return false };
+        let backlog_bytes = self.queues.get(number).map_or(0, |queue| queue.size.bytes);
+        sending.waited_ms(keeper.now) < MQTT_VALUES_WAIT_MS_MAX
+            && backlog_bytes <= sending.window.max(COPY_BATCH_BYTES as u64)
+    }
+
+    /// Returns the size of the batches that this store has not taken yet, in bytes.
+    pub(super) fn inbound_bytes(&self) -> u64 {
+        self.inbound.iter().filter_map(|number| self.peers.get(number)).map(|peer| peer.receiving.bytes).sum()
+    }
+}
+
+/// Returns true if this store has a peer session with a site, or with `None` the home.
+fn is_peer(keeper: &Keeper, site: Option<&SiteName>) -> bool {
+    match site {
+        Some(site) => keeper.site().is_none() && keeper.sites.all.contains(site),
+        None => keeper.site().is_some(),
+    }
+}

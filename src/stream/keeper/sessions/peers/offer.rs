@@ -1,0 +1,112 @@
+//! Messages that enter the queue of a peer, and the publishers that a long queue slows.
+
+use std::collections::VecDeque;
+
+use glocal_core::count::Drop as DropReason;
+use glocal_core::limits::MQTT_PEER_HOLD_MS_MAX;
+use glocal_core::mqtt::message::Message;
+use glocal_core::time::Time;
+
+use super::super::entry::{Audience, Item, Loss, Want};
+use super::super::fan_out::FanOut;
+use super::super::table::Value;
+use super::super::{Number, Sessions, percent_of};
+use super::last_values::LastValue;
+use crate::keeper::{Answer, Keeper};
+
+/// Answers to publishers that wait until the peer has confirmed more than they have added.
+#[derive(Debug, Default)]
+pub(super) struct Held {
+    /// Each with the value of `confirmed_bytes` and the time from which it may leave.
+    answers: VecDeque<(u64, Time, Answer)>,
+    pub(super) confirmed_bytes: u64,
+}
+
+impl Held {
+    pub(super) fn wakes_at(&self) -> Option<Time> {
+        self.answers.front().map(|(_, time, _)| *time)
+    }
+
+    /// Sends the answers that are due.
+    pub(super) fn release(&mut self, keeper: &mut Keeper) {
+        let due =
+            self.answers.iter().take_while(|(bytes, time, _)| *bytes <= self.confirmed_bytes || *time <= keeper.now);
+        let count = due.count();
+        keeper.output.answers.extend(self.answers.drain(..count).map(|(.., answer)| answer));
+    }
+
+    pub(super) fn release_all(&mut self, keeper: &mut Keeper) {
+        keeper.output.answers.extend(std::mem::take(&mut self.answers).into_iter().map(|(.., answer)| answer));
+    }
+}
+
+impl Sessions {
+    /// Queues a message for a peer, if its demand includes the message.
+    pub(in crate::keeper::sessions) fn offer_to_peer(
+        &mut self,
+        keeper: &mut Keeper,
+        number: Number,
+        want: Want,
+        fan_out: &FanOut,
+        message: &Message<'_>,
+    ) {
+        let audience = fan_out.elsewhere;
+        let is_retained = message.writer.is_some();
+        let is_wanted = match audience {
+            Audience::Persistent => want == Want::Persistent,
+            Audience::All => want >= Want::Lossy,
+            Audience::Nobody | Audience::Value | Audience::Silent => false,
+        };
+        if !is_wanted && !is_retained {
+            return;
+        }
+        let loss = match message.qos {
+            _ if message.is_will || message.is_greeting => Loss::Never,
+            _ if want <= Want::Lossy && message.qos > 0 => Loss::Lossy,
+            0 => Loss::Plain,
+            _ => Loss::Never,
+        };
+        if self.is_long(keeper, number) {
+            // In a cut, such messages would push the acknowledged ones out.
+            if loss != Loss::Never && !is_retained {
+                return self.count_loss(keeper, number, DropReason::Congested);
+            }
+            if loss == Loss::Never && is_wanted {
+                self.chores.slowing_peer = Some(number);
+            }
+        }
+        let item = Item::Message(audience, loss, fan_out.message.clone());
+        if let Some((seq, bytes)) = self.append_entry(keeper, number, item, fan_out.ns).filter(|_| is_retained) {
+            let value = LastValue { name: message.name.into(), bytes, is_unwanted: !is_wanted, needs_repeat: false };
+            self.note_last_value(keeper, number, seq, value);
+        }
+    }
+
+    /// Queues a value of the home's table for a site.
+    pub(in crate::keeper::sessions) fn append_value(&mut self, keeper: &mut Keeper, number: Number, value: &Value) {
+        let item = Item::Message(Audience::Value, Loss::Never, value.message.clone());
+        if let Some((seq, bytes)) = self.append_entry(keeper, number, item, value.ns) {
+            // If it made way for a later value, the site would delete the topic in between.
+            let value = LastValue { name: value.name.clone(), bytes, is_unwanted: false, needs_repeat: false };
+            self.note_last_value(keeper, number, seq, value);
+        }
+    }
+
+    fn is_long(&self, keeper: &Keeper, number: Number) -> bool {
+        let bytes_max = percent_of(keeper.quota.bytes, self.terms.queues_percent).min(self.terms.backlog_bytes) / 2;
+        self.queues.get(number).is_some_and(|queue| queue.size.bytes > bytes_max)
+    }
+
+    /// Sends the answer to a publish of this size, or holds it back while a connected peer is far behind.
+    pub(in crate::keeper::sessions) fn answer_publisher(&mut self, keeper: &mut Keeper, answer: Answer, bytes: u64) {
+        let number = self.chores.slowing_peer.take();
+        let peer = number.and_then(|number| self.peers.get_mut(&number)).filter(|peer| peer.is_connected());
+        let (Some(number), Some(peer)) = (number, peer) else { return keeper.output.answers.push(answer) };
+        let held = &mut peer.held;
+        // Publishers get half of the link, and the backlog the other half.
+        let due_bytes = held.answers.back().map_or(held.confirmed_bytes, |(bytes, ..)| *bytes) + 2 * bytes;
+        let due = keeper.now.plus_millis(MQTT_PEER_HOLD_MS_MAX);
+        held.answers.push_back((due_bytes, due, answer));
+        self.timers.wake(number, due);
+    }
+}

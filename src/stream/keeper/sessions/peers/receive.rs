@@ -1,0 +1,166 @@
+//! The end of a peer session that reads the other store's queue: it asks, joins the parts of batches, and finds losses.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use glocal_core::limits::{COPY_IDLE_MS, COPY_PAUSE_MS_MIN, COPY_WINDOW_BYTES_MAX, MQTT_PEER_IDLE_MS_MAX};
+use glocal_core::mqtt::RETAINED_STREAM;
+use glocal_core::name::SiteName;
+use glocal_core::time::Time;
+
+use super::super::entry::Item;
+use super::super::{Number, Sessions};
+use super::PEER_KEY;
+use super::wire::{Batch, Entry, Part, Request};
+use crate::keeper::{Answer, Keeper, MissingRows, Progress, Target};
+
+/// Run in which this store reads the queue of a peer.
+#[derive(Debug, Default)]
+pub(super) struct Receiving {
+    run: u64,
+    /// Position after the last batch that has arrived.
+    expected: u64,
+    /// Parts of the next batch, and their number.
+    joined: Vec<u8>,
+    parts: u64,
+    batches: VecDeque<Batch>,
+    /// Size of these batches and parts in bytes.
+    pub(super) bytes: u64,
+    /// True if something was lost. The batches before it are still taken.
+    has_gap: bool,
+    /// True if the site must be told that the home has taken a retained message.
+    pub(super) owes_receipt: bool,
+    /// Time at which the request is repeated, or `None` without a run.
+    pub(super) asks_at: Option<Time>,
+    pause_ms: u64,
+}
+
+impl Receiving {
+    /// Ends the run. The next one has a higher number.
+    pub(super) fn stop(&mut self) {
+        *self = Self { run: self.run, ..Self::default() };
+    }
+
+    /// Adds a part. Returns `None` if one before it was lost, or if the peer has exceeded its window.
+    fn add(&mut self, part: &Part, bytes_max: u64) -> Option<()> {
+        self.bytes += part.bytes.len() as u64;
+        if part.index != self.parts || self.bytes > bytes_max {
+            return None;
+        }
+        self.joined.extend_from_slice(&part.bytes);
+        self.parts += 1;
+        if !part.is_last {
+            return Some(());
+        }
+        self.parts = 0;
+        let whole = Bytes::from(std::mem::take(&mut self.joined));
+        let batch = Batch::decode(&whole).filter(|batch| batch.after == self.expected)?;
+        self.bytes -= (whole.len() - batch.entries.len()) as u64;
+        self.expected = batch.until;
+        if !batch.entries.is_empty() {
+            self.batches.push_back(batch);
+        }
+        Some(())
+    }
+}
+
+impl Sessions {
+    /// Asks a peer for its entries from the stored position on.
+    pub(super) fn begin_run(&mut self, keeper: &mut Keeper, number: Number) {
+        let Some(peer) = self.peers.get_mut(&number).filter(|peer| !peer.has_ended) else { return };
+        let run = (peer.receiving.run + 1).max(keeper.clock.ns / 1000);
+        let expected = self.queues.get(number).map_or(0, |queue| queue.received);
+        peer.receiving = Receiving { run, expected, pause_ms: COPY_PAUSE_MS_MIN, ..Receiving::default() };
+        self.inbound.remove(&number);
+        self.ask_for_values(keeper, number);
+        self.ask(keeper, number);
+    }
+
+    /// Sends the request of the run. It leaves after the commit of its position.
+    pub(super) fn ask(&mut self, keeper: &mut Keeper, number: Number) {
+        let Some(peer) = self.peers.get_mut(&number) else { return };
+        let position = self.queues.get(number).map_or(0, |queue| queue.received);
+        let receiving = &mut peer.receiving;
+        let request =
+            Request { store: keeper.store_name(), run: receiving.run, position, needs_request: peer.sending.is_none() };
+        let target = Target::Store { site: peer.site.clone(), stream: RETAINED_STREAM.to_owned() };
+        let answer = Answer { reply: PEER_KEY.to_owned(), ..Answer::new(target, request.encode()) };
+        keeper.output.answers.push(answer);
+
+        let asks_at = keeper.now.plus_millis(receiving.pause_ms);
+        receiving.asks_at = Some(asks_at);
+        receiving.pause_ms = (2 * receiving.pause_ms).min(MQTT_PEER_IDLE_MS_MAX);
+        self.timers.wake(number, asks_at);
+    }
+
+    /// Takes an answer of a peer. Anything but a part of the present run is a refusal or outdated, and the request is repeated later.
+    pub(in crate::keeper::sessions) fn take_part(
+        &mut self,
+        keeper: &mut Keeper,
+        from: Option<&SiteName>,
+        payload: &Bytes,
+    ) {
+        let Some(number) = self.peer_number(from) else { return };
+        let Some(part) = Part::decode(payload) else {
+            // A status of the mesh has no payload.
+            self.peers.entry(number).and_modify(|peer| peer.has_refused |= !payload.is_empty());
+            return;
+        };
+        self.note_answer(keeper, number);
+        let Some(receiving) = self.peers.get_mut(&number).map(|peer| &mut peer.receiving) else { return };
+        if part.run != receiving.run || receiving.asks_at.is_none() || receiving.has_gap {
+            return;
+        }
+        keeper.cache.cost += payload.len() as u64 / 8;
+        let bytes_max = 2 * (COPY_WINDOW_BYTES_MAX as u64 + u64::from(keeper.quota.payload_bytes));
+        receiving.has_gap = receiving.add(&part, bytes_max).is_none();
+        receiving.pause_ms = receiving.pause_ms.max(COPY_IDLE_MS);
+        if receiving.has_gap || !receiving.batches.is_empty() {
+            self.inbound.insert(number);
+        }
+    }
+
+    /// Makes one step of the next entry that a peer has sent.
+    pub(in crate::keeper::sessions) fn take_entry(
+        &mut self,
+        keeper: &mut Keeper,
+        number: Number,
+    ) -> Result<(), MissingRows> {
+        let Some(receiving) = self.peers.get(&number).map(|peer| &peer.receiving) else {
+            self.inbound.remove(&number);
+            return Ok(());
+        };
+        let Some(batch) = receiving.batches.front() else {
+            self.inbound.remove(&number);
+            if receiving.has_gap {
+                self.begin_run(keeper, number);
+            }
+            return Ok(());
+        };
+        let until = batch.until;
+        let rest = match Entry::first_of(&batch.entries) {
+            Some((entry, rest)) => match self.apply(keeper, number, &entry)? {
+                Progress::Done(()) => rest,
+                Progress::More => return Ok(()),
+            },
+            None => Bytes::new(),
+        };
+
+        let Some(receiving) = self.peers.get_mut(&number).map(|peer| &mut peer.receiving) else { return Ok(()) };
+        let Some(batch) = receiving.batches.front_mut() else { return Ok(()) };
+        receiving.bytes -= (batch.entries.len() - rest.len()) as u64;
+        batch.entries = rest;
+        if !batch.entries.is_empty() {
+            return Ok(());
+        }
+        receiving.batches.pop_front();
+        receiving.pause_ms = COPY_IDLE_MS;
+        let owes_receipt = std::mem::take(&mut receiving.owes_receipt);
+        self.queues.change(&mut keeper.cache, number).received = until;
+        if owes_receipt {
+            self.append_item(keeper, number, Item::Nothing);
+        }
+        self.ask(keeper, number);
+        Ok(())
+    }
+}

@@ -1,0 +1,265 @@
+//! The end of a peer session that has the queue: it answers requests with batches, within a window.
+
+use std::collections::VecDeque;
+
+use glocal_core::count::Drop as DropReason;
+use glocal_core::jetstream::ApiError;
+use glocal_core::limits::{
+    COPY_BATCH_BYTES, COPY_BATCH_ITEMS_MAX, COPY_LINGER_MS, COPY_WINDOW_BYTES_MAX, MQTT_PEER_DELAY_MS_MAX,
+    MQTT_PEER_LOSSY_MS_MAX, MQTT_PEER_PLAIN_MS_MAX, MQTT_PEER_WINDOW_BYTES_MIN,
+};
+use glocal_core::name::SiteName;
+use glocal_core::time::Time;
+
+use super::super::entry::{ForPeer, Item, Loss};
+use super::super::queues::Found;
+use super::super::{Number, Sessions};
+use super::is_peer;
+use super::wire::{Batch, Entry, Request};
+use crate::keeper::{Address, Answer, Keeper, MissingRows, Operation, Progress, StepError, done};
+
+/// Batch that the peer has not confirmed.
+#[derive(Clone, Copy, Debug)]
+struct Unconfirmed {
+    until: u64,
+    sent_at: Time,
+}
+
+/// Comparison of what enters a queue with what leaves it, in the last period of [`MQTT_PEER_LOSSY_MS_MAX`].
+#[derive(Clone, Copy, Debug, Default)]
+struct Trend {
+    since: Time,
+    appended_bytes: u64,
+    confirmed_bytes: u64,
+    is_growing: bool,
+}
+
+/// Run in which a peer reads the queue.
+#[derive(Debug)]
+pub(super) struct Sending {
+    run: u64,
+    to: Address,
+    began: Time,
+    /// The peer has all entries before this sequence.
+    confirmed: u64,
+    /// Position of the peer after the last batch.
+    position: u64,
+    unconfirmed: VecDeque<Unconfirmed>,
+    pub(super) window: u64,
+    /// Shortest time from a batch to its confirmation, in milliseconds.
+    fastest_ms: u64,
+    /// Time before which the window does not shrink again.
+    shrinks_at: Time,
+    /// Time before which only a full batch leaves.
+    lingers_until: Time,
+    /// True if the peer waits for a batch, also for an empty one.
+    owes_batch: bool,
+    trend: Trend,
+}
+
+impl Trend {
+    fn advance(&mut self, now: Time) {
+        if now >= self.since.plus_millis(MQTT_PEER_LOSSY_MS_MAX) {
+            *self = Self { since: now, is_growing: self.appended_bytes > self.confirmed_bytes, ..Self::default() };
+        }
+    }
+}
+
+impl Sending {
+    pub(super) fn note_appended(&mut self, bytes: u64, now: Time) {
+        self.trend.advance(now);
+        self.trend.appended_bytes += bytes;
+    }
+
+    /// Returns the time for which the oldest batch has waited for its confirmation, in milliseconds.
+    pub(super) fn waited_ms(&self, now: Time) -> u64 {
+        self.unconfirmed.front().map_or(0, |batch| now.micros_since(batch.sent_at) / 1000)
+    }
+
+    /// Adapts the window to a confirmation of this size. It shrinks when batches wait in the queues of the link.
+    fn confirm(&mut self, bytes: u64, was_full: bool, now: Time) {
+        self.trend.confirmed_bytes += bytes;
+        let count = self.unconfirmed.partition_point(|batch| batch.until <= self.confirmed);
+        let Some(last) = self.unconfirmed.drain(..count).next_back() else { return };
+        let took_ms = now.micros_since(last.sent_at) / 1000;
+        self.fastest_ms = self.fastest_ms.min(took_ms);
+        if took_ms <= self.fastest_ms + MQTT_PEER_DELAY_MS_MAX {
+            self.window = (self.window + if was_full { bytes } else { 0 }).min(COPY_WINDOW_BYTES_MAX as u64);
+        } else if now >= self.shrinks_at {
+            self.window = (self.window / 2).max(MQTT_PEER_WINDOW_BYTES_MIN);
+            self.shrinks_at = now.plus_millis(took_ms);
+        }
+    }
+
+    /// Returns true if the link is too slow for a message of this age. A burst loses nothing, because its queue soon shrinks.
+    fn drops(&self, loss: Loss, age_ms: u64, now: Time) -> bool {
+        let age_ms_max = match loss {
+            Loss::Never => return false,
+            Loss::Plain => MQTT_PEER_PLAIN_MS_MAX,
+            Loss::Lossy => MQTT_PEER_LOSSY_MS_MAX,
+        };
+        self.trend.is_growing && age_ms.min(now.micros_since(self.began) / 1000) > age_ms_max
+    }
+}
+
+impl Sessions {
+    /// Makes one step of the request of a peer. The caller has checked that a store of the tenant has sent it.
+    pub(in crate::keeper::sessions) fn serve_peer(
+        &mut self,
+        keeper: &mut Keeper,
+        operation: &Operation,
+    ) -> Result<Progress, StepError> {
+        done!(self.catch_up(keeper)?);
+        let request = Request::decode(&operation.payload).ok_or_else(ApiError::bad_request)?;
+        let site = SiteName::parse_store(request.store).ok().filter(|site| is_peer(keeper, site.as_ref()));
+        let (Some(site), Some(to)) = (site, &operation.reply) else {
+            return Err(ApiError::unknown_site(request.store).into());
+        };
+        let number = self.peer_number(site.as_ref()).unwrap_or_else(|| self.add_peer(keeper, site));
+        self.note_answer(keeper, number);
+
+        // A position that this queue has never had is from an earlier life of this store.
+        let is_known = self.queues.get(number).is_some_and(|queue| request.position <= queue.next);
+        let confirmed = if is_known { request.position } else { 0 };
+        let has_progress = self.confirm_entries(keeper, number, confirmed);
+        let Some(peer) = self.peers.get_mut(&number) else { return Ok(Progress::Done(())) };
+        peer.is_unreachable = false;
+        self.ready.insert(number);
+        if let Some(sending) = peer.sending.as_mut().filter(|sending| sending.run == request.run && sending.to == *to) {
+            // The empty batch shows the peer if the last one was lost.
+            sending.owes_batch |= !has_progress;
+            return Ok(Progress::Done(()));
+        }
+
+        let now = keeper.now;
+        peer.sending = Some(Sending {
+            run: request.run,
+            to: to.clone(),
+            began: now,
+            confirmed,
+            position: request.position,
+            unconfirmed: VecDeque::new(),
+            window: 2 * MQTT_PEER_WINDOW_BYTES_MIN,
+            fastest_ms: u64::from(u32::MAX),
+            shrinks_at: now,
+            lingers_until: now,
+            owes_batch: true,
+            trend: Trend { since: now, ..Trend::default() },
+        });
+        peer.needs_check = true;
+        let is_receiving = peer.receiving.asks_at.is_some();
+        self.queues.rewind(number);
+        if request.needs_request || !is_receiving {
+            self.begin_run(keeper, number);
+        }
+        Ok(Progress::Done(()))
+    }
+
+    /// Deletes the entries in flight before a position. Returns true if there were any.
+    fn confirm_entries(&mut self, keeper: &mut Keeper, number: Number, position: u64) -> bool {
+        let in_flight_bytes = self.queues.get(number).map_or(0, |queue| queue.in_flight_bytes);
+        let mut bytes = 0;
+        while let Some(&seq) = self.queues.get(number).and_then(|queue| queue.in_flight.keys().next())
+            && seq < position
+        {
+            bytes += self.queues.confirm(&mut keeper.cache, number, seq).unwrap_or(0);
+            self.note_arrived(keeper, number, seq);
+        }
+        let Some(peer) = self.peers.get_mut(&number) else { return false };
+        if let Some(sending) = &mut peer.sending {
+            sending.confirmed = sending.confirmed.max(position);
+            sending.confirm(bytes, in_flight_bytes >= sending.window / 2, keeper.now);
+        }
+        peer.held.confirmed_bytes += bytes;
+        peer.held.release(keeper);
+        bytes > 0
+    }
+
+    /// Notes that the peer has an entry. The write of a site stays pending until an entry of the home says so.
+    fn note_arrived(&mut self, keeper: &mut Keeper, number: Number, seq: u64) {
+        if keeper.site().is_none() {
+            self.forget_last_value(keeper, number, seq);
+        }
+    }
+
+    /// Sends the next batch, if the window has room.
+    pub(in crate::keeper::sessions) fn send_batch(
+        &mut self,
+        keeper: &mut Keeper,
+        number: Number,
+    ) -> Result<Progress, MissingRows> {
+        let sending = self.peers.get_mut(&number).and_then(|peer| peer.sending.as_mut());
+        let (Some(sending), Some(queue)) = (sending, self.queues.get(number)) else { return Ok(Progress::Done(())) };
+        let now = keeper.now;
+        sending.trend.advance(now);
+        let batch_bytes = (sending.window / 2).min(COPY_BATCH_BYTES as u64);
+        let room_bytes = sending.window.saturating_sub(queue.in_flight_bytes).min(batch_bytes);
+        let waiting_bytes = queue.size.bytes.saturating_sub(queue.in_flight_bytes);
+        if !sending.owes_batch && now < sending.lingers_until && waiting_bytes < batch_bytes {
+            self.timers.wake(number, sending.lingers_until);
+            return Ok(Progress::Done(()));
+        }
+
+        let mut entries = Vec::new();
+        let mut until = None;
+        for step in 0..COPY_BATCH_ITEMS_MAX {
+            if entries.len() as u64 >= room_bytes {
+                break;
+            }
+            match self.queues.peek(&mut keeper.cache, number) {
+                Ok(Some(found)) => until = self.add_to_batch(keeper, number, &found, &mut entries).or(until),
+                Ok(None) => break,
+                Err(missing) if step == 0 => return Err(missing),
+                Err(_) => break,
+            }
+        }
+
+        let Some(sending) = self.peers.get_mut(&number).and_then(|peer| peer.sending.as_mut()) else {
+            return Ok(Progress::Done(()));
+        };
+        if !std::mem::take(&mut sending.owes_batch) && until.is_none() {
+            return Ok(Progress::Done(()));
+        }
+        let batch =
+            Batch { after: sending.position, until: until.unwrap_or(sending.position), entries: entries.into() };
+        sending.position = batch.until;
+        sending.lingers_until = now.plus_millis(COPY_LINGER_MS);
+        sending.unconfirmed.extend(until.map(|until| Unconfirmed { until, sent_at: now }));
+        keeper.cache.cost += batch.entries.len() as u64 / 8;
+        for part in batch.split(sending.run, keeper.quota.payload_bytes as usize) {
+            keeper.output.answers.push(Answer { is_delivery: true, ..Answer::plain(sending.to.clone(), part) });
+        }
+        Ok(Progress::More)
+    }
+
+    /// Adds the entry at the cursor to a batch, or deletes it. Returns the position after it if it is sent.
+    fn add_to_batch(&mut self, keeper: &mut Keeper, number: Number, found: &Found, out: &mut Vec<u8>) -> Option<u64> {
+        let peer = self.peers.get(&number)?;
+        let sending = peer.sending.as_ref()?;
+        let Found { seq, value } = found;
+        keeper.cache.visit(4);
+        if *seq < sending.confirmed {
+            self.queues.remove(&mut keeper.cache, number, *seq, found.bytes());
+            self.note_arrived(keeper, number, *seq);
+            return None;
+        }
+
+        let read = ForPeer::split(value).and_then(|(ns, body)| Some((ns, ForPeer::decode(&body)?.item, body)));
+        let reason = match read {
+            Some((ns, item, body)) => {
+                let age_ms = keeper.clock.ns.saturating_sub(keeper.clock.past(ns)) / 1_000_000;
+                let is_late = matches!(item, Item::Message(_, loss, _) if sending.drops(loss, age_ms, keeper.now));
+                if !is_late || peer.last_values.has(*seq) {
+                    self.queues.send(&mut keeper.cache, number, *seq, found.bytes());
+                    Entry { seq: *seq, age_ms, body }.encode_into(out);
+                    return Some(seq + 1);
+                }
+                DropReason::Congested
+            }
+            None => DropReason::Malformed,
+        };
+        self.queues.remove(&mut keeper.cache, number, *seq, found.bytes());
+        self.count_loss(keeper, number, reason);
+        None
+    }
+}

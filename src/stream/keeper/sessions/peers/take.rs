@@ -1,0 +1,204 @@
+//! Effects of the entries of a peer.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use glocal_core::count::Drop as DropReason;
+use glocal_core::limits::{HEADERS_BYTES_MAX, MQTT_PEER_LOSSY_MS_MAX, MQTT_STEP_ITEMS_MAX};
+use glocal_core::mqtt::message::Message;
+use glocal_core::mqtt::ruled_name;
+use glocal_core::name::RawFilter;
+
+use super::super::entry::{Audience, ForPeer, Item, Want};
+use super::super::fan_out::FanOut;
+use super::super::table::{Outcome, Search, Table, Value};
+use super::super::{Number, Sessions, tolerate};
+use super::wire::Entry;
+use crate::config::literal;
+use crate::keeper::{Keeper, MissingRows, Progress, done};
+
+/// The home's values for one filter, as far as a site has got them.
+#[derive(Debug)]
+pub(super) struct Snapshot {
+    filter: RawFilter,
+    /// Search among the values that the site had at the beginning.
+    old: Search,
+    /// Hashes of the names that the home is known to have.
+    confirmed: BTreeSet<u64>,
+}
+
+impl Sessions {
+    /// Makes one step of an entry. The step that completes it also moves the position.
+    pub(super) fn apply(
+        &mut self,
+        keeper: &mut Keeper,
+        number: Number,
+        entry: &Entry,
+    ) -> Result<Progress, MissingRows> {
+        let ForPeer { seen, item } = ForPeer::decode(&entry.body).unwrap_or(ForPeer { seen: 0, item: Item::Nothing });
+        keeper.cache.cost += entry.body.len() as u64 / 8;
+        let is_site = keeper.site().is_some();
+        if is_site {
+            done!(self.settle_writes(keeper, number, seen)?);
+        }
+        match item {
+            Item::Message(audience, _, message) => done!(self.take_message(keeper, number, entry, audience, message)?),
+            Item::Want(filter, want, needs_values) => self.take_want(keeper, number, &filter, want, needs_values),
+            Item::Check(digest) => self.check_wants(keeper, number, digest),
+            Item::AskList => self.begin_list(keeper, number),
+            Item::ListBegin => self.begin_their_list(keeper, number),
+            Item::ListEnd => done!(self.end_their_list(keeper, number)),
+            Item::ValuesBegin(filter) if is_site => self.begin_snapshot(keeper, number, filter),
+            Item::ValuesEnd(filter) if is_site => done!(self.end_snapshot(keeper, number, &filter)?),
+            Item::Nothing | Item::ValuesBegin(_) | Item::ValuesEnd(_) => {}
+        }
+        self.pass_entry(keeper, number, entry);
+        Ok(Progress::Done(()))
+    }
+
+    fn pass_entry(&mut self, keeper: &mut Keeper, number: Number, entry: &Entry) {
+        self.queues.change(&mut keeper.cache, number).received = entry.seq.saturating_add(1);
+    }
+
+    /// Ends the pending writes that the home has taken.
+    fn settle_writes(&mut self, keeper: &mut Keeper, number: Number, seen: u64) -> Result<Progress, MissingRows> {
+        for _ in 0..MQTT_STEP_ITEMS_MAX {
+            let first = self.peers.get(&number).and_then(|peer| peer.last_values.first());
+            let Some((seq, pending)) = first.filter(|(seq, _)| *seq < seen) else { return Ok(Progress::Done(())) };
+            let name = pending.name.clone();
+            let mut repeat = None;
+            if pending.needs_repeat
+                && let Some(read) = tolerate(Value::read(keeper, &name))?
+            {
+                repeat = Some(done!(read));
+            }
+            self.forget_last_value(keeper, number, seq);
+            self.confirm_name(keeper, number, &name);
+            if let Some(Value { message, ns, .. }) = repeat {
+                self.begin_fan_out(keeper, FanOut::new(message, ns, Audience::Value, Audience::Nobody, 0));
+                break;
+            }
+        }
+        Ok(Progress::More)
+    }
+
+    fn take_message(
+        &mut self,
+        keeper: &mut Keeper,
+        number: Number,
+        entry: &Entry,
+        audience: Audience,
+        encoded: Bytes,
+    ) -> Result<Progress, MissingRows> {
+        let is_sound =
+            |message: &Message<'_>| literal(message.name).is_some() && message.headers.len() <= HEADERS_BYTES_MAX;
+        let Some(message) = Message::decode(&encoded).filter(is_sound) else {
+            keeper.count_dropped(DropReason::Malformed, 1);
+            return Ok(Progress::Done(()));
+        };
+        let is_site = keeper.site().is_some();
+        let is_retained = message.writer.is_some();
+        let ns = keeper.clock.ns.saturating_sub(entry.age_ms.saturating_mul(1_000_000));
+        let here = if audience == Audience::Silent && entry.age_ms > MQTT_PEER_LOSSY_MS_MAX / 2 {
+            Audience::Value
+        } else {
+            audience
+        };
+        let elsewhere = if is_site { Audience::Nobody } else { audience };
+        let fan_out = FanOut::new(encoded.clone(), ns, here, elsewhere, number);
+
+        let is_permitted = keeper.may_pass_on(&message, ns);
+        let pending = self.peers.get(&number).and_then(|peer| peer.last_values.seq_of(message.name));
+        if let Some(seq) = pending.filter(|_| is_site && is_retained && is_permitted) {
+            // The home takes this site's own value later.
+            if !here.is_value() {
+                self.plan_repeat(keeper, number, seq);
+                self.begin_fan_out(keeper, fan_out);
+            }
+            return Ok(Progress::Done(()));
+        }
+        let outcome = if is_permitted { Some(done!(self.retain(keeper, &fan_out)?)) } else { None };
+
+        // A write that is not taken has changed nothing, so the step may still read.
+        let mut correction = None;
+        let is_taken = matches!(outcome, Some(Outcome::Changed | Outcome::Same));
+        if is_retained
+            && !is_site
+            && !is_taken
+            && let Some(read) = tolerate(Value::read(keeper, message.name))?
+        {
+            correction = Some(done!(read));
+        }
+        // The entries that this one causes must say that it was seen.
+        self.pass_entry(keeper, number, entry);
+        if let Some(value) = correction {
+            self.append_value(keeper, number, &value);
+        }
+        if is_retained {
+            self.confirm_name(keeper, number, message.name);
+            self.peers.entry(number).and_modify(|peer| peer.receiving.owes_receipt |= !is_site);
+        }
+        match outcome {
+            Some(outcome) => self.pass_on(keeper, fan_out, &outcome),
+            None => keeper.count_dropped(DropReason::Revoked, 1),
+        }
+        Ok(Progress::Done(()))
+    }
+
+    fn begin_snapshot(&mut self, keeper: &Keeper, number: Number, filter: RawFilter) {
+        let old = Search::new(keeper, std::slice::from_ref(&filter));
+        if let Some(peer) = self.peers.get_mut(&number) {
+            peer.snapshot = Some(Snapshot { filter, old, confirmed: BTreeSet::new() });
+        }
+    }
+
+    /// Notes that the home has a value for a name, so that a running snapshot does not delete it.
+    fn confirm_name(&mut self, keeper: &Keeper, number: Number, name: &str) {
+        let snapshot = self.peers.get_mut(&number).and_then(|peer| peer.snapshot.as_mut());
+        if let Some(snapshot) =
+            snapshot.filter(|snapshot| literal(name).is_some_and(|name| snapshot.filter.matches(name)))
+        {
+            snapshot.confirmed.insert(keeper.catalog.hash(name).low);
+        }
+    }
+
+    /// Deletes the values that the home lacks, one in each step. Then new subscriptions get the others.
+    fn end_snapshot(
+        &mut self,
+        keeper: &mut Keeper,
+        number: Number,
+        filter: &RawFilter,
+    ) -> Result<Progress, MissingRows> {
+        let own = self.filters.all.get(filter).map(|holders| holders.own).filter(|own| own.want != Want::Nothing);
+        let Some(peer) = self.peers.get_mut(&number) else { return Ok(Progress::Done(())) };
+        let Some(snapshot) = peer.snapshot.as_mut().filter(|snapshot| snapshot.filter == *filter) else {
+            // A start has lost the beginning.
+            if let Some(own) = own {
+                self.append_item(keeper, number, Item::Want(filter.clone(), own.want, true));
+            }
+            return Ok(Progress::Done(()));
+        };
+        if let Some(old) = done!(snapshot.old.peek(keeper)?) {
+            let name = ruled_name(&old.subject);
+            let stays =
+                snapshot.confirmed.contains(&keeper.catalog.hash(name).low) || peer.last_values.seq_of(name).is_some();
+            if !stays {
+                Table::remove(keeper, &old)?;
+            }
+            snapshot.old.pass(&old);
+            if !stays {
+                let Value { message, ns, .. } = Value::deleted(keeper, name);
+                self.begin_fan_out(keeper, FanOut::new(message, ns, Audience::Value, Audience::Nobody, 0));
+            }
+            return Ok(Progress::More);
+        }
+
+        peer.snapshot = None;
+        if own.is_some() {
+            self.change_filter(keeper, filter, |holders| holders.own.is_synced = true);
+        }
+        let holders = self.filters.all.get(filter).into_iter().flat_map(|holders| &holders.subscriptions);
+        self.ready.extend(holders.map(|(client, _)| *client).filter(|client| self.scans.contains_key(client)));
+        Ok(Progress::Done(()))
+    }
+}

@@ -1,0 +1,119 @@
+//! Requests and batches of peer sessions. They use the subjects of copies, and begin with a byte that no copy sends.
+
+use bytes::Bytes;
+
+use crate::codec::{Read, Write as _};
+
+/// First byte of requests and parts. A later version of the protocol takes another one.
+const TAG: u8 = b'M';
+/// Room for the head of a part, in bytes.
+const PART_HEAD_BYTES: usize = 32;
+
+/// Returns true if a request to the subject of copies is that of a peer session.
+pub(in crate::keeper) fn is_peer_request(payload: &[u8]) -> bool {
+    payload.first() == Some(&TAG)
+}
+
+/// Request for the entries of a queue. It also confirms all entries before its position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Request<'r> {
+    /// Name of the store that asks.
+    pub(super) store: &'r str,
+    /// A new number begins a run at the position. The same number continues it.
+    pub(super) run: u64,
+    pub(super) position: u64,
+    /// True if the store that asks has no run for the opposite queue.
+    pub(super) needs_request: bool,
+}
+
+/// Piece of a batch that fits into one message of the mesh.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Part {
+    pub(super) run: u64,
+    pub(super) index: u64,
+    pub(super) is_last: bool,
+    pub(super) bytes: Bytes,
+}
+
+/// Entries of a queue, without a gap between `after` and `until` that the receiver must know of.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Batch {
+    pub(super) after: u64,
+    pub(super) until: u64,
+    /// See [`Entry`].
+    pub(super) entries: Bytes,
+}
+
+/// Entry in a batch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Entry {
+    pub(super) seq: u64,
+    /// Time that it has waited. Unlike a time, an age needs no common clock.
+    pub(super) age_ms: u64,
+    /// An encoded [`super::super::entry::ForPeer`].
+    pub(super) body: Bytes,
+}
+
+impl<'r> Request<'r> {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut out = vec![TAG];
+        out.bytes(self.store.as_bytes()).number(self.run).number(self.position).number(self.needs_request.into());
+        out
+    }
+
+    pub(super) fn decode(payload: &'r [u8]) -> Option<Self> {
+        let mut read = Read(payload.strip_prefix(&[TAG])?);
+        Some(Self {
+            store: read.text()?,
+            run: read.number()?,
+            position: read.number()?,
+            needs_request: read.number()? != 0,
+        })
+    }
+}
+
+impl Part {
+    pub(super) fn decode(payload: &Bytes) -> Option<Self> {
+        let mut read = Read(payload.strip_prefix(&[TAG])?);
+        let run = read.number()?;
+        let index = read.number()?;
+        let is_last = read.number()? != 0;
+        Some(Self { run, index, is_last, bytes: payload.slice_ref(read.0) })
+    }
+}
+
+impl Batch {
+    /// Returns the encoded parts, each of at most `payload_bytes`.
+    pub(super) fn split(&self, run: u64, payload_bytes: usize) -> Vec<Vec<u8>> {
+        let mut whole = Vec::with_capacity(20 + self.entries.len());
+        whole.number(self.after).number(self.until).extend_from_slice(&self.entries);
+        let pieces = whole.chunks(payload_bytes.saturating_sub(PART_HEAD_BYTES).max(1));
+        let count = pieces.len() as u64;
+        let encode = |(index, piece): (u64, &[u8])| {
+            let mut out = Vec::with_capacity(PART_HEAD_BYTES + piece.len());
+            out.push(TAG);
+            out.number(run).number(index).number((index + 1 == count).into()).extend_from_slice(piece);
+            out
+        };
+        (0..).zip(pieces).map(encode).collect()
+    }
+
+    /// Reads the joined parts.
+    pub(super) fn decode(whole: &Bytes) -> Option<Self> {
+        let mut read = Read(whole);
+        Some(Self { after: read.number()?, until: read.number()?, entries: whole.slice_ref(read.0) })
+    }
+}
+
+impl Entry {
+    pub(super) fn encode_into(&self, out: &mut Vec<u8>) {
+        out.number(self.seq).number(self.age_ms).bytes(&self.body);
+    }
+
+    /// Returns the first entry of a batch, and the other ones.
+    pub(super) fn first_of(entries: &Bytes) -> Option<(Self, Bytes)> {
+        let mut read = Read(entries);
+        let entry = Self { seq: read.number()?, age_ms: read.number()?, body: entries.slice_ref(read.bytes()?) };
+        Some((entry, entries.slice_ref(read.0)))
+    }
+}

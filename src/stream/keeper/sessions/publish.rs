@@ -1,0 +1,168 @@
+//! New messages: publishes at this broker, wills that a killed broker has left, and retained messages that come in other ways.
+
+use bytes::Bytes;
+use glocal_core::access::identity::{Credential, LeafName};
+use glocal_core::count::Drop as DropReason;
+use glocal_core::jetstream::ApiError;
+use glocal_core::mqtt::message::{Message, Writer, marked};
+use glocal_core::mqtt::stored::{Publish, StoreState, Takers};
+use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM, Retained};
+use glocal_core::time::UnixTime;
+use serde_json::json;
+
+use super::clients::PacketId;
+use super::entry::Audience;
+use super::fan_out::FanOut;
+use super::table::{Outcome, Value, Write};
+use super::{Number, Sessions};
+use crate::keeper::answers::error_json;
+use crate::keeper::{Answer, Author, Keeper, MissingRows, Operation, Progress, StepError, Target, done};
+use crate::rows::Stored;
+
+/// Answer to a publish that is in all its queues. It has the form of a stream's confirmation.
+const QUEUED: &[u8] = br#"{"seq":1}"#;
+
+impl Sessions {
+    /// Makes one step of a publish at this broker.
+    pub(super) fn publish(
+        &mut self,
+        keeper: &mut Keeper,
+        publish: &Publish,
+        operation: &Operation,
+    ) -> Result<Progress, StepError> {
+        let mut unretained = None;
+        match keeper.job.as_deref().filter(|job| job.done > 0) {
+            Some(job) => unretained.clone_from(&job.refusal),
+            None if self.state == StoreState::Off => {
+                keeper.answer(operation, Bytes::new());
+                return Ok(Progress::Done(()));
+            }
+            None => unretained = done!(self.accept(keeper, publish)?),
+        }
+        if self.is_behind() {
+            let job = keeper.job();
+            job.done = 1;
+            job.refusal.clone_from(&unretained);
+            done!(self.catch_up(keeper)?);
+        }
+
+        let Some(to) = operation.reply.clone() else { return Ok(Progress::Done(())) };
+        let payload = match unretained {
+            Some(error) => json!({ "seq": 1, "error": error_json(&error) }).to_string().into(),
+            None => Bytes::from_static(QUEUED),
+        };
+        self.answer_publisher(keeper, Answer::plain(to, payload), publish.message.len() as u64);
+        Ok(Progress::Done(()))
+    }
+
+    /// Begins the fan-out of a publish, unless it is a repeat. Returns the reason if it is not retained although it asks for that.
+    fn accept(&mut self, keeper: &mut Keeper, publish: &Publish) -> Result<Progress<Option<ApiError>>, StepError> {
+        done!(self.catch_up(keeper)?);
+        self.chores.slowing_peer = None;
+        let source = publish.key.as_ref().and_then(|key| self.by_key.get(key)).copied().unwrap_or(0);
+        let id = publish.packet_id.map(PacketId::Unreleased);
+        if self.clients.get(&source).zip(id).is_some_and(|(client, id)| client.packet_ids.contains(&id)) {
+            return Ok(Progress::Done(None));
+        }
+        if keeper.is_full {
+            return Err(ApiError::no_storage().into());
+        }
+        let [here, elsewhere] = [publish.here, publish.elsewhere].map(Audience::of);
+        let fan_out = FanOut::new(publish.message.clone(), keeper.clock.ns, here, elsewhere, source);
+        let outcome = done!(self.retain(keeper, &fan_out)?);
+        if let Some(id) = id {
+            self.set_packet_id(keeper, source, id, true);
+        }
+        self.pass_on(keeper, fan_out, &outcome);
+        Ok(Progress::Done(if let Outcome::Refused(error) = outcome { Some(error) } else { None }))
+    }
+
+    /// Writes a message to the table, if it is retained. [`Self::pass_on`] must follow in the same step.
+    pub(super) fn retain(&mut self, keeper: &mut Keeper, fan_out: &FanOut) -> Result<Progress<Outcome>, MissingRows> {
+        let Some(message) = Message::decode(&fan_out.message).filter(|message| message.writer.is_some()) else {
+            return Ok(Progress::Done(Outcome::Changed));
+        };
+        let agent = (!fan_out.here.is_value()).then(|| agent_of(message.author));
+        self.table.write(keeper, &self.terms, Write { message: &message, ns: fan_out.ns, agent: agent.as_deref() })
+    }
+
+    /// Begins the fan-out of a message, as far as the outcome of its retaining allows that.
+    pub(super) fn pass_on(&mut self, keeper: &mut Keeper, mut fan_out: FanOut, outcome: &Outcome) {
+        match outcome {
+            Outcome::Changed => {}
+            Outcome::Same if !fan_out.here.is_value() => {}
+            Outcome::Same => return,
+            Outcome::Stale => return keeper.count_dropped(DropReason::Late, 1),
+            Outcome::Refused(_) => {
+                keeper.count_dropped(DropReason::NotRetained, 1);
+                // The message still reaches its subscribers, but no other store must retain it.
+                if let Some(message) = Message::decode(&fan_out.message) {
+                    fan_out.message = Message { writer: None, ..message }.encode().into();
+                }
+            }
+        }
+        self.begin_fan_out(keeper, fan_out);
+    }
+
+    /// Makes one step towards publishing the will of a connection that has ended with the broker.
+    pub(super) fn publish_will(&mut self, keeper: &mut Keeper, number: Number) -> Result<(), MissingRows> {
+        let Some(stored) = self.clients.get(&number).and_then(|client| client.will.clone()) else { return Ok(()) };
+        let will = Message::decode(&stored.will.message).filter(|will| keeper.may_pass_on(will, stored.connected_ns));
+        if let Some(will) = will {
+            let ns = keeper.clock.ns;
+            let age_ms = ns.saturating_sub(stored.connected_ns) / 1_000_000;
+            let message = Message { writer: will.writer.map(|writer| Writer { age_ms, ..writer }), ..will }.encode();
+            let fan_out = FanOut::new(message.into(), ns, Audience::All, Audience::All, number);
+            let Progress::Done(outcome) = self.retain(keeper, &fan_out)? else { return Ok(()) };
+            self.pass_on(keeper, fan_out, &outcome);
+
+            // Streams, other protocols and other brokers get a live copy.
+            let live = Answer::new(Target::Republished(will.name.into()), Bytes::copy_from_slice(will.payload));
+            keeper.output.answers.push(Answer { headers: marked(will.headers, Takers::All, 0).into(), ..live });
+        } else {
+            keeper.count_dropped(DropReason::Revoked, 1);
+        }
+        self.change_client(keeper, number, |client| client.will = None);
+        Ok(())
+    }
+
+    /// Retains a message of a client at a broker without a session store. Its live copy goes to the subscribers.
+    pub(super) fn retain_for_broker(
+        &mut self,
+        keeper: &mut Keeper,
+        retained: &Retained<'_>,
+        operation: &Operation,
+    ) -> Result<Progress, StepError> {
+        done!(self.catch_up(keeper)?);
+        let subject = format!("{RETAINED_PREFIX}{}", retained.name).into();
+        let [headers, payload] = [retained.headers, retained.payload].map(|part| operation.payload.slice_ref(part));
+        let ns = keeper.clock.ns;
+        let value = Value::of(keeper, &Stored { subject, ns, headers, payload });
+        let message = Message::decode(&value.message).ok_or_else(ApiError::bad_request)?;
+        let (Author::Agent(agent) | Author::Guest(agent)) = operation.rights.author();
+        let write = Write { message: &message, ns, agent: Some(agent) };
+        if let Outcome::Refused(error) = done!(self.table.write(keeper, &self.terms, write)?) {
+            return Err(error.into());
+        }
+        self.begin_fan_out(keeper, FanOut::new(value.message, ns, Audience::Nobody, Audience::Silent, 0));
+        keeper.answer(operation, json!({ "stream": RETAINED_STREAM, "seq": 0 }).to_string().into());
+        Ok(Progress::Done(()))
+    }
+
+    /// Passes on a value that a client of another protocol has written to the table.
+    pub(super) fn pass_value_on(&mut self, keeper: &mut Keeper, stored: &Stored) {
+        if !self.peers.is_empty() {
+            let Value { message, ns, .. } = Value::of(keeper, stored);
+            self.begin_fan_out(keeper, FanOut::new(message, ns, Audience::Nobody, Audience::Silent, 0));
+        }
+    }
+}
+
+/// Returns the name of a message's author, in the form of [`Author`].
+fn agent_of(credential: &[u8]) -> String {
+    match Credential::decode(credential, UnixTime(0)).map(|credential| credential.leaf) {
+        Some(LeafName { region: Some(region), agent: Some(agent), .. }) => format!("{region}/{agent}"),
+        Some(leaf) => leaf.tenant.to_string(),
+        None => String::new(),
+    }
+}

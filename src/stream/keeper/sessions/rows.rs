@@ -1,0 +1,297 @@
+//! Rows of the kind [`Kind::Session`]. A store reads all of them when it opens. The field `stream` of a key names a table:
+//!
+//! | table | `a` | `b` | contents |
+//! | --- | --- | --- | --- |
+//! | 0 | session | | the counts of its queue |
+//! | 1 | session | | a persistent session of a client, with its will |
+//! | 2 | session | hash of the text | a subscription |
+//! | 3 | session | use and packet id | a packet id of QoS 2 |
+//! | 4 | session | | the store of a peer session |
+//! | 5 | session | hash of the filter | a demand of that peer |
+//! | 6 | session | sequence | the last retained message of a topic in the peer's queue |
+//! | 7 | hash of the filter | | the demand of this store's clients |
+//! | 8 | number | 0, 1 | an unfinished fan-out, and its next receiver |
+
+use bytes::Bytes;
+use glocal_core::mqtt::stored::{Notice, Subscription, Will};
+use glocal_core::name::{RawFilter, SiteName};
+
+use super::clients::{Client, PACKET_ID_BYTES, PacketId, StoredWill};
+use super::entry::{Audience, Want, filter, variant};
+use super::fan_out::FanOut;
+use super::filters::Own;
+use super::peers::{LastValue, Peer};
+use super::queues::QUEUE_TABLE;
+use super::{Number, Sessions};
+use crate::codec::{Read, Write as _};
+use crate::keeper::Keeper;
+use crate::key::{Key, Kind};
+use crate::store::Row;
+
+const CLIENT_TABLE: u32 = 1;
+const SUBSCRIPTION_TABLE: u32 = 2;
+const PACKET_ID_TABLE: u32 = 3;
+const PEER_TABLE: u32 = 4;
+const WANT_TABLE: u32 = 5;
+const LAST_VALUE_TABLE: u32 = 6;
+const OWN_TABLE: u32 = 7;
+const FAN_OUT_TABLE: u32 = 8;
+
+/// Part of the key of a packet id that a delivery uses.
+const RELEASING: u64 = 1 << 16;
+
+impl Keeper {
+    /// Writes a row of the session store, or deletes it if there is no function for its value.
+    fn put_session_row(&mut self, table: u32, (a, b): (u64, u64), write: Option<impl FnOnce(&mut Vec<u8>)>) {
+        let value = write.map(|write| {
+            let mut value = Vec::new();
+            write(&mut value);
+            value
+        });
+        self.cache.put(Key::new(Kind::Session, table, a, b), value);
+    }
+
+    pub(super) fn store_subscription(&mut self, number: Number, id: u64, subscription: Option<&Subscription>) {
+        let write = subscription.map(|Subscription { text, filters, options, id, wants_sender }| {
+            |out: &mut Vec<u8>| {
+                out.bytes(text.as_bytes())
+                    .number((*options).into())
+                    .number((*id).into())
+                    .number((*wants_sender).into());
+                for filter in filters.iter() {
+                    out.bytes(filter.as_str().as_bytes());
+                }
+            }
+        });
+        self.put_session_row(SUBSCRIPTION_TABLE, (number.into(), id), write);
+    }
+
+    pub(super) fn store_own(&mut self, filter: &RawFilter, own: Own) {
+        let hash = self.catalog.hash(filter.as_str());
+        let write = (own.want != Want::Nothing).then_some(|out: &mut Vec<u8>| {
+            out.bytes(filter.as_str().as_bytes())
+                .number(own.want as u64)
+                .number(own.is_synced.into())
+                .number(own.unused_ns);
+        });
+        self.put_session_row(OWN_TABLE, (hash.high, hash.low), write);
+    }
+
+    /// Writes the row of a peer session, or deletes it.
+    pub(super) fn store_peer(&mut self, number: Number, peer: Option<&Peer>) {
+        let write = peer.map(|peer| {
+            let name = SiteName::store_name(peer.site.as_ref());
+            move |out: &mut Vec<u8>| _ = out.bytes(name.as_bytes()).number(peer.has_answered.into())
+        });
+        self.put_session_row(PEER_TABLE, (number.into(), 0), write);
+    }
+
+    pub(super) fn store_want(&mut self, number: Number, filter: &RawFilter, want: Want) {
+        let id = self.catalog.hash(filter.as_str()).low;
+        let write = (want != Want::Nothing)
+            .then_some(|out: &mut Vec<u8>| _ = out.bytes(filter.as_str().as_bytes()).number(want as u64));
+        self.put_session_row(WANT_TABLE, (number.into(), id), write);
+    }
+
+    pub(super) fn store_last_value(&mut self, number: Number, seq: u64, value: Option<&LastValue>) {
+        let write = value.map(|LastValue { name, bytes, is_unwanted, needs_repeat }| {
+            |out: &mut Vec<u8>| {
+                out.bytes(name.as_bytes()).number(*bytes).number((*is_unwanted).into()).number((*needs_repeat).into());
+            }
+        });
+        self.put_session_row(LAST_VALUE_TABLE, (number.into(), seq), write);
+    }
+}
+
+impl Client {
+    /// Writes the row of a persistent session, or deletes it if the session has ended.
+    pub(super) fn store(&self, keeper: &mut Keeper, number: Number) {
+        let write = (!self.has_ended).then_some(|out: &mut Vec<u8>| {
+            out.bytes(self.key.as_bytes()).bytes(&self.credential);
+            out.number(self.expiry_seconds.into()).number(self.absent_ns);
+            if let Some(StoredWill { will, connection, connected_ns, .. }) = self.will.as_deref() {
+                out.bytes(&will.message).number(will.delay_seconds.into());
+                out.number((*connection).into()).number(*connected_ns);
+            }
+        });
+        keeper.put_session_row(CLIENT_TABLE, (number.into(), 0), write);
+    }
+
+    fn decode(read: &mut Read<'_>) -> Option<Self> {
+        let key = read.text()?.into();
+        let credential = Bytes::copy_from_slice(read.bytes()?);
+        let expiry_seconds = read.small()?;
+        let absent_ns = read.number()?;
+        let mut client = Self { key, credential, is_persistent: true, expiry_seconds, absent_ns, ..Self::default() };
+        if !read.is_over() {
+            let will = Will { message: Bytes::copy_from_slice(read.bytes()?), delay_seconds: read.small()? };
+            let connection = read.small()?;
+            client.will = Some(Box::new(StoredWill { will, connection, connected_ns: read.number()?, due: None }));
+        }
+        Some(client)
+    }
+}
+
+impl PacketId {
+    pub(super) fn store(self, keeper: &mut Keeper, number: Number, is_used: bool) {
+        let b = match self {
+            Self::Unreleased(id) => u64::from(id),
+            Self::Releasing(id) => RELEASING | u64::from(id),
+        };
+        keeper.put_session_row(PACKET_ID_TABLE, (number.into(), b), is_used.then_some(|out: &mut Vec<u8>| out.push(0)));
+    }
+}
+
+impl FanOut {
+    /// Writes its next receiver. The first call also writes the message, in the rows with this number.
+    pub(super) fn store(&mut self, keeper: &mut Keeper, first_row: u64) {
+        if self.row.is_none() {
+            let write = |out: &mut Vec<u8>| {
+                out.number(self.ns).number(self.here as u64).number(self.elsewhere as u64).number(self.source.into());
+                out.extend_from_slice(&self.message);
+            };
+            keeper.put_session_row(FAN_OUT_TABLE, (first_row, 0), Some(write));
+        }
+        let row = *self.row.get_or_insert(first_row);
+        keeper.put_session_row(FAN_OUT_TABLE, (row, 1), Some(|out: &mut Vec<u8>| _ = out.number(self.next.into())));
+    }
+
+    /// Deletes its rows, if it has any.
+    pub(super) fn erase(&self, keeper: &mut Keeper) {
+        let Some(row) = self.row else { return };
+        for part in [0, 1] {
+            keeper.cache.put(Key::new(Kind::Session, FAN_OUT_TABLE, row, part), None);
+        }
+    }
+}
+
+impl Sessions {
+    pub(super) const fn is_queue_row(key: Key) -> bool {
+        key.stream == QUEUE_TABLE
+    }
+
+    /// Loads a row. They come in the order of their keys. Returns `None` if it is damaged.
+    pub(super) fn load(&mut self, Row { key, value }: &Row) -> Option<()> {
+        let read = &mut Read(value);
+        match key.stream {
+            OWN_TABLE => return self.load_own(read),
+            FAN_OUT_TABLE => return self.load_fan_out(*key, value),
+            _ => {}
+        }
+        let number = Number::try_from(key.a).ok()?;
+        self.last_number = self.last_number.max(number);
+        match key.stream {
+            QUEUE_TABLE => self.queues.load(number, read)?,
+            CLIENT_TABLE => self.insert_client(number, Client::decode(read)?),
+            SUBSCRIPTION_TABLE => self.load_subscription(number, key.b, decode_subscription(read)?),
+            PACKET_ID_TABLE => {
+                let id = u16::try_from(key.b & !RELEASING).ok()?;
+                let id = if key.b & RELEASING == 0 { PacketId::Unreleased(id) } else { PacketId::Releasing(id) };
+                self.owner(number).packet_ids.insert(id);
+                self.memory_bytes += PACKET_ID_BYTES;
+            }
+            PEER_TABLE => {
+                let site = SiteName::parse_store(read.text()?).ok()?;
+                let has_answered = read.number()? != 0;
+                self.peers.insert(number, Box::new(Peer::new(site, has_answered)));
+            }
+            WANT_TABLE => self.load_want(number, &filter(read)?, variant(read, &Want::ALL)?),
+            LAST_VALUE_TABLE => {
+                let name = read.text()?.into();
+                let bytes = read.number()?;
+                let value =
+                    LastValue { name, bytes, is_unwanted: read.number()? != 0, needs_repeat: read.number()? != 0 };
+                self.load_last_value(number, key.b, value);
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    /// Returns the session of a row. If the session has ended, the result is one that only deletes its rows.
+    pub(super) fn owner(&mut self, number: Number) -> &mut Client {
+        self.clients.entry(number).or_insert_with(|| {
+            let ended = Client { is_persistent: true, has_ended: true, ..Client::default() };
+            self.memory_bytes += ended.bytes();
+            self.chores.ended.insert(number);
+            Box::new(ended)
+        })
+    }
+
+    fn load_own(&mut self, read: &mut Read<'_>) -> Option<()> {
+        let filter = filter(read)?;
+        let own = Own { want: variant(read, &Want::ALL)?, is_synced: read.number()? != 0, unused_ns: read.number()? };
+        self.holders(&filter).own = own;
+        self.note_own(&filter, Own::default(), own);
+        Some(())
+    }
+
+    fn load_fan_out(&mut self, key: Key, value: &Bytes) -> Option<()> {
+        let read = &mut Read(value);
+        if key.b != 0 {
+            self.fan_outs.back_mut().filter(|last| last.row == Some(key.a))?.next = read.small()?;
+            return Some(());
+        }
+        let ns = read.number()?;
+        let here = variant(read, &Audience::ALL)?;
+        let elsewhere = variant(read, &Audience::ALL)?;
+        let source = read.small()?;
+        let fan_out = FanOut::new(value.slice_ref(read.0), ns, here, elsewhere, source);
+        self.fan_outs.push_back(FanOut { row: Some(key.a), ..fan_out });
+        Some(())
+    }
+
+    /// Begins the work of a store that has read all its rows. No session has a connection.
+    pub(super) fn start(&mut self, keeper: &mut Keeper) {
+        keeper.cache.visit(8 * (self.clients.len() + self.filters.all.len()));
+        for number in self.by_key.values().copied().collect::<Vec<_>>() {
+            self.start_client(keeper, number);
+        }
+        let is_ownerless = |number: &Number| !self.clients.contains_key(number) && !self.peers.contains_key(number);
+        self.chores.ended.extend(self.queues.numbers().filter(is_ownerless));
+        self.start_peers(keeper);
+        self.table.start(keeper, &self.terms);
+        self.chores.review();
+
+        let mut interests = Vec::new();
+        for (filter, holders) in &mut self.filters.all {
+            let local = holders.local_want();
+            if keeper.sites.all.is_empty() && holders.own.want == Want::Nothing {
+                // Without sites, this demand has no row.
+                holders.own.want = local;
+            }
+            // Clean sessions have ended with the broker.
+            if holders.own.want != local && (holders.own.want, local) != (Want::Values, Want::Nothing) {
+                self.chores.unreviewed.push(filter.clone());
+            }
+            interests.push((filter.clone(), holders.summary().interest));
+        }
+        keeper.notify_now(Notice::Loaded(interests));
+    }
+
+    fn start_client(&mut self, keeper: &mut Keeper, number: Number) {
+        let ns = keeper.clock.ns;
+        if self.clients.get(&number).is_some_and(|client| client.absent_ns == 0) {
+            self.change_client(keeper, number, |client| client.absent_ns = ns);
+        }
+        if let Some(client) = self.clients.get_mut(&number)
+            && let Some(will) = &mut client.will
+        {
+            let delay_ns = u64::from(will.will.delay_seconds) * 1_000_000_000;
+            will.due = Some(keeper.clock.time_at(keeper.clock.past(client.absent_ns) + delay_ns));
+        }
+        self.plan_absence(keeper, number);
+    }
+}
+
+fn decode_subscription(read: &mut Read<'_>) -> Option<Subscription> {
+    let text = read.text()?.into();
+    let options = read.number()?.try_into().ok()?;
+    let id = read.small()?;
+    let wants_sender = read.number()? != 0;
+    let mut filters = Vec::new();
+    while !read.is_over() {
+        filters.push(filter(read)?);
+    }
+    Some(Subscription { text, filters: filters.into(), options, id, wants_sender })
+}

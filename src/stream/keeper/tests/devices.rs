@@ -1,0 +1,339 @@
+//! MQTT clients at a home and two sites. Each behaves as a connection and its client do together.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Mutex;
+
+use glocal_core::count::Drop as DropReason;
+use glocal_core::mqtt::message::{Message, Writer};
+use glocal_core::mqtt::stored::{
+    Acknowledgement, Attachment, Delivery, Event, Notice, Open, Publish, Request, Subscription, Takers, Will, packet_id,
+};
+use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM};
+use glocal_core::time::UnixTime;
+
+use super::stores::Stores;
+use super::*;
+
+/// Rights of a store. A credential is the name of its device.
+#[derive(Default)]
+pub(super) struct Checks {
+    pub(super) revoked: Mutex<BTreeSet<&'static str>>,
+}
+
+impl Rights for Checks {
+    fn is_own(&self) -> bool {
+        true
+    }
+
+    fn may_read(&self, _: &RawFilter) -> bool {
+        true
+    }
+
+    fn may_write(&self, _: RawName<'_>) -> bool {
+        true
+    }
+
+    fn may_have_published(&self, message: &Message<'_>, _: UnixTime) -> bool {
+        !self.is_revoked(message.author)
+    }
+
+    fn may_receive(&self, _: &[u8], name: &str) -> bool {
+        !name.ends_with(".secret")
+    }
+
+    fn is_revoked(&self, credential: &[u8]) -> bool {
+        self.revoked.lock().unwrap().iter().any(|name| name.as_bytes() == credential)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Device {
+    name: &'static str,
+    pub(super) store: usize,
+    pub(super) expiry_seconds: u32,
+    /// Name and payload of its retained will.
+    pub(super) will: Option<(&'static str, &'static str)>,
+    attachment: Option<Attachment>,
+    attempts: u32,
+    pub(super) was_present: bool,
+    /// Names and payloads that the client has passed to its application.
+    pub(super) received: Vec<(String, String)>,
+    /// Packet ids of deliveries with QoS 2 that are not released.
+    held: BTreeSet<u16>,
+    /// Answers that the connection has not sent yet.
+    unsent: Vec<Acknowledgement>,
+    /// True if answers leave only with [`Devices::acknowledge`].
+    pub(super) is_slow: bool,
+    /// Packet id of a publish whose release is not confirmed.
+    pub(super) unreleased: Option<u16>,
+}
+
+/// Publish of a device.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Packet<'p> {
+    pub(super) name: &'p str,
+    pub(super) payload: &'p str,
+    pub(super) qos: u8,
+    pub(super) is_retained: bool,
+    pub(super) id: Option<u16>,
+}
+
+pub(super) struct Devices {
+    pub(super) stores: Stores,
+    pub(super) all: Vec<Device>,
+    pub(super) checks: Arc<Checks>,
+    dropped: Vec<(DropReason, u64)>,
+    /// Answer to the last publish.
+    answer: Option<Value>,
+}
+
+impl Device {
+    pub(super) const fn is_connected(&self) -> bool {
+        self.attachment.is_some()
+    }
+
+    fn take(&mut self, event: Event) {
+        match event {
+            Event::Opened(opened) => {
+                self.was_present = opened.is_present;
+                opened.releasing.into_iter().for_each(|id| self.complete(id));
+            }
+            Event::Declined | Event::Detached => self.lose_connection(),
+            Event::Subscribed(refused) => assert!(refused.is_empty()),
+            Event::Delivery(delivery) => self.receive(&delivery),
+            Event::Received(id) => self.complete(id),
+            Event::Released(id) => _ = self.unreleased.take_if(|own| *own == id),
+        }
+    }
+
+    fn receive(&mut self, Delivery { seq, qos, message, .. }: &Delivery) {
+        let message = Message::decode(message).unwrap();
+        if *qos < 2 || self.held.insert(packet_id(*seq)) {
+            self.received.push((message.name.to_owned(), String::from_utf8(message.payload.to_vec()).unwrap()));
+        }
+        self.unsent.push(if *qos == 2 { Acknowledgement::Received(*seq) } else { Acknowledgement::Done(*seq) });
+    }
+
+    fn complete(&mut self, id: u16) {
+        self.held.remove(&id);
+        self.unsent.push(Acknowledgement::Complete(id));
+    }
+
+    fn lose_connection(&mut self) {
+        self.attachment = None;
+        self.unsent.clear();
+    }
+
+    fn message<'m>(&'m self, name: &'m str, payload: &'m str, is_retained: bool) -> Message<'m> {
+        let writer = is_retained.then_some(Writer { client: 1, connection: self.attempts, age_ms: 0 });
+        Message {
+            qos: 1,
+            writer,
+            author: self.name.as_bytes(),
+            name,
+            payload: payload.as_bytes(),
+            ..Message::default()
+        }
+    }
+
+    /// Returns the last payload of each name that is not deleted.
+    pub(super) fn view(&self) -> BTreeMap<String, String> {
+        let mut view: BTreeMap<_, _> = self.received.iter().cloned().collect();
+        view.retain(|_, payload| !payload.is_empty());
+        view
+    }
+}
+
+impl Devices {
+    pub(super) fn new(is_cold: bool, terms: MqttTerms) -> Self {
+        let mut stores = Stores::new(is_cold);
+        let checks = Arc::<Checks>::default();
+        for home in &mut stores.homes {
+            home.mqtt = Some(terms);
+            home.keeper.set_mqtt(home.mqtt);
+            home.keeper.set_rights(Arc::clone(&checks) as Arc<dyn Rights>);
+            home.run(None);
+        }
+        let mut devices = Self { stores, all: Vec::new(), checks, dropped: Vec::new(), answer: None };
+        devices.pass(2000);
+        devices
+    }
+
+    /// Connects a device with a persistent session, and returns its number.
+    pub(super) fn add(&mut self, name: &'static str, store: usize) -> usize {
+        self.all.push(Device { name, store, expiry_seconds: 86_400, ..Device::default() });
+        self.connect(self.all.len() - 1);
+        self.all.len() - 1
+    }
+
+    /// Same as [`Self::add`], with a subscription.
+    pub(super) fn add_subscriber(&mut self, name: &'static str, store: usize, filter: &str, qos: u8) -> usize {
+        let number = self.add(name, store);
+        self.subscribe(number, filter, qos);
+        self.pass(100);
+        number
+    }
+
+    pub(super) fn connect(&mut self, number: usize) {
+        let device = &mut self.all[number];
+        device.lose_connection();
+        device.attempts += 1;
+        let attachment = Attachment { session: number as u64, attempt: device.attempts };
+        device.attachment = Some(attachment);
+        let will = device.will.map(|(name, payload)| Message { is_will: true, ..device.message(name, payload, true) });
+        let open = Open {
+            key: device.name.into(),
+            credential: device.name.into(),
+            connection: device.attempts,
+            is_clean: device.expiry_seconds == 0,
+            expiry_seconds: device.expiry_seconds,
+            will: will.map(|will| Will { message: will.encode().into(), delay_seconds: 0 }),
+        };
+        self.request(number, Request::Open(attachment, open));
+    }
+
+    pub(super) fn disconnect(&mut self, number: usize) {
+        let Some(attachment) = self.all[number].attachment else { return };
+        self.all[number].lose_connection();
+        self.request(number, Request::Close(attachment, self.all[number].expiry_seconds));
+    }
+
+    pub(super) fn subscribe(&mut self, number: usize, filter: &str, qos: u8) {
+        let Some(attachment) = self.all[number].attachment else { return };
+        let filters = [RawFilter::parse(filter.as_bytes()).unwrap()].into();
+        let subscription = Subscription { text: filter.into(), filters, options: qos, id: 0, wants_sender: false };
+        self.request(number, Request::Subscribe(attachment, vec![(subscription, true)]));
+    }
+
+    /// Returns the answer of the store, or null if there is none yet.
+    pub(super) fn send(&mut self, number: usize, Packet { name, payload, qos, is_retained, id }: Packet<'_>) -> Value {
+        let device = &self.all[number];
+        let message = Message { qos, ..device.message(name, payload, is_retained) }.encode().into();
+        let takers = if is_retained { Takers::All } else { Takers::Persistent };
+        let publish =
+            Publish { message, here: takers, elsewhere: takers, key: Some(device.name.into()), packet_id: id };
+        self.answer = None;
+        self.request(number, Request::Publish(publish));
+        self.answer.take().unwrap_or_default()
+    }
+
+    /// Publishes each word with QoS 1.
+    #[track_caller]
+    pub(super) fn publish(&mut self, number: usize, name: &str, words: &str) {
+        for payload in words.split(' ') {
+            assert_eq!(self.send(number, Packet { name, payload, qos: 1, ..Packet::default() }), json!({ "seq": 1 }));
+        }
+    }
+
+    #[track_caller]
+    pub(super) fn retain(&mut self, number: usize, name: &str, payload: &str) {
+        let packet = Packet { name, payload, qos: 1, is_retained: true, id: None };
+        assert_eq!(self.send(number, packet), json!({ "seq": 1 }));
+    }
+
+    /// Sends the `PUBREL` that a device owes.
+    pub(super) fn release(&mut self, number: usize) {
+        let Device { name, attachment, unreleased, .. } = self.all[number];
+        if let Some(id) = unreleased {
+            self.request(number, Request::Release(name.into(), id, attachment));
+        }
+    }
+
+    pub(super) fn acknowledge(&mut self, number: usize) {
+        let list = std::mem::take(&mut self.all[number].unsent);
+        if let Some(attachment) = self.all[number].attachment.filter(|_| !list.is_empty()) {
+            self.request(number, Request::Acknowledge(attachment, list));
+        }
+    }
+
+    fn request(&mut self, number: usize, request: Request) {
+        let store = self.all[number].store;
+        let reply = Address { inbox: "_INBOX.device".into(), origin: BrokerIndex(1), token: 2 };
+        let operation = Operation {
+            subject: request.subject().into(),
+            headers: Bytes::new(),
+            payload: Bytes::new(),
+            reply: matches!(request, Request::Publish(_)).then_some(reply),
+            rights: Arc::new(All),
+            mqtt: Some(Arc::new(request)),
+        };
+        let answers = self.stores.homes[store].run(Some(&operation));
+        self.stores.carry(store, answers);
+        self.listen();
+    }
+
+    /// Passes the messages of the stores to their devices, and the answers back.
+    fn listen(&mut self) {
+        for answer in VecDeque::from(std::mem::take(&mut self.stores.others)) {
+            match answer.target {
+                Target::Broker(Notice::Event(attachment, event)) => {
+                    let device = self.all.iter_mut().find(|device| device.attachment == Some(attachment));
+                    device.into_iter().for_each(|device| device.take(event.clone()));
+                }
+                Target::Broker(Notice::Dropped(reason, count)) => self.dropped.push((reason, count)),
+                Target::Requester { .. } => self.answer = serde_json::from_slice(&answer.payload).ok(),
+                _ => {}
+            }
+        }
+        for number in 0..self.all.len() {
+            if !self.all[number].is_slow {
+                self.acknowledge(number);
+            }
+        }
+    }
+
+    pub(super) fn pass(&mut self, millis: u64) {
+        for _ in 0..millis.div_ceil(100) {
+            self.stores.pass(100);
+            self.listen();
+        }
+    }
+
+    /// Kills a broker and starts it again. Its devices stay away.
+    pub(super) fn kill(&mut self, store: usize) {
+        self.all.iter_mut().filter(|device| device.store == store).for_each(Device::lose_connection);
+        self.stores.restart(store, None);
+        self.listen();
+    }
+
+    /// Cuts a store off, or with `None` repairs all links.
+    pub(super) fn cut(&mut self, store: Option<usize>) {
+        if let Some(was_cut) = std::mem::replace(&mut self.stores.cut, store) {
+            for home in &mut self.stores.homes {
+                home.keeper.set_reachable(super::stores::site(was_cut).as_ref(), true);
+            }
+        }
+        self.pass(100);
+    }
+
+    pub(super) fn dropped(&self, reason: DropReason) -> u64 {
+        self.dropped.iter().filter(|(counted, _)| *counted == reason).map(|(_, count)| count).sum()
+    }
+
+    /// Returns the payloads that a device has got, with spaces between them.
+    pub(super) fn words(&self, number: usize) -> String {
+        self.all[number].received.iter().map(|(_, payload)| payload.as_str()).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Returns the retained messages in the rows of a store.
+    pub(super) fn table(&self, store: usize) -> BTreeMap<String, String> {
+        if self.stores.homes[store].keeper.catalog.stream_id(RETAINED_STREAM).is_err() {
+            return BTreeMap::new();
+        }
+        let pair = |(_, stored): (u64, crate::rows::Stored)| {
+            (stored.subject[RETAINED_PREFIX.len()..].to_owned(), String::from_utf8(stored.payload.into()).unwrap())
+        };
+        self.stores.stored(store, RETAINED_STREAM).into_iter().map(pair).collect()
+    }
+
+    /// Returns the figures of a store, with the client that has lost most.
+    pub(super) fn report(&self, store: usize) -> SessionsReport {
+        let home = &self.stores.homes[store];
+        home.keeper.survey_sessions(1, true, home.now()).unwrap()
+    }
+
+    /// Returns the number of entries in the rows of a store.
+    pub(super) fn queued(&self, store: usize) -> usize {
+        self.stores.homes[store].rows.keys().filter(|key| key.kind == Kind::Queued).count()
+    }
+}

@@ -1,0 +1,197 @@
+//! Random accidents of MQTT devices and their stores.
+//!
+//! Each acknowledged order reaches each persistent session in its publisher's order, and with QoS 2 once. In the end, each viewer
+//! and each store has the retained messages of the home.
+
+use std::collections::BTreeSet;
+
+use glocal_core::limits::MQTT_PEER_IDLE_MS_MAX;
+use proptest::prelude::*;
+
+use super::devices::{Devices, Packet};
+use super::stores::HOME;
+use super::*;
+
+const STORES: usize = 3;
+/// Kinds of devices. Each store has one of each.
+const PUBLISHER: usize = 0;
+const EXACT_READER: usize = 1;
+const READER: usize = 2;
+const VIEWER: usize = 3;
+const CLEAN_VIEWER: usize = 4;
+const NAMES: [&str; 5] = ["publisher", "exact", "reader", "viewer", "clean"];
+
+#[derive(Clone, Copy, Debug)]
+enum Event {
+    Order(usize),
+    /// Sets or deletes a topic at a store.
+    Retain(usize, u8, bool),
+    Acknowledge(usize),
+    Leave(usize),
+    Connect(usize),
+    Cut(Option<usize>),
+    /// Every so many messages between stores, one is lost.
+    Lose(u64),
+    Kill(usize),
+    /// A later commit of a store fails, and is stored or not.
+    Fail(usize, u32, bool),
+    Pass(u64),
+}
+
+fn event() -> impl Strategy<Value = Event> {
+    let store = || 0..STORES;
+    let device = || 0..STORES * NAMES.len();
+    prop_oneof![
+        12 => store().prop_map(Event::Order),
+        10 => (store(), 0..3_u8, prop::bool::weighted(0.25)).prop_map(|(at, topic, deletes)| Event::Retain(at, topic, deletes)),
+        8 => device().prop_map(Event::Acknowledge),
+        3 => device().prop_map(Event::Leave),
+        8 => device().prop_map(Event::Connect),
+        3 => prop::option::of(store()).prop_map(Event::Cut),
+        1 => prop_oneof![Just(0), 3..9_u64].prop_map(Event::Lose),
+        2 => store().prop_map(Event::Kill),
+        3 => (store(), 0..4_u32, any::<bool>()).prop_map(|(at, later, is_stored)| Event::Fail(at, later, is_stored)),
+        8 => (0..1500_u64).prop_map(Event::Pass),
+    ]
+}
+
+struct Model {
+    devices: Devices,
+    /// Number of each store's acknowledged orders.
+    orders: [u16; STORES],
+    /// True while a store's next order was sent and is not acknowledged.
+    is_unanswered: [bool; STORES],
+    values: u64,
+}
+
+const fn device(store: usize, kind: usize) -> usize {
+    store * NAMES.len() + kind
+}
+
+impl Model {
+    fn new(is_cold: bool) -> Self {
+        let mut devices = Devices::new(is_cold, MqttTerms::default());
+        for store in 0..STORES {
+            devices.stores.homes[store].read_bytes = 300;
+            devices.add(NAMES[PUBLISHER], store);
+            devices.add_subscriber(NAMES[EXACT_READER], store, "orders.>", 2);
+            devices.add_subscriber(NAMES[READER], store, "orders.*", 1);
+            devices.add_subscriber(NAMES[VIEWER], store, "state.>", 1);
+            devices.add(NAMES[CLEAN_VIEWER], store);
+            devices.all[device(store, CLEAN_VIEWER)].expiry_seconds = 0;
+        }
+        devices.pass(500);
+        devices.all.iter_mut().for_each(|device| device.is_slow = true);
+        let mut model = Self { devices, orders: [0; STORES], is_unanswered: [false; STORES], values: 0 };
+        (0..STORES).for_each(|store| model.connect(device(store, CLEAN_VIEWER)));
+        model
+    }
+
+    fn connect(&mut self, number: usize) {
+        let is_clean = number % NAMES.len() == CLEAN_VIEWER;
+        self.devices.connect(number);
+        if is_clean {
+            self.devices.all[number].received.clear();
+            self.devices.subscribe(number, "state.*", 1);
+        }
+    }
+
+    /// Makes the next step of a publisher with QoS 2. It uses only two packet ids, so that a missed release shows.
+    fn order(&mut self, store: usize) {
+        let number = device(store, PUBLISHER);
+        if !self.devices.all[number].is_connected() {
+            self.connect(number);
+        }
+        self.devices.release(number);
+        if self.devices.all[number].unreleased.is_some() || !self.devices.all[number].is_connected() {
+            return;
+        }
+        let id = self.orders[store] % 2 + 1;
+        let name = format!("orders.{store}");
+        let payload = self.orders[store].to_string();
+        let answer = self
+            .devices
+            .send(number, Packet { name: &name, payload: &payload, qos: 2, is_retained: false, id: Some(id) });
+        self.is_unanswered[store] = answer["seq"] != 1;
+        if !self.is_unanswered[store] {
+            self.orders[store] += 1;
+            self.devices.all[number].unreleased = Some(id);
+        }
+    }
+
+    fn apply(&mut self, event: Event) {
+        match event {
+            Event::Order(store) => self.order(store),
+            Event::Retain(store, topic, deletes) => {
+                self.values += 1;
+                let name = format!("state.{topic}");
+                let payload = if deletes { String::new() } else { self.values.to_string() };
+                let packet = Packet { name: &name, payload: &payload, qos: 1, is_retained: true, id: None };
+                self.devices.send(device(store, PUBLISHER), packet);
+            }
+            Event::Acknowledge(number) => self.devices.acknowledge(number),
+            Event::Leave(number) => self.devices.disconnect(number),
+            Event::Connect(number) => self.connect(number),
+            Event::Cut(store) => self.devices.cut(store),
+            Event::Lose(every) => self.devices.stores.loses_every = every,
+            Event::Kill(store) => self.devices.kill(store),
+            Event::Fail(store, later, is_stored) => {
+                self.devices.stores.homes[store].fails = Some(is_stored);
+                self.devices.stores.homes[store].good_commits = later;
+            }
+            Event::Pass(millis) => self.devices.pass(millis),
+        }
+    }
+
+    fn heal(&mut self) {
+        self.devices.stores.loses_every = 0;
+        self.devices.stores.homes.iter_mut().for_each(|home| home.fails = None);
+        self.devices.all.iter_mut().for_each(|device| device.is_slow = false);
+        self.devices.cut(None);
+        for number in 0..self.devices.all.len() {
+            if !self.devices.all[number].is_connected() {
+                self.connect(number);
+            }
+        }
+        for store in 0..STORES {
+            if self.is_unanswered[store] {
+                self.order(store);
+            }
+        }
+        self.devices.pass(MQTT_PEER_IDLE_MS_MAX + 10_000);
+    }
+
+    /// Returns the orders of one publisher that a device has got.
+    fn orders_at(&self, number: usize, from: usize) -> Vec<u16> {
+        let received = self.devices.all[number].received.iter().filter(|(name, _)| *name == format!("orders.{from}"));
+        received.map(|(_, payload)| payload.parse().unwrap()).collect()
+    }
+
+    fn check(&self) {
+        let table = self.devices.table(HOME);
+        for store in 0..STORES {
+            for from in 0..STORES {
+                let sent = Vec::from_iter(0..self.orders[from]);
+                assert_eq!(self.orders_at(device(store, EXACT_READER), from), sent, "QoS 2 from {from} to {store}");
+                let mut seen = BTreeSet::new();
+                let mut firsts = self.orders_at(device(store, READER), from);
+                firsts.retain(|order| seen.insert(*order));
+                assert_eq!(firsts, sent, "QoS 1 from {from} to {store}");
+            }
+            assert_eq!(self.devices.table(store), table, "table of {store}");
+            assert_eq!(self.devices.all[device(store, VIEWER)].view(), table, "viewer at {store}");
+            assert_eq!(self.devices.all[device(store, CLEAN_VIEWER)].view(), table, "clean viewer at {store}");
+            assert_eq!(self.devices.queued(store), 0, "entries are left at {store}");
+        }
+    }
+}
+
+proptest! {
+    #[test]
+    fn orders_arrive_once_and_retained_values_agree(is_cold: bool, events in prop::collection::vec(event(), 1..120)) {
+        let mut model = Model::new(is_cold);
+        events.into_iter().for_each(|event| model.apply(event));
+        model.heal();
+        model.check();
+    }
+}

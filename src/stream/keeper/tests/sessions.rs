@@ -1,0 +1,268 @@
+//! Stored MQTT sessions and peer sessions, one accident at a time.
+
+use glocal_core::count::Drop as DropReason;
+
+use super::devices::{Devices, Packet};
+use super::stores::{HOME, MILL, PLANT};
+use super::*;
+
+fn devices() -> Devices {
+    Devices::new(true, MqttTerms::default())
+}
+
+#[test]
+fn an_absent_session_keeps_its_messages_through_a_kill() {
+    let mut devices = devices();
+    let reader = devices.add_subscriber("reader", HOME, "orders.>", 1);
+    let writer = devices.add("writer", HOME);
+    devices.disconnect(reader);
+    devices.publish(writer, "orders.a", "1 2 3");
+    devices.publish(writer, "orders.secret", "hidden");
+    devices.publish(writer, "other", "unwanted");
+    devices.kill(HOME);
+    devices.connect(reader);
+    devices.pass(100);
+    assert!(devices.all[reader].was_present);
+    assert_eq!((devices.words(reader).as_str(), devices.queued(HOME)), ("1 2 3", 0));
+}
+
+#[test]
+fn a_session_expires_at_the_earlier_of_its_own_time_and_the_operators() {
+    let mut devices = Devices::new(false, MqttTerms { session_seconds: 10, ..MqttTerms::default() });
+    let [early, late] = ["early", "late"].map(|name| devices.add_subscriber(name, HOME, "orders.>", 1));
+    let writer = devices.add("writer", HOME);
+    devices.all[early].expiry_seconds = 4;
+    devices.disconnect(early);
+    devices.disconnect(late);
+    devices.publish(writer, "orders.a", "1");
+    devices.pass(3000);
+    devices.kill(HOME);
+    devices.pass(500);
+    assert_eq!(devices.queued(HOME), 2);
+    devices.pass(1500);
+    assert_eq!(devices.queued(HOME), 1);
+    devices.pass(6000);
+    assert_eq!((devices.queued(HOME), devices.dropped(DropReason::Gone)), (0, 2));
+    devices.connect(late);
+    assert!(!devices.all[late].was_present);
+}
+
+#[test]
+fn a_full_queue_drops_its_oldest_messages_and_counts_them() {
+    let mut devices = Devices::new(true, MqttTerms { backlog_messages: 3, ..MqttTerms::default() });
+    let [absent, present] = ["absent", "present"].map(|name| devices.add_subscriber(name, HOME, "orders.>", 1));
+    let writer = devices.add("writer", HOME);
+    devices.disconnect(absent);
+    devices.publish(writer, "orders.a", "1 2 3 4 5");
+    let report = devices.report(HOME);
+    let listed: Vec<_> = report.clients.into_iter().map(|one| (one.receiver, one.backlog, one.dropped)).collect();
+    assert_eq!(listed, [(Receiver::Client("absent".into()), 3, 2)]);
+    assert_eq!((report.persistent, report.absent, report.backlog, report.peers.len()), (3, 1, 3, 2));
+    devices.connect(absent);
+    assert_eq!([devices.words(absent), devices.words(present)], ["3 4 5", "1 2 3 4 5"]);
+    assert_eq!(devices.dropped(DropReason::ParkedFull), 2);
+}
+
+#[test]
+fn one_long_queue_does_not_take_the_room_of_a_short_one() {
+    let mut devices = devices();
+    devices.stores.homes[HOME].keeper.quota.bytes = 40_000;
+    let greedy = devices.add_subscriber("greedy", HOME, "camera", 1);
+    let modest = devices.add_subscriber("modest", HOME, "orders", 1);
+    let writer = devices.add("writer", HOME);
+    devices.disconnect(greedy);
+    devices.disconnect(modest);
+    devices.publish(writer, "orders", "1 2");
+    (0..50).for_each(|_| devices.publish(writer, "camera", &"x".repeat(1000)));
+    let report = devices.report(HOME);
+    assert!(report.bytes <= 10_000, "{report:?}");
+    devices.connect(modest);
+    devices.connect(greedy);
+    assert_eq!(devices.words(modest), "1 2");
+    assert_eq!(devices.all[greedy].received.len() as u64 + devices.dropped(DropReason::ParkedFull), 50);
+}
+
+#[test]
+fn a_revocation_ends_the_sessions_and_the_waiting_messages_of_its_client() {
+    let mut devices = devices();
+    let [reader, thief] = ["reader", "thief"].map(|name| devices.add_subscriber(name, HOME, "orders.>", 1));
+    let [honest, at_site] = [("honest", HOME), ("thief", PLANT)].map(|(name, store)| devices.add(name, store));
+    devices.disconnect(reader);
+    devices.cut(Some(PLANT));
+    devices.publish(thief, "orders.a", "false");
+    devices.retain(at_site, "orders.b", "false");
+    devices.publish(honest, "orders.a", "true");
+
+    devices.checks.revoked.lock().unwrap().insert("thief");
+    devices.stores.homes.iter_mut().for_each(|home| _ = home.keeper.set_mqtt(home.mqtt));
+    devices.cut(None);
+    devices.pass(1000);
+    devices.connect(reader);
+    assert_eq!((devices.words(reader).as_str(), devices.dropped(DropReason::Revoked)), ("true", 2));
+    assert!(!devices.all[thief].is_connected());
+    assert!(devices.table(HOME).is_empty() && devices.table(PLANT).is_empty());
+}
+
+#[test]
+fn a_message_for_many_sessions_reaches_each_once_after_a_failed_commit() {
+    for good_commits in 0..6 {
+        let mut devices = devices();
+        let names: Vec<&'static str> = (0..40).map(|number| &*format!("reader-{number}").leak()).collect();
+        let readers: Vec<_> = names.into_iter().map(|name| devices.add_subscriber(name, HOME, "firmware", 2)).collect();
+        readers.iter().for_each(|reader| devices.disconnect(*reader));
+        let writer = devices.add("writer", HOME);
+        let payload = "x".repeat(50_000);
+        let packet = Packet { name: "firmware", payload: &payload, qos: 2, is_retained: false, id: Some(1) };
+        devices.stores.homes[HOME].good_commits = good_commits;
+        devices.stores.homes[HOME].fails = Some(false);
+        devices.send(writer, packet);
+        devices.kill(HOME);
+        devices.stores.homes[HOME].fails = None;
+        devices.connect(writer);
+        assert_eq!(devices.send(writer, packet)["seq"], 1);
+        readers.iter().for_each(|reader| devices.connect(*reader));
+        assert!(readers.iter().all(|reader| devices.all[*reader].received.len() == 1), "{good_commits}");
+    }
+}
+
+#[test]
+fn a_killed_broker_publishes_the_wills_of_its_stored_sessions() {
+    let mut devices = devices();
+    let viewer = devices.add_subscriber("viewer", HOME, "status.>", 1);
+    let [gone, back] = ["gone", "back"].map(|name| devices.add(name, PLANT));
+    for (number, name) in [(gone, "status.gone"), (back, "status.back")] {
+        devices.all[number].will = Some((name, "offline"));
+        devices.connect(number);
+        devices.retain(number, name, "online");
+    }
+    devices.kill(PLANT);
+    devices.pass(1000);
+    devices.connect(back);
+    devices.retain(back, "status.back", "online");
+    devices.pass(1000);
+    let view = Vec::from_iter(devices.all[viewer].view().into_values());
+    assert_eq!(view, ["online", "offline"]);
+}
+
+#[test]
+fn a_site_serves_and_keeps_its_retained_values_in_a_cut() {
+    let mut devices = devices();
+    let [office, machine] = [("office", HOME), ("machine", PLANT)].map(|(name, store)| devices.add(name, store));
+    devices.retain(office, "state.recipe", "old");
+    devices.retain(office, "state.unused", "x");
+    let first = devices.add_subscriber("first", PLANT, "state.*", 1);
+    assert_eq!(devices.words(first), "old x");
+
+    devices.cut(Some(PLANT));
+    devices.retain(machine, "state.valve", "open");
+    devices.retain(office, "state.recipe", "new");
+    devices.retain(office, "state.unused", "");
+    devices.kill(PLANT);
+    let second = devices.add_subscriber("second", PLANT, "state.*", 1);
+    assert_eq!(devices.words(second), "old x open");
+
+    devices.cut(None);
+    devices.pass(1000);
+    assert_eq!(Vec::from_iter(devices.table(HOME).into_values()), ["new", "open"]);
+    assert_eq!((devices.all[second].view(), devices.table(PLANT)), (devices.table(HOME), devices.table(HOME)));
+    assert!(devices.table(MILL).is_empty(), "a site has only the values that its clients want");
+}
+
+#[test]
+fn a_site_with_a_new_disk_gets_no_old_entries_and_is_heard_again() {
+    let mut devices = devices();
+    let office = devices.add_subscriber("office", HOME, "readings", 1);
+    let machine = devices.add_subscriber("machine", PLANT, "orders", 1);
+    devices.publish(machine, "readings", "1 2");
+    devices.pass(500);
+    devices.disconnect(machine);
+    devices.stores.restart(PLANT, Some(&BTreeMap::new()));
+    devices.pass(6000);
+
+    devices.connect(machine);
+    assert!(!devices.all[machine].was_present);
+    devices.publish(machine, "readings", "3");
+    devices.publish(office, "orders", "unwanted");
+    devices.pass(500);
+    assert_eq!((devices.words(office).as_str(), devices.queued(HOME), devices.queued(PLANT)), ("1 2 3", 0, 0));
+}
+
+#[test]
+fn a_home_from_a_backup_learns_the_filters_of_its_sites_again() {
+    let mut devices = devices();
+    let backup = devices.stores.homes[HOME].rows.clone();
+    let machine = devices.add_subscriber("machine", PLANT, "orders", 1);
+    devices.stores.restart(HOME, Some(&backup));
+    devices.pass(2000);
+    let office = devices.add("office", HOME);
+    devices.publish(office, "orders", "1");
+    devices.pass(500);
+    assert_eq!(devices.words(machine), "1");
+}
+
+#[test]
+fn the_queue_of_a_site_ends_when_the_site_leaves_the_plan() {
+    let mut devices = devices();
+    devices.add_subscriber("machine", PLANT, "orders", 1);
+    let office = devices.add("office", HOME);
+    devices.cut(Some(PLANT));
+    devices.publish(office, "orders", "1 2");
+    assert_eq!(devices.queued(HOME), 2);
+    devices.stores.set_sites(&[MILL]);
+    devices.stores.homes.iter_mut().for_each(|home| _ = home.keeper.set_mqtt(home.mqtt));
+    devices.pass(100);
+    assert_eq!((devices.queued(HOME), devices.dropped(DropReason::Gone)), (0, 2));
+}
+
+#[test]
+fn one_agent_cannot_fill_the_table() {
+    let mut devices = devices();
+    devices.stores.homes[HOME].keeper.quota.bytes = 160_000;
+    let writer = devices.add("writer", HOME);
+    let payload = "x".repeat(3000);
+    let answers = ["a", "b", "c", "d"]
+        .map(|name| devices.send(writer, Packet { name, payload: &payload, qos: 1, is_retained: true, id: None }));
+    assert_eq!(answers[2], json!({ "seq": 1 }));
+    assert!(answers[3]["error"]["description"].as_str().unwrap().contains("retained_agent_percent"), "{answers:?}");
+    assert_eq!((devices.table(HOME).len(), devices.dropped(DropReason::NotRetained)), (3, 1));
+}
+
+#[test]
+fn a_damaged_row_of_a_session_does_not_close_the_tenant() {
+    let mut devices = devices();
+    let reader = devices.add_subscriber("reader", HOME, "orders", 1);
+    let writer = devices.add("writer", HOME);
+    devices.disconnect(reader);
+    devices.publish(writer, "orders", "1");
+    let rows = devices.stores.homes[HOME].rows.clone();
+    for key in rows.keys().filter(|key| key.kind == Kind::Session) {
+        devices.stores.homes[HOME].damaged = Some(*key);
+        devices.stores.restart(HOME, Some(&rows));
+        devices.stores.homes[HOME].damaged = None;
+        assert!(devices.stores.homes[HOME].keeper.is_open(), "{key:?}");
+        devices.pass(500);
+        let fresh = devices.add_subscriber("fresh", HOME, "news", 1);
+        devices.connect(writer);
+        devices.publish(writer, "news", "2");
+        assert_eq!(devices.words(fresh), "2", "{key:?}");
+    }
+}
+
+#[test]
+fn a_new_site_stores_before_its_first_contact_and_stops_if_the_home_has_no_sessions() {
+    let mut devices = devices();
+    devices.cut(Some(PLANT));
+    devices.stores.restart(PLANT, Some(&BTreeMap::new()));
+    let machine = devices.add("machine", PLANT);
+    devices.retain(machine, "state.valve", "open");
+    devices.cut(None);
+    devices.pass(6000);
+    assert_eq!(devices.table(HOME)["state.valve"], "open");
+
+    devices.stores.homes[HOME].mqtt = None;
+    devices.kill(HOME);
+    devices.stores.restart(MILL, Some(&BTreeMap::new()));
+    devices.pass(6000);
+    let [known, new] = [PLANT, MILL].map(|store| devices.add("sensor", store));
+    assert!(devices.all[known].is_connected() && !devices.all[new].is_connected());
+}

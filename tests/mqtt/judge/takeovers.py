@@ -1,0 +1,98 @@
+"""Stored sessions in a cell, through takeovers. run/tests/cell_test.sh --mqtt prepares the mesh."""
+
+import asyncio
+import contextlib
+import os
+import sys
+
+from brokers import files_of
+from mesh import Broker, Mesh, Violation, require, until
+from paho_client import Client, Options
+
+BATCH = 100
+
+
+class Balancer:
+    """A port of TCP that leads to the active broker."""
+
+    def __init__(self, cell: list[Broker]) -> None:
+        self.cell = cell
+
+    async def listen(self) -> int:
+        server = await asyncio.start_server(self.serve, "127.0.0.1", 0)
+        return server.sockets[0].getsockname()[1]
+
+    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer):
+            for broker in self.cell:
+                with contextlib.suppress(OSError, ValueError):
+                    if await broker.is_on("cell_active"):
+                        far_reader, far_writer = await asyncio.open_connection("127.0.0.1", broker.config["mqtt_port"])
+                        await asyncio.gather(pump(reader, far_writer), pump(far_reader, writer))
+                        return
+
+
+async def pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    with contextlib.closing(writer), contextlib.suppress(OSError):
+        while data := await reader.read(65536):
+            writer.write(data)
+
+
+async def connect(client_id: str, port: int) -> Client:
+    client = Client(Options(client_id, is_persistent=True, reconnects=True), files_of("quiet/app"))
+    await client.connect(port)
+    return client
+
+
+async def kill(active: Broker) -> None:
+    await active.kill()
+    await active.start()
+
+
+async def hand_over(active: Broker) -> None:
+    await active.command("stream", "handover")
+
+
+async def stop(active: Broker) -> None:
+    await active.stop()
+    await active.start()
+
+
+async def main() -> None:
+    mesh = Mesh()
+    await mesh.start()
+    await mesh.settle()
+    port = await Balancer(mesh.cell).listen()
+    present, absent, office = [await connect(name, port) for name in ("present", "absent", "office")]
+    for device in (present, absent):
+        await device.subscribe("orders/press", qos=2)
+    await absent.leave()
+
+    orders: list[bytes] = []
+    for fault in (kill, hand_over, stop, kill):
+        active, _ = await mesh.settle()
+        batch = [b"%d" % number for number in range(len(orders), len(orders) + BATCH)]
+        orders += batch
+        packet_ids = [office.send("orders/press", order, 2) for order in batch]
+        await office.answer(packet_ids[BATCH // 4])
+        await fault(active)
+        for packet_id in packet_ids:
+            require(await office.answer(packet_id) == 0, "an order is refused")
+        print(f"{fault.__name__}: {len(orders)} orders are acknowledged", flush=True)
+
+    for device in (present, await connect("absent", port)):
+        await until("a device has the last order", lambda device=device: orders[-1] in device.payloads())
+        require(device.payloads() == orders, f"orders are lost, repeated or in another order: {device.payloads()}")
+    await asyncio.gather(*(broker.stop() for broker in mesh.brokers))
+
+
+try:
+    asyncio.new_event_loop().run_until_complete(main())
+except Violation as violation:
+    print(f"violation: {violation}")
+    status = 1
+else:
+    status = 0
+# The threads of paho and the tasks of the proxy would only add noise.
+sys.stdout.flush()
+os._exit(status)
