@@ -322,7 +322,8 @@ part_matrix() { prepare python openssl && run/tests/isolation_matrix_test.sh --c
 
 # shellcheck disable=SC2329
 part_interference() {
-    prepare python && MESH_BIN=$MESH_BIN run/tests/interference_test.sh --seeds "$TEST_SEED..$((TEST_SEED + 1000000))" --minutes 10
+    prepare python && MESH_BIN=$MESH_BIN run/tests/interference_test.sh --seeds "$TEST_SEED..$((TEST_SEED + 1000000))" --minutes 5 &&
+        MESH_BIN=$MESH_BIN run/tests/interference_test.sh --stored --seeds "$TEST_SEED..$((TEST_SEED + 1000000))" --minutes 5
 }
 
 # shellcheck disable=SC2329

@@ -11,13 +11,16 @@ source "$HERE/../lib.sh"
 
 usage() {
     cat <<'END'
-usage: run/bench/mqtt.sh [--part messages|devices]… [--broker glocal|mosquitto|nats]… [--seconds N] [--rounds N] [--devices N]
+usage: run/bench/mqtt.sh [--part messages|devices|sessions|absent]… [--stored] [--broker glocal|mosquitto|nats]… [--seconds N] [--rounds N] [--devices N]
 
 Takes about 6 minutes. All clients speak MQTT 3.1.1 over mutual TLS, and each measurement has a new broker.
 
   --part messages   the broker's processor time for a message of 256 B, with QoS 0 and 1. Four publishers go through 10,000 topics, and
                     each has one subscriber. They write 50 messages at a time, which the goals are for, and then one at a time
   --part devices    the memory of an idle connection with one subscription, and the time in which all connect again
+  --part sessions   messages/s of 256 B with QoS 1, from 100 publishers to 100 persistent sessions. Each has 20 on their way
+  --part absent     only with Glocal: the memory with a stored session of each absent device, and the time of a start with them
+  --stored          Glocal stores its sessions. The last two parts need that, and run only if they are named
   --broker NAME     only this one
   --seconds N       length of each measurement; 4
   --rounds N        measurements of processor time, of which the median counts; 3
@@ -31,10 +34,11 @@ MESH_BIN names another binary than the one that this script builds. KEEP=1 keeps
 END
 }
 
-PARTS=() BROKERS=() RUN_SECONDS=4 ROUNDS=3 DEVICES=10000
+PARTS=() BROKERS=() RUN_SECONDS=4 ROUNDS=3 DEVICES=10000 STORED=()
 while [ $# -gt 0 ]; do
     case $1:${2:-} in
-        --part:messages | --part:devices) PARTS+=("$2") ;;
+        --stored:*) STORED=('mqtt = { stored = true }') && shift && continue ;;
+        --part:messages | --part:devices | --part:sessions | --part:absent) PARTS+=("$2") ;;
         --broker:glocal | --broker:mosquitto | --broker:nats) BROKERS+=("$2") ;;
         --seconds:[1-9]*) RUN_SECONDS=$2 ;;
         --rounds:[1-9]*) ROUNDS=$2 ;;
@@ -69,7 +73,7 @@ stop_broker() {
 }
 trap 'stop_broker; end_test' EXIT
 NODE=site-hub
-printf '%s\n' 'fabric = "bench"' 'operator = "operator"' '[[region]]' 'name = "site"' \
+printf '%s\n' 'fabric = "bench"' 'operator = "operator"' "${STORED[@]}" '[[region]]' 'name = "site"' \
     '[[node]]' 'name = "site/hub"' 'role = "region"' 'mqtt_port = 0' '[[tenant]]' 'id = "acme"' 'regions = ["site"]' \
     '[[agent]]' 'name = "device"' 'region = "site"' 'tenant = "acme"' >"$MESH_DIR/plan.toml"
 plan_with_free_ports "$MESH_DIR/plan.toml" >"$MESH_DIR/fabric.toml"
@@ -172,6 +176,36 @@ part_devices() {
         [ "$broker" != glocal ] ||
             GOALS+=("idle_connection_kib $(figure 1 glocal devices) most 32" "reconnect_seconds $(figure 2 glocal devices) most 20")
     done
+}
+
+part_sessions() {
+    local broker round load=(messages --qos 1 --batch 10 --pairs 100 --persistent)
+    for ((round = 0; round < ROUNDS; round++)); do
+        for broker in "${BROKERS[@]}"; do
+            rm -rf "$FILES/state"
+            measure "$broker" "${load[@]}"
+        done
+    done
+    printf '\n%-10s %16s %12s\n' broker 'µs per message' 'messages/s'
+    for broker in "${BROKERS[@]}"; do
+        printf '%-10s %15.2f %12.0f\n' "$broker" "$(figure 1 "$broker" "${load[@]}")" "$(figure 2 "$broker" "${load[@]}")"
+        [ "$broker" != glocal ] || GOALS+=("persistent_per_s $(figure 2 glocal "${load[@]}") least 20000")
+    done
+}
+
+has_all_sessions() { "$MESH_BIN" sessions --state-dir "$FILES/state" --json | grep -Eq "\"stored\": ?$DEVICES\b"; }
+
+part_absent() {
+    local began seconds
+    rm -rf "$FILES/state"
+    measure glocal absent --persistent
+    began=$SECONDS
+    start_glocal
+    wait_for 120 has_all_sessions || fail 'all sessions are there after a start'
+    seconds=$((SECONDS - began))
+    stop_broker
+    say "$DEVICES absent sessions: $(figure 1 glocal absent --persistent) MiB, and $seconds s for a start"
+    GOALS+=("absent_mib $(figure 1 glocal absent --persistent) most 400" "absent_start_seconds $seconds most 10")
 }
 
 GOALS=()

@@ -18,9 +18,8 @@ import time
 import packets
 
 PAYLOAD_BYTES = 256
-PAIRS = 4
-# Messages of one pair that may be on their way. No broker drops any then.
-WINDOW = 500
+# Messages of all pairs that may be on their way. No broker drops any then.
+WINDOW = 2000
 PATIENCE_SECONDS = 60
 # Time without any message or answer after which a round has failed.
 SILENCE_SECONDS = 10
@@ -58,7 +57,8 @@ def connected(options, tls, name, topic_filter=None, qos=0):
     plain = socket.create_connection(("127.0.0.1", options.port), PATIENCE_SECONDS)
     plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     connection = tls.wrap_socket(plain, server_hostname="localhost")
-    exchange(connection, packets.connect(4, name, keep_alive=600), b"\x20\2\0\0")
+    is_clean = not (options.persistent and topic_filter)
+    exchange(connection, packets.connect(4, name, clean=is_clean, keep_alive=600), b"\x20\2\0\0")
     if topic_filter:
         exchange(connection, packets.subscribe(4, topic_filter, qos), b"\x90\3\0\1" + bytes([qos]))
     return connection
@@ -71,7 +71,7 @@ class Pair:
         self.options = options
         self.subscriber = connected(options, tls, f"sub{os.getpid()}x{number}", f"bench/{number}/+", options.qos)
         self.publisher = connected(options, tls, f"pub{os.getpid()}x{number}")
-        topics = [f"bench/{number}/{topic:05}" for topic in range(options.topics // PAIRS)]
+        topics = [f"bench/{number}/{topic:05}" for topic in range(options.topics // options.pairs)]
         messages = [packets.Message(topic, bytes(PAYLOAD_BYTES), options.qos) for topic in topics]
         encoded = [packets.publish(4, message, at) for at, message in enumerate(messages, 1)]
         self.size = len(encoded[0])
@@ -84,7 +84,7 @@ class Pair:
 
     def send(self):
         # A device that writes one message at a time does not write the next one at once.
-        window = WINDOW if self.options.batch > 1 else 1
+        window = WINDOW // self.options.pairs if self.options.batch > 1 else 1
         while self.sent - self.done() + self.options.batch <= window:
             data = self.writes[self.turn % len(self.writes)]
             self.publisher.sendall(data)
@@ -140,7 +140,7 @@ def read_record(connection):
 def messages(options):
     """Prints the microseconds of processor time for each message, and the messages per second."""
     tls = tls_of(options)
-    pairs = [Pair(options, tls, number) for number in range(PAIRS)]
+    pairs = [Pair(options, tls, number) for number in range(options.pairs)]
     pump(pairs, 1)
     before, cpu, began = sum(pair.sent for pair in pairs), cpu_seconds(options.pid), time.monotonic()
     pump(pairs, options.seconds)
@@ -186,18 +186,37 @@ def devices(options):
     print(f"{idle_kib:.1f} {time.monotonic() - began:.1f} {cpu_seconds(options.pid) - cpu:.1f}")
 
 
+def leave_sessions(options, numbers):
+    tls = tls_of(options)
+    with concurrent.futures.ThreadPoolExecutor(32) as pool:
+        list(
+            pool.map(lambda number: connected(options, tls, f"device{number}", f"orders/{number}", 1).close(), numbers)
+        )
+
+
+def absent(options):
+    """Leaves a persistent session with one subscription for each device. Prints the broker's memory in MiB."""
+    workers = len(os.sched_getaffinity(0))
+    with multiprocessing.Pool(workers) as pool:
+        pool.starmap(leave_sessions, [(options, range(first, options.devices, workers)) for first in range(workers)])
+    time.sleep(options.seconds)
+    print(resident_kib(options.pid) // 1024)
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("part", choices=["messages", "devices"])
+    parser.add_argument("part", choices=["messages", "devices", "absent"])
     for name in ("root", "cert", "key"):
         parser.add_argument(f"--{name}", required=True)
     for name in ("port", "pid", "seconds", "devices", "topics"):
         parser.add_argument(f"--{name}", type=int, required=True)
     parser.add_argument("--qos", type=int, default=0)
     parser.add_argument("--batch", type=int, default=1, help="messages in one write")
+    parser.add_argument("--pairs", type=int, default=4, help="publishers, each with its subscriber")
+    parser.add_argument("--persistent", action="store_true", help="the subscribers have persistent sessions")
     options = parser.parse_args()
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    {"messages": messages, "devices": devices}[options.part](options)
+    {"messages": messages, "devices": devices, "absent": absent}[options.part](options)
 
 
 if __name__ == "__main__":

@@ -54,7 +54,9 @@ class Generator:
         number = self.chance.randrange(CLIENTS)
         client = self.clients[number]
         weights = {self.connect: 2, self.subscribe: 5, self.unsubscribe: 1, self.publish: 9, self.end: 2}
-        (choose,) = self.chance.choices(list(weights), list(weights.values())) if client.is_connected else [self.connect]
+        (choose,) = (
+            self.chance.choices(list(weights), list(weights.values())) if client.is_connected else [self.connect]
+        )
         # A client that stays away lets messages queue.
         if not client.is_connected and client.is_persistent and self.chance.random() < 0.7:
             return self.step()
@@ -183,7 +185,9 @@ class Side:
         for name, messages in (expected or {}).items():
             device = self.devices[name]
             with contextlib.suppress(Violation):
-                await device.until("messages come", lambda d=device, m=messages: len(d.messages) >= len(m), PATIENCE_SECONDS / 3)
+                await device.until(
+                    "messages come", lambda d=device, m=messages: len(d.messages) >= len(m), PATIENCE_SECONDS / 3
+                )
         # Further rounds complete each exchange of QoS 2. An unfinished one would be repeated after a reconnect.
         for _ in range(3):
             await asyncio.gather(*(device.ping() for device in self.devices.values()))

@@ -40,7 +40,10 @@ def bad_packets(level):
     if level == 5:
         cases["properties beyond their packet"] = (packet(PUBLISH, sized("a") + b"\x7f\x01"), broken)
         cases["an unknown property"] = (packet(PUBLISH, sized("a") + b"\x02\x7e\x00"), broken)
-        cases["topic alias 0"] = (packets.publish(5, Message("a", properties={"topic_alias": 0})), [*broken, ALIAS_INVALID])
+        cases["topic alias 0"] = (
+            packets.publish(5, Message("a", properties={"topic_alias": 0})),
+            [*broken, ALIAS_INVALID],
+        )
     return cases
 
 
@@ -56,7 +59,9 @@ async def malformed_packets(fabric):
             device = await broker.device(level)
             device.send(data)
             code = await device.closed()
-            require(code in codes if level == 5 else code is None, f"{what} has the reason code {code} at level {level}")
+            require(
+                code in codes if level == 5 else code is None, f"{what} has the reason code {code} at level {level}"
+            )
             ended += 1
     connect = packets.connect(4, "id")
     starts = [packet(PINGREQ), b"GET / HTTP/1.1\r\n\r\n", b"\x10\xff\xff\xff\x7f", connect.replace(b"MQTT", b"MQXX")]
@@ -154,7 +159,9 @@ async def other_tenants(fabric):
             require(await stranger.publish(Message(topic, b"beta", 1)) >= 0x80, f"a device may publish to {topic}")
         await stranger.vanish()
     for spy in spies:
-        await spy.until("both wills have come", lambda spy=spy: [one.topic for one in spy.messages].count(will.topic) >= 2)
+        await spy.until(
+            "both wills have come", lambda spy=spy: [one.topic for one in spy.messages].count(will.topic) >= 2
+        )
         await spy.subscribe("secret")
         await spy.until("the retained message has come", lambda spy=spy: any(one.retain for one in spy.messages))
         same({message.payload for message in spy.messages}, {b"beta"}, "the other tenant gets")
@@ -266,7 +273,9 @@ async def session_limit(fabric):
     same([device.connack.has_session for device in devices], [True, True], "the sessions are present")
     await settled(2, 0)
     for level, code in ((4, 3), (5, 0x97)):
-        same((await (await broker.open(level, "small/app")).connect()).connack.codes, (code,), "the answer at the limit")
+        same(
+            (await (await broker.open(level, "small/app")).connect()).connack.codes, (code,), "the answer at the limit"
+        )
 
 
 ALL = [session_limit, malformed_packets, keep_alive, tls_versions, other_tenants, dollar_topics, rules]

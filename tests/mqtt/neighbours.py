@@ -37,7 +37,11 @@ async def nats_clients(fabric):
         await fabric.hub.await_route("asks")
         for topic, name in NAMES.items():
             await connection.publish(name, b"down", headers={"Unit": "bar"})
-            same(await device.next(), Message(topic, b"down", 0, properties={"user": [("Unit", "bar")]}), "the device gets")
+            same(
+                await device.next(),
+                Message(topic, b"down", 0, properties={"user": [("Unit", "bar")]}),
+                "the device gets",
+            )
 
         answers = await connection.subscribe("answers.app")
         await fabric.plant.await_route("answers.app")
