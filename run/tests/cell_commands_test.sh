@@ -177,7 +177,7 @@ check 'check names a missing message' refuses 'message 2 of stream jobs is missi
 check 'so does an export' says 'message 2 of stream jobs is missing' at r-a stream export acme "$MESH_DIR/acme.streams"
 stop_node r-a >/dev/null
 
-postgres_sql "$DB" 'UPDATE glocal_owner SET version = 3'
+postgres_sql "$DB" 'UPDATE glocal_owner SET version = 4'
 check 'a later layout is refused' refuses 'upgrade glocal' init r-a
 check 'nothing has shown the password' refuses '' grep -rqF -f "$DB/password" "$MESH_DIR/printed" "$MESH_DIR/run"
 summary

@@ -183,7 +183,7 @@ impl<F: FnOnce()> Read for Interrupted<F> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn on_postgres_the_first_source_raises_the_version() {
+async fn on_postgres_the_first_source_and_the_first_session_raise_the_version() {
     let cluster = Cluster::new();
     let a = cluster.broker("r/a");
     await_active(&a);
@@ -191,10 +191,12 @@ async fn on_postgres_the_first_source_raises_the_version() {
     assert_eq!(cluster.number("SELECT version FROM glocal_owner"), 1);
     put(&a, "t", &super::versions::rows_of_a_source()).await;
     assert_eq!(cluster.number("SELECT version FROM glocal_owner"), 2);
+    put(&a, "t", &super::versions::rows_of_a_session()).await;
+    assert_eq!(cluster.number("SELECT version FROM glocal_owner"), 3);
     drop(a);
     let b = cluster.broker("r/b");
     await_active(&b);
-    assert_eq!(rows(&b, "t").await.len(), 5);
+    assert_eq!(rows(&b, "t").await.len(), 7);
 }
 
 #[tokio::test(flavor = "multi_thread")]

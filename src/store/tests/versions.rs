@@ -7,7 +7,7 @@ use redb::{ReadableDatabase, TableDefinition};
 use super::{INLINE, Image, Limits, REPLACE, SMALL, Site, refused, tenant, writes};
 use crate::version::FORMAT;
 
-const REFUSAL: &str = "has format version 9; this release reads up to version 8";
+const REFUSAL: &str = "has format version 11; this release reads up to version 10";
 
 const fn table(name: &str) -> TableDefinition<'_, (), (u64, u64)> {
     TableDefinition::new(name)
@@ -17,6 +17,10 @@ const fn table(name: &str) -> TableDefinition<'_, (), (u64, u64)> {
 pub(super) fn rows_of_a_source() -> [Row; 4] {
     let keys = [(Kind::Tenant, 0, 0), (Kind::Stream, 1, 0), (Kind::State, 1, 0), (Kind::Source, 1, 2)];
     keys.map(|(kind, stream, a)| Row { key: Key::new(kind, stream, a, 0), value: "value".into() })
+}
+
+pub(super) fn rows_of_a_session() -> [Row; 2] {
+    [Kind::Session, Kind::Queued].map(|kind| Row { key: Key::new(kind, 1, 1, 0), value: "value".into() })
 }
 
 /// Returns the files that an earlier version would have for a store without segments.
@@ -102,7 +106,7 @@ fn newer_store(crashes: bool) -> tempfile::TempDir {
     let path = site.dir.path().join("streams.redb");
     let database = redb::Database::open(&path).unwrap();
     let transaction = database.begin_write().unwrap();
-    transaction.open_table(FORMAT).unwrap().insert((), 9).unwrap();
+    transaction.open_table(FORMAT).unwrap().insert((), 11).unwrap();
     transaction.commit().unwrap();
     let while_open = std::fs::read(&path).unwrap();
     drop(database);
@@ -140,14 +144,14 @@ fn a_newer_export_is_refused_and_replaces_nothing() {
     let mut export = Vec::new();
     site.store.export(&tenant("acme"), None, &mut export).unwrap();
     assert!(export.starts_with(b"glocal-streams-2"));
-    export[..16].copy_from_slice(b"glocal-streams-4");
+    export[..16].copy_from_slice(b"glocal-streams-5");
     let error = site.store.import(&tenant("acme"), REPLACE, &mut &export[..]).unwrap_err().to_string();
-    assert!(error.starts_with("the export has format version 4; this release reads up to version 3"), "{error}");
+    assert!(error.starts_with("the export has format version 5; this release reads up to version 4"), "{error}");
     assert_eq!(site.rows("acme"), rows);
 }
 
 #[test]
-fn store_and_export_get_their_next_version_with_the_first_source() {
+fn store_and_export_get_their_next_version_with_the_first_source_and_the_first_session() {
     let version = |site: Site| {
         let of = |site: &Site| crate::version::of_file(&site.path("streams.redb"), &site.store.files().copies).unwrap();
         // An earlier release would replay only a part of the log, so it must refuse a store that was not stopped.
@@ -175,4 +179,14 @@ fn store_and_export_get_their_next_version_with_the_first_source() {
     other.store.import(&tenant("acme"), crate::Import { key: Some(&key), ..REPLACE }, &mut &export[..]).unwrap();
     assert_eq!(other.rows("acme"), site.rows("acme"));
     assert_eq!(version(other).0, [8, 4]);
+
+    site.commit(writes("acme", Term(0), &rows_of_a_session())).unwrap();
+    let (after, site) = version(site);
+    assert_eq!(after, [7, 9]);
+    let export = site.export("acme");
+    assert!(export.starts_with(b"glocal-streams-4"));
+    let other = Site::new();
+    other.store.import(&tenant("acme"), crate::Import { key: Some(&key), ..REPLACE }, &mut &export[..]).unwrap();
+    assert_eq!(other.rows("acme"), site.rows("acme"));
+    assert_eq!(version(other).0, [10, 9]);
 }
