@@ -40,7 +40,7 @@ fn packets_are_read_by_their_bytes() {
     assert_eq!(connect.properties.number(id::RECEIVE_MAXIMUM), Some(2));
     assert_eq!(connect.will.unwrap().properties.number(id::WILL_DELAY), Some(9));
 
-    assert_eq!(sample(2), Packet::Publish(Publish { topic: "a/b", id: 7, payload: b"42", ..will }));
+    assert_eq!(sample(2), Packet::Publish(Publish { topic: "a/b", id: 7, is_duplicate: true, payload: b"42", ..will }));
     let Packet::Publish(aliased) = sample(3) else { panic!() };
     assert_eq!((aliased.properties.number(id::TOPIC_ALIAS), aliased.payload), (Some(1), &b"42"[..]));
     let Packet::Subscribe { id: 1, subscription_id: Some(5), filters } = sample(4) else { panic!() };

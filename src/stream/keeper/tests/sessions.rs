@@ -38,9 +38,9 @@ fn a_session_expires_at_the_earlier_of_its_own_time_and_the_operators() {
     devices.pass(3000);
     devices.kill(HOME);
     devices.pass(500);
-    assert_eq!(devices.queued(HOME), 2);
+    assert_eq!(devices.report(HOME).backlog, 2);
     devices.pass(1500);
-    assert_eq!(devices.queued(HOME), 1);
+    assert_eq!(devices.report(HOME).backlog, 1);
     devices.pass(6000);
     assert_eq!((devices.queued(HOME), devices.dropped(DropReason::Gone)), (0, 2));
     devices.connect(late);
