@@ -97,6 +97,7 @@ const FRAMES: &[(u8, Place)] = &[
     (0x3b, Place::Letter),
     (0x3c, Place::Lane),
     (0x3d, Place::Lane),
+    (0x3f, Place::Stream),
 ];
 
 /// Operations that policy authorizes, with the tests that deny them for another tenant.

@@ -182,7 +182,7 @@ fn store_and_export_get_their_next_version_with_the_first_source_and_the_first_s
 
     site.commit(writes("acme", Term(0), &rows_of_a_session())).unwrap();
     let (after, site) = version(site);
-    assert_eq!(after, [7, 9]);
+    assert_eq!(after, [8, 9]);
     let export = site.export("acme");
     assert!(export.starts_with(b"glocal-streams-4"));
     let other = Site::new();

@@ -152,6 +152,7 @@ const INERT: &[&str] = &[
     "Glocal-Class: ctrl",
     "Glocal-Header: Nats-Rollup: all",
     "Glocal-Headers-Dropped: true",
+    "Glocal-Keys: all",
     "Glocal-Merge: true",
     "Glocal-Mqtt-Content-Type: text/plain",
     "Glocal-Mqtt-Correlation: 1",
