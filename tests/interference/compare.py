@@ -27,6 +27,8 @@ ACCIDENTAL_KEYS = {
     "Nats-Pin-Id",
 }
 ACCIDENTAL_KEYS |= {"pinned_client_id", "lag"}
+# These name the connection of a publisher, by a random number and a time, and by its session.
+ACCIDENTAL_KEYS |= {"Glocal-Mqtt-Writer", "Glocal-Mqtt-Queued"}
 # The tenant's usage. The fences of a run count there, too.
 USAGE_KEYS = {"storage", "api", "published", "memory_bytes", "lost", "bytes"}
 # Sequences and counts of a stream that the actor shares.

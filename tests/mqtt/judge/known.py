@@ -1,7 +1,9 @@
 """Scenarios that one of the two products does not pass."""
 
 # Known differences of Glocal. The run fails if one of these passes, or if any other scenario fails.
-DIFFERENCES: dict[str, str] = {}
+DIFFERENCES: dict[str, str] = {
+    "retained_flood": "a subscription to a new filter at a site waits up to 3 s for the values of the home",
+}
 
 # Scenarios that run only on Glocal.
 BEYOND_MOSQUITTO = {
