@@ -50,7 +50,7 @@
 //!
 //! `lag` is the number of matching messages after a batch. `missed` is the number of matching messages that the origin has
 //! deleted before it could send them. The copy adds it up in the commit of the batch, so each such message counts once.
-//! If the origin has lost its count, `missed` is an upper bound: all sequences after the common one that have no message. The count
+//! If the origin has lost its count, it may not know if deleted messages have matched. The outlook has their number. The count
 //! begins with the first request, or at a start sequence. A source gets no schedules, only the messages that they publish.
 //!
 //! # Restarts
@@ -107,7 +107,7 @@ pub use parcel::Parcel;
 pub(crate) use parts::refusal;
 pub use parts::{Assembly, Reply};
 pub use position::Position;
-pub(crate) use position::{Erased, Life, Lives, Report, Tally};
+pub(crate) use position::{Erased, Horizon, Life, Lives, Report, Tally};
 pub use request::{Mode, Request, Start, Want};
 
 /// First byte of requests, parts of batches, and stored positions. No JSON begins with it.

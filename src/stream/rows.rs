@@ -97,6 +97,9 @@ pub(crate) struct StreamRow {
     /// lag counts only messages of the lives in its position, which release 0.6.0 has not ensured.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) origin_lives: BTreeMap<u32, Lives>,
+    /// Number of messages that each copy may have missed besides those that its row counts, by the number of the copy.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) maybe_missed: BTreeMap<u32, u64>,
     /// Latest end of a message that this mirror has expired without contact to its origin, or 0.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) expired_ns: u64,
@@ -136,6 +139,7 @@ impl StreamRow {
             resumed: Box::default(),
             earlier_lives: Lives::default(),
             origin_lives: BTreeMap::new(),
+            maybe_missed: BTreeMap::new(),
             expired_ns: 0,
             was_copied: false,
             migration: None,

@@ -65,6 +65,7 @@ tests:
       - { series: 'glocal_stream_copies{instance="hq", tenant="beta", origin="plant", state="full"}', values: "1x19 stale" }
       - { series: 'glocal_stream_copy_silence_seconds{instance="hq", tenant="beta", origin="plant"}', values: "0+60x19 2x60" }
       - { series: 'glocal_stream_copy_missed{instance="hq", tenant="beta", origin="plant"}', values: "8x19 3x60" }
+      - { series: 'glocal_stream_copy_maybe_missed{instance="hq", tenant="beta", origin="plant"}', values: "0x9 5x9 0x60" }
       - { series: 'glocal_stream_copy_restarts{instance="hq", tenant="beta", origin="plant"}', values: "0x9 1x9 0x60" }
       - { series: 'glocal_stream_copy_lag{instance="hq", tenant="beta", origin="plant"}', values: "2000+100x80" }
     alert_rule_test:
@@ -93,6 +94,13 @@ tests:
               summary: plant has deleted messages of acme before hq had copied them
               description: "'glocal page' names the streams. Raise their limits at the origin, so that they outlast a cut."
       - { eval_time: 90m, alertname: GlocalCopyMissedMessages, exp_alerts: [] }
+      - eval_time: 11m
+        alertname: GlocalCopyMayHaveMissedMessages
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: hq, tenant: beta, origin: plant }
+            exp_annotations:
+              summary: plant has deleted messages of beta that hq may have wanted
+              description: "The origin was restored, or has lost the consumer of a copy with filters. 'glocal page' names the streams."
       - eval_time: 11m
         alertname: GlocalCopyRestarted
         exp_alerts:

@@ -253,13 +253,19 @@ groups:
         annotations:
           summary: "Copies of {{ $labels.tenant }} at {{ $labels.instance }} fall further behind {{ $labels.origin }}"
           description: "The origin stores more than the path carries. 'glocal edges' shows the queues and caps."
-      # The next two sums fall when a copy is deleted, which increase() would take for a restart.
+      # The next three sums fall when a copy is deleted, which increase() would take for a restart.
       - alert: GlocalCopyMissedMessages
         expr: glocal_stream_copy_missed > min_over_time(glocal_stream_copy_missed[1h])
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.origin }} has deleted messages of {{ $labels.tenant }} before {{ $labels.instance }} had copied them"
           description: "'glocal page' names the streams. Raise their limits at the origin, so that they outlast a cut."
+      - alert: GlocalCopyMayHaveMissedMessages
+        expr: glocal_stream_copy_maybe_missed > min_over_time(glocal_stream_copy_maybe_missed[1h])
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.origin }} has deleted messages of {{ $labels.tenant }} that {{ $labels.instance }} may have wanted"
+          description: "The origin was restored, or has lost the consumer of a copy with filters. 'glocal page' names the streams."
       - alert: GlocalCopyRestarted
         expr: glocal_stream_copy_restarts > min_over_time(glocal_stream_copy_restarts[1h])
         labels: { severity: warning }

@@ -142,6 +142,7 @@ pub(crate) fn members(copy: &CopyInfo) -> Value {
         "complete": copy.is_complete,
         "consumer": copy.consumer,
         "missed": copy.missed,
+        "maybe_missed": copy.maybe_missed,
         "restarts": copy.restarts,
     }))
 }
@@ -154,12 +155,16 @@ fn row(copy: &CopyInfo) -> Vec<String> {
         (None, Some(since)) => format!("over {} ago", show_period(since)),
         (None, None) => "never".to_owned(),
     };
+    let missed = match copy.maybe_missed {
+        0 => copy.missed.to_string(),
+        more => format!("{}..{}", copy.missed, copy.missed.saturating_add(more)),
+    };
     vec![
         escape(copy.origin().as_bytes()),
         escape(copy.state.as_bytes()),
         copy.lag.to_string(),
         contact,
-        copy.missed.to_string(),
+        missed,
         copy.restarts.to_string(),
         copy.cause.as_ref().map_or_else(|| "-".to_owned(), |cause| escape(cause.as_bytes())),
     ]

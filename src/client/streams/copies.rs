@@ -80,6 +80,8 @@ pub struct CopyInfo {
     pub last_contact_before: Option<Duration>,
     /// Number of messages that the origin deleted before they were copied.
     pub missed: u64,
+    /// Number of further deleted messages of which the origin could not tell if they have matched the filters.
+    pub maybe_missed: u64,
     /// Number of times that the copy has begun again, because its origin was restored or replaced.
     pub restarts: u64,
 }
@@ -100,6 +102,7 @@ struct Reported {
     complete: Option<bool>,
     consumer: Option<String>,
     missed: u64,
+    maybe_missed: u64,
     restarts: u64,
 }
 
@@ -203,6 +206,7 @@ impl From<Reported> for CopyInfo {
             lag: copy.lag,
             last_contact: copy.active.and_then(|ns| ns.try_into().ok()).map(Duration::from_nanos),
             missed: copy.missed,
+            maybe_missed: copy.maybe_missed,
             restarts: copy.restarts,
         }
     }

@@ -70,6 +70,8 @@ pub(crate) struct CopyInfo {
     consumer: Option<String>,
     /// Number of messages that the origin deleted before they were copied.
     missed: u64,
+    /// Number of further deleted messages of which the origin could not tell if they have matched the filters.
+    maybe_missed: Option<u64>,
     /// Number of times that the copy has begun again.
     restarts: u64,
 }

@@ -9,6 +9,7 @@
 //! | `history` | finds the place at which a copy continues |
 //! | `run` | state of a run, and its window |
 //! | `confirm` | moves the consumer over confirmed messages, and counts deleted ones |
+//! | `recount` | finds the missed messages when that count is lost |
 //! | `send` | fills and sends batches |
 //! | `outlook` | tells the copy the origin's clock and lives, and what a restore has left |
 //! | `deletions` | notes and reports deletions for the mirror of a bucket |
@@ -35,6 +36,7 @@ mod confirm;
 mod deletions;
 mod history;
 mod outlook;
+mod recount;
 mod rights;
 mod run;
 mod send;

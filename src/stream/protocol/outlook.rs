@@ -14,6 +14,8 @@ pub(crate) struct Outlook {
     /// Upper bound for the matching messages after the request's position that were stored in the lives which this position names.
     /// Only the first batch of a run has it.
     pub(crate) kept: Option<u64>,
+    /// Number of deleted messages of which the origin cannot tell if they have matched the filters. Only a first batch has some.
+    pub(crate) gaps: u64,
     /// Number of messages that the mirror of a bucket may have, if deletions are yet to be reported.
     pub(crate) holds: Option<u64>,
     /// All lives that the origin remembers, if the position before the batch has other ones than the position after it.
@@ -23,7 +25,7 @@ pub(crate) struct Outlook {
 impl Outlook {
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         let optional = |number: Option<u64>| number.map_or(0, |number| number.saturating_add(1));
-        out.number(self.clock_ns).number(optional(self.kept)).number(optional(self.holds));
+        out.number(self.clock_ns).number(optional(self.kept)).number(self.gaps).number(optional(self.holds));
         self.lives.write(out);
     }
 
@@ -31,6 +33,7 @@ impl Outlook {
         Some(Self {
             clock_ns: read.number()?,
             kept: read.number()?.checked_sub(1),
+            gaps: read.number()?,
             holds: read.number()?.checked_sub(1),
             lives: Lives::read(read)?,
         })

@@ -20,6 +20,7 @@ pub struct Position {
     pub(crate) tally: Tally,
     pub(crate) report: Report,
     /// Number of the origin's deletions so far, for the mirror of a bucket. The position has passed over their messages.
+    /// Other copies with filters have their [`Horizon`] in these two numbers, which release 0.6.0 keeps and ignores.
     pub(crate) erased: Erased,
 }
 
@@ -50,6 +51,15 @@ pub(crate) struct Erased {
     pub(crate) count: u64,
 }
 
+/// State of an origin when a copy with filters has last heard of a new matching message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Horizon {
+    /// Last sequence of the stream.
+    pub(crate) last: u64,
+    /// Value of the [`Tally`] once the copy has got or missed all messages up to it.
+    pub(crate) matched: u64,
+}
+
 /// Latest report of deletions of which a mirror has got a part.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Report {
@@ -62,6 +72,17 @@ impl Position {
     #[must_use]
     pub const fn through(&self) -> u64 {
         self.through
+    }
+
+    /// Returns the horizon. It has no meaning for the mirror of a bucket.
+    pub(crate) fn horizon(&self) -> Option<Horizon> {
+        let Erased { since_ns: last, count: matched } = self.erased;
+        // The bound keeps sums from overflowing.
+        (last > 0 && matched < 1 << 62).then_some(Horizon { last, matched })
+    }
+
+    pub(crate) const fn set_horizon(&mut self, Horizon { last, matched }: Horizon) {
+        self.erased = Erased { since_ns: last, count: matched };
     }
 
     /// Makes the origin answer with a restart: it has no history in common with such a position.

@@ -58,7 +58,7 @@ fn the_largest_message_travels_in_parts_that_fit() {
         ..message(9, vec![1; MAX_PAYLOAD_BYTES_CEILING as usize])
     };
     let lives = Lives(position().lives);
-    let outlook = Some(Outlook { clock_ns: 5, kept: Some(0), holds: None, lives });
+    let outlook = Some(Outlook { clock_ns: 5, kept: Some(0), gaps: 3, holds: None, lives });
     let deletions = Batch { deleted: vec![1..=1, 3..=9], outlook, ..batch(vec![]) };
     for (batch, max, count) in [(batch(vec![largest]), MAX_PAYLOAD_BYTES_CEILING as usize, 2), (deletions, 1024, 1)] {
         let parts = batch.encode(max);

@@ -237,7 +237,9 @@ impl Trial {
         let info = self.stores.ask(HOME, &format!("STREAM.INFO.{name}"), &json!({}));
         let state = if self.scenario.is_mirror() { &info["mirror"] } else { &info["sources"][0] };
         assert_eq!((&state["state"], &state["lag"]), (&json!("current"), &json!(0)), "{state}");
-        let [missed, restarts] = ["missed", "restarts"].map(|key| state[key].as_u64().unwrap());
+        let [missed, maybe_missed, restarts] = ["missed", "maybe_missed", "restarts"].map(|key| state[key].as_u64().unwrap());
+        assert!(is_filtered || maybe_missed == 0, "{state}");
+        let missed = missed + maybe_missed;
 
         let copy = self.stores.messages(HOME, name);
         assert_eq!(self.stores.messages(MILL, name), copy, "the second mirror differs");

@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use glocal_core::jetstream::ApiError;
 
-use super::history::Continuation;
 use super::run::Cursor;
 use crate::config::Retention;
 use crate::keeper::consumer::Consumer;
@@ -29,6 +28,10 @@ impl Consumer {
     /// Returns true for the consumer of a source, and false for that of a mirror or client.
     pub(super) fn is_of_source(&self) -> bool {
         self.row.copy.as_ref().is_some_and(|row| row.mode == Mode::Source)
+    }
+
+    pub(super) fn is_of_bucket_mirror(&self) -> bool {
+        self.row.copy.as_ref().is_some_and(|row| row.mode == Mode::Bucket)
     }
 
     /// Tells the run of a copy about a new pending message. Returns true if there is a run.
@@ -189,50 +192,5 @@ impl Keeper {
             self.remove(id.stream, next)?;
         }
         Ok(Progress::More)
-    }
-
-    /// Returns the cursor of a run whose consumer stands at its beginning.
-    pub(super) fn first_cursor(&self, id: ConsumerId, from: Continuation) -> Result<Cursor, ApiError> {
-        let consumer = self.catalog.consumer(id)?;
-        let cursor =
-            Cursor { through: consumer.position.looked, unsent: consumer.position.pending, ..Cursor::default() };
-        let is_late = consumer.row.copy.as_ref().is_some_and(|row| row.is_tally_late);
-        match consumer.run.as_ref().and_then(|run| run.position.as_ref()) {
-            // A copy without a position has missed whatever its consumer has seen deleted.
-            None if !from.is_named && !is_late => return Ok(cursor),
-            Some(position)
-                if from.restart.is_none()
-                    && consumer.row.copy.as_ref().is_some_and(|row| row.tally == position.tally.id) =>
-            {
-                return Ok(Cursor { accounted: position.tally.messages, ..cursor });
-            }
-            _ => {}
-        }
-
-        // The count is lost or begins too late, and deleted messages have left no subject. So all gaps count as missed.
-        let stream = self.catalog.stream(id.stream)?;
-        let last = stream.state.last;
-        let had = from.after.max(stream.row.config.first_seq.saturating_sub(1));
-        let uncounted = last.saturating_sub(had);
-        let cursor = Cursor { accounted: consumer.position.delivery, ..cursor };
-        Ok(if consumer.filters.is_empty() {
-            Cursor { uncounted: uncounted.saturating_sub(cursor.unsent), ..cursor }
-        } else {
-            Cursor { uncounted, unsearched: Some((had + 1, last)), ..cursor }
-        })
-    }
-
-    /// Takes the messages that a stream still has out of the sequences that count as missed.
-    pub(super) fn count_gaps(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
-        let spans = self.spans(id.stream)?;
-        let Some(cursor) = self.catalog.consumer_mut(id)?.cursor_mut() else { return Ok(Progress::Done(())) };
-        let Some((next, last)) = &mut cursor.unsearched else { return Ok(Progress::Done(())) };
-        done!(Walk::new(spans, &[], *last).counting().run(&mut self.cache, next, |met| {
-            let count = if let Met::Span(count) = met { count } else { 1 };
-            cursor.uncounted = cursor.uncounted.saturating_sub(count);
-            true
-        })?);
-        cursor.unsearched = None;
-        Ok(Progress::Done(()))
     }
 }

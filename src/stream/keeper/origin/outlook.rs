@@ -6,7 +6,8 @@
 use glocal_core::jetstream::ApiError;
 
 use super::history::Continuation;
-use crate::keeper::walk::{Met, Walk};
+use super::recount::messages_of;
+use crate::keeper::walk::Walk;
 use crate::keeper::{ConsumerId, Keeper, Progress, StepError, StreamId, done};
 use crate::protocol::{Batch, Mode, Outlook, Position, Report, Request};
 
@@ -36,8 +37,11 @@ impl Keeper {
         before: Option<&Position>,
         batch: &mut Batch,
     ) -> Result<(), ApiError> {
-        let kept = self.served_run(id)?.kept.take();
+        let run = self.served_run(id)?;
+        let kept = run.kept.take();
+        let gaps = run.cursor.as_mut().map_or(0, |cursor| std::mem::take(&mut cursor.gaps));
         let Some(mut outlook) = self.outlook(id.stream, batch.number)? else { return Ok(()) };
+        outlook.gaps = gaps;
         outlook.kept = kept.map(|kept| kept.sequences.min(kept.messages));
         let consumer = self.catalog.consumer(id)?;
         let Some(row) = &consumer.row.copy else { return Ok(()) };
@@ -59,7 +63,9 @@ impl Keeper {
         let position = consumer.run.as_ref().and_then(|run| run.position.as_ref()).filter(|_| from.restart.is_none());
         let row = consumer.row.copy.as_ref().filter(|row| row.mode != Mode::Bucket);
         let (Some(position), Some(row), Some(life)) = (position, row, from.life) else { return Ok(None) };
-        let sequences = life.end.saturating_sub(from.after);
+        // A recount reports the loss of awaited messages itself, so they must not count a second time.
+        let (awaited, heard) = consumer.awaited(from).filter(|_| !consumer.has_count(from)).unwrap_or((0, from.after));
+        let sequences = awaited + life.end.saturating_sub(heard);
         // Schedules leave the count, although they were part of the lag.
         if row.tally != position.tally.id || self.may_skip_schedules(id)? {
             return Ok(Some(Kept { sequences, messages: sequences, next: 1, last: 0 }));
@@ -76,7 +82,7 @@ impl Keeper {
         let kept = consumer.run.as_mut().and_then(|run| run.kept.as_mut()).filter(|kept| kept.next <= kept.last);
         let Some(Kept { messages, next, last, .. }) = kept else { return Ok(Progress::Done(())) };
         done!(Walk::new(spans, &consumer.filters, *last).counting().run(&mut self.cache, next, |met| {
-            *messages = messages.saturating_sub(if let Met::Span(count) = met { count } else { 1 });
+            *messages = messages.saturating_sub(messages_of(&met));
             true
         })?);
         *last = 0;

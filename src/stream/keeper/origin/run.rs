@@ -12,6 +12,7 @@ use glocal_core::time::Time;
 
 use super::history::Continuation;
 use super::outlook::Kept;
+use super::recount::Recount;
 use super::rights::Creator;
 use crate::keeper::{Address, Answer, Rights};
 use crate::protocol::{Batch, Message, Position, Request};
@@ -58,8 +59,10 @@ pub(super) struct Cursor {
     pub(super) accounted: u64,
     /// Number of missed messages that the consumer has not counted.
     pub(super) uncounted: u64,
-    /// First and last of the sequences that `uncounted` includes even if they have a message.
-    pub(super) unsearched: Option<(u64, u64)>,
+    /// Number of deleted messages of which nobody knows if they have matched.
+    pub(super) gaps: u64,
+    /// Search for these two numbers, until it has ended.
+    pub(super) recount: Option<Recount>,
 }
 
 /// Contents of the next batch.

@@ -56,7 +56,7 @@ impl Keeper {
             self.served_run(id)?.cursor = Some(self.first_cursor(id, from)?);
             self.served_run(id)?.kept = self.first_kept(id, from)?;
         }
-        done!(self.count_gaps(id)?);
+        done!(self.search_gaps(id)?);
         done!(self.count_kept(id)?);
 
         let has_room = self.served_run(id)?.window.has_room();
@@ -195,7 +195,7 @@ impl Keeper {
     fn send_draft(&mut self, id: ConsumerId) -> Result<(), StepError> {
         self.draft_rights(id)?;
         let position = self.next_position(id)?;
-        let is_bucket = self.catalog.consumer(id)?.row.copy.as_ref().is_some_and(|row| row.mode == Mode::Bucket);
+        let is_bucket = self.catalog.consumer(id)?.is_of_bucket_mirror();
         let cursor = self.cursor_mut(id)?;
         let Cursor { unsent, accounted, uncounted, .. } = *cursor;
         *cursor = Cursor { through: position.through, accounted: position.tally.messages, uncounted: 0, ..*cursor };
@@ -246,7 +246,14 @@ impl Keeper {
             _ => Report { id: row.deletions.confirmed, is_partial: false },
         };
         let tally = Tally { id: row.tally, messages: consumer.matched().saturating_sub(unsent + schedules) };
-        Ok(Position { through, stream: self.stream_mark(id.stream)?, lives, tally, report, erased })
+        self.with_horizon(id, Position { through, stream: self.stream_mark(id.stream)?, lives, tally, report, erased })
+    }
+
+    fn with_horizon(&self, id: ConsumerId, mut position: Position) -> Result<Position, ApiError> {
+        if let Some(horizon) = self.catalog.consumer(id)?.next_horizon(self.state(id.stream)?.last) {
+            position.set_horizon(horizon);
+        }
+        Ok(position)
     }
 
     /// Returns the lives for a position that has passed a sequence.
@@ -266,6 +273,7 @@ impl Keeper {
         let previous = Position::mark(Some(&before));
         // The position must name each life whose messages the lag counts.
         let position = Position { lives: self.lives_through(id, before.through)?, ..before };
+        let position = self.with_horizon(id, position)?;
         let mark = Position::mark(Some(&position));
         let run = self.served_run(id)?;
         if mark != previous {

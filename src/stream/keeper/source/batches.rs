@@ -20,6 +20,7 @@ use crate::keeper::gate::Stop;
 use crate::keeper::path::{Passage, Path};
 use crate::keeper::room::{Allowance, Shape};
 use crate::keeper::{CopyState, Keeper, Owner, Progress, SourceId, StepError, done};
+use crate::key::Kind;
 use crate::protocol::{Batch, Message, Mode, Position, Restart, Want};
 use crate::rows::{Entry, SourceRow, Stored};
 
@@ -166,13 +167,17 @@ impl Keeper {
         })
     }
 
-    /// Moves the position to the beginning of the first batch, if that has news of lives or of missed messages. So they count once,
-    /// even if the stream has no room for the first message.
+    /// Moves the position to the beginning of the first batch, if that has news of lives, of its horizon or of missed messages.
+    /// So they count once, even if the stream has no room for the first message.
     fn enter_batch(&mut self, id: SourceId, lost: u64) -> Result<(), ApiError> {
         let source = self.sources.source(id)?;
         let (batch, _) = source.current()?;
-        let is_known = source.row.position.as_ref().is_some_and(|position| position.has_lives_of(&batch.position));
-        if is_known && batch.missed == 0 && lost == 0 && batch.restart.is_none() && self.knows_lives(id)? {
+        let is_known = source.row.position.as_ref().is_some_and(|position| {
+            position.has_lives_of(&batch.position) && position.horizon() == batch.position.horizon()
+        });
+        let gaps = batch.outlook.as_ref().map_or(0, |outlook| outlook.gaps);
+        let has_losses = batch.missed > 0 || lost > 0 || gaps > 0;
+        if is_known && !has_losses && batch.restart.is_none() && self.knows_lives(id)? {
             return Ok(());
         }
         self.remember_lives(id)?;
@@ -183,9 +188,15 @@ impl Keeper {
         // Each attempt to store the first message checks the batch again.
         batch.previous = Position::mark(position.as_ref());
         let missed = std::mem::take(&mut batch.missed).saturating_add(lost);
+        batch.outlook.iter_mut().for_each(|outlook| outlook.gaps = 0);
         source.row.position = position;
         source.row.missed = source.row.missed.saturating_add(missed);
         source.row.lag = source.lag;
+        if gaps > 0 {
+            let count = self.catalog.stream_mut(id.stream)?.row.maybe_missed.entry(id.number).or_default();
+            *count = count.saturating_add(gaps);
+            self.cache.touch(id.stream.key(Kind::Stream, 0, 0));
+        }
         Ok(())
     }
 
@@ -214,7 +225,7 @@ impl Keeper {
         };
         self.cache.touch(former_id.key());
         self.agenda.set(Owner::Source(former_id), None);
-        self.inherit_lives(former_id, id)?;
+        self.inherit_entries(former_id, id)?;
         let row = self.source_row_mut(id)?;
         *row = SourceRow { origin: row.origin.clone(), creator: row.creator.clone(), ..former.row };
         self.pause_source(id, self.now);

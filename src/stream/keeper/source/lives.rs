@@ -34,7 +34,9 @@ impl Keeper {
         let step = (earlier.len() * copies.len()).div_ceil(ORIGIN_LIVES_MAX).max(1);
         let lives = Lives(earlier.iter().step_by(step).copied().collect());
 
-        let remembered = &mut self.catalog.stream_mut(id.stream)?.row.origin_lives;
+        let row = &mut self.catalog.stream_mut(id.stream)?.row;
+        row.maybe_missed.retain(|number, _| copies.contains(number));
+        let remembered = &mut row.origin_lives;
         remembered.retain(|number, _| copies.contains(number));
         if remembered.get(&id.number) != Some(&lives) {
             remembered.insert(id.number, lives);
@@ -43,13 +45,16 @@ impl Keeper {
         Ok(())
     }
 
-    /// Gives a copy the lives of the one whose position it takes over.
-    pub(super) fn inherit_lives(&mut self, former: SourceId, id: SourceId) -> Result<(), ApiError> {
-        let remembered = &mut self.catalog.stream_mut(id.stream)?.row.origin_lives;
-        if let Some(lives) = remembered.remove(&former.number) {
-            remembered.insert(id.number, lives);
-            self.cache.touch(id.stream.key(Kind::Stream, 0, 0));
+    /// Gives a copy the entries in the stream's row of the one whose position it takes over.
+    pub(super) fn inherit_entries(&mut self, former: SourceId, id: SourceId) -> Result<(), ApiError> {
+        let row = &mut self.catalog.stream_mut(id.stream)?.row;
+        if let Some(lives) = row.origin_lives.remove(&former.number) {
+            row.origin_lives.insert(id.number, lives);
         }
+        if let Some(count) = row.maybe_missed.remove(&former.number) {
+            row.maybe_missed.insert(id.number, count);
+        }
+        self.cache.touch(id.stream.key(Kind::Stream, 0, 0));
         Ok(())
     }
 

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::{Fault, Plan, Source};
 use crate::config::External;
 use crate::keeper::answers::{error_json, merged};
-use crate::keeper::{Keeper, StreamId};
+use crate::keeper::{Keeper, SourceId, StreamId};
 use crate::protocol::{Mode, consumer_name};
 
 /// State of a source or mirror.
@@ -97,6 +97,8 @@ pub struct CopyReport {
     pub silent_ms: Option<u64>,
     /// Messages that the copy never gets.
     pub missed: u64,
+    /// Further deleted messages of which the origin could not tell if they have matched the filters.
+    pub maybe_missed: u64,
     /// Number of times that the origin was restored or replaced.
     pub restarts: u64,
 }
@@ -104,8 +106,8 @@ pub struct CopyReport {
 impl CopyReport {
     /// Returns a key that sorts the most urgent copy first.
     #[must_use]
-    pub const fn urgency(&self) -> Reverse<(CopyState, u64, u64)> {
-        Reverse((self.state, self.missed, self.lag))
+    pub const fn urgency(&self) -> Reverse<(CopyState, u64, u64, u64)> {
+        Reverse((self.state, self.missed, self.maybe_missed, self.lag))
     }
 }
 
@@ -126,12 +128,14 @@ pub struct CopySums {
     pub copied: u64,
     /// Messages that were ever missed.
     pub missed: u64,
+    /// Further messages that may have been missed.
+    pub maybe_missed: u64,
     /// Restarts ever.
     pub restarts: u64,
 }
 
 impl CopySums {
-    fn add(&mut self, source: &Source, state: CopyState, now: Time) {
+    fn add(&mut self, source: &Source, state: CopyState, maybe_missed: u64, now: Time) {
         self.copies += 1;
         self.failing += u64::from(!state.is_healthy());
         if let Some(count) = self.by_state.get_mut(state as usize) {
@@ -142,6 +146,7 @@ impl CopySums {
         self.lag = self.lag.saturating_add(source.lag);
         self.copied = self.copied.saturating_add(source.row.copied);
         self.missed = self.missed.saturating_add(source.row.missed);
+        self.maybe_missed = self.maybe_missed.saturating_add(maybe_missed);
         self.restarts = self.restarts.saturating_add(source.row.restarts);
     }
 }
@@ -156,18 +161,22 @@ pub(crate) struct CopySurvey {
 impl Keeper {
     /// Returns the keys `sources` and `mirror` for the information about a stream.
     pub(in crate::keeper) fn copies_info(&self, stream: StreamId) -> Value {
-        let mut shown: Vec<_> = self.sources.of(stream).filter_map(|(_, source)| shown(source)).collect();
-        shown.sort_by_key(|(source, plan)| (plan.index, &source.row.origin.store));
+        let mut shown: Vec<_> = self.sources.of(stream).filter_map(|(id, source)| Some((id, shown(source)?))).collect();
+        shown.sort_by_key(|(_, (source, plan))| (plan.index, &source.row.origin.store));
+        let info = |(id, (source, plan)): &(SourceId, (&Source, &Plan))| self.copy_info(*id, source, plan);
         match shown.as_slice() {
             [] => Value::Null,
-            [(source, plan)] if plan.mode != Mode::Source => json!({ "mirror": self.copy_info(stream, source, plan) }),
-            all => {
-                json!({ "sources": all.iter().map(|(source, plan)| self.copy_info(stream, source, plan)).collect::<Value>() })
-            }
+            [only @ (_, (_, plan))] if plan.mode != Mode::Source => json!({ "mirror": info(only) }),
+            all => json!({ "sources": all.iter().map(info).collect::<Value>() }),
         }
     }
 
-    fn copy_info(&self, stream: StreamId, source: &Source, plan: &Plan) -> Value {
+    fn maybe_missed(&self, id: SourceId) -> u64 {
+        let stream = self.catalog.stream(id.stream).ok();
+        stream.and_then(|stream| stream.row.maybe_missed.get(&id.number).copied()).unwrap_or(0)
+    }
+
+    fn copy_info(&self, id: SourceId, source: &Source, plan: &Plan) -> Value {
         let (origin, store) = (&plan.origin, source.store(&self.sites));
         let (state, fault) = self.copy_state(source);
         let ns_since = |time| i64::try_from(self.now.micros_since(time).saturating_mul(1000)).unwrap_or(i64::MAX);
@@ -175,7 +184,7 @@ impl Keeper {
         let has_earlier_contact =
             source.heard_at.is_none() && (source.row.position.is_some() || source.row.restarts > 0);
         let consumer =
-            self.catalog.stream(stream).ok().filter(|_| !source.is_template()).map(|stream| {
+            self.catalog.stream(id.stream).ok().filter(|_| !source.is_template()).map(|stream| {
                 consumer_name(self.sites.own_name(), &stream.row.config.name, source.row.origin.selection)
             });
         let has_position = source.row.position.as_ref().is_some_and(|position| !position.is_void());
@@ -188,6 +197,7 @@ impl Keeper {
             "state": state.code(),
             "copied": source.row.copied,
             "missed": source.row.missed,
+            "maybe_missed": self.maybe_missed(id),
             "looped": source.row.looped,
             "restarts": source.row.restarts,
         });
@@ -226,12 +236,13 @@ impl Keeper {
             // A template shows only that some sites are left out. It counts for the store that has this problem.
             let site = SiteName::parse_store(source.store(&self.sites)).unwrap_or_else(|_| self.sites.own.clone());
             let (state, _) = self.copy_state(source);
-            survey.sums.entry(site.clone()).or_default().add(source, state, now);
-            found.push((Reverse((state, source.row.missed, source.lag)), id.stream, source, plan, site));
+            let maybe_missed = self.maybe_missed(*id);
+            survey.sums.entry(site.clone()).or_default().add(source, state, maybe_missed, now);
+            found.push((Reverse((state, source.row.missed, maybe_missed, source.lag)), *id, source, plan, site));
         }
         found.sort_by_key(|(urgency, ..)| *urgency);
-        for (_, stream, source, plan, site) in found.into_iter().take(max) {
-            let Ok(stream) = self.catalog.stream(stream) else { continue };
+        for (_, id, source, plan, site) in found.into_iter().take(max) {
+            let Ok(stream) = self.catalog.stream(id.stream) else { continue };
             let (state, fault) = self.copy_state(source);
             survey.copies.push(CopyReport {
                 stream: stream.row.config.name.clone(),
@@ -243,6 +254,7 @@ impl Keeper {
                 lag: source.lag,
                 silent_ms: source.heard_at.map(|time| now.micros_since(time) / 1000),
                 missed: source.row.missed,
+                maybe_missed: self.maybe_missed(id),
                 restarts: source.row.restarts,
             });
         }

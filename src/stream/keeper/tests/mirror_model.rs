@@ -1,7 +1,7 @@
 //! Random accidents of streams and their copies.
 //!
 //! A mirror that says `current` must equal its origin, and each one heals. `missed` of a source counts each lost message that the
-//! source knew of, and no other.
+//! source knew of, and no other. With a filter, `maybe_missed` covers the lost messages that it could not know of.
 
 use std::collections::BTreeSet;
 
@@ -34,6 +34,8 @@ enum Event {
     Restore(usize),
     /// The origin loses its disk, and gets the stream again.
     Replace,
+    /// The origin loses the consumer of the copy.
+    LoseConsumer,
     /// The clock of a store is off by so many days from now on.
     Clock(usize, i8),
     /// The clock of a store is days ahead for a moment.
@@ -53,6 +55,7 @@ fn event() -> impl Strategy<Value = Event> {
         2 => store().prop_map(Event::Backup),
         2 => store().prop_map(Event::Restore),
         1 => Just(Event::Replace),
+        2 => Just(Event::LoseConsumer),
         2 => (store(), -1..=1_i8).prop_map(|(at, sign)| Event::Clock(at, 2 * sign)),
         1 => store().prop_map(Event::Jump),
         3 => Just(Event::Look),
@@ -65,7 +68,8 @@ struct World {
     origin: Value,
     backups: [Backup; 3],
     quota: u64,
-    published: usize,
+    /// Key of each message. The numbers of messages begin with 1.
+    keys: Vec<u8>,
 }
 
 impl World {
@@ -75,13 +79,13 @@ impl World {
         stores.create(HOME, "KV_c", origin.clone());
         stores.create(PLANT, "KV_c", copy);
         let backups = stores.homes.each_ref().map(|home| home.rows.clone());
-        Self { stores, origin, backups, quota: 1 << 20, published: 0 }
+        Self { stores, origin, backups, quota: 1 << 20, keys: Vec::new() }
     }
 
     /// Stores a message that differs from all others.
     fn put(&mut self, key: u8) {
-        self.published += 1;
-        self.stores.publish(HOME, &format!("$KV.c.{key}"), &format!("{:0VALUE_BYTES$}", self.published));
+        self.keys.push(key);
+        self.stores.publish(HOME, &format!("$KV.c.{key}"), &format!("{:0VALUE_BYTES$}", self.keys.len()));
     }
 
     /// Returns the numbers of the messages that a store has.
@@ -110,6 +114,10 @@ impl World {
             Event::Replace => {
                 stores.restart(HOME, Some(&BTreeMap::new()));
                 stores.create(HOME, "KV_c", self.origin.clone());
+            }
+            Event::LoseConsumer => {
+                let consumer = stores.shown(PLANT, "KV_c", "consumer");
+                stores.ask(HOME, &format!("CONSUMER.DELETE.KV_c.{}", consumer.as_str().unwrap()), &json!({}));
             }
             Event::Clock(at, days) => {
                 stores.homes[at].start_ns =
@@ -156,40 +164,55 @@ fn run_mirror(events: &[Event]) {
 struct Knowledge {
     known: BTreeSet<usize>,
     lost: BTreeSet<usize>,
+    /// Its figures `missed` and `maybe_missed` at the last check.
+    figures: [usize; 2],
 }
 
 impl Knowledge {
     /// Lets both ends have contact, and checks the source. `history` has all messages that the origin has stored, as far as it knows.
-    fn check(&mut self, world: &mut World, history: &[usize]) {
+    fn check(&mut self, world: &mut World, history: &[usize], is_filtered: bool) {
         // A full source asks again only after a pause.
         let is_current = world.is_current_after(16) || world.is_current_after(COPY_FULL_MS / 1000);
-        let (copied, held) = (world.numbers(PLANT), world.numbers(HOME));
+        let matches = |number: &usize| !is_filtered || world.keys[number - 1].is_multiple_of(2);
+        let copied = world.numbers(PLANT);
+        let held: Vec<_> = world.numbers(HOME).into_iter().filter(matches).collect();
         assert!(copied.is_sorted_by(|a, b| a < b), "a message was repeated: {copied:?}");
-        self.known.extend(history);
-        self.lost.extend(self.known.iter().filter(|number| !copied.contains(number) && !held.contains(number)));
-        assert_eq!(world.stores.shown(PLANT, "KV_c", "missed"), self.lost.len(), "{self:?}, {copied:?} of {held:?}");
+        let is_newly_lost = |number: &&usize| !copied.contains(number) && !held.contains(number) && !self.lost.contains(number);
+        let known_losses = self.known.iter().filter(is_newly_lost).count();
+        self.known.extend(history.iter().copied().filter(matches));
+        let losses: Vec<_> = self.known.iter().filter(is_newly_lost).copied().collect();
+        self.lost.extend(&losses);
+
+        let shown = ["missed", "maybe_missed"].map(|key| world.stores.shown(PLANT, "KV_c", key).as_u64().unwrap() as usize);
+        let [missed, maybe_missed] = [shown[0] - self.figures[0], shown[1] - self.figures[1]];
+        let scene = format!("{shown:?} after {self:?}, with {losses:?}: {copied:?} of {held:?}");
+        assert!((known_losses..=losses.len()).contains(&missed), "{scene}");
+        assert!(missed + maybe_missed >= losses.len() && (is_filtered || maybe_missed == 0), "{scene}");
+        self.figures = shown;
         assert!(!is_current || held.iter().all(|number| copied.contains(number) || self.lost.contains(number)));
     }
 }
 
-fn run_source(events: &[Event]) {
-    let mut world = World::new(json!({ "max_msgs": 14 }), json!({ "sources": [origin("KV_c", "home")] }));
+fn run_source(events: &[Event], is_filtered: bool) {
+    let even_keys: Vec<_> = (0..KEYS).step_by(2).map(|key| json!({ "src": format!("$KV.c.{key}") })).collect();
+    let source = answers::merged(origin("KV_c", "home"), json!({ "subject_transforms": is_filtered.then_some(even_keys) }));
+    let mut world = World::new(json!({ "max_msgs": 14 }), json!({ "sources": [source] }));
     let (mut knowledge, mut saved_knowledge) = (Knowledge::default(), Knowledge::default());
     let (mut history, mut saved_history) = (Vec::new(), Vec::new());
     for event in events.iter().copied().chain([Event::Quota { is_small: false }, Event::Look]) {
         // A source without room hears of new messages only now and then, so its knowledge is certain only after a wait.
         let has_contact = world.stores.cut.is_none();
         let needs_knowledge =
-            matches!(event, Event::Cut(true) | Event::Backup(PLANT) | Event::Restore(HOME) | Event::Replace);
+            matches!(event, Event::Cut(true) | Event::Backup(PLANT) | Event::Restore(HOME) | Event::Replace | Event::LoseConsumer);
         if has_contact && needs_knowledge {
-            knowledge.check(&mut world, &history);
+            knowledge.check(&mut world, &history, is_filtered);
         }
-        let before = world.published;
+        let before = world.keys.len();
         match event {
             Event::Purge(keep) => world.purge(&json!({ "keep": keep })),
             _ => world.apply(event),
         }
-        history.extend(before + 1..=world.published);
+        history.extend(before + 1..=world.keys.len());
         match event {
             Event::Backup(HOME) => saved_history.clone_from(&history),
             Event::Restore(HOME) => history.clone_from(&saved_history),
@@ -201,11 +224,33 @@ fn run_source(events: &[Event]) {
                 saved_history.clear();
                 world.apply(Event::Backup(HOME));
             }
-            Event::Look => knowledge.check(&mut world, &history),
+            Event::Look => knowledge.check(&mut world, &history, is_filtered),
             _ => {}
         }
     }
     assert!(world.is_current_after(0));
+}
+
+#[test]
+fn a_filtered_source_tells_known_losses_from_gaps_when_its_origin_has_lost_the_count() {
+    let source = answers::merged(origin("KV_c", "home"), json!({ "filter_subject": "$KV.c.0" }));
+    let mut world = World::new(json!({}), json!({ "sources": [source] }));
+    world.apply(Event::Quota { is_small: true });
+    [0, 1].repeat(8).into_iter().for_each(|key| world.put(key));
+    assert!(!world.is_current_after(COPY_FULL_MS / 1000));
+    let lag = world.stores.shown(PLANT, "KV_c", "lag").as_u64().unwrap();
+    assert!(lag > 1);
+
+    // The source never hears of the last five messages, and the origin keeps only two.
+    world.apply(Event::Cut(true));
+    world.apply(Event::LoseConsumer);
+    [1, 0, 1, 0, 1].into_iter().for_each(|key| world.put(key));
+    world.purge(&json!({ "keep": 2 }));
+    world.apply(Event::Quota { is_small: false });
+    assert!(world.is_current_after(16));
+    world.apply(Event::Restart(PLANT));
+    assert!(world.is_current_after(16));
+    assert_eq!(["missed", "maybe_missed"].map(|key| world.stores.shown(PLANT, "KV_c", key)), [lag, 3]);
 }
 
 proptest! {
@@ -218,6 +263,11 @@ proptest! {
 
     #[test]
     fn missed_counts_each_lost_message_that_the_copy_knew_of_and_no_other(events in prop::collection::vec(event(), 1..50)) {
-        run_source(&events);
+        run_source(&events, false);
+    }
+
+    #[test]
+    fn with_filters_missed_counts_no_message_that_has_not_matched(events in prop::collection::vec(event(), 1..50)) {
+        run_source(&events, true);
     }
 }

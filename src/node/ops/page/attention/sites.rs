@@ -26,6 +26,13 @@ pub(super) fn find(scene: &Scene<'_>, attention: &mut Attention) {
             "They were gone before they were copied. Raise the origin's limits, so that its messages outlast a cut.";
         for_agent_of(&owner, Level::Warning, title, cause, "info", Some(&copy.stream))
     });
+    let unsure = copies.iter().filter(|(_, copy)| copy.maybe_missed > 0).map(|of| (of.1.maybe_missed, of));
+    attention.add_largest(unsure, |(tenant, copy)| {
+        let owner = Owner::of(scene, *tenant);
+        let title = format!("{} may have missed {}", subject(&owner, copy), counted(copy.maybe_missed, "message"));
+        let cause = "The origin deleted them while it had no count for this copy, so they may not have matched its filters.";
+        for_agent_of(&owner, Level::Warning, title, cause, "info", Some(&copy.stream))
+    });
 
     attention.add_first(scene.context.streams.left.warnings(&scene.context.trust(), None), |line| {
         Problem::new(Level::Warning, "The store has streams that it no longer serves", line, scene.command("status"))
@@ -102,6 +109,7 @@ mod tests {
             lag: 0,
             silent_ms,
             missed: 0,
+            maybe_missed: 0,
             restarts: 0,
         };
         let cut = [Some(59_999), Some(60_000), None].map(|ms| is_held_up(&copy(CopyState::Unreachable, ms)));
