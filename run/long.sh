@@ -43,8 +43,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   sites      every answered publish of a site reaches the home once and in order, in 100 rounds of cuts, kills, full quotas and restores,
              and in 26 with a cell as the home (run/tests/sites_test.sh). Copies resume, fill their link and idle within their
              bounds (run/bench/sites.sh; 15 min in all, needs root)
-  mqtt       clients of MQTT work, and no acknowledged reading is lost in 20 cuts and kills (run/tests/mqtt_test.sh). Processor
-             time and memory keep their bounds (run/bench/mqtt.sh)
+  mqtt       clients of MQTT work, and no acknowledged reading is lost in 20 cuts and kills (run/tests/mqtt_test.sh). Floods and attacks on
+             stored sessions harm no other tenant. Processor time and memory keep their bounds (run/bench/mqtt.sh)
   judge      devices get from a hub and a site what they get from two Mosquittos with a bridge, through slow links, cuts, restarts and
              kills; hosts of Sparkplug B know the state of 200 nodes (run/tests/mqtt_judge_test.sh; 15 min, needs a quiet machine)
   migrate    an account of nats-server moves under traffic and kills, with each kind of login, and a client works through 'glocal proxy'
@@ -61,7 +61,7 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              no agent with narrow rules and no guest changes or learns anything outside its names, with random requests to a home
              and a site (run/tests/interference_test.sh; as many seeds as fit 10 min)
   models     the mesh keeps its promises for 120 seeds of the simulator, and streams theirs for 2,000 seeds and 10,000 random histories;
-             copies keep theirs for 500 seeds; no two brokers of a cell may answer at once, for 5,000 seeds;
+             copies and MQTT sessions keep theirs for 500 seeds; no two brokers of a cell may answer at once, for 5,000 seeds;
              all unit tests with the full number of random cases
   http       schemathesis finds no answer outside the OpenAPI document with 300 examples for each route, an object of 1 GiB takes at most
              64 MiB of memory, and stalled clients lose their connections (run/tests/http_test.sh --long; needs 3 GiB in TMPDIR)
@@ -265,9 +265,11 @@ part_sites() {
 part_mqtt() {
     local -x MESH_BIN=$MESH_BIN
     local failed=0
-    prepare python node openssl mosquitto || return 1
+    prepare python node openssl curl jq mosquitto || return 1
     run/tests/mqtt_test.sh --rounds 20 || failed=1
     run/tests/mqtt_test.sh --stored --rounds 20 || failed=1
+    run/tests/memory_limit_test.sh --stored || failed=1
+    run/tests/insider_test.sh --stored || failed=1
     run/bench/mqtt.sh || failed=1
     return "$failed"
 }
@@ -334,8 +336,8 @@ part_models() {
         GLOCAL_SIM_SEEDS=1 cargo test -p glocal-sim a_hundred_brokers &&
         cargo test --workspace --lib &&
         PROPTEST_CASES=1024 cargo test -p glocal-engine --lib prepared_copies &&
-        GLOCAL_STREAM_SEEDS=$TEST_SEED..$((TEST_SEED + 2000)) cargo test -p glocal-sim --lib streams -- --nocapture --skip copies_keep &&
-        GLOCAL_STREAM_SEEDS=$TEST_SEED..$((TEST_SEED + 500)) cargo test -p glocal-sim --lib copies_keep -- --nocapture &&
+        GLOCAL_STREAM_SEEDS=$TEST_SEED..$((TEST_SEED + 2000)) cargo test -p glocal-sim --lib streams -- --nocapture --skip copies_keep --skip sessions_keep &&
+        GLOCAL_STREAM_SEEDS=$TEST_SEED..$((TEST_SEED + 500)) cargo test -p glocal-sim --lib -- --nocapture copies_keep sessions_keep &&
         GLOCAL_LEASE_SEEDS=5000 cargo test -p glocal-store --lib lease &&
         GLOCAL_LOG_MESSAGES=1000000 PROPTEST_CASES=10000 cargo test -p glocal-stream --lib
 }

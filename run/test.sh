@@ -178,7 +178,7 @@ declare -A NEEDS=(
     [cell_commands_test]='openssl curl jq postgres' [firewall_test]='jq ip namespaces tinyproxy'
     [page_test]='python node node_20 chromium promtool openssl curl jq faketime postgres'
     [on_call_test]='python jq'
-    [security_foundation_test]='openssl jq' [sealed_messages_test]=jq [buckets_test]=python [sealed_test]='python jq'
+    [security_foundation_test]='openssl jq' [sealed_messages_test]=jq [buckets_test]=python [sealed_test]='python jq mosquitto'
     [http_test]='python curl jq' [released_names_test]='python openssl' [mqtt_test]='python node openssl mosquitto'
     [migrate_test]='python jq' [proxy_test]='python openssl jq' [atomic_test]=python [services_test]='python curl jq mosquitto'
     [interference_test]=python [mqtt_judge_test]='python node mosquitto'

@@ -54,6 +54,9 @@ print_plan() {
     printf '[[agent]]\nname = "%s"\nregion = "site"\ntenant = "acme"\n' app press meter gateway guest thief
     printf '[[tenant]]\nid = "small"\nregions = ["site"]\nhome = "off"\nsessions_max = 2\n'
     printf '[[tenant]]\nid = "tight"\nregions = ["site"]\nhome = "site/hub"\nstream_bytes = "100 KiB"\n'
+    printf '[[tenant]]\nid = "late"\nregions = ["site"]\nhome = "site/hub"\nmqtt = { stored = false, session_expiry = "1 day" }\n'
+    printf '[[tenant.site]]\nname = "plant"\nbroker = "site/plant"\n'
+    printf '[[agent]]\nname = "%s"\nregion = "site"\ntenant = "late"\n' app reader thief
     printf '[[agent]]\nname = "app"\nregion = "site"\ntenant = "%s"\n' beta small tight
     printf '[[rule]]\ntenant = "acme"\nagent = "guest"\neffect = "deny"\naccess = "%s"\nfilter = "rules.closed"\n' read write
 }

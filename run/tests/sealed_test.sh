@@ -13,8 +13,8 @@ SEALED=canary-sealed-$SRANDOM
 CLEAR=canary-clear-$SRANDOM
 
 must 'hq starts' start_controller other
-must 'plant/b1 joins' join_broker plant/b1 other
-must 'lab/b2 joins' join_broker lab/b2 other
+must 'plant/b1 joins' join_broker plant/b1 other --mqtt-port "$(free_ports 1)"
+must 'lab/b2 joins' join_broker lab/b2 other --mqtt-port "$(free_ports 1)"
 must 'acme is added' on hq fabric add tenant acme --regions hq,plant,lab --home lab/b2 --administrators plant/press
 must 'an agent joins at plant' join_agent acme/plant/press press
 must 'an agent joins at lab' join_agent acme/lab/anna anna
@@ -56,11 +56,30 @@ has_stored() { same "$(on anna stream get readings "$1")" "$1 readings.new $2"; 
 # copy SEQUENCE CANARY: the site stores a message, and the home copies it across hq.
 copy() { on press stream put readings.new "$2" --site plant && eventually 20 has_stored "$@"; }
 
+# mqtt HOST PROGRAM OPTION…: a client of Mosquitto with QoS 1.
+mqtt() {
+    local url
+    url=$(joined "$1" mqtt)
+    timeout "$CLIENT_SECONDS_MAX" "$2" -h 127.0.0.1 -p "${url##*:}" --cafile "$(joined "$1" root)" --cert "$(joined "$1" cert)" \
+        --key "$(joined "$1" key)" -q 1 "${@:3}"
+}
+
+# The retained value follows the subscription to the home.
+sleep_at_site() {
+    mqtt press mosquitto_sub -c -i sleeper -t orders -E && mqtt press mosquitto_pub -r -t state -m "$SEALED" &&
+        same "$(mqtt anna mosquitto_sub -t state -C 1)" "$SEALED"
+}
+
+# queue CANARY: a message waits in the queues of the home and the site.
+queue() { mqtt anna mosquitto_pub -t orders -m "$1" && same "$(mqtt press mosquitto_sub -c -i sleeper -t orders -C 1)" "$1"; }
+
 check 'a relay cannot be a site' fails_with 'add it to sealed_at' on hq fabric add site acme hq/broker
 must 'a member can' on hq fabric add site acme plant/b1 --wait
 must 'the site gets a stream' eventually 20 on press stream create readings --site plant
 must 'the home gets its source' eventually 20 on anna stream create readings --source readings@plant
 check 'a batch crosses hq' copy 1 "$SEALED"
+check 'a retained value of MQTT crosses hq' sleep_at_site
+check 'so does a message for a stored session' queue "$SEALED"
 check 'nats-py publishes, requests and pulls across hq' exchange "$SEALED"
 check 'the key is replaced' on hq fabric seal acme --rotate
 check 'nats-py does the same with the new key' exchange "$SEALED"

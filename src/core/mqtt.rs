@@ -48,6 +48,15 @@ pub const ANSWER_PREFIX: &str = "$MQTT.answer.";
 /// Header of a retained message with the name of its response topic. Streams do not store reply subjects.
 pub const RESPONSE_HEADER: &str = "Glocal-Mqtt-Response";
 
+/// Header with the QoS of a message.
+pub const QOS_HEADER: &str = "Glocal-Mqtt-Qos";
+
+/// Header of a message that was published with the retain flag.
+pub const RETAIN_HEADER: &str = "Glocal-Mqtt-Retain";
+
+/// Header with the Message Expiry Interval, in seconds.
+pub const EXPIRY_HEADER: &str = "Glocal-Mqtt-Expiry";
+
 /// First token of all these names, and the token below an agent's inbox that has its sessions.
 const TOKEN: &str = "$MQTT";
 

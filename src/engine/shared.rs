@@ -2,6 +2,7 @@
 
 pub mod caller;
 pub(crate) mod calls;
+pub(crate) mod commits;
 pub(crate) mod devices;
 pub mod far_topics;
 pub mod flows;
@@ -24,7 +25,7 @@ use glocal_core::keys::TenantKey;
 use glocal_core::mesh::edge::EdgeKey;
 use glocal_core::mesh::routes::{BrokerIndex, Brokers};
 use glocal_core::mqtt::stored::{Attachment, Event};
-use glocal_core::name::{Label, NodeId};
+use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_core::policy::Policy;
 use glocal_core::tenant::{Tenant, Tenants};
 use parking_lot::Mutex;
@@ -128,6 +129,11 @@ impl Shared {
         self.policy.policy.store(policy);
         self.policy.epoch.store(epoch, Ordering::Release);
         self.bundle.store(Arc::new(bundle));
+    }
+
+    /// Tells the MQTT sessions of some tenants that their session store has opened. Idle and parked ones would not notice it.
+    pub fn wake_devices(&self, is_of_tenants: impl Fn(&TenantId) -> bool) {
+        self.devices.wake(is_of_tenants);
     }
 
     /// Passes an event of a session store to its MQTT session.

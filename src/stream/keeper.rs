@@ -453,6 +453,7 @@ impl Keeper {
         if (operation.is_message() && operation.reply.is_none()) || *operation.subject == *RETAIN_REQUEST {
             self.lost.refused += 1;
         }
+        self.note_unqueued(operation);
         if let Some(refusal) = self.refusal(operation, error) {
             self.output.answers.push(refusal);
         }

@@ -91,6 +91,23 @@ def mqtt_parked(flood: Flood) -> None:
     flood.pour({publisher: publishes("parked", 2_000, 1, 500)}, repeats=True)
 
 
+def mqtt_filters(flood: Flood) -> None:
+    """Persistent sessions that leave as many long filters behind as the broker takes."""
+    flood.witness = flood.listen()
+    flood.sockets.append(publisher := device(flood))
+    for session in range(flood.options.sessions // 8):
+        try:
+            with device(flood, properties={"session_expiry": 30}) as one:
+                for number in range(100):
+                    one.sendall(packets.subscribe(5, f"{session}/{number}/{'long' * 200}/#", 1))
+                    answer(one)
+        except OSError as error:
+            flood.refuse("session", str(error)[-80:])
+        flood.keep_alive()
+    flood.start()
+    flood.pour({publisher: publishes("{}/0/" + "long" * 200, 2_000, 1, 100)}, repeats=True)
+
+
 def mqtt_exchanges(flood: Flood) -> None:
     """Publishes with QoS 2 that are never released, under the longest aliases."""
     aliased = (Message("a" * 1_000, properties={"topic_alias": number}) for number in range(1, 11))
@@ -107,4 +124,4 @@ def mqtt_retained(flood: Flood) -> None:
     flood.pour(dict.fromkeys(flood.open(lambda: device(flood)), packets.subscribe(5, "retained/#", 1) * 20))
 
 
-main((mqtt_beginnings, mqtt_answers, mqtt_readers, mqtt_unanswered, mqtt_wills, mqtt_parked, mqtt_exchanges, mqtt_retained))
+main((mqtt_beginnings, mqtt_answers, mqtt_readers, mqtt_unanswered, mqtt_wills, mqtt_parked, mqtt_filters, mqtt_exchanges, mqtt_retained))

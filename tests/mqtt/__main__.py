@@ -14,6 +14,7 @@ import guards
 import neighbours
 import outage
 import programs
+import stored
 from brokers import Fabric
 from mesh import PATIENCE_SECONDS
 
@@ -45,6 +46,7 @@ async def main():
     alone = {
         differential.like_mosquitto: [range(seed, seed + arguments.sequences)],
         guards.revocation: [],
+        **{function: [] for function in stored.ALL},
         outage.cut_and_kill: [random.Random(seed), arguments.rounds],
     }
     known = [function.__name__ for function in [*TOGETHER, *alone]]

@@ -16,6 +16,8 @@ pub const MQTT_UNANSWERED_MAX: u16 = 1024;
 pub const MQTT_UNANSWERED_BYTES_MAX: usize = 1024 * 1024;
 /// Longest wait for the answer of a stream, in milliseconds. The publish is then refused.
 pub const MQTT_COMMIT_MS_MAX: u64 = 30_000;
+/// Longest wait for brokers whose answer decides nothing, in milliseconds. A cut that is not noticed yet must not stop a publisher.
+pub const MQTT_PATIENCE_MS_MAX: u64 = 1_000;
 /// Longest wait for the home to store a retained message, in milliseconds. The publish is then acknowledged without that.
 pub const MQTT_RETAIN_MS_MAX: u64 = 5_000;
 /// Time for which a home that knows no retained messages is not asked again, in milliseconds.

@@ -9,12 +9,16 @@ use bytes::Bytes;
 
 use crate::count::Drop as DropReason;
 use crate::name::RawFilter;
+use crate::time::Time;
 
 /// Subject of the requests whose refusal their sender can act on.
 pub const REFUSABLE_SUBJECT: &str = "$JS.API.GLOCAL.MQTT.SESSION";
 
 /// Subject of the other requests. They wait for a slow store, and are repeated after a failed commit.
 pub const PATIENT_SUBJECT: &str = "$JS.MQTT.SESSION";
+
+/// Answer to a publish that is in all its queues. It has the form of a stream's confirmation.
+pub const QUEUED: &[u8] = br#"{"seq":1}"#;
 
 /// Number of packet ids for the entries of a queue. The higher ids are for messages that are not stored.
 pub const STORED_PACKET_IDS: u16 = 32_767;
@@ -168,6 +172,11 @@ pub struct Publish {
     pub key: Option<Arc<str>>,
     /// Packet id, if the message has QoS 2 and the session is persistent. A message with the same id is a repeat until its release.
     pub packet_id: Option<u16>,
+    /// Time of the request.
+    pub sent_at: Time,
+    /// Time of the publisher's oldest unanswered message before this one. If the store may have failed to queue that one, it
+    /// refuses this one, too, so that their repeats keep their order.
+    pub follows_since: Option<Time>,
 }
 
 /// Request to a session store.

@@ -52,6 +52,8 @@ pub(crate) struct HomeCopy {
     pub(crate) is_away: bool,
     /// True if the home is cut off, and the subjects of its streams are not known here.
     pub(crate) is_presumed: bool,
+    /// True if the home gets the copy only because its interest is in doubt. In a cut, the name would count as not stored.
+    pub(crate) is_guess: bool,
     pub(crate) taker: Taker,
 }
 
@@ -72,7 +74,7 @@ pub(crate) enum Taker {
 
 impl HomeCopy {
     const fn new(broker: BrokerIndex, group: HomeGroup, class: Class) -> Self {
-        Self { broker, group, class, is_away: false, is_presumed: false, taker: Taker::Home }
+        Self { broker, group, class, is_away: false, is_presumed: false, is_guess: false, taker: Taker::Home }
     }
 
     /// Returns true if an edge that is down separates this broker from the tenant's home.
@@ -154,7 +156,9 @@ impl HomeCopy {
             // The home cannot read its streams, as before the import of a move. One of them has stored this name.
             HomeGroup::Unknown => found.is_stored_far,
         };
-        Some(Self { is_away, ..Self::new(broker, group, Class::Bulk) })
+        let is_unlisted = found.far_streams != FarStreams::Unknown && !found.is_stored_far;
+        let is_guess = is_unlisted && !seat.is_vacant() && tenant.table().unsynced().contains(&broker);
+        Some(Self { is_away, is_guess, ..Self::new(broker, group, Class::Bulk) })
     }
 }
 

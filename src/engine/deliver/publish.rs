@@ -61,6 +61,12 @@ pub(crate) struct Publisher<'p> {
 }
 
 impl Publisher<'_> {
+    /// Returns true if the acknowledgement waits for a session store. An MQTT session sees to that itself, and the holder of a grant
+    /// must not learn of the owner's sessions.
+    fn awaits_sessions(&self) -> bool {
+        self.number.is_some() && !self.is_granted && self.session.dialect() == Dialect::Native
+    }
+
     /// Returns true if the acknowledgement of `message` waits for the copy that the home gets in `class`.
     fn awaits_home(&self, message: &Message<'_>, class: Class) -> bool {
         // Released clients expect no acknowledgement that waits for another class.
@@ -188,6 +194,9 @@ pub(crate) fn publish(
     now: Time,
     batch: &mut Batch,
 ) -> Result<Reached, Uncollected> {
+    if let Some(queued) = progress.unqueued.filter(|_| publisher.awaits_sessions()) {
+        progress.awaited.span_classes(queued);
+    }
     if let Some(home) = home
         && !progress.is_at_home
     {
@@ -315,7 +324,8 @@ fn tell_missed(
         // A home that cannot read its streams gets the requests, and answers with its reason.
         let home = home.filter(|home| home.group == HomeGroup::Serves || message.reply.is_empty() || is_lost);
         let is_delivered = progress.reached.targets + progress.local.sessions > 0;
-        Missed::at_origin(found, home, progress.lost_requester).map(|missed| Missed { is_delivered, ..missed })
+        let missed = Missed::at_origin(found, home, progress.lost_requester);
+        missed.map(|missed| Missed { is_delivered, ..missed }.queued(progress.queued.unwrap_or_default()))
     };
     match (missed, number) {
         (Some(missed), Some(number)) => encoder::answer(session, &missed.notice(shared, &found.routes, number).into()),
@@ -331,7 +341,7 @@ fn finish(message: &Message<'_>, progress: &mut Progress, batch: &mut Batch) -> 
     let is_acknowledged = progress.awaited.close(message, sessions, batch);
     let Reached { targets, wanted, responders, pending, missed, .. } = progress.reached;
     Reached {
-        targets: targets + sessions,
+        targets: (targets + sessions).max(progress.queued.is_some_and(Queued::is_wanted).into()),
         wanted: wanted || targets + sessions > 0,
         responders: responders || sessions > 0,
         pending: pending && !is_acknowledged,
@@ -356,10 +366,16 @@ fn publish_to_sessions(
         // The store's deliveries must not overtake the earlier messages in this batch.
         batch.push(publisher.shared, now);
     }
-    entering.queue(message, queued, now)?;
+    let commits = &publisher.shared.devices.commits;
+    let part = publisher.awaits_sessions().then(|| progress.awaited.add_part(publisher)).flatten();
+    let ticket = part.map(|part| commits.add(part, now));
+    entering
+        .queue(message, queued, ticket, now)
+        .inspect_err(|_| ticket.into_iter().for_each(|ticket| commits.withdraw(ticket)))?;
+    progress.reached.pending |= ticket.is_some();
     progress.queued = progress.unqueued.take();
     progress.local.takers = queued.here;
-    progress.reached.wanted |= queued != Queued::default();
+    progress.reached.wanted |= queued.is_wanted();
     Ok(())
 }
 
@@ -418,7 +434,7 @@ fn publish_to_home(
 
     let is_awaited = publisher.awaits_home(message, home.class);
     if is_awaited && publisher.number.is_some() && home.class != message.destination.class() {
-        progress.awaited.span_classes();
+        progress.awaited.span_classes(Queued::default());
     }
     let publisher = Publisher { number: publisher.number.filter(|_| is_awaited), ..*publisher };
     progress.awaited.expect_answers(&publisher, &copy, &brokers);

@@ -38,6 +38,8 @@ pub(crate) struct MqttFacts<'m> {
     pub(crate) is_for_all: bool,
     /// Packet id by which the store knows a repeat.
     pub(crate) packet_id: Option<u16>,
+    /// See [`Publish::follows_since`].
+    pub(crate) follows_since: Option<Time>,
 }
 
 /// Sessions that get a message from session stores.
@@ -66,6 +68,17 @@ pub(crate) struct Entering<'e> {
     pub(crate) mqtt: Option<&'e MqttFacts<'e>>,
     /// Number of a publish whose answer waits for the commit.
     pub(crate) number: Option<u64>,
+}
+
+impl Queued {
+    pub(crate) fn is_wanted(self) -> bool {
+        self != Self::default()
+    }
+
+    /// Returns true if the store keeps the message for the sessions of other stores.
+    pub(crate) fn is_far(self) -> bool {
+        self.elsewhere != Takers::None
+    }
 }
 
 impl Plan {
@@ -117,18 +130,24 @@ impl Entering<'_> {
             queued.elsewhere = Takers::None;
         }
         let has_id = self.mqtt.is_some_and(|mqtt| mqtt.packet_id.is_some());
-        if queued == Queued::default() && !has_id { Plan::Live } else { Plan::Queue(queued) }
+        if queued.is_wanted() || has_id { Plan::Queue(queued) } else { Plan::Live }
     }
 
-    /// Gives the session store its copy.
+    /// Gives the session store its copy. A publish of another protocol gets the answer if it has a `ticket`.
     ///
     /// # Errors
     /// [`Full`]. Then the session is woken when there may be room.
-    pub(crate) fn queue(&self, message: &Message<'_>, queued: Queued, now: Time) -> Result<(), Full> {
+    pub(crate) fn queue(
+        &self,
+        message: &Message<'_>,
+        queued: Queued,
+        ticket: Option<u64>,
+        now: Time,
+    ) -> Result<(), Full> {
         let author =
             if self.principal.role() == Role::Internal { Vec::new() } else { Credential::encode(self.principal) };
         let mut copy = copy_of(message, &author);
-        let mut asked = None;
+        let mut asked = ticket.map(Asked::Ticket);
         if let Some(&MqttFacts { qos, is_will, is_greeting, writer, is_for_all, .. }) = self.mqtt {
             copy = message::Message { qos: qos as u8, is_will, is_greeting, writer, ..copy };
             asked = if is_for_all {
@@ -143,6 +162,8 @@ impl Entering<'_> {
             elsewhere: queued.elsewhere,
             key: self.mqtt.map(|mqtt| Arc::clone(mqtt.key)),
             packet_id: self.mqtt.and_then(|mqtt| mqtt.packet_id),
+            sent_at: now,
+            follows_since: self.mqtt.and_then(|mqtt| mqtt.follows_since),
         });
         self.shared.reliable.home.push_for_sessions(message, request, asked, Some(self.session), now)
     }
@@ -167,8 +188,15 @@ pub(crate) fn queue_arrived(shared: &Shared, message: &Message<'_>, found: &Matc
     let sender = message.sender.principal().ok().filter(|_| !message.sender.is_nameless());
     let author = sender.map(|sender| Credential::encode(sender)).unwrap_or_default();
     let encoded = copy_of(message, &author).encode().into();
-    let publish =
-        Publish { message: encoded, here: Takers::Persistent, elsewhere: Takers::None, key: None, packet_id: None };
+    let publish = Publish {
+        message: encoded,
+        here: Takers::Persistent,
+        elsewhere: Takers::None,
+        key: None,
+        packet_id: None,
+        sent_at: now,
+        follows_since: None,
+    };
     shared.reliable.home.push_for_sessions(message, Request::Publish(publish), None, None, now)?;
     Ok(Takers::Persistent)
 }

@@ -9,6 +9,7 @@ use glocal_core::tenant::Tenant;
 use glocal_wire::control::Unreached;
 
 use crate::deliver::home::HomeCopy;
+use crate::deliver::queued::Queued;
 use crate::shared::Shared;
 
 /// Brokers that have not got one message.
@@ -74,6 +75,12 @@ impl Missed {
     /// Returns a broker that was given up before it acknowledged the message.
     pub(crate) const fn given_up(broker: BrokerIndex, is_stream: bool) -> Self {
         Self { is_stream, is_sent: true, ..Self::one(broker) }
+    }
+
+    /// Notes the copy of a session store. Its receivers may be all the subscribers behind the cut.
+    pub(crate) fn queued(self, queued: Queued) -> Self {
+        let is_presumed = self.is_presumed || (queued.is_far() && !self.is_stream);
+        Self { is_delivered: self.is_delivered || queued.is_wanted(), is_presumed, ..self }
     }
 
     /// Removes what the holder of a grant must not learn.

@@ -1,8 +1,8 @@
-//! Reply subjects on which stores answer an MQTT session.
+//! Reply subjects on which stores answer about MQTT.
 
 use glocal_core::mqtt::ANSWER_PREFIX;
 
-/// Question of an MQTT session to a store.
+/// Question of a session to a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Asked {
     /// The publish with this number waits for its commit.
@@ -17,6 +17,8 @@ pub(crate) enum Asked {
     Ordered(u64),
     /// The attachment with this number opens a session. Only a refusal comes this way.
     Open(u64),
+    /// The publish of another protocol with this [ticket](crate::shared::commits) waits for the session store.
+    Ticket(u64),
 }
 
 impl Asked {
@@ -28,6 +30,7 @@ impl Asked {
             Self::Queued(number) => ('q', number),
             Self::Ordered(number) => ('a', number),
             Self::Open(number) => ('o', number),
+            Self::Ticket(number) => ('t', number),
         };
         format!("{ANSWER_PREFIX}{kind}{number}")
     }
@@ -43,6 +46,7 @@ impl Asked {
             "q" => Some(Self::Queued(number)),
             "a" => Some(Self::Ordered(number)),
             "o" => Some(Self::Open(number)),
+            "t" => Some(Self::Ticket(number)),
             _ => None,
         }
     }

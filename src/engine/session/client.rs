@@ -195,6 +195,8 @@ pub(crate) struct Published {
     pub(crate) pending: bool,
     /// True if the tenant's home or a site was given a copy.
     pub(crate) is_at_home: bool,
+    /// True if the home has got that copy only because its interest is in doubt, while its known streams lack the name.
+    pub(crate) is_guess: bool,
     /// Receivers of the copy that the session store was given.
     pub(crate) queued: Option<Queued>,
 }
@@ -638,6 +640,7 @@ fn opening<'m>(waiting: &mut Option<Time>, name: &'m [u8], now: Time) -> Unpubli
 
 fn published(outgoing: &Outgoing<'_>, resolution: &Resolution, reached: Reached, progress: &Progress) -> Published {
     let is_at_home = progress.is_at_home();
+    let is_guess = resolution.home.is_some_and(|home| home.is_guess);
     let queued = progress.queued();
     if matches!(resolution.rule, Rule::Grant(_)) {
         // The sender must not learn how many subscribers another tenant has.
@@ -647,6 +650,7 @@ fn published(outgoing: &Outgoing<'_>, resolution: &Resolution, reached: Reached,
             no_responders: false,
             pending: reached.pending,
             is_at_home,
+            is_guess,
             queued,
         };
     }
@@ -656,6 +660,7 @@ fn published(outgoing: &Outgoing<'_>, resolution: &Resolution, reached: Reached,
         no_responders: !outgoing.reply.is_empty() && !reached.responders && resolution.found.in_sync,
         pending: reached.pending,
         is_at_home,
+        is_guess,
         queued,
     }
 }

@@ -11,6 +11,7 @@ use glocal_core::keys::TenantKey;
 use glocal_core::limits::MQTT_RETAIN_AGAIN_MS;
 use glocal_core::mqtt::ANSWER_PREFIX;
 use glocal_core::mqtt::stored::{Attachment, Event};
+use glocal_core::name::TenantId;
 use glocal_core::queue::notes::Note;
 use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::memory::Trim as _;
@@ -18,6 +19,9 @@ use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
+
+use super::commits::Commits;
+use crate::message::asked::Asked;
 
 /// Key of a seat.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -57,7 +61,10 @@ pub(crate) enum Claim {
 
 /// Table of the seats.
 #[derive(Debug, Default)]
-pub(crate) struct Devices(Mutex<Table>);
+pub(crate) struct Devices {
+    table: Mutex<Table>,
+    pub(crate) commits: Commits,
+}
 
 #[derive(Debug, Default)]
 struct Table {
@@ -88,7 +95,7 @@ impl Devices {
         session: &Arc<SessionHandle>,
         berth: u64,
     ) -> Result<(), u64> {
-        let mut table = self.0.lock();
+        let mut table = self.table.lock();
         if let Some(seat) = table.seats.get_mut(key) {
             if seat.claim < Some(claim) {
                 seat.claim = Some(claim);
@@ -103,12 +110,12 @@ impl Devices {
 
     /// Returns the claim on a seat. A note may be older than the connection that has resumed the session, so only this counts.
     pub(crate) fn claim(&self, key: &SeatKey) -> Option<Claim> {
-        self.0.lock().seats.get(key)?.claim
+        self.table.lock().seats.get(key)?.claim
     }
 
     /// Records that a connection has resumed the session of a seat, and will park it in `berth`.
     pub(crate) fn resume(&self, key: &SeatKey, berth: u64) {
-        if let Some(seat) = self.0.lock().seats.get_mut(key) {
+        if let Some(seat) = self.table.lock().seats.get_mut(key) {
             seat.berth = berth;
             seat.claim = None;
         }
@@ -116,7 +123,7 @@ impl Devices {
 
     /// Frees a seat.
     pub(crate) fn leave(&self, key: &SeatKey) {
-        let mut table = self.0.lock();
+        let mut table = self.table.lock();
         let Some(seat) = table.seats.remove(key) else { return };
         table.sessions.remove(&seat.session.id());
         table.seats.trim();
@@ -128,7 +135,11 @@ impl Devices {
     #[inline]
     pub(crate) fn answer(&self, session: u64, tenant: &Tenant, inbox: &str, payload: &[u8]) -> bool {
         let Some(key) = inbox.strip_prefix(ANSWER_PREFIX) else { return false };
-        let session = self.0.lock().sessions.get(&session).cloned();
+        if let Some(Asked::Ticket(ticket)) = Asked::parse(key) {
+            self.commits.answer(session, ticket, payload);
+            return true;
+        }
+        let session = self.table.lock().sessions.get(&session).cloned();
         if let Some(session) = session.filter(|session| session.principal().tenant() == tenant.id()) {
             session.note(Note::Answer { key: key.into(), payload: Bytes::copy_from_slice(payload) });
         }
@@ -137,20 +148,29 @@ impl Devices {
 
     /// Passes an event of a session store to its session, unless that has ended.
     pub(crate) fn tell(&self, attachment: Attachment, event: Event) {
-        let session = self.0.lock().sessions.get(&attachment.session).cloned();
+        let session = self.table.lock().sessions.get(&attachment.session).cloned();
         if let Some(session) = session {
             session.note(Note::Store(attachment.attempt, event));
         }
     }
 
+    /// Makes the sessions of some tenants look at their session store.
+    pub(crate) fn wake(&self, is_of_tenants: impl Fn(&TenantId) -> bool) {
+        let table = self.table.lock();
+        let woken: Vec<_> =
+            table.sessions.values().filter(|one| is_of_tenants(one.principal().tenant())).cloned().collect();
+        drop(table);
+        woken.iter().for_each(|session| session.retry());
+    }
+
     /// Returns true if a tenant has a home that is not known to lack retained messages.
     pub(crate) fn retains(&self, tenant: &Tenant, now: Time) -> bool {
         tenant.section().streams.is_some()
-            && self.0.lock().old_homes.get(&tenant.key()).is_none_or(|again| now >= *again)
+            && self.table.lock().old_homes.get(&tenant.key()).is_none_or(|again| now >= *again)
     }
 
     /// Records that the home of a tenant has not understood a request about retained messages.
     pub(crate) fn note_old_home(&self, tenant: &Tenant, now: Time) {
-        self.0.lock().old_homes.insert(tenant.key(), now.plus_millis(MQTT_RETAIN_AGAIN_MS));
+        self.table.lock().old_homes.insert(tenant.key(), now.plus_millis(MQTT_RETAIN_AGAIN_MS));
     }
 }

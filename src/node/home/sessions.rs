@@ -1,5 +1,6 @@
 //! Passes the notices of the tenants' stores of MQTT sessions to the broker.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use glocal_core::keys::TenantKey;
@@ -56,10 +57,16 @@ impl Task {
             let is_home = self.store_in(&tenant.section()).is_some_and(|store| store.site.is_none());
             is_home && !self.served.contains_key(&key) && stored.binary_search(&key).is_err()
         };
-        for tenant in self.context.shared.tenants().iter().filter(is_empty) {
+        let tenants = self.context.shared.tenants();
+        let mut opened = BTreeSet::new();
+        for tenant in tenants.iter().filter(is_empty) {
             if tenant.session_store() == StoreState::Opening {
                 tenant.set_session_store(StoreState::Open);
+                opened.insert(tenant.id());
             }
+        }
+        if !opened.is_empty() {
+            self.context.shared.wake_devices(|tenant| opened.contains(tenant));
         }
     }
 
@@ -88,8 +95,12 @@ impl Task {
             }
             (Notice::State(state), Some(served)) => {
                 served.interests.opens = state == StoreState::Open && !served.interests.are_in_force();
-                if !served.interests.opens {
-                    tenant.set_session_store(state);
+                if served.interests.opens {
+                    return;
+                }
+                tenant.set_session_store(state);
+                if state == StoreState::Open {
+                    shared.wake_devices(|of| of == tenant.id());
                 }
             }
             (Notice::Loaded(_) | Notice::Interest(..) | Notice::State(_), None) => {}

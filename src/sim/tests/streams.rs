@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use glocal_core::access::bundle::MqttTerms;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::STREAM_READ_BYTES;
 use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::mqtt::message::Message;
+use glocal_core::mqtt::stored::Notice;
 use glocal_core::name::{RawFilter, RawName};
 use glocal_core::quota::memory::{MemoryBounds, Pool};
-use glocal_core::time::Time;
+use glocal_core::time::{Time, UnixTime};
 use glocal_stream::Now;
 use glocal_stream::home::{Action, Changes, Home, Track};
 use glocal_stream::keeper::{Address, Answer, Operation, Quota, Rights, Sites, Target};
@@ -22,6 +25,7 @@ use crate::random::Random;
 mod copies;
 mod cycles;
 mod guarantees;
+mod sessions;
 mod stores;
 mod syncs;
 mod watchers;
@@ -34,6 +38,13 @@ const QUOTA: Quota = Quota {
     is_replicated: false,
     ignores_replicas: false,
 };
+
+/// Returns the seeds in `GLOCAL_STREAM_SEEDS`, or else these. Both have the form `<first>..<end>`.
+fn seeds_or(default: &str) -> std::ops::Range<u64> {
+    let seeds = std::env::var("GLOCAL_STREAM_SEEDS").unwrap_or_else(|_| default.to_owned());
+    let (first, end) = seeds.split_once("..").unwrap();
+    first.parse().unwrap()..end.parse().unwrap()
+}
 
 fn fault(text: &str) -> Source {
     Arc::new(std::io::Error::other(text.to_owned()))
@@ -66,6 +77,9 @@ struct World {
     tenants: u32,
     quota: Quota,
     sites: Sites,
+    mqtt: Option<MqttTerms>,
+    /// Notices of the session store, if there is one.
+    notices: Vec<Notice>,
     time: Time,
     start_ns: u64,
     rows: BTreeMap<(TenantKey, Key), Bytes>,
@@ -108,6 +122,14 @@ impl Rights for Owner {
         true
     }
 
+    fn may_have_published(&self, _: &Message<'_>, _: UnixTime) -> bool {
+        true
+    }
+
+    fn may_receive(&self, _: &[u8], _: &str) -> bool {
+        true
+    }
+
     fn may_read(&self, _: &RawFilter) -> bool {
         true
     }
@@ -136,6 +158,8 @@ impl World {
             received,
             quota: QUOTA,
             sites: Sites::default(),
+            mqtt: None,
+            notices: Vec::new(),
             requests: Vec::new(),
             unsent: None,
             numbers: 0,
@@ -168,6 +192,7 @@ impl World {
             self.home.set(tenant, self.quota, 1, &self.pool.open(tenant), self.random.bits().into());
             self.home.set_rights(tenant, Arc::new(Owner));
             self.home.set_sites(tenant, self.sites.clone());
+            self.home.set_mqtt(tenant, self.mqtt);
         });
     }
 
@@ -280,7 +305,7 @@ impl World {
                             });
                         }
                         Target::Store { .. } => self.requests.push((tenant, answer)),
-                        Target::Broker(_) => {}
+                        Target::Broker(notice) => self.notices.push(notice.clone()),
                         Target::Subject(_) | Target::Republished(_) => {
                             if let Some(unsent) = &mut self.unsent {
                                 unsent.push(answer.payload.len());

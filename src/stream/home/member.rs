@@ -174,6 +174,7 @@ impl Member {
             if refuses(&operation)
                 && let Some(refusal) = self.keeper.refusal(&operation, &ApiError::unavailable())
             {
+                self.keeper.note_unqueued(&operation);
                 refusals.push(refusal);
             } else {
                 self.push(arrival, operation);
@@ -213,6 +214,7 @@ impl Member {
 
     /// Returns the refusal of an operation. Counts a publish or an acknowledgement that gets none.
     fn give_up(&mut self, operation: &Operation, error: &ApiError) -> Option<Answer> {
+        self.keeper.note_unqueued(operation);
         let refusal = self.keeper.refusal(operation, error);
         if refusal.is_none() && operation.is_counted_if_lost() {
             self.keeper.lost.unavailable += 1;

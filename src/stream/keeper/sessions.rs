@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 use glocal_core::access::bundle::MqttTerms;
 use glocal_core::mqtt::stored::{Attachment, Event, Notice, Request, StoreState};
-use glocal_core::time::Timers;
+use glocal_core::time::{Time, Timers};
 
 use super::{Keeper, MissingRows, Operation, Progress, StepError, done};
 
@@ -71,6 +71,8 @@ pub(super) struct Sessions {
     is_switched_off: bool,
     /// State that the broker was told last.
     state: StoreState,
+    /// Latest time of a publish that the store may have failed to queue.
+    gap_at: Option<Time>,
     clients: BTreeMap<Number, Box<Client>>,
     /// Clients whose session has not ended, by agent and client id.
     by_key: BTreeMap<Arc<str>, Number>,
@@ -99,6 +101,7 @@ impl Sessions {
             terms,
             is_switched_off: false,
             state: StoreState::Opening,
+            gap_at: None,
             clients: BTreeMap::new(),
             by_key: BTreeMap::new(),
             attached: BTreeMap::new(),

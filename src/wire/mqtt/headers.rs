@@ -8,16 +8,18 @@ use std::borrow::Cow;
 
 use glocal_core::sender::SENDER_HEADER;
 
+use glocal_core::mqtt::{EXPIRY_HEADER, QOS_HEADER, RETAIN_HEADER};
+
 use super::names::{put_escaped, unescaped};
 use super::packet::{Publish, Qos};
 use super::properties::{PropertyWriter, Value, id};
 use super::reader::as_text;
 use crate::nats::HEADER_VERSION;
 
-const QOS: &[u8] = b"Glocal-Mqtt-Qos";
-const RETAIN: &[u8] = b"Glocal-Mqtt-Retain";
+const QOS: &[u8] = QOS_HEADER.as_bytes();
+const RETAIN: &[u8] = RETAIN_HEADER.as_bytes();
 const FORMAT: &[u8] = b"Glocal-Mqtt-Payload-Format";
-const EXPIRY: &[u8] = b"Glocal-Mqtt-Expiry";
+const EXPIRY: &[u8] = EXPIRY_HEADER.as_bytes();
 const CONTENT_TYPE: &[u8] = b"Glocal-Mqtt-Content-Type";
 const CORRELATION: &[u8] = b"Glocal-Mqtt-Correlation";
 /// Header for a user property with an empty name. No other one has it, because MQTT allows no NUL.

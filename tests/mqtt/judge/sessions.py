@@ -1,6 +1,7 @@
 """Scenarios about persistent sessions and wills."""
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable
 
 from camera import Camera
@@ -69,6 +70,26 @@ async def orders_across_a_cut(pair: Pair) -> None:
     # QoS 1 may deliver a message twice.
     await eventually("orders", lambda: len(set(device.payloads())), len(orders))
     expect(list(dict.fromkeys(device.payloads())) == orders, "the orders have another order")
+
+
+async def work_at_the_start_of_a_cut(pair: Pair) -> str:
+    """devices at the site get their answers within 3 s, while their broker has not noticed a cut"""
+    # A shared subscription is live, so its broker must acknowledge each copy.
+    await pair.hub.client("$share/watchers/local/step")
+    machine = await pair.site.client("local/step", options=SLEEPER)
+    await pair.await_crossing()
+    pair.wire.is_cut = True
+    panel = await pair.site.client()
+    steps = numbered(20)
+    longest = 0.0
+    for step in steps:
+        began = time.monotonic()
+        expect(await panel.publish("local/step", step) == 0, "a message is refused")
+        longest = max(longest, time.monotonic() - began)
+        expect(longest < 3, f"an answer takes {longest:.1f} s")
+        await asyncio.sleep(0.2)
+    await eventually("steps", machine.payloads, steps)
+    return f"answers within {1000 * longest:.0f} ms"
 
 
 async def orders_through_kills(pair: Pair) -> None:
@@ -143,6 +164,7 @@ ALL = [
     queue_of_readings,
     queue_of_pictures,
     orders_across_a_cut,
+    work_at_the_start_of_a_cut,
     orders_through_kills,
     greeting_after_takeover,
     will_after_a_move,

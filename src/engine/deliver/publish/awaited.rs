@@ -14,6 +14,7 @@ use glocal_core::name::Class;
 use super::Publisher;
 use super::choose::TargetBroker;
 use crate::deliver::batch::Batch;
+use crate::deliver::queued::Queued;
 use crate::deliver::reliable;
 use crate::message::Message;
 use crate::shared::flows::{Flow, Joint, Requester, Waiting};
@@ -84,8 +85,15 @@ impl Awaited {
     }
 
     /// Makes the acknowledgement wait for copies in any class. Must be called before the first receipt is opened.
-    pub(super) fn span_classes(&mut self) {
-        self.joint = Some(Arc::new(Joint::new()));
+    pub(super) fn span_classes(&mut self, queued: Queued) {
+        self.joint.get_or_insert_with(|| Arc::new(Joint::new(queued)));
+    }
+
+    /// Returns a further part of the acknowledgement, after [`Self::span_classes`].
+    pub(super) fn add_part(&self, publisher: &Publisher<'_>) -> Option<Waiting> {
+        let number = publisher.number?;
+        let joint = Some(Joint::add_part(self.joint.as_ref()?));
+        Some(Waiting { session: Arc::clone(publisher.session), number, reported_targets: None, joint })
     }
 
     /// Returns the receipt of the message in the class of `flow`. Opens it if the client wants an acknowledgement.
@@ -122,6 +130,6 @@ impl Awaited {
         for open in self.receipts.iter_mut().flatten() {
             is_acknowledged = open.close(std::mem::take(&mut sessions));
         }
-        self.joint.as_ref().map_or(is_acknowledged, |joint| joint.finish_part(0).is_some())
+        self.joint.as_ref().map_or(is_acknowledged, |joint| joint.finish_part(sessions).is_some())
     }
 }

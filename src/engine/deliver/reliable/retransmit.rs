@@ -254,7 +254,8 @@ impl Retransmitter<'_> {
         if is_granted && !missed.is_stream {
             return;
         }
-        let missed = if is_granted { missed.anonymous() } else { missed };
+        let queued = waiting.joint.as_ref().map(|joint| joint.queued()).unwrap_or_default();
+        let missed = if is_granted { missed.anonymous() } else { missed.queued(queued) };
         let notice = missed.notice(self.shared, self.tenant.table().routes(), waiting.number);
         let session = Arc::clone(&waiting.session);
         drop(outgoing);

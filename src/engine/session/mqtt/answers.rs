@@ -7,6 +7,9 @@
 //! | has missed a stream that may store it | never |
 //! | is in no stream | when all reachable brokers with subscribers have it |
 //!
+//! Two waits end after [`MQTT_PATIENCE_MS_MAX`], because their result would be an acknowledgement in a cut, too: that for a home
+//! whose known streams lack the topic, and at a session store that for other brokers.
+//!
 //! A retained message also waits for the home, but only for a while: a home out of reach must not stop a site.
 //!
 //! A publish that gets no answer leaves a note of its parts that are done, for its repeat. In MQTT 3.1.1, a refusal ends the
@@ -15,14 +18,16 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::BytesMut;
-use glocal_core::limits::{MQTT_COMMIT_MS_MAX, MQTT_LOGGED_TOPIC_BYTES_MAX, MQTT_RECEIVE_MAX, MQTT_RETAIN_MS_MAX};
-use glocal_core::mqtt::stored::Takers;
+use glocal_core::limits::{
+    MQTT_COMMIT_MS_MAX, MQTT_LOGGED_TOPIC_BYTES_MAX, MQTT_PATIENCE_MS_MAX, MQTT_RECEIVE_MAX, MQTT_RETAIN_MS_MAX,
+};
 use glocal_core::time::Time;
 use glocal_wire::control::clip;
 use glocal_wire::mqtt::{Code, Qos, Step, Version, encode};
 
 use super::end::{Refusal, for_publish};
 use super::peer::Peer;
+use crate::deliver::queued::Queued;
 use crate::session::client::Published;
 use crate::shared::repeats::{Done, PUBLISH_BYTES, PublishKey};
 
@@ -75,6 +80,8 @@ struct Pending {
     /// True until the message is published or refused. Notes about it may come earlier.
     is_open: bool,
     awaits_brokers: bool,
+    /// True if that wait is a short one.
+    is_impatient: bool,
     store: Store,
     awaits_queues: bool,
     awaits_retaining: bool,
@@ -85,15 +92,26 @@ struct Pending {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Store {
     Awaited,
+    /// The home has a copy, although none of its known streams has the name.
+    Guessed,
     Committed,
+    /// It has not answered about such a copy in time.
+    Unheard,
     /// No stream has the name.
     None,
 }
 
 impl Pending {
     fn is_decided(&self) -> bool {
-        let is_safe = self.store == Store::Committed || (self.store == Store::None && !self.awaits_brokers);
+        let is_safe = self.store == Store::Committed
+            || (matches!(self.store, Store::Unheard | Store::None) && !self.awaits_brokers);
         !self.is_open && (self.refusal.is_some() || (is_safe && !self.awaits_retaining && !self.awaits_queues))
+    }
+
+    /// Returns the time at which its short waits end, if it has some.
+    fn patient_until(&self) -> Option<Time> {
+        let waits = self.store == Store::Guessed || (self.awaits_brokers && self.is_impatient);
+        waits.then(|| self.since.plus_millis(MQTT_PATIENCE_MS_MAX))
     }
 
     fn awaits_store(&self) -> bool {
@@ -145,6 +163,7 @@ impl Answers {
                 is_orphan: false,
                 is_open,
                 awaits_brokers: is_open,
+                is_impatient: false,
                 store: if is_open { Store::Awaited } else { Store::None },
                 awaits_queues: is_open,
                 awaits_retaining: false,
@@ -190,22 +209,42 @@ impl Answers {
         number.and(self.pending.back()).map(|last| last.id)
     }
 
+    /// Returns the time of the oldest publish before the current one that the session store has not confirmed.
+    pub(super) fn unqueued_since(&self) -> Option<Time> {
+        // The repeat of a refused orphan takes its place.
+        let is_unqueued = |pending: &&Pending| {
+            pending.awaits_queues && !pending.is_open && !(pending.is_orphan && pending.refusal.is_some())
+        };
+        self.pending.iter().find(is_unqueued).map(|pending| pending.since)
+    }
+
+    /// Records that the session store has begun again, and will answer no waiting publish. The client must repeat them.
+    pub(super) fn lose_queues(&mut self, refusal: &Refusal) {
+        self.orphan();
+        for pending in self.pending.iter_mut().filter(|pending| pending.awaits_queues) {
+            pending.refusal.get_or_insert_with(|| Box::new(refusal.clone()));
+        }
+    }
+
     fn find(&mut self, number: u64) -> Option<&mut Pending> {
         self.pending.get_mut(usize::try_from(number.checked_sub(self.answered + 1)?).ok()?)
     }
 
     /// Records that the current message is published, and for whom it waits.
-    pub(super) fn accept(&mut self, number: Option<u64>, published: &Published, now: Time) {
+    pub(super) fn accept(&mut self, number: Option<u64>, published: &Published, is_at_store: bool, now: Time) {
         let Some(pending) = number.and_then(|number| self.find(number)) else { return };
         pending.is_open = false;
         pending.since = now;
         pending.done.subscribers = true;
         // A link that has just failed must not stop a publisher whose message waits for it on disk.
-        let is_safe_in_a_cut = published.queued.is_some_and(|queued| queued.elsewhere != Takers::None);
+        let is_safe_in_a_cut = published.queued.is_some_and(Queued::is_far);
         pending.awaits_brokers &= published.pending && !is_safe_in_a_cut;
         if !published.is_at_home {
             pending.store = Store::None;
+        } else if published.is_guess && pending.store == Store::Awaited {
+            pending.store = Store::Guessed;
         }
+        pending.is_impatient = is_at_store;
         if published.queued.is_none() {
             pending.awaits_queues = false;
             pending.done.queues = true;
@@ -251,6 +290,14 @@ impl Answers {
         }
     }
 
+    /// Records that the home will not get its copy of a publish.
+    pub(super) fn miss_stream(&mut self, number: u64, refusal: Refusal) {
+        if self.find(number).is_some_and(|pending| matches!(pending.store, Store::Guessed | Store::Unheard)) {
+            return self.on_stored(number, false);
+        }
+        self.refuse(number, refusal);
+    }
+
     pub(super) fn await_retaining(&mut self, number: Option<u64>) {
         if let Some(pending) = number.and_then(|number| self.find(number)) {
             pending.awaits_retaining = true;
@@ -277,7 +324,9 @@ impl Answers {
 
     /// Records that a store has committed a message, or has no stream for it.
     pub(super) fn on_stored(&mut self, number: u64, is_committed: bool) {
-        if let Some(pending) = self.find(number).filter(|pending| pending.store == Store::Awaited) {
+        if let Some(pending) =
+            self.find(number).filter(|pending| !matches!(pending.store, Store::Committed | Store::None))
+        {
             pending.store = if is_committed { Store::Committed } else { Store::None };
         }
     }
@@ -289,6 +338,10 @@ impl Answers {
 
     /// Returns the time at which the first publish has waited too long.
     pub(super) fn wakes_at(&self) -> Option<Time> {
+        self.pending.front()?.patient_until().or_else(|| self.overdue_at())
+    }
+
+    fn overdue_at(&self) -> Option<Time> {
         let first = self.pending.front().filter(|first| !first.is_open)?;
         if first.awaits_retaining {
             return Some(first.since.plus_millis(MQTT_RETAIN_MS_MAX));
@@ -299,7 +352,10 @@ impl Answers {
 
     /// Ends a wait of the first publish that has lasted too long. Returns true if it was the one for its retaining.
     pub(super) fn expire(&mut self, now: Time) -> bool {
-        let is_due = self.wakes_at().is_some_and(|time| time <= now);
+        if self.pending.front().and_then(Pending::patient_until).is_some_and(|time| time <= now) {
+            self.end_short_waits(now);
+        }
+        let is_due = self.overdue_at().is_some_and(|time| time <= now);
         let Some(first) = self.pending.front_mut().filter(|_| is_due) else { return false };
         if first.awaits_retaining {
             first.awaits_retaining = false;
@@ -309,6 +365,16 @@ impl Answers {
         let text = "the stream has not answered in time, and may or may not have the message".to_owned();
         first.refusal.get_or_insert_with(|| Box::new(Refusal { code: Code::Unspecified, text }));
         false
+    }
+
+    fn end_short_waits(&mut self, now: Time) {
+        for pending in self.pending.iter_mut().filter(|pending| pending.patient_until().is_some_and(|time| time <= now))
+        {
+            pending.awaits_brokers &= !pending.is_impatient;
+            if pending.store == Store::Guessed {
+                pending.store = Store::Unheard;
+            }
+        }
     }
 
     /// Appends the answers that are due.

@@ -81,6 +81,8 @@ impl State {
         self.end_stored_will(now);
         // The next connection of the client must not overtake a message that is on its way through the session store.
         let retries_at = retries_at.or_else(|| self.store.detour.ends_at().filter(|_| is_due(self)));
+        // Nor may it begin while the session is handed over to that store.
+        let retries_at = retries_at.or_else(|| self.store.attached.as_ref()?.gives_up_at());
         self.phase = Phase::Away { since, retries_at };
         let has_ended = retries_at.is_none() && is_due(self);
         if has_ended {

@@ -5,6 +5,7 @@ use glocal_core::time::Time;
 use glocal_wire::mqtt::{Code, Limits, MqttError, Next, Packet, Step, encode, next_packet};
 
 use super::end::MqttEnd;
+use super::outbox::Reply;
 use super::state::State;
 use crate::session::client::Effects;
 
@@ -101,15 +102,19 @@ impl State {
     }
 
     fn on_step(&mut self, step: Step, id: u16, code: u8, now: Time, effects: &mut Effects) {
-        let (answer, is_known) = match step {
-            Step::Release => (Step::Complete, Some(self.answers.release(id)).filter(|_| !self.release_stored(id, now))),
+        let (answer, reply) = match step {
+            Step::Release => (Step::Complete, self.on_release(id, now)),
             Step::Received if code < Code::FAILURE => (Step::Release, self.outbox.receive(id, &mut effects.batch.work)),
             _ => return self.outbox.finish(id, step, &mut effects.batch.work),
         };
-        // Without a result, the answer follows the commit of the session store.
-        let Some(is_known) = is_known else { return };
-        let code = if is_known { Code::Success } else { Code::PacketIdNotFound };
-        encode::step(&mut effects.replies, self.peer.version, answer, id, code, &[]);
+        if let Reply::Now(code) = reply {
+            encode::step(&mut effects.replies, self.peer.version, answer, id, code, &[]);
+        }
+    }
+
+    fn on_release(&mut self, id: u16, now: Time) -> Reply {
+        let code = if self.answers.release(id) { Code::Success } else { Code::PacketIdNotFound };
+        if self.release_stored(id, now) { Reply::AfterCommit } else { Reply::Now(code) }
     }
 
     fn on_disconnect(&mut self, code: u8, session_expiry: Option<u32>) -> MqttEnd {

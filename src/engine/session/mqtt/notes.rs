@@ -45,7 +45,7 @@ impl State {
                 Note::MissedStream(number) => {
                     self.client.tenant().counters().deny(Access::Write, Deny::Unreachable);
                     let text = "the stream for this topic is out of reach: publish the message again later".to_owned();
-                    self.answers.refuse(number, Refusal { code: Code::Unspecified, text });
+                    self.answers.miss_stream(number, Refusal { code: Code::Unspecified, text });
                 }
                 Note::Refused { sid, is_limit } => self.on_refused(sid, is_limit, effects),
                 Note::Answer { key, payload } => match Asked::parse(&key) {
@@ -62,7 +62,7 @@ impl State {
                             self.on_open_refused(attempt, &refusal, now, effects);
                         }
                     }
-                    None => {}
+                    Some(Asked::Ticket(_)) | None => {}
                 },
                 Note::Discarded { key, bytes } => {
                     if let Some(Asked::Page(number)) = Asked::parse(&key) {

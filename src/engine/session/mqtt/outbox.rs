@@ -54,6 +54,14 @@ enum Kept {
     PacketId,
 }
 
+/// Answer to a step of QoS 2.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reply {
+    Now(Code),
+    /// It follows the commit of the session store.
+    AfterCommit,
+}
+
 /// Record with its own memory.
 #[derive(Debug)]
 pub(super) struct Held {
@@ -103,6 +111,8 @@ pub(super) struct Outbox {
     last_id: u16,
     /// Number of the lowest packet ids that belong to the session store.
     stored_ids: u16,
+    /// True while deliveries from the time before the store are unanswered. Its entries could have their packet ids.
+    is_draining: bool,
     /// News for the session store.
     acknowledgements: Vec<Acknowledgement>,
     topic: Vec<u8>,
@@ -118,6 +128,7 @@ impl Outbox {
     pub(super) fn is_open(&self, peer: &Peer) -> bool {
         let Some(oldest) = self.unanswered.front() else { return true };
         self.unsent == 0
+            && !self.is_draining
             && self.unanswered.len() < peer.unanswered_max
             && self.unanswered_bytes < self.room_bytes.unwrap_or(usize::MAX).min(MQTT_UNANSWERED_BYTES_MAX)
             && oldest.id != self.next_id()
@@ -183,17 +194,19 @@ impl Outbox {
         self.acknowledgements.push(acknowledgement(entry.seq));
     }
 
-    /// Handles `PUBREC`. Returns false if no delivery of QoS 2 has the id, and `None` if [`Self::release`] sends the answer.
-    pub(super) fn receive(&mut self, id: u16, work: &mut Work) -> Option<bool> {
+    /// Handles `PUBREC`. After a commit, [`Self::release`] sends the answer.
+    pub(super) fn receive(&mut self, id: u16, work: &mut Work) -> Reply {
         let found = self.position(id, work).and_then(|position| self.unanswered.get_mut(position));
-        let Some(delivery) = found.filter(|delivery| delivery.awaits != Step::Ack) else { return Some(false) };
+        let Some(delivery) = found.filter(|delivery| delivery.awaits != Step::Ack) else {
+            return Reply::Now(Code::PacketIdNotFound);
+        };
         delivery.awaits = Step::Complete;
         self.unanswered_bytes -= delivery.held.take().as_ref().map_or(0, Held::held_bytes);
         if let Kept::Entry(seq) = delivery.kept {
             delivery.kept = Kept::Receipt;
             self.acknowledgements.push(Acknowledgement::Received(seq));
         }
-        (delivery.kept != Kept::Receipt).then_some(true)
+        if delivery.kept == Kept::Receipt { Reply::AfterCommit } else { Reply::Now(Code::Success) }
     }
 
     /// Appends the `PUBREL` of a delivery that the session store will not repeat.
@@ -213,12 +226,9 @@ impl Outbox {
         self.unsent += 1;
     }
 
-    pub(super) const fn leave_ids_to_store(&mut self) {
+    pub(super) fn leave_ids_to_store(&mut self) {
+        self.is_draining |= self.stored_ids == 0 && !self.unanswered.is_empty();
         self.stored_ids = STORED_PACKET_IDS;
-    }
-
-    pub(super) fn has_unanswered(&self) -> bool {
-        !self.unanswered.is_empty()
     }
 
     pub(super) fn take_acknowledgements(&mut self) -> Vec<Acknowledgement> {
@@ -230,6 +240,7 @@ impl Outbox {
         self.acknowledgements = Vec::new();
         self.unanswered.retain(|delivery| delivery.kept == Kept::Nothing);
         self.unsent = self.unsent.min(self.unanswered.len());
+        self.is_draining &= !self.unanswered.is_empty();
         self.backlog.retain_mut(|held| held.arrival.entry.take().is_none_or(|entry| !entry.has_packet_id));
         self.backlog_bytes = self.backlog.iter().map(Held::held_bytes).sum();
     }
@@ -265,6 +276,7 @@ impl Outbox {
         }
         if self.unanswered.is_empty() {
             self.unanswered.shrink_to(KEEP_ENTRIES);
+            self.is_draining = false;
         }
     }
 

@@ -85,7 +85,9 @@ impl State {
         }
 
         match self.attempt_packet(&publish, number, now, effects)? {
-            Attempt::Published(published) => self.answers.accept(number, &published, now),
+            Attempt::Published(published) => {
+                self.answers.accept(number, &published, self.store.state != StoreState::Off, now)
+            }
             Attempt::Refused(refusal) => self.answers.reject(number, refusal),
             Attempt::Waits(until) => {
                 effects.wait(until);
@@ -230,6 +232,7 @@ impl State {
             is_ordered: self.store.is_ordered || is_for_all,
             is_for_all,
             packet_id: self.answers.packet_id(number).filter(|_| has_id),
+            follows_since: number.and_then(|_| self.answers.unqueued_since()),
         }
     }
 

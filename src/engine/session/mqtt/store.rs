@@ -2,6 +2,8 @@
 //!
 //! A persistent session belongs to the store. A connection borrows it, and keeps nothing of it afterwards. A clean session is known to
 //! the store from its first subscription on, and works without the store if that fails.
+//!
+//! A store that opens takes over the sessions that have begun in memory, also parked ones. Their earlier messages stay in memory.
 
 use std::sync::Arc;
 
@@ -68,7 +70,7 @@ impl State {
         if let Some(is_clean) = greeting.opens_clean.take().filter(|_| self.store.state != StoreState::Off) {
             if is_clean && !self.peer.is_persistent() {
                 self.tell_store(Request::Discard(self.key()), now);
-            } else if self.may_attach() {
+            } else {
                 self.attach(is_clean, now);
             }
         }
@@ -78,11 +80,6 @@ impl State {
         }
         effects.more = !effects.commands.is_empty() || !self.store.unrestored.is_empty();
         !effects.more
-    }
-
-    /// Returns false while a session that has been in memory uses packet ids that the store would use.
-    fn may_attach(&self) -> bool {
-        self.store.is_persistent || !self.peer.is_persistent() || !self.outbox.has_unanswered()
     }
 
     /// Begins a period with the store, and gives it the session's subscriptions.
@@ -115,9 +112,10 @@ impl State {
     pub(super) fn tend_store(&mut self, now: Time, effects: &mut Effects) {
         self.store.detour.expire(now);
         let state = self.client.tenant().session_store();
-        if (state == StoreState::Off && self.store.state == state && self.store.active.is_none())
-            || matches!(self.phase, Phase::Away { .. })
-        {
+        if let Phase::Away { since, .. } = self.phase {
+            return self.hand_over_parked(state, since, now, effects);
+        }
+        if state == StoreState::Off && self.store.state == state && self.store.active.is_none() {
             return;
         }
         let has_changed = std::mem::replace(&mut self.store.state, state) != state;
@@ -132,19 +130,42 @@ impl State {
             self.store.active = active;
         }
 
-        if self.store.attached.as_ref().and_then(|attached| attached.gives_up_at()).is_some_and(|time| time <= now) {
-            self.detach("the store of sessions has not answered in time", now, effects);
-        }
+        self.detach_if_silent(now, effects);
         self.restore_subscriptions(now, effects);
         if self.store.attached.is_some() || self.store.retries_at.is_some_and(|time| now < time) {
             return;
         }
         let needs_store = self.peer.is_persistent() || !self.subscriptions.is_empty();
         let is_free = matches!(self.phase, Phase::Connected) && self.deferred.is_none() && self.end.is_none();
-        if state == StoreState::Open && needs_store && is_free && self.may_attach() {
+        if state == StoreState::Open && needs_store && is_free {
             self.attach(!self.peer.is_persistent(), now);
         } else if let Some(time) = &mut self.store.retries_at {
             *time = now.plus_millis(MQTT_STORE_RETRY_MS);
+        }
+    }
+
+    /// Makes one step towards storing a session that was parked in memory.
+    fn hand_over_parked(&mut self, state: StoreState, since: Time, now: Time, effects: &mut Effects) {
+        self.detach_if_silent(now, effects);
+        if let Some(mut attached) = self.store.attached.take_if(|attached| attached.gives_up_at().is_none()) {
+            let absent_seconds = u32::try_from(now.micros_since(since) / 1_000_000).unwrap_or(u32::MAX);
+            let left_seconds = self.peer.expiry_seconds.saturating_sub(absent_seconds);
+            attached.expiry_seconds = if self.is_kept() { left_seconds } else { 0 };
+            self.store.unrestored = Vec::new();
+            self.outbox.forget_entries();
+        }
+        let is_in_memory = self.is_kept() && !self.store.is_persistent && self.store.attached.is_none();
+        if !is_in_memory || state != StoreState::Open {
+            // The store wakes the session when it opens.
+            self.store.retries_at = None;
+        } else if self.store.retries_at.is_none_or(|time| time <= now) {
+            self.attach(false, now);
+        }
+    }
+
+    fn detach_if_silent(&mut self, now: Time, effects: &mut Effects) {
+        if self.store.attached.as_ref().and_then(|attached| attached.gives_up_at()).is_some_and(|time| time <= now) {
+            self.detach("the store of sessions has not answered in time", now, effects);
         }
     }
 
@@ -203,8 +224,11 @@ impl State {
 
     /// Ends the period after a fault of the store. A client that may have a stored session must connect again.
     fn detach(&mut self, reason: &str, now: Time, effects: &mut Effects) {
+        // A parked session has a period only while it is handed over, which then begins again.
+        self.store.is_persistent &= !matches!(self.phase, Phase::Away { .. });
         if self.store.is_persistent || matches!(self.phase, Phase::Greeting(_)) {
             self.end.get_or_insert(MqttEnd::refused(Code::ServerUnavailable, reason));
+            self.answers.lose_queues(&Refusal { code: Code::Unspecified, text: reason.to_owned() });
             // The live copies that the session ignores are still queued for it.
             self.store.attached = None;
             return self.outbox.forget_entries();

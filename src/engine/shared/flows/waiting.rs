@@ -5,6 +5,8 @@ use std::sync::Arc;
 use glocal_core::queue::session::SessionHandle;
 use parking_lot::Mutex;
 
+use crate::deliver::queued::Queued;
+
 /// A native session that waits for the acknowledgement of its publish.
 #[derive(Debug)]
 pub(crate) struct Waiting {
@@ -13,7 +15,7 @@ pub(crate) struct Waiting {
     pub(crate) number: u64,
     /// Number of targets in the acknowledgement, if the session must not learn the real one.
     pub(crate) reported_targets: Option<u32>,
-    /// Set if the publish also waits for copies in another class.
+    /// Set if the publish also waits for copies in another class, or for a session store.
     pub(crate) joint: Option<Arc<Joint>>,
 }
 
@@ -34,11 +36,17 @@ pub(crate) struct Joint(Mutex<Parts>);
 struct Parts {
     open: u32,
     targets: u32,
+    /// Receivers of the copy that a session store has.
+    queued: Queued,
 }
 
 impl Joint {
-    pub(crate) const fn new() -> Self {
-        Self(Mutex::new(Parts { open: 1, targets: 0 }))
+    pub(crate) const fn new(queued: Queued) -> Self {
+        Self(Mutex::new(Parts { open: 1, targets: 0, queued }))
+    }
+
+    pub(crate) fn queued(&self) -> Queued {
+        self.0.lock().queued
     }
 
     /// Adds a part, and returns a handle for its owner.
@@ -47,11 +55,12 @@ impl Joint {
         Arc::clone(joint)
     }
 
-    /// Ends a part that has reached `targets`. Returns the sum of all parts after the last one.
+    /// Ends a part that has reached `targets`. Returns the sum of all parts after the last one. A session store counts if nothing
+    /// else does, because clients take 0 for a loss.
     pub(crate) fn finish_part(&self, targets: u32) -> Option<u32> {
         let mut parts = self.0.lock();
         parts.open = parts.open.saturating_sub(1);
         parts.targets = parts.targets.saturating_add(targets);
-        (parts.open == 0).then_some(parts.targets)
+        (parts.open == 0).then_some(parts.targets.max(parts.queued.is_wanted().into()))
     }
 }

@@ -237,7 +237,8 @@ impl Trial {
         let info = self.stores.ask(HOME, &format!("STREAM.INFO.{name}"), &json!({}));
         let state = if self.scenario.is_mirror() { &info["mirror"] } else { &info["sources"][0] };
         assert_eq!((&state["state"], &state["lag"]), (&json!("current"), &json!(0)), "{state}");
-        let [missed, maybe_missed, restarts] = ["missed", "maybe_missed", "restarts"].map(|key| state[key].as_u64().unwrap());
+        let [missed, maybe_missed, restarts] =
+            ["missed", "maybe_missed", "restarts"].map(|key| state[key].as_u64().unwrap());
         assert!(is_filtered || maybe_missed == 0, "{state}");
         let missed = missed + maybe_missed;
 
@@ -295,9 +296,7 @@ fn run(seed: u64, figures: &mut Figures) {
 /// The default seeds have each kind of copy with each kind of restore. `GLOCAL_STREAM_SEEDS=<first>..<end>` chooses others.
 #[test]
 fn copies_keep_their_guarantees_for_many_seeds() {
-    let seeds = std::env::var("GLOCAL_STREAM_SEEDS").unwrap_or_else(|_| "0..24".to_owned());
-    let (first, end) = seeds.split_once("..").unwrap();
-    let seeds = first.parse::<u64>().unwrap()..end.parse().unwrap();
+    let seeds = seeds_or("0..24");
     let mut figures = Figures::default();
     let mut replays = String::new();
     for seed in seeds.clone() {

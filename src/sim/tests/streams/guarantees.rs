@@ -201,12 +201,11 @@ fn run(seed: u64) -> Vec<Job> {
 /// `GLOCAL_STREAM_SEEDS=<first>..<end>` chooses other seeds.
 #[test]
 fn streams_keep_their_guarantees_for_many_seeds() {
-    let seeds = std::env::var("GLOCAL_STREAM_SEEDS").unwrap_or_else(|_| "0..20".to_owned());
-    let (first, end) = seeds.split_once("..").unwrap();
+    let seeds = seeds_or("0..20");
     let mut acknowledged = 0;
     let mut dead = 0;
     let mut refused = 0;
-    for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
+    for seed in seeds.clone() {
         let replay = format!("GLOCAL_STREAM_SEEDS={seed}..{} cargo test -p glocal-sim streams_keep", seed + 1);
         for job in std::panic::catch_unwind(|| run(seed)).unwrap_or_else(|_| panic!("replay: {replay}")) {
             acknowledged += u64::from(job.is_acknowledged);
@@ -214,6 +213,6 @@ fn streams_keep_their_guarantees_for_many_seeds() {
             refused += u64::from(job.attempts == 0);
         }
     }
-    println!("seeds {seeds}: {acknowledged} jobs acknowledged, {dead} dead letters, {refused} refused");
+    println!("seeds {seeds:?}: {acknowledged} jobs acknowledged, {dead} dead letters, {refused} refused");
     assert!(acknowledged > 0 && dead > 0 && refused > 0);
 }

@@ -11,7 +11,7 @@ pub(super) const PLANT: usize = 0;
 pub(super) const HOME: usize = 1;
 pub(super) const MILL: usize = 2;
 const NAMES: [&str; 3] = ["plant", "home", "mill"];
-const TENANT: TenantKey = TenantKey(0);
+pub(super) const TENANT: TenantKey = TenantKey(0);
 /// Token of the requests of copies. No client has it.
 const COPY_TOKEN: u64 = u64::MAX;
 /// Quota with a payload that makes batches travel in parts.

@@ -97,10 +97,14 @@ impl Keeper {
         let Some(recount) = &mut cursor.recount else { return Ok(Progress::Done(())) };
         let Recount { awaited, kept, gaps, next_matching, next, last } = recount;
         if *awaited > 0 {
-            done!(Walk::new(spans, &consumer.filters, *last).counting().run(&mut self.cache, next_matching, |met| {
-                *kept = kept.saturating_sub(messages_of(&met));
-                true
-            })?);
+            done!(Walk::new(spans, &consumer.filters, *last).counting().run(
+                &mut self.cache,
+                next_matching,
+                |met| {
+                    *kept = kept.saturating_sub(messages_of(&met));
+                    true
+                }
+            )?);
         }
         done!(Walk::new(spans, &[], *last).counting().run(&mut self.cache, next, |met| {
             *gaps = gaps.saturating_sub(messages_of(&met));

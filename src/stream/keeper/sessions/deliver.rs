@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::{MQTT_STEP_ITEMS_MAX, MQTT_WINDOW_BYTES_MAX, MQTT_WINDOW_MESSAGES_MAX};
+use glocal_core::mqtt::RETAIN_HEADER;
 use glocal_core::mqtt::message::Message;
 use glocal_core::mqtt::stored::{Acknowledgement, Attachment, Delivery, Event, Notice, STORED_PACKET_IDS, packet_id};
 
@@ -12,9 +13,6 @@ use super::queues::Amount;
 use super::{Number, Sessions};
 use crate::keeper::headers::raw_value;
 use crate::keeper::{Keeper, MissingRows, Progress};
-
-/// Header of a message that was published with the retain flag.
-const RETAIN_HEADER: &str = "Glocal-Mqtt-Retain";
 
 /// Message for one client.
 #[derive(Clone, Copy, Debug)]

@@ -44,7 +44,23 @@ impl Keeper {
         // A store that was just switched on has told the broker nothing, and keeps its publishers waiting.
         let state = (!is_on || old.state != StoreState::Opening).then_some(Notice::State(state));
         let notices = state.into_iter().chain(old.farewells());
-        (is_on.then(|| Box::new(Sessions::new(old.terms))), notices.map(Answer::notice).collect())
+        // A store that has never opened has lost no commit.
+        let gap_at = old.gap_at.max((old.state != StoreState::Opening).then_some(self.now));
+        (
+            is_on.then(|| Box::new(Sessions { gap_at, ..Sessions::new(old.terms) })),
+            notices.map(Answer::notice).collect(),
+        )
+    }
+
+    /// Notes that an operation is refused, so that later publishes of an MQTT client do not overtake its repeat.
+    pub(crate) fn note_unqueued(&mut self, operation: &Operation) {
+        let (Some(sessions), Some(Request::Publish(publish))) = (&mut self.sessions, operation.mqtt.as_deref()) else {
+            return;
+        };
+        // Otherwise a publisher that never pauses would be refused for ever.
+        if !sessions.follows_gap(publish) {
+            sessions.gap_at = sessions.gap_at.max(Some(publish.sent_at));
+        }
     }
 
     /// Runs a function of an open session store, and plans its further work. Returns `None` if there is no such store.

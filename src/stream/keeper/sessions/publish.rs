@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use glocal_core::access::identity::{Credential, LeafName};
 use glocal_core::count::Drop as DropReason;
-use glocal_core::jetstream::ApiError;
+use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::mqtt::message::{Message, Writer, marked};
-use glocal_core::mqtt::stored::{Publish, StoreState, Takers};
+use glocal_core::mqtt::stored::{Publish, QUEUED, StoreState, Takers};
 use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM, Retained};
 use glocal_core::time::UnixTime;
 use serde_json::json;
@@ -18,9 +18,6 @@ use super::{Number, Sessions};
 use crate::keeper::answers::error_json;
 use crate::keeper::{Answer, Author, Keeper, MissingRows, Operation, Progress, StepError, Target, done};
 use crate::rows::Stored;
-
-/// Answer to a publish that is in all its queues. It has the form of a stream's confirmation.
-const QUEUED: &[u8] = br#"{"seq":1}"#;
 
 impl Sessions {
     /// Makes one step of a publish at this broker.
@@ -51,6 +48,8 @@ impl Sessions {
             Some(error) => json!({ "seq": 1, "error": error_json(&error) }).to_string().into(),
             None => Bytes::from_static(QUEUED),
         };
+        // Only MQTT limits the number of a client's unanswered publishes. The live copies slow those of other protocols.
+        self.chores.slowing_peer.take_if(|_| publish.key.is_none());
         self.answer_publisher(keeper, Answer::plain(to, payload), publish.message.len() as u64);
         Ok(Progress::Done(()))
     }
@@ -67,6 +66,11 @@ impl Sessions {
         if keeper.is_full {
             return Err(ApiError::no_storage().into());
         }
+        if self.follows_gap(publish) {
+            return Err(
+                ApiError::new(ErrorKind::Unavailable, "an earlier message was not queued: publish both again").into()
+            );
+        }
         let [here, elsewhere] = [publish.here, publish.elsewhere].map(Audience::of);
         let fan_out = FanOut::new(publish.message.clone(), keeper.clock.ns, here, elsewhere, source);
         let outcome = done!(self.retain(keeper, &fan_out)?);
@@ -75,6 +79,11 @@ impl Sessions {
         }
         self.pass_on(keeper, fan_out, &outcome);
         Ok(Progress::Done(if let Outcome::Refused(error) = outcome { Some(error) } else { None }))
+    }
+
+    /// Returns true if a publish would overtake the repeat of an earlier one.
+    pub(super) fn follows_gap(&self, publish: &Publish) -> bool {
+        publish.follows_since.is_some() && publish.follows_since <= self.gap_at
     }
 
     /// Writes a message to the table, if it is retained. [`Self::pass_on`] must follow in the same step.

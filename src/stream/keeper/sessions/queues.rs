@@ -44,6 +44,8 @@ pub(super) struct Queue {
     /// Sequence of the next new entry.
     pub(super) next: u64,
     pub(super) size: Amount,
+    /// Part of that before `sent`.
+    unanswered: Amount,
     /// Number of messages that a limit has ever dropped.
     pub(super) dropped: u64,
     /// For a peer: sequence of the next entry in the opposite queue.
@@ -94,17 +96,11 @@ impl Found {
 
 impl Queue {
     /// Returns the amount that counts for the limits.
-    const fn waiting(&self) -> Amount {
+    const fn unsent(&self) -> Amount {
         Amount {
-            messages: self.size.messages.saturating_sub(self.spared.messages),
-            bytes: self.size.bytes.saturating_sub(self.spared.bytes),
+            messages: self.size.messages.saturating_sub(self.spared.messages + self.unanswered.messages),
+            bytes: self.size.bytes.saturating_sub(self.spared.bytes + self.unanswered.bytes),
         }
-    }
-
-    fn unsent(&self) -> Amount {
-        let Amount { messages, bytes } = self.waiting();
-        let messages = messages.saturating_sub(self.in_flight.len() as u64);
-        Amount { messages, bytes: bytes.saturating_sub(self.in_flight_bytes) }
     }
 
     pub(super) const fn is_spared(&self, seq: u64) -> bool {
@@ -228,6 +224,7 @@ impl Queues {
         if found.is_none() && queue.size != size {
             self.bytes = (self.bytes + size.bytes).saturating_sub(queue.size.bytes);
             queue.size = size;
+            queue.unanswered = size;
             queue.spared = Amount::default();
             cache.touch(row_key(number));
         }
@@ -246,6 +243,7 @@ impl Queues {
         let is_repeat = seq < queue.sent;
         if !is_repeat {
             queue.sent = seq + 1;
+            queue.unanswered.add(bytes);
             cache.touch(row_key(number));
         }
         is_repeat
@@ -271,6 +269,9 @@ impl Queues {
         let queue = self.change(cache, number);
         if queue.is_spared(seq) {
             queue.spared.remove(bytes);
+        }
+        if seq < queue.sent {
+            queue.unanswered.remove(bytes);
         }
         if queue.trimmed == seq {
             queue.trimmed += 1;
@@ -300,10 +301,11 @@ impl Queues {
     }
 
     pub(super) fn encode(&self, key: Key) -> Option<Bytes> {
-        let Queue { first, sent, next, size, dropped, received, .. } = self.all.get(&key.a.try_into().ok()?)?;
+        let Queue { first, sent, next, size, unanswered, dropped, received, .. } =
+            self.all.get(&key.a.try_into().ok()?)?;
         let mut out = Vec::new();
         out.number(*first).number(*sent).number(*next).number(size.messages).number(size.bytes);
-        out.number(*dropped).number(*received);
+        out.number(*dropped).number(*received).number(unanswered.messages).number(unanswered.bytes);
         Some(out.into())
     }
 
@@ -314,9 +316,12 @@ impl Queues {
         let size = Amount { messages: read.number()?, bytes: read.number()? };
         let dropped = read.number()?;
         let received = read.number()?;
+        let unanswered = Amount { messages: read.number().unwrap_or(0), bytes: read.number().unwrap_or(0) };
         self.bytes += size.bytes;
-        self.all
-            .insert(number, Queue { first, sent, next, size, dropped, received, cursor: first, ..Queue::default() });
+        self.all.insert(
+            number,
+            Queue { first, sent, next, size, unanswered, dropped, received, cursor: first, ..Queue::default() },
+        );
         Some(())
     }
 }

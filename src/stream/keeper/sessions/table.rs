@@ -12,7 +12,7 @@ use glocal_core::hash::fnv1a;
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{HEADERS_BYTES_MAX, MQTT_CENSUS_PAUSE_MS};
 use glocal_core::mqtt::message::{Message, Writer};
-use glocal_core::mqtt::{RESPONSE_HEADER, RETAINED_PREFIX, RETAINED_STREAM, ruled_name};
+use glocal_core::mqtt::{EXPIRY_HEADER, QOS_HEADER, RESPONSE_HEADER, RETAINED_PREFIX, RETAINED_STREAM, ruled_name};
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
 
@@ -31,8 +31,6 @@ use crate::rows::{Entry, Stored};
 
 /// Header with four hexadecimal numbers: hashes of the agent and of the client, the connection, and its beginning in milliseconds.
 const WRITER_HEADER: &str = "Glocal-Mqtt-Writer";
-const QOS_HEADER: &str = "Glocal-Mqtt-Qos";
-const EXPIRY_HEADER: &str = "Glocal-Mqtt-Expiry";
 /// Room for the headers that the table adds, without the response topic.
 const ADDED_HEADER_BYTES: usize = 256;
 

@@ -210,8 +210,15 @@ impl Devices {
         let device = &self.all[number];
         let message = Message { qos, ..device.message(name, payload, is_retained) }.encode().into();
         let takers = if is_retained { Takers::All } else { Takers::Persistent };
-        let publish =
-            Publish { message, here: takers, elsewhere: takers, key: Some(device.name.into()), packet_id: id };
+        let publish = Publish {
+            message,
+            here: takers,
+            elsewhere: takers,
+            key: Some(device.name.into()),
+            packet_id: id,
+            sent_at: Time::default(),
+            follows_since: None,
+        };
         self.answer = None;
         self.request(number, Request::Publish(publish));
         self.answer.take().unwrap_or_default()

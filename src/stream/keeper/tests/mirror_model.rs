@@ -177,13 +177,15 @@ impl Knowledge {
         let copied = world.numbers(PLANT);
         let held: Vec<_> = world.numbers(HOME).into_iter().filter(matches).collect();
         assert!(copied.is_sorted_by(|a, b| a < b), "a message was repeated: {copied:?}");
-        let is_newly_lost = |number: &&usize| !copied.contains(number) && !held.contains(number) && !self.lost.contains(number);
+        let is_newly_lost =
+            |number: &&usize| !copied.contains(number) && !held.contains(number) && !self.lost.contains(number);
         let known_losses = self.known.iter().filter(is_newly_lost).count();
         self.known.extend(history.iter().copied().filter(matches));
         let losses: Vec<_> = self.known.iter().filter(is_newly_lost).copied().collect();
         self.lost.extend(&losses);
 
-        let shown = ["missed", "maybe_missed"].map(|key| world.stores.shown(PLANT, "KV_c", key).as_u64().unwrap() as usize);
+        let shown =
+            ["missed", "maybe_missed"].map(|key| world.stores.shown(PLANT, "KV_c", key).as_u64().unwrap() as usize);
         let [missed, maybe_missed] = [shown[0] - self.figures[0], shown[1] - self.figures[1]];
         let scene = format!("{shown:?} after {self:?}, with {losses:?}: {copied:?} of {held:?}");
         assert!((known_losses..=losses.len()).contains(&missed), "{scene}");
@@ -195,15 +197,18 @@ impl Knowledge {
 
 fn run_source(events: &[Event], is_filtered: bool) {
     let even_keys: Vec<_> = (0..KEYS).step_by(2).map(|key| json!({ "src": format!("$KV.c.{key}") })).collect();
-    let source = answers::merged(origin("KV_c", "home"), json!({ "subject_transforms": is_filtered.then_some(even_keys) }));
+    let source =
+        answers::merged(origin("KV_c", "home"), json!({ "subject_transforms": is_filtered.then_some(even_keys) }));
     let mut world = World::new(json!({ "max_msgs": 14 }), json!({ "sources": [source] }));
     let (mut knowledge, mut saved_knowledge) = (Knowledge::default(), Knowledge::default());
     let (mut history, mut saved_history) = (Vec::new(), Vec::new());
     for event in events.iter().copied().chain([Event::Quota { is_small: false }, Event::Look]) {
         // A source without room hears of new messages only now and then, so its knowledge is certain only after a wait.
         let has_contact = world.stores.cut.is_none();
-        let needs_knowledge =
-            matches!(event, Event::Cut(true) | Event::Backup(PLANT) | Event::Restore(HOME) | Event::Replace | Event::LoseConsumer);
+        let needs_knowledge = matches!(
+            event,
+            Event::Cut(true) | Event::Backup(PLANT) | Event::Restore(HOME) | Event::Replace | Event::LoseConsumer
+        );
         if has_contact && needs_knowledge {
             knowledge.check(&mut world, &history, is_filtered);
         }

@@ -64,6 +64,20 @@ fn a_full_queue_drops_its_oldest_messages_and_counts_them() {
 }
 
 #[test]
+fn unanswered_deliveries_take_no_room_from_new_messages() {
+    let mut devices = Devices::new(true, MqttTerms { backlog_messages: 3, ..MqttTerms::default() });
+    let reader = devices.add_subscriber("reader", HOME, "orders.>", 2);
+    let writer = devices.add("writer", HOME);
+    devices.all[reader].is_slow = true;
+    devices.publish(writer, "orders.a", "1 2 3 4");
+    devices.kill(HOME);
+    devices.publish(writer, "orders.a", "5 6 7 8");
+    devices.all[reader].received.clear();
+    devices.connect(reader);
+    assert_eq!((devices.words(reader).as_str(), devices.dropped(DropReason::ParkedFull)), ("1 2 3 4 6 7 8", 1));
+}
+
+#[test]
 fn one_long_queue_does_not_take_the_room_of_a_short_one() {
     let mut devices = devices();
     devices.stores.homes[HOME].keeper.quota.bytes = 40_000;

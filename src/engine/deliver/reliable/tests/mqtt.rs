@@ -10,6 +10,7 @@ use crate::session::mqtt::testing::{Device, Hello, V3, V5};
 use crate::shared::home_queues::Request;
 
 mod repeats;
+mod stored;
 mod subscribers;
 
 const NONE: [&str; 0] = [];

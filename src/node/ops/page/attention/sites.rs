@@ -30,7 +30,8 @@ pub(super) fn find(scene: &Scene<'_>, attention: &mut Attention) {
     attention.add_largest(unsure, |(tenant, copy)| {
         let owner = Owner::of(scene, *tenant);
         let title = format!("{} may have missed {}", subject(&owner, copy), counted(copy.maybe_missed, "message"));
-        let cause = "The origin deleted them while it had no count for this copy, so they may not have matched its filters.";
+        let cause =
+            "The origin deleted them while it had no count for this copy, so they may not have matched its filters.";
         for_agent_of(&owner, Level::Warning, title, cause, "info", Some(&copy.stream))
     });
 

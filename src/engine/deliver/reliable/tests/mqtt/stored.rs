@@ -1,0 +1,88 @@
+//! Publishers at a site with a session store.
+
+use glocal_core::limits::{INTEREST_RENEW_MS, INTEREST_RETRY_MS_MAX, MQTT_PATIENCE_MS_MAX};
+use glocal_core::mqtt::stored::{self, Interest, QUEUED, StoreState};
+use glocal_core::name::RawFilter;
+
+use super::*;
+
+/// Returns brokers whose site has stored sessions with this interest in `s.>`, and the ports of the home and the site.
+fn with_sessions(interest: Interest) -> (Line, Port, Port) {
+    let (mut line, home, mut site) = Line::with_site(Some("streamed"));
+    let node = &mut line.nodes[A];
+    let mut commands = Vec::new();
+    site.set_interest(&node.shared, RawFilter::parse(b"s.>").unwrap(), interest, &mut commands);
+    for command in commands {
+        node.driver.apply(command);
+    }
+    node.driver.commit(line.now);
+    node.tenant("tenantA").set_session_store(StoreState::Open);
+    (line, home, site)
+}
+
+/// Returns the publishes that the session store of the site has got.
+fn queued(line: &Line) -> Vec<Request> {
+    let is_publish = |request: &Request| matches!(request.mqtt.as_deref(), Some(stored::Request::Publish(_)));
+    line.requests_at(A).into_iter().filter(is_publish).collect()
+}
+
+#[test]
+fn a_native_publish_is_acknowledged_after_the_commit_of_its_entries_also_in_a_cut() {
+    let (mut line, _home, mut site) = with_sessions(Interest::PERSISTENT_AT_PEER);
+    let mut client = line.client(A, "alice");
+    line.cut_region_a();
+    line.follow_for(2 * MISSED_MS_MAX);
+    for (number, answer, wanted) in [(1, QUEUED, vec![(1, 1)]), (2, FULL.as_bytes(), vec![])] {
+        let got = client.send(&mut line.nodes[A], &publish(Some(Class::Ctrl), Some(number), "s.a", "", b"order"));
+        assert_eq!(acks(&got), []);
+        let [request] = queued(&line).try_into().unwrap();
+        line.answer(A, &mut site, request, answer);
+        let got = client.read();
+        let is_refusal = |got: &Got| matches!(got, Got::Control(Control::Denied(denied)) if denied.id == number);
+        assert_eq!((got.iter().any(is_refusal), acks(&got)), (wanted.is_empty(), wanted));
+    }
+}
+
+#[test]
+fn a_home_that_is_silent_delays_a_local_message_only_briefly() {
+    let (mut line, _home, _site) = with_sessions(Interest::HERE);
+    let mut far = line.client(B, "far");
+    line.say(B, &mut far, subscribe(1, "local"));
+    let mut device = line.device(A, V5, &[]);
+    device.publish(&mut line.nodes[A], "local=0", 0, 0);
+    line.carry();
+
+    // Nothing is carried from here on, so the home's interest comes into doubt.
+    let node = &mut line.nodes[A];
+    for _ in 0..(INTEREST_RENEW_MS + INTEREST_RETRY_MS_MAX) / 500 {
+        node.now = node.now.plus_millis(500);
+        node.driver.follow(node.now);
+        node.driver.commit(node.now);
+    }
+    assert!(!node.tenant("tenantA").table().unsynced().is_empty());
+    assert_eq!(device.publish(&mut line.nodes[A], "local=1", 1, 1), NONE);
+    assert_eq!(device.publish(&mut line.nodes[A], "x/y=2", 1, 2), NONE);
+    line.nodes[A].now = line.nodes[A].now.plus_millis(MQTT_PATIENCE_MS_MAX);
+    assert_eq!(device.read(&mut line.nodes[A]), ["PUBACK #1"], "a stream of the home has the second topic");
+}
+
+#[test]
+fn a_publish_names_the_oldest_one_that_is_not_queued_yet() {
+    let (mut line, _home, mut site) = with_sessions(Interest::HERE);
+    let mut device = line.device(A, V5, &[]);
+    let follows_since = |request: &Request| match request.mqtt.as_deref() {
+        Some(stored::Request::Publish(publish)) => publish.follows_since,
+        _ => None,
+    };
+    let began = line.nodes[A].now;
+    device.publish(&mut line.nodes[A], "s/a=1", 1, 1);
+    device.publish(&mut line.nodes[A], "s/a=2", 1, 2);
+    let requests = queued(&line);
+    assert_eq!(requests.iter().map(follows_since).collect::<Vec<_>>(), [None, Some(began)]);
+    for request in requests {
+        line.answer(A, &mut site, request, QUEUED);
+    }
+    assert_eq!(line.got(&mut device), ["PUBACK #1", "PUBACK #2"]);
+    device.publish(&mut line.nodes[A], "s/a=3", 1, 3);
+    assert_eq!(queued(&line).iter().map(follows_since).collect::<Vec<_>>(), [None]);
+}
