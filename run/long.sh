@@ -24,7 +24,7 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              and in a tunnel (run/bench/links.sh --stay; 12 min, needs root)
   cuts       in a cut of five minutes, every copy is delivered or counted, with real brokers and in 20 random meshes (7 min)
   join       a fabric renews itself for five years of a fast clock, and 2,000 agents join in a minute without delaying another tenant
-             (run/tests/lifetimes_test.sh --years, run/tests/enrolment_test.sh in full, run/bench/join.sh; 30 min)
+             (run/tests/lifetimes_test.sh --years, run/tests/enrolment_test.sh in full, run/bench/join.sh and clients.sh; 30 min)
   firewall   sites join and work through tinyproxy, Squid and HAProxy, by satellite, and behind a firewall that drops UDP; errors name
              each obstacle (run/tests/firewall_test.sh in full; needs root)
   turns      a search for the input that makes one turn of a broker cost most finds none above 2 million instructions
@@ -149,7 +149,7 @@ release_scripts() {
 part_release() {
     local -x CHECK_BOUNDS=1
     local filters failed=0
-    prepare prlimit kill python node valgrind ip namespaces openssl curl jq faketime mosquitto || return 1
+    prepare prlimit kill python node valgrind ip namespaces openssl curl jq faketime mosquitto small_tls || return 1
     choose_lean_build
     if build_tests; then
         release_scripts || failed=1
@@ -206,6 +206,7 @@ part_join() {
     run/tests/enrolment_test.sh || failed=1
     run/tests/lifetimes_test.sh --years || failed=1
     run/bench/join.sh || failed=1
+    run/bench/clients.sh || failed=1
     return "$failed"
 }
 
@@ -265,7 +266,7 @@ part_sites() {
 part_mqtt() {
     local -x MESH_BIN=$MESH_BIN
     local failed=0
-    prepare python node openssl curl jq mosquitto || return 1
+    prepare python node openssl curl jq mosquitto small_tls || return 1
     run/tests/mqtt_test.sh --rounds 20 || failed=1
     run/tests/mqtt_test.sh --stored --rounds 20 || failed=1
     run/tests/memory_limit_test.sh --stored || failed=1

@@ -10,6 +10,7 @@ declare -A PACKAGES=(
     [systemd-analyze]=systemd [openssl]=openssl [python]='python3 python3-venv python3-pip' [node]='nodejs npm' [ip]=iproute2
     [chromium]=chromium [curl]=curl [jq]=jq [faketime]=faketime [postgres]=postgresql [pgbouncer]=pgbouncer
     [tinyproxy]=tinyproxy-bin [squid]=squid [haproxy]=haproxy [mosquitto]='mosquitto mosquitto-clients'
+    [small_tls]='gcc libc6-dev libbearssl-dev libmbedtls-dev libwolfssl-dev'
     [readelf]=binutils [dpkg-deb]=dpkg [podman]=podman [skopeo]=skopeo [dnsmasq]=dnsmasq-base
     [aarch64-linux-gnu-gcc]='gcc-aarch64-linux-gnu libc6-dev-arm64-cross' [qemu-aarch64]=qemu-user
     [x86_64-linux-gnu-gcc]='gcc-x86-64-linux-gnu libc6-dev-amd64-cross' [qemu-x86_64]=qemu-user
@@ -56,6 +57,7 @@ has_promtool() { "$REPO/tests/clients/install.sh" promtool; }
 has_postgres() { compgen -G '/usr/lib/postgresql/*/bin/initdb' || type -P initdb; }
 has_chromium() { type -P chromium || type -P chromium-browser || type -P google-chrome; }
 has_mosquitto() { type -P mosquitto && type -P mosquitto_pub; }
+has_small_tls() { cc -E -include bearssl.h -include mbedtls/ssl.h -include wolfssl/options.h - </dev/null; }
 has_namespaces() { ip netns add "glocal$$-probe" && ip netns del "glocal$$-probe"; }
 has_tun() { [ -w /dev/net/tun ]; }
 

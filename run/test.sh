@@ -96,7 +96,7 @@ start_if_possible() {
 }
 
 machine() {
-    local essential=(cargo rustfmt clippy cc make flock prlimit kill openssl) others=(git shellcheck systemd-analyze python node postgres pgbouncer curl jq faketime mosquitto)
+    local essential=(cargo rustfmt clippy cc make flock prlimit kill openssl) others=(git shellcheck systemd-analyze python node postgres pgbouncer curl jq faketime mosquitto small_tls)
     $QUICK || others+=(node_20 nats_server promtool chromium ip namespaces tun tinyproxy)
     set_up_machine "${essential[@]}" "${others[@]}"
     require "${essential[@]}"
@@ -179,7 +179,7 @@ declare -A NEEDS=(
     [page_test]='python node node_20 chromium promtool openssl curl jq faketime postgres'
     [on_call_test]='python jq'
     [security_foundation_test]='openssl jq' [sealed_messages_test]=jq [buckets_test]=python [sealed_test]='python jq mosquitto'
-    [http_test]='python curl jq' [released_names_test]='python openssl' [mqtt_test]='python node openssl mosquitto'
+    [http_test]='python curl jq' [released_names_test]='python openssl' [mqtt_test]='python node openssl mosquitto small_tls'
     [migrate_test]='python jq' [proxy_test]='python openssl jq' [atomic_test]=python [services_test]='python curl jq mosquitto'
     [interference_test]=python [mqtt_judge_test]='python node mosquitto'
 )

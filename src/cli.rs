@@ -14,6 +14,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 mod bench;
 mod bucket;
 mod check;
+mod clients;
 mod completions;
 mod connect;
 mod context;
@@ -22,6 +23,7 @@ mod cuts;
 mod demo;
 mod disconnect;
 mod edges;
+mod enrol;
 mod fabric;
 mod failure;
 mod fields;
@@ -118,6 +120,11 @@ enum Command {
     Stop(stop::Args),
     /// Renews the certificates of your contexts.
     Renew(renew::Args),
+    /// Enrols the devices of a list into a folder each, and renews them.
+    #[command(alias = "enroll")]
+    Enrol(enrol::Args),
+    /// Lists the enrolled clients, with the ends of their certificates.
+    Clients(clients::Args),
     /// Revokes the certificates of an agent or a broker.
     Revoke(revoke::Args),
     /// Runs a broker from its configuration.
@@ -227,6 +234,8 @@ fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
         Command::Start(args) => start::run(&args),
         Command::Stop(args) => stop::run(&args),
         Command::Renew(args) => renew::run(args),
+        Command::Enrol(args) => enrol::run(&args),
+        Command::Clients(args) => clients::run(&args),
         Command::Revoke(args) => revoke::run(args),
         Command::Run(args) => run::run(args),
         Command::Check(args) => check::run(args),
@@ -307,6 +316,8 @@ mod tests {
             "start",
             "stop",
             "renew",
+            "enrol",
+            "clients",
             "revoke",
             "pub",
             "sub",

@@ -9,7 +9,8 @@ usage() {
 usage: run/tests/mqtt_test.sh [--short] [--stored] [--sequences N] [--rounds N] [--only CHECK[,CHECK…]]
 
 Tests mosquitto_pub, mosquitto_sub, paho-mqtt, MQTT.js and a bridge of Mosquitto; devices beside NATS, HTTP, streams and rules; bad packets,
-TLS 1.2 and other tenants. It starts its own Mosquitto on a free port, and needs Debian's packages mosquitto and mosquitto-clients.
+TLS 1.2, small libraries of TLS, and other tenants. It starts its own Mosquitto on a free port. It needs a C compiler, and Debian's packages
+mosquitto, mosquitto-clients, libbearssl-dev, libmbedtls-dev and libwolfssl-dev.
 
   --sequences N   random sequences that must give the same packets as on Mosquitto (20)
   --rounds N      cuts and kills of the site, through which no acknowledged reading may be lost (3)
@@ -39,6 +40,8 @@ need_binary
 # Debian keeps the broker where the PATH of an ordinary user does not look.
 PATH=$PATH:/usr/sbin
 type -P mosquitto mosquitto_pub >/dev/null || die 'Mosquitto is missing' 'run/test.sh installs it, or: apt-get install mosquitto mosquitto-clients'
+cc -E -include bearssl.h -include mbedtls/ssl.h -include wolfssl/options.h - </dev/null >/dev/null 2>&1 ||
+    die 'a small library of TLS is missing' 'run/test.sh installs them, or: apt-get install gcc libbearssl-dev libmbedtls-dev libwolfssl-dev'
 "$REPO/tests/clients/install.sh" mqtt
 
 temporary_mesh mqtt

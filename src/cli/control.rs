@@ -84,6 +84,11 @@ pub(crate) struct Control {
 }
 
 impl ChangeArgs {
+    /// Returns the defaults for a directory.
+    pub(crate) fn at(site: SiteArgs) -> Self {
+        Self { site, ..Self::default() }
+    }
+
     /// Returns the controller, or a usage error if this machine has none.
     pub(crate) fn control(&self) -> anyhow::Result<Control> {
         let control = self.control_at(self.site.site()?)?;

@@ -24,7 +24,7 @@ mod caution;
 mod running;
 mod seal;
 mod show;
-mod sites;
+pub(super) mod sites;
 
 const EXAMPLES: &str = "\
 Examples, on the machine where 'glocal init' has run:

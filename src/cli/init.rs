@@ -13,7 +13,7 @@ use glocal_core::listener::Listener;
 use glocal_core::name::{HostPort, Label, NodeId, TenantId, check_host};
 use glocal_core::text::hex;
 use glocal_enroll::Token;
-use glocal_enroll::api::Purpose;
+use glocal_enroll::api::{Extras, Purpose};
 use glocal_fabric::Plan;
 use glocal_fabric::diff::join;
 use glocal_fabric::pki::{self, PublicKey};
@@ -357,7 +357,7 @@ fn first_context(control: &Control, keys: &Keys, plan: &Plan, node: &NodePlan) -
     let purpose = Purpose { broker: false, name: format!("{}/{place}", tenant.id) };
     let chain = control.site.as_owner(|| {
         control.decide(|issuer| {
-            let token: Token = issuer.create_token(purpose, 1, 60, None)?.token.parse()?;
+            let token: Token = issuer.create_token(purpose, 1, 60, Extras::default(), None)?.token.parse()?;
             Ok(issuer.enrol(&token.secret, place.region(), &key, "'glocal init'")?.1)
         })
     })?;

@@ -161,6 +161,9 @@ fn troubles(status: &Status) -> Vec<String> {
     lines.extend(stopped_copies(status.waiting_copies.as_deref().unwrap_or_default()));
     lines.extend_from_slice(&status.system_advice);
     lines.extend(status.device_advice.iter().take(REFUSALS_SHOWN).cloned());
+    for ending in status.ending_certificates.iter().take(REFUSALS_SHOWN) {
+        lines.push(format!("certificates of {} end soon: {}", ending.tenant, ending.text()));
+    }
     for refused in &status.bundle.refused {
         // A refused file that is tried again is in both lists.
         if !status.pending.contains(&refused.to_string()) {

@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use glocal_controller::issuer::Issuer;
 use glocal_core::limits::TOKEN_SECONDS_MAX;
 use glocal_core::name::NodeId;
-use glocal_enroll::api::{self, CreatedToken, NewToken, Purpose, TokenInfo};
+use glocal_enroll::api::{self, CreatedToken, Extras, NewToken, Purpose, TokenInfo};
 use glocal_enroll::{Chain, Controller, EnrollError, Token};
 use glocal_fabric::Plan;
 use glocal_fabric::apply::now;
@@ -22,13 +22,18 @@ use super::control::{ChangeArgs, Control, tenant_ids, with_tenant_id};
 use super::init::{PortArgs, host};
 use super::join::when_ready;
 use super::output::{self, Out, complain, counted, note};
+use super::site::SiteArgs;
 use super::{WithHint as _, usage};
+
+mod site;
 
 const EXAMPLES: &str = "\
 Examples:
   glocal token create --agent acme/plant/press-7                   valid once, for an hour
   glocal token create --agent 'acme/plant/press-*' --uses 200 --ttl 7d
   glocal token create --broker plant/b1 --host b1.example --tenants acme
+  glocal token create --broker plant/b1 --host b1.example --mqtt-port 8883 --site    a factory that stores without its link
+  glocal token create --agent acme/plant/meter-7 --days 730        a device that cannot renew by itself
   glocal token list
   glocal token delete 3f9a1c07be42
 
@@ -72,7 +77,7 @@ enum Command {
 #[command(group = clap::ArgGroup::new("holder").required(true))]
 struct CreateArgs {
     /// Name of the agent. A final '*' becomes random letters.
-    #[arg(long, value_name = "TENANT/REGION/NAME", group = "holder", conflicts_with_all = ["hosts", "tenants", "via", "port", "nats_port", "nats_ws_port", "http_port", "mqtt_port", "single_port"])]
+    #[arg(long, value_name = "TENANT/REGION/NAME", group = "holder", conflicts_with_all = ["hosts", "tenants", "via", "port", "nats_port", "nats_ws_port", "http_port", "mqtt_port", "single_port", "is_site", "site_name", "stream_bytes"])]
     agent: Option<String>,
     /// Name of the broker. A new region is added.
     #[arg(long, value_name = "REGION/NAME", group = "holder", value_parser = node_name)]
@@ -82,6 +87,9 @@ struct CreateArgs {
     /// Number of agents that can join with it.
     #[arg(long, value_name = "N", default_value_t = 1)]
     uses: u32,
+    /// Validity of the agent's certificate and of its renewals, up to the plan's leaf_days_max; leaf_days by default.
+    #[arg(long, value_name = "DAYS", conflicts_with = "broker", value_parser = super::units::long_life)]
+    days: Option<u32>,
     #[command(flatten)]
     common: Common,
 }
@@ -100,6 +108,8 @@ pub(crate) struct BrokerArgs {
     via: Option<NodeId>,
     #[command(flatten)]
     ports: PortArgs,
+    #[command(flatten)]
+    as_site: site::Args,
     /// Validity of the token, at most 30 days; a number alone means seconds.
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = validity)]
     ttl: Duration,
@@ -126,15 +136,35 @@ pub(crate) enum Actor {
 impl Common {
     /// Returns the operator on the controller's machine, unless flags name an agent.
     pub(crate) fn actor(&self) -> anyhow::Result<Actor> {
-        if self.connect.names_agent() {
-            return Ok(Actor::Administrator(Box::new(self.connect.options()?)));
+        Actor::choose(&self.change, &self.connect)
+    }
+}
+
+/// Flags of commands for the operator and administrators that do not change the bundle.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ActorArgs {
+    #[command(flatten)]
+    site: SiteArgs,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+impl ActorArgs {
+    /// Works as [`Common::actor`].
+    pub(crate) fn actor(&self) -> anyhow::Result<Actor> {
+        Actor::choose(&ChangeArgs::at(self.site.clone()), &self.connect)
+    }
+}
+
+impl Actor {
+    fn choose(change: &ChangeArgs, connect: &ConnectArgs) -> anyhow::Result<Self> {
+        if connect.names_agent() {
+            return Ok(Self::Administrator(Box::new(connect.options()?)));
         }
-        match self.change.control() {
-            Ok(control) => Ok(Actor::Operator(control)),
+        match change.control() {
+            Ok(control) => Ok(Self::Operator(control)),
             // Without a context, the missing controller is the more likely mistake.
-            Err(error) => {
-                self.connect.options().map(|options| Actor::Administrator(Box::new(options))).map_err(|_| error)
-            }
+            Err(error) => connect.options().map(|options| Self::Administrator(Box::new(options))).map_err(|_| error),
         }
     }
 }
@@ -158,7 +188,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 }
 
 /// Makes one call to the controller as an administrator.
-fn call<T>(
+pub(super) fn call<T>(
     options: &glocal_client::ConnectOptions,
     call: impl AsyncFn(&Controller) -> Result<T, EnrollError>,
 ) -> anyhow::Result<T> {
@@ -180,21 +210,27 @@ fn create(args: &CreateArgs) -> anyhow::Result<CreatedToken> {
         return control.site.as_owner(|| create_for_broker(&control, id, &args.of_broker, args.uses));
     }
     let agent = args.agent.clone().unwrap_or_default();
-    let uses = args.uses;
     let ttl_s = args.of_broker.ttl.as_secs();
-    match args.common.actor()? {
-        Actor::Administrator(options) => {
-            let request = NewToken { agent, uses, ttl_s };
-            let created = call(&options, async |controller| controller.post(api::TOKENS, &request).await)?;
-            if Chain::of(&options).is_ok_and(|chain| chain.ends().0 < now().0.saturating_add_unsigned(ttl_s)) {
-                complain("warning", "the token ends before its --ttl, together with your certificate");
-            }
-            Ok(created)
-        }
+    let actor = args.common.actor()?;
+    let created =
+        create_for_agent(&actor, NewToken { agent, uses: args.uses, ttl_s, days: args.days, chosen_names: false })?;
+    if let Actor::Administrator(options) = &actor
+        && Chain::of(options).is_ok_and(|chain| chain.ends().0 < now().0.saturating_add_unsigned(ttl_s))
+    {
+        complain("warning", "the token ends before its --ttl, together with your certificate");
+    }
+    Ok(created)
+}
+
+/// Makes a token for agents.
+pub(super) fn create_for_agent(actor: &Actor, request: NewToken) -> anyhow::Result<CreatedToken> {
+    match actor {
+        Actor::Administrator(options) => call(options, async |controller| controller.post(api::TOKENS, &request).await),
         Actor::Operator(control) => control.site.as_owner(|| {
             control.decide(|issuer| {
+                let NewToken { agent, uses, ttl_s, days, chosen_names } = request;
                 let purpose = Purpose { broker: false, name: with_tenant_id(issuer.plan, &agent)? };
-                Ok(issuer.create_token(purpose, uses, ttl_s, None)?)
+                Ok(issuer.create_token(purpose, uses, ttl_s, Extras { days, chosen_names }, None)?)
             })
         }),
     }
@@ -231,7 +267,8 @@ fn create_for_broker(control: &Control, id: &NodeId, args: &BrokerArgs, uses: u3
             };
             tenants.push(only.id.clone());
         }
-        Ok(draft.add_broker(&broker, &tenants, args.via.as_ref())?)
+        draft.add_broker(&broker, &tenants, args.via.as_ref())?;
+        args.as_site.add(control, draft, id, &tenants)
     })?;
     let no_token = || format!("{id} is in the plan, but no token was made");
     let spread = control.spread(&changed).with_context(no_token)?;
@@ -240,6 +277,7 @@ fn create_for_broker(control: &Control, id: &NodeId, args: &BrokerArgs, uses: u3
     }
     spread.require("then run the same command again, or run it now without --wait").with_context(no_token)?;
     tell_place(&before, &changed.plan, id);
+    args.as_site.tell(&changed.plan, id);
     if has_joined {
         complain(
             "warning",
@@ -255,7 +293,7 @@ fn create_for_broker(control: &Control, id: &NodeId, args: &BrokerArgs, uses: u3
                 &format!("token {0} for {id} is still open; 'glocal token delete {0}' ends it", open.id),
             );
         }
-        Ok(issuer.create_token(purpose, uses, args.ttl.as_secs(), None)?)
+        Ok(issuer.create_token(purpose, uses, args.ttl.as_secs(), Extras::default(), None)?)
     });
     created.with_context(no_token)
 }
@@ -335,14 +373,7 @@ fn delete(id: &str, common: &Common) -> anyhow::Result<ExitCode> {
     if id.is_empty() || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Err(usage("this is neither a token nor its id", "'glocal token list' shows the ids"));
     }
-    let info: TokenInfo = match common.actor()? {
-        Actor::Administrator(options) => {
-            call(&options, async |controller| controller.delete(&format!("{}/{id}", api::TOKENS)).await)?
-        }
-        Actor::Operator(control) => {
-            control.site.as_owner(|| control.decide(|issuer| Ok(issuer.delete_token(None, &id)?)))?
-        }
-    };
+    let info = end(&common.actor()?, &id)?;
     output::print(common.json, &serde_json::to_value(&info)?, |out| {
         out.line(&format!("token {id} for {} has ended", info.purpose.name))?;
         match info.enrolled.len() {
@@ -352,4 +383,16 @@ fn delete(id: &str, common: &Common) -> anyhow::Result<ExitCode> {
             }
         }
     })
+}
+
+/// Ends the token with this id.
+pub(super) fn end(actor: &Actor, id: &str) -> anyhow::Result<TokenInfo> {
+    match actor {
+        Actor::Administrator(options) => {
+            call(options, async |controller| controller.delete(&format!("{}/{id}", api::TOKENS)).await)
+        }
+        Actor::Operator(control) => {
+            control.site.as_owner(|| control.decide(|issuer| Ok(issuer.delete_token(None, id)?)))
+        }
+    }
 }

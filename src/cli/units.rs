@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use glocal_core::limits::VALIDITY_DAYS_MAX;
+use glocal_core::limits::{LONG_LIFE_DAYS_MAX, VALIDITY_DAYS_MAX};
 use glocal_fabric::plan::Away;
 use glocal_settings::units::{DAY, SECOND, parse_duration, parse_duration_in, parse_size, parse_time};
 use time::format_description::well_known::Rfc3339;
@@ -24,9 +24,18 @@ pub(crate) fn duration(text: &str, max: Duration) -> Result<Duration, String> {
 
 /// Parses the validity of a certificate or a bundle. A number alone means days.
 pub(crate) fn days(text: &str) -> Result<u32, String> {
-    let needed = format!("from 1 to {VALIDITY_DAYS_MAX} days are needed, such as 30, 30d or '2 weeks'");
+    days_up_to(text, VALIDITY_DAYS_MAX)
+}
+
+/// Parses the validity that a token gives. A number alone means days.
+pub(crate) fn long_life(text: &str) -> Result<u32, String> {
+    days_up_to(text, LONG_LIFE_DAYS_MAX)
+}
+
+fn days_up_to(text: &str, max: u32) -> Result<u32, String> {
+    let needed = format!("from 1 to {max} days are needed, such as 30, 30d or '2 weeks'");
     let days = parse_duration_in(text, DAY).map_err(|error| error.reason_or(&needed))?;
-    u32::try_from(days).ok().filter(|days| (1..=VALIDITY_DAYS_MAX).contains(days)).ok_or(needed)
+    u32::try_from(days).ok().filter(|days| (1..=max).contains(days)).ok_or(needed)
 }
 
 /// Parses the length of the longest cut. A number alone means days.

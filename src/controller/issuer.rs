@@ -3,6 +3,7 @@
 //! Only the public key comes from a request. Names come from a token or from the old certificate, and hosts from the plan. No
 //! certificate leaves that the bundle would refuse.
 
+mod clients;
 mod creators;
 mod enrol;
 mod lookup;
@@ -59,12 +60,12 @@ impl Issuer<'_> {
         Ok(all)
     }
 
-    /// Issues a first certificate for a key.
+    /// Issues a first certificate for a key. `days` is the life that its token gives.
     ///
     /// # Errors
     /// [`Refusal`].
-    pub fn issue(&self, holder: &Holder, key: &PublicKey) -> Result<Chain, Refusal> {
-        let request = self.request(holder)?;
+    pub fn issue(&self, holder: &Holder, key: &PublicKey, days: Option<u32>) -> Result<Chain, Refusal> {
+        let request = self.request(holder, days)?;
         let ca = self.authority(&request.region)?;
         let start = start_of_validity(Some(self.bundle), &request, self.now);
         self.sign(&ca, &request, key, start, self.plan.controller_address())
@@ -104,8 +105,9 @@ impl Issuer<'_> {
         // A revocation that is on its way to the controller covers all that start five minutes ago, and so this one, too.
         let start = issued.max(UnixTime(self.now.0 - BACKDATE_SECONDS));
         let controller = self.plan.renewed_controller_address(glocal_pki::controller::of(old).as_ref());
-        let chain = self.sign(&ca, &self.request(&holder)?, key, start, controller)?;
-        self.note(&chain);
+        let request = self.request(&holder, crate::directory::tokens::days(self.directory, key.id())?)?;
+        let chain = self.sign(&ca, &request, key, start, controller)?;
+        self.note(&chain, true);
         Ok((holder, chain))
     }
 
@@ -130,7 +132,7 @@ impl Issuer<'_> {
 
     /// Checks that the bundle would admit a new certificate of this holder.
     fn check(&self, holder: &Holder) -> Result<(), Refusal> {
-        let request = self.request(holder)?;
+        let request = self.request(holder, None)?;
         let is_broker = matches!(holder, Holder::Broker(_));
         let revoked = self.bundle.revoked_before(&request.tenant, &request.region, &request.agent, is_broker);
         if let Some(end) = revoked.filter(|end| *end > self.now) {
@@ -153,7 +155,8 @@ impl Issuer<'_> {
         self.admit(&leaf, key_id(&self.authority(&request.region)?)?)
     }
 
-    fn request(&self, holder: &Holder) -> Result<LeafRequest, Refusal> {
+    /// The plan's bound counts as it is now, so a lower one shortens each life from its next renewal on.
+    fn request(&self, holder: &Holder, days: Option<u32>) -> Result<LeafRequest, Refusal> {
         let (tenant, kind) = match holder {
             Holder::Agent(tenant, _) => (tenant.clone(), LeafKind::Agent),
             Holder::Broker(id) => {
@@ -168,7 +171,7 @@ impl Issuer<'_> {
             region: place.region().clone(),
             agent: place.agent().clone(),
             kind,
-            days: self.plan.leaf_days,
+            days: days.unwrap_or(0).min(self.plan.leaf_days_max).max(self.plan.leaf_days),
         })
     }
 

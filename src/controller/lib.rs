@@ -10,7 +10,7 @@
 //! | `names` | holders of certificates and tokens |
 //! | `edit` | changes of a plan that keep its comments |
 //! | `directory` | the files of the controller, and the apply of a change |
-//! | `issuer` | decisions about tokens, enrolments, renewals and lookups of agents |
+//! | `issuer` | decisions about tokens, enrolments, renewals, and lookups and lists of agents |
 //! | `server` | HTTP on `enroll_port` |
 //! | `upkeep` | the controller's own certificate and bundle, and its warnings |
 //! | `follower` | a broker's calls to its controller |

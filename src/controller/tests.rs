@@ -2,6 +2,7 @@
 
 mod certificates;
 mod changes;
+mod clients;
 mod lookups;
 mod rights;
 mod single_port;
@@ -11,7 +12,7 @@ mod stores;
 use glocal_core::access::bundle::Revocation;
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_core::time::UnixTime;
-use glocal_enroll::api::Purpose;
+use glocal_enroll::api::{Extras, Purpose};
 use glocal_enroll::{Chain, Token};
 use glocal_fabric::apply::now;
 use glocal_fabric::bundle::Revocations;
@@ -117,7 +118,11 @@ impl Fabric {
 
     fn token_by(&self, seconds: i64, name: &str, uses: u32, by: Option<Creator>) -> Result<Token, Refusal> {
         let purpose = Purpose { broker: name.matches('/').count() == 1, name: name.to_owned() };
-        Ok(self.after(seconds, |issuer| issuer.create_token(purpose, uses, 3_600, by))?.token.parse().unwrap())
+        Ok(self
+            .after(seconds, |issuer| issuer.create_token(purpose, uses, 3_600, Extras::default(), by))?
+            .token
+            .parse()
+            .unwrap())
     }
 
     /// Returns an administrator with a certificate of its region's CA.

@@ -19,6 +19,8 @@ pub const BROKERS: &str = "/glocal/v1/brokers";
 pub const AGENTS: &str = "/glocal/v1/agents";
 /// Route of the tokens of an administrator's tenant.
 pub const TOKENS: &str = "/glocal/v1/tokens";
+/// Route of the enrolled clients of an administrator's tenant.
+pub const CLIENTS: &str = "/glocal/v1/clients";
 /// Route of signed requests about a tenant's section.
 pub const TENANT: &str = "/glocal/v1/tenant";
 /// Route of the regions and the outdated brokers of an administrator's tenant. Its query is `version=<version of the bundle>`.
@@ -115,6 +117,36 @@ pub struct NewToken {
     pub uses: u32,
     /// Validity, in seconds.
     pub ttl_s: u64,
+    /// See [`Extras::days`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub days: Option<u32>,
+    /// See [`Extras::chosen_names`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub chosen_names: bool,
+}
+
+/// Terms that few tokens have.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Extras {
+    /// Validity of its certificates and of their renewals, in days, in place of the plan's `leaf_days`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub days: Option<u32>,
+    /// True if each use may choose the letters that replace the `*`, with its whole name at the end of the path.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub chosen_names: bool,
+}
+
+/// An entry in the answer of [`CLIENTS`]. It describes the certificate that the client has got last. Times have the form of RFC 3339.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientInfo {
+    /// `<tenant>/<region>/<name>`.
+    pub name: String,
+    /// `valid`, `ending`, `expired` or `revoked`.
+    pub state: String,
+    /// End of the certificate, or of its region's CA if that is sooner.
+    pub expires: String,
+    /// Time of the last renewal; `None` if there was none since the client has joined.
+    pub renewed: Option<String>,
 }
 
 /// A token without its secret.
@@ -135,6 +167,9 @@ pub struct TokenInfo {
     pub enrolled: Vec<String>,
     /// Administrator that has made it, `<region>/<name>`; `None` for the operator.
     pub by: Option<String>,
+    /// Its further terms.
+    #[serde(flatten)]
+    pub extras: Extras,
 }
 
 /// Answer to a [`NewToken`].

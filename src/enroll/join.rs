@@ -114,6 +114,17 @@ impl Applicant {
         let controller = Controller::of_token_as(&self.token, &options)?;
         Ok(Enrolled { chain, controller, renewer: Controller::of(&options)?, region: self.token.region.clone() })
     }
+
+    /// Uses a token with [chosen names](api::Extras::chosen_names) for the key of another machine.
+    ///
+    /// # Errors
+    /// [`EnrollError`].
+    #[doc(hidden)]
+    pub async fn enrol_as(&self, name: &Label, key_pem: &str) -> Result<Chain, EnrollError> {
+        // An older controller would ignore a query, and give a random name. It refuses this path.
+        let path = format!("{}/{name}", est::path(&self.token.region, est::ENROL));
+        certify(&self.controller, &path, key_pem.as_bytes()).await
+    }
 }
 
 /// Sends a certificate request for a key, and returns the chain of the answer.

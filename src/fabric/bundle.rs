@@ -53,6 +53,8 @@ pub enum BundleFileError {
 pub(crate) struct Issuers {
     /// Key of each region's CA.
     pub(crate) regions: BTreeMap<Label, KeyId>,
+    /// Certificate of each region's CA.
+    pub(crate) certificates: BTreeMap<Label, CertificateDer<'static>>,
     pub(crate) own: OwnCas,
 }
 
@@ -378,6 +380,11 @@ fn section(plan: &Plan, tenant: &TenantPlan, edges: Option<&Vec<&Label>>, keys: 
             |region: &Label| Some(IssuerEntry { key: *keys.regions.get(region)?, regions: vec![region.clone()] });
         section.issuers = tenant.regions.iter().filter_map(issuer).collect();
         section.issuers.sort_by(|x, y| x.regions.cmp(&y.regions));
+        if plan.has_devices(tenant) {
+            let regions: BTreeSet<_> = tenant.regions.iter().collect();
+            let with_ca = |region| Some((region, keys.certificates.get::<Label>(region)?.as_ref()));
+            section.set_region_cas(regions.into_iter().filter_map(with_ca));
+        }
     }
     keys.own.add_to(&mut section, tenant);
     if tenant.is_sealed() {

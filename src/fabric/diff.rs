@@ -117,6 +117,10 @@ fn extensions(lines: &mut Vec<String>, tenant: &str, before: &Section, after: &S
     changed(lines, &format!("{tenant}: sealed"), &sealing(before), &sealing(after));
     let mqtt = |section: &Section| section.mqtt().map_or_else(|| "in memory".to_owned(), |terms| terms.to_string());
     changed(lines, &format!("{tenant}: MQTT sessions"), &mqtt(before), &mqtt(after));
+    let region_cas = |section: &Section| -> BTreeMap<String, String> {
+        section.region_cas().map(|(region, der)| (region.to_owned(), glocal_pki::fingerprint(der).uid())).collect()
+    };
+    map(lines, &format!("{tenant}: CA certificate of region"), &region_cas(before), &region_cas(after));
     let excluded = |section: &Section| Vec::from_iter(section.excluded_brokers());
     set(lines, &format!("{tenant}: not served by"), &excluded(before), &excluded(after));
     let unknown = |section: &Section| -> BTreeMap<String, String> {

@@ -65,6 +65,8 @@ pub struct Plan {
     pub max_payload_bytes: u32,
     /// Validity of leaves, in days.
     pub leaf_days: u32,
+    /// Longest validity that a token can give to a client, in days. It is at least `leaf_days`.
+    pub leaf_days_max: u32,
     /// Validity of the bundle, in days.
     pub bundle_days: u32,
     /// Longest cut that both must outlast, if the operator has chosen one.

@@ -92,6 +92,8 @@ pub struct Config {
     pub http_allowed_origins: Vec<String>,
     /// `mqtt_tls12`: true if `mqtt_port` also accepts TLS 1.2.
     pub mqtt_tls12: bool,
+    /// `mqtt_tls12_without_ems`: true if TLS 1.2 there needs no extended master secret.
+    pub mqtt_tls12_without_ems: bool,
     /// `stream_ignore_replicas`: true if streams may ask for replicas that the embedded store does not make.
     pub stream_ignore_replicas: bool,
     /// `ops_listen`: metrics and health over HTTP; `None` if `off`.

@@ -7,6 +7,7 @@ pub mod dial_requests;
 pub mod duplicates;
 pub mod edge_status;
 pub(crate) mod effects;
+pub mod ending;
 pub mod enrolment;
 pub(crate) mod growth;
 pub mod later_incarnation;
@@ -27,6 +28,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use glocal_core::access::identity::Principal;
 use glocal_core::count::Counter;
+use glocal_core::keys::TenantKey;
 use glocal_core::quota::places::Places;
 use glocal_engine::driver::{Command, Outcome};
 use glocal_engine::session::advisory::Advisor;
@@ -102,6 +104,8 @@ pub struct Context {
     pub counters: Arc<NodeCounters>,
     /// MQTT sessions without a connection.
     pub parking: Arc<parking::Parking>,
+    /// Clients that have lately connected with a certificate that ends soon.
+    pub ending: Arc<ending::Ending>,
     /// File descriptors that are available to clients.
     pub descriptors: OwnDescriptors,
     /// Scheduler of turns for clients' connections.
@@ -197,6 +201,11 @@ impl Context {
             // The tenant has left the bundle, and its sessions are closed.
             None => self.control.apply(commands).await,
         }
+    }
+
+    /// Returns the clients whose certificates end soon: those of `one` tenant, or of all.
+    pub(crate) fn ending_certificates(&self, one: Option<TenantKey>) -> Vec<ending::EndingCertificates> {
+        self.ending.reports(&self.shared, one, self.clock.now(), crate::trust::unix_now())
     }
 
     /// Returns the current configuration.

@@ -111,6 +111,7 @@ impl Node {
             control,
             counters: Arc::new(NodeCounters::default()),
             parking: Arc::default(),
+            ending: Arc::default(),
             descriptors: OwnDescriptors::count(),
             turns: Turns::new(tokio::runtime::Handle::current().metrics().num_workers()),
             busy_polls: Arc::default(),

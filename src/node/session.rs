@@ -193,6 +193,7 @@ where
 
         let presence = presence?;
         turns::pay_as(&presence.tenant);
+        presence.note_certificate(self.machine.principal());
         self.presence_bytes = bytes;
         self.reading = Some(Reading::new(Arc::clone(presence.tenant.memory())));
         let account = Account::new(Arc::clone(&self.context.shared), Arc::clone(&presence.tenant));

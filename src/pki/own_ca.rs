@@ -12,7 +12,8 @@ use webpki::{ALL_VERIFICATION_ALGS, RawPublicKeyEntity, spki_for_anchor};
 
 use crate::{Anchor, Roots, Usage, VerifiedChain, sha256, verify};
 
-/// Verifies the chain of a client, leaf first. It must lead to one of `roots`, or to an own CA of the leaf's tenant.
+/// Verifies the chain of a client, leaf first. It must lead to one of `roots`, or to an own CA of the leaf's tenant. If the chain
+/// lacks a valid certificate of its region's CA, that in the tenant's section counts.
 ///
 /// # Errors
 /// Reason why no path leads to either, or why the names in the leaf are not valid.
@@ -22,11 +23,27 @@ pub fn verify_client(
     chain: &[CertificateDer<'_>],
     now: UnixTime,
 ) -> Result<VerifiedChain, Deny> {
-    verify(roots, chain, Usage::Client, now).or_else(|by_roots| match verify_by_own_ca(bundle, chain, now) {
+    let by_roots = verify(roots, chain, Usage::Client, now).or_else(|as_presented| {
+        let may_lack_ca = matches!(as_presented, Deny::CertUntrusted | Deny::CertExpired);
+        let completed = may_lack_ca.then(|| with_region_ca(bundle, chain)).flatten().ok_or(as_presented)?;
+        verify(roots, &completed, Usage::Client, now)
+    });
+    by_roots.or_else(|by_roots| match verify_by_own_ca(bundle, chain, now) {
         // The other reason may be more exact, such as an expired region CA.
         Err(Deny::CertUntrusted) => Err(by_roots),
         by_own_ca => by_own_ca,
     })
+}
+
+/// Returns the leaf with the CA of the region that it claims. Returns `None` if the bundle has no such CA, or if the chain has it.
+fn with_region_ca<'c>(bundle: &'c Bundle, chain: &'c [CertificateDer<'_>]) -> Option<[CertificateDer<'c>; 2]> {
+    let leaf = chain.first()?;
+    let claimed = leaf_name(leaf).ok()?;
+    let wanted = claimed.region?;
+    let section = bundle.section(claimed.tenant.as_str())?;
+    let (_, ca) = section.region_cas().find(|(region, _)| *region == wanted.as_str())?;
+    let is_new = chain.iter().all(|presented| presented.as_ref() != ca);
+    is_new.then(|| [leaf.as_ref().into(), ca.into()])
 }
 
 fn verify_by_own_ca(bundle: &Bundle, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<VerifiedChain, Deny> {

@@ -1,4 +1,4 @@
-//! MQTT 3.1.1 and 5 (OASIS), as a server reads and writes them.
+//! MQTT 3.1.1 and 5 (OASIS), as a server reads and writes them. MQTT 3.1 counts as 3.1.1 with a few exceptions.
 //!
 //! [`next_packet`] decodes the next packet in a receive buffer, and [`encode`] has the server's packets. [`names`] maps topics to
 //! names, and [`headers`] maps properties to headers.
@@ -29,6 +29,8 @@ use reader::Reader;
 pub struct Limits {
     /// Version of the client; `None` before `CONNECT`, which is then the only packet that is accepted.
     pub version: Option<Version>,
+    /// True if the client has connected with MQTT 3.1.
+    pub is_v31: bool,
     /// Maximum size of a payload, in bytes.
     pub payload_bytes_max: u32,
 }
@@ -84,7 +86,7 @@ pub fn next_packet<'b>(buffer: &'b [u8], limits: &Limits) -> Result<Next<'b>, Mq
 pub fn version_of(buffer: &[u8]) -> Option<Version> {
     let mut reader = Reader(buffer.strip_prefix(&[kind::CONNECT << 4])?);
     reader.length().ok()?;
-    decode::protocol(&mut reader).ok().map(|(version, _)| version)
+    decode::protocol(&mut reader).ok().map(|protocol| protocol.version)
 }
 
 #[cfg(test)]

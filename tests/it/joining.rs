@@ -6,6 +6,7 @@ mod away;
 mod clocks;
 mod est;
 mod machine;
+mod many_devices;
 mod operation;
 mod protocols;
 mod removals;

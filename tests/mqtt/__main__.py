@@ -14,12 +14,13 @@ import guards
 import neighbours
 import outage
 import programs
+import small_devices
 import stored
 from brokers import Fabric
 from mesh import PATIENCE_SECONDS
 
 # These checks run at the same time. The others change the fabric, or need it for themselves.
-TOGETHER = [*programs.ALL, *neighbours.ALL, *guards.ALL]
+TOGETHER = [*programs.ALL, *neighbours.ALL, *guards.ALL, *small_devices.ALL]
 
 
 async def check(function, *arguments, seconds=3 * PATIENCE_SECONDS):
@@ -45,6 +46,7 @@ async def main():
     fabric = Fabric()
     alone = {
         differential.like_mosquitto: [range(seed, seed + arguments.sequences)],
+        small_devices.small_libraries: [],
         guards.revocation: [],
         **{function: [] for function in stored.ALL},
         outage.cut_and_kill: [random.Random(seed), arguments.rounds],

@@ -34,9 +34,9 @@ class Broker(Store):
         super().__init__(name, domain)
         self.port = self.config["mqtt_port"]
 
-    async def start(self):
+    async def start(self, *variables):
         """Only the plant allows TLS 1.2."""
-        await super().start(f"GLOCAL_MQTT_TLS12={json.dumps(self.domain == 'plant')}")
+        await super().start(f"GLOCAL_MQTT_TLS12={json.dumps(self.domain == 'plant')}", *variables)
 
     async def open(self, level, agent="acme/press"):
         return await Device.open(self.port, tls_of(agent), level)

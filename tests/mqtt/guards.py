@@ -72,8 +72,8 @@ async def malformed_packets(fabric):
         require(all(answer.codes != (0,) for answer in device.answers), f"the broker accepts {data}")
         ended += 1
     old = await broker.open(4)
-    old.send(packet(packets.CONNECT, sized("MQIsdp") + b"\x03\x02\0\0" + sized("id")))
-    same((await old.answer(CONNACK)).codes, (1,), "the answer to MQTT 3.1")
+    old.send(packet(packets.CONNECT, sized("MQIsdp") + b"\x02\x02\0\0" + sized("id")))
+    same((await old.answer(CONNACK)).codes, (1,), "the answer to an unknown version")
 
     async def are_counted():
         return await broker.count("protocol_errors_total") >= before + ended

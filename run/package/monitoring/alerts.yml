@@ -131,6 +131,13 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }}, or a CA above it, ends in {{ $value | humanizeDuration }}"
           description: "'glocal status' says what to renew."
+      - alert: GlocalClientCertificatesEndSoon
+        expr: glocal_ending_certificate_clients > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} clients of {{ $labels.tenant }} at {{ $labels.instance }} use a certificate that ends soon"
+          description: "'glocal status --tenant {{ $labels.tenant }}' names them. 'glocal clients' shows which have renewed."
       - alert: GlocalBundleEndsSoon
         expr: glocal_bundle_expires_seconds - time() < 7 * 86400
         labels: { severity: warning }

@@ -66,17 +66,26 @@ pub(super) fn add(args: &Args) -> anyhow::Result<ExitCode> {
 
 fn new_site(tenant: Option<&TenantPlan>, args: &Args) -> anyhow::Result<NewSite> {
     let Args { stream_bytes, streams_max, consumers_max, .. } = *args;
-    let known = tenant.and_then(|tenant| tenant.site_at(&args.broker)).map(|site| &site.name);
-    let name = match args.name.as_ref().or(known) {
-        Some(name) => name.clone(),
-        None => site_name(args.broker.region().as_str())
-            .map_err(|error| usage(error.to_string(), "give the site a name with --as"))?,
-    };
+    let name = name_of(tenant, &args.broker, args.name.as_ref())?;
     Ok(NewSite { name, broker: args.broker.clone(), stream_bytes, streams_max, consumers_max })
 }
 
+/// Returns the `given` name of a site, or that which it has, or that of its broker's region.
+pub(crate) fn name_of(
+    tenant: Option<&TenantPlan>,
+    broker: &NodeId,
+    given: Option<&SiteName>,
+) -> anyhow::Result<SiteName> {
+    let known = tenant.and_then(|tenant| tenant.site_at(broker)).map(|site| &site.name);
+    match given.or(known) {
+        Some(name) => Ok(name.clone()),
+        None => site_name(broker.region().as_str())
+            .map_err(|error| usage(error.to_string(), "give the site a name with --as")),
+    }
+}
+
 /// Returns the broker and the quotas of a site, in words.
-pub(super) fn describe(Site { terms, .. }: &Site) -> String {
+pub(crate) fn describe(Site { terms, .. }: &Site) -> String {
     let size = show_size(terms.stream_bytes);
     format!("on {}, at most {size}, {} streams, {} consumers", terms.home, terms.streams_max, terms.consumers_max)
 }

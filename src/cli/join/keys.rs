@@ -22,9 +22,9 @@ use crate::cli::http_proxy::{PASSWORD_FILE, ProxyKeys, keep_password};
 use crate::cli::output::note;
 use crate::cli::{WithHint as _, owner, usage};
 
-const KEY: &str = "agent.key";
-const CERTIFICATE: &str = "agent.pem";
-const ROOT: &str = "root.pem";
+pub(crate) const KEY: &str = "agent.key";
+pub(crate) const CERTIFICATE: &str = "agent.pem";
+pub(crate) const ROOT: &str = "root.pem";
 const ORIGIN: &str = "origin.json";
 /// Folder for the files of agents that have joined again.
 const REPLACED: &str = ".replaced";
@@ -301,7 +301,8 @@ fn is_of_agent(dir: &Path, agent: &str) -> bool {
     chain_in(dir).is_ok_and(|known| agent_name(&known) == agent)
 }
 
-fn chain_in(dir: &Path) -> anyhow::Result<Chain> {
+/// Returns the certificate in the folder of an agent.
+pub(crate) fn chain_in(dir: &Path) -> anyhow::Result<Chain> {
     let file = dir.join(CERTIFICATE);
     Chain::new(read_certificates(&file)?)
         .with_context(|| format!("'{}' has no certificate of an agent", file.display()))

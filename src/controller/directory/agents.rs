@@ -1,22 +1,79 @@
 //! The newest certificates of each agent, in `recipients/<tenant>/<region>/<name>.pem`. Senders of sealed messages ask for them.
 //!
 //! A file has one leaf for each key. Revocations do not touch it: every lookup compares it with the bundle.
+//!
+//! The first line, `<joined or renewed> <time> <start> <end> <serial number>`, describes the first leaf, which the agent has got
+//! last. So a list of all agents decodes no certificate. Readers of PEM skip the line, and files of 0.6.0 lack it.
 
-use std::fs::DirEntry;
+use std::fs::{DirEntry, File};
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use glocal_core::access::identity::LeafName;
 use glocal_core::limits::{AGENT_KEYS_MAX, PEM_BYTES_MAX};
 use glocal_core::name::{Label, NodeId, TenantId};
+use glocal_core::text::{hex, parse_hex};
 use glocal_core::time::UnixTime;
 use glocal_enroll::Chain;
 use glocal_fabric::{FileError, Plan, files, pki};
 
-use super::{Directory, lock, write};
+use super::{Directory, lock, tokens, write};
 
 const RECIPIENTS: &str = "recipients";
 /// Least gain of validity for which a leaf is replaced, in seconds. An agent that renews in a loop must not keep the disk busy.
 const GAIN_SECONDS: i64 = 60;
+/// Room for the first line of a file, in bytes.
+const FIRST_LINE_BYTES: usize = 256;
+const JOINED: &str = "joined";
+const RENEWED: &str = "renewed";
+
+/// The certificate that an agent has got last.
+#[derive(Clone, Debug)]
+pub(crate) struct Latest {
+    /// False if a token has given it.
+    pub(crate) is_renewal: bool,
+    /// Time at which it was issued.
+    pub(crate) at: UnixTime,
+    pub(crate) not_before: UnixTime,
+    pub(crate) not_after: UnixTime,
+    pub(crate) serial: Vec<u8>,
+}
+
+impl Latest {
+    fn of(leaf: &LeafName, is_renewal: bool, at: UnixTime) -> Self {
+        Self { is_renewal, at, not_before: leaf.not_before, not_after: leaf.not_after, serial: leaf.serial.clone() }
+    }
+
+    fn line(&self) -> String {
+        let event = if self.is_renewal { RENEWED } else { JOINED };
+        format!("{event} {} {} {} {}\n", self.at.0, self.not_before.0, self.not_after.0, hex(&self.serial))
+    }
+
+    /// Reads the first line of a file. Returns `None` if that fails in any way.
+    fn read(path: &Path) -> Option<Self> {
+        let mut start = [0; FIRST_LINE_BYTES];
+        let length = File::open(path).ok()?.read(&mut start).ok()?;
+        let (line, _) = std::str::from_utf8(start.get(..length)?).ok()?.split_once('\n')?;
+        let mut words = line.split(' ');
+        let event = words.next().filter(|event| [JOINED, RENEWED].contains(event))?;
+        let mut time = || words.next()?.parse().ok().map(UnixTime);
+        let [at, not_before, not_after] = [time()?, time()?, time()?];
+        Some(Self { is_renewal: event == RENEWED, at, not_before, not_after, serial: parse_hex(words.next()?)? })
+    }
+}
+
+/// Returns the certificate that an agent has got last.
+pub(crate) fn latest(directory: &Directory, tenant: &TenantId, agent: &NodeId) -> Result<Option<Latest>, FileError> {
+    let path = path(directory, tenant, agent);
+    if let Some(latest) = Latest::read(&path) {
+        return Ok(Some(latest));
+    }
+    let Some(leaf) = read(&path)?.into_iter().next() else { return Ok(None) };
+    let name = leaf.name();
+    let first = leaf.key().and_then(|key| tokens::first_leaf(directory, key));
+    let is_renewal = first.is_some_and(|first| first.serial != name.serial);
+    Ok(Some(Latest::of(name, is_renewal, UnixTime(name.not_before.0 + pki::BACKDATE_SECONDS))))
+}
 
 /// Returns the leaves of an agent, without their CAs: those that it has got here, and the one that a plan has made.
 pub(crate) fn leaves(directory: &Directory, tenant: &TenantId, agent: &NodeId) -> Result<Vec<Chain>, FileError> {
@@ -25,7 +82,14 @@ pub(crate) fn leaves(directory: &Directory, tenant: &TenantId, agent: &NodeId) -
 }
 
 /// Notes a certificate. If the agent has too many keys, the one whose certificate ends first is left out.
-pub(crate) fn note(directory: &Directory, tenant: &TenantId, agent: &NodeId, new: &Chain) -> Result<(), FileError> {
+pub(crate) fn note(
+    directory: &Directory,
+    tenant: &TenantId,
+    agent: &NodeId,
+    new: &Chain,
+    is_renewal: bool,
+    now: UnixTime,
+) -> Result<(), FileError> {
     let _turn = lock(&directory.path(RECIPIENTS), ".lock")?;
     let path = path(directory, tenant, agent);
     // A damaged file is replaced, so a renewal repairs it.
@@ -35,13 +99,17 @@ pub(crate) fn note(directory: &Directory, tenant: &TenantId, agent: &NodeId, new
         new.name().not_after.0 - old.name().not_after.0 < GAIN_SECONDS
             && old.name().not_before.0 - new.name().not_before.0 < GAIN_SECONDS
     };
-    if leaves.iter().any(|old| old.key() == new.key() && is_as_good(old)) {
+    // The list of agents must show the first renewal, and one that has shortened the life.
+    let is_listed = |latest: Latest| latest.is_renewal && latest.not_after.0 - new.name().not_after.0 < GAIN_SECONDS;
+    let is_news = is_renewal && !Latest::read(&path).is_some_and(is_listed);
+    if !is_news && leaves.iter().any(|old| old.key() == new.key() && is_as_good(old)) {
         return Ok(());
     }
     leaves.retain(|old| old.key() != new.key());
     leaves.sort_by_key(|old| std::cmp::Reverse(old.name().not_after));
     leaves.truncate(AGENT_KEYS_MAX - 1);
-    let text: String = std::iter::once(new).chain(&leaves).map(Chain::leaf_to_pem).collect();
+    let mut text = Latest::of(new.name(), is_renewal, now).line();
+    text.extend(std::iter::once(new).chain(&leaves).map(Chain::leaf_to_pem));
     write(&path, text.as_bytes())
 }
 
@@ -70,7 +138,7 @@ pub fn short_lived(directory: &Directory, plan: &Plan, now: UnixTime) -> Result<
 }
 
 /// Returns the agents of a region that have a file.
-fn noted(directory: &Directory, tenant: &TenantId, region: &Label) -> Vec<NodeId> {
+pub(crate) fn noted(directory: &Directory, tenant: &TenantId, region: &Label) -> Vec<NodeId> {
     let entries = std::fs::read_dir(directory.path(format!("{RECIPIENTS}/{tenant}/{region}")));
     let agent = |entry: DirEntry| Label::parse(entry.file_name().to_str()?.strip_suffix(".pem")?).ok();
     entries.into_iter().flatten().flatten().filter_map(agent).map(|name| NodeId::new(region.clone(), name)).collect()

@@ -1,7 +1,8 @@
 //! Records of tokens, in `tokens/<SHA-256 of the secret>/`. The secret itself is never stored.
 //!
 //! `token.json` has the terms. Each use is one file, `<key id>.use`, with its certificate. It appears atomically, so a token is
-//! used exactly if its certificate exists. `issued/<key id>.pem` then marks the key for all other tokens.
+//! used exactly if its certificate exists. `issued/<key id>.pem` then marks the key for all other tokens. If the token gives its own
+//! life, `issued/<key id>.days` keeps this for renewals, also after the record has gone.
 //!
 //! Two empty files mark the end of a token. `used` saves counting the uses, and may be missing. `ended` says that its administrator
 //! has lost its rights, so that the token does not come back with them.
@@ -10,12 +11,12 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use glocal_core::access::identity::{KeyId, leaf_name};
+use glocal_core::access::identity::{KeyId, LeafName, leaf_name};
 use glocal_core::format;
 use glocal_core::limits::PEM_BYTES_MAX;
 use glocal_core::text::hex;
 use glocal_core::time::UnixTime;
-use glocal_enroll::api::Purpose;
+use glocal_enroll::api::{Extras, Purpose};
 use glocal_fabric::FileError;
 use glocal_fabric::files;
 use glocal_fabric::issue::read_certificates;
@@ -28,6 +29,7 @@ use super::{Directory, lock, write};
 const TOKENS: &str = "tokens";
 const TERMS: &str = "token.json";
 const USE: &str = "use";
+const DAYS: &str = "days";
 const USED: &str = "used";
 const ENDED: &str = "ended";
 
@@ -45,6 +47,9 @@ pub struct Terms {
     pub expires: i64,
     /// Administrator that has made it; `None` for the operator.
     pub by: Option<Creator>,
+    /// Further terms. A release that does not know them gives the usual life and random names.
+    #[serde(flatten)]
+    pub extras: Extras,
 }
 
 /// The certificate with which an administrator has made a token. Its revocation ends the token.
@@ -151,9 +156,24 @@ pub fn issued_names(directory: &Directory) -> Result<Vec<String>, FileError> {
     Ok(entries(&directory.path("issued"))?.iter().filter_map(name).collect())
 }
 
+/// Returns the names and dates in the certificate that a token has given to a key.
+pub(super) fn first_leaf(directory: &Directory, key: KeyId) -> Option<LeafName> {
+    leaf_name(read_certificates(&issued_path(directory, key)).ok()?.first()?).ok()
+}
+
 /// Marks a key as certified, unless it is.
 pub(crate) fn mark_issued(directory: &Directory, key: KeyId, certificate: &str) -> Result<(), FileError> {
     if is_issued(directory, key) { Ok(()) } else { write(&issued_path(directory, key), certificate.as_bytes()) }
+}
+
+/// Stores the life that a token has given to the certificates of a key.
+pub(crate) fn set_days(directory: &Directory, key: KeyId, days: u32) -> Result<(), FileError> {
+    store(&issued_path(directory, key).with_extension(DAYS), &days)
+}
+
+/// Returns the life of [`set_days`].
+pub(crate) fn days(directory: &Directory, key: KeyId) -> Result<Option<u32>, FileError> {
+    read(&issued_path(directory, key).with_extension(DAYS))
 }
 
 fn issued_path(directory: &Directory, key: KeyId) -> PathBuf {

@@ -8,8 +8,8 @@ use glocal_fabric::pki::{self, PkiError, PublicKey};
 
 use super::tokens::State;
 use super::{Issuer, Refusal, key_id};
-use crate::directory::tokens::{self, Record, Use};
-use crate::names::holder_of;
+use crate::directory::tokens::{self, Record, Terms, Use};
+use crate::names::{Holder, holder_of};
 
 impl Issuer<'_> {
     /// Returns the purpose of a token, even if it is used up: its key may ask again.
@@ -50,26 +50,48 @@ impl Issuer<'_> {
         key: &PublicKey,
         from: &str,
     ) -> Result<(String, Chain), Refusal> {
+        self.enrol_as(secret, region, key, from, None)
+    }
+
+    /// Works as [`Self::enrol`]. `chosen` is the name that the sender wants, which only a token with chosen names allows.
+    pub(crate) fn enrol_as(
+        &self,
+        secret: &Secret,
+        region: &Label,
+        key: &PublicKey,
+        from: &str,
+        chosen: Option<&Label>,
+    ) -> Result<(String, Chain), Refusal> {
         // Without an open token, nobody makes others wait for the lock.
         self.screen(secret, key)?;
         let _turn = tokens::turn(self.directory)?;
         let record = self.record(secret)?;
         let used = match record.use_by(key.id())? {
             Some(used) => used,
-            None => self.first_use(&record, region, key, from)?,
+            None => self.first_use(&record, region, key, from, chosen)?,
         };
         tokens::mark_issued(self.directory, key.id(), &used.certificate)?;
+        if let Some(days) = record.terms.extras.days {
+            tokens::set_days(self.directory, key.id(), days)?;
+        }
 
         let chain = Chain::new(pki::certificates(used.certificate.as_bytes())?).ok_or(PkiError::Malformed)?;
         let issuer = key_id(&self.authority(region)?)?;
         // An old use may have been revoked since. If it has only expired, its holder can renew it.
         let name = glocal_core::access::identity::LeafName { not_after: self.now, ..chain.name().clone() };
         self.admit(&name, issuer)?;
-        self.note(&chain);
+        self.note(&chain, false);
         Ok((used.name, chain))
     }
 
-    fn first_use(&self, record: &Record, region: &Label, key: &PublicKey, from: &str) -> Result<Use, Refusal> {
+    fn first_use(
+        &self,
+        record: &Record,
+        region: &Label,
+        key: &PublicKey,
+        from: &str,
+        chosen: Option<&Label>,
+    ) -> Result<Use, Refusal> {
         let forbidden = |text: String| Err(Refusal::Forbidden(text));
         let uses = record.terms.uses as usize;
         let count = record.count()?;
@@ -81,17 +103,42 @@ impl Issuer<'_> {
         if tokens::is_issued(self.directory, key.id()) {
             return forbidden("this key was certified under another token; make a new key".to_owned());
         }
-        let holder = holder_of(&record.terms.purpose).map_err(Refusal::Invalid)?;
+        let holder = match chosen {
+            Some(name) => self.chosen_holder(&record.terms, name)?,
+            None => holder_of(&record.terms.purpose).map_err(Refusal::Invalid)?,
+        };
         if holder.place().region() != region {
             return forbidden(format!("the token is for region '{}'", holder.place().region()));
         }
-        let chain = self.issue(&holder, key)?;
+        let chain = self.issue(&holder, key, record.terms.extras.days)?;
         let used = Use { name: holder.to_string(), at: self.now.0, from: from.to_owned(), certificate: chain.to_pem() };
         record.add_use(key.id(), &used)?;
         if uses > 1 && count + 1 >= uses {
             record.mark_used();
         }
         Ok(used)
+    }
+
+    /// Checks a name as the creation and the state of a token for this one name would.
+    fn chosen_holder(&self, terms: &Terms, name: &Label) -> Result<Holder, Refusal> {
+        let forbidden = |text: String| Err(Refusal::Forbidden(text));
+        let pattern = &terms.purpose.name;
+        let parts = pattern.strip_suffix('*').and_then(|stem| stem.rsplit_once('/'));
+        let allowed = parts.filter(|(_, prefix)| terms.extras.chosen_names && name.as_str().starts_with(prefix));
+        let Some((place, _)) = allowed else {
+            return forbidden(format!("this token for {pattern} does not let you choose the name '{name}'"));
+        };
+        let holder = Holder::agent(&format!("{place}/{name}")).map_err(Refusal::Invalid)?;
+        if let Holder::Agent(tenant, place) = &holder {
+            if self.is_administrator(tenant, place) {
+                return forbidden(format!("{holder} is an administrator, and needs a token of its own"));
+            }
+            let revoked = self.bundle.revoked_before(tenant, place.region(), name, false);
+            if revoked.is_some_and(|before| terms.created < before.0) {
+                return forbidden(format!("{holder} was revoked after the token was made; ask for a new one"));
+            }
+        }
+        Ok(holder)
     }
 
     fn require_open(&self, record: &Record, count: usize) -> Result<(), Refusal> {

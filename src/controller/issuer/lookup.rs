@@ -45,12 +45,14 @@ impl Issuer<'_> {
     }
 
     /// Notes an agent's certificate for lookups. A full disk must not keep an agent from its renewal, so a failure is only logged.
-    pub(super) fn note(&self, chain: &Chain) {
+    pub(super) fn note(&self, chain: &Chain, is_renewal: bool) {
         let name = chain.name();
         let (Some(region), Some(agent), None) = (&name.region, &name.agent, &name.node) else { return };
         let agent = NodeId::new(region.clone(), agent.clone());
-        if let Err(error) = agents::note(self.directory, &name.tenant, &agent, chain) {
-            tracing::warn!("senders of sealed messages may not find {agent} until its next renewal: {error}");
+        if let Err(error) = agents::note(self.directory, &name.tenant, &agent, chain, is_renewal, self.now) {
+            tracing::warn!(
+                "'glocal clients' and senders of sealed messages may not find {agent} until its next renewal: {error}"
+            );
         }
     }
 }

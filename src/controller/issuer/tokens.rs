@@ -7,8 +7,9 @@ use glocal_core::limits::{
 };
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
-use glocal_enroll::api::{CreatedToken, Purpose, TokenInfo};
+use glocal_enroll::api::{CreatedToken, Extras, Purpose, TokenInfo};
 use glocal_enroll::{Secret, Token};
+use glocal_fabric::Plan;
 use glocal_fabric::diff::some;
 use glocal_fabric::inspect::date;
 use glocal_fabric::issue::read_certificates;
@@ -60,9 +61,11 @@ impl Issuer<'_> {
         purpose: Purpose,
         uses: u32,
         ttl_s: u64,
+        extras: Extras,
         by: Option<Creator>,
     ) -> Result<CreatedToken, Refusal> {
         Self::check_terms(&purpose, uses, ttl_s)?;
+        self.check_extras(&purpose, extras)?;
         let holder = holder_of(&purpose).map_err(Refusal::Invalid)?;
         self.check_region(&holder, by.is_none())?;
         self.check(&holder)?;
@@ -77,7 +80,7 @@ impl Issuer<'_> {
         }
         let secret = Secret(pki::random()?);
         let token = self.token(&holder, secret)?;
-        let terms = Terms { purpose, uses, created: self.now.0, expires, by };
+        let terms = Terms { purpose, uses, created: self.now.0, expires, by, extras };
         let record = tokens::create(self.directory, secret.digest(), terms)?;
         Ok(CreatedToken { token: token.to_string(), info: self.info(&record, &removed)? })
     }
@@ -157,6 +160,26 @@ impl Issuer<'_> {
         Ok(!self.has_rights(tenant, by) || self.is_administrator(tenant, place))
     }
 
+    fn check_extras(&self, purpose: &Purpose, extras: Extras) -> Result<(), Refusal> {
+        let Plan { leaf_days, leaf_days_max, .. } = *self.plan;
+        if purpose.broker && extras != Extras::default() {
+            return Err(Refusal::Invalid("a broker has one name, and renews by itself".to_owned()));
+        }
+        if extras.chosen_names && !purpose.name.ends_with('*') {
+            return Err(Refusal::Invalid("chosen names need a name that ends with '*'".to_owned()));
+        }
+        match extras.days {
+            Some(days) if days < leaf_days => {
+                Err(Refusal::Invalid(format!("certificates of this fabric last at least {leaf_days} days, not {days}")))
+            }
+            Some(days) if days > leaf_days_max => Err(Refusal::Forbidden(format!(
+                "certificates of this fabric last at most {leaf_days_max} days; the operator allows more with the line \
+                 'leaf_days_max = {days}' at the top of plan.toml, and 'glocal fabric apply'"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// Refuses an agent outside of its tenant's regions. An administrator does not learn which other regions exist.
     fn check_region(&self, holder: &Holder, is_operator: bool) -> Result<(), Refusal> {
         let Holder::Agent(id, place) = holder else { return Ok(()) };
@@ -221,6 +244,7 @@ impl Issuer<'_> {
             uses: record.terms.uses,
             enrolled: record.uses()?.into_iter().map(|used| used.name).collect(),
             by: record.terms.by.as_ref().map(|by| by.name.clone()),
+            extras: record.terms.extras,
         })
     }
 }

@@ -10,7 +10,7 @@ use glocal_core::limits::{
     ENROLL_REQUEST_BYTES_MAX, TENANT_PART_BYTES_MAX, TENANT_REQUEST_BYTES_MAX, TENANT_REQUEST_PAUSE_MS,
 };
 use glocal_core::name::{NodeId, TenantId};
-use glocal_enroll::api::{NewToken, Purpose, Reach};
+use glocal_enroll::api::{Extras, NewToken, Purpose, Reach};
 use glocal_fabric::plan::NodePlan;
 use glocal_node::reload::answer_administrator;
 use glocal_node::trust::unix_now;
@@ -75,10 +75,17 @@ pub(super) async fn list_tokens(call: Call) -> Result<Response, Refusal> {
     Ok(json(&list.await?))
 }
 
+pub(super) async fn list_clients(call: Call) -> Result<Response, Refusal> {
+    let tenant = Administrator::of(&call).await?.tenant;
+    // The answer can have megabytes, so the thread of the port must not encode it.
+    let queue = Queue::Tokens(tenant.clone());
+    call.controller.decide_in(queue, move |issuer| Ok(json(&issuer.clients(Some(&tenant))?))).await
+}
+
 pub(super) async fn create_token(mut call: Call) -> Result<Response, Refusal> {
     let body = call.body(ENROLL_REQUEST_BYTES_MAX).await?;
     let Administrator { tenant, creator, .. } = Administrator::of(&call).await?;
-    let NewToken { agent, uses, ttl_s } =
+    let NewToken { agent, uses, ttl_s, days, chosen_names } =
         serde_json::from_slice(&body).map_err(|error| Refusal::Invalid(error.to_string()))?;
     // This comes before any other check, so that the answer says nothing about other tenants.
     if !agent.starts_with(&format!("{tenant}/")) {
@@ -86,9 +93,11 @@ pub(super) async fn create_token(mut call: Call) -> Result<Response, Refusal> {
     }
     call.controller.require_settled()?;
     let purpose = Purpose { broker: false, name: agent };
+    let extras = Extras { days, chosen_names };
     let queue = Queue::Tokens(tenant);
-    let create =
-        call.controller.decide_in(queue, move |issuer| issuer.create_token(purpose, uses, ttl_s, Some(creator)));
+    let create = call
+        .controller
+        .decide_in(queue, move |issuer| issuer.create_token(purpose, uses, ttl_s, extras, Some(creator)));
     let created = create.await?;
     let info = &created.info;
     tracing::info!(token = info.id, by = info.by, "an administrator has made a token for {}", info.purpose.name);

@@ -6,6 +6,7 @@ use glocal_core::name::Label;
 use glocal_core::time::Time;
 use glocal_enroll::est;
 use glocal_fabric::pki::PublicKey;
+use glocal_fabric::plan::label_name;
 use hyper::Method;
 use hyper::header::HeaderValue;
 use rustls_pki_types::CertificateDer;
@@ -52,11 +53,13 @@ fn unknown_route() -> Refusal {
 
 /// Answers with whole chains, because released joiners save an answer as it comes.
 async fn of_region(call: Call, region: Label, operation: &str) -> Result<Response, Refusal> {
+    let chosen = operation.strip_prefix(est::ENROL).and_then(|rest| rest.strip_prefix('/'));
     let certificates = match (call.request.method().clone(), operation) {
+        (Method::POST, _) if chosen.is_some() => enrol(call, Some(region), chosen).await?,
         (Method::GET, est::CA_CERTIFICATES) => {
             call.controller.decide_in(Queue::Strangers, move |issuer| issuer.authorities(&region)).await?
         }
-        (Method::POST, est::ENROL) => enrol(call, Some(region)).await?,
+        (Method::POST, est::ENROL) => enrol(call, Some(region), None).await?,
         (Method::POST, est::RENEW) => renew(call, Some(region)).await?,
         _ => return Err(unknown_route()),
     };
@@ -69,7 +72,7 @@ async fn of_fabric(call: Call, operation: &str) -> Result<Response, Refusal> {
         |chain: Vec<CertificateDer<'static>>| Bytes::from(est::encode_certificates(chain.get(..1).unwrap_or_default()));
     let body = match (call.request.method().clone(), operation) {
         (Method::GET, est::CA_CERTIFICATES) => all_authorities(&call).await?,
-        (Method::POST, est::ENROL) => leaf(enrol(call, None).await?),
+        (Method::POST, est::ENROL) => leaf(enrol(call, None, None).await?),
         (Method::POST, est::RENEW) => leaf(renew(call, None).await?),
         _ => return Err(unknown_route()),
     };
@@ -93,11 +96,17 @@ async fn all_authorities(call: &Call) -> Result<Bytes, Refusal> {
     Ok(body)
 }
 
-/// Without a region, that of the token counts.
-async fn enrol(mut call: Call, region: Option<Label>) -> Result<Vec<CertificateDer<'static>>, Refusal> {
+/// Without a region, that of the token counts. `chosen` is the name that the sender wants.
+async fn enrol(
+    mut call: Call,
+    region: Option<Label>,
+    chosen: Option<&str>,
+) -> Result<Vec<CertificateDer<'static>>, Refusal> {
     let key = requested_key(&mut call).await;
     let secret = call.secret()?;
     let key = key?;
+    let chosen = chosen.map(label_name).transpose();
+    let chosen = chosen.map_err(|error| Refusal::Invalid(error.to_string()))?;
     call.controller.require_settled()?;
     let remote = call.peer.remote;
     let from = remote.ip().to_string();
@@ -107,7 +116,7 @@ async fn enrol(mut call: Call, region: Option<Label>) -> Result<Vec<CertificateD
         .controller
         .decide_in(Queue::Enrolments(owner), move |issuer| {
             let region = region.map_or_else(|| region_of(&issuer.purpose(&secret)?), Ok)?;
-            issuer.enrol(&secret, &region, &key, &from)
+            issuer.enrol_as(&secret, &region, &key, &from, chosen.as_ref())
         })
         .await?;
     call.controller.context.enrolment.enrolled.add(1);

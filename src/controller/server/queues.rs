@@ -31,7 +31,7 @@ pub(super) enum Queue {
     Administrator(TenantId, NodeId),
     /// The pauses that limit the rate of a tenant's administrators.
     Pauses(TenantId),
-    /// Work on a tenant's records of tokens.
+    /// Work on a tenant's records of tokens, and its list of clients.
     Tokens(TenantId),
 }
 

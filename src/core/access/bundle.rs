@@ -20,6 +20,7 @@ mod holding;
 mod home;
 mod mqtt;
 mod older;
+mod region_cas;
 mod resign;
 mod revocations;
 mod rules;

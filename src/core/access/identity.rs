@@ -6,6 +6,7 @@
 
 use std::fmt;
 
+use crate::limits::ENDING_SECONDS_MAX;
 use crate::name::{Label, NodeId, TenantId};
 use crate::text::{Hex, hex};
 use crate::time::UnixTime;
@@ -48,6 +49,14 @@ macro_rules! hex_impls {
     )*};
 }
 hex_impls!(KeyId, Fingerprint);
+
+/// Returns true in the last quarter of a certificate's life, but at most [`ENDING_SECONDS_MAX`] before its end. A client that renews
+/// by itself has a new certificate by then.
+#[must_use]
+pub fn ends_soon(not_before: UnixTime, not_after: UnixTime, now: UnixTime) -> bool {
+    let quarter = not_after.0.saturating_sub(not_before.0) / 4;
+    not_after.0.saturating_sub(now.0) < quarter.min(ENDING_SECONDS_MAX)
+}
 
 /// Role of a principal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -207,6 +216,12 @@ impl Principal {
     /// Returns the time at which the leaf expires.
     pub const fn not_after(&self) -> Option<UnixTime> {
         self.not_after
+    }
+
+    /// Returns the expiry, if the certificate [ends soon](ends_soon).
+    pub fn ending(&self, now: UnixTime) -> Option<UnixTime> {
+        let not_after = self.not_after?;
+        ends_soon(self.not_before?, not_after, now).then_some(not_after)
     }
 
     /// Returns true if both are equal except for their expiry, which moves when the certificate of a CA is renewed.

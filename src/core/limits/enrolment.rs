@@ -50,3 +50,15 @@ pub const AGENT_KEYS_MAX: usize = 8;
 pub const ADDRESS_BOOK_SECONDS: i64 = 300;
 /// Maximum number of these answers that a sender keeps. For further names it asks each time.
 pub const ADDRESS_BOOK_NAMES_MAX: usize = 16_384;
+/// Longest life of a client's certificate that a plan can allow, in days. A region CA lasts one day more.
+pub const LONG_LIFE_DAYS_MAX: u32 = 1_825;
+/// Longest time before its end in which a client's certificate counts as ending, in seconds.
+pub const ENDING_SECONDS_MAX: i64 = 60 * 86_400;
+/// Time for which a broker remembers a client that has connected with an ending certificate, in seconds. Many devices connect once a day.
+pub const ENDING_MEMORY_SECONDS: u64 = 25 * 3_600;
+/// Maximum number of these clients that a broker remembers for one tenant. Those with an open connection count in any case.
+pub const ENDING_REMEMBERED_MAX: usize = 1_024;
+/// Maximum number of these clients that a report names for one tenant.
+pub const ENDING_NAMES_MAX: usize = 20;
+/// Largest file with the names of devices, in bytes: 100,000 rows of a spreadsheet.
+pub const NAME_LIST_BYTES_MAX: usize = 32 * 1024 * 1024;

@@ -28,6 +28,7 @@ use bytes::BytesMut;
 use glocal_core::access::identity::Principal;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
+use glocal_core::limits::MQTT_HANDSHAKE_MS_MAX;
 use glocal_core::name::Class;
 use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::work::Work;
@@ -224,6 +225,10 @@ impl Machine for MqttSession {
             tenant.counters().class(Class::Live).dropped(DropReason::TooLarge, 1);
         }
         used
+    }
+
+    fn handshake_timeout_ms(&self) -> u64 {
+        MQTT_HANDSHAKE_MS_MAX
     }
 
     /// A device has no pulls.

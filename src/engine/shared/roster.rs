@@ -174,6 +174,16 @@ impl Roster {
             .is_some_and(|members| members.lock().open.values().any(|entry| is_wanted(entry.handle.principal())))
     }
 
+    /// Returns the wanted principals of a tenant's connections, one for each. A parked session has no connection.
+    #[must_use]
+    pub fn connected(&self, tenant: TenantKey, is_wanted: impl Fn(&Principal) -> bool) -> Vec<Arc<Principal>> {
+        let Some(members) = self.members(tenant) else { return Vec::new() };
+        let members = members.lock();
+        let handles = members.open.values().map(|entry| &entry.handle);
+        let wanted = handles.filter(|handle| is_wanted(handle.principal()) && handle.remote().is_some());
+        wanted.map(|handle| Arc::clone(handle.principal())).collect()
+    }
+
     /// Returns `one` tenant, or all that have sessions.
     #[must_use]
     pub fn tenants(&self, one: Option<TenantKey>) -> Vec<TenantKey> {

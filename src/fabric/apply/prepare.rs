@@ -210,12 +210,13 @@ impl Work<'_> {
 
     /// Returns the keys of the region CAs, and reads the own CAs of tenants.
     fn issuers(&self, Authorities { root, regions }: &Authorities) -> Result<Issuers, ApplyError> {
+        let certificates = regions.iter().map(|(region, authority)| (region.clone(), authority.der.clone())).collect();
         let keys = regions.iter().map(|(region, authority)| Ok((region.clone(), pki::key_id(&authority.der)?)));
         let regions = keys.collect::<Result<BTreeMap<_, _>, PkiError>>()?;
         let mut of_fabric = vec![pki::key_id(&root.der)?];
         of_fabric.extend(regions.values());
         let own = OwnCas::read(self.plan, &of_fabric).map_err(ApplyError::Conflicts)?;
-        Ok(Issuers { regions, own })
+        Ok(Issuers { regions, certificates, own })
     }
 
     /// Warns from two thirds of the lifetime of a certificate that `--renew` does not cover.

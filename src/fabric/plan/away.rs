@@ -3,7 +3,7 @@
 //! A cut can begin at the worst moment, just before a renewal. The re-signer renews the bundle when half of its validity is left.
 //! The holder of a certificate renews it when at least three tenths are left. Each of these rests must last as long as the cut.
 
-use glocal_core::limits::{BUNDLE_GRACE_SECONDS, VALIDITY_DAYS_MAX};
+use glocal_core::limits::{BUNDLE_GRACE_SECONDS, LONG_LIFE_DAYS_MAX, VALIDITY_DAYS_MAX};
 use glocal_core::time::UnixTime;
 use glocal_settings::Reader;
 use glocal_settings::units::DAY;
@@ -92,6 +92,7 @@ impl Plan {
 pub(super) struct Lifetimes {
     pub(super) away: Option<Away>,
     pub(super) leaf_days: u32,
+    pub(super) leaf_days_max: u32,
     pub(super) bundle_days: u32,
 }
 
@@ -113,9 +114,12 @@ pub(super) fn read_lifetimes(root: &Reader<'_>, has_resigner: bool) -> Lifetimes
         }
         given.unwrap_or(default.max(least))
     };
+    let leaf_days = read("leaf_days", LEAF_DAYS_DEFAULT, Away::leaf_days);
+    let bound = root.duration("leaf_days_max", DAY, 1..=LONG_LIFE_DAYS_MAX);
     Lifetimes {
         away,
-        leaf_days: read("leaf_days", LEAF_DAYS_DEFAULT, Away::leaf_days),
+        leaf_days,
+        leaf_days_max: bound.unwrap_or(0).max(leaf_days),
         bundle_days: read("bundle_days", BUNDLE_DAYS_DEFAULT, Away::bundle_days),
     }
 }

@@ -85,7 +85,7 @@ fn read_root(root: &Reader<'_>) -> Option<Plan> {
         Some(text) => text.name(node_name).and_then(|at| known_node(&at, &nodes)),
     };
     let max_payload = u64::from(MAX_PAYLOAD_BYTES_MIN)..=u64::from(MAX_PAYLOAD_BYTES_CEILING);
-    let Lifetimes { away, leaf_days, bundle_days } = read_lifetimes(root, resigner.is_some());
+    let Lifetimes { away, leaf_days, leaf_days_max, bundle_days } = read_lifetimes(root, resigner.is_some());
     let mut plan = Plan {
         superusers: distinct(&superusers, "superuser"),
         max_payload_bytes: root
@@ -93,6 +93,7 @@ fn read_root(root: &Reader<'_>) -> Option<Plan> {
             .and_then(|bytes| u32::try_from(bytes).ok())
             .unwrap_or(MAX_PAYLOAD_BYTES_DEFAULT),
         leaf_days,
+        leaf_days_max,
         bundle_days,
         away,
         resigner: resigner.map(|node| node.id.clone()),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use glocal_core::listener::Listener;
 use glocal_core::name::NodeId;
 use glocal_settings::Reader;
 
@@ -23,6 +24,12 @@ impl Plan {
         node.is_site_of(tenant)
             || self.is_everywhere(tenant)
             || self.edges_of(&node.id).any(|edge| edge.tenants.contains(&tenant.id))
+    }
+
+    /// Returns true if a broker in the tenant's regions serves it MQTT. Only then its section has the certificates of the region CAs,
+    /// which are ten times as large as their keys.
+    pub(crate) fn has_devices(&self, tenant: &TenantPlan) -> bool {
+        self.nodes.iter().any(|node| node.ports.get(Listener::Mqtt).is_some() && node.is_site_of(tenant))
     }
 
     /// Returns true for superusers, and for tenants without regions, which any broker may give to clients without a certificate.

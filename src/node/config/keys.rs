@@ -226,6 +226,13 @@ pub const KEYS: &[Key] = &[
         "If true, `mqtt_port` also accepts TLS 1.2, for devices that lack 1.3. Such a handshake shows the device's \
          certificate, and so its tenant, to the network. A change applies to new connections.",
     ),
+    Key::new(
+        "mqtt_tls12_without_ems",
+        Kind::Bool,
+        FALSE,
+        "If true together with `mqtt_tls12`, TLS 1.2 needs no extended master secret (RFC 7627), which BearSSL lacks. \
+         [MQTT.md](MQTT.md#tls) has the risk. A change applies to new connections.",
+    ),
     Key::port(
         Listener::Single,
         "TCP port, usually 443, that serves [tunnels](BRIDGES.md#tunnels) of other brokers, native sessions and, on the \

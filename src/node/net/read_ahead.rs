@@ -14,8 +14,10 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, BufMut, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
+mod hello;
 mod records;
 
+use hello::Hello;
 use records::Records;
 
 /// Number of bytes to read at once: four full TLS records.
@@ -90,6 +92,7 @@ pub(crate) struct ReadAhead<S> {
     /// True if `ahead` keeps its memory when it is empty.
     is_busy: bool,
     records: Records,
+    hello: Hello,
     /// Number of bytes that were returned since the last `Pending`.
     returned_bytes: usize,
 }
@@ -104,8 +107,14 @@ impl<S: AsyncRead + Unpin> ReadAhead<S> {
             is_incomplete: false,
             is_busy: false,
             records: Records::default(),
+            hello: Hello::default(),
             returned_bytes: 0,
         }
+    }
+
+    /// Returns the size of the largest record that the client's hello has asked for, in bytes.
+    pub(crate) const fn asked_record_bytes(&self) -> Option<usize> {
+        self.hello.record_bytes()
     }
 
     fn set_mode(&mut self, mode: Mode) {
@@ -158,6 +167,7 @@ impl<S: AsyncRead + Unpin> ReadAhead<S> {
         ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
         let new = buf.filled().get(before..).unwrap_or_default();
         self.records.pass(new);
+        self.hello.pass(new);
         let kept = if self.mode == Mode::Small { self.records.begun_bytes() } else { 0 };
         let (whole, begun) = new.split_at(new.len().saturating_sub(kept));
         if !begun.is_empty() {

@@ -24,7 +24,7 @@ use crate::context::attach::AttachRefusal;
 use crate::context::edge_status::{EdgeStatus, Failure};
 use crate::context::reloader::BundleRefusal;
 use crate::context::streams::Figures;
-use crate::ops::protocol::status::Outlook;
+use crate::ops::protocol::status::{EndingCertificates, Outlook};
 use crate::ops::telemetry;
 use crate::reload::awaited;
 
@@ -181,6 +181,7 @@ impl NodeCollector {
         gauges(e, "bundle_awaited_section_seconds", help, awaited.collect())?;
         self.resigner(e)?;
         self.enrolment(e)?;
+        self.ending_certificates(e)?;
         let refusals = trust.refusals();
         let refused = Deny::ALL.iter().map(|r| (vec![("reason", r.code().to_owned())], refusals.count(*r)));
         counters(e, "handshakes_refused", "Refused certificates", happened(refused))
@@ -270,6 +271,18 @@ impl NodeCollector {
             [("enrolled", &enrolment.enrolled), ("renewed", &enrolment.renewed), ("refused", &enrolment.refused)];
         let results = results.map(|(result, counter)| (vec![("result", result.to_owned())], counter.value()));
         counters(e, "enrolment_requests", "Requests on enroll_port, by result", results.to_vec())
+    }
+
+    /// Adds the clients whose certificates end soon. Everybody who reaches the listener can read this, so no label names a client.
+    fn ending_certificates(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let reports = self.context.ending_certificates(None);
+        let each = |read: fn(&EndingCertificates) -> usize| -> Samples {
+            reports.iter().map(|report| (vec![("tenant", report.tenant.clone())], read(report) as u64)).collect()
+        };
+        let connections = each(|report| report.connections);
+        gauges(e, "ending_certificate_connections", "Open connections whose certificate ends soon", connections)?;
+        let clients = each(|report| report.clients);
+        gauges(e, "ending_certificate_clients", "Clients with such a connection, now or within a day", clients)
     }
 
     fn edges(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {

@@ -219,6 +219,7 @@ const RELOADABLE: &[Compared] = &[
     Compared(&["nats_ws_allowed_origins"], |old, new| old.nats_ws_allowed_origins != new.nats_ws_allowed_origins),
     Compared(&["http_allowed_origins"], |old, new| old.http_allowed_origins != new.http_allowed_origins),
     Compared(&["mqtt_tls12"], |old, new| old.mqtt_tls12 != new.mqtt_tls12),
+    Compared(&["mqtt_tls12_without_ems"], |old, new| old.mqtt_tls12_without_ems != new.mqtt_tls12_without_ems),
     Compared(&["global_controller_host", "global_controller_port"], |old, new| old.uplink != new.uplink),
     Compared(&["proxy", "proxy_password_file", "no_proxy"], |old, new| old.proxy != new.proxy),
 ];

@@ -19,6 +19,7 @@ use glocal_core::limits::{
 };
 use glocal_core::quota::memory::Reserved;
 use glocal_engine::session::native::NativeSession;
+use rustls::PeerIncompatible;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
@@ -136,11 +137,10 @@ async fn tls_handshake(
             if matches!(inner, Some(rustls::Error::NoCertificatesPresented)) {
                 context.trust().refusals().record(Deny::NoCertificate, "client", "-");
             }
-            if matches!(inner, Some(rustls::Error::PeerIncompatible(_))) && context.logs_unknown_peer() {
-                tracing::warn!(
-                    remote = %place.remote(),
-                    "connection refused: the client has no TLS 1.3, or none of its ciphers; on mqtt_port, mqtt_tls12 allows TLS 1.2"
-                );
+            if let Some(rustls::Error::PeerIncompatible(lack)) = inner
+                && context.logs_unknown_peer()
+            {
+                tracing::warn!(remote = %place.remote(), "connection refused: {}", incompatibility(lack));
             }
         })
     };
@@ -158,6 +158,21 @@ async fn tls_handshake(
     }
     let principal = identify(context, place, &chain).ok()?;
     Some((stream, chain, principal))
+}
+
+/// Returns what the TLS of a client lacks, with the next step.
+fn incompatibility(lack: &PeerIncompatible) -> String {
+    match lack {
+        PeerIncompatible::ExtendedMasterSecretExtensionRequired => {
+            "the client's TLS 1.2 lacks the extended master secret; mqtt_tls12_without_ems allows that".to_owned()
+        }
+        PeerIncompatible::SupportedVersionsExtensionRequired | PeerIncompatible::Tls12NotOfferedOrEnabled => {
+            "the client has no TLS 1.3; on mqtt_port, mqtt_tls12 allows TLS 1.2".to_owned()
+        }
+        other => format!(
+            "the client needs TLS 1.3, or with mqtt_tls12 TLS 1.2 with ECDHE, ECDSA and an AEAD cipher ({other:?})"
+        ),
+    }
 }
 
 /// Accepts clients over TLS/TCP until the shutdown begins.

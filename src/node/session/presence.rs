@@ -12,6 +12,7 @@ use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
 
 use crate::context::{Context, turns};
+use crate::trust::unix_now;
 
 /// Entry of one session in the count of sessions. It is removed even if the session's task panics.
 pub(super) struct Presence {
@@ -41,6 +42,15 @@ impl Presence {
         context.counters.sessions.add();
         let buffers = context.shared.tenants().memory().set_aside(SESSION_BUFFER_BYTES);
         Ok(Self { context: context.clone(), tenant, _memory: memory, _buffers: buffers })
+    }
+
+    /// Remembers and logs a client whose certificate ends soon.
+    pub(super) fn note_certificate(&self, principal: &Principal) {
+        let context = &self.context;
+        let ending = context.ending.note(self.tenant.key(), principal, context.clock.now(), unix_now());
+        if let Some(ends) = ending.filter(|_| context.logs_connection(principal)) {
+            tracing::warn!("a client's certificate ends soon, at {ends}: {principal}");
+        }
     }
 }
 

@@ -128,11 +128,23 @@ impl Refusals {
     /// verifiers are not informed. `uid` contains the first digits of the leaf's fingerprint, because names of unknown
     /// peers are not logged. The span of the connection adds its address.
     pub fn record(&self, reason: Deny, port: &'static str, uid: &str) {
+        self.record_with(reason, port, uid, || None);
+    }
+
+    /// Works as [`Self::record`], and adds a remark to the line. `remark` is called only for a line, so it may cost a verification.
+    pub(super) fn record_with(
+        &self,
+        reason: Deny,
+        port: &'static str,
+        uid: &str,
+        remark: impl FnOnce() -> Option<String>,
+    ) {
         if let Some(counter) = self.counters.get(reason.index()) {
             counter.add(1);
         }
         if self.may_log() {
-            tracing::warn!(reason = reason.code(), port, uid, "handshake refused: {}", reason.template());
+            let remark = remark().map(|text| format!("; {text}")).unwrap_or_default();
+            tracing::warn!(reason = reason.code(), port, uid, "handshake refused: {}{remark}", reason.template());
         }
     }
 

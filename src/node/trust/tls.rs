@@ -16,8 +16,8 @@ use glocal_core::deny::Deny;
 use glocal_core::limits::{
     BRIDGE_DATAGRAM_BYTES_MAX, BRIDGE_IDLE_MS_MAX, BRIDGE_RTT_MS_INITIAL, BRIDGE_STREAM_WINDOW_BYTES, BRIDGE_STREAMS,
     BRIDGE_WINDOW_BYTES, HANDSHAKES_MAX, INCOMING_BYTES_MAX, INCOMING_TOTAL_BYTES_MAX, KEEP_ALIVE_MS,
-    NATIVE_SEND_WINDOW_BYTES_MIN, NATIVE_WINDOW_BYTES, NATIVE_WINDOW_BYTES_MIN, SEND_WINDOW_BYTES_MAX, SESSION_PING_MS,
-    SESSION_PINGS_MAX, TUNNEL_PACKET_BYTES_MAX,
+    MQTT_RECORD_BYTES_MAX, NATIVE_SEND_WINDOW_BYTES_MIN, NATIVE_WINDOW_BYTES, NATIVE_WINDOW_BYTES_MIN,
+    SEND_WINDOW_BYTES_MAX, SESSION_PING_MS, SESSION_PINGS_MAX, TUNNEL_PACKET_BYTES_MAX,
 };
 use glocal_core::name::{NodeId, TenantId};
 use quinn::crypto::rustls::{NoInitialCipherSuite, QuicClientConfig, QuicServerConfig};
@@ -49,6 +49,9 @@ pub const ALPN_BRIDGE: &[u8] = b"glocal-bridge/1";
 pub const ALPN_TUNNEL: &[u8] = b"glocal-tunnel/1";
 /// Server name for dialling bridges, which the API of QUIC requires. It is neither sent nor compared.
 pub const BRIDGE_SERVER_NAME: &str = "bridge.glocal";
+
+/// Bytes that encryption adds to a record, at most: the nonce and the tag of AES-GCM in TLS 1.2.
+pub(crate) const RECORD_CIPHER_BYTES: usize = 24;
 
 /// Reason why a configuration cannot be created. Only a provider without support for TLS 1.3 or QUIC causes this.
 #[derive(Debug, thiserror::Error)]
@@ -86,18 +89,31 @@ pub(crate) fn nats_server_config(trust: &Live<Trust>) -> Result<Arc<rustls::Serv
     Ok(Arc::new(config))
 }
 
-/// Configures MQTT sessions. Few MQTT clients name a protocol by ALPN, and those use several names, so it is ignored.
-pub(crate) fn mqtt_server_config(trust: &Live<Trust>) -> Result<Arc<rustls::ServerConfig>, TlsError> {
-    nats_server_config(trust)
+/// Oldest form of TLS that `mqtt_port` accepts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OldestTls {
+    V13,
+    /// TLS 1.2 with the extended master secret, which binds the keys to the certificates of the handshake (RFC 7627).
+    V12,
+    /// Any TLS 1.2. The known attack on it needs resumption and renegotiation, and this server has neither.
+    V12WithoutEms,
 }
 
-/// Configures MQTT sessions that may also use TLS 1.2. rustls has only suites with ECDHE and AEAD, and no renegotiation.
-pub(crate) fn mqtt_tls12_server_config(trust: &Live<Trust>) -> Result<Arc<rustls::ServerConfig>, TlsError> {
-    let builder = rustls::ServerConfig::builder_with_provider(provider_with_tls12());
-    let builder = builder.with_protocol_versions(&[&TLS13, &TLS12])?;
-    let mut config = verifying_server(builder, ServerCertificates::new(trust), trust, Expected::Client);
-    // Without the extended master secret, the keys are not bound to the certificates of the handshake (RFC 7627).
-    config.require_ems = true;
+/// Configures MQTT sessions. Few MQTT clients name a protocol by ALPN, and those use several names, so it is ignored. For TLS 1.2,
+/// rustls has only suites with ECDHE and AEAD.
+pub(crate) fn mqtt_server_config(
+    trust: &Live<Trust>,
+    oldest: OldestTls,
+) -> Result<Arc<rustls::ServerConfig>, TlsError> {
+    let (provider, versions) = match oldest {
+        OldestTls::V13 => (provider(), vec![&TLS13]),
+        OldestTls::V12 | OldestTls::V12WithoutEms => (provider_with_tls12(), vec![&TLS13, &TLS12]),
+    };
+    let builder = rustls::ServerConfig::builder_with_provider(provider).with_protocol_versions(&versions)?;
+    let mut config = verifying_server(builder, ServerCertificates::new(trust), trust, Expected::Device);
+    config.require_ems = oldest != OldestTls::V12WithoutEms;
+    // rustls counts the header of a record, but not its encryption.
+    config.max_fragment_size = Some(MQTT_RECORD_BYTES_MAX - RECORD_CIPHER_BYTES);
     Ok(Arc::new(config))
 }
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use glocal_client::dial::Foreign;
-use glocal_core::access::identity::Principal;
+use glocal_core::access::identity::{Principal, leaf_name};
 use glocal_core::deny::Deny;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
@@ -33,6 +33,8 @@ pub(super) struct PeerVerifier {
 pub(super) enum Expected {
     /// Clients on native ports. They need a certificate, unless an anonymous tenant is configured.
     Client,
+    /// Clients on `mqtt_port`, with the same rules.
+    Device,
     /// Peers on `enroll_port`. They may have no certificate, or an expired one. The handshake only proves that they have its key;
     /// the handler of each request verifies the chain, and tells the reason for a refusal.
     Applicant,
@@ -59,6 +61,7 @@ impl PeerVerifier {
         let now = UnixTime(i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
         let (port, result) = match &self.expected {
             Expected::Client => ("native", trust.identify_client(&chain, now)),
+            Expected::Device => ("mqtt", trust.identify_client(&chain, now)),
             Expected::Applicant => return Ok(()),
             Expected::Dialler => ("bridge", trust.identify_dialler(&chain, now)),
             Expected::Neighbour => ("tunnel", trust.identify_node(&chain, Usage::Client, now)),
@@ -66,12 +69,29 @@ impl PeerVerifier {
             Expected::Tunnel(node) => ("dial", identify_broker(&trust, node, None, &chain, now)),
         };
         result.map(drop).map_err(|reason| {
-            trust.refusals().record(reason, port, &glocal_pki::fingerprint(leaf).uid());
+            let uid = glocal_pki::fingerprint(leaf).uid();
+            trust.refusals().record_with(reason, port, &uid, || self.remark(&trust, reason, &chain));
             match self.foreign(reason, leaf) {
                 Some(foreign) => CertificateError::Other(OtherError(Arc::new(foreign))).into(),
                 None => refuse(reason),
             }
         })
+    }
+
+    /// Returns what the log can say about a refused client: its name if the fabric has certified it, or the likely mistake.
+    fn remark(&self, trust: &Trust, reason: Deny, chain: &[CertificateDer<'_>]) -> Option<String> {
+        match (&self.expected, reason, chain) {
+            (Expected::Client | Expected::Device, Deny::CertExpired | Deny::CertRevoked, [leaf, ..]) => {
+                let while_valid = leaf_name(leaf).ok()?.not_before;
+                let name = glocal_pki::verify_client(trust.roots(), trust.bundle(), chain, while_valid).ok()?.leaf;
+                Some(format!("it is that of {}/{}/{}, and ends at {}", name.tenant, name.region?, name.agent?, name.not_after))
+            }
+            (Expected::Client | Expected::Device, Deny::CertUntrusted, [_]) => Some(
+                "the client has sent no CA with it; unless it can send all of agent.pem, give a broker of its tenant an mqtt_port in the plan"
+                    .to_owned(),
+            ),
+            _ => None,
+        }
     }
 
     /// Describes a refused certificate that has answered a tunnel and belongs to no fabric.
@@ -130,7 +150,7 @@ impl ClientCertVerifier for PeerVerifier {
     fn client_auth_mandatory(&self) -> bool {
         match self.expected {
             Expected::Applicant => false,
-            Expected::Client => self.trust.now().options.anonymous.is_none(),
+            Expected::Client | Expected::Device => self.trust.now().options.anonymous.is_none(),
             Expected::Dialler | Expected::Neighbour | Expected::Broker(..) | Expected::Tunnel(_) => true,
         }
     }

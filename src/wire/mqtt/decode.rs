@@ -54,6 +54,10 @@ pub(super) fn packet<'b>(first: u8, body: Reader<'b>, limits: &Limits) -> Result
             let (code, properties) = reason(body, version, OF_DISCONNECT)?;
             Ok(Packet::Disconnect { code, session_expiry: properties.number(id::SESSION_EXPIRY) })
         }
+        // In MQTT 3.1, these packets have QoS 1, and so their repeats have the flag DUP.
+        (kind::PUBREL | kind::SUBSCRIBE | kind::UNSUBSCRIBE, 0x0a, _) if limits.is_v31 => {
+            packet(first & !0x08, body, limits)
+        }
         _ => Err(MqttError::Malformed("no packet of a client has this kind with these flags")),
     }
 }
@@ -85,26 +89,36 @@ const fn within_limit<'b>(payload: &'b [u8], limits: &Limits) -> Result<&'b [u8]
     if payload.len() > max { Err(MqttError::TooLarge { bytes: payload.len(), max }) } else { Ok(payload) }
 }
 
-/// Reads the name and level of the protocol. Returns the version, and true for a bridge.
-pub(super) fn protocol(body: &mut Reader<'_>) -> Result<(Version, bool), MqttError> {
-    match (body.binary()?, body.u8()?) {
-        (b"MQTT", 4) => Ok((Version::V3, false)),
-        (b"MQTT", 0x84) => Ok((Version::V3, true)),
-        (b"MQTT", 5) => Ok((Version::V5, false)),
+/// Meaning of the name and level of the protocol.
+pub(super) struct Protocol {
+    pub(super) version: Version,
+    is_v31: bool,
+    is_bridge: bool,
+}
+
+/// Reads the name and level of the protocol.
+pub(super) fn protocol(body: &mut Reader<'_>) -> Result<Protocol, MqttError> {
+    let name = body.binary()?;
+    let level = body.u8()?;
+    let with = |version| Protocol { version, is_v31: name == b"MQIsdp", is_bridge: level & 0x80 != 0 };
+    match (name, level) {
+        (b"MQIsdp", 3 | 0x83) | (b"MQTT", 4 | 0x84) => Ok(with(Version::V3)),
+        (b"MQTT", 5) => Ok(with(Version::V5)),
         (b"MQTT" | b"MQIsdp", _) => Err(MqttError::Version),
         _ => Err(MqttError::Malformed("the protocol's name is not MQTT")),
     }
 }
 
 fn connect<'b>(mut body: Reader<'b>, limits: &Limits) -> Result<Connect<'b>, MqttError> {
-    let (version, is_bridge) = protocol(&mut body)?;
+    let Protocol { version, is_v31, is_bridge } = protocol(&mut body)?;
     let flags = body.u8()?;
     let [is_reserved, is_clean, has_will, retain, has_password, has_user] =
         [0x01, 0x02, 0x04, 0x20, 0x40, 0x80].map(|bit| flags & bit != 0);
     let qos = Qos::from_bits(flags >> 3).ok_or(MqttError::Malformed("a will has QoS 3"))?;
     let lacks_will = !has_will && (retain || qos != Qos::Zero);
     let lacks_user = version == Version::V3 && has_password && !has_user;
-    if is_reserved || lacks_will || lacks_user {
+    // MQTT 3.1 has none of these rules.
+    if !is_v31 && (is_reserved || lacks_will || lacks_user) {
         return Err(MqttError::Malformed("the flags of CONNECT contradict each other"));
     }
 
@@ -118,14 +132,16 @@ fn connect<'b>(mut body: Reader<'b>, limits: &Limits) -> Result<Connect<'b>, Mqt
         let payload = within_limit(body.binary()?, limits)?;
         will = Some(Publish { topic, qos, retain, is_duplicate: false, id: 0, properties, payload });
     }
-    if has_user {
+    // In MQTT 3.1, the packet may end before a user name or password that its flags announce.
+    let is_cut = |body: &Reader<'_>| is_v31 && body.0.is_empty();
+    if has_user && !is_cut(&body) {
         body.text()?;
     }
-    if has_password {
+    if has_password && !is_cut(&body) {
         body.binary()?;
     }
     body.end()?;
-    Ok(Connect { version, is_bridge, is_clean, keep_alive, client_id, properties: own, will })
+    Ok(Connect { version, is_v31, is_bridge, is_clean, keep_alive, client_id, properties: own, will })
 }
 
 #[inline]

@@ -10,7 +10,7 @@ pub enum MqttError {
     #[error("protocol error: {0}")]
     Violation(&'static str),
     /// The client speaks another version.
-    #[error("unsupported protocol version: use MQTT 3.1.1 or 5")]
+    #[error("unsupported protocol version: use MQTT 3.1, 3.1.1 or 5")]
     Version,
     /// A packet or its payload is above the limit.
     #[error("packet too large: {bytes} bytes, at most {max} are allowed")]

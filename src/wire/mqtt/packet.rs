@@ -25,7 +25,7 @@ pub(super) mod kind {
 /// Version of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Version {
-    /// MQTT 3.1.1.
+    /// MQTT 3.1.1, or 3.1.
     V3,
     /// MQTT 5.
     V5,
@@ -118,6 +118,8 @@ pub enum Packet<'b> {
 pub struct Connect<'b> {
     /// Version.
     pub version: Version,
+    /// True for MQTT 3.1, which has the version [`Version::V3`], too.
+    pub is_v31: bool,
     /// True for a bridge of Mosquitto, which sets the high bit of the version. It wants no echo, and the publishers' retain flags.
     pub is_bridge: bool,
     /// Clean Session, or Clean Start in MQTT 5.

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-const FIRST: Limits = Limits { version: None, payload_bytes_max: 100 };
+const FIRST: Limits = Limits { version: None, is_v31: false, payload_bytes_max: 100 };
 const V3: Limits = Limits { version: Some(Version::V3), ..FIRST };
 const V5: Limits = Limits { version: Some(Version::V5), ..FIRST };
 
@@ -27,6 +27,22 @@ fn sample(index: usize) -> Packet<'static> {
     match next_packet(bytes, &limits) {
         Ok(Next::Packet { packet, bytes: used }) if used == bytes.len() => packet,
         other => panic!("sample {index}: {other:?}"),
+    }
+}
+
+#[test]
+fn mqtt_3_1_has_its_own_exceptions() {
+    // The flags announce a user name, which is missing.
+    let connect = next_packet(b"\x10\x0f\0\x06MQIsdp\x03\x82\0\0\0\x01c", &FIRST);
+    let Ok(Next::Packet { packet: Packet::Connect(connect), .. }) = connect else { panic!("{connect:?}") };
+    assert_eq!(
+        (connect.version, connect.is_v31, connect.is_bridge, connect.client_id),
+        (Version::V3, true, false, "c")
+    );
+    assert!(next_packet(b"\x10\x0d\0\x04MQTT\x04\x82\0\0\0\x01c", &FIRST).is_err());
+    for repeat in [&b"\x6a\x02\0\x01"[..], b"\x8a\x06\0\x01\0\x01a\0", b"\xaa\x05\0\x01\0\x01a"] {
+        assert!(matches!(next_packet(repeat, &Limits { is_v31: true, ..V3 }), Ok(Next::Packet { .. })));
+        assert!(next_packet(repeat, &V3).is_err());
     }
 }
 
@@ -71,7 +87,7 @@ fn broken_packets_are_refused_with_their_reason_and_large_ones_before_their_body
     for (bytes, limits, code) in [
         (&b"GET"[..], FIRST, ProtocolError),
         (b"\x10", V3, ProtocolError),
-        (b"\x10\x09\0\x06MQIsdp\x03", FIRST, UnsupportedVersion),
+        (b"\x10\x09\0\x06MQIsdp\x04", FIRST, UnsupportedVersion),
         (b"\x10\x0c\0\x04MQTT\x04\x03\0\0\0\0", FIRST, MalformedPacket),
         (b"\x10\x81\x80\x08", FIRST, PacketTooLarge),
         (b"\x30\xff\xff\xff\x7f", V3, PacketTooLarge),
@@ -122,7 +138,7 @@ proptest! {
         let mut out = BytesMut::new();
         delivery.encode_into(&mut out);
         let packet = Packet::Publish(Publish { topic: "a", qos, retain, is_duplicate: true, id, payload, ..Publish::default() });
-        let limits = Limits { version: Some(version), payload_bytes_max: 1 << 20 };
+        let limits = Limits { version: Some(version), is_v31: false, payload_bytes_max: 1 << 20 };
         prop_assert_eq!(next_packet(&out, &limits), Ok(Next::Packet { packet, bytes: delivery.bytes() }));
     }
 

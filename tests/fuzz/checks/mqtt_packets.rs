@@ -14,7 +14,7 @@ pub(crate) fn check(data: &[u8]) -> usize {
 }
 
 fn check_session(mut rest: &[u8], version: Option<Version>) -> usize {
-    let mut limits = Limits { version, payload_bytes_max: PAYLOAD };
+    let mut limits = Limits { version, is_v31: version.is_none(), payload_bytes_max: PAYLOAD };
     let mut found = 0;
     loop {
         let (packet, bytes) = match next_packet(rest, &limits) {
@@ -71,7 +71,8 @@ fn check_message(publish: &Publish<'_>) {
     let mut out = BytesMut::new();
     delivery.encode_into(&mut out);
     assert_eq!(out.len(), delivery.bytes());
-    let again = next_packet(&out, &Limits { version: Some(version), payload_bytes_max: u32::from(u16::MAX) });
+    let again =
+        next_packet(&out, &Limits { version: Some(version), is_v31: false, payload_bytes_max: u32::from(u16::MAX) });
     let Ok(Next::Packet { packet: Packet::Publish(again), .. }) = again else { panic!("{again:?}") };
     assert_eq!((again.topic, again.payload), (publish.topic, payload));
     // The session adds the expiry, because it depends on the time.

@@ -36,6 +36,8 @@ fn an_unchanged_plan_gives_the_same_rules_above_the_renewals() {
             // Its bundles lack the addresses for NATS clients.
             differences.retain(|line| !line.starts_with("~ node "));
         }
+        // Releases up to 0.6.0 have not given these to brokers with an mqtt_port.
+        differences.retain(|line| !(line.starts_with("+ ") && line.contains("CA certificate of region")));
         assert_eq!(differences, [""; 0], "{}", sample.release);
         assert!(sample.apply(&plan).is_unchanged());
     }

@@ -40,7 +40,7 @@ impl MqttSession {
     }
 
     fn limits(&self) -> Limits {
-        Limits { version: None, payload_bytes_max: self.identity.shared.max_payload_bytes }
+        Limits { version: None, is_v31: false, payload_bytes_max: self.identity.shared.max_payload_bytes }
     }
 
     /// Returns false while another connection has the session.

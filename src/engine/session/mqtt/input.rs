@@ -27,8 +27,11 @@ impl State {
     }
 
     fn take_packets(&mut self, buffer: &[u8], now: Time, effects: &mut Effects) -> Result<usize, MqttEnd> {
-        let limits =
-            Limits { version: Some(self.peer.version), payload_bytes_max: self.identity.shared.max_payload_bytes };
+        let limits = Limits {
+            version: Some(self.peer.version),
+            is_v31: self.peer.is_v31,
+            payload_bytes_max: self.identity.shared.max_payload_bytes,
+        };
         let mut used = 0;
         loop {
             let (packet, bytes) = match next_packet(buffer.get(used..).unwrap_or_default(), &limits)? {

@@ -6,6 +6,7 @@ use glocal_wire::mqtt::{Connect, PropertyWriter, Version, encode, id};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Peer {
     pub(super) version: Version,
+    pub(super) is_v31: bool,
     pub(super) is_bridge: bool,
     /// Keep Alive in seconds; 0 for none.
     pub(super) keep_alive: u16,
@@ -25,6 +26,7 @@ impl Peer {
     pub(super) const fn unknown(version: Version) -> Self {
         Self {
             version,
+            is_v31: false,
             is_bridge: false,
             keep_alive: 0,
             expiry_seconds: 0,
@@ -45,6 +47,7 @@ impl Peer {
         };
         Self {
             version: connect.version,
+            is_v31: connect.is_v31,
             is_bridge: connect.is_bridge,
             keep_alive: connect.keep_alive,
             expiry_seconds: expiry_seconds.min(expiry_seconds_max),

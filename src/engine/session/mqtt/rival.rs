@@ -60,7 +60,9 @@ impl State {
         }
         let Phase::Greeting(greeting) = &mut self.phase else { return true };
         let properties = greeting.properties.bytes();
-        encode::connack(&mut effects.replies, self.peer.version, greeting.is_present, Code::Success, properties);
+        // MQTT 3.1 reserves the byte with this flag.
+        let is_present = greeting.is_present && !self.peer.is_v31;
+        encode::connack(&mut effects.replies, self.peer.version, is_present, Code::Success, properties);
         self.will = greeting.will.take();
         self.phase = Phase::Connected;
         true

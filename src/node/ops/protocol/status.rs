@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::edges::Bridge;
+pub use crate::context::ending::EndingCertificates;
 pub use crate::context::reloader::RefusedBundle;
 pub use crate::reload::AwaitedSection;
 
@@ -68,6 +69,9 @@ pub struct Status {
     /// A line for each tenant whose devices at this site publish for a stream of the home, with the next step.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub device_advice: Vec<String>,
+    /// The tenants with clients whose certificates end soon, the most urgent one first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ending_certificates: Vec<EndingCertificates>,
     /// Number of sessions.
     pub sessions: usize,
     /// Number of MQTT sessions without a connection, which `sessions` leaves out. Absent if there is none.

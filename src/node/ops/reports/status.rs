@@ -66,6 +66,7 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
         outlook,
         system_advice: system_advice(context),
         device_advice: tenants.iter().filter_map(|tenant| device_advice(context, tenant)).collect(),
+        ending_certificates: context.ending_certificates(one.map(|tenant| tenant.key())),
         sessions: context.counters.sessions.value(),
         sessions_parked: Some(context.parking.count(one.map(|tenant| tenant.key()))).filter(|count| *count > 0),
         memory_used_bytes: one.map_or_else(|| memory.used(), |tenant| tenant.memory().used()),

@@ -1,30 +1,40 @@
 //! Listener for MQTT clients, always with TLS. A connection has the same pump and buffers as a native one.
 
+mod small_records;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use glocal_core::limits::HANDSHAKE_MS_MAX;
+use glocal_core::limits::MQTT_HANDSHAKE_MS_MAX;
 use glocal_engine::session::mqtt::MqttSession;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
+use self::small_records::SmallRecords;
 use super::{Source, accept, tls_handshake};
 use crate::context::Context;
 use crate::net::handshakes::{Handshakes, Place};
 use crate::os::random::rand_u64;
 use crate::session::device;
-use crate::trust::tls::{TlsError, mqtt_server_config, mqtt_tls12_server_config};
+use crate::trust::tls::{OldestTls, TlsError, mqtt_server_config};
 
 /// Silence after which the system probes a connection. It is longer than common keep-alives, so few devices ever get a probe.
 const TCP_PROBE_AFTER: Duration = Duration::from_secs(1_800);
 
 /// Accepts MQTT clients until the shutdown begins.
 pub(crate) fn start(context: &Context, listener: TcpListener, handshakes: &Handshakes) -> Result<(), TlsError> {
-    let strict = TlsAcceptor::from(mqtt_server_config(&context.trust)?);
-    let with_tls12 = TlsAcceptor::from(mqtt_tls12_server_config(&context.trust)?);
+    let acceptor = |oldest| mqtt_server_config(&context.trust, oldest).map(TlsAcceptor::from);
+    let strict = acceptor(OldestTls::V13)?;
+    let with_tls12 = acceptor(OldestTls::V12)?;
+    let without_ems = acceptor(OldestTls::V12WithoutEms)?;
     let serve = move |context: Context, stream, place| {
-        let acceptor = if context.config().mqtt_tls12 { &with_tls12 } else { &strict };
+        let config = context.config();
+        let acceptor = match (config.mqtt_tls12, config.mqtt_tls12_without_ems) {
+            (false, _) => &strict,
+            (true, false) => &with_tls12,
+            (true, true) => &without_ems,
+        };
         handshake(context, acceptor.clone(), stream, place)
     };
     context.tasks.spawn(accept(context.clone(), Source::Port(listener), handshakes.clone(), serve));
@@ -34,10 +44,10 @@ pub(crate) fn start(context: &Context, listener: TcpListener, handshakes: &Hands
 async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, place: Box<Place>) {
     // MQTT has no probe of the broker, and a client may turn its own off. A failure leaves only such a client undetected.
     let _ = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(TCP_PROBE_AFTER));
-    let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
+    let timeout = Duration::from_millis(MQTT_HANDSHAKE_MS_MAX);
     let client = tls_handshake(&context, &acceptor, stream, &place, timeout, None).await;
     let Some((stream, chain, principal)) = client else { return };
     let berths = Arc::clone(&context.parking.berths);
     let machine = MqttSession::new(Arc::clone(&context.shared), berths, principal, rand_u64(), Some(place.remote()));
-    device::run(context, stream, machine, chain, place).await;
+    device::run(context, SmallRecords::new(stream), machine, chain, place).await;
 }

@@ -1,8 +1,9 @@
 //! Problems of the certificate, the bundle and the broker's files.
 
 use glocal_core::access::bundle::BundleState;
+use glocal_core::text::shell_word;
 
-use super::{Attention, Level, Problem, Scene};
+use super::{Attention, Level, Problem, Scene, counted};
 use crate::reload::awaited;
 use crate::trust::unix_now;
 
@@ -12,6 +13,7 @@ const PLAN_MACHINE: &str = "on the machine with the plan";
 
 pub(super) fn find(scene: &Scene<'_>, attention: &mut Attention) {
     find_expiries(scene, attention);
+    find_ending_clients(scene, attention);
     let context = scene.context;
     let status = scene.command("status");
     attention.add_first(context.reloader.refusals.open(), |refused| {
@@ -28,6 +30,16 @@ pub(super) fn find(scene: &Scene<'_>, attention: &mut Attention) {
         let level = if section.in_force { Level::Warning } else { Level::Critical };
         let title = format!("The new section of {} has not arrived", section.tenant);
         Problem::new(level, title, format!("This broker awaits {section}."), scene.command("edges"))
+    });
+}
+
+fn find_ending_clients(scene: &Scene<'_>, attention: &mut Attention) {
+    attention.add_first(scene.context.ending_certificates(None), |ending| {
+        let is_urgent = ending.first.first().is_some_and(|first| first.expires.saturating_sub(unix_now().0) < URGENT_S);
+        let level = if is_urgent { Level::Critical } else { Level::Warning };
+        let title = format!("Certificates end soon: {} of {}", counted(ending.clients as u64, "client"), ending.tenant);
+        let command = format!("glocal clients --tenant {}", shell_word(&ending.tenant));
+        Problem::new(level, title, ending.text(), command).place("at the controller")
     });
 }
 

@@ -1,0 +1,78 @@
+//! `glocal clients`: lists the clients that the controller has enrolled.
+
+use std::process::ExitCode;
+
+use glocal_enroll::Chain;
+use glocal_enroll::api::{self, ClientInfo};
+
+use super::control::tenant_id;
+use super::output::{Out, note};
+use super::token::{Actor, ActorArgs, call};
+use super::usage;
+
+const EXAMPLES: &str = "\
+Examples:
+  glocal clients                            all tenants, on the controller's machine
+  glocal clients --context admin            your own tenant, from anywhere
+  glocal clients --state ending,expired     those that need a new certificate
+  glocal clients --json | jq -r 'select(.renewed == null) | .name'
+
+Each row has the certificate that the client has got last. It is 'ending' in the last quarter of its life, for at most 60 days.
+A device may still use an older one: 'glocal status' names those at each broker. Clients of a tenant's own CA are not listed.";
+
+/// Arguments of `glocal clients`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Args {
+    /// Shows only this tenant.
+    #[arg(long)]
+    tenant: Option<String>,
+    /// Shows only clients in these states.
+    #[arg(long, value_delimiter = ',', value_parser = ["valid", "ending", "expired", "revoked"])]
+    state: Vec<String>,
+    /// Prints one JSON object per client.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    actor: ActorArgs,
+}
+
+/// Runs the command.
+pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
+    let mut clients = list(&args.actor.actor()?, args.tenant.as_deref())?;
+    clients.retain(|client| args.state.is_empty() || args.state.contains(&client.state));
+    let mut out = Out::new();
+    if args.json {
+        for client in &clients {
+            out.json(&serde_json::to_value(client)?)?;
+        }
+    } else if clients.is_empty() {
+        note("there is no such client");
+    } else {
+        let row = |ClientInfo { name, state, expires, renewed }| {
+            vec![name, state, expires, renewed.unwrap_or_else(|| "never".to_owned())]
+        };
+        out.table(&["CLIENT", "STATE", "EXPIRES", "RENEWED"], &Vec::from_iter(clients.into_iter().map(row)))?;
+    }
+    out.finish()
+}
+
+/// Returns the clients that an actor may see, perhaps of only one tenant.
+pub(super) fn list(actor: &Actor, tenant: Option<&str>) -> anyhow::Result<Vec<ClientInfo>> {
+    match actor {
+        Actor::Administrator(options) => {
+            let own = Chain::of(options).map(|chain| chain.name().tenant.clone());
+            if let Some((tenant, own)) = tenant.zip(own.ok()).filter(|(tenant, own)| *tenant != own.as_str()) {
+                let text = format!("this context is of '{own}', and cannot list the clients of '{tenant}'");
+                return Err(usage(text, "the operator sees all tenants, on the controller's machine"));
+            }
+            call(options, async |controller| controller.get(api::CLIENTS).await)
+        }
+        Actor::Operator(control) => control.site.as_owner(|| {
+            control.decide(|issuer| {
+                let tenant = tenant.map(|name| tenant_id(issuer.plan, name)).transpose()?;
+                Ok(issuer.clients(tenant.as_ref())?)
+            })
+        }),
+    }
+}

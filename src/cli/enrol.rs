@@ -1,0 +1,233 @@
+//! `glocal enrol`: gives each device of a list a folder with its key and certificate, and renews these in a later run.
+//!
+//! The whole list and all folders are checked before the first call. New devices use a token that lets each use choose its name, so
+//! the controller's records and limits are those of any token. Its secret never leaves this process. A renewal needs only the folder.
+
+mod folder;
+mod list;
+mod report;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use futures_util::future::join_all;
+use glocal_client::Address;
+use glocal_client::dial::Proxy;
+use glocal_core::limits::NAME_LIST_BYTES_MAX;
+use glocal_core::name::{Label, TenantId};
+use glocal_enroll::api::NewToken;
+use glocal_enroll::{Applicant, EnrollError, Renewal, Token, new_key, renew, renew_if_due, with_proxy};
+use glocal_fabric::diff::some;
+use glocal_fabric::plan::{label_name, tenant_name};
+
+use self::folder::Folder;
+use self::report::{Outcome, Report};
+use super::connect::block_on;
+use super::control::tenant_id;
+use super::join::when_ready;
+use super::output::complain;
+use super::token::{self, Actor, ActorArgs};
+use super::{WithHint as _, clients, units, usage};
+
+const EXAMPLES: &str = "\
+Examples:
+  glocal enrol acme/plant meters.csv --out devices --days 730
+  glocal enrol acme/plant meters.csv --out devices --dry-run            only shows what it would do
+  glocal enrol acme/plant inventory.csv --column 'Serial no' --out devices
+  glocal enrol acme/plant meters.csv --out devices --force              renews all now
+
+Each device gets the folder OUT/NAME with root.pem, agent.pem and agent.key. Run the command again to enrol new names, and to renew
+the certificates that have passed two thirds of their life. A renewal changes only agent.pem; copy it to the device.
+On the controller's machine, you act as the operator. Elsewhere, or with --context, you act as an administrator of your tenant.
+
+Exit codes: 0 each device has its certificate, 1 some have not, 2 wrong usage or a faulty list.";
+
+/// Number of devices for one token. Each use of a token counts its earlier ones.
+const DEVICES_PER_TOKEN: usize = 500;
+/// Validity of such a token, in seconds.
+const TOKEN_SECONDS: u64 = 3_600;
+/// Number of calls at a time, which hides the round trips of a long link.
+const CALLS: usize = 8;
+
+/// Arguments of `glocal enrol`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Args {
+    /// Tenant and region of the devices.
+    #[arg(value_name = "TENANT/REGION")]
+    place: String,
+    /// Text file with one name in each line, or a CSV file.
+    #[arg(value_name = "FILE")]
+    list: PathBuf,
+    /// Directory for the folders.
+    #[arg(long, value_name = "DIR", value_parser = super::failure::new_path)]
+    out: PathBuf,
+    /// Heading or number of the column with the names. By default, a heading such as 'name' or 'device', or else the first column.
+    #[arg(long)]
+    column: Option<String>,
+    /// Validity of new devices' certificates and of their renewals, up to the plan's leaf_days_max; leaf_days by default.
+    #[arg(long, value_name = "DAYS", value_parser = units::long_life)]
+    days: Option<u32>,
+    /// Also renews certificates that are not due.
+    #[arg(long)]
+    force: bool,
+    /// Checks the list and the folders, and changes nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// Prints one JSON object per device.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    actor: ActorArgs,
+}
+
+/// Runs the command.
+pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
+    // Only new devices need an actor.
+    let actor = args.actor.actor();
+    let (tenant, region) = place(&args.place, actor.as_ref().ok())?;
+    let names = read_names(args, &format!("{tenant}/{region}/"))?;
+    let folders = names.into_iter().map(|name| Folder::open(&args.out, &tenant, &region, name));
+    let folders = folders
+        .collect::<anyhow::Result<Vec<_>>>()
+        .hint("nobody was enrolled; move the folder away, or choose another --out")?;
+    let mut report = Report::new(folders.len(), args.json);
+    if args.dry_run {
+        return report.preview(&folders, args.force);
+    }
+
+    let proxy = actor.as_ref().ok().and_then(proxy_of);
+    let (known, new): (Vec<_>, Vec<_>) = folders.iter().partition(|folder| folder.chain().is_some());
+    let mut work = || {
+        block_on(renew_all(&known, args.force, proxy.as_ref(), &mut report))?;
+        if new.is_empty() {
+            return Ok(());
+        }
+        let actor = args.actor.actor()?;
+        folder::prepare(&args.out)?;
+        warn_of_known(&actor, &tenant, &new)?;
+        for batch in new.chunks(DEVICES_PER_TOKEN) {
+            let agent = format!("{tenant}/{region}/*");
+            let uses = u32::try_from(batch.len())?;
+            let request = NewToken { agent, uses, ttl_s: TOKEN_SECONDS, days: args.days, chosen_names: true };
+            enrol_batch(&actor, request, batch, &mut report)?;
+        }
+        Ok(())
+    };
+    let result = work();
+    report.finish(result)
+}
+
+fn place(text: &str, actor: Option<&Actor>) -> anyhow::Result<(TenantId, Label)> {
+    let wrong = |mistake: String| usage(mistake, "write tenant and region as acme/plant");
+    let (tenant, region) = text.rsplit_once('/').ok_or_else(|| wrong(format!("'{text}' is not <tenant>/<region>")))?;
+    let region = label_name(region).map_err(|error| wrong(error.to_string()))?;
+    let tenant = match actor {
+        Some(Actor::Operator(control)) => tenant_id(&control.directory.applied()?, tenant)?,
+        _ => tenant_name(tenant).map_err(|error| wrong(error.to_string()))?,
+    };
+    Ok((tenant, region))
+}
+
+fn read_names(args: &Args, prefix: &str) -> anyhow::Result<Vec<Label>> {
+    let file = args.list.display();
+    let bytes = glocal_fabric::files::read_existing(&args.list, NAME_LIST_BYTES_MAX);
+    let bytes = bytes.with_context(|| format!("cannot read '{file}'"))?;
+    let decoded = glocal_core::text::decode(&bytes);
+    let text = decoded.map_err(|error| usage(format!("{file}: {error}"), "save the list as text or as CSV"))?.text;
+    list::names(&text, args.column.as_deref(), prefix).map_err(|mistake| {
+        usage(format!("{file}:{}: {}", mistake.line, mistake.text), format!("nobody was enrolled; {}", mistake.advice))
+    })
+}
+
+fn proxy_of(actor: &Actor) -> Option<Proxy> {
+    let Actor::Administrator(options) = actor else { return None };
+    options.addresses.iter().find_map(Address::proxy).cloned()
+}
+
+/// Warns of names that are in use elsewhere. Two devices with one name can read each other's messages.
+fn warn_of_known(actor: &Actor, tenant: &TenantId, new: &[&Folder]) -> anyhow::Result<()> {
+    let wanted: BTreeSet<_> = new.iter().map(|folder| folder.agent()).collect();
+    let mut known = clients::list(actor, Some(tenant.as_str()))?;
+    known.retain(|client| wanted.contains(client.name.as_str()) && client.state != "revoked");
+    if !known.is_empty() {
+        let names = some(known.iter().map(|client| &client.name));
+        complain(
+            "warning",
+            &format!("these have joined before, and their old keys stay valid until you revoke the names: {names}"),
+        );
+    }
+    Ok(())
+}
+
+async fn renew_all(folders: &[&Folder], force: bool, proxy: Option<&Proxy>, report: &mut Report) -> anyhow::Result<()> {
+    let renew_one = async |folder: &Folder| {
+        let options = with_proxy(folder.options(), proxy);
+        let attempt = || async {
+            match renew_if_due(&options).await? {
+                Renewal::NotDue(chain) if !force => Ok(Outcome::NotDue(chain)),
+                Renewal::Renewed(chain) => Ok(Outcome::Renewed(chain)),
+                Renewal::NotDue(_) | Renewal::NotRenewable => renew(&options).await.map(Outcome::Renewed),
+            }
+        };
+        when_ready(attempt).await
+    };
+    each(folders, renew_one, report).await
+}
+
+fn enrol_batch(actor: &Actor, request: NewToken, batch: &[&Folder], report: &mut Report) -> anyhow::Result<()> {
+    let created = token::create_for_agent(actor, request)?;
+    let secret: Token = created.token.parse()?;
+    let proxy = proxy_of(actor);
+    let result = block_on(async {
+        let applicant = when_ready(|| Applicant::through(secret.clone(), proxy.as_ref())).await?;
+        let root = applicant.root_pem();
+        let enrol_one = async |folder: &Folder| {
+            let key = new_key()?;
+            let chain = when_ready(|| applicant.enrol_as(folder.name(), &key)).await?;
+            folder.store(&root, &key, &chain)?;
+            Ok(Outcome::Enrolled(chain))
+        };
+        each(batch, enrol_one, report).await
+    });
+    if result.is_err() || report.has_failures() {
+        // A token that stays open does no harm, because nobody has its secret.
+        let _ = token::end(actor, &created.info.id);
+    }
+    result
+}
+
+/// Does the work for each folder. Stops after a failure that all further ones would have, too.
+async fn each(
+    folders: &[&Folder],
+    work: impl AsyncFn(&Folder) -> anyhow::Result<Outcome>,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    for group in folders.chunks(CALLS) {
+        let results = join_all(group.iter().map(|folder| work(folder))).await;
+        let mut obstacle = None;
+        for (folder, result) in group.iter().zip(results) {
+            match result {
+                Err(error) if !is_of_one_device(&error) => obstacle = Some(error),
+                result => report.add(folder, result)?,
+            }
+        }
+        obstacle.map_or(Ok(()), Err)?;
+    }
+    Ok(())
+}
+
+fn is_of_one_device(error: &anyhow::Error) -> bool {
+    matches!(
+        error.downcast_ref(),
+        Some(
+            EnrollError::Refused(_)
+                | EnrollError::NotRenewable(_)
+                | EnrollError::Credentials(_)
+                | EnrollError::Key(_)
+                | EnrollError::File { .. }
+        )
+    )
+}

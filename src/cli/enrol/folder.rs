@@ -1,0 +1,75 @@
+//! The folder of one device. It is made under a hidden name, so it is either missing or complete.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use glocal_client::{ConnectOptions, PemSource};
+use glocal_core::name::{Label, TenantId};
+use glocal_enroll::Chain;
+use glocal_files::{PUBLIC, SECRET, SECRET_DIRECTORY, make_directory};
+
+use crate::cli::join::keys::{CERTIFICATE, KEY, ROOT, agent_name, chain_in};
+
+pub(super) struct Folder {
+    path: PathBuf,
+    name: Label,
+    /// `<tenant>/<region>/<name>`.
+    agent: String,
+    /// The certificate that it had at the start.
+    chain: Option<Chain>,
+}
+
+/// Makes the directory of the folders, and checks that it can be written.
+pub(super) fn prepare(out: &Path) -> anyhow::Result<()> {
+    let made = make_directory(out, SECRET_DIRECTORY).and_then(|()| tempfile::tempdir_in(out));
+    made.map(drop).with_context(|| format!("cannot write '{}'", out.display()))
+}
+
+impl Folder {
+    /// Reads the folder of a device. Refuses one that has anything else than this device.
+    pub(super) fn open(out: &Path, tenant: &TenantId, region: &Label, name: Label) -> anyhow::Result<Self> {
+        let path = out.join(name.as_str());
+        let agent = format!("{tenant}/{region}/{name}");
+        let is_free = !path.exists() || path.read_dir().is_ok_and(|mut entries| entries.next().is_none());
+        let chain = if is_free { None } else { Some(chain_in(&path)?) };
+        if let Some(other) = chain.as_ref().map(agent_name).filter(|other| *other != agent) {
+            anyhow::bail!("'{}' has the files of {other}, not of {agent}", path.display());
+        }
+        Ok(Self { path, name, agent, chain })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(super) const fn name(&self) -> &Label {
+        &self.name
+    }
+
+    pub(super) fn agent(&self) -> &str {
+        &self.agent
+    }
+
+    pub(super) const fn chain(&self) -> Option<&Chain> {
+        self.chain.as_ref()
+    }
+
+    /// Returns the options with which the device calls the controller.
+    pub(super) fn options(&self) -> ConnectOptions {
+        let file = |name| PemSource::File(self.path.join(name));
+        ConnectOptions::new(Vec::new(), file(ROOT)).identity(file(CERTIFICATE), file(KEY))
+    }
+
+    /// Makes the folder. Fails if another run has made it meanwhile.
+    pub(super) fn store(&self, root: &str, key: &str, chain: &Chain) -> anyhow::Result<()> {
+        let store = || {
+            let parent = self.path.parent().unwrap_or(&self.path);
+            let draft = tempfile::Builder::new().prefix(&format!(".{}-", self.name)).tempdir_in(parent)?;
+            glocal_files::create(&draft.path().join(KEY), key.as_bytes(), SECRET)?;
+            glocal_files::create(&draft.path().join(ROOT), root.as_bytes(), PUBLIC)?;
+            glocal_files::create(&draft.path().join(CERTIFICATE), chain.to_pem().as_bytes(), PUBLIC)?;
+            glocal_files::rename(draft.path(), &self.path)
+        };
+        store().with_context(|| format!("cannot make '{}'", self.path.display()))
+    }
+}

@@ -1,0 +1,240 @@
+//! Reads the names of devices from a text or CSV file, as people and spreadsheets save it.
+//!
+//! A wrong guess would give a certificate to a heading or a row number. So a list that can be read in two ways is an error.
+
+mod rows;
+
+use std::collections::HashMap;
+
+use glocal_core::name::Label;
+use glocal_fabric::plan::label_name;
+
+use self::rows::Row;
+
+/// Headings of a column with names, without spaces and signs. An earlier one wins.
+const HEADINGS: [&str; 17] = [
+    "name",
+    "names",
+    "devicename",
+    "clientname",
+    "agentname",
+    "agent",
+    "agents",
+    "device",
+    "devices",
+    "client",
+    "clients",
+    "hostname",
+    "deviceid",
+    "clientid",
+    "cn",
+    "commonname",
+    "id",
+];
+/// Words with which spreadsheets mark a sum or a missing value.
+const NO_NAMES: [&str; 8] = ["total", "sum", "na", "nan", "null", "none", "tbd", "unknown"];
+/// Number of rows among which the header is expected. Reports have a title above it.
+const HEADER_ROWS: usize = 10;
+const CORRECT: &str = "correct the line";
+const NAME_COLUMN: &str =
+    "pass --column with the heading of the names, or with the number of their column if there is no header";
+
+/// The first mistake in a list.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Mistake {
+    /// Line, from 1.
+    pub(super) line: usize,
+    pub(super) text: String,
+    pub(super) advice: &'static str,
+}
+
+/// Returns the names in their order. `column` is a heading or a number. A name may begin with `prefix`, its tenant and region.
+pub(super) fn names(text: &str, column: Option<&str>, prefix: &str) -> Result<Vec<Label>, Mistake> {
+    let rows = rows::parse(text)?;
+    let number = column.and_then(|column| column.trim().parse::<usize>().ok()?.checked_sub(1));
+    let heading = column.filter(|_| number.is_none());
+    let header = find_header(&rows, heading, number.is_some())?;
+    let body =
+        rows.iter().filter(|row| header.is_none_or(|(header, _)| row.line > header.line && row.cells != header.cells));
+    let body: Vec<_> = body.filter(|row| !row.is_comment()).collect();
+    let Some(first) = body.first() else {
+        let line = header.map_or(1, |(header, _)| header.line);
+        return Err(Mistake { line, text: "the list has no names".to_owned(), advice: "write one name in each line" });
+    };
+    let index = match (header, number) {
+        (_, Some(index)) | (Some((_, index)), None) => index,
+        (None, None) => guess_column(first, &body)?,
+    };
+
+    let mut lines = HashMap::new();
+    let mut names = Vec::new();
+    for row in &body {
+        let cell = row.cell(index);
+        if NO_NAMES.iter().any(|word| cell.eq_ignore_ascii_case(word)) {
+            let text = format!("'{cell}' looks like a sum or a missing value; as a name, write it as {prefix}{cell}");
+            return Err(row.mistake(text, CORRECT));
+        }
+        let is_unsure = header.is_none() && column.is_none() && names.is_empty();
+        let name = label_name(cell.strip_prefix(prefix).unwrap_or(cell));
+        let name =
+            name.map_err(|error| row.mistake(error.to_string(), if is_unsure { NAME_COLUMN } else { CORRECT }))?;
+        // Folders on a USB stick ignore the case of their names.
+        if let Some(earlier) = lines.insert(name.as_str().to_ascii_lowercase(), row.line) {
+            return Err(row.mistake(format!("'{name}' is also in line {earlier}, perhaps in other capitals"), CORRECT));
+        }
+        names.push(name);
+    }
+    Ok(names)
+}
+
+/// Returns the header, and the index of the column with the names.
+fn find_header<'r>(
+    rows: &'r [Row],
+    wanted: Option<&str>,
+    is_numbered: bool,
+) -> Result<Option<(&'r Row, usize)>, Mistake> {
+    let top = rows.get(..HEADER_ROWS).unwrap_or(rows);
+    let width = top.iter().filter(|row| !row.is_comment()).map(Row::filled).max().unwrap_or(0);
+    let mut found = None;
+    let mut has_names = false;
+    for row in top {
+        let is_name = Label::parse(row.first()).is_ok();
+        let is_surely_name = is_name && has_digit(row.first());
+        let headings = headings_in(row, wanted);
+        let may_be_header = wanted.is_some() || !(is_surely_name || has_names && row.is_comment());
+        let Some(&(best, index)) = headings.first().filter(|_| may_be_header) else {
+            // A title is narrower than the table, or is no name.
+            has_names |= is_name && row.filled() >= width || is_surely_name && found.is_some();
+            continue;
+        };
+        if has_names && found.is_none() && wanted.is_none() && row.cell(index) == row.first() {
+            let text = format!("'{}' looks like a heading, but there are names above it", row.first());
+            return Err(row.mistake(text, "remove this line, or those above it"));
+        }
+        if has_names && (found.is_some() || wanted.is_none()) {
+            break;
+        }
+        if !is_numbered && headings.get(1).is_some_and(|(second, _)| *second == best) {
+            let text = format!("two columns have the heading '{}'", row.cell(index));
+            return Err(row.mistake(text, "pass --column with the number of one"));
+        }
+        found = Some((row, index));
+        // A single word such as "Devices" may be a title above the header.
+        if row.filled() > 1 {
+            break;
+        }
+    }
+    match (found, wanted) {
+        (None, Some(wanted)) => {
+            let line = rows.first().map_or(1, |row| row.line);
+            Err(Mistake { line, text: format!("no column has the heading '{wanted}'"), advice: NAME_COLUMN })
+        }
+        _ => Ok(found),
+    }
+}
+
+/// Returns the rank and the column of each cell that is the `wanted` heading or a usual one, the best first.
+fn headings_in(row: &Row, wanted: Option<&str>) -> Vec<(usize, usize)> {
+    let rank = |cell: &str| match wanted {
+        Some(wanted) => (simplified(cell) == simplified(wanted)).then_some(0),
+        None => HEADINGS.iter().position(|heading| *heading == simplified(cell)),
+    };
+    let mut found: Vec<_> =
+        row.cells.iter().enumerate().filter_map(|(index, cell)| Some((rank(cell)?, index))).collect();
+    found.sort_unstable();
+    found
+}
+
+fn has_digit(cell: &str) -> bool {
+    cell.bytes().any(|byte| byte.is_ascii_digit())
+}
+
+fn simplified(heading: &str) -> String {
+    heading.chars().filter(|letter| letter.is_alphanumeric()).flat_map(char::to_lowercase).collect()
+}
+
+/// Returns the first column that is in use, unless it looks like something else than names.
+fn guess_column(first: &Row, body: &[&Row]) -> Result<usize, Mistake> {
+    let index = body.iter().filter_map(|row| row.cells.iter().position(|cell| !cell.is_empty())).min().unwrap_or(0);
+    let has_digit = |row: &&Row| has_digit(row.cell(index));
+    let is_number = |row: &&Row| row.cell(index).bytes().all(|byte| byte.is_ascii_digit());
+    let rest = body.get(1..).unwrap_or_default();
+    let doubt = if first.filled() > 1 && rest.is_empty() {
+        "the only line has several values, but each name needs a line of its own".to_owned()
+    } else if !rest.is_empty() && !has_digit(&first) && rest.iter().all(has_digit) {
+        format!("'{}' may be a heading or a name", first.cell(index))
+    } else if first.filled() > 1 && body.iter().all(is_number) {
+        "the first column has only numbers, which may be names or not".to_owned()
+    } else {
+        return Ok(index);
+    };
+    Err(first.mistake(doubt, NAME_COLUMN))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(bytes: &[u8], column: Option<&str>) -> Result<String, Mistake> {
+        let names = names(&glocal_core::text::decode(bytes).unwrap().text, column, "acme/plant/")?;
+        Ok(names.iter().map(Label::as_str).collect::<Vec<_>>().join(" "))
+    }
+
+    #[test]
+    fn each_way_to_save_a_list_gives_the_same_names() {
+        let utf16: Vec<u8> =
+            "\u{feff}Name\tPlace\r\np-1\tx\r\n007\ty\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let lists: [&[u8]; 18] = [
+            b"p-1\n007",
+            b"\xef\xbb\xbfp-1\r\n\r\n 007 \r\n\r\n",
+            b"# the presses, new\rp-1\r#p-2\racme/plant/007\r",
+            b"\"p-1\"\n=\"007\"\n",
+            b"'p-1',\n\xe2\x80\x9c007\xe2\x80\x9d\xc2\xa0,\n",
+            b"name\np-1\nname\n'007\n",
+            b"p-1;Hall 1, left\n;\n007;Hall 2, right\n",
+            b";p-1;;\n;;;\n;007;;\n",
+            b"id,Device Name,place\n1,p-1,\"a;b\nc\"\n2,007\n",
+            b"sep=;\r\n\"No\";\"Name\"\r\n1;\"p-1\"\r\n2;\"007\"\r\n",
+            b"Devices;\nExport;\n;\n#;name\n1;p-1\n2;007\n",
+            b"Our presses, 2030\n\nname\np-1\n007\n",
+            b"place, name\nK\xf6ln, \"p-1\"\ndevice, 007\n",
+            b"p-1,x\n007,device\n",
+            b"name|place\np-1|x\n007|y\n",
+            b"p-1,client\n007,server\n",
+            b"name,kind\np-1,device\n007,client\n# devices\n",
+            &utf16,
+        ];
+        for list in lists {
+            assert_eq!(read(list, None).as_deref(), Ok("p-1 007"), "{}", String::from_utf8_lossy(list));
+        }
+        assert_eq!(read(b"name;Serial no\na;p-1\nb;007\n", Some("serial No.")).as_deref(), Ok("p-1 007"));
+        assert_eq!(read(b"1;p-1\n2;007\n", Some("2")).as_deref(), Ok("p-1 007"));
+        assert_eq!(read(b"gateway\np-1\n", Some("1")).as_deref(), Ok("gateway p-1"));
+    }
+
+    #[test]
+    fn a_mistake_has_its_line() {
+        let cases = [
+            ("", 1, "no names"),
+            ("\nname\n\n", 2, "no names"),
+            ("p-1\r\n\r\np 2\r\n", 3, "contains ' '"),
+            ("p-1\np-*\n", 2, "contains '*'"),
+            ("p-1\n../p2\n", 2, "contains '.'"),
+            ("p-1\nbeta/plant/p-2\n", 2, "contains '/'"),
+            ("name;note\np-1;\"a\nb\"\n;lost\n", 4, "it is empty"),
+            ("p-1\np-2\nP-1\n", 3, "also in line 1"),
+            ("name,note\np-1,\"open\np-2,x\n", 2, "never closed"),
+            ("Seriennummer\np-1\np-2\n", 1, "heading or a name"),
+            ("p-1\ndevice\np-2\n", 2, "names above it"),
+            ("name,watts\np-1,5\nTotal,5\n", 3, "a sum"),
+            ("1;p-1\n2;p-2\n", 1, "only numbers"),
+            ("p-1,p-2,p-3\n", 1, "a line of its own"),
+            ("name,Name\na,b\n", 1, "two columns"),
+        ];
+        for (list, line, words) in cases {
+            let mistake = read(list.as_bytes(), None).unwrap_err();
+            assert!(mistake.line == line && mistake.text.contains(words), "{list:?}: {mistake:?}");
+        }
+        assert!(read(b"name\np-1\n", Some("serial")).unwrap_err().text.contains("no column"));
+    }
+}

@@ -1,0 +1,99 @@
+//! Splits a list into rows and cells, whatever its separator is.
+
+use csv_core::{ReadFieldResult, ReaderBuilder};
+
+use super::Mistake;
+
+/// Separators. Among those that split equally many rows, a later one wins, because it is rarer within a cell.
+const SEPARATORS: [u8; 4] = *b",|;\t";
+/// A last row that the text itself cannot have. If it does not arrive, a quote has swallowed it.
+const END: &str = "\0";
+
+/// A row that is not empty.
+#[derive(Debug)]
+pub(super) struct Row {
+    /// Line in which it begins, from 1.
+    pub(super) line: usize,
+    pub(super) cells: Vec<String>,
+}
+
+impl Row {
+    pub(super) fn cell(&self, index: usize) -> &str {
+        self.cells.get(index).map_or("", String::as_str)
+    }
+
+    /// Returns the first cell that is not empty.
+    pub(super) fn first(&self) -> &str {
+        self.cells.iter().find(|cell| !cell.is_empty()).map_or("", String::as_str)
+    }
+
+    /// Returns the number of cells that are not empty.
+    pub(super) fn filled(&self) -> usize {
+        self.cells.iter().filter(|cell| !cell.is_empty()).count()
+    }
+
+    /// Returns true if the row begins with `#`. A cell such as `#12` before others is a row number.
+    pub(super) fn is_comment(&self) -> bool {
+        let is_number = |rest: &str| self.filled() > 1 && rest.parse::<u64>().is_ok();
+        self.cell(0).strip_prefix('#').is_some_and(|rest| !is_number(rest))
+    }
+
+    pub(super) fn mistake(&self, text: String, advice: &'static str) -> Mistake {
+        Mistake { line: self.line, text, advice }
+    }
+}
+
+/// Returns the rows of a text whose lines end with `\n`, and that has no zero.
+pub(super) fn parse(text: &str) -> Result<Vec<Row>, Mistake> {
+    // Excel reads the separator from such a first line.
+    let (declared, text) = match text.strip_prefix("sep=").map(str::as_bytes) {
+        Some(&[separator, b'\n', ..]) => (Some(separator), text.get("sep=;".len()..).unwrap_or_default()),
+        _ => (None, text),
+    };
+    let text = format!("{text}\n{END}\n");
+    let splits = |separator: &u8| split(&text, *separator).iter().filter(|row| row.cells.len() > 1).count();
+    let separator = declared.or_else(|| SEPARATORS.into_iter().max_by_key(splits)).unwrap_or(b',');
+    let mut rows = split(&text, separator);
+    if let Some(open) = rows.pop().filter(|last| last.cells != [END]) {
+        return Err(open.mistake("a quote is never closed".to_owned(), super::CORRECT));
+    }
+    Ok(rows)
+}
+
+fn split(text: &str, separator: u8) -> Vec<Row> {
+    let mut reader = ReaderBuilder::new().delimiter(separator).build();
+    let mut rest = text.as_bytes();
+    let mut buffer = vec![0; text.len()];
+    let mut filled = 0;
+    let mut rows = Vec::new();
+    let mut cells = Vec::new();
+    let mut line = 1;
+    let mut begins = None;
+    loop {
+        // The reader skips empty lines before a row.
+        let first_line = *begins.get_or_insert_with(|| line + rest.iter().take_while(|byte| **byte == b'\n').count());
+        let (result, taken, written) = reader.read_field(rest, buffer.get_mut(filled..).unwrap_or_default());
+        line += rest.split_off(..taken).unwrap_or_default().iter().filter(|byte| **byte == b'\n').count();
+        filled += written;
+        let record_end = match result {
+            ReadFieldResult::Field { record_end } => record_end,
+            ReadFieldResult::InputEmpty => continue,
+            ReadFieldResult::OutputFull | ReadFieldResult::End => return rows,
+        };
+        let field = buffer.get(..std::mem::take(&mut filled)).unwrap_or_default();
+        cells.push(bare(&String::from_utf8_lossy(field)).to_owned());
+        if record_end {
+            let row = Row { line: first_line, cells: std::mem::take(&mut cells) };
+            rows.extend((row.filled() > 0).then_some(row));
+            begins = None;
+        }
+    }
+}
+
+/// Removes spaces, the quotes of other programs, and the `="007"` and `'007` with which spreadsheets keep zeros.
+fn bare(cell: &str) -> &str {
+    let is_blank = |letter: char| letter.is_whitespace() || matches!(letter, '\u{200b}' | '\u{feff}');
+    let cell = cell.trim_matches(is_blank);
+    let cell = cell.strip_prefix("=\"").unwrap_or(cell);
+    cell.trim_matches(|letter| is_blank(letter) || "\"'“”„‘’".contains(letter))
+}

@@ -1,0 +1,86 @@
+//! The list of enrolled clients.
+
+use glocal_core::access::identity::{KeyId, LeafName, ends_soon};
+use glocal_core::name::{Label, TenantId};
+use glocal_enroll::api::ClientInfo;
+use glocal_fabric::inspect::{Certificate, inspect};
+use glocal_fabric::issue::read_certificates;
+use glocal_fabric::pki::PkiError;
+use glocal_fabric::removed::Removed;
+
+use super::{Issuer, Refusal};
+use crate::directory::agents;
+
+impl Issuer<'_> {
+    /// Returns the clients of one tenant or of all, in the order of their names. A tenant does not get those of a removed one with
+    /// its name, or those of a region that it has lost.
+    ///
+    /// # Errors
+    /// [`Refusal::File`].
+    pub fn clients(&self, only: Option<&TenantId>) -> Result<Vec<ClientInfo>, Refusal> {
+        let removed = self.directory.removed()?;
+        let mut clients = Vec::new();
+        for tenant in self.plan.tenants.iter().filter(|tenant| only.is_none_or(|only| *only == tenant.id)) {
+            for region in &tenant.regions {
+                clients.extend(self.clients_in(&tenant.id, region, &removed)?);
+            }
+        }
+        clients.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        Ok(clients)
+    }
+
+    fn clients_in(&self, tenant: &TenantId, region: &Label, removed: &Removed) -> Result<Vec<ClientInfo>, Refusal> {
+        let noted = agents::noted(self.directory, tenant, region);
+        if noted.is_empty() {
+            return Ok(Vec::new());
+        }
+        let certificates = read_certificates(&self.directory.path(format!("regions/{region}/ca.pem")))?;
+        let ca = inspect(certificates.first().ok_or(PkiError::NoCertificate)?)?;
+        let is_trusted = self.trusts(tenant, ca.key_id);
+        let mut clients = Vec::with_capacity(noted.len());
+        for agent in noted {
+            // One damaged file must not hide the others. The agent's next renewal replaces it.
+            let latest = agents::latest(self.directory, tenant, &agent).inspect_err(|error| tracing::warn!("{error}"));
+            let Ok(Some(latest)) = latest else { continue };
+            if removed.is_since(tenant.as_str(), latest.not_before) {
+                continue;
+            }
+            let leaf = LeafName {
+                tenant: tenant.clone(),
+                region: Some(region.clone()),
+                agent: Some(agent.agent().clone()),
+                node: None,
+                serial: latest.serial,
+                not_before: latest.not_before,
+                not_after: latest.not_after.min(ca.not_after),
+            };
+            clients.push(ClientInfo {
+                name: format!("{tenant}/{agent}"),
+                state: if is_trusted { self.state_of(&leaf, &ca) } else { "revoked" }.to_owned(),
+                expires: leaf.not_after.to_string(),
+                renewed: latest.is_renewal.then(|| latest.at.to_string()),
+            });
+        }
+        Ok(clients)
+    }
+
+    /// Returns false if the tenant has replaced the region CAs by its own.
+    fn trusts(&self, tenant: &TenantId, ca: KeyId) -> bool {
+        self.bundle
+            .section(tenant.as_str())
+            .is_some_and(|section| section.issuers.iter().any(|issuer| issuer.key == ca))
+    }
+
+    fn state_of(&self, leaf: &LeafName, ca: &Certificate) -> &'static str {
+        // A renewed CA keeps its start, so an older leaf is from one that was replaced.
+        if leaf.not_before < ca.not_before || self.bundle.revokes(leaf, ca.key_id) {
+            "revoked"
+        } else if self.now > leaf.not_after {
+            "expired"
+        } else if ends_soon(leaf.not_before, leaf.not_after, self.now) {
+            "ending"
+        } else {
+            "valid"
+        }
+    }
+}

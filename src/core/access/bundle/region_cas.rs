@@ -1,0 +1,47 @@
+//! Certificates of region CAs, for devices that present only their own certificate.
+//!
+//! They grant nothing. A broker uses one as if the client had sent it, and still needs a path to a root and the issuer's entry.
+
+use bytes::{Buf as _, BufMut as _};
+
+use super::extensions::REGION_CAS;
+use super::{Extension, Section};
+use crate::name::Label;
+
+impl Section {
+    /// Returns the name of each region with the certificate of its CA, in DER. A damaged entry ends the list.
+    pub fn region_cas(&self) -> impl Iterator<Item = (&str, &[u8])> {
+        let mut bytes = self.extension(REGION_CAS).unwrap_or_default();
+        std::iter::from_fn(move || {
+            let region = take_part(&mut bytes)?;
+            let certificate = take_part(&mut bytes)?;
+            Some((std::str::from_utf8(region).ok()?, certificate))
+        })
+    }
+
+    /// Sets [`Self::region_cas`]. Without any, the section has no such extension.
+    pub fn set_region_cas<'c>(&mut self, cas: impl IntoIterator<Item = (&'c Label, &'c [u8])>) {
+        self.extensions.retain(|extension| extension.kind != REGION_CAS);
+        let mut bytes = Vec::new();
+        for (region, certificate) in cas {
+            put_part(&mut bytes, region.as_str().as_bytes());
+            put_part(&mut bytes, certificate);
+        }
+        if !bytes.is_empty() {
+            self.extensions.push(Extension { kind: REGION_CAS, critical: false, bytes });
+            self.extensions.sort_by_key(|extension| extension.kind);
+        }
+    }
+}
+
+fn take_part<'b>(bytes: &mut &'b [u8]) -> Option<&'b [u8]> {
+    let length = bytes.try_get_u16_le().ok()?;
+    bytes.split_off(..usize::from(length))
+}
+
+/// A part that is too long becomes an empty one. No broker would accept such a certificate.
+fn put_part(bytes: &mut Vec<u8>, part: &[u8]) {
+    let length = u16::try_from(part.len()).unwrap_or(0);
+    bytes.put_u16_le(length);
+    bytes.extend(part.iter().take(length.into()));
+}
