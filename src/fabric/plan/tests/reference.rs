@@ -21,7 +21,7 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["superusers", "list of tenants", "`[]`", "Tenants whose clients may read and write for every tenant."],
         ["max_payload", NUMBER, "`\"1 MiB\"`", "Largest payload of a message."],
         ["leaf_days", NUMBER, "`90`", "Validity of the certificates of brokers and clients. `away_days` can raise the default."],
-        ["leaf_days_max", NUMBER, "`leaf_days`", "Longest validity that a token can give to [a device that cannot renew](DEVICE-CERTIFICATES.md#long-lives)."],
+        ["leaf_days_max", NUMBER, "the value of `leaf_days`", "Longest validity that a token can give to [a device that cannot renew](DEVICE-CERTIFICATES.md#long-lives)."],
         ["bundle_days", NUMBER, "`30`", "Validity of the bundle. `away_days` can raise the default."],
         ["away_days", NUMBER, "none; the other defaults allow 14",
          "[Longest cut](OPERATIONS.md#allow-long-cuts) that brokers and clients outlast. With one day added, `bundle_days` must be at \
