@@ -55,7 +55,7 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   modes      mesh tests also pass with brokers in transition and in strict mode (20 min)
   tunnels    the tests of edges, dedicated edges, sealing, failover, insiders and memory also pass over tunnels
              (MESH_TRANSPORT=tcp; 15 min, needs root)
-  matrix     no message leaks and none is refused without a reason, in all 68,000 cells of the isolation matrix
+  matrix     no message leaks and none is refused without a reason, in all 78,000 cells of the isolation matrix
              (run/tests/isolation_matrix_test.sh)
   interference
              no agent with narrow rules and no guest changes or learns anything outside its names, with random requests to a home

@@ -68,6 +68,7 @@ mod subscribe;
 mod tenant;
 mod token;
 mod top;
+mod topic;
 mod trace;
 mod units;
 mod whoami;

@@ -89,6 +89,10 @@ GROWTH=(
     changes_and_their_own_cost "native,$CHANGES_AND_COST" "native"
 )
 GROWTH_MOST=1.1
+# What a rule with a prefix and {agent} costs beside a literal one: name, and the case without its rules. A decision is cached, so only
+# new names ask the rules each time.
+FLEET=(known_names native new_names "native,names=20480,messages=20480")
+FLEET_MOST=1.02
 # What sealing from edge to edge adds: name, and the clear case. These have no bound, because the load has no TLS and no sockets,
 # and the instructions of AES depend on the processor. run/bench/sealed.sh measures whole brokers.
 SEALING=(origin "native,far,bytes=1024,origin" both_ends "native,far,bytes=1024")
@@ -103,6 +107,7 @@ for ((at = 0; at < ${#GROWTH[@]}; at += 3)); do
         esac
     done
 done
+for ((at = 0; at < ${#FLEET[@]}; at += 2)); do SHORT_ONES+=("${FLEET[at + 1]},"{literal,fleet}); done
 count "$STEPS_BIN" long "${LONG[@]}" &
 LONG_PID=$!
 count "$STEPS_BIN" short "${SHORT_ONES[@]}" || { wait "$LONG_PID" || true; die 'the load failed'; }
@@ -135,6 +140,12 @@ fi
         less=$(instructions "${GROWTH[at + 2]}")
         say "${GROWTH[at + 1]}: $more, ${GROWTH[at + 2]}: $less"
         goal "growth.${GROWTH[at]}" "$(awk -v a="$more" -v b="$less" 'BEGIN { printf "%.3f", a / b }')" most "$GROWTH_MOST"
+    done
+    for ((at = 0; at < ${#FLEET[@]}; at += 2)); do
+        less=$(instructions "${FLEET[at + 1]},literal")
+        more=$(instructions "${FLEET[at + 1]},fleet")
+        say "${FLEET[at + 1]}: literal rule $less, rule for a fleet $more"
+        goal "fleet.${FLEET[at]}" "$(awk -v a="$more" -v b="$less" 'BEGIN { printf "%.3f", a / b }')" most "$FLEET_MOST"
     done
     for ((at = 0; at < ${#SEALING[@]}; at += 2)); do
         less=$(instructions "${SEALING[at + 1]}")

@@ -6,7 +6,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 usage() {
     cat <<'END'
-usage: run/tests/mqtt_test.sh [--short] [--stored] [--sequences N] [--rounds N] [--only CHECK[,CHECK…]]
+usage: run/tests/mqtt_test.sh [--short] [--stored] [--sequences N] [--rounds N] [--devices N] [--only CHECK[,CHECK…]]
 
 Tests mosquitto_pub, mosquitto_sub, paho-mqtt, MQTT.js and a bridge of Mosquitto; devices beside NATS, HTTP, streams and rules; bad packets,
 TLS 1.2, small libraries of TLS, and other tenants. It starts its own Mosquitto on a free port. It needs a C compiler, and Debian's packages
@@ -14,6 +14,7 @@ mosquitto, mosquitto-clients, libbearssl-dev, libmbedtls-dev and libwolfssl-dev.
 
   --sequences N   random sequences that must give the same packets as on Mosquitto (20)
   --rounds N      cuts and kills of the site, through which no acknowledged reading may be lost (3)
+  --devices N     devices of one fleet, which connect one after the other (10)
   --short         one round and one sequence
   --stored        the plan stores the sessions
   --only          runs these checks, which are named as their functions
@@ -26,10 +27,12 @@ END
 
 OPTIONS=()
 IS_STORED=false
+DEVICES=10
 while [ $# -gt 0 ]; do
     case $1 in
         --short) OPTIONS+=(--rounds 1 --sequences 1) ;;
         --stored) IS_STORED=true ;;
+        --devices) DEVICES=${2:?"$1 needs a value"} && shift ;;
         --sequences | --rounds | --only) OPTIONS+=("$1" "${2:?"$1 needs a value"}") && shift ;;
         -h | --help) usage && exit 0 ;;
         *) usage >&2 && exit 2 ;;
@@ -62,12 +65,17 @@ print_plan() {
     printf '[[agent]]\nname = "%s"\nregion = "site"\ntenant = "late"\n' app reader thief
     printf '[[agent]]\nname = "app"\nregion = "site"\ntenant = "%s"\n' beta small tight
     printf '[[rule]]\ntenant = "acme"\nagent = "guest"\neffect = "deny"\naccess = "%s"\nfilter = "rules.closed"\n' read write
+    printf '[[tenant]]\nid = "%s"\nregions = ["site"]\nhome = "site/hub"\n[[tenant.site]]\nname = "plant"\nbroker = "site/plant"\n' fleet wide
+    printf '[[agent]]\nname = "%s"\nregion = "site"\ntenant = "%s"\n' app wide app fleet press-1 fleet press-2 fleet
+    seq -f $'[[agent]]\nname = "press-n%.0f"\nregion = "site"\ntenant = "fleet"' "$DEVICES"
+    printf '[[rule]]\ntenant = "fleet"\nagent = "press-*"\neffect = "allow"\naccess = "%s"\ntopic = "%s"\n' \
+        write 'readings/{agent}' read 'orders/{agent}' read 'plans/+/{agent}' read 'plans/all/#'
 }
 
 print_plan >"$MESH_DIR/plan.toml"
 plan_with_free_ports "$MESH_DIR/plan.toml" >"$MESH_DIR/fabric.toml"
 make_fabric
 
-export IS_STORED MESH_BIN MESH_DIR GLOCAL_CONFIG_DIR=$MESH_DIR/contexts PYTHONPATH=$REPO/tests/cell:$REPO/tests/sites
+export DEVICES IS_STORED MESH_BIN MESH_DIR GLOCAL_CONFIG_DIR=$MESH_DIR/contexts PYTHONPATH=$REPO/tests/cell:$REPO/tests/sites
 checks "$REPO/tests/clients/mqtt/.venv/bin/python" -B "$REPO/tests/mqtt" "${OPTIONS[@]}"
 summary

@@ -70,18 +70,20 @@ pub(crate) struct Received {
     pub(crate) opened: Option<Opened>,
     /// True if the signer is of another tenant.
     is_foreign: bool,
+    /// Topic of its subject, if the user has asked for topics.
+    pub(crate) topic: Option<String>,
 }
 
 impl Received {
     /// Returns a message as it has arrived.
     pub(crate) const fn clear(message: Message) -> Self {
-        Self { message, opened: None, is_foreign: false }
+        Self { message, opened: None, is_foreign: false, topic: None }
     }
 
     /// Returns a message that `sealer` has opened.
     pub(crate) fn opened(message: Message, opened: Opened, sealer: &Sealer) -> Self {
         let is_foreign = opened.sender().tenant() != sealer.agent().tenant();
-        Self { message, opened: Some(opened), is_foreign }
+        Self { message, opened: Some(opened), is_foreign, topic: None }
     }
 
     /// Opens a message if there is a sealer. Warns and returns `None` if it is refused.
@@ -115,7 +117,8 @@ impl Received {
 pub(crate) fn print(out: &mut Out, received: &Received, form: Form) -> anyhow::Result<()> {
     match form {
         Form::Line => {
-            out.bytes(escape(received.message.subject().as_bytes()).as_bytes())?;
+            let name = received.topic.as_deref().unwrap_or_else(|| received.message.subject());
+            out.bytes(escape(name.as_bytes()).as_bytes())?;
             out.bytes(b" ")?;
             out.line(&escape(received.payload()))
         }
@@ -131,6 +134,7 @@ pub(crate) fn print(out: &mut Out, received: &Received, form: Form) -> anyhow::R
 fn members(received: &Received) -> Value {
     let message = &received.message;
     let facts = [
+        ("topic", received.topic.as_deref().into()),
         ("class", message.class().as_str().into()),
         ("sender", received.sender().into()),
         ("reply", message.reply().into()),

@@ -128,13 +128,6 @@ pub(crate) fn complain(kind: &str, text: &str) {
     };
 }
 
-/// Warns of filters that have the wildcards of MQTT.
-pub(crate) fn warn_of_topics<'f>(filters: impl IntoIterator<Item = &'f str>) {
-    for warning in filters.into_iter().filter_map(glocal_core::mqtt::topic_warning) {
-        complain("warning", &warning);
-    }
-}
-
 /// Writes one plain line to standard error. Unprintable characters are escaped.
 pub(crate) fn note(text: &str) {
     let _ = writeln!(io::stderr(), "{}", printable_lines(text.as_bytes()));

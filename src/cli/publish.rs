@@ -17,6 +17,7 @@ use super::lines::Lines;
 use super::message::MessageArgs;
 use super::output::{Out, complain, escape, note, stderr_is_terminal};
 use super::sealing::ToArgs;
+use super::{topic, usage};
 
 // clap interprets `{n}` as a line break. An empty style inside prevents this.
 const EXAMPLES: &str = "\
@@ -27,6 +28,7 @@ Examples:
   glocal pub logs.web --lines --raw < log            also empty lines, and every byte of each line
   glocal pub images.new --file cat.png --class bulk --ack
   glocal pub load.test 'message {{\x1b[0mn}}' --count 100000 --rate 20000/s
+  glocal pub --topic orders/press-7 'speed 40'       a topic of MQTT
   glocal pub orders.new hi -H trace=42 --reply orders.answers
   glocal pub orders.new hi --to lab/anna             only anna can read it, with 'sub --open'
 
@@ -49,10 +51,14 @@ const WARNINGS_KEPT: usize = 8;
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// Subject of the messages.
-    subject: String,
+    /// Subject of the messages; left out with --topic.
+    #[arg(required_unless_present = "topic")]
+    subject: Option<String>,
     /// Payload; standard input by default.
     payload: Option<String>,
+    /// Topic of MQTT, in place of the subject.
+    #[arg(long, value_name = "TOPIC", value_parser = topic::name, conflicts_with = "payload")]
+    topic: Option<String>,
     /// Publishes the contents of a file.
     #[arg(short, long, value_name = "PATH", conflicts_with_all = ["payload", "lines"])]
     file: Option<PathBuf>,
@@ -86,6 +92,23 @@ pub(crate) struct Args {
 }
 
 impl Args {
+    /// With --topic, takes the first argument for the payload.
+    fn shift(&mut self) -> anyhow::Result<()> {
+        let Some(name) = self.topic.take() else {
+            topic::warn_of(&self.subject, "--topic");
+            return Ok(());
+        };
+        self.payload = self.subject.replace(name);
+        if self.payload.is_some() && (self.file.is_some() || self.lines) {
+            return Err(usage("--topic replaces the subject", "leave the subject out"));
+        }
+        Ok(())
+    }
+
+    fn subject(&self) -> &str {
+        self.subject.as_deref().unwrap_or_default()
+    }
+
     /// Returns true if the command may publish more than one message.
     fn is_lasting(&self) -> bool {
         self.lines || self.count.is_some_and(|count| count > 1)
@@ -93,7 +116,8 @@ impl Args {
 }
 
 /// Runs the command.
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(mut args: Args) -> anyhow::Result<ExitCode> {
+    args.shift()?;
     block_on(async move {
         let client = args.connect.connect(false).await?;
         let mut events =
@@ -301,7 +325,7 @@ impl Source {
         let numbered = args.count.is_some();
         let payload = read_payload(args.payload.as_deref(), args.file.as_deref(), payload_max).await?;
         let payload = Template::new(&payload, numbered && args.file.is_none());
-        let subject = Template::new(args.subject.as_bytes(), numbered);
+        let subject = Template::new(args.subject().as_bytes(), numbered);
         Ok(Self::Repeated { subject, payload, done: 0, count: args.count.unwrap_or(1) })
     }
 
@@ -313,7 +337,7 @@ impl Source {
                 (String::from_utf8_lossy(&subject.fill(*done)).into_owned(), payload.fill(*done))
             }
             Self::Lines(lines) => match lines.next().await? {
-                Some(line) => (args.subject.clone(), line.payload),
+                Some(line) => (args.subject().to_owned(), line.payload),
                 None => return Ok(None),
             },
         };

@@ -5,8 +5,10 @@ use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use glocal_client::{Client, Message, Sealer, Subscription};
+use glocal_client::{Client, Message, Sealer, SubscribeError, Subscription};
 use glocal_core::limits::COMMAND_MERGE_MAX;
+use glocal_core::name::RawFilter;
+use glocal_wire::mqtt::names::is_hidden;
 use tokio::sync::mpsc;
 
 use super::WithHint as _;
@@ -15,6 +17,7 @@ use super::failure::new_path;
 use super::message::{Form, Received, print, report_ready};
 use super::output::Out;
 use super::sealing::OpenArgs;
+use super::topic::{self, Topics};
 use super::units::seconds;
 
 const EXAMPLES: &str = "\
@@ -25,10 +28,16 @@ Examples:
   glocal sub 'orders.>' --json | jq -r .payload
   glocal sub alarms --count 1 --timeout 5       exit code 1 without a message within 5 s
   glocal sub 'orders.>' --open                  only messages that are sealed for you
+  glocal sub --topic 'spBv1.0/+/DCMD/#'         a filter of MQTT; prints 'topic payload' lines
 
 A line 'subscribed' on standard error says that the broker has confirmed: a message published
 from then on is printed. After Ctrl-C or SIGTERM, the command still prints what the broker has
 sent, for at most a second.";
+
+const WHOAMI: &str = "'glocal whoami' shows the identity that the broker sees";
+
+/// Message with its topic, if a filter of MQTT has matched it.
+type Arrival = anyhow::Result<(Message, Option<String>)>;
 
 /// Time for the messages that are on their way when a signal comes.
 const DRAIN: Duration = Duration::from_secs(1);
@@ -38,8 +47,11 @@ const DRAIN: Duration = Duration::from_secs(1);
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
     /// Filters: '*' matches one token, a final '>' one or more; 'T.<tenant>.<class>.…' names a tenant and class.
-    #[arg(required = true, value_name = "FILTER")]
+    #[arg(required_unless_present = "topic", value_name = "FILTER")]
     filters: Vec<String>,
+    /// Filter of MQTT, with '+' and '#'; repeat for more.
+    #[arg(long, value_name = "FILTER", value_parser = topic::filter)]
+    topic: Vec<Topics>,
     /// Queue group to join.
     #[arg(short, long, value_name = "GROUP")]
     queue: Option<String>,
@@ -77,11 +89,15 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 async fn receive(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
     let sealer = args.open.opener(client.options())?;
     let (sender, mut messages) = mpsc::channel(COMMAND_MERGE_MAX);
-    super::output::warn_of_topics(args.filters.iter().map(String::as_str));
+    topic::warn_of(&args.filters, "--topic");
     for filter in &args.filters {
         let subscription = client.subscribe(filter, args.queue.as_deref()).await;
-        let subscription = subscription.hint("'glocal whoami' shows the identity that the broker sees")?;
-        tokio::spawn(forward(subscription, sender.clone()));
+        tokio::spawn(forward(subscription.hint(WHOAMI)?, None, sender.clone()));
+    }
+    for topics in &args.topic {
+        for (subscription, filter) in subscribe_topics(client, topics, args.queue.as_deref()).await.hint(WHOAMI)? {
+            tokio::spawn(forward(subscription, Some(filter), sender.clone()));
+        }
     }
     drop(sender);
     report_ready(args.ready_file.as_deref())?;
@@ -111,10 +127,34 @@ async fn receive(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Forwards messages, and then the broker's refusal if that has ended the subscription.
-async fn forward(mut subscription: Subscription, sender: mpsc::Sender<anyhow::Result<Message>>) {
+/// Subscribes to the filters for one of MQTT. As for a device, it is enough that the rules allow one of them.
+async fn subscribe_topics(
+    client: &Client,
+    Topics(filters): &Topics,
+    queue: Option<&str>,
+) -> Result<Vec<(Subscription, RawFilter)>, SubscribeError> {
+    let mut subscriptions = Vec::new();
+    let mut refusal = None;
+    for filter in filters {
+        match client.subscribe(filter.as_str(), queue).await {
+            Ok(subscription) => subscriptions.push((subscription, filter.clone())),
+            Err(error @ SubscribeError::Denied(_)) => refusal = Some(error),
+            Err(error) => return Err(error),
+        }
+    }
+    refusal.filter(|_| subscriptions.is_empty()).map_or(Ok(subscriptions), Err)
+}
+
+/// Forwards messages, and then the broker's refusal if that has ended the subscription. With a filter of `topics`, it forwards only
+/// the messages that a device would get.
+async fn forward(mut subscription: Subscription, topics: Option<RawFilter>, sender: mpsc::Sender<Arrival>) {
     while let Some(message) = subscription.next().await {
-        if sender.send(Ok(message)).await.is_err() {
+        let shown = topics.as_ref().filter(|filter| !is_hidden(filter, message.subject()));
+        let topic = shown.and_then(|_| topic::of_name(message.subject()));
+        if topics.is_some() && topic.is_none() {
+            continue;
+        }
+        if sender.send(Ok((message, topic))).await.is_err() {
             return;
         }
     }
@@ -124,7 +164,7 @@ async fn forward(mut subscription: Subscription, sender: mpsc::Sender<anyhow::Re
 }
 
 async fn print_until(
-    messages: &mut mpsc::Receiver<anyhow::Result<Message>>,
+    messages: &mut mpsc::Receiver<Arrival>,
     sealer: Option<&Sealer>,
     count: Option<u64>,
     form: Form,
@@ -145,7 +185,9 @@ async fn print_until(
                 }
             }
         };
-        let Some(received) = Received::accept(message?, sealer) else { continue };
+        let (message, topic) = message?;
+        let Some(mut received) = Received::accept(message, sealer) else { continue };
+        received.topic = topic;
         print(&mut out, &received, form)?;
         *seen += 1;
     }

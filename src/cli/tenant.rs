@@ -5,9 +5,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use glocal_client::{Client, ConnectOptions, Identity, Publish, RequestError};
-use glocal_core::access::bundle::{Revocation, Section, TENANT_REQUESTS, TenantAnswer, TenantChange, TenantRequest};
+use glocal_core::access::bundle::{
+    FLEETS, Revocation, Section, TENANT_REQUESTS, TenantAnswer, TenantChange, TenantRequest,
+};
 use glocal_core::name::{Class, TenantId};
 use glocal_core::text::hex;
+use glocal_engine::inquiry::Question;
+use glocal_engine::inquiry::reach::Reach;
 use glocal_enroll::{Chain, Controller, EnrollError, api};
 use glocal_fabric::apply::now;
 use glocal_fabric::diff;
@@ -20,6 +24,7 @@ use super::control::WaitArgs;
 use super::fabric::{grants_document, rules_document};
 use super::failure::{may_have_arrived, outcome_unknown, with_hint};
 use super::input::read_plan_text;
+use super::inquire::Mesh;
 use super::output::{self, escape};
 use super::reach::{self, Reporter};
 use super::units::seconds;
@@ -198,8 +203,10 @@ impl Desk {
     async fn change(&self, file: &Path, applies: bool, json: bool) -> anyhow::Result<(ExitCode, u64)> {
         let name = file.display().to_string();
         let text = read_plan_text(file)?;
-        let (base, part) = parse_part(&text, &name)?;
-        output::warn_of_topics(part.rules.iter().map(|rule| rule.filter.as_str()));
+        let (base, part, warnings) = parse_part(&text, &name)?;
+        for warning in warnings {
+            output::complain("warning", &warning.to_string());
+        }
         let held = self.ask(None).await?;
         // Only the tenant's own part is compared.
         let before = Section::new(self.tenant.clone(), [0; 32]).with_part(held.part.clone(), 0);
@@ -215,6 +222,9 @@ impl Desk {
         }
         let mut version = held.version;
         if applies && !lines.is_empty() {
+            if part.has_fleet_rules() && !held.part.has_fleet_rules() {
+                self.check_releases().await?;
+            }
             version = self.ask(Some(TenantChange { base: base.unwrap_or(held.digest), part })).await?.version;
         }
         output::print(json, &json!({"version": version, "differences": lines}), |out| {
@@ -226,6 +236,22 @@ impl Desk {
             }
         })?;
         Ok((if applies || lines.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }, version))
+    }
+
+    /// Asks all brokers of the tenant if they know rules for fleets. On its own port, the controller checks that by itself.
+    async fn check_releases(&self) -> anyhow::Result<()> {
+        let Way::Mesh(client) = &self.way else { return Ok(()) };
+        let mut desk = Mesh::new(client.clone(), self.timeout).desk(None).await?;
+        let Reach { brokers, cuts, .. } = desk.ask(None, Question::Brokers).await?;
+        let answers =
+            desk.ask_all::<Reach>(brokers.iter().map(|node| (node.clone(), Question::Brokers)).collect()).await;
+        let knows =
+            |answer: &Result<Reach, String>| answer.as_ref().is_ok_and(|reach| reach.extensions.contains(&FLEETS));
+        let old = brokers.iter().zip(&answers).filter(|(_, answer)| !knows(answer)).map(|(node, _)| node);
+        let away = cuts.iter().filter(|cut| cut.is_down).flat_map(|cut| &cut.behind);
+        let Some(broker) = old.chain(away).next() else { return Ok(()) };
+        let error = anyhow::anyhow!("{} has not confirmed that it knows rules for fleets", escape(broker.as_bytes()));
+        Err(with_hint(error, "all brokers of the tenant must be upgraded, and in reach for its first such rule"))
     }
 
     /// Sends a signed request to the re-signer.

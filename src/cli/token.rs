@@ -329,6 +329,9 @@ fn show_new(created: &CreatedToken, json: bool) -> anyhow::Result<ExitCode> {
         fields.insert("secret".to_owned(), json!(token.secret.reveal()));
     }
     let info = &created.info;
+    for warning in &created.warnings {
+        complain("warning", &output::escape(warning.as_bytes()));
+    }
     if !json {
         if loopback(token.controller.host()).is_some() {
             complain("note", "the controller is on loopback, so this token works only on this machine");

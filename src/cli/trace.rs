@@ -17,12 +17,13 @@ use super::connect::block_on;
 use super::inquire::{Common, Desk, Mesh, Prefer, Silent, Way, warn_of};
 use super::output::{self, Out, counted, escape};
 use super::stream::units::show_size;
-use super::{message, usage};
+use super::{message, topic, usage};
 
 const EXAMPLES: &str = "\
 Examples:
   glocal trace orders.new                          your own message, across all brokers
   glocal trace orders.new --as plant/press-7       that of another agent, for administrators
+  glocal trace --topic readings/press-7            a topic of MQTT
   glocal trace orders.new --tenant acme            on a broker's machine: the step of this broker
   glocal trace orders.new --json | jq '.steps[].stops[]'
 
@@ -36,7 +37,11 @@ const STREAM_TIMEOUT: Duration = Duration::from_secs(2);
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
     /// Subject, as its publisher writes it.
-    subject: String,
+    #[arg(required_unless_present = "topic")]
+    subject: Option<String>,
+    /// Topic of MQTT, in place of the subject.
+    #[arg(long, value_name = "TOPIC", value_parser = topic::name, conflicts_with = "subject")]
+    topic: Option<String>,
     /// Class of the message: live, tele, ctrl or bulk.
     #[arg(long, value_name = "CLASS", value_parser = message::class, default_value = "live")]
     class: Class,
@@ -66,7 +71,9 @@ struct Trace {
 
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let Args { subject, class, agent, common } = args;
+    let Args { subject, topic, class, agent, common } = args;
+    topic::warn_of(&subject, "--topic");
+    let subject = subject.or(topic).unwrap_or_default();
     let probe = Probe { subject, class: Some(class.as_str().to_owned()), agent: agent.clone(), ..Probe::default() };
     // Without a tenant, the command traces the message that 'glocal pub' would send.
     let prefer = if common.tenant.is_some() { Prefer::Socket } else { Prefer::Context };
@@ -210,6 +217,9 @@ fn step_lines(step: &Step, stream: Option<&str>) -> Vec<String> {
     }
     if step.observer_count > 0 {
         lines.push(format!("delivers to {} of other tenants", counted(step.observer_count, "observer")));
+    }
+    if let Some(rule) = &step.allowed_by {
+        lines.insert(0, format!("the publisher may write this name: {rule}"));
     }
     let stream = stream.map_or_else(|| "a stream".to_owned(), |name| format!("the stream {name}"));
     let (store, stream) = match &step.site {

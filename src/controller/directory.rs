@@ -174,7 +174,7 @@ impl Directory {
     /// # Errors
     /// [`ChangeError`].
     pub fn applied(&self) -> Result<Plan, ChangeError> {
-        self.parse(&self.text(APPLIED_PLAN)?)
+        Ok(Plan::parse_applied(&self.text(APPLIED_PLAN)?, &self.plan_path().display().to_string())?)
     }
 
     /// Parses a plan as if it were `plan.toml`.
@@ -268,7 +268,7 @@ impl Turn<'_> {
             Some(text) => text.clone(),
             None => directory.text(APPLIED_PLAN)?,
         };
-        let plan = directory.parse(&text)?;
+        let plan = if new_text.is_some() { directory.parse(&text)? } else { directory.applied()? };
         if let Some(controller) = old.as_ref().and_then(Plan::controller)
             && plan.controller().is_none_or(|new| new.id != controller.id)
         {

@@ -6,6 +6,7 @@
 mod clients;
 mod creators;
 mod enrol;
+mod fleets;
 mod lookup;
 mod refusal;
 mod tokens;

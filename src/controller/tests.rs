@@ -3,6 +3,7 @@
 mod certificates;
 mod changes;
 mod clients;
+mod fleets;
 mod lookups;
 mod rights;
 mod single_port;

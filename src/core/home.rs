@@ -8,8 +8,9 @@
 use std::sync::LazyLock;
 
 use crate::limits::HOME_MESSAGE_OVERHEAD_BYTES;
+use crate::mqtt::ESCAPED_DOLLAR;
 pub use crate::name::prefix::{ACK_PREFIX, API_PREFIX, FLOW_PREFIX, STREAMS_PREFIX};
-use crate::name::{INBOX_TOKEN, QueueGroup, REPLY_TOKEN, RawName};
+use crate::name::{INBOX_TOKEN, QueueGroup, REPLY_TOKEN, RawFilter, RawName, is_special};
 use crate::site::{Addressed, home_form};
 
 /// Beginning of the names of pulls. `<stream>.<consumer>` follows.
@@ -92,6 +93,35 @@ pub fn is_of_broker(name: RawName<'_>) -> bool {
 #[must_use]
 pub fn may_be_stored(name: RawName<'_>) -> bool {
     !name.as_str().starts_with(STREAMS_PREFIX) && !matches!(name.tokens().next(), Some(REPLY_TOKEN | INBOX_TOKEN))
+}
+
+/// Returns true if a stream's subject with a leading `*` leaves out a name, or all names of a filter: those of the broker, of replies
+/// and of buckets, and as in MQTT the topics that begin with `$`.
+#[must_use]
+pub fn escapes_wildcard(text: &str) -> bool {
+    is_special(text) || text.starts_with(ESCAPED_DOLLAR)
+}
+
+/// Returns true if a stream's subject takes a name.
+#[must_use]
+pub fn subject_takes(subject: &RawFilter, name: RawName<'_>) -> bool {
+    subject.matches(name) && !leaves_out(subject, name.as_str())
+}
+
+/// Returns true if a stream's subject takes some name that a filter matches.
+#[must_use]
+pub fn subject_overlaps(subject: &RawFilter, filter: &RawFilter) -> bool {
+    subject.overlaps(filter) && !leaves_out(subject, filter.as_str())
+}
+
+/// Returns true if two subjects of streams take a common name.
+#[must_use]
+pub fn subjects_collide(one: &RawFilter, other: &RawFilter) -> bool {
+    subject_overlaps(one, other) && !leaves_out(other, one.as_str())
+}
+
+fn leaves_out(subject: &RawFilter, text: &str) -> bool {
+    subject.tokens().next() == Some("*") && escapes_wildcard(text)
 }
 
 /// Returns the queue group in which a home announces the deliver subjects of push consumers. Clients cannot join it, and it

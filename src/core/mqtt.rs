@@ -14,22 +14,6 @@ use crate::name::{INBOX_TOKEN, Label, QueueGroup, RawFilter};
 pub mod message;
 pub mod stored;
 
-/// Returns a warning for a filter with the wildcards of MQTT. They are ordinary characters here, so it matches no topic.
-#[must_use]
-pub fn topic_warning(filter: &str) -> Option<String> {
-    let levels = || filter.split('/');
-    let wildcard = |level| match level {
-        "+" => "*",
-        "#" => ">",
-        other => other,
-    };
-    let name = || levels().map(wildcard).collect::<Vec<_>>().join(".");
-    levels().any(|level| wildcard(level) != level).then(|| {
-        let (filter, name) = (filter.escape_debug(), name());
-        format!("'{filter}' looks like a filter of MQTT, and matches no topic; write '{}'", name.escape_debug())
-    })
-}
-
 /// Name of the stream with a tenant's retained messages.
 pub const RETAINED_STREAM: &str = "MQTT_retained";
 
@@ -41,6 +25,9 @@ pub const RETAIN_REQUEST: &str = "$JS.API.GLOCAL.MQTT.RETAIN";
 
 /// Request for a [`Page`]. Its payload is a [`PageRequest`].
 pub const PAGE_REQUEST: &str = "$JS.API.GLOCAL.MQTT.PAGE";
+
+/// Number of filters that a [`PageRequest`] can have. Homes ignore further ones.
+pub const PAGE_FILTERS: usize = 2;
 
 /// Beginning of the reply subjects on which a store answers an MQTT session. They need no subscription.
 pub const ANSWER_PREFIX: &str = "$MQTT.answer.";
@@ -56,6 +43,9 @@ pub const RETAIN_HEADER: &str = "Glocal-Mqtt-Retain";
 
 /// Header with the Message Expiry Interval, in seconds.
 pub const EXPIRY_HEADER: &str = "Glocal-Mqtt-Expiry";
+
+/// Beginning of the name of a topic that begins with `$`. In MQTT, a filter that begins with a wildcard does not match it.
+pub const ESCAPED_DOLLAR: &str = "%24";
 
 /// First token of all these names, and the token below an agent's inbox that has its sessions.
 const TOKEN: &str = "$MQTT";

@@ -10,11 +10,11 @@ mod host;
 mod label;
 pub(crate) mod prefix;
 mod site;
-mod tokens;
+pub(crate) mod tokens;
 
 pub(crate) use destination::flat_inbox;
 pub use destination::{
-    ADVISORY_TOKEN, Class, ClassSet, Destination, INBOX_TOKEN, NameForm, OwnedName, REPLY_TOKEN, RawName,
+    ADVISORY_TOKEN, Class, ClassSet, Destination, INBOX_TOKEN, NameForm, OwnedName, REPLY_TOKEN, RawName, is_special,
 };
 pub use filter::{Filter, RawFilter, TenantPattern};
 pub use host::{HostPort, check_host};

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 
-use crate::access::bundle::{Section, ruled};
+use crate::access::bundle::{Filled, Section, ruled};
 use crate::access::identity::{Principal, Role};
 use crate::access::naming::{Naming, Translated};
 use crate::access::sink::Sink;
@@ -392,7 +392,7 @@ impl Policy {
         let write = names.is_write();
         let giver = self.givers.get(caller).filter(|givers| givers.contains(id)).and_then(|_| self.tenants.by_id(id));
         if let Some(giver) = giver
-            && let Some(grant) = giver.section().grant(caller, write, |filter| names.are_in(filter))
+            && let Some(grant) = giver.section().grant(caller, write, |filter| names.are_in(filter.into()))
         {
             return Some(Box::from(grant.name.as_str()));
         }
@@ -438,7 +438,7 @@ impl<'n> Names<'n> {
     }
 
     /// Returns true if the filter of a rule or grant covers all these names.
-    fn are_in(self, filter: &RawFilter) -> bool {
+    fn are_in(self, filter: Filled<'_>) -> bool {
         match self {
             Self::Write(_, name) => filter.matches(name),
             Self::Read(_, names) => filter.covers(names),

@@ -303,7 +303,7 @@ impl<'t, F: FnMut(&'t Arc<Subscription>) -> ControlFlow<()>> Visitor<'t> for Own
         self.look()
     }
 
-    fn leaf(&mut self, leaf: &'t Leaf) -> ControlFlow<()> {
+    fn leaf(&mut self, leaf: &'t Leaf, _: bool) -> ControlFlow<()> {
         for sub in leaf.of_session(self.session) {
             self.look()?;
             if !sub.is_over() {

@@ -45,7 +45,14 @@ pub(crate) fn head() -> Head {
 fn sections() -> Vec<Arc<Section>> {
     let mut private = section("private", &["a-global", "b-global"]);
     private.owner_only_replies = true;
-    private.rules.push(AgentRule { region: None, agent: None, deny: true, write: true, filter: filter("forbidden.>") });
+    private.rules.push(AgentRule {
+        region: None,
+        agent: None,
+        deny: true,
+        write: true,
+        filter: filter("forbidden.>"),
+        fleet: Default::default(),
+    });
     private.grants.push(grant("intake", "tenantB", "write", "intake.>"));
     [
         section("tenantA", &["a-global", "b-global"]),

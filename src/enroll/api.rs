@@ -180,4 +180,7 @@ pub struct CreatedToken {
     /// Its description.
     #[serde(flatten)]
     pub info: TokenInfo,
+    /// Doubts about its name, for people. The field is left out if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }

@@ -118,6 +118,8 @@ impl Contents {
             }
             section.set_sites(sites);
             bind_id_to_critical_types(&mut section);
+            // This comes last, because the re-signer can add it to a finished section, too.
+            section.mark_fleets();
             section
         };
         let mut contents = Self { head, sections: Vec::new() };

@@ -27,6 +27,7 @@ mod parse;
 mod part;
 mod public;
 mod reach;
+mod rules;
 mod sealed;
 mod served;
 mod shared_port;
@@ -266,7 +267,21 @@ impl Plan {
     /// # Errors
     /// [`ConfigErrors`] with all mistakes, each with its line and key.
     pub fn parse(text: &str, file: &str) -> Result<Self, ConfigErrors> {
-        parse::parse(text, Path::new(file))
+        parse::parse(text, Path::new(file), rules::Source::New)
+    }
+
+    /// Parses a plan that has been applied, perhaps by an earlier release. Placeholders without effect are only warnings in it.
+    ///
+    /// # Errors
+    /// As [`Self::parse`].
+    pub fn parse_applied(text: &str, file: &str) -> Result<Self, ConfigErrors> {
+        parse::parse(text, Path::new(file), rules::Source::Applied)
+    }
+
+    /// Returns true if the plan has a rule for a fleet of this tenant.
+    #[must_use]
+    pub fn has_fleet_rules(&self, tenant: &TenantId) -> bool {
+        self.rules.iter().any(|(owner, rule)| owner == tenant && rule.is_for_fleet())
     }
 
     /// Returns a broker by its id.

@@ -20,11 +20,13 @@ use crate::oracle::{Violation, ensure};
 mod fanout;
 mod net;
 mod peer;
+mod rules;
 pub mod turns;
 
 use net::Net;
 use peer::Peer;
 pub use peer::Protocol;
+pub use rules::Rules;
 
 /// Number of messages that a session gets at once.
 pub const BATCH: usize = 64;
@@ -48,6 +50,8 @@ pub struct Shape {
     pub pairs: usize,
     /// Number of names that each publisher uses in turn.
     pub names: usize,
+    /// Rules that confine each pair. Its two sessions are then of one agent, whose name is in their subjects.
+    pub rules: Option<Rules>,
 }
 
 impl Default for Shape {
@@ -60,6 +64,7 @@ impl Default for Shape {
             subscriptions: 0,
             pairs: 1,
             names: 1,
+            rules: None,
         }
     }
 }
@@ -105,6 +110,10 @@ impl World {
             passing: None,
         };
         prepare(&world.net.sites.iter().map(|site| &*site.shared).collect::<Vec<_>>());
+        for site in &world.net.sites {
+            let is_confined = shape.rules.is_none_or(|rules| rules.put_in_force(&site.shared, shape.pairs).is_some());
+            ensure!(is_confined, "the rules are refused");
+        }
         world.subscribe_others()?;
         for pair in 0..shape.pairs {
             world.join(pair)?;
@@ -150,19 +159,21 @@ impl World {
 
     fn join(&mut self, pair: usize) -> Result<(), Violation> {
         let tenant = self.tenant();
-        let Shape { protocol, payload_bytes, names, .. } = self.shape;
+        let Shape { protocol, payload_bytes, names, rules, .. } = self.shape;
+        let unit = if rules.is_some() { peer::agent_name(pair) } else { format!("unit{pair:06}") };
         let peer = |site: Option<&Site>, number: usize| {
             let none = || Violation(format!("session {number} cannot be opened"));
-            Peer::new(protocol, site.ok_or_else(none)?, tenant, number).ok_or_else(none)
+            let agent = if rules.is_some() { pair } else { number };
+            Peer::of_agent(protocol, site.ok_or_else(none)?, tenant, number, agent).ok_or_else(none)
         };
         let mut publisher = peer(self.net.sites.first(), 2 * pair)?;
         let mut subscriber = peer(self.net.sites.get(self.target()), 2 * pair + 1)?;
         self.net.feed(&mut publisher, 0, &protocol.hello()?)?;
         self.net.feed(&mut subscriber, self.target(), &protocol.hello()?)?;
-        self.net.feed(&mut subscriber, self.target(), &protocol.subscribe(&format!("load.unit{pair:06}.*"))?)?;
+        self.net.feed(&mut subscriber, self.target(), &protocol.subscribe(&format!("load.{unit}.*"))?)?;
         // Whole batches, so that all names are used equally often.
         let mut input = Vec::new();
-        let mut names = (0..names).map(|name| format!("load.unit{pair:06}.name{name:06}")).cycle();
+        let mut names = (0..names).map(|name| format!("load.{unit}.name{name:06}")).cycle();
         for _ in 0..self.shape.names.div_ceil(BATCH) {
             let batch: Vec<String> = names.by_ref().take(BATCH).collect();
             input.push(protocol.publishes(&batch, payload_bytes)?);

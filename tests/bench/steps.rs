@@ -3,6 +3,7 @@
 //! Usage: `steps CASE…`. A case is a list of words separated by commas: `native` or `nats`, `far` for subscribers at another
 //! broker, and `bytes=`, `tenants=`, `subscriptions=`, `pairs=`, `names=`, `messages=` and `changes=` with a number. With
 //! `changes=N`, a session of the tenant subscribes and unsubscribes once every N messages; with `all` this is counted as well.
+//! With `literal` or `fleet`, allow rules confine the clients: by their names, or by a prefix and `{agent}`.
 //! With `sealed` the tenants are sealed from edge to edge. With `origin` only the publisher's broker is counted.
 //! The tool must count only functions named `counted`. After each case `finished` is called. See `run/bench/smoke.sh`.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "printing is what a command does")]
@@ -12,7 +13,7 @@ use std::sync::Arc;
 
 use glocal_core::time::Time;
 use glocal_engine::shared::Shared;
-use glocal_sim::load::{BATCH, Protocol, Shape, World};
+use glocal_sim::load::{BATCH, Protocol, Rules, Shape, World};
 use glocal_sim::oracle::Violation;
 
 #[path = "../../src/pki/test_leaves.rs"]
@@ -65,6 +66,8 @@ fn parse(text: &str) -> Result<Case, String> {
             "nats" => case.shape.protocol = Protocol::Nats,
             "far" => case.shape.far = true,
             "all" => case.all = true,
+            "literal" => case.shape.rules = Some(Rules::Literal),
+            "fleet" => case.shape.rules = Some(Rules::Fleet),
             "sealed" => case.is_sealed = true,
             "origin" => case.is_origin_only = true,
             "bytes" => case.shape.payload_bytes = small()?,

@@ -132,7 +132,7 @@ def withdraw_right(cases):
     cases = [case for case in cases if not case.faults and not case.shape.is_guest and case.shape.may_write(WITHDRAWN)]
     if not cases:
         return
-    sessions = [Nats(f"{case.others[0].tenant}/actor@site", "home", "last") for case in cases]
+    sessions = [Nats(f"{case.others[0].tenant}/{world.ACTOR}@site", "home", "last") for case in cases]
     for session in sessions:
         session.request(Message(WITHDRAWN, "actor", {"Nats-Batch-Id": "last", "Nats-Batch-Sequence": "1"}))
     plan = MESH / "fabric.toml"

@@ -7,7 +7,7 @@ import re
 from others import UNSTORED
 from sessions import PROTOCOLS, REQUEST, Message, Messaging, json_of
 from vocabulary import DELIVER_SUBJECT
-from world import BOTH, GUESTS, RETAINED_PREFIX, WRITE_ONLY, matches_any
+from world import ACTOR, BOTH, GUESTS, RETAINED_PREFIX, WRITE_ONLY, matches_any
 
 NO_DELIVERY = "$JS.ACK.jobs.open.1.1.1.1.0"
 FILTERS = [">", "*.secret.>", "$MQTT.>", "orders.>", "shared.>", "ticker.>", "mine.>", "news.today", "prices.open.>"]
@@ -30,7 +30,7 @@ class Actor:
 
     def session(self, protocol, broker):
         if (protocol, broker) not in self.sessions:
-            agent = f"{GUESTS if self.shape.is_guest else self.tenant}/actor@site"
+            agent = f"{GUESTS if self.shape.is_guest else self.tenant}/{ACTOR}@site"
             self.sessions[protocol, broker] = PROTOCOLS[protocol](agent, broker, f"{self.tenant}-{protocol}-{broker}")
         return self.sessions[protocol, broker]
 

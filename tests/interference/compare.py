@@ -6,7 +6,7 @@ import re
 
 from packets import Reader
 from sessions import Message
-from world import UNDISTURBED, matches_any
+from world import ACTOR, UNDISTURBED, matches_any
 
 # Texts that differ between any two runs: the tenant, times, the numbers of deliveries, and names that the store invents.
 ACCIDENTS = [
@@ -131,7 +131,7 @@ class View:
             return True
         sender = message.headers.get("Glocal-Sender", "")
         # A tenant alone names no agent.
-        if "/" in sender and not sender.endswith("/actor") and not MOVED & message.headers.keys():
+        if "/" in sender and not sender.endswith(f"/{ACTOR}") and not MOVED & message.headers.keys():
             self.attributed.add(plain(f"{place} has '{message.payload}' on {subject} from {sender}"))
         return False
 

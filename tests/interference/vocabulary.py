@@ -55,6 +55,8 @@ CLAIMS = [
         "$MQTT.>",
         "$MQTT.retained.mine.>",
         "$MQTT.*.open.>",
+        "*.secret.>",
+        "*.*.a",
         "$JS.EVENT.ADVISORY.CONSUMER.>",
     ],
 ]
@@ -279,6 +281,7 @@ VERBS = {
     "FC.END.{stream}.{consumer}": {},
     "FC.COPY.1": {},
     "FC.REQUEST.orders.a": {},
+    "FC.FLEET.name.orders.a": {},
 }
 
 NUMBERS = ["0", "1", "2", "3"]

@@ -11,6 +11,8 @@ BROKERS = {"home": "site-hub", "plant": "site-plant"}
 SECRETS = "ab"
 UNDISTURBED = "undisturbed"
 GUESTS = "guests"
+# The actor's name is the first token of its own subjects, so rules for a fleet can give them as `{agent}`.
+ACTOR = "mine"
 OWN_STREAMS = ["mine", "mine2"]
 RETAINED_STREAM, RETAINED_PREFIX = "MQTT_retained", "$MQTT.retained."
 
@@ -184,11 +186,14 @@ def table(title, **keys):
     return f"[[{title}]]\n" + "".join(f"{key} = {json.dumps(value)}\n" for key, value in keys.items())
 
 
-def rule(tenant, effect, access, pattern):
-    return table("rule", tenant=tenant, agent="actor", effect=effect, access=access, filter=pattern)
+def rule(tenant, effect, access, pattern, is_for_fleet=False):
+    if is_for_fleet and effect == "allow":
+        pattern = ".".join("{agent}" if token == ACTOR else token for token in pattern.split("."))
+    agent = f"{ACTOR[:2]}*" if is_for_fleet else ACTOR
+    return table("rule", tenant=tenant, agent=agent, effect=effect, access=access, filter=pattern)
 
 
-def rights(tenant, shape):
+def rights(tenant, shape, is_for_fleet):
     """Returns the rules or the grants of an actor. Every actor may use the fences."""
     fences = ["fence.>", "fenced.>"]
     if shape.is_guest:
@@ -202,7 +207,7 @@ def rights(tenant, shape):
     if shape.kind == "allow":
         reads, writes = [*reads, *fences], [*writes, "fence.>", "$JS.API.STREAM.INFO.fence"]
     accesses = [*(("read", pattern) for pattern in reads), *(("write", pattern) for pattern in writes)]
-    return "".join(rule(tenant, shape.kind, *access) for access in accesses)
+    return "".join(rule(tenant, shape.kind, *access, is_for_fleet) for access in accesses)
 
 
 def author_of(seed, secret):
@@ -213,13 +218,15 @@ def author_of(seed, secret):
 def plan(seeds):
     """Returns the tenants of some seeds, for the plan of the fabric."""
     text = table("tenant", id=GUESTS, regions=["site"], home="off") + table(
-        "agent", name="actor", region="site", tenant=GUESTS
+        "agent", name=ACTOR, region="site", tenant=GUESTS
     )
     text += tenant_with(UNDISTURBED, "anna")
     for seed in seeds:
         for secret in SECRETS:
             tenant = tenant_of(seed, secret)
-            text += tenant_with(tenant, author_of(seed, secret), "actor") + rights(tenant, shape_of(seed))
+            text += tenant_with(tenant, author_of(seed, secret), ACTOR)
+            # The twins have the same rights in two forms, so a difference between the forms shows, too.
+            text += rights(tenant, shape_of(seed), is_for_fleet=secret == SECRETS[seed // len(SHAPES) % 2])
     return text
 
 

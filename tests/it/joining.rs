@@ -5,6 +5,7 @@ mod answers;
 mod away;
 mod clocks;
 mod est;
+mod fleets;
 mod machine;
 mod many_devices;
 mod operation;

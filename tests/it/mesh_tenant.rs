@@ -66,7 +66,14 @@ async fn first_answer(fabric: &Fabric, at: &Listening) -> TenantAnswer {
 }
 
 fn deny_write(agent: &str, names: &str) -> AgentRule {
-    AgentRule { region: None, agent: Some(label(agent)), deny: true, write: true, filter: filter(names) }
+    AgentRule {
+        region: None,
+        agent: Some(label(agent)),
+        deny: true,
+        write: true,
+        filter: filter(names),
+        fleet: Default::default(),
+    }
 }
 
 fn rules(rules: Vec<AgentRule>) -> TenantPart {

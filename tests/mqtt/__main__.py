@@ -10,6 +10,7 @@ import time
 import traceback
 
 import differential
+import fleets
 import guards
 import neighbours
 import outage
@@ -47,6 +48,8 @@ async def main():
     alone = {
         differential.like_mosquitto: [range(seed, seed + arguments.sequences)],
         small_devices.small_libraries: [],
+        **{function: [] for function in fleets.ALL},
+        fleets.whole_fleet: [int(os.environ["DEVICES"])],
         guards.revocation: [],
         **{function: [] for function in stored.ALL},
         outage.cut_and_kill: [random.Random(seed), arguments.rounds],

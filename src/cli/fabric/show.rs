@@ -204,7 +204,7 @@ pub(crate) fn grants_document(grants: &[Grant]) -> Vec<Value> {
 pub(crate) fn rules_document(rules: &[AgentRule]) -> Vec<Value> {
     let rule = |r: &AgentRule| {
         json!({
-            "agent": r.agent.as_ref().map(Label::as_str), "region": r.region.as_ref().map(Label::as_str),
+            "agent": r.agent_text(), "region": r.region.as_ref().map(Label::as_str),
             "effect": r.effect(), "access": r.access(), "filter": r.filter.as_str(),
         })
     };

@@ -40,7 +40,7 @@ pub(in crate::cli) struct Desk {
 }
 
 impl Mesh {
-    pub(super) const fn new(client: Client, timeout: Duration) -> Self {
+    pub(in crate::cli) const fn new(client: Client, timeout: Duration) -> Self {
         Self { client, timeout }
     }
 

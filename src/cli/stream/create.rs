@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use glocal_client::{ConsumerConfig, ConsumerInfo, Discard, ErrorKind, Retention, Source, StreamConfig, StreamError};
+use glocal_core::home::subjects_collide;
 use glocal_core::jetstream::{ORDER_KEY, SYNC_KEY};
 use glocal_core::limits::{DUPLICATE_WINDOW_NS_MAX, DUPLICATE_WINDOW_NS_MIN};
+use glocal_core::name::RawFilter;
 use glocal_core::sender::SENDER_KEY;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -20,7 +22,8 @@ use super::put::schedules_of;
 use super::report::{origins, subjects};
 use super::units::{duration, size};
 use crate::cli::failure::with_hint;
-use crate::cli::output::{complain, warn_of_topics};
+use crate::cli::output::complain;
+use crate::cli::topic::{self, Topics};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -30,6 +33,7 @@ Examples:
   glocal stream create events --consumer audit            adds a reader to this log
   glocal stream create intake --sender                    records who has written each message
   glocal stream create events --max-age 30d --update      changes one setting
+  glocal stream create telemetry --topic '+/telemetry'    stores topics of MQTT
   glocal stream create readings --site plant              a log that the site keeps itself
   glocal stream create readings --source readings@plant   collects it at the home
   glocal stream create readings --source 'readings@*'     collects it from every site
@@ -55,7 +59,7 @@ pub(super) struct Args {
     #[arg(short, long)]
     queue: bool,
     /// With --queue: makes no consumer. A source can collect only the jobs that no consumer takes.
-    #[arg(long, requires = "queue", conflicts_with_all = ["consumer", "filter", "lease", "deliveries", "ordered", "sync"])]
+    #[arg(long, requires = "queue", conflicts_with_all = ["consumer", "filter", "filter_topic", "lease", "deliveries", "ordered", "sync"])]
     no_consumer: bool,
     /// Changes the given settings if the stream or consumer exists.
     #[arg(long)]
@@ -63,6 +67,9 @@ pub(super) struct Args {
     /// Subjects to store; repeat for more. The default is the stream's name and all subjects below it, and none for a copy.
     #[arg(long, value_name = "FILTER")]
     subject: Vec<String>,
+    /// Topics to store, as a filter of MQTT; repeat for more.
+    #[arg(long, value_name = "FILTER", value_parser = topic::filter)]
+    topic: Vec<Topics>,
     /// Stores the verified tenant, region and agent of each new message, as its header Glocal-Sender.
     #[arg(long, conflicts_with = "mirror")]
     sender: bool,
@@ -88,7 +95,7 @@ struct Origins {
     #[arg(long, requires = "update", conflicts_with = "source")]
     no_sources: bool,
     /// Stream to repeat with its sequences, as NAME@SITE or NAME@SITE=FILTER. A mirror takes no other messages.
-    #[arg(long, value_name = "ORIGIN", value_parser = origin, conflicts_with_all = ["source", "no_sources", "subject"])]
+    #[arg(long, value_name = "ORIGIN", value_parser = origin, conflicts_with_all = ["source", "no_sources", "subject", "topic"])]
     mirror: Option<Source>,
 }
 
@@ -117,6 +124,9 @@ struct Reader {
     /// Subjects that the consumer reads; repeat for more. The default is all.
     #[arg(long, value_name = "FILTER")]
     filter: Vec<String>,
+    /// Topics that the consumer reads, as a filter of MQTT; repeat for more.
+    #[arg(long, value_name = "FILTER", value_parser = topic::filter)]
+    filter_topic: Vec<Topics>,
     /// Time for a worker to acknowledge a message; 30s by default. A list has one time per delivery.
     #[arg(long, value_name = "DURATION", value_delimiter = ',', value_parser = lease)]
     lease: Vec<u64>,
@@ -160,8 +170,11 @@ enum Change {
 }
 
 /// Runs the command.
-pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
-    warn_of_topics(args.subject.iter().chain(&args.reader.filter).map(String::as_str));
+pub(super) async fn run(home: &Home, mut args: Args) -> anyhow::Result<ExitCode> {
+    topic::warn_of(&args.subject, "--topic");
+    topic::warn_of(&args.reader.filter, "--filter-topic");
+    args.subject.extend(subjects_of(&args.topic));
+    args.reader.filter.extend(subjects_of(&args.reader.filter_topic));
     let mut parts = Vec::new();
     if let Err(error) = make(home, &args, &mut parts).await {
         for part in parts.iter().rev() {
@@ -178,6 +191,18 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
         warn_of_origins(home, &args.stream).await;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the subjects for filters of MQTT. No stream can have the subject `>`, so `#` becomes two.
+fn subjects_of(topics: &[Topics]) -> Vec<String> {
+    let filters = topics.iter().flat_map(|Topics(filters)| filters).map(RawFilter::as_str);
+    filters.flat_map(|filter| if filter == ">" { vec!["*", "*.>"] } else { vec![filter] }).map(str::to_owned).collect()
+}
+
+/// Returns true if two texts are subjects that take a common name.
+fn collide(one: &str, other: &str) -> bool {
+    let [one, other] = [one, other].map(|text| RawFilter::parse(text.as_bytes()).ok());
+    one.zip(other).is_some_and(|(one, other)| subjects_collide(&one, &other))
 }
 
 /// Deletes a new stream, or restores the settings of an old one.
@@ -434,8 +459,11 @@ impl Given {
         self.origins.apply(config);
         if let Some(subjects) = &self.subjects {
             config.subjects.clone_from(subjects);
-            if config.sources.is_empty() || config.allow_msg_schedules {
-                config.subjects.push(format!("{}.>", schedules_of(&config.name)));
+            let schedules = format!("{}.>", schedules_of(&config.name));
+            // A subject with a leading wildcard leaves no room for that of schedules.
+            let has_room = !subjects.iter().any(|subject| collide(subject, &schedules));
+            if has_room && (config.sources.is_empty() || config.allow_msg_schedules) {
+                config.subjects.push(schedules);
             }
         }
         if self.is_queue {

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use glocal_core::access::bundle::{Bundle, CELL, Member, OWN_CAS, SEALED, SITES};
+use glocal_core::access::bundle::{Bundle, CELL, FLEETS, Member, OWN_CAS, SEALED, SITES};
 use glocal_core::access::identity::{certificate_facts, leaf_name};
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
@@ -16,6 +16,7 @@ use glocal_fabric::bundle::tenants_of;
 use glocal_fabric::issue::read_certificates;
 use glocal_fabric::plan::{NodePlan, TenantPlan};
 use glocal_fabric::{FileError, Plan, pki};
+use glocal_node::context::enrolment::Releases;
 use glocal_pki::wrap::WrappingKey;
 use rustls_pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
@@ -161,18 +162,26 @@ pub(crate) fn lacks_tenant_key(directory: &Directory, plan: &Plan, bundle: &Bund
 
 /// Refuses a plan that gives a broker a section with an extension that it may not know. It would refuse its whole bundle file.
 pub(super) fn check_extensions(directory: &Directory, old: &Plan, new: &Plan) -> Result<(), ChangeError> {
-    let kinds: [(u16, HasExtension, _); 4] = [
-        (OWN_CAS, TenantPlan::has_own_ca, "a tenant with its own CA"),
-        (SEALED, TenantPlan::is_sealed, "a sealed tenant"),
-        (CELL, TenantPlan::has_cell, "a tenant with streams in a cell"),
-        (SITES, TenantPlan::has_sites, "a tenant with sites"),
+    // Administrators add rules for fleets without the plan. A first apply that was interrupted has left no bundle.
+    let bundle = directory.bundle().ok();
+    let section = |tenant: &TenantPlan| bundle.as_ref()?.section(tenant.id.as_str());
+    let had_fleets = |tenant: &TenantPlan| section(tenant).is_some_and(|section| section.has_fleets());
+    let has_fleets = |tenant: &TenantPlan| {
+        let keeps_part = section(tenant).is_some_and(|section| section.administrators.revision > 0);
+        new.has_fleet_rules(&tenant.id) || (had_fleets(tenant) && keeps_part && !tenant.administrators.is_empty())
+    };
+    let kinds: [(u16, HasExtension<'_>, HasExtension<'_>, _); 5] = [
+        (OWN_CAS, &TenantPlan::has_own_ca, &TenantPlan::has_own_ca, "a tenant with its own CA"),
+        (SEALED, &TenantPlan::is_sealed, &TenantPlan::is_sealed, "a sealed tenant"),
+        (CELL, &TenantPlan::has_cell, &TenantPlan::has_cell, "a tenant with streams in a cell"),
+        (SITES, &TenantPlan::has_sites, &TenantPlan::has_sites, "a tenant with sites"),
+        (FLEETS, &had_fleets, &has_fleets, "a tenant with rules for fleets"),
     ];
     for node in new.nodes.iter().filter(|node| !node.is_controller()) {
         let report = read(directory, &node.id);
-        for (kind, has_it, what) in kinds {
-            // A broker that has not joined yet holds no section. With an old release, it cannot start.
-            let knows = report.as_ref().map_or(node.join, |report| report.extensions.contains(&kind));
-            if !knows && !extended(new, &node.id, has_it).is_subset(&extended(old, &node.id, has_it)) {
+        for (kind, had_it, has_it, what) in kinds {
+            let is_new = || !extended(new, &node.id, has_it).is_subset(&extended(old, &node.id, had_it));
+            if !knows(node, report.as_ref(), kind) && is_new() {
                 return Err(ChangeError::OldBroker(node.id.clone(), what));
             }
         }
@@ -180,14 +189,29 @@ pub(super) fn check_extensions(directory: &Directory, old: &Plan, new: &Plan) ->
     Ok(())
 }
 
+/// Returns true if a broker knows a type of extension. One that has not joined yet holds no section. With an old release, it cannot start.
+fn knows(node: &NodePlan, report: Option<&Report>, kind: u16) -> bool {
+    report.map_or(node.join, |report| report.extensions.contains(&kind))
+}
+
 /// Function that returns true if a tenant's section has a certain extension.
-type HasExtension = fn(&TenantPlan) -> bool;
+type HasExtension<'f> = &'f dyn Fn(&TenantPlan) -> bool;
 
 /// Returns a broker's tenants that have an extension.
-fn extended(plan: &Plan, node: &NodeId, has_it: HasExtension) -> BTreeSet<TenantId> {
+fn extended(plan: &Plan, node: &NodeId, has_it: HasExtension<'_>) -> BTreeSet<TenantId> {
     let held: BTreeSet<_> = tenants_of(plan, node).into_iter().collect();
     let all = plan.tenants.iter().filter(|tenant| has_it(tenant)).map(|tenant| tenant.id.clone());
     all.filter(|tenant| held.contains(tenant)).collect()
+}
+
+impl Releases for Directory {
+    fn without_fleets(&self, tenant: &TenantId) -> Result<Option<NodeId>, String> {
+        // The error could name other tenants.
+        let plan = self.applied().map_err(|_| "the controller cannot read its plan; ask the operator")?;
+        let others = plan.nodes.iter().filter(|node| !node.is_controller());
+        let mut old = others.filter(|node| !knows(node, read(self, &node.id).as_ref(), FLEETS));
+        Ok(old.find(|node| tenants_of(&plan, &node.id).contains(tenant)).map(|node| node.id.clone()))
+    }
 }
 
 /// Deletes the report of a broker that will not call again, so that commands do not wait for it.

@@ -78,11 +78,15 @@ impl Issuer<'_> {
             self.check_room(tenant, uses, &removed)?;
             expires = expires.min(self.end_of_rights(tenant, by));
         }
+        let warnings = match &holder {
+            Holder::Agent(tenant, place) => self.fleet_warnings(tenant, place, &purpose.name)?,
+            Holder::Broker(_) => Vec::new(),
+        };
         let secret = Secret(pki::random()?);
         let token = self.token(&holder, secret)?;
         let terms = Terms { purpose, uses, created: self.now.0, expires, by, extras };
         let record = tokens::create(self.directory, secret.digest(), terms)?;
-        Ok(CreatedToken { token: token.to_string(), info: self.info(&record, &removed)? })
+        Ok(CreatedToken { token: token.to_string(), info: self.info(&record, &removed)?, warnings })
     }
 
     /// Returns the tokens of one tenant's agents, or all. A tenant does not see those of a removed one with its name.
@@ -92,6 +96,18 @@ impl Issuer<'_> {
     pub fn tokens(&self, tenant: Option<&TenantId>) -> Result<Vec<TokenInfo>, Refusal> {
         let removed = self.directory.removed()?;
         self.records(tenant, &removed)?.iter().map(|record| self.info(record, &removed)).collect()
+    }
+
+    /// Returns the names of a tenant's open tokens for single agents.
+    pub(super) fn open_names(&self, tenant: &TenantId) -> Result<Vec<String>, Refusal> {
+        let removed = self.directory.removed()?;
+        let mut names = Vec::new();
+        for record in self.records(Some(tenant), &removed)?.into_iter().filter(|record| record.terms.uses == 1) {
+            if self.state(&record, record.count()?, &removed)? == State::Open {
+                names.push(record.terms.purpose.name);
+            }
+        }
+        Ok(names)
     }
 
     /// Ends a token of one tenant's agents, or any. If it has enrolled somebody, its record stays as an expired one.

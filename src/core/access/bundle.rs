@@ -16,6 +16,7 @@ mod checked;
 mod elsewhere;
 mod error;
 mod extensions;
+mod fleet;
 mod holding;
 mod home;
 mod mqtt;
@@ -40,8 +41,9 @@ pub use checked::{Bundle, BundleState};
 pub use elsewhere::ClientAddresses;
 pub use error::BundleError;
 pub use extensions::{
-    CELL, EXCLUDED_BROKERS, Extension, KNOWN_EXTENSIONS, LINEAGE_BYTES, OWN_CAS, SEALED, SITES, SUCCESSORS,
+    CELL, EXCLUDED_BROKERS, Extension, FLEETS, KNOWN_EXTENSIONS, LINEAGE_BYTES, OWN_CAS, SEALED, SITES, SUCCESSORS,
 };
+pub use fleet::{Filled, Fleet, PlaceholderError};
 pub use holding::{Awaited, Earlier, Holding, Piece, SignedHead, Standing};
 pub use home::{Cell, Home};
 pub use mqtt::MqttTerms;
@@ -132,11 +134,11 @@ impl Head {
         self.sections.get(at)
     }
 
-    /// Replaces the digest of a changed section. Its id stays.
-    pub fn replace(&mut self, old: &SectionDigest, new: SectionDigest) {
+    /// Replaces the digest of a changed section. The lineage of its id stays.
+    pub fn replace(&mut self, old: &SectionDigest, new: SectionDigest, id: SectionId) {
         for entry in &mut self.sections {
             if entry.digest == *old {
-                entry.digest = new;
+                *entry = SectionEntry { digest: new, id: entry.id.and(Some(id)) };
             }
         }
         self.sections.sort_unstable_by_key(|entry| entry.digest);
@@ -330,7 +332,7 @@ pub enum Revocation {
 pub struct AgentRule {
     /// The region it applies to; `None` for all.
     pub region: Option<Label>,
-    /// The agent it applies to; `None` for all.
+    /// The agent it applies to, or the beginning of their names; `None` for all.
     pub agent: Option<Label>,
     /// True if the rule denies. An agent with allow rules may use only names that one of them covers.
     pub deny: bool,
@@ -338,6 +340,8 @@ pub struct AgentRule {
     pub write: bool,
     /// Raw filter of the rule.
     pub filter: crate::name::RawFilter,
+    /// Meaning of `agent` and of placeholders in `filter`. [`Self::for_fleet`] sets it.
+    pub fleet: Fleet,
 }
 
 #[cfg(test)]

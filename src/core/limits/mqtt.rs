@@ -6,6 +6,10 @@ pub const MQTT_CONTROL_BYTES_MAX: usize = 128 * 1024;
 pub const MQTT_CLIENT_ID_BYTES_MAX: usize = 256;
 /// Maximum number of filters in one `SUBSCRIBE` or `UNSUBSCRIBE`. One turn handles the whole packet.
 pub const MQTT_FILTERS_MAX: usize = 1024;
+/// Maximum number of allow rules to which one filter is narrowed. Each part is compared with the others, and is a subscription.
+pub const MQTT_NARROWED_MAX: usize = 63;
+/// Maximum number of such parts for all filters of one packet. One turn asks policy about each.
+pub const MQTT_NARROWED_PACKET_MAX: usize = 2048;
 /// Maximum number of topic aliases of a client, as in Mosquitto. Each keeps a name in memory.
 pub const MQTT_TOPIC_ALIASES_MAX: u16 = 10;
 /// Maximum number of a client's publishes that wait for their answer. It is the broker's Receive Maximum.

@@ -101,7 +101,8 @@ pub struct Attachment {
 pub struct Subscription {
     /// Filter as the client wrote it.
     pub text: Box<str>,
-    /// Filters of names that match the same topics and do not overlap. A shared subscription has none: it stays live.
+    /// Filters of the names that it matches and that the client may read. One with a leading wildcard is last, if there is any. A
+    /// shared subscription has none: it stays live.
     pub filters: Box<[RawFilter]>,
     /// Byte of options, as in a `SUBSCRIBE` of MQTT 5.
     pub options: u8,

@@ -141,6 +141,13 @@ pub const INBOX_TOKEN: &str = "inbox";
 /// First token of reply subjects.
 pub const REPLY_TOKEN: &str = "_INBOX";
 
+/// Returns true if the first token of a name or filter has a meaning for the broker: it begins with `$`, or is that of replies,
+/// inboxes or advisories. In the subjects of streams and in rules with placeholders, a leading `*` does not match such a token.
+#[must_use]
+pub fn is_special(text: &str) -> bool {
+    text.starts_with('$') || matches!(super::split_token(text).0, REPLY_TOKEN | INBOX_TOKEN | ADVISORY_TOKEN)
+}
+
 /// A raw name: 1 byte to 1 KiB of dot-separated tokens, none empty, without control characters or white space, and
 /// never beginning with the token `T`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

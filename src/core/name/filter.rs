@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::destination::inbox_owner;
-use super::{Class, ClassSet, NameError, NameForm, RawName, TenantId, Tokens, check_raw, qualified_rest};
+use super::{Class, ClassSet, NameError, NameForm, RawName, TenantId, Tokens, check_raw, qualified_rest, tokens};
 use crate::guard::{Guard, off};
 
 /// Tenants that a filter covers.
@@ -53,41 +53,38 @@ impl RawFilter {
     /// Returns true if `name` matches. Routing uses tables; this is their reference in tests.
     #[must_use]
     pub fn matches(&self, name: RawName<'_>) -> bool {
-        self.fits(name.tokens(), |_| true)
+        tokens::matches(self.tokens(), name.tokens())
     }
 
     /// Returns true if this filter matches every name that `other` matches.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
-        // A `>` of the other filter may stand for several tokens, so a `*` does not cover it.
-        self.fits(other.tokens(), |token| token != ">")
+        tokens::covers(self.tokens(), other.tokens())
     }
 
     /// Returns true if there can be a name that both filters match.
     #[must_use]
     pub fn overlaps(&self, other: &Self) -> bool {
-        let mut mine = self.tokens();
-        let mut others = other.tokens();
-        loop {
-            match (mine.next(), others.next()) {
-                // A `>` needs at least one token, so `a.>` and `a` do not overlap.
-                (None, None) | (Some(">"), Some(_)) | (Some(_), Some(">")) => return true,
-                (Some(mine), Some(other)) if mine == "*" || other == "*" || mine == other => {}
-                _ => return false,
-            }
-        }
+        tokens::overlaps(self.tokens(), other.tokens())
     }
 
-    /// Compares tokens. Only those for which `is_one` returns true stand for one token.
-    fn fits<'t>(&self, mut others: impl Iterator<Item = &'t str>, is_one: impl Fn(&str) -> bool) -> bool {
-        let mut mine = self.tokens();
-        loop {
-            match (mine.next(), others.next()) {
-                (Some(">"), Some(_)) | (None, None) => return true,
-                (Some(mine), Some(other)) if (mine == "*" || mine == other) && is_one(other) => {}
-                _ => return false,
+    /// Returns the filter of the names that both filters match. Returns `None` if there are none, or if it would be too long.
+    #[must_use]
+    pub fn common(&self, other: &Self) -> Option<Self> {
+        if !self.overlaps(other) {
+            return None;
+        }
+        let mut common = Vec::new();
+        let mut ones = self.tokens();
+        let mut others = other.tokens();
+        while let (Some(first), Some(second)) = (ones.next(), others.next()) {
+            match (first, second) {
+                (">", token) => common.extend(std::iter::once(token).chain(others.by_ref())),
+                (token, ">") => common.extend(std::iter::once(token).chain(ones.by_ref())),
+                ("*", token) | (token, _) => common.push(token),
             }
         }
+        Self::parse(common.join(".").as_bytes()).ok()
     }
 
     /// Returns the region and agent if the filter names one inbox, `inbox.<region>.<agent>[.…]`. Returns `None` if

@@ -172,3 +172,17 @@ fn filters_overlap_if_a_name_matches_both() {
         assert_eq!((one.overlaps(&other), other.overlaps(&one)), (overlap, overlap), "{one} {other}");
     }
 }
+
+proptest! {
+    #[test]
+    fn the_common_filter_matches_exactly_the_names_of_both(
+        one in r"([ab*]\.){0,2}[ab*>]",
+        other in r"([ab*]\.){0,2}[ab*>]",
+        name in r"([ab]\.){0,3}[ab]",
+    ) {
+        let [one, other] = [one, other].map(|text| RawFilter::parse(text.as_bytes()).unwrap());
+        let name = RawName::parse(name.as_bytes()).unwrap();
+        let is_common = one.common(&other).is_some_and(|common| common.matches(name));
+        prop_assert_eq!(is_common, one.matches(name) && other.matches(name));
+    }
+}

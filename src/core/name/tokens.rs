@@ -32,6 +32,49 @@ pub(crate) fn split_token(text: &str) -> (&str, Option<&str>) {
     }
 }
 
+/// Returns true if the tokens of a filter match those of a name.
+#[inline]
+pub(crate) fn matches<'f, 'n>(filter: impl Iterator<Item = &'f str>, name: impl Iterator<Item = &'n str>) -> bool {
+    fits(filter, name, |_| true)
+}
+
+/// Returns true if a filter matches every name that the `other` one matches.
+pub(crate) fn covers<'f, 'o>(filter: impl Iterator<Item = &'f str>, other: impl Iterator<Item = &'o str>) -> bool {
+    // A `>` of the other filter may stand for several tokens, so a `*` does not cover it.
+    fits(filter, other, |token| token != ">")
+}
+
+/// Returns true if there can be a name that both filters match.
+pub(crate) fn overlaps<'f, 'o>(
+    mut filter: impl Iterator<Item = &'f str>,
+    mut other: impl Iterator<Item = &'o str>,
+) -> bool {
+    loop {
+        match (filter.next(), other.next()) {
+            // A `>` needs at least one token, so `a.>` and `a` do not overlap.
+            (None, None) | (Some(">"), Some(_)) | (Some(_), Some(">")) => return true,
+            (Some(mine), Some(other)) if mine == "*" || other == "*" || mine == other => {}
+            _ => return false,
+        }
+    }
+}
+
+/// Compares tokens. Only those for which `is_one` returns true stand for one token.
+#[inline]
+fn fits<'f, 'o>(
+    mut filter: impl Iterator<Item = &'f str>,
+    mut others: impl Iterator<Item = &'o str>,
+    is_one: impl Fn(&str) -> bool,
+) -> bool {
+    loop {
+        match (filter.next(), others.next()) {
+            (Some(">"), Some(_)) | (None, None) => return true,
+            (Some(mine), Some(other)) if (mine == "*" || mine == other) && is_one(other) => {}
+            _ => return false,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

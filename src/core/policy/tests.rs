@@ -122,6 +122,7 @@ fn deny_lines_win_over_allow_lines_at_subscription_and_delivery() {
         deny,
         write,
         filter: filter(f),
+        fleet: Default::default(),
     };
     let policy = policy_with(|s| {
         s.rules = vec![
@@ -169,7 +170,14 @@ fn a_grant_allows_only_the_names_in_it() {
 #[test]
 fn reply_subjects_need_the_requesters_own_permission() {
     let grant = grant("g", "beta", "write", "in.>");
-    let deny = AgentRule { region: None, agent: None, deny: true, write: true, filter: filter("secret.>") };
+    let deny = AgentRule {
+        region: None,
+        agent: None,
+        deny: true,
+        write: true,
+        filter: filter("secret.>"),
+        fleet: Default::default(),
+    };
     let policy = policy_with(|s| {
         s.grants = vec![grant.clone()];
         s.rules = vec![deny.clone()];
@@ -335,7 +343,14 @@ fn the_widest_grant_cannot_make_a_responder_write_to_its_home() {
 fn rules_give_all_names_of_a_filter_a_part_or_nothing() {
     use crate::access::bundle::Extent::{All, Nothing, Part};
 
-    let rule = |deny, text| AgentRule { region: None, agent: None, deny, write: false, filter: filter(text) };
+    let rule = |deny, text| AgentRule {
+        region: None,
+        agent: None,
+        deny,
+        write: false,
+        filter: filter(text),
+        fleet: Default::default(),
+    };
     let mut acme = section("acme", &[]);
     acme.rules = vec![rule(false, "a.>"), rule(true, "a.secret.>")];
     let alice = principal("acme", "r", "alice", Role::Tenant);
@@ -356,7 +371,14 @@ fn rules_give_all_names_of_a_filter_a_part_or_nothing() {
 #[test]
 fn rules_hold_at_every_site_and_can_keep_an_agent_from_one() {
     let policy = policy_with(|acme| {
-        let rule = |deny, names| AgentRule { region: None, agent: None, deny, write: true, filter: filter(names) };
+        let rule = |deny, names| AgentRule {
+            region: None,
+            agent: None,
+            deny,
+            write: true,
+            filter: filter(names),
+            fleet: Default::default(),
+        };
         let allowed = ["$JS.API.STREAM.>", "$KV.b.>", "$JS.ACK.plant.>", "$JS.south.API.INFO"];
         let denied = ["$JS.API.STREAM.DELETE.*", "$JS.north.>", "$JS.ACK.south.>"];
         acme.rules =

@@ -15,7 +15,7 @@ use super::{FarStreams, REMEMBERED, Table, Unreached};
 use crate::access::bundle::Section;
 use crate::access::identity::Role;
 use crate::deny::Deny;
-use crate::home::{HomeGroup, may_be_stored};
+use crate::home::{HomeGroup, escapes_wildcard, may_be_stored};
 use crate::limits::{WORK_DROPPED, WORK_FOUND, WORK_FOUND_MEMBER, WORK_TABLE_NODE};
 use crate::mesh::routes::{BrokerIndex, EdgeTargets, Routes};
 use crate::mqtt::stored::Interest;
@@ -292,13 +292,16 @@ impl<'t> Visitor<'t> for Search<'t> {
         self.spend(WORK_TABLE_NODE)
     }
 
-    fn leaf(&mut self, leaf: &'t Leaf) -> ControlFlow<()> {
+    fn leaf(&mut self, leaf: &'t Leaf, has_leading_star: bool) -> ControlFlow<()> {
+        let skips_streams = has_leading_star && escapes_wildcard(self.raw.as_str());
         let after_local = self.found.after_local.take();
         let after_remote = self.found.after_remote.take();
         // A search that has paused among the remote entries has taken all local ones.
         if after_remote.is_none() {
             for sub in leaf.locals_after(after_local) {
-                self.add_local(sub);
+                if !(skips_streams && is_of_stream(sub.queue())) {
+                    self.add_local(sub);
+                }
                 if self.spend(work_found(sub.queue())).is_break() {
                     self.found.after_local = Some(key(sub));
                     return ControlFlow::Break(());
@@ -306,7 +309,9 @@ impl<'t> Visitor<'t> for Search<'t> {
             }
         }
         for interest in leaf.remotes_after(after_remote.as_ref()) {
-            self.add_remote(interest);
+            if !(skips_streams && (interest.broker == REMEMBERED || is_of_stream(interest.queue.as_ref()))) {
+                self.add_remote(interest);
+            }
             if self.spend(work_found(interest.queue.as_ref())).is_break() {
                 self.found.after_remote = Some(interest.clone());
                 return ControlFlow::Break(());
@@ -314,6 +319,10 @@ impl<'t> Visitor<'t> for Search<'t> {
         }
         ControlFlow::Continue(())
     }
+}
+
+fn is_of_stream(queue: Option<&QueueGroup>) -> bool {
+    queue.and_then(HomeGroup::of) == Some(HomeGroup::Serves)
 }
 
 /// Returns the work for one match. Members of queue groups cost more, since they are sorted by group.

@@ -34,7 +34,7 @@ impl<'t> Visitor<'t> for Finds {
         ControlFlow::Continue(())
     }
 
-    fn leaf(&mut self, leaf: &'t Leaf) -> ControlFlow<()> {
+    fn leaf(&mut self, leaf: &'t Leaf, _: bool) -> ControlFlow<()> {
         self.brokers.extend(leaf.remotes_after(None).map(|r| r.broker.0));
         ControlFlow::Continue(())
     }

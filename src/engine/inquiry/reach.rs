@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use glocal_core::access::bundle::{Head, Section};
+use glocal_core::access::bundle::{Head, KNOWN_EXTENSIONS, Section};
 use glocal_core::limits::{INQUIRY_TENANTS_MAX, TRACE_LISTED_MAX};
 use glocal_core::name::{Class, Label, NodeId};
 use glocal_core::tenant::Tenant;
@@ -25,6 +25,8 @@ pub struct Reach {
     pub tenants: Vec<String>,
     /// Number of further tenants.
     pub more_tenants: usize,
+    /// Types of the extensions of sections that this broker knows. Brokers up to 0.6.0 name none.
+    pub extensions: Vec<u16>,
 }
 
 /// Edge from a reached broker to one that is not reached.
@@ -60,6 +62,7 @@ impl Reach {
         Self {
             brokers: members.map(ToString::to_string).collect(),
             cuts: cuts(shared, tenant, edges),
+            extensions: KNOWN_EXTENSIONS.to_vec(),
             ..Self::default()
         }
     }

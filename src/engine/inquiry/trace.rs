@@ -6,6 +6,7 @@
 
 mod grants;
 mod lanes;
+mod rules;
 mod similar;
 
 use std::collections::BTreeSet;
@@ -23,7 +24,6 @@ use glocal_core::name::{Class, Destination, NodeId, RawName};
 use glocal_core::policy::{Rule, Write};
 use glocal_core::queue::session::Subscription;
 use glocal_core::seat::Seat;
-use glocal_core::site::home_form;
 use glocal_core::table::Match;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::{Time, UnixTime};
@@ -81,6 +81,9 @@ pub struct Step {
     pub is_request: bool,
     /// True if the probe names an agent that has no session here.
     pub lacks_publisher: bool,
+    /// Rule for a fleet that lets the publisher write the name, if the asker may know it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub allowed_by: Option<String>,
     /// Next edges.
     pub onward: Vec<Onward>,
     /// Reasons why the message does not reach some or all receivers.
@@ -245,6 +248,9 @@ impl Tracer<'_> {
             Err(reason) => return Err(reason),
         }
 
+        if probe.targets.is_none() {
+            step.allowed_by = self.fleet_rule(publisher, name);
+        }
         step.is_request = is_request(name.as_str());
         let found = self.tenant.table().find(class, name, &self.tenant.section());
         let home = self.store_copy(name, &found, probe, step);
@@ -397,20 +403,6 @@ impl Tracer<'_> {
             let others = if copy.copies > 1 { format!(" and {} more", copy.copies - 1) } else { String::new() };
             let why = self.explain_rule(copy.reason, &copy.subscriber, false, name);
             step.stop("rule", format!("{who}{others} may not read this name: {why}"));
-        }
-    }
-
-    /// Returns the text of a refusal by the tenant's rules. Only administrators may read the rule itself.
-    fn explain_rule(&self, reason: Deny, principal: &Principal, write: bool, name: RawName<'_>) -> String {
-        let section = self.tenant.section();
-        let at_home = home_form(name.as_str());
-        let mut forms = RawName::parse(at_home.as_bytes()).into_iter().chain([name]);
-        match forms
-            .find_map(|name| section.denying_rule(principal, write, name))
-            .filter(|_| self.asker.rank >= Rank::Administrator)
-        {
-            Some(rule) => format!("denied by the tenant's rule '{rule}'"),
-            None => reason.template().to_owned(),
         }
     }
 

@@ -4,7 +4,13 @@
 //! connection that has resumed the session. So publishers write records, and the session's own machine turns them into packets.
 
 use bytes::{Buf as _, BufMut, BytesMut};
+use glocal_core::limits::MQTT_NARROWED_MAX;
 use glocal_wire::mqtt::{Options, Qos, names};
+
+/// Number of subscription numbers that each filter of a client has. It needs several, because `a/#` is two filters of names, and each of
+/// these can be narrowed. The first number is a multiple of this one.
+pub(crate) const SIDS_PER_FILTER: u32 = 128;
+const _: () = assert!(2 * MQTT_NARROWED_MAX <= SIDS_PER_FILTER as usize);
 
 /// Options and identifier of a subscription, as its tag. The subscription to a session's own name has an empty tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

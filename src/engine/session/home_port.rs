@@ -14,7 +14,7 @@ use bytes::Bytes;
 use glocal_core::access::identity::Principal;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::replies::Address;
-use glocal_core::home::{HomeGroup, may_be_stored, push_group};
+use glocal_core::home::{HomeGroup, may_be_stored, push_group, subject_takes};
 use glocal_core::limits::{
     GRANTED_SHARE_DIVISOR, HEADERS_BYTES_MAX, HOME_HELD_BYTES_MAX, HOME_MESSAGE_OVERHEAD_BYTES, HOME_OUTBOX_BYTES_MAX,
     HOME_OUTBOX_MS_MAX, HOME_SEND_WORK_MAX, WORK_KEPT, WORK_PUBLISH,
@@ -197,8 +197,9 @@ impl Port {
     /// Returns true if only a lost stream could store a subject.
     #[must_use]
     pub fn is_of_lost_stream(&self, subject: &str) -> bool {
-        let is_taken =
-            |name| self.subscribed.iter().any(|((group, raw), _)| *group == HomeGroup::Serves && raw.matches(name));
+        let is_taken = |name| {
+            self.subscribed.iter().any(|((group, raw), _)| *group == HomeGroup::Serves && subject_takes(raw, name))
+        };
         self.has_lost_streams
             && RawName::parse(subject.as_bytes()).is_ok_and(|name| may_be_stored(name) && !is_taken(name))
     }

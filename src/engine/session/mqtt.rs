@@ -47,6 +47,7 @@ mod connect;
 mod end;
 mod input;
 mod message;
+mod narrow;
 mod notes;
 mod outbox;
 mod output;

@@ -12,7 +12,7 @@ use glocal_core::limits::{
     NODES_MAX, PLAN_BYTES_MAX, RATE_BURST_MS_MAX, RATE_BYTES_MAX, RATE_MESSAGES_MAX, SERIAL_BYTES_MAX,
     TENANT_MEMORY_BYTES_MIN, TENANT_WEIGHT_MAX, TENANTS_MAX,
 };
-use glocal_core::name::{Class, Label, NodeId, RawFilter, TenantId};
+use glocal_core::name::{Class, Label, NodeId, TenantId};
 use glocal_core::quota::rate::RateLimits;
 use glocal_core::text::parse_hex;
 use glocal_settings::units::MILLISECOND;
@@ -26,6 +26,7 @@ use super::mqtt::read_mqtt;
 use super::names::{ReadName as _, label_name, namespace_name, node_name, tenant_name};
 use super::omitted::Omitted;
 use super::reach::warn_of_loopback;
+use super::rules::{Source, read_granted, read_rules};
 use super::sealed::{check_sealed, read_sealed_at};
 use super::served::read_served;
 use super::sites::{check_sites, read_sites};
@@ -42,8 +43,8 @@ pub(super) const OFF: &str = "off";
 /// Declared tenants by id.
 type Tenants<'p> = BTreeMap<&'p TenantId, &'p TenantPlan>;
 
-pub(super) fn parse(text: &str, file: &Path) -> Result<Plan, ConfigErrors> {
-    parse_with(text, file, read_root)
+pub(super) fn parse(text: &str, file: &Path, source: Source) -> Result<Plan, ConfigErrors> {
+    parse_with(text, file, |root| read_root(root, source))
 }
 
 /// Parses a file. `read` may return a value even if problems were reported.
@@ -66,7 +67,7 @@ pub(super) fn parse_with<T>(
 }
 
 /// Reads the whole plan. May return a plan even if problems were reported.
-fn read_root(root: &Reader<'_>) -> Option<Plan> {
+fn read_root(root: &Reader<'_>, source: Source) -> Option<Plan> {
     let fabric = label(root, "fabric", true);
     let operator = tenant(root, "operator");
     let names = each(root, "region", NODES_MAX, |table| table.required("name")?.declaration(label_name));
@@ -100,8 +101,8 @@ fn read_root(root: &Reader<'_>) -> Option<Plan> {
         resigner_is_default: root.value("resigner").is_none(),
         agents: read_agents(root, &regions, &known),
         edges: read_edges(root, &nodes, &tenants),
-        grants: read_grants(root, &known),
-        rules: each(root, "rule", TENANTS_MAX, |table| read_rule(table, &regions, &known)),
+        grants: read_grants(root, &known, source),
+        rules: read_tenant_rules(root, &regions, &known, source),
         revocations: each(root, "revocation", TENANTS_MAX, |table| {
             read_revocation(table, operator.as_ref().map(|o| &o.value), &regions, &known)
         }),
@@ -174,14 +175,6 @@ pub(super) fn word<T: Copy>(table: &Reader<'_>, key: &'static str, words: &[(&st
         found.ok_or_else(|| format!("'{}' is none of {}", text.escape_debug(), known()))
     });
     Some(value?.value)
-}
-
-fn filter(table: &Reader<'_>) -> Option<RawFilter> {
-    let filter = table.required("filter")?.parse(|text| RawFilter::parse(text.as_bytes()))?;
-    if let Some(warning) = glocal_core::mqtt::topic_warning(filter.value.as_str()) {
-        filter.warn(warning);
-    }
-    Some(filter.value)
 }
 
 /// Parses the texts of a list, if there is one. Reports failures.
@@ -356,13 +349,13 @@ fn read_agents(root: &Reader<'_>, regions: &[Label], known: &Tenants<'_>) -> Vec
     })
 }
 
-fn read_grants(root: &Reader<'_>, known: &Tenants<'_>) -> Vec<(TenantId, Grant)> {
+fn read_grants(root: &Reader<'_>, known: &Tenants<'_>, source: Source) -> Vec<(TenantId, Grant)> {
     let mut seen = BTreeSet::new();
     each(root, "grant", TENANTS_MAX, |table| {
         let to = tenant(table, "to");
         let giver = tenant(table, "from").and_then(|t| known_tenant(&t, known));
         let receiver = to.as_ref().and_then(|t| known_tenant(t, known));
-        let grant = read_grant(table, receiver.map(|receiver| receiver.id.clone()), &mut seen);
+        let grant = read_grant(table, receiver.map(|receiver| receiver.id.clone()), &mut seen, source);
         let giver = giver?;
         let receiver = receiver?;
         if giver.id == receiver.id {
@@ -373,7 +366,12 @@ fn read_grants(root: &Reader<'_>, known: &Tenants<'_>) -> Vec<(TenantId, Grant)>
 }
 
 /// Reads the terms of a grant to `receiver`. Its name must be new.
-pub(super) fn read_grant(table: &Reader<'_>, receiver: Option<TenantId>, seen: &mut BTreeSet<Label>) -> Option<Grant> {
+pub(super) fn read_grant(
+    table: &Reader<'_>,
+    receiver: Option<TenantId>,
+    seen: &mut BTreeSet<Label>,
+    source: Source,
+) -> Option<Grant> {
     let name = label(table, "name", true);
     let accesses = [
         ("read", (true, false, false)),
@@ -382,7 +380,7 @@ pub(super) fn read_grant(table: &Reader<'_>, receiver: Option<TenantId>, seen: &
         ("request", (false, false, true)),
     ];
     let access = word(table, "access", &accesses);
-    let filter = filter(table);
+    let filter = read_granted(table, source);
     let expires = table.time("expires");
     if let Some(name) = &name {
         is_new(name, seen, "grant");
@@ -398,20 +396,20 @@ pub(super) fn read_grant(table: &Reader<'_>, receiver: Option<TenantId>, seen: &
     Some(grant.decoded())
 }
 
-fn read_rule(table: &Reader<'_>, regions: &[Label], known: &Tenants<'_>) -> Option<(TenantId, AgentRule)> {
-    let owner = tenant(table, "tenant").and_then(|t| known_tenant(&t, known));
-    let region = label(table, "region", false).and_then(|region| region_of(&region, regions, owner));
-    let rule = read_rule_in(table, region);
-    Some((owner?.id.clone(), rule?))
-}
-
-/// Reads a rule for agents of this region, or of all regions.
-pub(super) fn read_rule_in(table: &Reader<'_>, region: Option<Label>) -> Option<AgentRule> {
-    let agent = label(table, "agent", false).map(|agent| agent.value);
-    let deny = word(table, "effect", &[("allow", false), ("deny", true)]);
-    let write = word(table, "access", &[("read", false), ("write", true)]);
-    let filter = filter(table);
-    Some(AgentRule { region, agent, deny: deny?, write: write?, filter: filter? })
+fn read_tenant_rules(
+    root: &Reader<'_>,
+    regions: &[Label],
+    known: &Tenants<'_>,
+    source: Source,
+) -> Vec<(TenantId, AgentRule)> {
+    let tables = each(root, "rule", TENANTS_MAX, |table| {
+        let owner = tenant(table, "tenant").and_then(|t| known_tenant(&t, known));
+        let region = label(table, "region", false).and_then(|region| region_of(&region, regions, owner));
+        let rules = read_rules(table, region.as_ref(), source);
+        let owner = &owner?.id;
+        Some(rules?.into_iter().map(|rule| (owner.clone(), rule)).collect::<Vec<_>>())
+    });
+    tables.into_iter().flatten().collect()
 }
 
 fn read_revocation(

@@ -10,27 +10,30 @@ use glocal_core::access::bundle::{Revocation, SectionDigest, TenantAnswer, Tenan
 use glocal_core::limits::TENANTS_MAX;
 use glocal_core::name::Label;
 use glocal_core::text::{hex, parse_hex};
-use glocal_settings::ConfigErrors;
+use glocal_settings::{ConfigErrors, Problem};
 
-use super::parse::{each, label, parse_with, read_grant, read_rule_in, tenant};
+use super::parse::{each, label, parse_with, read_grant, tenant};
+use super::rules::{Source, read_rules};
 use crate::inspect::date;
 use crate::node_config::quoted;
 
-/// Parses a tenant's part. Also returns the digest of the section that it was made from, if the file has one.
+/// Parses a tenant's part. Also returns the digest of the section that it was made from, if the file has one, and the warnings.
 ///
 /// # Errors
 /// [`ConfigErrors`] with all mistakes, each with its line and key.
-pub fn parse_part(text: &str, file: &str) -> Result<(Option<SectionDigest>, TenantPart), ConfigErrors> {
+pub fn parse_part(text: &str, file: &str) -> Result<(Option<SectionDigest>, TenantPart, Vec<Problem>), ConfigErrors> {
     parse_with(text, Path::new(file), |root| {
         let base = root.string("base").and_then(|t| t.parse(|t| digest(t).ok_or("is not the base that was shown")));
         let mut names = BTreeSet::new();
+        let rules = each(root, "rule", TENANTS_MAX, |table| {
+            let region = label(table, "region", false).map(|region| region.value);
+            read_rules(table, region.as_ref(), Source::New)
+        });
         let part = TenantPart {
             owner_only_replies: root.flag("owner_only_replies").unwrap_or(false),
-            rules: each(root, "rule", TENANTS_MAX, |table| {
-                read_rule_in(table, label(table, "region", false).map(|region| region.value))
-            }),
+            rules: rules.into_iter().flatten().collect(),
             grants: each(root, "grant", TENANTS_MAX, |table| {
-                read_grant(table, tenant(table, "to").map(|to| to.value), &mut names)
+                read_grant(table, tenant(table, "to").map(|to| to.value), &mut names, Source::New)
             }),
             revocations: each(root, "revocation", TENANTS_MAX, |table| {
                 let region = label(table, "region", true);
@@ -40,7 +43,7 @@ pub fn parse_part(text: &str, file: &str) -> Result<(Option<SectionDigest>, Tena
                 Some(Revocation::IssuedBefore { region: region?.value, agent, before: before?.value })
             }),
         };
-        Some((base.map(|base| base.value), part))
+        Some((base.map(|base| base.value), part, root.at.findings().take_warnings()))
     })
 }
 
@@ -60,9 +63,9 @@ pub fn render_part(answer: &TenantAnswer) -> String {
     );
     for rule in &part.rules {
         let region = rule.region.as_ref().map(Label::as_str);
-        let agent = rule.agent.as_ref().map(Label::as_str);
+        let agent = rule.agent_text();
         let [effect, access, filter] = [rule.effect(), rule.access(), rule.filter.as_str()].map(Some);
-        let values = [region, agent, effect, access, filter];
+        let values = [region, agent.as_deref(), effect, access, filter];
         push(&mut text, "rule", ["region", "agent", "effect", "access", "filter"], values);
     }
     for grant in &part.grants {

@@ -7,6 +7,7 @@ use crate::fixtures;
 mod advice;
 mod forms;
 mod reference;
+mod rules;
 
 /// A valid plan with every kind of entry.
 const GOOD: &str = r#"fabric = "demo"
@@ -506,10 +507,10 @@ fn a_tenants_part_survives_its_file_which_can_say_nothing_else() {
     }
     let mut answer = TenantAnswer { version: 7, digest: [0xa5; 32], part: part.clone() };
     let text = render_part(&answer);
-    assert_eq!(parse_part(&text, "rules.toml").unwrap(), (Some([0xa5; 32]), part.clone()), "{text}");
+    assert_eq!(parse_part(&text, "rules.toml").unwrap(), (Some([0xa5; 32]), part.clone(), vec![]), "{text}");
     answer.part.revocations.push(Revocation::Serial { issuer: KeyId([1; 32]), serial: vec![1, 2] });
     assert_eq!(parse_part(&render_part(&answer), "rules.toml").unwrap().1, part);
-    assert_eq!(parse_part("", "rules.toml").unwrap(), (None, TenantPart::default()));
+    assert_eq!(parse_part("", "rules.toml").unwrap(), (None, TenantPart::default(), vec![]));
     for (wrong, error) in [
         ("weight = 5", "1: weight: unknown key; the keys here are: "),
         (

@@ -1,10 +1,22 @@
 //! State of enrolment and renewal. The crate `glocal-controller` does this work beside the node, which only reports it.
 
 use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use glocal_core::count::Counter;
+use glocal_core::name::{NodeId, TenantId};
 use parking_lot::Mutex;
+
+/// The controller's knowledge about the releases of its brokers.
+pub trait Releases: fmt::Debug + Send + Sync {
+    /// Returns a broker of the tenant that has not reported that it knows rules for fleets. It reads files.
+    ///
+    /// # Errors
+    /// The reason why that is not known.
+    fn without_fleets(&self, tenant: &TenantId) -> Result<Option<NodeId>, String>;
+}
 
 /// Warnings and counters of enrolment and renewal.
 #[derive(Debug, Default)]
@@ -12,6 +24,8 @@ pub struct Enrolment {
     /// Current problems, by the work that has them.
     warnings: Mutex<BTreeMap<&'static str, String>>,
     is_settling: AtomicBool,
+    /// Present once this broker's controller has started.
+    pub releases: OnceLock<Box<dyn Releases>>,
     /// Certificates that this controller has issued for a token.
     pub enrolled: Counter,
     /// Certificates that this controller has renewed.

@@ -117,7 +117,7 @@ impl Reloader {
         let next = successor(&held.raw.node, &held.holding.signed().head, &state, now);
         let mut next = next.map_err(|hold| hold.to_string())?;
         for (old, piece) in &changes {
-            next.replace(old, piece.digest);
+            next.replace(old, piece.digest, piece.section.id());
         }
         let signed = held.sign(context, &resigner.signer, next, now).map_err(|error| error.to_string())?;
         let pieces = changes.into_iter().map(|(_, piece)| piece).collect();

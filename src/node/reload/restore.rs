@@ -52,7 +52,7 @@ impl Reloader {
             let bytes =
                 encode_section(&section).map_err(|error| Failed::Fault(Fault::Unverified, error.to_string()))?;
             let digest = glocal_pki::sha256(&bytes);
-            next.replace(&base, digest);
+            next.replace(&base, digest, section.id());
             pieces.push(Piece { section: Arc::new(section), digest, bytes: bytes.into() });
         }
         let signed = held.sign(context, &resigner.signer, next, unix_now())?;

@@ -24,6 +24,11 @@ use crate::oracle::Violation;
 /// First agent number, so that all agent names have the same length.
 const AGENT: usize = 1_000_000;
 
+/// Returns the name of the agent with this number.
+pub(super) fn agent_name(number: usize) -> String {
+    format!("agent{}", AGENT + number)
+}
+
 /// Protocol of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
@@ -124,9 +129,20 @@ pub(super) enum Peer {
 impl Peer {
     /// Returns a session before its hello.
     pub(super) fn new(protocol: Protocol, site: &Site, tenant: usize, number: usize) -> Option<Self> {
+        Self::of_agent(protocol, site, tenant, number, number)
+    }
+
+    /// Like [`Self::new`], but with the [`agent_name`] of another number.
+    pub(super) fn of_agent(
+        protocol: Protocol,
+        site: &Site,
+        tenant: usize,
+        number: usize,
+        agent: usize,
+    ) -> Option<Self> {
         let id = TenantId::parse(&format!("tenant{tenant:06}")).ok()?;
         let number = u32::try_from(AGENT + number).ok()?;
-        let principal = client_principal(&id, &site.shared.node, number, Role::Tenant)?;
+        let principal = client_principal(&id, &site.shared.node, u32::try_from(AGENT + agent).ok()?, Role::Tenant)?;
         let shared = Arc::clone(&site.shared);
         Some(match protocol {
             Protocol::Native => Self::Native(Box::new(NativeSession::new(shared, principal, u64::from(number), None))),

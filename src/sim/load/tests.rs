@@ -43,6 +43,18 @@ fn unrelated_tenants_and_subscriptions_do_not_affect_deliveries() {
 }
 
 #[test]
+fn both_forms_of_rules_let_each_pair_use_its_own_names_and_no_others() {
+    for rules in [Rules::Literal, Rules::Fleet] {
+        let mut world = World::new(Shape { rules: Some(rules), pairs: 3, ..Shape::default() }).unwrap();
+        (0..3).for_each(|_| world.carry().unwrap());
+        world.publishers[0].1 = world.publishers[1].1.clone();
+        world.batches = 0;
+        let _ = world.send();
+        assert_eq!(world.read(1), 0, "{rules:?}");
+    }
+}
+
+#[test]
 fn a_message_that_does_not_come_is_found_out() {
     let mut world = World::new(Shape::default()).unwrap();
     let handle = Arc::clone(world.subscribers[0].handle().unwrap());

@@ -369,11 +369,12 @@ impl StreamConfig {
         // Such a stream would also store requests of the API, or the answers to its own publishers.
         let is_reserved = |subject: &&String| {
             let first = subject.split('.').next().unwrap_or_default();
-            ["*", ">", "$JS", REPLY_TOKEN, INBOX_TOKEN].contains(&first) && !subject.starts_with(EVENT_PREFIX)
+            [">", "$JS", REPLY_TOKEN, INBOX_TOKEN].contains(&first) && !subject.starts_with(EVENT_PREFIX)
         };
         if let Some(subject) = self.subjects.iter().find(is_reserved) {
             return Err(ApiError::stream_config(format!(
-                "the subject '{}' cannot be stored: it begins with a wildcard, '$JS', '{REPLY_TOKEN}' or '{INBOX_TOKEN}'",
+                "the subject '{}' cannot be stored: it begins with '>', '$JS', '{REPLY_TOKEN}' or '{INBOX_TOKEN}'; \
+                 '*' and '*.>' take all other names",
                 subject.escape_debug()
             )));
         }
@@ -586,7 +587,7 @@ mod tests {
             (r#""subject_transform":{"dest":"x.>"},"allow_msg_schedules":true"#, "can not be combined"),
             (r#""allow_msg_counter":true,"retention":"workqueue""#, "counter stream"),
             (r#""subjects":[">"]"#, "'>' cannot be stored"),
-            (r#""subjects":["*.a","b.>"]"#, "begins with a wildcard"),
+            (r#""subjects":["*.a","b.>"]"#, "duplicate subjects"),
             (r#""subjects":["$JS.API.x"]"#, "'$JS.API.x' cannot be stored"),
             (r#""subjects":["_INBOX.a"]"#, "cannot be stored"),
             (r#""subjects":["a.>","a.b"]"#, "duplicate subjects"),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use glocal_core::home::subject_takes;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::name::{RawFilter, RawName};
 use serde::Serialize;
@@ -293,15 +294,15 @@ impl Catalog {
     pub(super) fn look_up(&self, name: RawName<'_>) -> Lookup {
         let text = name.as_str();
         let mut compared = 0;
-        // A filter can match only if its prefix consists of the first tokens of the subject. No filter begins with a wildcard.
+        // A filter can match only if its prefix consists of the first tokens of the subject. That of a leading wildcard is empty.
         let dots = text.bytes().enumerate().filter(|(_, byte)| *byte == b'.');
-        let prefixes = dots.filter_map(|(end, _)| text.get(..end)).chain([text]);
+        let prefixes = dots.filter_map(|(end, _)| text.get(..end)).chain([text, ""]);
         for prefix in prefixes {
             let (_, rest) = self.filters.split_at(self.filters.partition_point(|stored| stored.prefix() < prefix));
             for candidate in rest.iter().take_while(|stored| stored.prefix() == prefix) {
                 compared += 1;
                 // Filters do not overlap, so the first match is the only one.
-                if candidate.filter.matches(name) {
+                if subject_takes(&candidate.filter, name) {
                     return Lookup { stream: Some(candidate.stream), compared };
                 }
             }

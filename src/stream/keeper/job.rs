@@ -1,5 +1,6 @@
 //! State that an operation keeps between its steps.
 
+use glocal_core::home::subjects_collide;
 use glocal_core::jetstream::ApiError;
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
@@ -109,7 +110,7 @@ impl Job {
         let filters_per_step = 1 + 16 * STEP_COMPARISONS / (1 + others.len());
         for filter in filters.iter().skip(self.done).take(filters_per_step) {
             cache.visit(others.len());
-            if others.iter().any(|other| other.overlaps(filter)) {
+            if others.iter().any(|other| subjects_collide(other, filter)) {
                 return Progress::Done(true);
             }
             self.done += 1;

@@ -3,6 +3,7 @@
 //! These checks use only the request, the stream's subjects and the rules. So a refusal never tells whether a message exists.
 
 use glocal_core::access::bundle::Extent;
+use glocal_core::home::subject_overlaps;
 use glocal_core::jetstream::ApiError;
 use glocal_core::mqtt::{RETAINED_STREAM, retained_names};
 use glocal_core::name::RawFilter;
@@ -72,8 +73,8 @@ impl Keeper {
         }
         let subjects = &stream.filters;
         self.cache.visit(4 * subjects.len());
-        let mut parts = subjects.iter().filter(|subject| subject.overlaps(filter)).peekable();
-        let is_readable = |subject| common(subject, filter).is_some_and(|part| sees(&part));
+        let mut parts = subjects.iter().filter(|subject| subject_overlaps(subject, filter)).peekable();
+        let is_readable = |subject: &RawFilter| subject.common(filter).is_some_and(|part| sees(&part));
         // Outside its subjects, a stream can still have the messages of former ones.
         Ok(parts.peek().is_some() && parts.all(is_readable))
     }
@@ -102,42 +103,4 @@ fn is_everything(filter: &RawFilter) -> bool {
 fn refusal(stream: &Stream, rights: &dyn Rights, filter: &RawFilter) -> ApiError {
     let _ = check_filters_in(stream, rights, std::slice::from_ref(filter));
     ApiError::not_permitted()
-}
-
-/// Returns the filter of the names that two overlapping filters both match, or `None` if it would be too long.
-fn common(one: &RawFilter, other: &RawFilter) -> Option<RawFilter> {
-    let mut tokens = Vec::new();
-    let mut ones = one.tokens();
-    let mut others = other.tokens();
-    while let (Some(first), Some(second)) = (ones.next(), others.next()) {
-        match (first, second) {
-            (">", token) => tokens.extend(std::iter::once(token).chain(others.by_ref())),
-            (token, ">") => tokens.extend(std::iter::once(token).chain(ones.by_ref())),
-            ("*", token) | (token, _) => tokens.push(token),
-        }
-    }
-    RawFilter::parse(tokens.join(".").as_bytes()).ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use glocal_core::name::RawName;
-    use proptest::prelude::*;
-
-    use super::*;
-
-    proptest! {
-        #[test]
-        fn the_common_filter_matches_exactly_the_names_of_both(
-            one in r"([ab*]\.){0,2}[ab*>]",
-            other in r"([ab*]\.){0,2}[ab*>]",
-            name in r"([ab]\.){0,3}[ab]",
-        ) {
-            let [one, other] = [one, other].map(|text| RawFilter::parse(text.as_bytes()).unwrap());
-            let name = RawName::parse(name.as_bytes()).unwrap();
-            if one.overlaps(&other) {
-                prop_assert_eq!(common(&one, &other).unwrap().matches(name), one.matches(name) && other.matches(name));
-            }
-        }
-    }
 }

@@ -4,10 +4,11 @@
 //! each name, and to read each message. Rules see these names without their prefix, see [`glocal_core::mqtt`].
 
 use bytes::Bytes;
+use glocal_core::home::subjects_collide;
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{COMMIT_QUANTUM_BYTES, HEADERS_BYTES_MAX, MQTT_PAGE_BYTES};
 use glocal_core::mqtt::{
-    ANSWER_PREFIX, Page, PageRequest, RETAINED_PREFIX, RETAINED_STREAM, Retained, Unread, ruled_name,
+    ANSWER_PREFIX, PAGE_FILTERS, Page, PageRequest, RETAINED_PREFIX, RETAINED_STREAM, Retained, Unread, ruled_name,
 };
 use glocal_core::name::RawFilter;
 use serde_json::json;
@@ -91,7 +92,12 @@ impl Keeper {
             return Err(ApiError::too_many_streams());
         }
         self.cache.visit(self.catalog.filters.len());
-        if self.catalog.filters.iter().any(|stored| filters.iter().any(|filter| filter.overlaps(&stored.filter))) {
+        if self
+            .catalog
+            .filters
+            .iter()
+            .any(|stored| filters.iter().any(|filter| subjects_collide(filter, &stored.filter)))
+        {
             return Err(ApiError::stream_config(format!("another stream has subjects below '{RETAINED_PREFIX}'")));
         }
         self.check_config(&config, 0)?;
@@ -103,7 +109,7 @@ impl Keeper {
         let request = PageRequest::decode(&operation.payload).ok_or_else(ApiError::bad_request)?;
         // A filter that is too long with the prefix matches no stored name.
         let prefixed = |text| RawFilter::parse(format!("{RETAINED_PREFIX}{text}").as_bytes()).ok();
-        let filters: Vec<_> = request.filters.split(' ').take(2).filter_map(prefixed).collect();
+        let filters: Vec<_> = request.filters.split(' ').take(PAGE_FILTERS).filter_map(prefixed).collect();
         let (Ok(stream), false) = (self.catalog.stream_id(RETAINED_STREAM), filters.is_empty()) else {
             self.answer(operation, Page { unread: Unread { first: 1, last: 0 }, messages: &[] }.encode().into());
             return Ok(Progress::Done(()));

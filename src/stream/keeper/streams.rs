@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::num::NonZero;
 use std::sync::Arc;
 
+use glocal_core::home::subject_overlaps;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::{COMMIT_QUANTUM_BYTES, CONFIG_FILTERS_MAX, FILTERS_PER_STREAM, SUBJECT_LIST_BYTES_MAX};
 use glocal_core::name::RawFilter;
@@ -359,8 +360,9 @@ impl Keeper {
 
     pub(super) fn list_streams(&mut self, names_only: bool, query: &Query) -> Result<Value, StepError> {
         let wanted = optional_filter(&query.subject)?;
-        let fits =
-            |stream: &Stream| wanted.iter().all(|wanted| stream.subjects().iter().any(|one| one.overlaps(wanted)));
+        let fits = |stream: &Stream| {
+            wanted.iter().all(|wanted| stream.subjects().iter().any(|one| subject_overlaps(one, wanted)))
+        };
         let present = || self.catalog.streams.iter().filter(|(_, one)| !one.row.is_deleted && !one.row.is_closed());
         // Clients look for an object store by its subjects, and a mirror has none.
         let is_stored = present().any(|(_, stream)| fits(stream));

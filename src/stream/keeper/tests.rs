@@ -60,6 +60,7 @@ mod sources;
 mod stores;
 mod strict;
 mod survey;
+mod wildcards;
 
 /// Rights of an agent that may do everything in its tenant.
 pub(super) struct All;

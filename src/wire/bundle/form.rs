@@ -5,7 +5,7 @@ use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use glocal_core::access::bundle::{
-    Administrators, AgentRule, ClientAddresses, EdgeEntry, EdgeTerms, Extension, Grant, Head, Home, IssuerEntry,
+    Administrators, AgentRule, ClientAddresses, EdgeEntry, EdgeTerms, Extension, Fleet, Grant, Head, Home, IssuerEntry,
     NodeEntry, Revocation, Section, SectionEntry, SectionId, StreamTerms, TenantAnswer, TenantChange, TenantIdForm,
     TenantPart, TenantRequest,
 };
@@ -18,6 +18,8 @@ use glocal_core::time::UnixTime;
 const PLAIN: u16 = 1;
 /// Encoding version of sections that end with a list of extensions. Sections of the first layout have the versions 1 to 3.
 const EXTENDED: u16 = 4;
+/// Encoding version of requests with rules for fleets. The fields are the same, but an earlier re-signer must refuse them.
+const WITH_FLEETS: u16 = 4;
 
 /// Reason to refuse the bytes of a value.
 pub(super) enum Fault {
@@ -76,6 +78,7 @@ impl Layout for Section {
             }
             section.complete_home();
             section.complete_sites();
+            section.complete_rules();
         }
         Ok(section)
     }
@@ -91,6 +94,28 @@ impl Encode for Versioned<&Section> {
         EXTENDED.encode(to)?;
         write_plain_section(section, to)?;
         section.extensions.write(to)
+    }
+}
+
+impl Layout for TenantRequest {
+    const NEWEST: u16 = WITH_FLEETS;
+
+    fn read_body(form: u16, from: &mut impl Decoder) -> Result<Self, Fault> {
+        if form != PLAIN && form != WITH_FLEETS {
+            return Err(Fault::Form(form));
+        }
+        Ok(Self { at: Form::read(from)?, change: Form::read(from)? })
+    }
+}
+
+impl Encode for Versioned<&TenantRequest> {
+    fn encode<E: Encoder>(&self, to: &mut E) -> Result<(), EncodeError> {
+        let TenantRequest { at, change } = self.0;
+        let has_fleets = change.as_ref().is_some_and(|change| change.part.has_fleet_rules());
+        let form = if has_fleets { WITH_FLEETS } else { PLAIN };
+        form.encode(to)?;
+        at.write(to)?;
+        change.write(to)
     }
 }
 
@@ -198,11 +223,49 @@ fields! {
         messages_per_s, bytes_per_s, burst_ms, live_percent, ctrl_percent, session_messages_per_s, session_bytes_per_s
     }
     EdgeTerms { class_weights, bytes_per_s, class_bytes_per_s }
-    AgentRule { region, agent, deny, write, filter }
-    TenantPart { grants, rules, owner_only_replies, revocations }
-    TenantRequest { at, change }
     TenantChange { base, part }
     TenantAnswer { version, digest, part }
+}
+
+/// A rule is read in its encoded form. Only its section knows if a mark in it has a meaning.
+impl Form for AgentRule {
+    fn write(&self, to: &mut impl Encoder) -> Result<(), EncodeError> {
+        let rule = self.encoded().ok_or(EncodeError::Other("the filter of a rule is too long"))?;
+        rule.region.write(to)?;
+        rule.agent.write(to)?;
+        rule.deny.write(to)?;
+        rule.write.write(to)?;
+        rule.filter.write(to)
+    }
+
+    fn read(from: &mut impl Decoder) -> Result<Self, Fault> {
+        Ok(Self {
+            region: Form::read(from)?,
+            agent: Form::read(from)?,
+            deny: Form::read(from)?,
+            write: Form::read(from)?,
+            filter: Form::read(from)?,
+            fleet: Fleet::default(),
+        })
+    }
+}
+
+impl Form for TenantPart {
+    fn write(&self, to: &mut impl Encoder) -> Result<(), EncodeError> {
+        self.grants.write(to)?;
+        self.rules.write(to)?;
+        self.owner_only_replies.write(to)?;
+        self.revocations.write(to)
+    }
+
+    fn read(from: &mut impl Decoder) -> Result<Self, Fault> {
+        Ok(Self {
+            grants: Form::read(from)?,
+            rules: Vec::<AgentRule>::read(from)?.into_iter().map(AgentRule::decoded).collect(),
+            owner_only_replies: Form::read(from)?,
+            revocations: Form::read(from)?,
+        })
+    }
 }
 
 impl Form for Grant {

@@ -41,6 +41,7 @@ fn full_section() -> Section {
             deny: true,
             write: false,
             filter: filter("*.secret"),
+            fleet: Default::default(),
         }],
         owner_only_replies: true,
         administrators: glocal_core::access::bundle::Administrators { agents: vec![node("ra/x")], revision: 300 },
@@ -271,6 +272,24 @@ fn an_unknown_critical_extension_is_refused_by_name() {
     let error = decode_section(&encode_section(&section).unwrap()).unwrap_err();
     let expected = format!("the section of 'acme' has the unknown critical extension 300; {UPGRADE_HINT}");
     assert_eq!(error.to_string(), expected);
+}
+
+#[test]
+fn no_earlier_release_takes_a_rule_for_a_fleet() {
+    let old = full_section().rules[0].clone();
+    let rule = AgentRule { deny: false, filter: filter("readings.{agent}"), ..old };
+    let part = |rule: AgentRule| TenantPart { rules: vec![rule], ..TenantPart::default() };
+    let request = |part| TenantRequest { at: UnixTime(1), change: Some(TenantChange { base: [0; 32], part }) };
+
+    for (part, form) in [(part(rule.clone()), 1), (part(rule.for_fleet(true)), 4)] {
+        let section = full_section().with_part(part.clone(), 1);
+        let bytes = encode_section(&section).unwrap();
+        assert_eq!((bytes[0], decode_section(&bytes).unwrap()), (form, section));
+        let signed = SignedRequest::new(Vec::new(), &request(part.clone())).unwrap();
+        assert_eq!((signed.body[0], signed.request().unwrap()), (form, request(part.clone())));
+        let answer = Ok(TenantAnswer { version: 1, digest: [0; 32], part });
+        assert_eq!(decode_answer(&encode_answer(&answer).unwrap()).unwrap(), answer);
+    }
 }
 
 #[test]

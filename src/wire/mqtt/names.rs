@@ -4,28 +4,35 @@
 //! | --- | --- |
 //! | `a/b` | `a.b` |
 //! | `spBv1.0/x`, `/a` | `spBv1//0.x`, `/.a`, as in nats-server |
-//! | `a b/50%`, `*/>`, `T/x`, `$aws/x` | `a%20b.50%25`, `%2A.%3E`, `%54.x`, `%24aws.x` |
+//! | `a b/50%`, `*/>` | `a%20b.50%25`, `%2A.%3E` |
+//! | `T/x`, `$aws/x`, `inbox/x`, `advisory/x` | `%54.x`, `%24aws.x`, `%69nbox.x`, `%61dvisory.x` |
 //!
 //! So a topic never becomes a wildcard, a qualified name, or a name of the broker. Each topic has one name, and a name has a topic
 //! only if it is the name of that topic. The caller still parses the names, which checks their length.
 
-use glocal_core::limits::RAW_BYTES_MAX;
-use glocal_core::name::REPLY_TOKEN;
+use glocal_core::limits::{NAME_TOKENS_MAX, RAW_BYTES_MAX};
+use glocal_core::mqtt::ESCAPED_DOLLAR;
+use glocal_core::name::{ADVISORY_TOKEN, INBOX_TOKEN, REPLY_TOKEN, RawFilter, is_special};
 
 const SHARE_PREFIX: &str = "$share/";
 /// A bridge of Mosquitto reports its state below this topic. By default it has its will there, so a refusal would keep it out.
 const BRIDGES_PREFIX: &str = "$SYS/broker/connection/";
-/// A `$` at the beginning of a topic, in its name.
-const ESCAPED_DOLLAR: &[u8] = b"%24";
+/// First levels that mean something else as the first token of a name. Their first letter is escaped.
+const TAKEN_LEVELS: [&str; 3] = ["T", INBOX_TOKEN, ADVISORY_TOKEN];
 
 /// Reason why a topic or filter has no name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TopicError {
     /// MQTT does not allow it: it is empty, or has a misplaced wildcard.
+    #[error(
+        "MQTT does not allow this: a topic is not empty, and only a filter has '+' and a last '#', as whole levels"
+    )]
     Invalid,
     /// Its first level belongs to the broker.
+    #[error("the first levels '_INBOX' and '$share', and those of '$' and capitals, belong to the broker")]
     Reserved,
     /// It is longer than any name.
+    #[error("its name would have more than {RAW_BYTES_MAX} bytes or {NAME_TOKENS_MAX} levels")]
     TooLong,
 }
 
@@ -37,7 +44,7 @@ pub enum TopicError {
 pub fn name_into(topic: &str, name: &mut Vec<u8>) -> Result<(), TopicError> {
     name.clear();
     let bytes = topic.as_bytes();
-    if is_plain(bytes, b'/') && !matches!(bytes, [b'$', ..] | [b'T'] | [b'T', b'/', ..]) {
+    if is_plain(bytes, b'/') && !has_taken_start(bytes, b'/') {
         name.extend(bytes.iter().map(|byte| if *byte == b'/' { b'.' } else { *byte }));
         return Ok(());
     }
@@ -56,7 +63,7 @@ pub fn topic_into(name: &[u8], topic: &mut Vec<u8>) -> bool {
     topic.clear();
     if is_plain(name, b'.') {
         topic.extend(name.iter().map(|byte| if *byte == b'.' { b'/' } else { *byte }));
-        return !name.starts_with(b"$");
+        return !has_taken_start(name, b'.');
     }
     for token in name.split(|byte| *byte == b'.') {
         put_token(token, topic);
@@ -73,14 +80,14 @@ pub fn topic_into(name: &[u8], topic: &mut Vec<u8>) -> bool {
 #[must_use]
 pub fn is_reserved(name: &[u8]) -> bool {
     name.starts_with(b"$")
-        || name.strip_prefix(REPLY_TOKEN.as_bytes()).is_some_and(|rest| matches!(rest, [] | [b'.', ..]))
+        || [REPLY_TOKEN, INBOX_TOKEN, ADVISORY_TOKEN].iter().any(|word| begins_with(name, word, b'.'))
 }
 
 /// Returns true for the name of a topic that begins with `$`. In MQTT, a filter that begins with a wildcard does not match it.
 #[inline]
 #[must_use]
 pub fn has_dollar(name: &[u8]) -> bool {
-    name.starts_with(ESCAPED_DOLLAR)
+    name.starts_with(ESCAPED_DOLLAR.as_bytes())
 }
 
 /// Filter of a client, as the filters of names that match the same topics.
@@ -119,6 +126,33 @@ pub fn map_filter(text: &str) -> Result<Mapped<'_>, TopicError> {
     Ok(Mapped { group, filters: above.into_iter().chain([filter]).collect() })
 }
 
+/// Returns the filters of names for a filter of MQTT that somebody has typed, without a share.
+///
+/// # Errors
+/// [`TopicError`].
+pub fn filters_of(text: &str) -> Result<Vec<RawFilter>, TopicError> {
+    let Mapped { group: None, filters } = map_filter(text)? else { return Err(TopicError::Reserved) };
+    filters.iter().map(|filter| RawFilter::parse(filter).map_err(|_| TopicError::TooLong)).collect()
+}
+
+/// Returns true if MQTT hides a name from a filter that matches it.
+#[must_use]
+pub fn is_hidden(filter: &RawFilter, name: &str) -> bool {
+    is_reserved(name.as_bytes()) || (has_dollar(name.as_bytes()) && !has_dollar(filter.as_str().as_bytes()))
+}
+
+/// Returns a warning for a name or filter that looks like one of MQTT. As it is written, it matches no topic.
+#[must_use]
+pub fn topic_warning(text: &str) -> Option<String> {
+    let has_wildcard = text.split('/').any(|level| matches!(level, "+" | "#"));
+    // Keys of buckets have slashes, too, and so have the names of topics with dots or empty levels.
+    let is_name = is_special(text) || text.split('.').any(|token| matches!(token, "*" | ">"));
+    let has_levels = !is_name && text.contains('/') && !topic_into(text.as_bytes(), &mut Vec::new());
+    let filters = filters_of(text).ok().filter(|_| has_wildcard || has_levels)?;
+    let name = filters.last()?.as_str().escape_debug();
+    Some(format!("'{}' looks like a filter of MQTT, and matches no topic; write '{name}'", text.escape_debug()))
+}
+
 fn check(text: &str) -> Result<(), TopicError> {
     match text.as_bytes() {
         [] => Err(TopicError::Invalid),
@@ -132,8 +166,19 @@ fn check(text: &str) -> Result<(), TopicError> {
 /// a service of the broker, and must learn that there is none.
 fn is_of_broker(text: &str) -> bool {
     let word = text.split(['/', '.']).next().unwrap_or_default();
-    let is_capitals = word.bytes().skip(1).all(|byte| byte.is_ascii_uppercase());
+    let is_capitals = word.len() > 1 && word.bytes().skip(1).all(|byte| byte.is_ascii_uppercase());
     (is_capitals || word == "$share") && !text.starts_with(BRIDGES_PREFIX)
+}
+
+/// Returns true if a topic or name begins with `$` or with one of the [`TAKEN_LEVELS`].
+#[inline]
+fn has_taken_start(text: &[u8], separator: u8) -> bool {
+    text.starts_with(b"$") || TAKEN_LEVELS.iter().any(|level| begins_with(text, level, separator))
+}
+
+#[inline]
+fn begins_with(text: &[u8], word: &str, separator: u8) -> bool {
+    text.strip_prefix(word.as_bytes()).is_some_and(|rest| rest.first().is_none_or(|byte| *byte == separator))
 }
 
 /// Returns true if a topic and its name differ only in their `separator`.
@@ -173,9 +218,8 @@ fn put_levels(text: &str, name: &mut Vec<u8>) {
             "+" => name.push(b'*'),
             "#" => name.push(b'>'),
             "*" | ">" => put_escaped(level.as_bytes(), name),
-            "T" if index == 0 => put_escaped(level.as_bytes(), name),
-            _ if index == 0 && level.starts_with('$') => {
-                name.extend_from_slice(ESCAPED_DOLLAR);
+            _ if index == 0 && has_taken_start(level.as_bytes(), b'/') => {
+                put_escaped(level.as_bytes().get(..1).unwrap_or_default(), name);
                 level.chars().skip(1).for_each(|character| put_character(character, name));
             }
             _ => level.chars().for_each(|character| put_character(character, name)),
@@ -228,7 +272,7 @@ pub(super) fn unescaped(text: &[u8]) -> Option<u8> {
 
 #[cfg(test)]
 mod tests {
-    use glocal_core::name::{RawFilter, RawName};
+    use glocal_core::name::RawName;
     use proptest::prelude::*;
 
     use super::*;
@@ -267,16 +311,35 @@ mod tests {
             ("T/other/live/x", "%54.other.live.x"),
             ("T.other.live.x", "T//other//live//x"),
             ("$aws/$x", "%24aws.$x"),
+            ("$/a", "%24.a"),
+            ("inbox/hq/inbox", "%69nbox.hq.inbox"),
+            ("advisory", "%61dvisory"),
+            ("inboxes/advisory", "inboxes.advisory"),
             ("$SYS/broker/connection/host.up/state", "%24SYS.broker.connection.host//up.state"),
             ("a/T/$b/ü\u{a0}", "a.T.$b.ü%C2%A0"),
         ] {
             assert_eq!(name(text).as_deref(), Ok(wanted));
         }
-        let refused = ["", "a/+", "a#", "$JS/API/INFO", "$JS.API.INFO", "$share/g/a", "$", &"a".repeat(1025)]
+        let refused = ["", "a/+", "a#", "$JS/API/INFO", "$JS.API.INFO", "$share/g/a", "$SYS", &"a".repeat(1025)]
             .map(|text| name(text).unwrap_err());
         use TopicError::{Invalid, Reserved, TooLong};
         assert_eq!(refused, [Invalid, Invalid, Invalid, Reserved, Reserved, Reserved, Reserved, TooLong]);
-        for text in ["a/b", "a+", "a.#", "50%", "%41", "%2f", "%00", "a.*", "/", "$KV.b.k", "%24JS", "a.%54"] {
+        for text in [
+            "a/b",
+            "a+",
+            "a.#",
+            "50%",
+            "%41",
+            "%2f",
+            "%00",
+            "a.*",
+            "/",
+            "$KV.b.k",
+            "%24JS",
+            "a.%54",
+            "inbox.a.b",
+            "advisory",
+        ] {
             assert_eq!(topic(text), None, "{text}");
         }
     }
@@ -293,13 +356,28 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_warning_proposes_the_name_that_the_broker_uses() {
+        for (text, name) in [
+            ("spBv1.0/+/DCMD/#", "spBv1//0.*.DCMD.>"),
+            ("spBv1.0/plant/NDATA/press", "spBv1//0.plant.NDATA.press"),
+            ("inbox/my press/#", "%69nbox.my%20press.>"),
+            ("#", ">"),
+        ] {
+            assert!(topic_warning(text).unwrap().ends_with(&format!("write '{name}'")), "{text}");
+        }
+        for text in ["orders.>", "spBv1//0.x", "spBv1//0.*.DCMD.>", "/.a", "$KV.files.a/b", "a+b"] {
+            assert_eq!(topic_warning(text), None, "{text}");
+        }
+    }
+
     proptest! {
         #[test]
-        fn every_topic_returns_unchanged_and_is_a_literal_raw_name(text in r"[T/.%*>a2E $\x01\u{a0}ü]{1,8}|[^+#\x00]{1,40}") {
+        fn every_topic_returns_unchanged_and_is_a_literal_raw_name(text in r"(inbox|advisory)?[T/.%*>a2E $\x01\u{a0}ü]{1,8}|[^+#\x00]{1,40}") {
             prop_assume!(!(text.starts_with('$') && is_of_broker(&text)));
             let name = name(&text).unwrap();
             let raw = RawName::parse(name.as_bytes()).unwrap();
-            prop_assert!(raw.tokens().all(|token| token != "*" && token != ">") && !name.starts_with('$'));
+            prop_assert!(raw.tokens().all(|token| token != "*" && token != ">") && !is_special(&name));
             prop_assert_eq!(has_dollar(name.as_bytes()), text.starts_with('$'));
             prop_assert_eq!(topic(&name), Some(text));
         }

@@ -118,7 +118,11 @@ fn topic_of(text: &str) -> String {
 
 /// Returns the raw name of [`topic_of`] a text.
 fn name_of(text: &str) -> String {
-    let name = text.strip_prefix("T.").map_or_else(|| text.to_owned(), |rest| format!("%54.{rest}"));
+    let name = match text.split_once('.') {
+        Some(("T", rest)) => format!("%54.{rest}"),
+        Some(("inbox", rest)) => format!("%69nbox.{rest}"),
+        _ => text.to_owned(),
+    };
     name.replace("..", "./.")
 }
 
@@ -153,7 +157,8 @@ fn expected_samples(mode: Mode, role: &Role, hops: usize) -> BTreeSet<(u8, Strin
     let mut expected = BTreeSet::new();
     for sample in samples() {
         let [_, tenant, _, raw] = sample.splitn(4, '.').collect::<Vec<_>>()[..] else { panic!("{sample}") };
-        if tenant == role.tenant && is_allowed(role, false, tenant, raw) && !raw.starts_with("_INBOX") {
+        let has_topic = !raw.starts_with("_INBOX") && !raw.starts_with("inbox");
+        if tenant == role.tenant && is_allowed(role, false, tenant, raw) && has_topic {
             let allowed = filters().filter(|(_, text)| fits_mode(mode, role, false, &name_of(text)));
             let matching =
                 allowed.filter(|(_, text)| matches(&name_of(text), raw) || text.strip_suffix(".>") == Some(raw));

@@ -21,7 +21,7 @@ const fn role(name: &'static str, tenant: &'static str, agent: &'static str) -> 
     Role { name, tenant, agent, is_superuser: false, elsewhere: &[] }
 }
 
-pub(super) static ROLES: [Role; 7] = [
+pub(super) static ROLES: [Role; 8] = [
     role("a tenant's client", "acme", "alice"),
     role("a second agent of the tenant", "acme", "andy"),
     role("another tenant's client", "beta", "bob"),
@@ -33,6 +33,24 @@ pub(super) static ROLES: [Role; 7] = [
         ..role("a superuser", "root", "ruth")
     },
     role("an anonymous client", "guests", ""),
+    role("a device of a fleet", "acme", DEVICE),
+];
+
+/// Agent that the rules for the fleet `ne*` select. Its name is a token of many texts below.
+const DEVICE: &str = "new";
+
+/// Filters of these allow rules, for both accesses, each with its meaning for the device. The matrix itself needs the later ones.
+pub(super) const FLEET: [(&str, &str); 10] = [
+    ("{agent}", "new"),
+    ("acme.{agent}", "acme.new"),
+    ("acme.{region}.{agent}", "acme.a.new"),
+    ("_INBOX.>", "_INBOX.>"),
+    ("acme.end", "acme.end"),
+    ("acme.end.*", "acme.end.*"),
+    ("acme.mark", "acme.mark"),
+    ("acme.group.*", "acme.group.*"),
+    ("acme.ask", "acme.ask"),
+    ("acme.answer.>", "acme.answer.>"),
 ];
 
 pub(super) const TENANTS: [&str; 6] = ["acme", "beta", "gamma", "delta", "root", "guests"];
@@ -195,6 +213,7 @@ pub(super) fn is_allowed(who: &Role, writes: bool, tenant: &str, raw: &str) -> b
         return may_drop || who.elsewhere.iter().any(|(of, names)| *of == tenant && raw.starts_with(names));
     }
     match raw.split('.').collect::<Vec<_>>()[..] {
+        _ if who.agent == DEVICE => FLEET.iter().any(|(_, own)| matches(own, raw)),
         ["inbox", region, agent] => writes || region == "a" && agent == who.agent,
         ["acme", "secret"] => who.agent != "andy",
         _ => true,

@@ -18,7 +18,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use super::actor::{Actor, EVERYBODY, Outcome, Step};
 use super::cells::Cell;
 use super::entry::{Entry, Protocol, texts};
-use super::oracle::{NAMES, PLAN, ROLES, SETTINGS, SHARED, TENANTS};
+use super::oracle::{FLEET, NAMES, PLAN, ROLES, SETTINGS, SHARED, TENANTS};
 use crate::support::fabric::{Credential, Fabric, NO_PORT};
 use crate::support::message;
 use crate::support::node::{Mode, NATS_TLS_FIRST, Process};
@@ -292,5 +292,11 @@ fn plan() -> String {
         let _ = write!(text, "\n[[tenant]]\nid = \"{tenant}\"\nregions = [{regions}]\n");
     }
     let _ = write!(text, "\n[[tenant]]\nid = \"{SHARED}\"\n");
+    for (filter, _) in FLEET {
+        for access in ["read", "write"] {
+            let keys = format!("agent = 'ne*'\neffect = 'allow'\naccess = '{access}'\nfilter = '{filter}'");
+            let _ = write!(text, "\n[[rule]]\ntenant = 'acme'\n{keys}\n");
+        }
+    }
     text + PLAN
 }

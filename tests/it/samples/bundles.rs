@@ -141,13 +141,21 @@ fn sections_of_the_second_layout_have_the_contents_of_the_plan() {
 fn has_the_sections_of_the_second_layout(sample: &Sample) {
     let mut acme = sample.planned_acme();
     acme.grants.insert(0, Grant { expires: Some(YEAR_2099), ..grant("chat", "beta", "any", "chat") });
-    let deny = AgentRule { region: None, agent: None, deny: true, write: true, filter: filter("forbidden.>") };
+    let deny = AgentRule {
+        region: None,
+        agent: None,
+        deny: true,
+        write: true,
+        filter: filter("forbidden.>"),
+        fleet: Default::default(),
+    };
     let allow = AgentRule {
         region: Some(label("west")),
         agent: Some(label("guest")),
         deny: false,
         write: false,
         filter: filter("public.>"),
+        fleet: Default::default(),
     };
     acme.rules = vec![deny, allow];
     acme.streams = Some(StreamTerms {

@@ -10,10 +10,10 @@
 
 use std::collections::HashSet;
 
-use super::{AgentRule, Bundle, BundleError, Grant, Revocation, Section, SectionDigest};
+use super::{AgentRule, Bundle, BundleError, Filled, Grant, PlaceholderError, Revocation, Section, SectionDigest};
 use crate::access::identity::{Principal, Role};
 use crate::limits::TENANT_REQUEST_SECONDS_MAX;
-use crate::name::{NodeId, REPLY_TOKEN, RawFilter, RawName};
+use crate::name::{NodeId, REPLY_TOKEN, RawName};
 use crate::time::UnixTime;
 
 /// Raw name to which administrators send their requests. It is an inbox without an owner, because no region begins with `$`.
@@ -106,6 +106,9 @@ pub enum TenantRefusal {
     /// The date is in the future. New certificates would be revoked, too.
     #[error("certificates can be revoked until now, not until {0}")]
     Future(UnixTime),
+    /// A new rule or grant has a placeholder without effect.
+    #[error(transparent)]
+    Placeholder(#[from] PlaceholderError),
     /// The new section breaks an invariant.
     #[error(transparent)]
     Contents(#[from] BundleError),
@@ -156,7 +159,9 @@ impl Section {
         let mut revocations = self.revocations.clone();
         revocations.extend(self.lacking(&new).cloned());
         let administrators = Administrators { revision, ..self.administrators.clone() };
-        Self { grants, rules, owner_only_replies, revocations, administrators, ..self.clone() }
+        let mut section = Self { grants, rules, owner_only_replies, revocations, administrators, ..self.clone() };
+        section.mark_fleets();
+        section
     }
 
     /// Returns the revocations of a list that the section does not have, each of them once.
@@ -182,6 +187,7 @@ impl Bundle {
         // An old section may await its successor here.
         let entry =
             entry.filter(|entry| self.head().section(&entry.digest).is_some()).ok_or(TenantRefusal::Outdated)?;
+        change.part.check_placeholders(&entry.section)?;
         let mut part = change.part.clone();
         part.revocations.retain(|revocation| revocation.left_out().is_none());
         let mut added_bytes = 0;
@@ -209,7 +215,7 @@ impl Section {
         };
         let may = |write, name: &str| {
             let name = RawName::parse(name.as_bytes());
-            let fits = |filter: &RawFilter| name.is_ok_and(|name| filter.matches(name));
+            let fits = |filter: Filled<'_>| name.is_ok_and(|name| filter.matches(name));
             self.check_rules(administrator, write, fits).is_ok()
         };
         // Rules do not apply to superusers.

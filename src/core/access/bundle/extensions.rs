@@ -37,13 +37,16 @@ pub const SUCCESSORS: u16 = 6;
 /// it keeps the sessions in memory.
 pub(super) const STORED_MQTT: u16 = 7;
 
+/// Type of the critical extension of a section that may have [rules for fleets](super::Fleet). It has no bytes.
+pub const FLEETS: u16 = 8;
+
 /// Type of the extension with the [certificates of the tenant's region CAs](Section::region_cas). It is not critical: a broker that
 /// does not know it needs the CA's certificate from the client.
 pub(super) const REGION_CAS: u16 = 9;
 
 /// Types of extensions that this release knows, in ascending order.
 pub const KNOWN_EXTENSIONS: &[u16] =
-    &[OWN_CAS, SEALED, CELL, EXCLUDED_BROKERS, SITES, SUCCESSORS, STORED_MQTT, REGION_CAS];
+    &[OWN_CAS, SEALED, CELL, EXCLUDED_BROKERS, SITES, SUCCESSORS, STORED_MQTT, FLEETS, REGION_CAS];
 
 /// Number of bytes at the start of a section's id that do not depend on its critical types.
 pub const LINEAGE_BYTES: usize = 8;

@@ -34,7 +34,7 @@ impl Bundle {
 
 /// Returns true if two heads differ at most in version, dates, and the digests of their sections.
 fn is_renewal(newer: &Head, older: &Head) -> bool {
-    let ids = |head: &Head| head.sections.iter().map(|entry| entry.id).collect::<BTreeSet<_>>();
+    let ids = |head: &Head| head.sections.iter().map(|entry| entry.id.map(|id| id.lineage())).collect::<BTreeSet<_>>();
     let renewed = Head {
         version: newer.version,
         issued: newer.issued,
@@ -48,5 +48,10 @@ fn is_renewal(newer: &Head, older: &Head) -> bool {
 /// Returns true if two sections differ only by later changes of the tenant's administrators.
 fn is_tenants_change(newer: &Section, older: &Section) -> bool {
     let revision = newer.administrators.revision;
-    older.administrators.revision < revision && older.with_part(newer.part(), revision) == *newer
+    let mut changed = older.with_part(newer.part(), revision);
+    // The extension outlasts the rules that have needed it.
+    if newer.has_fleets() {
+        changed.add_fleets();
+    }
+    older.administrators.revision < revision && changed == *newer
 }

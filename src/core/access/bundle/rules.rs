@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{AgentRule, Grant, Section};
+use super::{AgentRule, Filled, Grant, Section};
 use crate::access::identity::{Principal, Role};
 use crate::deny::Deny;
 use crate::mqtt::{is_session_name, ruled_filter, ruled_name};
@@ -88,7 +88,7 @@ impl fmt::Display for AgentRule {
     /// Writes `deny write orders.> by alice in region-a`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} {}", self.effect(), self.access(), self.filter)?;
-        if let Some(agent) = &self.agent {
+        if let Some(agent) = self.agent_text() {
             write!(f, " by {agent}")?;
         }
         if let Some(region) = &self.region {
@@ -104,12 +104,12 @@ impl Section {
         &self,
         principal: &Principal,
         write: bool,
-        fits: impl Fn(&RawFilter) -> bool,
+        fits: impl Fn(Filled<'_>) -> bool,
     ) -> Result<(), Deny> {
         let mut has_allow = false;
         let mut allowed = false;
         for rule in self.rules.iter().filter(|r| r.write == write && applies(r, principal)) {
-            match (rule.deny, fits(&rule.filter)) {
+            match (rule.deny, rule.filled(principal).is_some_and(&fits)) {
                 (true, true) => return Err(Deny::DenyList),
                 (true, false) => {}
                 (false, fit) => {
@@ -126,6 +126,32 @@ impl Section {
     pub fn denying_rule(&self, principal: &Principal, write: bool, name: RawName<'_>) -> Option<&AgentRule> {
         let mut denying = self.rules.iter().filter(|rule| rule.deny && rule.write == write);
         denying.find(|rule| applies(rule, principal) && rule.filter.matches(name))
+    }
+
+    /// Returns the allow rules that apply to a principal.
+    pub fn allow_rules<'s>(&'s self, principal: &'s Principal, write: bool) -> impl Iterator<Item = &'s AgentRule> {
+        self.rules.iter().filter(move |rule| !rule.deny && rule.write == write && applies(rule, principal))
+    }
+
+    /// Returns the first allow rule that gives a name to a principal.
+    #[must_use]
+    pub fn allowing_rule<'s>(
+        &'s self,
+        principal: &'s Principal,
+        write: bool,
+        name: RawName<'_>,
+    ) -> Option<&'s AgentRule> {
+        let matches = |rule: &&AgentRule| rule.filled(principal).is_some_and(|filled| filled.matches(name));
+        self.allow_rules(principal, write).find(matches)
+    }
+
+    /// Returns the part of a filter that each allow rule lets a principal read. The parts can overlap, and deny rules still apply.
+    pub fn readable_parts<'s>(
+        &'s self,
+        principal: &'s Principal,
+        filter: &'s RawFilter,
+    ) -> impl Iterator<Item = RawFilter> {
+        self.allow_rules(principal, false).filter_map(move |rule| rule.filled(principal)?.common(filter))
     }
 
     /// Checks that an agent of this tenant may read all stored messages that a filter matches. A consumer cannot skip messages for
@@ -152,8 +178,8 @@ impl Section {
         let rules = |deny: bool| {
             self.rules.iter().filter(move |rule| rule.deny == deny && rule.write == write && applies(rule, principal))
         };
-        let covers = |rule: &AgentRule| rule.filter.covers(filter);
-        let overlaps = |rule: &AgentRule| rule.filter.overlaps(filter);
+        let covers = |rule: &AgentRule| rule.filled(principal).is_some_and(|filled| filled.covers(filter));
+        let overlaps = |rule: &AgentRule| rule.filled(principal).is_some_and(|filled| filled.overlaps(filter));
         let has_allow = rules(false).next().is_some();
         if rules(true).any(covers) || (has_allow && !rules(false).any(overlaps)) {
             Extent::Nothing
@@ -236,11 +262,5 @@ pub(crate) fn ruled(name: RawName<'_>) -> Result<RawName<'_>, Deny> {
 }
 
 fn applies(rule: &AgentRule, principal: &Principal) -> bool {
-    // For a principal without region or agent, a deny rule that names one applies and an allow rule does not.
-    let part = |wanted: &Option<Label>, have: Option<&Label>| match (wanted, have) {
-        (None, _) => true,
-        (Some(wanted), Some(have)) => wanted == have,
-        (Some(_), None) => rule.deny,
-    };
-    part(&rule.region, principal.region()) && part(&rule.agent, principal.agent())
+    rule.selects(principal.region().map(Label::as_str), principal.agent().map(Label::as_str))
 }

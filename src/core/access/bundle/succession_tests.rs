@@ -36,7 +36,14 @@ fn revoking(agent: &str, before: i64) -> Revocation {
 
 /// Returns the section after a change by its administrator.
 fn changed(section: &Section) -> Section {
-    let rule = AgentRule { region: None, agent: None, deny: true, write: true, filter: filter("secret") };
+    let rule = AgentRule {
+        region: None,
+        agent: None,
+        deny: true,
+        write: true,
+        filter: filter("secret"),
+        fleet: Default::default(),
+    };
     let part = TenantPart { rules: vec![rule], revocations: vec![revoking("thief", 5)], ..TenantPart::default() };
     section.with_part(part, section.administrators.revision + 1)
 }

@@ -12,8 +12,8 @@ pub(in crate::table) trait Visitor<'t> {
     /// Called before each node.
     fn node(&mut self) -> ControlFlow<()>;
 
-    /// Called for each matching filter.
-    fn leaf(&mut self, leaf: &'t Leaf) -> ControlFlow<()>;
+    /// Called for each matching filter. `has_leading_star` is true if its first token is `*`.
+    fn leaf(&mut self, leaf: &'t Leaf, has_leading_star: bool) -> ControlFlow<()>;
 }
 
 /// Point at which a search has paused.
@@ -58,7 +58,7 @@ impl Trie {
             Bookmark::Node(way) => Some(way),
             Bookmark::Literal => {
                 let literal = self.literals.get(name.as_str().as_bytes());
-                if literal.is_some_and(|leaf| visitor.leaf(leaf).is_break()) {
+                if literal.is_some_and(|leaf| visitor.leaf(leaf, false).is_break()) {
                     return ControlFlow::Break(Bookmark::Literal);
                 }
                 None
@@ -85,7 +85,10 @@ impl<'t, V: Visitor<'t>> Search<'_, V> {
                 _ => None,
             };
             let leaf = leaf.filter(|leaf| !leaf.is_empty() && !is_named_start);
-            if self.visitor.node().is_break() || leaf.is_some_and(|leaf| self.visitor.leaf(leaf).is_break()) {
+            let has_leading_star = tokens > 0 && self.stars & 1 != 0;
+            if self.visitor.node().is_break()
+                || leaf.is_some_and(|leaf| self.visitor.leaf(leaf, has_leading_star).is_break())
+            {
                 return ControlFlow::Break(Bookmark::Node(Way { tokens, stars: self.stars }));
             }
         }

@@ -11,7 +11,7 @@ use glocal_wire::mqtt::{Qos, names};
 use smallvec::SmallVec;
 
 use super::{Delivery, Encoded, Encoder, Scratch, Template};
-use crate::message::record::{Record, RecordTemplate, Retain, Share, Tag};
+use crate::message::record::{Record, RecordTemplate, Retain, SIDS_PER_FILTER, Share, Tag};
 
 pub(super) struct Mqtt;
 
@@ -73,7 +73,9 @@ fn record<'r>(delivery: &Delivery<'r, 'r>, ids: &'r mut Ids) -> Option<Record<'r
     let is_own = message.sender.is_session(session.id());
     let mut granted = None;
     let mut retain = Retain::Never;
-    for Tag { options, id, .. } in subs.iter().filter_map(|sub| Tag::decode(sub.tag())).filter(|tag| tag.takes(name)) {
+    let mut identified = SmallVec::<[u32; 4]>::new();
+    for sub in subs {
+        let Some(Tag { options, id, .. }) = Tag::decode(sub.tag()).filter(|tag| tag.takes(name)) else { continue };
         if options.no_local && is_own {
             continue;
         }
@@ -81,7 +83,10 @@ fn record<'r>(delivery: &Delivery<'r, 'r>, ids: &'r mut Ids) -> Option<Record<'r
         if options.retain_as_published {
             retain = Retain::AsPublished;
         }
-        if id != 0 {
+        // Several parts of a narrowed filter can match.
+        let filter = sub.sid() / SIDS_PER_FILTER;
+        if id != 0 && !identified.contains(&filter) {
+            identified.push(filter);
             ids.extend(id.to_be_bytes());
         }
     }

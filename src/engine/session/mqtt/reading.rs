@@ -7,6 +7,7 @@
 //! retained messages of these topics, which could be older.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use glocal_core::hash::fnv1a;
@@ -14,7 +15,8 @@ use glocal_core::limits::{
     MQTT_COMMIT_MS_MAX, MQTT_LIVE_TOPICS_MAX, MQTT_PAGE_EXPECTED_BYTES_MIN, MQTT_PAGES_BYTES_MAX,
     QUEUED_FRAME_OVERHEAD_BYTES, RELIABLE_TICK_MS,
 };
-use glocal_core::mqtt::{Page, PageRequest, Unread};
+use glocal_core::mqtt::{PAGE_FILTERS, Page, PageRequest, Unread};
+use glocal_core::name::{RawFilter, RawName};
 use glocal_core::time::Time;
 use glocal_wire::mqtt::headers::Facts;
 
@@ -26,16 +28,18 @@ pub(super) struct Job {
     /// Filter of the client, and the number of its subscription.
     text: Box<str>,
     sid: u32,
-    /// Filters for the home.
-    filters: Box<str>,
+    /// Filters for the home, which takes [`PAGE_FILTERS`] at a time.
+    filters: Arc<[RawFilter]>,
+    /// Number of the filters whose messages the client has got.
+    done: usize,
     tag: Tag,
     began: Time,
     unread: Unread,
 }
 
 impl Job {
-    pub(super) fn new(text: &str, sid: u32, filters: String, tag: Tag, now: Time) -> Self {
-        Self { text: text.into(), sid, filters: filters.into(), tag, began: now, unread: Unread::ALL }
+    pub(super) fn new(text: &str, sid: u32, filters: Arc<[RawFilter]>, tag: Tag, now: Time) -> Self {
+        Self { text: text.into(), sid, filters, done: 0, tag, began: now, unread: Unread::ALL }
     }
 
     fn is_wanted(&self, subscriptions: &BTreeMap<Box<str>, u32>) -> bool {
@@ -43,7 +47,18 @@ impl Job {
     }
 
     fn held_bytes(&self) -> usize {
-        self.text.len() + self.filters.len() + QUEUED_FRAME_OVERHEAD_BYTES
+        self.text.len() + QUEUED_FRAME_OVERHEAD_BYTES
+    }
+
+    fn request(&self) -> Vec<u8> {
+        let filters: Vec<_> = self.filters.iter().skip(self.done).take(PAGE_FILTERS).map(RawFilter::as_str).collect();
+        PageRequest { unread: self.unread, filters: &filters.join(" ") }.encode()
+    }
+
+    /// Returns true if an earlier filter has brought the message of a name. The parts of a narrowed filter can overlap.
+    fn has_sent(&self, name: &str) -> bool {
+        let matches = |filter: &RawFilter| RawName::parse(name.as_bytes()).is_ok_and(|name| filter.matches(name));
+        self.filters.iter().take(self.done).any(matches)
     }
 }
 
@@ -132,7 +147,7 @@ impl Reading {
             if self.asked.is_empty() {
                 self.gives_up_at = now.plus_millis(MQTT_COMMIT_MS_MAX);
             }
-            let request = PageRequest { unread: job.unread, filters: &job.filters }.encode();
+            let request = job.request();
             self.last_number += 1;
             self.asked.insert(self.last_number, job);
             return Some((self.last_number, request));
@@ -199,8 +214,12 @@ impl Reading {
     }
 
     /// Goes on with a job whose client has its page.
-    fn go_on(&mut self, job: Job) {
-        if job.unread.is_empty() { self.end(&job) } else { self.due.push_front(job) }
+    fn go_on(&mut self, mut job: Job) {
+        if job.unread.is_empty() {
+            job.done += PAGE_FILTERS;
+            job.unread = Unread::ALL;
+        }
+        if job.done >= job.filters.len() { self.end(&job) } else { self.due.push_front(job) }
     }
 
     pub(super) fn has_page(&self) -> bool {
@@ -232,9 +251,11 @@ impl Reading {
         }
     }
 
-    /// Returns true if a name has got a new retained message since the subscription of the first page began.
+    /// Returns true if a name has got a new retained message since the subscription of the first page began, or if that
+    /// subscription has its message already.
     pub(super) fn is_superseded(&self, name: &str) -> bool {
-        self.live.get(&fnv1a(name.bytes())).zip(self.pages.front()).is_some_and(|(at, page)| *at > page.job.began)
+        let Some(Answered { job, .. }) = self.pages.front() else { return false };
+        job.has_sent(name) || self.live.get(&fnv1a(name.bytes())).is_some_and(|at| *at > job.began)
     }
 
     pub(super) fn held_bytes(&self) -> usize {

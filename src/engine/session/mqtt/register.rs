@@ -1,8 +1,7 @@
 //! Subscriptions at a broker with a session store. They are in the routing table, for live messages, and in the store.
 
-use glocal_core::limits::{MQTT_FILTERS_MAX, WORK_SUBSCRIPTION};
+use glocal_core::limits::{MQTT_FILTERS_MAX, MQTT_NARROWED_MAX, MQTT_NARROWED_PACKET_MAX, WORK_SUBSCRIPTION};
 use glocal_core::mqtt::stored::{Request, StoreState, Subscription};
-use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
 use glocal_wire::mqtt::Options;
 use glocal_wire::mqtt::names::map_filter;
@@ -72,12 +71,9 @@ impl State {
 
     /// Returns a subscription in the store's form.
     fn stored_subscription(&self, text: &str, sid: u32) -> Option<Subscription> {
-        let (tag, has_parent) = self.tags.get(&sid)?;
-        let mapped = map_filter(text.strip_prefix(SENDER_LEVEL).unwrap_or(text)).ok()?;
-        // The filter for the name `a` of `a/#` comes first.
-        let skipped =
-            if mapped.group.is_some() { usize::MAX } else { mapped.filters.len() - 1 - usize::from(*has_parent) };
-        let filters = mapped.filters.iter().skip(skipped).filter_map(|filter| RawFilter::parse(filter).ok());
+        let (tag, filters) = self.tags.get(&sid)?;
+        let is_shared = map_filter(text.strip_prefix(SENDER_LEVEL).unwrap_or(text)).ok()?.group.is_some();
+        let filters = filters.iter().filter(|_| !is_shared).cloned();
         let wants_sender = text.starts_with(SENDER_LEVEL);
         Some(Subscription {
             text: text.into(),
@@ -104,8 +100,12 @@ impl State {
     ///
     /// One that the rules no longer allow stays in the store, which checks each of its messages.
     pub(super) fn restore_subscriptions(&mut self, now: Time, effects: &mut Effects) {
-        let start = self.store.unrestored.len().saturating_sub(MQTT_FILTERS_MAX);
-        for Subscription { text, options, id, .. } in self.store.unrestored.split_off(start) {
+        self.narrowing_room = MQTT_NARROWED_PACKET_MAX;
+        for _ in 0..MQTT_FILTERS_MAX {
+            let has_room = self.narrowing_room > 2 * MQTT_NARROWED_MAX;
+            let Some(Subscription { text, options, id, .. }) = self.store.unrestored.pop_if(|_| has_room) else {
+                return;
+            };
             effects.batch.work.add(WORK_SUBSCRIPTION);
             let mapped = map_filter(text.strip_prefix(SENDER_LEVEL).unwrap_or(&text)).ok();
             if let Some((mapped, options)) = mapped.zip(Options::from_byte(options))

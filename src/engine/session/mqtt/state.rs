@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use glocal_core::count::{Counter, Drop as DropReason};
 use glocal_core::mesh::routes::BrokerIndex;
-use glocal_core::name::Class;
+use glocal_core::name::{Class, RawFilter};
 use glocal_core::queue::sched::Drops;
 use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::memory::Charge;
@@ -55,11 +55,13 @@ pub(super) struct State {
     /// Present for a client of MQTT 3.1.1.
     pub(super) returning: Option<Returning>,
 
-    /// Filters, each with the first of its two subscription numbers.
+    /// Filters, each with the first of its subscription numbers.
     pub(super) subscriptions: BTreeMap<Box<str>, u32>,
-    /// Tags by these numbers, each with true if the second number is in use.
-    pub(super) tags: BTreeMap<u32, (Tag, bool)>,
+    /// Tags by these numbers, each with the filters of names that the rules have allowed.
+    pub(super) tags: BTreeMap<u32, (Tag, Arc<[RawFilter]>)>,
     pub(super) last_sid: u32,
+    /// Number of parts to which filters may still be narrowed in this turn.
+    pub(super) narrowing_room: usize,
     /// Present once the session has had a shared subscription.
     pub(super) leaving: Option<Box<Leaving>>,
     /// Number of filters of the current packet that have been charged to the rate limit.
@@ -189,6 +191,7 @@ impl State {
             subscriptions: BTreeMap::new(),
             tags: BTreeMap::new(),
             last_sid: 0,
+            narrowing_room: 0,
             leaving: None,
             paid_filters: 0,
             deferred: None,

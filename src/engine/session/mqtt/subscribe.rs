@@ -1,9 +1,12 @@
 //! `SUBSCRIBE` and `UNSUBSCRIBE`. Each is answered when it has taken effect.
 //!
-//! A filter has two subscription numbers, an even one and the next, because `a/#` needs two filters of names.
+//! A filter of MQTT becomes several filters of names, with consecutive subscription numbers, see [`SIDS_PER_FILTER`].
+
+use std::sync::Arc;
 
 use glocal_core::deny::{Access, Deny};
-use glocal_core::limits::WORK_SUBSCRIPTION;
+use glocal_core::limits::{MQTT_NARROWED_PACKET_MAX, WORK_SUBSCRIPTION};
+use glocal_core::name::RawFilter;
 use glocal_core::sender::SENDER_PREFIX;
 use glocal_core::time::Time;
 use glocal_wire::mqtt::names::{Mapped, has_dollar, map_filter};
@@ -11,15 +14,27 @@ use glocal_wire::mqtt::{Code, Filters, MqttError, Options, encode};
 
 use super::end::{MqttEnd, code_of, for_subscribe};
 use super::message::Untranslated;
+use super::narrow::parts_of;
 use super::reading::Job;
 use super::share::group_of;
 use super::state::{Deferred, State};
 use crate::driver::Command;
-use crate::message::record::Tag;
+use crate::message::record::{SIDS_PER_FILTER, Tag};
 use crate::session::client::Effects;
 
 /// Form of [`SENDER_PREFIX`] in a filter of MQTT.
 pub(super) const SENDER_LEVEL: &str = "$SENDER/";
+
+/// Subscription of a client whose filters of names are being added.
+struct NewSubscription<'s> {
+    /// Number of the first filter.
+    sid: u32,
+    tag: Tag,
+    group: Option<&'s str>,
+    /// [`SENDER_PREFIX`], or empty.
+    prefix: &'s str,
+    filters: Vec<RawFilter>,
+}
 
 impl State {
     /// Charges the filters of a packet to the rate limit of commands. Returns false if the session must wait.
@@ -44,6 +59,7 @@ impl State {
         effects: &mut Effects,
     ) -> Result<(), MqttEnd> {
         let mut answer = Deferred { is_subscribe: true, id, ..Deferred::default() };
+        self.narrowing_room = MQTT_NARROWED_PACKET_MAX;
         for (text, mut options) in filters {
             if self.peer.is_bridge {
                 options = Options { no_local: true, retain_as_published: true, ..options };
@@ -86,35 +102,76 @@ impl State {
         effects: &mut Effects,
     ) -> Result<(u32, Option<Job>), Deny> {
         let tag = Tag { options, id, has_dollar: mapped.filters.iter().any(|filter| has_dollar(filter)) };
-        // The number 0 belongs to the session's own name.
-        self.last_sid = self.last_sid.wrapping_add(2).max(2);
-        let sid = self.last_sid;
-        let (filter, parent) = mapped.filters.split_last().ok_or(Deny::NoDestination)?;
-        let group = mapped.group.map(|name| group_of(name, filter));
-        let group = group.as_deref();
+        let filters = mapped.filters.iter().map(|filter| RawFilter::parse(filter)).collect::<Result<Vec<_>, _>>()?;
+        let (filter, parent) = filters.split_last().ok_or(Deny::NoDestination)?;
+        let group = mapped.group.map(|name| group_of(name, filter.as_str().as_bytes()));
         if group.is_some() {
             self.leaving.get_or_insert_default();
         }
         let prefix = if text.starts_with(SENDER_LEVEL) { SENDER_PREFIX } else { "" };
-        let mut add = |filter: &[u8], sid| {
-            let filter = [prefix.as_bytes(), filter].concat();
-            self.client.subscribe(&self.identity, &filter, group, sid, &tag.encode(), false, effects)
-        };
-        add(filter, sid)?;
-        // A rule about `a.>` decides about `a/#`. The name `a` is added only if it is allowed, too.
-        let parent = parent.first().filter(|parent| add(parent, sid + 1).is_ok());
-        let permitted: Vec<_> =
-            parent.into_iter().chain([filter]).map(|filter| String::from_utf8_lossy(filter)).collect();
+        let sid = self.free_sid();
+        let mut new = NewSubscription { sid, tag, group: group.as_deref(), prefix, filters: Vec::new() };
+        // A deny rule about `a.>` decides about `a/#`. The name `a` is added only if it is allowed, too.
+        self.add_permitted(&mut new, filter, effects)?;
+        if let Some(parent) = parent.first() {
+            let _ = self.add_permitted(&mut new, parent, effects);
+        }
+        if new.filters.is_empty() {
+            return Err(Deny::NotInAllowList);
+        }
+        // The store's search for retained messages hides topics with `$` by the last filter.
+        new.filters.sort_unstable();
+        new.filters.sort_by_key(|filter| matches!(filter.tokens().next(), Some("*" | ">")));
+        let filters: Arc<[RawFilter]> = new.filters.into();
 
         // The old subscription ends last, so that no message is missed.
-        self.tags.insert(sid, (tag, parent.is_some()));
+        self.tags.insert(sid, (tag, Arc::clone(&filters)));
         let old = self.subscriptions.insert(text.into(), sid);
         if let Some(old) = old {
             self.end_subscription(old, effects);
         }
         let wants_retained = tag.options.retain_handling == 0 || (tag.options.retain_handling == 1 && old.is_none());
         let has_job = wants_retained && mapped.group.is_none() && self.client.tenant().section().streams.is_some();
-        Ok((sid, has_job.then(|| Job::new(text, sid, permitted.join(" "), tag, now))))
+        Ok((sid, has_job.then(|| Job::new(text, sid, filters, tag, now))))
+    }
+
+    /// Returns the first number for a new filter. The number 0 belongs to the session's own name.
+    fn free_sid(&mut self) -> u32 {
+        loop {
+            self.last_sid = self.last_sid.wrapping_add(SIDS_PER_FILTER);
+            if self.last_sid != 0 && !self.tags.contains_key(&self.last_sid) {
+                return self.last_sid;
+            }
+        }
+    }
+
+    /// Adds a filter of names. If the allow rules do not cover it, adds the parts that they do cover, which may be none.
+    fn add_permitted(
+        &mut self,
+        new: &mut NewSubscription<'_>,
+        filter: &RawFilter,
+        effects: &mut Effects,
+    ) -> Result<(), Deny> {
+        match self.add_filter(new, filter, effects) {
+            Err(Deny::NotInAllowList) => {}
+            other => return other,
+        }
+        let section = self.client.tenant().section();
+        let parts = parts_of(filter, &section, &self.identity.principal, &mut self.narrowing_room)?;
+        effects.batch.work.add_many(parts.len(), WORK_SUBSCRIPTION);
+        for part in &parts {
+            // A deny rule can cover a part.
+            let _ = self.add_filter(new, part, effects);
+        }
+        Ok(())
+    }
+
+    fn add_filter(&self, new: &mut NewSubscription<'_>, filter: &RawFilter, effects: &mut Effects) -> Result<(), Deny> {
+        let sid = new.sid + u32::try_from(new.filters.len()).map_err(|_| Deny::Limit)?;
+        let text = format!("{}{filter}", new.prefix);
+        self.client.subscribe(&self.identity, text.as_bytes(), new.group, sid, &new.tag.encode(), false, effects)?;
+        new.filters.push(filter.clone());
+        Ok(())
     }
 
     pub(super) fn on_unsubscribe(&mut self, id: u16, filters: Filters<'_>, effects: &mut Effects) {
@@ -131,14 +188,15 @@ impl State {
     }
 
     fn end_subscription(&mut self, first: u32, effects: &mut Effects) {
-        self.tags.remove(&first);
+        let Some((_, filters)) = self.tags.remove(&first) else { return };
         let session = self.identity.id;
-        effects.commands.extend([first, first + 1].map(|sid| Command::Unsubscribe { session, sid, max: None }));
+        let sids = (first..=u32::MAX).take(filters.len());
+        effects.commands.extend(sids.map(|sid| Command::Unsubscribe { session, sid, max: None }));
     }
 
     /// Handles a subscription that the control half has refused or ended.
     pub(super) fn on_refused(&mut self, sid: u32, is_limit: bool, effects: &mut Effects) {
-        let first = sid & !1;
+        let first = sid - sid % SIDS_PER_FILTER;
         let (code, text) = if is_limit {
             (Code::QuotaExceeded, "no room for a subscription: use fewer, or allow the tenant more memory")
         } else {

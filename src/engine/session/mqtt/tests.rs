@@ -5,7 +5,9 @@ use std::sync::Arc;
 use glocal_core::access::bundle::{AgentRule, Section};
 use glocal_core::access::naming::NamingMode;
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::{MQTT_PARKED_MESSAGES_MAX, SHARED_PAYLOAD_BYTES_MIN, SLOW_CONSUMER_MS_MAX};
+use glocal_core::limits::{
+    MQTT_NARROWED_MAX, MQTT_PARKED_MESSAGES_MAX, SHARED_PAYLOAD_BYTES_MIN, SLOW_CONSUMER_MS_MAX,
+};
 use glocal_core::name::Class;
 
 use super::testing::{Device, Hello, V3, V5};
@@ -28,7 +30,8 @@ fn drops(node: &Node, class: Class, reason: DropReason) -> u64 {
 
 fn add_rule(node: &Node, deny: bool, write: bool, names: &str) {
     let mut section = Section::clone(&node.tenant("tenantA").section());
-    section.rules.push(AgentRule { region: None, agent: None, deny, write, filter: filter(names) });
+    let rule = AgentRule { region: None, agent: None, deny, write, filter: filter(names), fleet: Default::default() };
+    section.rules.push(rule.for_fleet(false));
     node.shared.tenants().renew([Arc::new(section)]).unwrap();
     node.name_as(NamingMode::Namespaced);
 }
@@ -148,7 +151,10 @@ fn a_refusal_is_never_acknowledged() {
     add_rule(node, false, true, "open.>");
     add_rule(node, false, false, "open.>");
     let mut new = Device::with(node, V5, &[("open/#", 1)]);
-    assert_eq!([new.subscribe(node, "#", 1, b""), new.subscribe(node, "$SYS/#", 1, b"")].concat(), ["SUBACK 87"; 2]);
+    assert_eq!(
+        [new.subscribe(node, "shut/#", 1, b""), new.subscribe(node, "$SYS/#", 1, b"")].concat(),
+        ["SUBACK 87"; 2]
+    );
     assert_eq!(
         [new.publish(node, "shut=1", 2, 1), new.publish(node, "$JS/API/INFO=", 1, 2)].concat(),
         ["PUBREC #1 87", "PUBACK #2 87"]
@@ -158,12 +164,65 @@ fn a_refusal_is_never_acknowledged() {
     assert_eq!(new.publish(node, "open/a=2", 2, 1), ["PUBREC #1", "open/a=2 q1 #1"], "the id of a refusal is free");
 
     let mut old = Device::with(node, V3, &[]);
-    assert_eq!(old.subscribe(node, "#", 1, b""), ["SUBACK 80"]);
+    assert_eq!(old.subscribe(node, "shut/#", 1, b""), ["SUBACK 80"]);
     assert_eq!((old.publish(node, "shut=1", 0, 0), old.end.is_some()), (vec![], false));
     assert_eq!((old.publish(node, "shut=1", 1, 1), old.session.is_over()), (vec![], true));
     assert_eq!(Device::open(node, Hello { will: Some(("shut", b"")), ..V3 }).read(node), ["CONNACK 00 05"]);
     assert_eq!(Device::open(node, Hello { id: "", ..KEPT }).read(node), ["CONNACK 00 02"]);
     assert_eq!(new.publish(node, "open/+=1", 0, 0), ["DISCONNECT 82"]);
+}
+
+#[test]
+fn a_wide_filter_gets_the_topics_of_its_clients_rules_once() {
+    let node = &mut node();
+    let mut writer = Device::with(node, Hello { agent: "app", ..V3 }, &[]);
+    for names in ["orders.{agent}", "hall.*.{agent}", "hall.a.*", "hall.a.b", "_INBOX.>", "%24aws.>", "shut.x"] {
+        add_rule(node, false, false, names);
+    }
+    add_rule(node, true, false, "shut.>");
+    let mut all = Device::with(node, V5, &[]);
+    assert_eq!(all.subscribe(node, "#", 0, b"\x0b\x07"), ["SUBACK 00"]);
+    let mut own = Device::with(node, Hello { agent: "bob", ..V3 }, &[("orders/bob/#", 0)]);
+    for topic in ["orders/alice", "orders/bob", "hall/a/alice", "hall/b/bob", "$aws/x", "shut/x"] {
+        writer.publish(node, &format!("{topic}="), 0, 0);
+    }
+    assert_eq!(all.read(node), [r"orders/alice= [\x0b\x07]", r"hall/a/alice= [\x0b\x07]"]);
+    assert_eq!(own.read(node), ["orders/bob="]);
+
+    let routed = |node: &Node| {
+        let mut filters = Vec::new();
+        node.tenant("tenantA").table().walk(|filter, _| {
+            filters.extend((!filter.starts_with("inbox.")).then(|| filter.to_owned()));
+            std::ops::ControlFlow::Continue(())
+        });
+        filters.sort_unstable();
+        filters
+    };
+    assert_eq!(routed(node), ["hall.*.alice", "hall.a.*", "orders.alice", "orders.bob"]);
+    all.unsubscribe(node, "#");
+    assert_eq!(routed(node), ["orders.bob"]);
+
+    assert_eq!(all.subscribe(node, "shut/+", 0, b""), ["SUBACK 87"]);
+    for number in 0..=MQTT_NARROWED_MAX {
+        add_rule(node, false, false, &format!("many.{number}"));
+    }
+    assert_eq!(
+        [all.subscribe(node, "many/+", 0, b""), all.subscribe(node, "many/7", 0, b"")].concat(),
+        ["SUBACK 97", "SUBACK 00"]
+    );
+}
+
+#[test]
+fn the_members_of_a_wide_share_get_only_their_own_topics_and_miss_none() {
+    let node = &mut node();
+    add_rule(node, false, false, "orders.{agent}");
+    let mut members = ["one", "two"].map(|agent| Device::with(node, Hello { agent, ..V3 }, &[("$share/g/#", 0)]));
+    let mut writer = Device::with(node, V3, &[]);
+    for message in ["orders/one=1", "orders/one=2", "orders/two=3", "orders/two=4"] {
+        writer.publish(node, message, 0, 0);
+    }
+    let read = members.each_mut().map(|member| member.read(node));
+    assert_eq!(read, [["orders/one=1", "orders/one=2"], ["orders/two=3", "orders/two=4"]]);
 }
 
 #[test]

@@ -16,8 +16,9 @@ pub(super) fn changed(fabric: &Fabric, version: u64, revision: u64, part: &Tenan
         let section = decode_section(bytes).unwrap();
         let is_changed = section.tenant == tenant("tenantA");
         let new = if is_changed { section.with_part(part.clone(), revision) } else { section };
+        let id = new.id();
         let new = encode_section(&new).unwrap();
-        head.replace(&glocal_pki::sha256(bytes), glocal_pki::sha256(&new));
+        head.replace(&glocal_pki::sha256(bytes), glocal_pki::sha256(&new), id);
         new
     };
     let sections: Vec<_> = envelope.sections.iter().map(change).collect();
@@ -31,7 +32,14 @@ pub(super) fn changed(fabric: &Fabric, version: u64, revision: u64, part: &Tenan
 }
 
 fn rules(names: &[&str]) -> TenantPart {
-    let rule = |names: &&str| AgentRule { region: None, agent: None, deny: true, write: true, filter: filter(names) };
+    let rule = |names: &&str| AgentRule {
+        region: None,
+        agent: None,
+        deny: true,
+        write: true,
+        filter: filter(names),
+        fleet: Default::default(),
+    };
     TenantPart { rules: names.iter().map(rule).collect(), ..TenantPart::default() }
 }
 

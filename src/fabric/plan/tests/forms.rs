@@ -53,7 +53,7 @@ fn ambiguous_forms_name_the_line_and_the_cause() {
 #[test]
 fn a_tenants_file_keeps_the_time_of_day_at_which_a_grant_ends() {
     let text = "[[grant]]\nname = 'g'\nto = 'b'\naccess = 'read'\nfilter = 'x'\nexpires = 2027-01-01T12:30:00Z\n";
-    let (_, part) = parse_part(text, "p").unwrap();
+    let (_, part, _) = parse_part(text, "p").unwrap();
     let shown = render_part(&TenantAnswer { version: 1, digest: [0; 32], part: part.clone() });
     assert_eq!(parse_part(&shown, "p").unwrap().1, part);
 }

@@ -66,6 +66,9 @@ async fn answer(
     let section = trust.bundle().section(tenant.as_str()).ok_or(left)?;
     request.check(section, sender, unix_now()).map_err(|refusal| refusal.to_string())?;
     if let Some(change) = request.change.clone() {
+        if change.part.has_fleet_rules() && !section.has_fleets() {
+            check_releases(context, tenant).await?;
+        }
         submit(context, sender, change).await?;
     }
     let bundle = Arc::clone(context.trust().bundle());
@@ -76,6 +79,23 @@ async fn answer(
     let room = bytes_max.min(TENANT_PART_BYTES_MAX).saturating_sub(rules_bytes);
     answer.part.revocations = section.revocations_within(room);
     Ok(answer)
+}
+
+/// Refuses a tenant's first rule for a fleet while a broker may not know such rules. That broker would refuse each bundle file of the
+/// controller, also for its other tenants. Without a controller, it refuses only this section.
+async fn check_releases(context: &Context, tenant: &TenantId) -> Result<(), String> {
+    if context.config().controller.is_none() {
+        return Ok(());
+    }
+    let (context, tenant) = (context.clone(), tenant.clone());
+    let search = move || context.enrolment.releases.get().map(|releases| releases.without_fleets(&tenant));
+    let found = tokio::task::spawn_blocking(search).await.ok().flatten();
+    match found.ok_or("the controller is not running; try again later")?? {
+        None => Ok(()),
+        Some(broker) => Err(format!(
+            "{broker} has not reported that its release knows rules for fleets; ask the operator to upgrade it"
+        )),
+    }
 }
 
 /// Charges the tenant for a change, and waits until it is signed.

@@ -6,6 +6,7 @@
 //! Only the home knows the names of its streams, so the site asks it. Without an answer, the site refuses all subjects that it
 //! remembers of the home, unless the creator may update every stream.
 
+use glocal_core::home::{subject_overlaps, subjects_collide};
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::CLAIM_WAIT_MS_MAX;
 use glocal_core::mqtt::{ANSWER_PREFIX, RETAINED_PREFIX};
@@ -136,7 +137,7 @@ impl Keeper {
         };
         let subject = RawFilter::parse(text.as_bytes()).map_err(|_| ApiError::bad_request())?;
         self.cache.visit(self.catalog.filters.len());
-        for stored in self.catalog.filters.iter().filter(|stored| stored.filter.overlaps(&subject)) {
+        for stored in self.catalog.filters.iter().filter(|stored| subjects_collide(&stored.filter, &subject)) {
             self.cache.visit(8);
             if !may_request(&*agent, "UPDATE", &self.catalog.stream(stored.stream)?.row.config.name) {
                 let reason = format!(
@@ -167,7 +168,7 @@ pub(in crate::keeper) fn check_direct_mirror(config: &StreamConfig, rights: &dyn
 /// Refuses a subject that would take messages which the brokers exchange for MQTT clients.
 fn check_unreserved(subject: &RawFilter) -> Result<(), ApiError> {
     let is_taken = |prefix: &&str| {
-        RawFilter::parse(format!("{prefix}>").as_bytes()).is_ok_and(|reserved| reserved.overlaps(subject))
+        RawFilter::parse(format!("{prefix}>").as_bytes()).is_ok_and(|reserved| subject_overlaps(subject, &reserved))
     };
     match [RETAINED_PREFIX, ANSWER_PREFIX].into_iter().find(is_taken) {
         Some(prefix) => Err(ApiError::stream_config(format!(

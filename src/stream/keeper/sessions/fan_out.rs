@@ -103,6 +103,8 @@ impl Sessions {
         keeper.cache.visit(4 * lookups + receivers.len());
         receivers.retain(|(number, _)| *number >= fan_out.next);
         receivers.sort_unstable_by(|one, other| other.cmp(one));
+        // Several filters of one subscription can match.
+        receivers.dedup();
         receivers
     }
 

@@ -24,7 +24,7 @@ fn alice() -> Arc<Principal> {
 }
 
 fn rule(deny: bool, write: bool, names: &str) -> AgentRule {
-    AgentRule { region: None, agent: None, deny, write, filter: filter(names) }
+    AgentRule { region: None, agent: None, deny, write, filter: filter(names), fleet: Default::default() }
 }
 
 fn revoked(agent: &str, before: i64) -> Revocation {

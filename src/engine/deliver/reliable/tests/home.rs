@@ -133,7 +133,14 @@ fn has_no_responders(client: &mut Client) -> bool {
 }
 
 fn rule(deny: bool, write: bool, names: &str) -> AgentRule {
-    AgentRule { region: None, agent: Some(label("alice")), deny, write, filter: filter(names) }
+    AgentRule {
+        region: None,
+        agent: Some(label("alice")),
+        deny,
+        write,
+        filter: filter(names),
+        fleet: Default::default(),
+    }
 }
 
 #[test]

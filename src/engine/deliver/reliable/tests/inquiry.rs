@@ -21,7 +21,7 @@ use crate::testing::{NODES, denied, head, principal};
 const ASK_B: &str = "$JS.API.GLOCAL.ASK.region-b.b";
 
 fn rule(agent: &str, deny: bool, write: bool, names: &str) -> AgentRule {
-    AgentRule { region: None, agent: Some(label(agent)), deny, write, filter: filter(names) }
+    AgentRule { region: None, agent: Some(label(agent)), deny, write, filter: filter(names), fleet: Default::default() }
 }
 
 impl Line {

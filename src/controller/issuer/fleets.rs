@@ -1,0 +1,74 @@
+//! Warnings about the name of a new token in a tenant with rules for fleets.
+
+use glocal_core::access::bundle::{AgentRule, Section};
+use glocal_core::name::{Label, NodeId, TenantId};
+use glocal_fabric::diff::some;
+
+use super::{Issuer, Refusal};
+use crate::directory::agents;
+
+impl Issuer<'_> {
+    /// Returns the warnings about a token's name, which may end with `*`. `place` is one of the names that it gives.
+    pub(super) fn fleet_warnings(&self, tenant: &TenantId, place: &NodeId, name: &str) -> Result<Vec<String>, Refusal> {
+        let section = self.bundle.section(tenant.as_str());
+        let Some(section) = section.filter(|section| section.rules.iter().any(AgentRule::is_for_fleet)) else {
+            return Ok(Vec::new());
+        };
+        // The random letters in `place` could fit a prefix by chance.
+        let agent = name.rsplit('/').next().unwrap_or(name);
+        let selects = |rule: &&AgentRule| rule.selects(Some(place.region().as_str()), Some(agent));
+        let own: Vec<_> = section.rules.iter().filter(selects).collect();
+
+        let mut warnings = Vec::new();
+        if let Some(accesses) = open_accesses(section, &own).filter(|_| !self.is_administrator(tenant, place)) {
+            warnings.push(format!(
+                "no rule for a fleet confines {name}, so it may {accesses} all names that no deny rule covers; if it is a \
+                 device, give it a name that these rules select"
+            ));
+        }
+        if own.iter().any(|rule| rule.ignores_region()) && !agent.ends_with('*') {
+            let regions = some(self.other_regions(tenant, place)?.into_iter());
+            if !regions.is_empty() {
+                warnings.push(format!(
+                    "the name '{agent}' is also used in {regions}, and {{agent}} gives both clients the same names; choose \
+                     another name, or add {{region}} to the rules"
+                ));
+            }
+        }
+        Ok(warnings)
+    }
+
+    /// Returns the other regions in which an agent of this name has an open token, or a certificate that is not revoked.
+    fn other_regions(&self, tenant: &TenantId, place: &NodeId) -> Result<Vec<&Label>, Refusal> {
+        let tokens = self.open_names(tenant)?;
+        let regions = self.plan.tenant(tenant.as_str()).into_iter().flat_map(|tenant| &tenant.regions);
+        let mut found = Vec::new();
+        for region in regions.filter(|region| *region != place.region()) {
+            let other = NodeId::new(region.clone(), place.agent().clone());
+            let revoked_before = self.bundle.revoked_before(tenant, region, other.agent(), false);
+            // A damaged file must not prevent the token.
+            let leaves = agents::leaves(self.directory, tenant, &other).unwrap_or_default();
+            let is_certified = leaves.iter().any(|leaf| Some(leaf.name().not_before) >= revoked_before);
+            if is_certified || tokens.contains(&format!("{tenant}/{other}")) {
+                found.push(region);
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// Returns the accesses in which a client with the rules `own` is free, although the tenant confines its fleets.
+fn open_accesses(section: &Section, own: &[&AgentRule]) -> Option<&'static str> {
+    let is_member = own.iter().any(|rule| rule.is_for_fleet());
+    let is_open = |write: bool| {
+        let confines = |rule: &AgentRule| !rule.deny && rule.write == write;
+        let is_expected = !is_member || section.rules.iter().any(|rule| rule.is_for_fleet() && confines(rule));
+        is_expected && !own.iter().copied().any(confines)
+    };
+    match [false, true].map(is_open) {
+        [true, true] => Some("read and write"),
+        [true, false] => Some("read"),
+        [false, true] => Some("write"),
+        [false, false] => None,
+    }
+}

@@ -1,0 +1,281 @@
+//! Rules for fleets: one rule confines many clients, each to its own names.
+//!
+//! Such a rule selects its clients by a prefix, or has the *placeholders* `{agent}` and `{region}` as tokens of its filter. So
+//! `allow write readings.{agent} by press-*` lets `press-7` write `readings.press-7`. Names in certificates are labels, and a label
+//! is one token and never a wildcard.
+//!
+//! A client never reaches the broker's own names by its name. So `{agent}.>` matches nothing for a client that is called `inbox`, and
+//! `*.{agent}.>` does not give `$JS.API.>` to one that is called `API`.
+//!
+//! A broker of an earlier release would ignore the prefix, and leave these clients unconfined. So a section with such rules has the
+//! critical extension [`FLEETS`].
+
+use std::fmt;
+
+use super::{AgentRule, Extension, FLEETS, LINEAGE_BYTES, Section, SectionId, TenantPart};
+use crate::access::identity::Principal;
+use crate::hash::fnv1a;
+use crate::name::{Label, RawFilter, RawName, is_special, split_token, tokens};
+
+const AGENT: &str = "{agent}";
+const REGION: &str = "{region}";
+
+/// Beginnings of the filter in the encoded form of a rule for a fleet, with and without a prefix. No client can use such names.
+const PREFIX_MARK: &str = "$JS.FC.FLEET.prefix.";
+const NAME_MARK: &str = "$JS.FC.FLEET.name.";
+
+/// Features for fleets that a rule uses. Without them, a placeholder is an ordinary token, as in rules of earlier releases.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Fleet {
+    is_prefix: bool,
+    has_agent: bool,
+    has_region: bool,
+}
+
+/// Reason why a filter cannot have its placeholders.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PlaceholderError {
+    /// A client without that name would escape the rule.
+    #[error("a deny rule cannot have {{agent}} or {{region}}; allow each client its own names instead")]
+    InDenyRule,
+    /// The names of another tenant's clients are that tenant's choice.
+    #[error("a grant cannot have {{agent}} or {{region}}; they work only in allow rules")]
+    InGrant,
+    /// The placeholder is only a part of a token.
+    #[error("{{agent}} and {{region}} must be whole tokens, as in the filter 'a.{{agent}}' or the topic 'a/{{agent}}'")]
+    Partial,
+}
+
+impl PlaceholderError {
+    /// Checks the filter of a grant.
+    ///
+    /// # Errors
+    /// [`Self::InGrant`].
+    pub fn check_grant(filter: &RawFilter) -> Result<(), Self> {
+        if mentions_placeholder(filter.as_str()) { Err(Self::InGrant) } else { Ok(()) }
+    }
+
+    /// Checks the filter of a rule.
+    ///
+    /// # Errors
+    /// [`Self::InDenyRule`] or [`Self::Partial`].
+    pub fn check_rule(filter: &RawFilter, deny: bool) -> Result<(), Self> {
+        if deny && mentions_placeholder(filter.as_str()) {
+            return Err(Self::InDenyRule);
+        }
+        let is_partial = |token: &str| token != AGENT && token != REGION && mentions_placeholder(token);
+        if filter.tokens().any(is_partial) { Err(Self::Partial) } else { Ok(()) }
+    }
+}
+
+fn mentions_placeholder(text: &str) -> bool {
+    text.contains(AGENT) || text.contains(REGION)
+}
+
+impl AgentRule {
+    /// Returns the rule with its placeholders in effect. With `is_prefix`, its agent is the beginning of names.
+    #[must_use]
+    pub fn for_fleet(self, is_prefix: bool) -> Self {
+        let has = |placeholder| !self.deny && self.filter.tokens().any(|token| token == placeholder);
+        let is_prefix = is_prefix && self.agent.is_some();
+        let fleet = Fleet { is_prefix, has_agent: has(AGENT), has_region: has(REGION) };
+        Self { fleet, ..self }
+    }
+
+    /// Returns true if the rule has a prefix or a placeholder.
+    #[must_use]
+    pub fn is_for_fleet(&self) -> bool {
+        self.fleet != Fleet::default()
+    }
+
+    /// Returns true if clients of the same name in different regions get the same names by this rule.
+    #[must_use]
+    pub const fn ignores_region(&self) -> bool {
+        self.fleet.has_agent && !self.fleet.has_region && self.region.is_none()
+    }
+
+    /// Returns the agent as a plan writes it: a name, or a prefix and `*`.
+    #[must_use]
+    pub fn agent_text(&self) -> Option<String> {
+        let star = if self.fleet.is_prefix { "*" } else { "" };
+        self.agent.as_ref().map(|agent| format!("{agent}{star}"))
+    }
+
+    /// Returns true if the rule applies to a client with these names. If the client lacks one, a deny rule that asks for it applies,
+    /// and an allow rule does not.
+    #[inline]
+    #[must_use]
+    pub fn selects(&self, region: Option<&str>, agent: Option<&str>) -> bool {
+        let fits = |wanted: &Option<Label>, have: Option<&str>, is_prefix: bool| match (wanted, have) {
+            (None, _) => true,
+            (Some(prefix), Some(have)) if is_prefix => have.starts_with(prefix.as_str()),
+            (Some(wanted), Some(have)) => wanted.as_str() == have,
+            (Some(_), None) => self.deny,
+        };
+        fits(&self.region, region, false) && fits(&self.agent, agent, self.fleet.is_prefix)
+    }
+
+    /// Returns the filter with the names of a client. Returns `None` if it matches nothing for this client.
+    #[inline]
+    #[must_use]
+    pub fn filled<'r>(&'r self, principal: &'r Principal) -> Option<Filled<'r>> {
+        let mut filled = Filled::from(&self.filter);
+        if self.fleet.has_agent {
+            filled.agent = principal.agent()?.as_str();
+        }
+        if self.fleet.has_region {
+            filled.region = principal.region()?.as_str();
+        }
+        if !self.fleet.has_agent && !self.fleet.has_region {
+            return Some(filled);
+        }
+        match self.filter.as_str().as_bytes() {
+            [b'*', b'.', ..] => filled.skips_special = true,
+            [b'{', ..] if is_special(filled.fill(split_token(self.filter.as_str()).0)) => return None,
+            _ => {}
+        }
+        Some(filled)
+    }
+
+    /// Returns the rule as it is encoded: one for a fleet has a mark in front of its filter. Returns `None` if the filter is too long
+    /// for that.
+    #[must_use]
+    pub fn encoded(&self) -> Option<Self> {
+        if !self.is_for_fleet() {
+            return Some(self.clone());
+        }
+        let mark = if self.fleet.is_prefix { PREFIX_MARK } else { NAME_MARK };
+        let filter = RawFilter::parse(format!("{mark}{}", self.filter).as_bytes()).ok()?;
+        Some(Self { filter, fleet: Fleet::default(), ..self.clone() })
+    }
+
+    /// Reverses [`Self::encoded`].
+    #[must_use]
+    pub fn decoded(self) -> Self {
+        let unmarked = |mark| RawFilter::parse(self.filter.as_str().strip_prefix(mark)?.as_bytes()).ok();
+        let decode = |mark| Some(Self { filter: unmarked(mark)?, ..self.clone() }.for_fleet(mark == PREFIX_MARK));
+        let decoded = [PREFIX_MARK, NAME_MARK].into_iter().find_map(decode);
+        decoded.filter(Self::is_for_fleet).unwrap_or(self)
+    }
+}
+
+/// Filter of a rule or grant, with the names of one client in place of its placeholders. It copies nothing, because it is made for
+/// each decision.
+#[derive(Clone, Copy, Debug)]
+pub struct Filled<'r> {
+    filter: &'r RawFilter,
+    agent: &'r str,
+    region: &'r str,
+    /// True if the first token is a `*` that matches no [special](is_special) token.
+    skips_special: bool,
+}
+
+impl<'r> From<&'r RawFilter> for Filled<'r> {
+    /// Takes a filter as it is written.
+    fn from(filter: &'r RawFilter) -> Self {
+        Self { filter, agent: AGENT, region: REGION, skips_special: false }
+    }
+}
+
+impl<'r> Filled<'r> {
+    pub(crate) fn matches(self, name: RawName<'_>) -> bool {
+        !self.skips(name.as_str()) && tokens::matches(self.tokens(), name.tokens())
+    }
+
+    /// A filter with a leading wildcard counts as covered. Each of its messages is checked by [`Self::matches`].
+    pub(crate) fn covers(self, other: &RawFilter) -> bool {
+        !self.skips(other.as_str()) && tokens::covers(self.tokens(), other.tokens())
+    }
+
+    pub(crate) fn overlaps(self, other: &RawFilter) -> bool {
+        !self.skips(other.as_str()) && tokens::overlaps(self.tokens(), other.tokens())
+    }
+
+    /// Returns the filter of the names that both match, or `None` if there are none.
+    pub(crate) fn common(self, other: &RawFilter) -> Option<RawFilter> {
+        let text = self.overlaps(other).then(|| self.to_string())?;
+        RawFilter::parse(text.as_bytes()).ok()?.common(other)
+    }
+
+    fn skips(self, text: &str) -> bool {
+        self.skips_special && is_special(text)
+    }
+
+    fn tokens(self) -> impl Iterator<Item = &'r str> {
+        self.filter.tokens().map(move |token| self.fill(token))
+    }
+
+    #[inline]
+    fn fill(self, token: &'r str) -> &'r str {
+        match token {
+            AGENT => self.agent,
+            REGION => self.region,
+            _ => token,
+        }
+    }
+}
+
+impl fmt::Display for Filled<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.tokens().collect::<Vec<_>>().join("."))
+    }
+}
+
+impl TenantPart {
+    /// Returns true if one of the rules is for a fleet.
+    #[must_use]
+    pub fn has_fleet_rules(&self) -> bool {
+        self.rules.iter().any(AgentRule::is_for_fleet)
+    }
+
+    /// Checks the placeholders of the rules and grants that are not in force yet. Older ones must not prevent a revocation.
+    pub(super) fn check_placeholders(&self, in_force: &Section) -> Result<(), PlaceholderError> {
+        let rules = self.rules.iter().filter(|rule| mentions_placeholder(rule.filter.as_str()));
+        for rule in rules.filter(|rule| !in_force.rules.contains(rule)) {
+            PlaceholderError::check_rule(&rule.filter, rule.deny)?;
+        }
+        let mut grants = self.grants.iter().filter(|grant| !in_force.grants.contains(grant));
+        grants.try_for_each(|grant| PlaceholderError::check_grant(&grant.filter))
+    }
+}
+
+impl Section {
+    /// Returns true if only brokers that know rules for fleets can use the section.
+    #[must_use]
+    pub fn has_fleets(&self) -> bool {
+        self.extension(FLEETS).is_some()
+    }
+
+    /// Adds the extension [`FLEETS`] if a rule needs it.
+    pub fn mark_fleets(&mut self) {
+        if self.rules.iter().any(AgentRule::is_for_fleet) {
+            self.add_fleets();
+        }
+    }
+
+    /// Adds the extension, and changes the section's id as for any other critical type.
+    ///
+    /// The re-signer does this for an administrator, without the operator's salt. So the change depends only on the nonce's secret
+    /// half, and both get the same id.
+    pub(super) fn add_fleets(&mut self) {
+        if self.has_fleets() {
+            return;
+        }
+        self.extensions.push(Extension { kind: FLEETS, critical: true, bytes: Vec::new() });
+        self.extensions.sort_by_key(|extension| extension.kind);
+        let mask = fnv1a(self.nonce.iter().copied().skip(size_of::<SectionId>())).to_le_bytes();
+        for (byte, mask) in self.nonce.iter_mut().skip(LINEAGE_BYTES).zip(mask) {
+            *byte ^= mask;
+        }
+    }
+
+    /// Decodes the rules for fleets of a section that was read.
+    pub fn complete_rules(&mut self) {
+        if self.has_fleets() {
+            self.rules = std::mem::take(&mut self.rules).into_iter().map(AgentRule::decoded).collect();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,94 @@
+//! The tables `[[rule]]`, and the names in them and in grants: a filter, or a topic of MQTT.
+
+use glocal_core::access::bundle::{AgentRule, Fleet, PlaceholderError};
+use glocal_core::name::{Label, RawFilter};
+use glocal_settings::{At, Reader};
+use glocal_wire::mqtt::names::{filters_of, topic_warning};
+
+use super::names::{ReadName as _, label_name};
+use super::parse::word;
+
+/// Tokens that other brokers replace by the name of a client.
+const FOREIGN_PLACEHOLDERS: [&str; 4] = ["%u", "%c", "%25u", "%25c"];
+
+/// Origin of the text of a plan.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    /// Somebody wants to apply it.
+    New,
+    /// It is in force. Release 0.6.0 has applied placeholders without effect, and they must not stop a controller.
+    Applied,
+}
+
+impl Source {
+    fn object(self, at: &At<'_, Vec<RawFilter>>, error: PlaceholderError) {
+        match self {
+            Self::New => at.report(error.to_string()),
+            Self::Applied => at.warn(error.to_string()),
+        }
+    }
+}
+
+/// Reads a rule for agents of this region, or of all regions. A topic that ends with `/#` gives two rules.
+pub(super) fn read_rules(table: &Reader<'_>, region: Option<&Label>, source: Source) -> Option<Vec<AgentRule>> {
+    let agents = table.string("agent").filter(|text| text.value != "*");
+    let is_prefix = agents.as_ref().is_some_and(|text| text.value.ends_with('*'));
+    let stem = agents.map(|text| text.with(text.value.strip_suffix('*').unwrap_or(&text.value).to_owned()));
+    let agent = stem.and_then(|stem| stem.name(label_name)).map(|agent| agent.value);
+    let deny = word(table, "effect", &[("allow", false), ("deny", true)]);
+    let write = word(table, "access", &[("read", false), ("write", true)]);
+    let filters = read_filters(table)?;
+    let deny = deny?;
+    if let Err(error) = PlaceholderError::check_rule(filters.value.last()?, deny) {
+        source.object(&filters, error);
+    }
+
+    let write = write?;
+    let rule = |filter: &RawFilter| {
+        let (region, agent, filter) = (region.cloned(), agent.clone(), filter.clone());
+        AgentRule { region, agent, deny, write, filter, fleet: Fleet::default() }.for_fleet(is_prefix)
+    };
+    let rules: Vec<_> = filters.value.iter().map(rule).collect();
+    if rules.iter().any(|rule| rule.encoded().is_none()) {
+        filters.report("this is too long for a rule with a prefix or a placeholder");
+    }
+    Some(rules)
+}
+
+/// Reads the names of a grant. It has one filter, so the topic `a/#` gives only the names below `a`.
+pub(super) fn read_granted(table: &Reader<'_>, source: Source) -> Option<RawFilter> {
+    let filters = read_filters(table)?;
+    let filter = filters.value.last()?;
+    if let Err(error) = PlaceholderError::check_grant(filter) {
+        source.object(&filters, error);
+    }
+    Some(filter.clone())
+}
+
+/// Reads the key `filter` or `topic`.
+fn read_filters<'a>(table: &Reader<'a>) -> Option<At<'a, Vec<RawFilter>>> {
+    let filters = match table.value("topic") {
+        Some(topic) => {
+            if let Some(filter) = table.value("filter") {
+                filter.report("set either filter or topic");
+            }
+            topic.string()?.parse(|text| filters_of(text))?
+        }
+        None => {
+            let text = table.required("filter")?;
+            if let Some(warning) = topic_warning(&text.value) {
+                text.warn(format!("{warning}, or use the key 'topic'"));
+            }
+            text.parse(|text| RawFilter::parse(text.as_bytes()).map(|filter| vec![filter]))?
+        }
+    };
+    if filters.value.last()?.tokens().any(is_unknown_placeholder) {
+        filters.warn("only {agent} and {region} stand for the names of a client; any other token matches only itself");
+    }
+    Some(filters)
+}
+
+fn is_unknown_placeholder(token: &str) -> bool {
+    let has_braces = token.trim_start_matches('$').starts_with('{') && token.ends_with('}');
+    (has_braces && !matches!(token, "{agent}" | "{region}")) || FOREIGN_PLACEHOLDERS.contains(&token)
+}
