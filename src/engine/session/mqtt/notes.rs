@@ -9,7 +9,7 @@ use glocal_core::time::Time;
 use glocal_wire::mqtt::{Code, Version};
 
 use super::end::{MqttEnd, Refusal};
-use super::state::State;
+use super::state::{Phase, State};
 use super::verdict::Verdict;
 use crate::message::asked::Asked;
 use crate::session::client::Effects;
@@ -71,12 +71,21 @@ impl State {
                 }
                 Note::Store(attempt, event) => self.on_store_event(attempt, event, now, effects),
                 Note::Rival { broker, payload } => self.on_rival(broker, &payload),
-                Note::Claimed => match self.seat.as_ref().and_then(|seat| seat.shared.devices.claim(&seat.key)) {
-                    Some(Claim::Clean) => self.discard(MqttEnd::TakenOver),
-                    Some(Claim::Resume) => self.end = Some(MqttEnd::TakenOver),
-                    None => {}
-                },
+                Note::Claimed => self.follow_claim(),
             }
+        }
+    }
+
+    /// Ends the connection if a new one has claimed its seat. One that waits for a session store gets its `CONNACK` first. Otherwise
+    /// rivals could push each other out for ever.
+    fn follow_claim(&mut self) {
+        if matches!(self.phase, Phase::Greeting(_)) && self.store.attached.is_some() {
+            return;
+        }
+        match self.seat.as_ref().and_then(|seat| seat.shared.devices.claim(&seat.key)) {
+            Some(Claim::Clean) => self.discard(MqttEnd::TakenOver),
+            Some(Claim::Resume) => self.end = Some(MqttEnd::TakenOver),
+            None => {}
         }
     }
 

@@ -9,6 +9,7 @@ use glocal_core::limits::{MQTT_TAKEOVER_MS_MAX, WORK_DECISION};
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mqtt::session_name;
 use glocal_core::name::RawName;
+use glocal_core::queue::notes::Note;
 use glocal_core::time::Time;
 use glocal_wire::mqtt::{Code, encode};
 
@@ -65,6 +66,10 @@ impl State {
         encode::connack(&mut effects.replies, self.peer.version, is_present, Code::Success, properties);
         self.will = greeting.will.take();
         self.phase = Phase::Connected;
+        if self.store.attached.is_some() {
+            // A claim may have waited for this moment.
+            self.handle().note(Note::Claimed);
+        }
         true
     }
 
