@@ -177,7 +177,7 @@ part_clients() {
 }
 
 # shellcheck disable=SC2329
-part_upgrade() { require_machine python openssl jq postgres && tests/upgrade/run.sh; }
+part_upgrade() { require_machine python openssl jq postgres mosquitto && tests/upgrade/run.sh; }
 
 # shellcheck disable=SC2329
 part_failover() {

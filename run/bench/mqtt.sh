@@ -11,17 +11,18 @@ source "$HERE/../lib.sh"
 
 usage() {
     cat <<'END'
-usage: run/bench/mqtt.sh [--part messages|devices|sessions|absent]… [--stored] [--broker glocal|mosquitto|nats]… [--seconds N] [--rounds N] [--devices N]
+usage: run/bench/mqtt.sh [--part messages|devices|sessions|absent]… [--stored] [--broker glocal|earlier|mosquitto|nats]… [--seconds N] [--rounds N] [--devices N]
 
 Takes about 6 minutes. All clients speak MQTT 3.1.1 over mutual TLS, and each measurement has a new broker.
 
   --part messages   the broker's processor time for a message of 256 B, with QoS 0 and 1. Four publishers go through 10,000 topics, and
                     each has one subscriber. They write 50 messages at a time, which the goals are for, and then one at a time
   --part devices    the memory of an idle connection with one subscription, and the time in which all connect again
-  --part sessions   messages/s of 256 B with QoS 1, from 100 publishers to 100 persistent sessions. Each has 20 on their way
+  --part sessions   messages/s of 256 B with QoS 1, from 100 publishers to 100 persistent sessions. Each has 20 on their way.
+                    It runs at one broker and from a site to its hub, each also with syncs that take 10 ms longer
   --part absent     only with Glocal: the memory with a stored session of each absent device, and the time of a start with them
   --stored          Glocal stores its sessions. The last two parts need that, and run only if they are named
-  --broker NAME     only this one
+  --broker NAME     only this one. 'earlier' is the Glocal in EARLIER_BIN, for the first two parts
   --seconds N       length of each measurement; 4
   --rounds N        measurements of processor time, of which the median counts; 3
   --devices N       number of devices; 10000
@@ -39,7 +40,7 @@ while [ $# -gt 0 ]; do
     case $1:${2:-} in
         --stored:*) STORED=('mqtt = { stored = true }') && shift && continue ;;
         --part:messages | --part:devices | --part:sessions | --part:absent) PARTS+=("$2") ;;
-        --broker:glocal | --broker:mosquitto | --broker:nats) BROKERS+=("$2") ;;
+        --broker:glocal | --broker:earlier | --broker:mosquitto | --broker:nats) BROKERS+=("$2") ;;
         --seconds:[1-9]*) RUN_SECONDS=$2 ;;
         --rounds:[1-9]*) ROUNDS=$2 ;;
         --devices:[1-9]*) DEVICES=$2 ;;
@@ -66,34 +67,63 @@ if [[ " ${BROKERS[*]} " == *' nats '* ]]; then
 fi
 
 temporary_mesh bench-mqtt
-PID=
+PID='' SITE_PID='' SITE_PORT=''
+# Settings of the next measurement: a site for the publishers, and a library that slows syncs.
+HAS_SITE=false PRELOAD=''
 stop_broker() {
+    [ -z "$SITE_PID" ] || end_children "$SITE_PID"
     [ -z "$PID" ] || end_children "$PID"
-    PID=
+    PID='' SITE_PID='' SITE_PORT=''
 }
 trap 'stop_broker; end_test' EXIT
 NODE=site-hub
 printf '%s\n' 'fabric = "bench"' 'operator = "operator"' "${STORED[@]}" '[[region]]' 'name = "site"' \
-    '[[node]]' 'name = "site/hub"' 'role = "region"' 'mqtt_port = 0' '[[tenant]]' 'id = "acme"' 'regions = ["site"]' \
-    '[[agent]]' 'name = "device"' 'region = "site"' 'tenant = "acme"' >"$MESH_DIR/plan.toml"
+    '[[node]]' 'name = "site/hub"' 'role = "region"' 'mqtt_port = 0' \
+    '[[node]]' 'name = "site/plant"' 'role = "agent"' 'mqtt_port = 0' \
+    '[[edge]]' 'name = "plant-hub"' 'dial = "site/plant"' 'accept = "site/hub"' 'tenants = ["factory"]' \
+    '[[tenant]]' 'id = "acme"' 'regions = ["site"]' 'home = "site/hub"' \
+    '[[tenant]]' 'id = "factory"' 'regions = ["site"]' 'home = "site/hub"' '[[tenant.site]]' 'name = "plant"' 'broker = "site/plant"' \
+    '[[agent]]' 'name = "device"' 'region = "site"' 'tenant = "acme"' \
+    '[[agent]]' 'name = "device"' 'region = "site"' 'tenant = "factory"' >"$MESH_DIR/plan.toml"
 plan_with_free_ports "$MESH_DIR/plan.toml" >"$MESH_DIR/fabric.toml"
 make_fabric
 FILES=$MESH_DIR/nodes/$NODE
-AGENT=$MESH_DIR/agents/acme/device@site
+
+# start_node_of_glocal NODE
+start_node_of_glocal() {
+    # A tenant may reserve a quarter of the memory, and each connection reserves 40 KiB.
+    start_node "$1" GLOCAL_MEMORY_BYTES=4GiB GLOCAL_TENANT_MEMORY_BYTES=2GiB GLOCAL_LAME_DUCK_MS=0 "LD_PRELOAD=$PRELOAD"
+    await_node "$1" || die 'Glocal does not start'
+}
 
 start_glocal() {
-    # A tenant may reserve a quarter of the memory, and each connection reserves 40 KiB.
-    start_node $NODE GLOCAL_MEMORY_BYTES=4GiB GLOCAL_TENANT_MEMORY_BYTES=2GiB GLOCAL_LAME_DUCK_MS=0
-    await_node $NODE || die 'Glocal does not start'
+    start_node_of_glocal $NODE
     PID=$(<"$(pid_file $NODE)") PORT=$(node_key $NODE mqtt_port)
+    $HAS_SITE || return 0
+    start_node_of_glocal site-plant
+    SITE_PID=$(<"$(pid_file site-plant)") SITE_PORT=$(node_key site-plant mqtt_port)
+    wait_for 20 metric_is site-plant 1 glocal_edge_up || die 'the site has no bridge'
+}
+
+start_earlier() { NODE_BIN=${EARLIER_BIN:?} start_glocal; }
+
+# start_one_mosquitto [SETTING…]
+start_one_mosquitto() {
+    PORT=$(free_ports 1)
+    # Its default of 20 unanswered deliveries would limit its batches.
+    printf '%s\n' "user $(id -un)" 'allow_anonymous true' 'set_tcp_nodelay true' 'max_inflight_messages 1024' 'max_queued_messages 100000' \
+        "listener $PORT 127.0.0.1" 'require_certificate true' "cafile $FILES/root.pem" "certfile $FILES/node.pem" "keyfile $FILES/node.key" \
+        "$@" >"$MESH_DIR/mosquitto-$PORT.conf"
+    start_peer mosquitto -c "$MESH_DIR/mosquitto-$PORT.conf"
 }
 
 start_mosquitto() {
-    PORT=$(free_ports 1)
-    # Its default of 20 unanswered deliveries would limit its batches.
-    printf '%s\n' "user $(id -un)" 'allow_anonymous true' 'set_tcp_nodelay true' 'max_inflight_messages 1024' "listener $PORT 127.0.0.1" \
-        'require_certificate true' "cafile $FILES/root.pem" "certfile $FILES/node.pem" "keyfile $FILES/node.key" >"$MESH_DIR/mosquitto.conf"
-    start_peer mosquitto -c "$MESH_DIR/mosquitto.conf"
+    start_one_mosquitto
+    $HAS_SITE || return 0
+    local hub_pid=$PID hub_port=$PORT
+    start_one_mosquitto 'connection hub' "address localhost:$hub_port" 'topic bench/# out 1' "bridge_cafile $FILES/root.pem" \
+        "bridge_certfile $AGENT.pem" "bridge_keyfile $AGENT.key"
+    SITE_PID=$PID SITE_PORT=$PORT PID=$hub_pid PORT=$hub_port
 }
 
 start_nats() {
@@ -122,10 +152,12 @@ start_peer() {
 
 # measure BROKER PART [OPTION…]: appends the figures to the file that the other arguments name.
 measure() {
-    local file=$MESH_DIR/figures${*// /} status=0
+    local file=$MESH_DIR/figures${*// /} status=0 AGENT=$MESH_DIR/agents/acme/device@site
+    ! $HAS_SITE || AGENT=$MESH_DIR/agents/factory/device@site
+    rm -rf "$MESH_DIR"/nodes/*/state
     "start_$1"
     python3 -B "$REPO/tests/mqtt/bench.py" "${@:2}" --port "$PORT" --pid "$PID" --seconds "$RUN_SECONDS" --devices "$DEVICES" \
-        --topics 10000 --root "$FILES/root.pem" --cert "$AGENT.pem" --key "$AGENT.key" >>"$file" || status=$?
+        ${SITE_PORT:+--publishers-port "$SITE_PORT"} --topics 10000 --root "$FILES/root.pem" --cert "$AGENT.pem" --key "$AGENT.key" >>"$file" || status=$?
     stop_broker
     [ "$status" -ne 0 ] || return 0
     # Mosquitto sometimes stalls under this load. Its other rounds then count.
@@ -157,7 +189,7 @@ part_messages() {
                     continue
                 fi
                 printf '%-10s %4d %10d %15.2f %12.0f\n' "$broker" "$qos" "$batch" "$cpu" "$(figure 2 "$broker" "${load[@]}")"
-                if [ "$broker" = glocal ]; then own=$cpu; else best=$(printf '%s\n' "$cpu" ${best:+"$best"} | sort -g | sed -n 1p); fi
+                if [ "$broker" = glocal ]; then own=$cpu; elif [ "$broker" != earlier ]; then best=$(printf '%s\n' "$cpu" ${best:+"$best"} | sort -g | sed -n 1p); fi
             done
             if [ "$batch" -gt 1 ] && [ -n "$own" ] && [ -n "$best" ]; then
                 GOALS+=("cpu_of_qos${qos}_to_best_peer $(awk -v own="$own" -v best="$best" 'BEGIN { printf "%.2f", own / best }') most 0.5")
@@ -179,25 +211,35 @@ part_devices() {
 }
 
 part_sessions() {
-    local broker round load=(messages --qos 1 --batch 10 --pairs 100 --persistent)
-    for ((round = 0; round < ROUNDS; round++)); do
-        for broker in "${BROKERS[@]}"; do
-            rm -rf "$FILES/state"
-            measure "$broker" "${load[@]}"
+    local broker round way slow load=(messages --qos 1 --batch 10 --pairs 100 --persistent) brokers rate
+    cc -shared -fPIC -o "$MESH_DIR/slow-sync.so" "$HERE/slow-sync.c"
+    printf '\n%-10s %-14s %-12s %12s\n' broker way syncs 'messages/s'
+    for way in 'one broker' 'site to hub'; do
+        for slow in '' '10 ms more'; do
+            HAS_SITE=false PRELOAD=${slow:+$MESH_DIR/slow-sync.so} brokers=()
+            [ "$way" = 'one broker' ] || HAS_SITE=true
+            # Mosquitto does not sync for a message, and nats-server has no bridge for MQTT alone.
+            for broker in "${BROKERS[@]}"; do
+                case $broker:$slow:$HAS_SITE in glocal:* | mosquitto::* | nats::false) brokers+=("$broker") ;; esac
+            done
+            rm -f "$MESH_DIR"/figures*--persistent
+            for ((round = 0; round < ROUNDS; round++)); do
+                for broker in "${brokers[@]}"; do measure "$broker" "${load[@]}"; done
+            done
+            for broker in "${brokers[@]}"; do
+                rate=$(figure 2 "$broker" "${load[@]}")
+                printf '%-10s %-14s %-12s %12.0f\n' "$broker" "$way" "${slow:-as they are}" "$rate"
+                [ "$broker$slow" != glocal ] || GOALS+=("persistent_per_s_${way// /_} $rate least 20000")
+            done
         done
     done
-    printf '\n%-10s %16s %12s\n' broker 'µs per message' 'messages/s'
-    for broker in "${BROKERS[@]}"; do
-        printf '%-10s %15.2f %12.0f\n' "$broker" "$(figure 1 "$broker" "${load[@]}")" "$(figure 2 "$broker" "${load[@]}")"
-        [ "$broker" != glocal ] || GOALS+=("persistent_per_s $(figure 2 glocal "${load[@]}") least 20000")
-    done
+    HAS_SITE=false PRELOAD=''
 }
 
 has_all_sessions() { "$MESH_BIN" sessions --state-dir "$FILES/state" --json | grep -Eq "\"stored\": ?$DEVICES\b"; }
 
 part_absent() {
     local began seconds
-    rm -rf "$FILES/state"
     measure glocal absent --persistent
     began=$SECONDS
     start_glocal

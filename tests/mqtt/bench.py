@@ -54,7 +54,8 @@ def exchange(connection, request, expected):
 
 
 def connected(options, tls, name, topic_filter=None, qos=0):
-    plain = socket.create_connection(("127.0.0.1", options.port), PATIENCE_SECONDS)
+    port = options.port if topic_filter else options.publishers_port or options.port
+    plain = socket.create_connection(("127.0.0.1", port), PATIENCE_SECONDS)
     plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     connection = tls.wrap_socket(plain, server_hostname="localhost")
     is_clean = not (options.persistent and topic_filter)
@@ -141,6 +142,9 @@ def messages(options):
     """Prints the microseconds of processor time for each message, and the messages per second."""
     tls = tls_of(options)
     pairs = [Pair(options, tls, number) for number in range(options.pairs)]
+    if options.publishers_port:
+        # The subscriptions must reach the other broker first.
+        time.sleep(2)
     pump(pairs, 1)
     before, cpu, began = sum(pair.sent for pair in pairs), cpu_seconds(options.pid), time.monotonic()
     pump(pairs, options.seconds)
@@ -210,6 +214,7 @@ def main():
         parser.add_argument(f"--{name}", required=True)
     for name in ("port", "pid", "seconds", "devices", "topics"):
         parser.add_argument(f"--{name}", type=int, required=True)
+    parser.add_argument("--publishers-port", type=int, help="port of another broker for the publishers")
     parser.add_argument("--qos", type=int, default=0)
     parser.add_argument("--batch", type=int, default=1, help="messages in one write")
     parser.add_argument("--pairs", type=int, default=4, help="publishers, each with its subscriber")

@@ -39,6 +39,8 @@ pub(super) struct Answers {
     pending: VecDeque<Pending>,
     /// Number of publishes that have left `pending`. The first one in it has the next number.
     answered: u64,
+    /// Number of the last publish that a session store was given.
+    last_queued: u64,
     /// Packet ids of QoS 2 that were accepted and not released. A publish with such an id is a repeat.
     unreleased: BTreeSet<u16>,
     /// Publishes that have left `pending` without an answer, by their packet ids, each with its fingerprint.
@@ -211,6 +213,9 @@ impl Answers {
 
     /// Returns the time of the oldest publish before the current one that the session store has not confirmed.
     pub(super) fn unqueued_since(&self) -> Option<Time> {
+        if self.last_queued <= self.answered {
+            return None;
+        }
         // The repeat of a refused orphan takes its place.
         let is_unqueued = |pending: &&Pending| {
             pending.awaits_queues && !pending.is_open && !(pending.is_orphan && pending.refusal.is_some())
@@ -248,6 +253,8 @@ impl Answers {
         if published.queued.is_none() {
             pending.awaits_queues = false;
             pending.done.queues = true;
+        } else {
+            self.last_queued = number.unwrap_or(0);
         }
     }
 
