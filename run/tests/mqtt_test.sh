@@ -63,7 +63,9 @@ print_plan() {
     printf '[[tenant]]\nid = "late"\nregions = ["site"]\nhome = "site/hub"\nmqtt = { stored = false, session_expiry = "1 day" }\n'
     printf '[[tenant.site]]\nname = "plant"\nbroker = "site/plant"\n'
     printf '[[agent]]\nname = "%s"\nregion = "site"\ntenant = "late"\n' app reader thief
-    printf '[[agent]]\nname = "app"\nregion = "site"\ntenant = "%s"\n' beta small tight
+    printf '[[tenant]]\nid = "busy"\nregions = ["site"]\nhome = "site/hub"\nmqtt = { stored = false, session_expiry = "2 days" }\n'
+    printf '[[tenant.site]]\nname = "plant"\nbroker = "site/plant"\n'
+    printf '[[agent]]\nname = "app"\nregion = "site"\ntenant = "%s"\n' beta small tight busy
     printf '[[rule]]\ntenant = "acme"\nagent = "guest"\neffect = "deny"\naccess = "%s"\nfilter = "rules.closed"\n' read write
     printf '[[tenant]]\nid = "%s"\nregions = ["site"]\nhome = "site/hub"\n[[tenant.site]]\nname = "plant"\nbroker = "site/plant"\n' fleet wide
     printf '[[agent]]\nname = "%s"\nregion = "site"\ntenant = "%s"\n' app wide app fleet press-1 fleet press-2 fleet

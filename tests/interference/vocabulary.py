@@ -342,7 +342,7 @@ HEADERS = {
     "Glocal-Merge": ["true"],
     "Glocal-Mqtt-Expiry": NUMBERS,
     "Glocal-Mqtt-Qos": ["0", "2", "3"],
-    "Glocal-Mqtt-Queued": ["a1", "p0"],
+    "Glocal-Mqtt-Queued": ["a1.1", "p0.0"],
     "Glocal-Mqtt-Response": TARGETS,
     "Glocal-Mqtt-Retain": ["1"],
     "Glocal-Mqtt-Writer": ["1 1 1 1"],

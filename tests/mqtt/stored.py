@@ -6,7 +6,9 @@ from brokers import files_of, same
 from mesh import DIRECTORY, require, run, until
 from packets import Message
 
+# Lines in the plan of the tenants `late` and `busy`.
 IN_MEMORY = 'mqtt = { stored = false, session_expiry = "1 day" }'
+BUSY_IN_MEMORY = 'mqtt = { stored = false, session_expiry = "2 days" }'
 
 
 async def payloads(device, count):
@@ -25,16 +27,16 @@ async def kill_and_start(fabric, broker):
     await fabric.settle()
 
 
-async def store_sessions(fabric):
+async def store_sessions(fabric, line=IN_MEMORY):
     plan = DIRECTORY / "fabric.toml"
-    if IN_MEMORY in plan.read_text():
-        plan.write_text(plan.read_text().replace(IN_MEMORY, "mqtt = { stored = true }"))
+    if line in plan.read_text():
+        plan.write_text(plan.read_text().replace(line, "mqtt = { stored = true }"))
         await fabric.add_to_plan("")
 
 
-async def await_stored(broker, count):
+async def await_stored(broker, count, tenant="late"):
     async def has_them():
-        return await broker.count("mqtt_stored_sessions", "late") == count
+        return await broker.count("mqtt_stored_sessions", tenant) == count
 
     await until(f"{broker.name} stores {count} sessions", has_them)
 
@@ -65,6 +67,43 @@ async def switching_on(fabric):
         same(await payloads(await resume(hub, name), 1), [b"after"], f"the messages of the {name} session")
 
 
+async def switching_under_traffic(fabric):
+    """sessions at both stores get each message of QoS 2 once and in order, while one store after the other takes them over"""
+    readers = [await broker.device(4, "steady", "busy/app", clean=False) for broker in fabric.brokers]
+    writers = [await broker.device(5, agent="busy/app") for broker in fabric.brokers]
+    for reader in readers:
+        await reader.subscribe("busy/#", 2)
+    for number, (writer, reader) in enumerate(zip(writers, reversed(readers), strict=True)):
+        await until("the subscription has crossed", lambda writer=writer, reader=reader, number=number: has_crossed(writer, reader, f"busy/probe{number}"))
+    sent = 0
+
+    async def write_until(is_done):
+        nonlocal sent
+        while not is_done():
+            # A retained message is marked at once, before any filter is known.
+            answers = (one.publish(Message(f"busy/{number}", b"%d" % sent, 2, retain=True)) for number, one in enumerate(writers))
+            same(await asyncio.gather(*answers), [0, 0], "the answers")
+            sent += 1
+
+    switch = asyncio.create_task(store_sessions(fabric, BUSY_IN_MEMORY))
+    await write_until(switch.done)
+    await switch
+    stored = asyncio.gather(*(await_stored(broker, 1, "busy") for broker in fabric.brokers))
+    await write_until(stored.done)
+    await stored
+    last = sent + 20
+    await write_until(lambda: sent == last)
+    for reader in readers:
+        for number in range(len(writers)):
+
+            def got(reader=reader, topic=f"busy/{number}"):
+                return [int(message.payload) for message in reader.messages if message.topic == topic and not message.retain]
+
+            await reader.until("the last message has come", lambda got=got: sent - 1 in got())
+            same(got(), list(range(sent)), f"the messages of writer {number}")
+    return f"{sent} messages of each writer"
+
+
 async def other_protocols(fabric):
     """'glocal pub --ack' reaches absent sessions at both stores, although its broker is killed at once"""
     await store_sessions(fabric)
@@ -84,10 +123,10 @@ async def other_protocols(fabric):
     same(await payloads(await resume(fabric.plant, "at-plant"), 1), [b"far"], "the messages at the site")
 
 
-async def has_crossed(writer, witness):
-    await writer.publish(Message("native/witness", b"", 1))
+async def has_crossed(writer, witness, topic="native/witness"):
+    await writer.publish(Message(topic, b"", 1))
     await asyncio.sleep(0.05)
-    return witness.messages
+    return any(message.topic == topic for message in witness.messages)
 
 
 async def rights_in_queues(fabric):
@@ -107,4 +146,4 @@ async def rights_in_queues(fabric):
     same(await payloads(await resume(hub, "guarded", "late/reader"), 1), [b"open"], "the first message")
 
 
-ALL = [switching_on, other_protocols, rights_in_queues]
+ALL = [switching_on, switching_under_traffic, other_protocols, rights_in_queues]

@@ -12,6 +12,7 @@ pub const QUEUED_HEADER: &str = "Glocal-Mqtt-Queued";
 const WILL: u8 = 1 << 2;
 const GREETING: u8 = 1 << 3;
 const RETAINED: u8 = 1 << 4;
+const MARKED: u8 = 1 << 5;
 
 /// Connection that has retained a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,6 +36,8 @@ pub struct Message<'m> {
     pub is_greeting: bool,
     /// Present if the message is retained.
     pub writer: Option<Writer>,
+    /// [`Mark::id`] of its live copy, or 0.
+    pub id: u64,
     /// An encoded [`crate::access::identity::Credential`] of the publisher, or empty for a store.
     pub author: &'m [u8],
     /// Raw name.
@@ -48,20 +51,24 @@ pub struct Message<'m> {
 }
 
 impl<'m> Message<'m> {
-    /// Returns a byte of flags, the writer, four parts after their lengths, and the payload.
+    /// Returns a byte of flags, the writer, the id, four parts after their lengths, and the payload.
     pub fn encode(&self) -> Vec<u8> {
         let parts = [self.author, self.name.as_bytes(), self.reply, self.headers];
         let writer_bytes = if self.writer.is_some() { 20 } else { 0 };
+        let id_bytes = if self.id == 0 { 0 } else { 8 };
         let part_bytes: usize = parts.iter().map(|part| 2 + part.len()).sum();
-        let mut out = Vec::with_capacity(1 + writer_bytes + part_bytes + self.payload.len());
+        let mut out = Vec::with_capacity(1 + writer_bytes + id_bytes + part_bytes + self.payload.len());
 
         let flag = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
-        let kind = flag(self.is_will, WILL) | flag(self.is_greeting, GREETING);
+        let kind = flag(self.is_will, WILL) | flag(self.is_greeting, GREETING) | flag(self.id != 0, MARKED);
         out.put_u8(self.qos | kind | flag(self.writer.is_some(), RETAINED));
         if let Some(writer) = self.writer {
             out.put_u64(writer.client);
             out.put_u32(writer.connection);
             out.put_u64(writer.age_ms);
+        }
+        if self.id != 0 {
+            out.put_u64(self.id);
         }
         for part in parts {
             // The limits of names and headers are below 64 KiB.
@@ -83,6 +90,7 @@ impl<'m> Message<'m> {
             let connection = rest.try_get_u32().ok()?;
             writer = Some(Writer { client, connection, age_ms: rest.try_get_u64().ok()? });
         }
+        let id = if flags & MARKED == 0 { 0 } else { rest.try_get_u64().ok()? };
         let mut part = || {
             let length = rest.try_get_u16().ok()?;
             rest.split_off(..usize::from(length))
@@ -93,28 +101,39 @@ impl<'m> Message<'m> {
         let headers = part()?;
         let is_will = flags & WILL != 0;
         let is_greeting = flags & GREETING != 0;
-        Some(Self { qos, is_will, is_greeting, writer, author, name, reply, headers, payload: rest })
+        Some(Self { qos, is_will, is_greeting, writer, id, author, name, reply, headers, payload: rest })
     }
 }
 
-/// Returns a header block whose last header is the mark. The mark names the publisher's session, so it has no effect if a
-/// subscriber publishes the same headers again. A store itself has the number 0.
-#[must_use]
-pub fn marked(block: &[u8], takers: Takers, session: u64) -> Vec<u8> {
-    let start = block.strip_suffix(b"\r\n").unwrap_or(b"NATS/1.0\r\n");
-    let letter = if takers == Takers::All { 'a' } else { 'p' };
-    [start, format!("{QUEUED_HEADER}: {letter}{session:x}\r\n\r\n").as_bytes()].concat()
+/// Mark on a live copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Mark {
+    /// Sessions that must ignore the copy.
+    pub takers: Takers,
+    /// Session of the publisher, or 0 for a store. So the mark has no effect if a subscriber publishes the same headers again.
+    pub session: u64,
+    /// Number that the queued copy has, too, or 0.
+    pub id: u64,
 }
 
-/// Returns the sessions that must ignore a live copy, and the number in its mark.
+/// Returns a header block whose last header is the mark.
+#[must_use]
+pub fn marked(block: &[u8], Mark { takers, session, id }: Mark) -> Vec<u8> {
+    let start = block.strip_suffix(b"\r\n").unwrap_or(b"NATS/1.0\r\n");
+    let letter = if takers == Takers::All { 'a' } else { 'p' };
+    [start, format!("{QUEUED_HEADER}: {letter}{session:x}.{id:x}\r\n\r\n").as_bytes()].concat()
+}
+
+/// Returns the mark of a live copy.
 #[inline]
 #[must_use]
-pub fn mark_of(block: &[u8]) -> Option<(Takers, u64)> {
+pub fn mark_of(block: &[u8]) -> Option<Mark> {
     let lines = block.strip_suffix(b"\r\n\r\n")?;
     let last = lines.get(memchr::memrchr(b'\n', lines)? + 1..)?;
-    let (letter, number) = last.strip_prefix(QUEUED_HEADER.as_bytes())?.strip_prefix(b": ")?.split_first()?;
-    let session = u64::from_str_radix(std::str::from_utf8(number).ok()?, 16).ok()?;
-    Some((if *letter == b'a' { Takers::All } else { Takers::Persistent }, session))
+    let (letter, numbers) = last.strip_prefix(QUEUED_HEADER.as_bytes())?.strip_prefix(b": ")?.split_first()?;
+    let (session, id) = std::str::from_utf8(numbers).ok()?.split_once('.')?;
+    let takers = if *letter == b'a' { Takers::All } else { Takers::Persistent };
+    Some(Mark { takers, session: u64::from_str_radix(session, 16).ok()?, id: u64::from_str_radix(id, 16).ok()? })
 }
 
 #[cfg(test)]
@@ -125,7 +144,7 @@ mod tests {
     fn a_message_returns_unchanged_and_a_cut_one_is_refused() {
         let writer = Some(Writer { client: 1, connection: 2, age_ms: 3 });
         let plain = Message { qos: 2, author: b"A", name: "a.b", reply: b"r", headers: b"h", ..Message::default() };
-        for message in [plain, Message { writer, is_will: true, is_greeting: true, payload: b"42", ..plain }] {
+        for message in [plain, Message { writer, id: 9, is_will: true, is_greeting: true, payload: b"42", ..plain }] {
             let encoded = message.encode();
             assert_eq!((Message::decode(&encoded), encoded.capacity()), (Some(message), encoded.len()));
             assert!((0..encoded.len() - message.payload.len()).all(|end| Message::decode(&encoded[..end]).is_none()));
@@ -134,11 +153,12 @@ mod tests {
 
     #[test]
     fn only_the_last_header_is_a_mark() {
-        let once = marked(b"", Takers::All, 0xab);
-        assert_eq!(once, b"NATS/1.0\r\nGlocal-Mqtt-Queued: aab\r\n\r\n");
-        assert_eq!(mark_of(&once), Some((Takers::All, 0xab)));
-        assert_eq!(mark_of(&marked(&once, Takers::Persistent, 7)), Some((Takers::Persistent, 7)));
-        assert_eq!(mark_of(b"NATS/1.0\r\nGlocal-Mqtt-Queued: a1\r\nA: b\r\n\r\n"), None);
+        let first = Mark { takers: Takers::All, session: 0xab, id: 0xc };
+        let second = Mark { takers: Takers::Persistent, session: 7, id: 0 };
+        let once = marked(b"", first);
+        assert_eq!(once, b"NATS/1.0\r\nGlocal-Mqtt-Queued: aab.c\r\n\r\n");
+        assert_eq!([mark_of(&once), mark_of(&marked(&once, second))], [Some(first), Some(second)]);
+        assert_eq!(mark_of(b"NATS/1.0\r\nGlocal-Mqtt-Queued: a1.2\r\nA: b\r\n\r\n"), None);
         assert_eq!(mark_of(b""), None);
     }
 }

@@ -59,6 +59,7 @@ pub struct SessionHandle {
     is_parked: AtomicBool,
     /// Number of the least [`Takers`] that include the session.
     taker: AtomicU8,
+    takes_marked: AtomicBool,
     is_http: AtomicBool,
     client_id: OnceLock<Box<str>>,
     hears_of_cuts: AtomicBool,
@@ -88,6 +89,7 @@ impl SessionHandle {
             is_disconnected: AtomicBool::new(false),
             is_parked: AtomicBool::new(false),
             taker: AtomicU8::new(Takers::None as u8),
+            takes_marked: AtomicBool::new(false),
             is_http: AtomicBool::new(false),
             client_id: OnceLock::new(),
             hears_of_cuts: AtomicBool::new(false),
@@ -258,6 +260,16 @@ impl SessionHandle {
     #[inline]
     pub fn is_among(&self, takers: Takers) -> bool {
         (1..=takers as u8).contains(&self.taker.load(Ordering::Acquire))
+    }
+
+    /// Sets whether an MQTT session takes the live copies of messages that other stores have queued.
+    pub fn set_takes_marked(&self, takes: bool) {
+        self.takes_marked.store(takes, Ordering::Release);
+    }
+
+    /// Returns the value of [`Self::set_takes_marked`].
+    pub fn takes_marked(&self) -> bool {
+        self.takes_marked.load(Ordering::Acquire)
     }
 
     /// Returns true after [`Self::disconnect`].

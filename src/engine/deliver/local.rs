@@ -100,7 +100,7 @@ impl LocalDelivery {
         mut goes_on: impl FnMut(&mut Batch) -> bool,
     ) -> bool {
         let mut may_follow = true;
-        let takers = self.takers.max(marked_takers(message));
+        let marked = marked_takers(message);
         for Piece { session, form, subs, is_first, plain } in pieces.skip(self.pieces) {
             // Checked only if another piece follows, so that a complete delivery never counts as paused.
             if !may_follow {
@@ -110,6 +110,7 @@ impl LocalDelivery {
             if is_first {
                 self.is_counted = false;
             }
+            let takers = if marked > self.takers && !session.takes_marked() { marked } else { self.takers };
             let is_queued = plain.is_some_and(|plain| takes_from_store(takers, session, plain));
             let is_delivered = is_queued || batch.deliver(session, form, subs.iter(), message);
             // A session with several pieces counts once.

@@ -206,8 +206,8 @@ pub(crate) fn publish(
     if progress.unqueued.is_some() {
         publish_to_sessions(publisher, message, progress, now, batch)?;
     }
-    let elsewhere = progress.queued.map(|queued| queued.elsewhere).filter(|takers| *takers != Takers::None);
-    let marked = elsewhere.map(|takers| marked(message.headers, takers, publisher.session.id()));
+    let mark = progress.queued.and_then(|queued| queued.mark(publisher.session, message));
+    let marked = mark.map(|mark| marked(message.headers, mark));
     let headers = marked.as_deref().unwrap_or(message.headers);
 
     loop {
@@ -368,7 +368,9 @@ fn publish_to_sessions(
     }
     let commits = &publisher.shared.devices.commits;
     let part = publisher.awaits_sessions().then(|| progress.awaited.add_part(publisher)).flatten();
-    let ticket = part.map(|part| commits.add(part, now));
+    // Only the home's own answer counts for a copy that it has got.
+    let may_end_early = queued.is_far() && !progress.reached.pending;
+    let ticket = part.map(|part| commits.add(part, may_end_early.then(|| message.tenant.key()), now));
     entering
         .queue(message, queued, ticket, now)
         .inspect_err(|_| ticket.into_iter().for_each(|ticket| commits.withdraw(ticket)))?;

@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use glocal_core::access::identity::{Credential, Principal, Role};
 use glocal_core::count::Drop as DropReason;
+use glocal_core::hash::fnv1a;
 use glocal_core::limits::HEADERS_BYTES_MAX;
-use glocal_core::mqtt::message::{self, Writer, mark_of};
+use glocal_core::mqtt::message::{self, Mark, Writer, mark_of};
 use glocal_core::mqtt::stored::{Interest, Publish, Request, StoreState, Takers};
 use glocal_core::queue::session::{SessionHandle, Subscription};
 use glocal_core::table::Match;
@@ -21,7 +22,7 @@ use crate::message::{Full, Message};
 use crate::shared::Shared;
 
 /// Room for the mark in a header block, in bytes.
-const MARK_BYTES: usize = 64;
+const MARK_BYTES: usize = 80;
 
 /// Facts about the publish of an MQTT client that only its session knows.
 #[derive(Clone, Copy, Debug)]
@@ -78,6 +79,14 @@ impl Queued {
     /// Returns true if the store keeps the message for the sessions of other stores.
     pub(crate) fn is_far(self) -> bool {
         self.elsewhere != Takers::None
+    }
+
+    /// Returns the mark for the live copy of a session's message, if it needs one.
+    pub(crate) fn mark(self, publisher: &SessionHandle, message: &Message<'_>) -> Option<Mark> {
+        let session = publisher.id();
+        let numbers = [message.incarnation, session, message.destination.class().index() as u64, message.seq];
+        let id = || fnv1a(numbers.into_iter().flat_map(u64::to_le_bytes));
+        self.is_far().then(|| Mark { takers: self.elsewhere, session, id: id() })
     }
 }
 
@@ -146,7 +155,8 @@ impl Entering<'_> {
     ) -> Result<(), Full> {
         let author =
             if self.principal.role() == Role::Internal { Vec::new() } else { Credential::encode(self.principal) };
-        let mut copy = copy_of(message, &author);
+        let id = queued.mark(self.session, message).map_or(0, |mark| mark.id);
+        let mut copy = message::Message { id, ..copy_of(message, &author) };
         let mut asked = ticket.map(Asked::Ticket);
         if let Some(&MqttFacts { qos, is_will, is_greeting, writer, is_for_all, .. }) = self.mqtt {
             copy = message::Message { qos: qos as u8, is_will, is_greeting, writer, ..copy };
@@ -209,9 +219,9 @@ pub(crate) fn marked_takers(message: &Message<'_>) -> Takers {
     }
     let sender = message.sender;
     match mark_of(message.headers) {
-        Some((takers, 0)) if sender.is_nameless() => takers,
+        Some(Mark { takers, session: 0, .. }) if sender.is_nameless() => takers,
         // The mark of a publisher here is for other brokers.
-        Some((takers, session)) if session == sender.info.session && !sender.is_session(session) => takers,
+        Some(Mark { takers, session, .. }) if session == sender.info.session && !sender.is_session(session) => takers,
         _ => Takers::None,
     }
 }

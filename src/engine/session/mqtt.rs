@@ -17,7 +17,7 @@
 //! | `message`, `publish`, `answers`, `verdict` | a publish, and its acknowledgement |
 //! | `repeats`, `share` | publishes that a client sends again; shared subscriptions |
 //! | `output`, `outbox`, `reading` | deliveries, with retained messages |
-//! | `store`, `attachment`, `register` | the session at a broker with a session store |
+//! | `store`, `attachment`, `register`, `overlap` | the session at a broker with a session store |
 //! | `notes`, `away` | events from other tasks; the time without a connection |
 
 use core::net::SocketAddr;
@@ -51,6 +51,7 @@ mod narrow;
 mod notes;
 mod outbox;
 mod output;
+mod overlap;
 mod peer;
 mod publish;
 mod reading;
@@ -194,7 +195,7 @@ impl MqttSession {
     fn write_last(&self, code: Code, text: &str, out: &mut BytesMut) {
         let reason = self.peer.reason(text, 0);
         if self.is_connected() {
-            encode::disconnect(out, self.peer.version, code, reason.bytes());
+            encode::disconnect(out, self.peer.version, end::for_disconnect(code), reason.bytes());
         } else {
             encode::connack(out, self.peer.version, false, end::for_connack(code), reason.bytes());
         }

@@ -1,17 +1,22 @@
 //! Publishes of the native protocol whose acknowledgement waits for the commit of a session store.
 //!
 //! Each has a *ticket*, which the store's answer names. An MQTT session keeps such a list itself.
+//!
+//! A message that the store keeps for other stores is safe in a cut. So its acknowledgement waits only briefly for its live copies.
 
 use std::collections::BTreeMap;
 
 use glocal_core::deny::{Access, Deny};
-use glocal_core::limits::MQTT_COMMIT_MS_MAX;
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::{MQTT_COMMIT_MS_MAX, MQTT_QUEUED_ACK_MS_MAX};
 use glocal_core::mqtt::stored::QUEUED;
 use glocal_core::time::Time;
 use glocal_wire::control::{Ack, Denied};
 use parking_lot::Mutex;
 
+use super::Shared;
 use super::flows::Waiting;
+use crate::deliver::unreached::Missed;
 use crate::message::encoder;
 
 /// Table of these publishes. The queues of the home bound its size.
@@ -21,27 +26,35 @@ pub(crate) struct Commits(Mutex<Table>);
 #[derive(Debug, Default)]
 struct Table {
     last_ticket: u64,
-    /// Publishes by their tickets, each with the time after which its answer counts as lost.
-    waiting: BTreeMap<u64, (Time, Waiting)>,
+    /// Publishes without the store's answer, by their tickets.
+    waiting: BTreeMap<u64, Publish>,
+    /// Those that only wait for other brokers, and only briefly.
+    committed: BTreeMap<u64, Publish>,
+}
+
+#[derive(Debug)]
+struct Publish {
+    waiting: Waiting,
+    since: Time,
+    /// Its tenant, if the wait for other brokers may end early.
+    brief_for: Option<TenantKey>,
 }
 
 impl Commits {
     /// Adds a publish, and returns its ticket. Forgets those whose store has ended without an answer.
-    pub(crate) fn add(&self, waiting: Waiting, now: Time) -> u64 {
+    pub(crate) fn add(&self, waiting: Waiting, brief_for: Option<TenantKey>, now: Time) -> u64 {
         let mut table = self.0.lock();
-        while let Some(oldest) = table.waiting.first_entry().filter(|oldest| oldest.get().0 <= now) {
-            oldest.remove();
-        }
+        while pop_older(&mut table.waiting, MQTT_COMMIT_MS_MAX, now).is_some() {}
         table.last_ticket += 1;
         let ticket = table.last_ticket;
-        table.waiting.insert(ticket, (now.plus_millis(MQTT_COMMIT_MS_MAX), waiting));
+        table.waiting.insert(ticket, Publish { waiting, since: now, brief_for });
         ticket
     }
 
     /// Takes back a publish that the store has not been given.
     pub(crate) fn withdraw(&self, ticket: u64) {
         let removed = self.0.lock().waiting.remove(&ticket);
-        if let Some((_, waiting)) = removed {
+        if let Some(Publish { waiting, .. }) = removed {
             // The publish itself is still an open part, so no acknowledgement is due.
             let _ = waiting.finish(0);
         }
@@ -50,9 +63,10 @@ impl Commits {
     /// Passes the store's answer to the publisher. A client chooses its reply subjects, so only its own tickets count.
     pub(crate) fn answer(&self, session: u64, ticket: u64, payload: &[u8]) {
         let mut table = self.0.lock();
-        let is_own = table.waiting.get(&ticket).is_some_and(|(_, waiting)| waiting.session.id() == session);
-        let Some((_, waiting)) = is_own.then(|| table.waiting.remove(&ticket)).flatten() else { return };
+        let is_own = table.waiting.get(&ticket).is_some_and(|publish| publish.waiting.session.id() == session);
+        let Some(publish) = is_own.then(|| table.waiting.remove(&ticket)).flatten() else { return };
         drop(table);
+        let waiting = &publish.waiting;
 
         // A store whose sessions were just switched off answers with nothing.
         if payload != QUEUED && !payload.is_empty() {
@@ -60,8 +74,40 @@ impl Commits {
         }
         if let Some(targets) = waiting.finish(0) {
             encoder::answer(&waiting.session, &Ack { seq: waiting.number, targets }.into());
+        } else if publish.brief_for.is_some() && payload == QUEUED {
+            self.0.lock().committed.insert(ticket, publish);
         }
     }
+
+    /// Acknowledges the committed publishes that have waited too long for other brokers, each with a warning.
+    pub(crate) fn end_late(&self, shared: &Shared, now: Time) {
+        loop {
+            let late = pop_older(&mut self.0.lock().committed, MQTT_QUEUED_ACK_MS_MAX, now);
+            let Some(Publish { waiting, brief_for: Some(tenant), .. }) = late else { return };
+            let Some((joint, targets)) = waiting.joint.as_ref().and_then(|joint| Some((joint, joint.end_early()?)))
+            else {
+                continue;
+            };
+            let windows = shared.reliable.windows(tenant, now);
+            let slowest = windows.iter().max_by_key(|(_, window)| window.oldest_micros);
+            if let Some((_, window)) = slowest.filter(|_| waiting.session.hears_of_cuts())
+                && let Some(tenant) = shared.tenants().by_key(tenant)
+            {
+                let missed = Missed::given_up(window.target, false).queued(joint.queued());
+                encoder::answer(
+                    &waiting.session,
+                    &missed.notice(shared, tenant.table().routes(), waiting.number).into(),
+                );
+            }
+            encoder::answer(&waiting.session, &Ack { seq: waiting.number, targets }.into());
+        }
+    }
+}
+
+/// Removes the first publish, if it has waited for this long.
+fn pop_older(publishes: &mut BTreeMap<u64, Publish>, millis: u64, now: Time) -> Option<Publish> {
+    let first = publishes.first_entry().filter(|first| first.get().since.plus_millis(millis) <= now)?;
+    Some(first.remove())
 }
 
 fn refusal(number: u64) -> Denied {

@@ -349,9 +349,10 @@ impl Queues {
         caller: &Caller,
         request: stored::Request,
         asked: Option<Asked>,
+        follows_publishes: bool,
         now: Time,
     ) {
-        let class = if request.follows_publishes() { Class::Bulk } else { Class::Ctrl };
+        let class = if follows_publishes || request.follows_publishes() { Class::Bulk } else { Class::Ctrl };
         let bytes = request.bytes();
         let make = || for_sessions(caller.clone(), shared.incarnation(), request, asked);
         let _ = self.add(&caller.tenant, class, bytes, Room::Unlimited, now, make);

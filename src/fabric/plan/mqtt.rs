@@ -17,7 +17,9 @@ impl MqttSettings {
     }
 }
 
-pub(super) fn read_mqtt(parent: &Reader<'_>, default: MqttSettings) -> MqttSettings {
+/// Reads the table of a tenant, or without `inherited` that of the plan.
+pub(super) fn read_mqtt(parent: &Reader<'_>, inherited: Option<MqttSettings>) -> MqttSettings {
+    let default = inherited.unwrap_or_default();
     let Some(table) = parent.table("mqtt") else { return default };
     let percent = |key, default: u8| table.number(key, 1..=100).unwrap_or(default);
     let old = default.limits;
@@ -29,6 +31,12 @@ pub(super) fn read_mqtt(parent: &Reader<'_>, default: MqttSettings) -> MqttSetti
         retained_percent: percent("retained_percent", old.retained_percent),
         retained_agent_percent: percent("retained_agent_percent", old.retained_agent_percent),
     };
+    if inherited.is_none() && table.value("stored").is_none() {
+        // Otherwise a limit that replaces the line would switch all sessions off.
+        table
+            .at_key("stored")
+            .report("missing: write 'stored = true' beside the limits, or 'stored = false' to keep sessions in memory");
+    }
     let is_stored = table.flag("stored").unwrap_or(default.is_stored);
     table.finish();
     MqttSettings { is_stored, limits }

@@ -238,7 +238,7 @@ fn read_tenants<'a>(
     operator: Option<&TenantId>,
 ) -> Vec<(TenantPlan, StoreKeys<'a>)> {
     let mut seen = BTreeSet::new();
-    let mqtt = read_mqtt(root, Default::default());
+    let mqtt = read_mqtt(root, None);
     each(root, "tenant", TENANTS_MAX, |table| {
         let id = table.required("id").and_then(|id| id.declaration(namespace_name));
         let is_shared = id.as_ref().is_some_and(|id| id.value.is_shared());
@@ -280,7 +280,7 @@ fn read_tenants<'a>(
             administrators: distinct(&administrators, "administrator"),
             weight: table.number("weight", 1..=TENANT_WEIGHT_MAX).unwrap_or(1),
             regions: distinct(&named, "region"),
-            mqtt: read_mqtt(table, mqtt).terms(),
+            mqtt: read_mqtt(table, Some(mqtt)).terms(),
             ca: read_ca(table),
             sealed_at: read_sealed_at(table, nodes),
             owner_only_replies: table.flag("owner_only_replies").unwrap_or(false),

@@ -31,6 +31,7 @@ use crate::shared::flows::{Flow, OwedAck, Requester, StoredMessage, TICK};
 /// too long. Returns true if a tenant has work left, so that the next call should follow without a pause.
 pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) -> bool {
     batch.work.begin();
+    shared.devices.commits.end_late(shared, now);
     let mut is_behind = false;
     // Copied, because `rest` below takes the same lock for writing.
     let active = shared.reliable.active.read().clone();
@@ -251,7 +252,7 @@ impl Retransmitter<'_> {
         let outgoing = flow.outgoing.lock();
         let Some(waiting) = outgoing.waiter(receipt).filter(|waiting| waiting.session.hears_of_cuts()) else { return };
         let is_granted = waiting.reported_targets.is_some();
-        if is_granted && !missed.is_stream {
+        if (is_granted && !missed.is_stream) || waiting.joint.as_ref().is_some_and(|joint| joint.is_over()) {
             return;
         }
         let queued = waiting.joint.as_ref().map(|joint| joint.queued()).unwrap_or_default();

@@ -19,6 +19,8 @@ pub(super) struct Attached {
     pub(super) attachment: Attachment,
     /// Time for which the session stays afterwards.
     pub(super) expiry_seconds: u32,
+    /// True if the session has had live copies. Its requests must not overtake these messages, or it would get them again.
+    pub(super) is_takeover: bool,
     /// True once the store has answered.
     pub(super) is_open: bool,
     /// Number of changes of subscriptions that it has not answered.
@@ -52,6 +54,8 @@ pub(super) struct Stored {
     pub(super) retries_at: Option<Time>,
     /// True if the session is on disk.
     pub(super) is_persistent: bool,
+    /// True if the plan stored no sessions when the connection began. A stored session of the client is then from before that.
+    pub(super) began_without_key: bool,
     /// True if the store has the will of the connection.
     pub(super) has_will: bool,
     /// Subscriptions of a resumed session that are not in the routing table yet.
@@ -75,6 +79,7 @@ impl Attached {
             caller,
             attachment,
             expiry_seconds,
+            is_takeover: false,
             is_open: false,
             changes: 0,
             releases: 0,
@@ -88,7 +93,7 @@ impl Attached {
         if asked.is_some() || self.gives_up_at().is_none() {
             self.note_answer(now);
         }
-        self.shared.reliable.home.tell_sessions(&self.shared, &self.caller, request, asked, now);
+        self.shared.reliable.home.tell_sessions(&self.shared, &self.caller, request, asked, self.is_takeover, now);
     }
 
     /// Gives the store time for its next answer.
@@ -104,7 +109,14 @@ impl Attached {
 impl Drop for Attached {
     fn drop(&mut self) {
         let close = Request::Close(self.attachment, self.expiry_seconds);
-        self.shared.reliable.home.tell_sessions(&self.shared, &self.caller, close, None, self.gives_up_at);
+        self.shared.reliable.home.tell_sessions(
+            &self.shared,
+            &self.caller,
+            close,
+            None,
+            self.is_takeover,
+            self.gives_up_at,
+        );
     }
 }
 

@@ -87,6 +87,11 @@ pub(super) const fn for_connack(code: Code) -> Code {
     }
 }
 
+/// Returns a code that `DISCONNECT` may have.
+pub(super) const fn for_disconnect(code: Code) -> Code {
+    if matches!(code, Code::ServerUnavailable) { Code::ServerBusy } else { code }
+}
+
 /// Returns a code that `PUBACK` and `PUBREC` may have.
 pub(super) const fn for_publish(code: Code) -> Code {
     match code {

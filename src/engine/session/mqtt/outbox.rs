@@ -35,6 +35,8 @@ pub(super) struct Arrival {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Entry {
     pub(super) seq: u64,
+    /// Id in the mark of its live copy, or 0.
+    pub(super) id: u64,
     /// True if an earlier connection may have got it.
     pub(super) is_repeat: bool,
     /// True if its packet id comes from its sequence, and the store keeps it until the client has answered.

@@ -74,7 +74,14 @@ impl State {
             Phase::Connected => [self.looks_at, self.reading.wakes_at()],
             Phase::Away { since, retries_at } => [retries_at.or_else(|| Some(self.next_deadline(since))), None],
         };
-        own.into_iter().chain([self.answers.wakes_at(), self.store.wakes_at()]).flatten().min()
+        own.into_iter()
+            .chain([
+                self.answers.wakes_at(),
+                self.store.wakes_at(),
+                self.overlap.as_ref().and_then(|overlap| overlap.wakes_at()),
+            ])
+            .flatten()
+            .min()
     }
 
     /// Does one turn of work for a session with a connection.
@@ -189,6 +196,9 @@ impl State {
 
     #[inline]
     fn send_live(&mut self, record: &Record<'_>, arrival: Arrival, turn: &mut Turn<'_>) {
+        if self.overlap.as_mut().is_some_and(|overlap| overlap.is_second_copy(record, arrival)) {
+            return arrival.entry.into_iter().for_each(|entry| self.outbox.give_up(entry, record.qos));
+        }
         self.reading.note_live(record, arrival.at);
         self.send(record, arrival, turn);
     }

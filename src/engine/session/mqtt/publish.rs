@@ -249,6 +249,7 @@ impl State {
             is_will: true,
             is_greeting: false,
             writer: retain.then(|| self.writer(self.store.connected_at)),
+            id: 0,
             author: &Credential::encode(&self.identity.principal),
             name: std::str::from_utf8(name).unwrap_or_default(),
             reply: &extras.reply,

@@ -17,6 +17,7 @@ use super::attachment::Stored;
 use super::end::MqttEnd;
 use super::message::Will;
 use super::outbox::Outbox;
+use super::overlap::Overlap;
 use super::peer::Peer;
 use super::reading::{Job, Reading};
 use crate::message::record::Tag;
@@ -44,6 +45,7 @@ pub(super) struct State {
     pub(super) successor: Option<BrokerIndex>,
     pub(super) will: Option<Box<Will>>,
     pub(super) store: Stored,
+    pub(super) overlap: Option<Box<Overlap>>,
 
     /// Name of the current publish.
     pub(super) name: Vec<u8>,
@@ -183,6 +185,7 @@ impl State {
             successor: None,
             will: None,
             store: Stored::default(),
+            overlap: None,
             name: Vec::new(),
             aliases: BTreeMap::new(),
             is_retained: false,
@@ -213,7 +216,9 @@ impl State {
 
     /// Charges the memory that the session holds beside its lanes.
     pub(super) fn charge_memory(&mut self) {
-        self.charge.set_held(self.outbox.held_bytes() + self.reading.held_bytes() + self.answers.held_bytes());
+        let ids_bytes = self.overlap.as_ref().map_or(0, |overlap| overlap.held_bytes());
+        self.charge
+            .set_held(self.outbox.held_bytes() + self.reading.held_bytes() + self.answers.held_bytes() + ids_bytes);
     }
 
     /// Counts messages that the client will not get.

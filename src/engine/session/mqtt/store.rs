@@ -42,6 +42,7 @@ impl State {
             connection: u32::try_from(random >> 32).unwrap_or(0),
             connected_at: now,
             is_ordered: has_will,
+            began_without_key: self.client.tenant().section().mqtt().is_none(),
             ..Stored::default()
         };
         if !self.store.is_persistent {
@@ -97,6 +98,10 @@ impl State {
 
         let mut attached =
             Attached::new(Arc::clone(&self.identity.shared), self.client.caller(), attachment, expiry_seconds);
+        attached.is_takeover = !self.store.is_persistent && self.deferred.is_none() && !self.subscriptions.is_empty();
+        if attached.is_takeover {
+            self.begin_overlap(now);
+        }
         attached.ask(Request::Open(attachment, open), now);
         self.store.attached = Some(Box::new(attached));
         if self.peer.is_persistent() {
@@ -104,13 +109,20 @@ impl State {
         }
         // An open session keeps its group until the store has answered.
         let is_persistent = self.peer.is_persistent() || self.store.is_persistent;
-        self.handle().set_taker(if is_persistent { Takers::Persistent } else { Takers::All });
         self.register_subscriptions(has_missed_values, now);
+        self.handle().set_taker(if is_persistent { Takers::Persistent } else { Takers::All });
+    }
+
+    /// Gives the store a session from memory. If its client was told that it had none, the old queue must not follow newer messages.
+    fn hand_over(&mut self, now: Time) {
+        let ends_old = std::mem::take(&mut self.store.began_without_key);
+        self.attach(ends_old || !self.peer.is_persistent(), now);
     }
 
     /// Follows the store's state and the time.
     pub(super) fn tend_store(&mut self, now: Time, effects: &mut Effects) {
         self.store.detour.expire(now);
+        self.tend_overlap(now);
         let state = self.client.tenant().session_store();
         if let Phase::Away { since, .. } = self.phase {
             return self.hand_over_parked(state, since, now, effects);
@@ -138,7 +150,7 @@ impl State {
         let needs_store = self.peer.is_persistent() || !self.subscriptions.is_empty();
         let is_free = matches!(self.phase, Phase::Connected) && self.deferred.is_none() && self.end.is_none();
         if state == StoreState::Open && needs_store && is_free {
-            self.attach(!self.peer.is_persistent(), now);
+            self.hand_over(now);
         } else if let Some(time) = &mut self.store.retries_at {
             *time = now.plus_millis(MQTT_STORE_RETRY_MS);
         }
@@ -159,7 +171,7 @@ impl State {
             // The store wakes the session when it opens.
             self.store.retries_at = None;
         } else if self.store.retries_at.is_none_or(|time| time <= now) {
-            self.attach(false, now);
+            self.hand_over(now);
         }
     }
 
@@ -250,10 +262,10 @@ impl State {
     fn on_delivery(&mut self, delivery: &Delivery, now: Time, effects: &mut Effects) {
         let Delivery { seq, is_repeat, age_seconds, .. } = *delivery;
         let qos = Qos::from_bits(delivery.qos).unwrap_or(Qos::One);
-        let entry = Entry { seq, is_repeat, has_packet_id: self.store.is_persistent && qos != Qos::Zero };
-        let Some(message) =
-            Message::decode(&delivery.message).filter(|message| !names::is_reserved(message.name.as_bytes()))
-        else {
+        let message = Message::decode(&delivery.message);
+        let id = message.map_or(0, |message| message.id);
+        let entry = Entry { seq, id, is_repeat, has_packet_id: self.store.is_persistent && qos != Qos::Zero };
+        let Some(message) = message.filter(|message| !names::is_reserved(message.name.as_bytes())) else {
             return self.outbox.give_up(entry, qos);
         };
         effects.batch.work.add(WORK_SESSION_COPY);
@@ -324,7 +336,7 @@ impl State {
             self.handle().set_taker(Takers::None);
         } else if self.leaving.is_none() {
             // Only shared subscriptions need the session in memory for long.
-            let is_in_use = !self.answers.is_empty() || self.outbox.len() > 0;
+            let is_in_use = !self.answers.is_empty() || self.outbox.len() > 0 || self.overlap.is_some();
             let repeat_seconds = if is_in_use { u32::try_from(MQTT_REPEAT_MS_MAX / 1000).unwrap_or(0) } else { 0 };
             seconds = repeat_seconds.max(self.will.as_ref().map_or(0, |will| will.delay_seconds));
         }
@@ -340,7 +352,7 @@ impl State {
 
     fn tell_store(&self, request: Request, now: Time) {
         let shared = &self.identity.shared;
-        shared.reliable.home.tell_sessions(shared, &self.client.caller(), request, None, now);
+        shared.reliable.home.tell_sessions(shared, &self.client.caller(), request, None, false, now);
     }
 
     /// Returns the session's agent and client id.

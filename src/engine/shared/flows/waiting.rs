@@ -36,13 +36,15 @@ pub(crate) struct Joint(Mutex<Parts>);
 struct Parts {
     open: u32,
     targets: u32,
+    /// True once the acknowledgement is sent, although parts may be open.
+    is_over: bool,
     /// Receivers of the copy that a session store has.
     queued: Queued,
 }
 
 impl Joint {
     pub(crate) const fn new(queued: Queued) -> Self {
-        Self(Mutex::new(Parts { open: 1, targets: 0, queued }))
+        Self(Mutex::new(Parts { open: 1, targets: 0, is_over: false, queued }))
     }
 
     pub(crate) fn queued(&self) -> Queued {
@@ -61,6 +63,22 @@ impl Joint {
         let mut parts = self.0.lock();
         parts.open = parts.open.saturating_sub(1);
         parts.targets = parts.targets.saturating_add(targets);
-        (parts.open == 0).then_some(parts.targets.max(parts.queued.is_wanted().into()))
+        if parts.open == 0 { parts.end() } else { None }
+    }
+
+    /// Ends the wait for the open parts. Returns the sum of the others, unless the acknowledgement is sent already.
+    pub(crate) fn end_early(&self) -> Option<u32> {
+        self.0.lock().end()
+    }
+
+    pub(crate) fn is_over(&self) -> bool {
+        self.0.lock().is_over
+    }
+}
+
+impl Parts {
+    fn end(&mut self) -> Option<u32> {
+        let was_over = std::mem::replace(&mut self.is_over, true);
+        (!was_over).then_some(self.targets.max(self.queued.is_wanted().into()))
     }
 }

@@ -17,6 +17,16 @@ use crate::key::Key;
 use crate::rows::Stored;
 use crate::store::Row;
 
+/// Rows of a session store that the keeper has read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::keeper) enum SessionRows {
+    #[default]
+    None,
+    Current,
+    /// The sessions have been switched off since they were written.
+    Paused,
+}
+
 impl Keeper {
     /// Sets the terms of stored sessions. Returns true if the keeper must read its rows again.
     pub(crate) fn set_mqtt(&mut self, terms: Option<MqttTerms>) -> bool {
@@ -78,6 +88,8 @@ impl Keeper {
 
     /// Loads a row of the session store. A damaged one is reported, and does not keep the streams from opening.
     pub(in crate::keeper) fn load_session_row(&mut self, row: &Row) {
+        let kind = if Sessions::is_pause_row(row.key) { SessionRows::Paused } else { SessionRows::Current };
+        self.session_rows = self.session_rows.max(kind);
         if self.sessions.as_mut().is_some_and(|sessions| sessions.load(row).is_none()) {
             self.output.damaged.push(row.key);
         }
@@ -86,6 +98,14 @@ impl Keeper {
     /// Starts the session store after its last row.
     pub(in crate::keeper) fn open_sessions(&mut self) {
         self.with_sessions(Sessions::start);
+        match (self.session_rows, self.sessions.is_some()) {
+            (SessionRows::Current, false) => self.store_pause(true),
+            (SessionRows::Paused, true) => {
+                self.store_pause(false);
+                self.with_sessions(Sessions::compare_values);
+            }
+            _ => {}
+        }
     }
 
     /// Returns the value of a row that the session store encodes only for the commit.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use glocal_core::access::identity::{Credential, LeafName};
 use glocal_core::count::Drop as DropReason;
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::mqtt::message::{Message, Writer, marked};
+use glocal_core::mqtt::message::{Mark, Message, Writer, marked};
 use glocal_core::mqtt::stored::{Publish, QUEUED, StoreState, Takers};
 use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM, Retained};
 use glocal_core::time::UnixTime;
@@ -127,7 +127,10 @@ impl Sessions {
 
             // Streams, other protocols and other brokers get a live copy.
             let live = Answer::new(Target::Republished(will.name.into()), Bytes::copy_from_slice(will.payload));
-            keeper.output.answers.push(Answer { headers: marked(will.headers, Takers::All, 0).into(), ..live });
+            keeper.output.answers.push(Answer {
+                headers: marked(will.headers, Mark { takers: Takers::All, session: 0, id: 0 }).into(),
+                ..live
+            });
         } else {
             keeper.count_dropped(DropReason::Revoked, 1);
         }

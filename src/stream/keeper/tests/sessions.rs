@@ -78,6 +78,26 @@ fn unanswered_deliveries_take_no_room_from_new_messages() {
 }
 
 #[test]
+fn sites_get_the_retained_values_that_have_changed_while_the_sessions_were_off() {
+    let mut devices = devices();
+    devices.add_subscriber("viewer", PLANT, "state.>", 1);
+    let writer = devices.add("writer", HOME);
+    devices.retain(writer, "state.speed", "old");
+    devices.retain(writer, "state.alarm", "old");
+    devices.pass(500);
+    let switch = |devices: &mut Devices, terms| {
+        devices.stores.homes.iter_mut().for_each(|home| home.mqtt = terms);
+        (0..3).for_each(|store| devices.kill(store));
+        devices.pass(3000);
+    };
+    switch(&mut devices, None);
+    devices.stores.ask(HOME, "STREAM.PURGE.MQTT_retained", &json!({ "filter": "$MQTT.retained.state.alarm" }));
+    assert_eq!(devices.table(PLANT).len(), 2);
+    switch(&mut devices, Some(MqttTerms::default()));
+    assert_eq!((devices.table(PLANT), devices.table(HOME).len()), (devices.table(HOME), 1));
+}
+
+#[test]
 fn one_long_queue_does_not_take_the_room_of_a_short_one() {
     let mut devices = devices();
     devices.stores.homes[HOME].keeper.quota.bytes = 40_000;

@@ -159,7 +159,7 @@ const INERT: &[&str] = &[
     "Glocal-Mqtt-Expiry: 1",
     "Glocal-Mqtt-Payload-Format: 1",
     "Glocal-Mqtt-Qos: 2",
-    "Glocal-Mqtt-Queued: a1",
+    "Glocal-Mqtt-Queued: a1.1",
     "Glocal-Mqtt-Response: $JS.API.STREAM.DELETE.#",
     "Glocal-Mqtt-Retain: 1",
     "Glocal-Mqtt-Writer: 1 1 1 1",

@@ -1,6 +1,6 @@
 //! Publishers at a site with a session store.
 
-use glocal_core::limits::{INTEREST_RENEW_MS, INTEREST_RETRY_MS_MAX, MQTT_PATIENCE_MS_MAX};
+use glocal_core::limits::{INTEREST_RENEW_MS, INTEREST_RETRY_MS_MAX, MQTT_PATIENCE_MS_MAX, MQTT_QUEUED_ACK_MS_MAX};
 use glocal_core::mqtt::stored::{self, Interest, QUEUED, StoreState};
 use glocal_core::name::RawFilter;
 
@@ -41,6 +41,25 @@ fn a_native_publish_is_acknowledged_after_the_commit_of_its_entries_also_in_a_cu
         let is_refusal = |got: &Got| matches!(got, Got::Control(Control::Denied(denied)) if denied.id == number);
         assert_eq!((got.iter().any(is_refusal), acks(&got)), (wanted.is_empty(), wanted));
     }
+}
+
+#[test]
+fn a_native_publish_that_is_queued_for_a_silent_broker_is_acknowledged_with_a_warning() {
+    let (mut line, _home, mut site) = with_sessions(Interest::PERSISTENT_AT_PEER);
+    let mut far = line.client(B, "far");
+    line.say(B, &mut far, subscribe(1, "s.>"));
+    let mut client = line.client(A, "alice");
+    client.send(&mut line.nodes[A], &publish(Some(Class::Live), None, "s.a", "", b"first"));
+    line.carry();
+    client.send(&mut line.nodes[A], &publish(Some(Class::Ctrl), Some(1), "s.a", "", b"order"));
+    let [request] = queued(&line).try_into().unwrap();
+    line.answer(A, &mut site, request, QUEUED);
+    assert_eq!(acks(&client.read()), []);
+    let shared = &line.nodes[A].shared;
+    shared.devices.commits.end_late(shared, line.now.plus_millis(MQTT_QUEUED_ACK_MS_MAX));
+    assert_eq!(acks(&client.read()), [(1, 1)]);
+    line.carry();
+    assert_eq!(acks(&client.read()), [], "the late answer of the broker is no second acknowledgement");
 }
 
 #[test]

@@ -1,0 +1,78 @@
+//! The first time of a session that a store has taken over from memory.
+//!
+//! Other stores learn its filters a moment later. Until then they mark the live copies that they queue for other sessions, but queue
+//! nothing for this one. So for [`MQTT_OVERLAP_MS`], the session takes marked copies, too. A message then comes on one way or on
+//! both, and its id tells the second copy.
+
+use std::collections::BTreeSet;
+
+use glocal_core::hash::fnv1a;
+use glocal_core::limits::{MQTT_OVERLAP_IDS_MAX, MQTT_OVERLAP_MS, MQTT_REPEAT_MS_MAX};
+use glocal_core::mqtt::message::mark_of;
+use glocal_core::time::Time;
+
+use super::outbox::Arrival;
+use super::state::{Phase, State};
+use crate::message::record::Record;
+
+/// Estimated memory of one id, in bytes.
+const ID_BYTES: usize = 24;
+
+#[derive(Debug)]
+pub(super) struct Overlap {
+    /// Time until which the session takes marked copies.
+    until: Time,
+    takes_marked: bool,
+    /// Messages that the client has got on one way, each with true if that was the store.
+    seen: BTreeSet<(u64, bool)>,
+}
+
+impl Overlap {
+    pub(super) fn wakes_at(&self) -> Option<Time> {
+        self.takes_marked.then_some(self.until)
+    }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        self.seen.len() * ID_BYTES
+    }
+
+    /// Notes a message that is due for the client. Returns true if the client has got it on the other way.
+    pub(super) fn is_second_copy(&mut self, record: &Record<'_>, arrival: Arrival) -> bool {
+        let id = arrival.entry.map_or_else(|| mark_of(record.headers).map_or(0, |mark| mark.id), |entry| entry.id);
+        if id == 0 || record.share.is_some() {
+            return false;
+        }
+        // A publisher can forge a mark. With the name in the key, that concerns only the topics that it may write.
+        let key = id ^ fnv1a(record.name.iter().copied());
+        let is_stored = arrival.entry.is_some();
+        if self.seen.remove(&(key, !is_stored)) {
+            return true;
+        }
+        // An entry that comes after the end has no live copy, unless that has come before.
+        if (!is_stored || self.takes_marked) && self.seen.len() < 2 * MQTT_OVERLAP_IDS_MAX {
+            self.seen.insert((key, is_stored));
+        }
+        false
+    }
+}
+
+impl State {
+    pub(super) fn begin_overlap(&mut self, now: Time) {
+        let seen = self.overlap.take().map(|overlap| overlap.seen).unwrap_or_default();
+        self.overlap = Some(Box::new(Overlap { until: now.plus_millis(MQTT_OVERLAP_MS), takes_marked: true, seen }));
+        self.handle().set_takes_marked(true);
+    }
+
+    /// Ends the time of marked copies. The ids stay until the entries of these messages have had time to come.
+    pub(super) fn tend_overlap(&mut self, now: Time) {
+        let Some(overlap) = &mut self.overlap else { return };
+        if overlap.takes_marked && (now >= overlap.until || overlap.seen.len() >= MQTT_OVERLAP_IDS_MAX) {
+            overlap.takes_marked = false;
+            return self.handle().set_takes_marked(false);
+        }
+        let forgets_at = self.store.connected_at.max(overlap.until).plus_millis(MQTT_REPEAT_MS_MAX);
+        if matches!(self.phase, Phase::Connected) && now >= forgets_at {
+            self.overlap = None;
+        }
+    }
+}
