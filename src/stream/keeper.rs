@@ -147,8 +147,8 @@ pub use operation::{Answer, Author, Operation, Rights, Target};
 use owner::{ConsumerId, Owner, SourceId, StreamId};
 use progress::{MissingRows, Progress, StepError, done};
 use republish::Outbox;
+use sessions::Sessions;
 pub use sessions::{Receiver, SessionReport, SessionsReport};
-use sessions::{SessionRows, Sessions};
 use source::Sources;
 pub use source::{CopyReport, CopyState, CopySums};
 pub use survey::{Backlog, Queue, QueueState, Storage, StreamReport};
@@ -241,7 +241,6 @@ pub(crate) struct Keeper {
     sources: Sources,
     /// `None` if the tenant's MQTT sessions are in memory, and while the session store works.
     sessions: Option<Box<Sessions>>,
-    session_rows: SessionRows,
     cache: Cache,
     ids: Ids,
     agenda: Agenda,
@@ -290,7 +289,6 @@ impl Keeper {
             catalog: Catalog::new(secret),
             sources: Sources::default(),
             sessions: None,
-            session_rows: SessionRows::None,
             cache: Cache::default(),
             ids: Ids::default(),
             agenda: Agenda::default(),

@@ -103,6 +103,9 @@ pub(crate) struct StreamRow {
     /// Latest end of a message that this mirror has expired without contact to its origin, or 0.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) expired_ns: u64,
+    /// For the retained messages of MQTT: true if a session store has run since their last change without one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_followed: bool,
     /// True if a copy has asked for this stream of a site. Until then, the stream deletes nothing for lack of interest.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) was_copied: bool,
@@ -141,6 +144,7 @@ impl StreamRow {
             origin_lives: BTreeMap::new(),
             maybe_missed: BTreeMap::new(),
             expired_ns: 0,
+            is_followed: false,
             was_copied: false,
             migration: None,
             mapped_by: None,

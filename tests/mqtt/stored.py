@@ -69,7 +69,7 @@ async def switching_on(fabric):
 
 async def switching_under_traffic(fabric):
     """sessions at both stores get each message of QoS 2 once and in order, while one store after the other takes them over"""
-    readers = [await broker.device(4, "steady", "busy/app", clean=False) for broker in fabric.brokers]
+    readers = [await broker.device(4, broker.domain, "busy/app", clean=False) for broker in fabric.brokers]
     writers = [await broker.device(5, agent="busy/app") for broker in fabric.brokers]
     for reader in readers:
         await reader.subscribe("busy/#", 2)

@@ -53,7 +53,6 @@ use chores::Chores;
 use clients::Client;
 use fan_out::FanOut;
 use filters::Filters;
-pub(super) use host::SessionRows;
 use peers::Peer;
 pub(super) use peers::is_peer_request;
 use queues::Queues;

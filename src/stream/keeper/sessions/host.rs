@@ -13,19 +13,9 @@ use glocal_core::time::Time;
 use super::Sessions;
 use super::peers::PEER_KEY;
 use crate::keeper::{Answer, Keeper, Operation, Owner, Progress, StepError, Target};
-use crate::key::Key;
+use crate::key::{Key, Kind};
 use crate::rows::Stored;
 use crate::store::Row;
-
-/// Rows of a session store that the keeper has read.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::keeper) enum SessionRows {
-    #[default]
-    None,
-    Current,
-    /// The sessions have been switched off since they were written.
-    Paused,
-}
 
 impl Keeper {
     /// Sets the terms of stored sessions. Returns true if the keeper must read its rows again.
@@ -88,8 +78,6 @@ impl Keeper {
 
     /// Loads a row of the session store. A damaged one is reported, and does not keep the streams from opening.
     pub(in crate::keeper) fn load_session_row(&mut self, row: &Row) {
-        let kind = if Sessions::is_pause_row(row.key) { SessionRows::Paused } else { SessionRows::Current };
-        self.session_rows = self.session_rows.max(kind);
         if self.sessions.as_mut().is_some_and(|sessions| sessions.load(row).is_none()) {
             self.output.damaged.push(row.key);
         }
@@ -98,14 +86,22 @@ impl Keeper {
     /// Starts the session store after its last row.
     pub(in crate::keeper) fn open_sessions(&mut self) {
         self.with_sessions(Sessions::start);
-        match (self.session_rows, self.sessions.is_some()) {
-            (SessionRows::Current, false) => self.store_pause(true),
-            (SessionRows::Paused, true) => {
-                self.store_pause(false);
-                self.with_sessions(Sessions::compare_values);
-            }
-            _ => {}
+        let is_on = self.sessions.is_some();
+        if !self.follow_retained(is_on) && is_on {
+            // The retained messages may have changed while the sessions were switched off.
+            self.with_sessions(Sessions::compare_values);
         }
+    }
+
+    /// Notes whether a session store passes the changes of the retained messages on. Returns true if one has done so until now.
+    pub(super) fn follow_retained(&mut self, is_followed: bool) -> bool {
+        let Ok(id) = self.catalog.stream_id(RETAINED_STREAM) else { return false };
+        let Ok(stream) = self.catalog.stream_mut(id) else { return false };
+        let was_followed = std::mem::replace(&mut stream.row.is_followed, is_followed);
+        if was_followed != is_followed {
+            self.cache.touch(id.key(Kind::Stream, 0, 0));
+        }
+        was_followed
     }
 
     /// Returns the value of a row that the session store encodes only for the commit.

@@ -11,7 +11,6 @@
 //! | 6 | session | sequence | the last retained message of a topic in the peer's queue |
 //! | 7 | hash of the filter | | the demand of this store's clients |
 //! | 8 | number | 0, 1 | an unfinished fan-out, and its next receiver |
-//! | 9 | 0 | 0 | present if the sessions were switched off, and the retained messages may have changed without them |
 
 use bytes::Bytes;
 use glocal_core::mqtt::stored::{Notice, Subscription, Will};
@@ -37,7 +36,6 @@ const WANT_TABLE: u32 = 5;
 const LAST_VALUE_TABLE: u32 = 6;
 const OWN_TABLE: u32 = 7;
 const FAN_OUT_TABLE: u32 = 8;
-const PAUSE_TABLE: u32 = 9;
 
 /// Part of the key of a packet id that a delivery uses.
 const RELEASING: u64 = 1 << 16;
@@ -51,10 +49,6 @@ impl Keeper {
             value
         });
         self.cache.put(Key::new(Kind::Session, table, a, b), value);
-    }
-
-    pub(super) fn store_pause(&mut self, is_paused: bool) {
-        self.put_session_row(PAUSE_TABLE, (0, 0), is_paused.then_some(|out: &mut Vec<u8>| out.push(0)));
     }
 
     pub(super) fn store_subscription(&mut self, number: Number, id: u64, subscription: Option<&Subscription>) {
@@ -176,15 +170,10 @@ impl Sessions {
         key.stream == QUEUE_TABLE
     }
 
-    pub(super) const fn is_pause_row(key: Key) -> bool {
-        key.stream == PAUSE_TABLE
-    }
-
     /// Loads a row. They come in the order of their keys. Returns `None` if it is damaged.
     pub(super) fn load(&mut self, Row { key, value }: &Row) -> Option<()> {
         let read = &mut Read(value);
         match key.stream {
-            PAUSE_TABLE => return Some(()),
             OWN_TABLE => return self.load_own(read),
             FAN_OUT_TABLE => return self.load_fan_out(*key, value),
             _ => {}

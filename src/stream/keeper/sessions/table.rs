@@ -202,7 +202,7 @@ impl Table {
         let stream = match stream_of(keeper) {
             Some(stream) => stream,
             None if is_deletion => return Ok(Progress::Done(Outcome::Same)),
-            None => keeper.create_retained_stream()?,
+            None => keeper.create_retained_stream().inspect(|_| _ = keeper.follow_retained(true))?,
         };
         let old = done!(entry_of(keeper, stream, &new.subject)?);
         let is_judged_will = write.message.is_will && keeper.site().is_none();
