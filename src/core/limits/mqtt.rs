@@ -24,11 +24,11 @@ pub const MQTT_COMMIT_MS_MAX: u64 = 30_000;
 pub const MQTT_PATIENCE_MS_MAX: u64 = 1_000;
 /// Longest wait of a native publish for other brokers if a session store keeps it for them, in milliseconds. Commands wait longer.
 pub const MQTT_QUEUED_ACK_MS_MAX: u64 = 3_000;
-/// Time for which a session that a store has taken over also takes marked live copies, in milliseconds. Its filters reach the other
+/// Time for which a session that a store has taken over takes the live copies from other brokers, in milliseconds. Its filters reach the other
 /// stores meanwhile.
 pub const MQTT_OVERLAP_MS: u64 = 30_000;
-/// Number of messages that have come on one way only, at which this time ends early. The session must remember each.
-pub const MQTT_OVERLAP_IDS_MAX: usize = 16_384;
+/// Messages of that time that have come on one way only, and that the session remembers. It may get further ones twice.
+pub const MQTT_OVERLAP_IDS_MAX: usize = 65_536;
 /// Longest wait for the home to store a retained message, in milliseconds. The publish is then acknowledged without that.
 pub const MQTT_RETAIN_MS_MAX: u64 = 5_000;
 /// Time for which a home that knows no retained messages is not asked again, in milliseconds.

@@ -158,6 +158,8 @@ pub struct Open {
     pub expiry_seconds: u32,
     /// Will, which the store publishes if the broker is killed.
     pub will: Option<Will>,
+    /// Time until which the session takes the live copies from other brokers, so that the store must not queue these for it.
+    pub live_until: Time,
 }
 
 /// Contents of [`Request::Publish`].
@@ -173,6 +175,8 @@ pub struct Publish {
     pub key: Option<Arc<str>>,
     /// Packet id, if the message has QoS 2 and the session is persistent. A message with the same id is a repeat until its release.
     pub packet_id: Option<u16>,
+    /// True if it is a live copy from another broker.
+    pub is_arrival: bool,
     /// Time of the request.
     pub sent_at: Time,
     /// Time of the publisher's oldest unanswered message before this one. If the store may have failed to queue that one, it

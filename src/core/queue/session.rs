@@ -17,6 +17,7 @@ use crate::queue::notes::{Note, Notes};
 use crate::queue::pulls::SessionPulls;
 use crate::queue::sched::SessionLanes;
 use crate::quota::memory::Account;
+use crate::time::Time;
 
 /// Format of the frames for a session.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -59,7 +60,8 @@ pub struct SessionHandle {
     is_parked: AtomicBool,
     /// Number of the least [`Takers`] that include the session.
     taker: AtomicU8,
-    takes_marked: AtomicBool,
+    /// Value of [`Self::set_live_until`].
+    live_until: AtomicU64,
     is_http: AtomicBool,
     client_id: OnceLock<Box<str>>,
     hears_of_cuts: AtomicBool,
@@ -89,7 +91,7 @@ impl SessionHandle {
             is_disconnected: AtomicBool::new(false),
             is_parked: AtomicBool::new(false),
             taker: AtomicU8::new(Takers::None as u8),
-            takes_marked: AtomicBool::new(false),
+            live_until: AtomicU64::new(0),
             is_http: AtomicBool::new(false),
             client_id: OnceLock::new(),
             hears_of_cuts: AtomicBool::new(false),
@@ -262,14 +264,14 @@ impl SessionHandle {
         (1..=takers as u8).contains(&self.taker.load(Ordering::Acquire))
     }
 
-    /// Sets whether an MQTT session takes the live copies of messages that other stores have queued.
-    pub fn set_takes_marked(&self, takes: bool) {
-        self.takes_marked.store(takes, Ordering::Release);
+    /// Sets the time until which an MQTT session takes the live copies from other brokers, although a session store knows it.
+    pub fn set_live_until(&self, until: Time) {
+        self.live_until.store(until.0, Ordering::Release);
     }
 
-    /// Returns the value of [`Self::set_takes_marked`].
-    pub fn takes_marked(&self) -> bool {
-        self.takes_marked.load(Ordering::Acquire)
+    /// Returns true if the session takes a copy that has arrived at this time, see [`Self::set_live_until`].
+    pub fn takes_live(&self, arrived_at: Time) -> bool {
+        arrived_at.0 < self.live_until.load(Ordering::Acquire)
     }
 
     /// Returns true after [`Self::disconnect`].

@@ -10,6 +10,7 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::replies::ReplyRoute;
 use glocal_core::home::is_for_home;
 use glocal_core::limits::WORK_GROUP_NAMED;
+use glocal_core::mqtt::stored::Takers;
 use glocal_core::name::{NameForm, QueueGroup, RawName};
 use glocal_core::queue::session::{SessionHandle, Subscription};
 use glocal_core::quota::work::Work;
@@ -101,6 +102,9 @@ impl LocalDelivery {
     ) -> bool {
         let mut may_follow = true;
         let marked = marked_takers(message);
+        let takers = self.takers.max(marked);
+        // A marked copy has an id, so its time need not be exact.
+        let arrived_at = self.arrived_at.or((marked != Takers::None).then_some(Time::IMMEDIATELY));
         for Piece { session, form, subs, is_first, plain } in pieces.skip(self.pieces) {
             // Checked only if another piece follows, so that a complete delivery never counts as paused.
             if !may_follow {
@@ -110,8 +114,8 @@ impl LocalDelivery {
             if is_first {
                 self.is_counted = false;
             }
-            let takers = if marked > self.takers && !session.takes_marked() { marked } else { self.takers };
-            let is_queued = plain.is_some_and(|plain| takes_from_store(takers, session, plain));
+            let is_queued = plain.is_some_and(|plain| takes_from_store(takers, session, plain))
+                && !arrived_at.is_some_and(|at| session.takes_live(at));
             let is_delivered = is_queued || batch.deliver(session, form, subs.iter(), message);
             // A session with several pieces counts once.
             if is_delivered && !self.is_counted && subs.iter().any(|sub| !sub.is_observer()) {

@@ -172,6 +172,7 @@ impl Entering<'_> {
             elsewhere: queued.elsewhere,
             key: self.mqtt.map(|mqtt| Arc::clone(mqtt.key)),
             packet_id: self.mqtt.and_then(|mqtt| mqtt.packet_id),
+            is_arrival: false,
             sent_at: now,
             follows_since: self.mqtt.and_then(|mqtt| mqtt.follows_since),
         });
@@ -204,6 +205,7 @@ pub(crate) fn queue_arrived(shared: &Shared, message: &Message<'_>, found: &Matc
         elsewhere: Takers::None,
         key: None,
         packet_id: None,
+        is_arrival: true,
         sent_at: now,
         follows_since: None,
     };

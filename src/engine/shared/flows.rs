@@ -69,6 +69,8 @@ pub(crate) struct StoredMessage {
 pub(crate) struct LocalDelivery {
     /// MQTT sessions that get the message from the session store of this broker instead.
     pub(crate) takers: Takers,
+    /// Time at which that was decided, for a message of another broker in a reliable class.
+    pub(crate) arrived_at: Option<Time>,
     /// Number of delivered pieces in the current list.
     pub(crate) pieces: usize,
     /// True if the session of the last piece is counted.

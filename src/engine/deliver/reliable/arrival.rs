@@ -212,13 +212,16 @@ fn deliver(
     if local.pieces == 0 {
         let is_queued = found.queued.has(Interest::HERE) && message.tenant.session_store() == StoreState::Open;
         let takers = marked_takers(message).max(if is_queued { Takers::Persistent } else { Takers::None });
-        let plain = sessions.iter().filter(|target| !takes_from_store(takers, &target.session, &target.subs));
+        let plain = sessions.iter().filter(|target| {
+            !takes_from_store(takers, &target.session, &target.subs) || target.session.takes_live(now)
+        });
         let plain = plain.filter(|target| target.subs.iter().any(|sub| sub.needs_room()));
         let members_of = members.iter().filter_map(|(_, sub)| Some(sub.filter(|sub| sub.needs_room())?.session()));
         if !batch.have_room(plain.map(|target| &target.session).chain(members_of), message, now) {
             return Err(Uncollected::Full);
         }
         local.takers = queue_arrived(shared, message, found, now)?;
+        local.arrived_at = Some(now);
     }
     if !local.deliver(sessions.iter().flat_map(Piece::plain), message, batch, goes_on) {
         return Err(Uncollected::Paused);

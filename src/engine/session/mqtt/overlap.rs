@@ -1,13 +1,13 @@
 //! The first time of a session that a store has taken over from memory.
 //!
 //! Other stores learn its filters a moment later. Until then they mark the live copies that they queue for other sessions, but queue
-//! nothing for this one. So for [`MQTT_OVERLAP_MS`], the session takes marked copies, too. A message then comes on one way or on
-//! both, and its id tells the second copy.
+//! nothing for this one. So for [`MQTT_OVERLAP_MS`], the session takes all live copies from other brokers directly, which
+//! also keeps their order. A marked message then comes on one way or on both, and its id tells the second copy.
 
 use std::collections::BTreeSet;
 
 use glocal_core::hash::fnv1a;
-use glocal_core::limits::{MQTT_OVERLAP_IDS_MAX, MQTT_OVERLAP_MS, MQTT_REPEAT_MS_MAX};
+use glocal_core::limits::{MQTT_OVERLAP_IDS_MAX, MQTT_OVERLAP_MS, MQTT_PATIENCE_MS_MAX, MQTT_REPEAT_MS_MAX};
 use glocal_core::mqtt::message::mark_of;
 use glocal_core::time::Time;
 
@@ -20,16 +20,17 @@ const ID_BYTES: usize = 24;
 
 #[derive(Debug)]
 pub(super) struct Overlap {
-    /// Time until which the session takes marked copies.
+    /// Time until which the session takes live copies.
     until: Time,
-    takes_marked: bool,
+    /// True until the last of these has arrived.
+    is_running: bool,
     /// Messages that the client has got on one way, each with true if that was the store.
     seen: BTreeSet<(u64, bool)>,
 }
 
 impl Overlap {
     pub(super) fn wakes_at(&self) -> Option<Time> {
-        self.takes_marked.then_some(self.until)
+        self.is_running.then(|| self.until.plus_millis(MQTT_PATIENCE_MS_MAX))
     }
 
     pub(super) fn held_bytes(&self) -> usize {
@@ -49,7 +50,7 @@ impl Overlap {
             return true;
         }
         // An entry that comes after the end has no live copy, unless that has come before.
-        if (!is_stored || self.takes_marked) && self.seen.len() < 2 * MQTT_OVERLAP_IDS_MAX {
+        if (!is_stored || self.is_running) && self.seen.len() < MQTT_OVERLAP_IDS_MAX {
             self.seen.insert((key, is_stored));
         }
         false
@@ -59,16 +60,22 @@ impl Overlap {
 impl State {
     pub(super) fn begin_overlap(&mut self, now: Time) {
         let seen = self.overlap.take().map(|overlap| overlap.seen).unwrap_or_default();
-        self.overlap = Some(Box::new(Overlap { until: now.plus_millis(MQTT_OVERLAP_MS), takes_marked: true, seen }));
-        self.handle().set_takes_marked(true);
+        let until = now.plus_millis(MQTT_OVERLAP_MS);
+        self.overlap = Some(Box::new(Overlap { until, is_running: true, seen }));
+        self.handle().set_live_until(until);
     }
 
-    /// Ends the time of marked copies. The ids stay until the entries of these messages have had time to come.
+    /// Returns the time until which the session takes live copies.
+    pub(super) fn live_until(&self) -> Time {
+        self.overlap.as_ref().map_or(Time::IMMEDIATELY, |overlap| overlap.until)
+    }
+
+    /// Follows the time. The ids stay until the entries of their messages have had time to come.
     pub(super) fn tend_overlap(&mut self, now: Time) {
         let Some(overlap) = &mut self.overlap else { return };
-        if overlap.takes_marked && (now >= overlap.until || overlap.seen.len() >= MQTT_OVERLAP_IDS_MAX) {
-            overlap.takes_marked = false;
-            return self.handle().set_takes_marked(false);
+        if overlap.wakes_at().is_some_and(|time| time <= now) {
+            overlap.is_running = false;
+            return self.handle().set_live_until(Time::IMMEDIATELY);
         }
         let forgets_at = self.store.connected_at.max(overlap.until).plus_millis(MQTT_REPEAT_MS_MAX);
         if matches!(self.phase, Phase::Connected) && now >= forgets_at {

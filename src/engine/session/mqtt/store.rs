@@ -92,16 +92,24 @@ impl State {
         let will = if let Phase::Greeting(greeting) = &self.phase { &greeting.will } else { &self.will };
         let will = will.as_ref().filter(|_| self.peer.is_persistent()).map(|will| self.stored_will(will));
         self.store.has_will = will.is_some();
+        let is_takeover = !self.store.is_persistent && self.deferred.is_none() && !self.subscriptions.is_empty();
+        if is_takeover {
+            self.begin_overlap(now);
+        }
         let credential = Credential::encode(&self.identity.principal).into();
-        let open =
-            Open { key: self.key(), credential, connection: self.store.connection, is_clean, expiry_seconds, will };
+        let open = Open {
+            key: self.key(),
+            credential,
+            connection: self.store.connection,
+            is_clean,
+            expiry_seconds,
+            will,
+            live_until: self.live_until(),
+        };
 
         let mut attached =
             Attached::new(Arc::clone(&self.identity.shared), self.client.caller(), attachment, expiry_seconds);
-        attached.is_takeover = !self.store.is_persistent && self.deferred.is_none() && !self.subscriptions.is_empty();
-        if attached.is_takeover {
-            self.begin_overlap(now);
-        }
+        attached.is_takeover = is_takeover;
         attached.ask(Request::Open(attachment, open), now);
         self.store.attached = Some(Box::new(attached));
         if self.peer.is_persistent() {

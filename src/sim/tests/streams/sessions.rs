@@ -109,6 +109,7 @@ impl Trial {
             is_clean: false,
             expiry_seconds: 86_400,
             will: None,
+            live_until: Time::IMMEDIATELY,
         };
         self.request(number, Request::Open(attachment, open));
     }
@@ -150,6 +151,7 @@ impl Trial {
                 elsewhere: Takers::All,
                 key: Some(Arc::clone(&device.key)),
                 packet_id: Some(id),
+                is_arrival: false,
                 sent_at: now,
                 follows_since,
             };

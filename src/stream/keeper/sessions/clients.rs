@@ -55,6 +55,8 @@ pub(super) struct Client {
     pub(super) attachment: Option<Attachment>,
     /// Sequence of the first entry for this attachment. Earlier ones with QoS 0 are dropped.
     pub(super) attached_from: u64,
+    /// See [`Open::live_until`].
+    pub(super) live_until: Time,
     /// True if the session has ended, and only its rows are left.
     pub(super) has_ended: bool,
 }
@@ -99,6 +101,7 @@ impl Sessions {
             client.ends_at = None;
             client.attachment = Some(attachment);
             client.attached_from = attached_from;
+            client.live_until = open.live_until;
         });
         self.attached.insert(attachment, number);
         self.timers.set(number, None);

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::{MQTT_FAN_OUT_COST_MAX, MQTT_STEP_ITEMS_MAX};
 use glocal_core::mqtt::message::Message;
+use glocal_core::time::Time;
 
 use super::deliver::Offer;
 use super::entry::{Audience, ForClient, ForPeer, Item, Want};
@@ -24,6 +25,8 @@ pub(super) struct FanOut {
     pub(super) elsewhere: Audience,
     /// Session from which the message has come, or 0.
     pub(super) source: Number,
+    /// Time at which it has arrived, for a live copy from another broker. It is not stored.
+    pub(super) arrived_at: Option<Time>,
     /// Lowest number of a session that may still lack the message.
     pub(super) next: Number,
     /// Number of its rows, once it has some.
@@ -34,7 +37,7 @@ pub(super) struct FanOut {
 
 impl FanOut {
     pub(super) const fn new(message: Bytes, ns: u64, here: Audience, elsewhere: Audience, source: Number) -> Self {
-        Self { message, ns, here, elsewhere, source, next: 0, row: None, receivers: None }
+        Self { message, ns, here, elsewhere, source, arrived_at: None, next: 0, row: None, receivers: None }
     }
 }
 
@@ -69,7 +72,7 @@ impl Sessions {
             if self.peers.contains_key(&number) {
                 let want = ids.last().and_then(|want| Want::ALL.get(usize::try_from(*want).ok()?));
                 self.offer_to_peer(keeper, number, want.copied().unwrap_or_default(), &fan_out, &message);
-            } else {
+            } else if !self.has_live_copy(number, &fan_out) {
                 let is_own = number == fan_out.source;
                 let offer =
                     Offer { message: &message, encoded: &encoded, ns: fan_out.ns, audience: fan_out.here, is_own };
@@ -83,6 +86,10 @@ impl Sessions {
         fan_out.receivers = Some(receivers);
         fan_out.store(keeper, 0);
         self.fan_outs.push_front(fan_out);
+    }
+
+    fn has_live_copy(&self, number: Number, fan_out: &FanOut) -> bool {
+        fan_out.arrived_at.is_some_and(|at| self.clients.get(&number).is_some_and(|client| at < client.live_until))
     }
 
     fn receivers(&self, keeper: &mut Keeper, fan_out: &FanOut, message: &Message<'_>) -> Vec<(Number, u64)> {

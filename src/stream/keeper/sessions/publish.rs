@@ -73,6 +73,7 @@ impl Sessions {
         }
         let [here, elsewhere] = [publish.here, publish.elsewhere].map(Audience::of);
         let fan_out = FanOut::new(publish.message.clone(), keeper.clock.ns, here, elsewhere, source);
+        let fan_out = FanOut { arrived_at: publish.is_arrival.then_some(publish.sent_at), ..fan_out };
         let outcome = done!(self.retain(keeper, &fan_out)?);
         if let Some(id) = id {
             self.set_packet_id(keeper, source, id, true);

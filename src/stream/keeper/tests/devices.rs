@@ -188,6 +188,7 @@ impl Devices {
             is_clean: device.expiry_seconds == 0,
             expiry_seconds: device.expiry_seconds,
             will: will.map(|will| Will { message: will.encode().into(), delay_seconds: 0 }),
+            live_until: Time::IMMEDIATELY,
         };
         self.request(number, Request::Open(attachment, open));
     }
@@ -216,6 +217,7 @@ impl Devices {
             elsewhere: takers,
             key: Some(device.name.into()),
             packet_id: id,
+            is_arrival: false,
             sent_at: Time::default(),
             follows_since: None,
         };
