@@ -86,7 +86,7 @@ impl State {
 
         match self.attempt_packet(&publish, number, now, effects)? {
             Attempt::Published(published) => {
-                self.answers.accept(number, &published, self.store.state != StoreState::Off, now)
+                self.answers.accept(number, &published, self.store.state != StoreState::Off, now);
             }
             Attempt::Refused(refusal) => self.answers.reject(number, refusal),
             Attempt::Waits(until) => {

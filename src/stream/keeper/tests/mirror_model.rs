@@ -184,8 +184,8 @@ impl Knowledge {
         let losses: Vec<_> = self.known.iter().filter(is_newly_lost).copied().collect();
         self.lost.extend(&losses);
 
-        let shown =
-            ["missed", "maybe_missed"].map(|key| world.stores.shown(PLANT, "KV_c", key).as_u64().unwrap() as usize);
+        let shown = ["missed", "maybe_missed"]
+            .map(|key| usize::try_from(world.stores.shown(PLANT, "KV_c", key).as_u64().unwrap()).unwrap());
         let [missed, maybe_missed] = [shown[0] - self.figures[0], shown[1] - self.figures[1]];
         let scene = format!("{shown:?} after {self:?}, with {losses:?}: {copied:?} of {held:?}");
         assert!((known_losses..=losses.len()).contains(&missed), "{scene}");
