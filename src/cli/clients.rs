@@ -49,7 +49,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     } else if clients.is_empty() {
         note("there is no such client");
     } else {
-        let row = |ClientInfo { name, state, expires, renewed }| {
+        let row = |ClientInfo { name, state, expires, renewed, .. }| {
             vec![name, state, expires, renewed.unwrap_or_else(|| "never".to_owned())]
         };
         out.table(&["CLIENT", "STATE", "EXPIRES", "RENEWED"], &Vec::from_iter(clients.into_iter().map(row)))?;

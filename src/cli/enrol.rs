@@ -17,7 +17,7 @@ use glocal_client::Address;
 use glocal_client::dial::Proxy;
 use glocal_core::limits::NAME_LIST_BYTES_MAX;
 use glocal_core::name::{Label, TenantId};
-use glocal_enroll::api::NewToken;
+use glocal_enroll::api::{ClientInfo, NewToken};
 use glocal_enroll::{Applicant, EnrollError, Renewal, Token, new_key, renew, renew_if_due, with_proxy};
 use glocal_fabric::diff::some;
 use glocal_fabric::plan::{label_name, tenant_name};
@@ -94,12 +94,19 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         .collect::<anyhow::Result<Vec<_>>>()
         .hint("nobody was enrolled; move the folder away, or choose another --out")?;
     let mut report = Report::new(folders.len(), args.json);
+    // The holder of a folder can renew it without the right to list the clients.
+    let clients = actor.as_ref().ok().and_then(|actor| clients::list(actor, Some(tenant.as_str())).ok());
+    let folders = usable(&folders, &clients.unwrap_or_default(), &mut report)?;
+    let (known, new): (Vec<&Folder>, Vec<_>) = folders.iter().partition(|folder| folder.chain().is_some());
+    if args.days.is_some() && !known.is_empty() {
+        let advice = "for another life, revoke a device, delete its folder, and run this command again";
+        complain("note", &format!("--days applies only to new devices, and {} keep theirs; {advice}", known.len()));
+    }
     if args.dry_run {
         return report.preview(&folders, args.force);
     }
 
     let proxy = actor.as_ref().ok().and_then(proxy_of);
-    let (known, new): (Vec<_>, Vec<_>) = folders.iter().partition(|folder| folder.chain().is_some());
     let mut work = || {
         block_on(renew_all(&known, args.force, proxy.as_ref(), &mut report))?;
         if new.is_empty() {
@@ -117,6 +124,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         Ok(())
     };
     let result = work();
+    if let Some(clients) = actor.ok().and_then(|actor| clients::list(&actor, Some(tenant.as_str())).ok()) {
+        warn_of_rules(&folders, &clients);
+    }
     report.finish(result)
 }
 
@@ -145,6 +155,45 @@ fn read_names(args: &Args, prefix: &str) -> anyhow::Result<Vec<Label>> {
 fn proxy_of(actor: &Actor) -> Option<Proxy> {
     let Actor::Administrator(options) = actor else { return None };
     options.addresses.iter().find_map(Address::proxy).cloned()
+}
+
+/// Reports the folders with which no device can connect, and returns the others.
+fn usable<'f>(folders: &'f [Folder], clients: &[ClientInfo], report: &mut Report) -> anyhow::Result<Vec<&'f Folder>> {
+    let revoked: BTreeSet<_> =
+        clients.iter().filter(|client| client.state == "revoked").map(|client| client.name.as_str()).collect();
+    let mut usable = Vec::new();
+    for folder in folders {
+        let is_revoked = folder.chain().is_some() && revoked.contains(folder.agent());
+        match folder.fault().or(is_revoked.then_some("its certificate is revoked")) {
+            Some(fault) => {
+                report.add(folder, Err(anyhow::anyhow!("{fault}; to give the device a new key, delete its folder")))?
+            }
+            None => usable.push(folder),
+        }
+    }
+    Ok(usable)
+}
+
+/// Warns of the devices that the tenant's rules for fleets do not confine to names of their own.
+fn warn_of_rules(folders: &[&Folder], clients: &[ClientInfo]) {
+    let names: BTreeSet<_> = folders.iter().map(|folder| folder.agent()).collect();
+    let listed = || clients.iter().filter(|client| names.contains(client.name.as_str()));
+    let free = some(listed().filter_map(|client| Some(format!("{} ({})", client.name, client.unconfined.as_ref()?))));
+    if !free.is_empty() {
+        complain(
+            "warning",
+            &format!(
+                "no rule for a fleet confines {free}; before you hand out their folders, add a rule or revoke them"
+            ),
+        );
+    }
+    let twins = some(listed().filter_map(|client| Some(format!("{} and {}", client.name, client.twin.as_ref()?))));
+    if !twins.is_empty() {
+        complain(
+            "warning",
+            &format!("{{agent}} gives the same names to {twins}; choose another name, or add {{region}} to the rules"),
+        );
+    }
 }
 
 /// Warns of names that are in use elsewhere. Two devices with one name can read each other's messages.

@@ -147,6 +147,12 @@ pub struct ClientInfo {
     pub expires: String,
     /// Time of the last renewal; `None` if there was none since the client has joined.
     pub renewed: Option<String>,
+    /// In a tenant with rules for fleets: `read`, `write` or `read and write`, if no rule confines the client in that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unconfined: Option<String>,
+    /// A client of another region to which `{agent}` gives the same names.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub twin: Option<String>,
 }
 
 /// A token without its secret.

@@ -17,6 +17,8 @@ pub(super) struct Folder {
     agent: String,
     /// The certificate that it had at the start.
     chain: Option<Chain>,
+    /// Reason why a device cannot connect with these files.
+    fault: Option<String>,
 }
 
 /// Makes the directory of the folders, and checks that it can be written.
@@ -26,16 +28,26 @@ pub(super) fn prepare(out: &Path) -> anyhow::Result<()> {
 }
 
 impl Folder {
-    /// Reads the folder of a device. Refuses one that has anything else than this device.
+    /// Reads the folder of a device. Refuses one that has another device.
     pub(super) fn open(out: &Path, tenant: &TenantId, region: &Label, name: Label) -> anyhow::Result<Self> {
         let path = out.join(name.as_str());
         let agent = format!("{tenant}/{region}/{name}");
         let is_free = !path.exists() || path.read_dir().is_ok_and(|mut entries| entries.next().is_none());
-        let chain = if is_free { None } else { Some(chain_in(&path)?) };
+        let read = (!is_free).then(|| chain_in(&path)).transpose();
+        let fault = read.as_ref().err().map(|error| format!("{error:#}"));
+        let chain = read.unwrap_or_default();
         if let Some(other) = chain.as_ref().map(agent_name).filter(|other| *other != agent) {
             anyhow::bail!("'{}' has the files of {other}, not of {agent}", path.display());
         }
-        Ok(Self { path, name, agent, chain })
+        let mut folder = Self { path, name, agent, chain, fault };
+        if folder.chain.is_some() {
+            folder.fault = folder.options().tls().err().map(|error| format!("{:#}", anyhow::Error::new(error)));
+        }
+        Ok(folder)
+    }
+
+    pub(super) fn fault(&self) -> Option<&str> {
+        self.fault.as_deref()
     }
 
     pub(super) fn path(&self) -> &Path {

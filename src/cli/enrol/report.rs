@@ -41,7 +41,7 @@ impl Report {
     }
 
     /// Shows what a run would do.
-    pub(super) fn preview(mut self, folders: &[Folder], force: bool) -> anyhow::Result<ExitCode> {
+    pub(super) fn preview(mut self, folders: &[&Folder], force: bool) -> anyhow::Result<ExitCode> {
         for folder in folders {
             let result = match folder.chain() {
                 None => "new",

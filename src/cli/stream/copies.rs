@@ -6,6 +6,7 @@ use std::time::Duration;
 use glocal_client::{CopyInfo, ErrorKind, Source, StreamInfo};
 use glocal_core::name::RawFilter;
 use glocal_core::text::shell_word;
+use glocal_wire::mqtt::names::topic_warning;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -28,6 +29,9 @@ pub(super) fn origin(text: &str) -> Result<Source, String> {
     let source = origin.parse::<Source>().map_err(|error| error.to_string())?;
     let Some(filter) = filter else { return Ok(source) };
     RawFilter::parse(filter.as_bytes()).map_err(|error| format!("the filter after '=' is malformed: {error}"))?;
+    if let Some(warning) = topic_warning(filter) {
+        complain("warning", &warning);
+    }
     Ok(source.filter_subject(filter))
 }
 

@@ -21,9 +21,12 @@ impl Issuer<'_> {
         let removed = self.directory.removed()?;
         let mut clients = Vec::new();
         for tenant in self.plan.tenants.iter().filter(|tenant| only.is_none_or(|only| *only == tenant.id)) {
+            let mut own = Vec::new();
             for region in &tenant.regions {
-                clients.extend(self.clients_in(&tenant.id, region, &removed)?);
+                own.extend(self.clients_in(&tenant.id, region, &removed)?);
             }
+            self.note_confinement(&tenant.id, &mut own);
+            clients.append(&mut own);
         }
         clients.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         Ok(clients)
@@ -59,6 +62,8 @@ impl Issuer<'_> {
                 state: if is_trusted { self.state_of(&leaf, &ca) } else { "revoked" }.to_owned(),
                 expires: leaf.not_after.to_string(),
                 renewed: latest.is_renewal.then(|| latest.at.to_string()),
+                unconfined: None,
+                twin: None,
             });
         }
         Ok(clients)

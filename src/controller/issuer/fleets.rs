@@ -1,7 +1,10 @@
-//! Warnings about the name of a new token in a tenant with rules for fleets.
+//! Warnings about the names of tokens and clients in a tenant with rules for fleets.
+
+use std::collections::BTreeMap;
 
 use glocal_core::access::bundle::{AgentRule, Section};
 use glocal_core::name::{Label, NodeId, TenantId};
+use glocal_enroll::api::ClientInfo;
 use glocal_fabric::diff::some;
 
 use super::{Issuer, Refusal};
@@ -36,6 +39,30 @@ impl Issuer<'_> {
             }
         }
         Ok(warnings)
+    }
+
+    /// Marks those among all clients of a tenant that its rules for fleets leave free, or do not tell apart.
+    pub(super) fn note_confinement(&self, tenant: &TenantId, clients: &mut [ClientInfo]) {
+        let section = self.bundle.section(tenant.as_str());
+        let Some(section) = section.filter(|section| section.rules.iter().any(AgentRule::is_for_fleet)) else { return };
+        let mut namesakes: BTreeMap<String, Vec<usize>> = BTreeMap::new();
+        for (position, client) in clients.iter_mut().enumerate().filter(|(_, client)| client.state != "revoked") {
+            let mut parts = client.name.rsplit('/');
+            let (agent, region) = (parts.next(), parts.next());
+            let own: Vec<_> = section.rules.iter().filter(|rule| rule.selects(region, agent)).collect();
+            if own.iter().any(|rule| rule.ignores_region()) {
+                namesakes.entry(agent.unwrap_or_default().to_owned()).or_default().push(position);
+            }
+            client.unconfined = open_accesses(section, &own).map(str::to_owned);
+        }
+        for positions in namesakes.values().filter(|positions| positions.len() > 1) {
+            for (position, other) in positions.iter().zip(positions.iter().cycle().skip(1)) {
+                let twin = clients.get(*other).map(|other| other.name.clone());
+                if let Some(client) = clients.get_mut(*position) {
+                    client.twin = twin;
+                }
+            }
+        }
     }
 
     /// Returns the other regions in which an agent of this name has an open token, or a certificate that is not revoked.

@@ -72,7 +72,11 @@ fn read_filters<'a>(table: &Reader<'a>) -> Option<At<'a, Vec<RawFilter>>> {
             if let Some(filter) = table.value("filter") {
                 filter.report("set either filter or topic");
             }
-            topic.string()?.parse(|text| filters_of(text))?
+            let text = topic.string()?;
+            if text.value.split(['/', '.']).any(|part| matches!(part, "*" | ">")) {
+                text.warn("'*' and '>' are no wildcards in a topic; write '+' and '#' between slashes, or use the key 'filter'");
+            }
+            text.parse(|text| filters_of(text))?
         }
         None => {
             let text = table.required("filter")?;

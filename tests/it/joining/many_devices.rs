@@ -71,6 +71,33 @@ fn an_administrator_enrols_a_list_with_long_lives_and_a_later_run_renews_it() {
 }
 
 #[test]
+fn enrol_names_the_devices_that_are_not_confined_or_cannot_connect() {
+    let hub = Hub::start(&["--tenant", "beta"]);
+    let hq = &hub.machine;
+    let rule = |access| {
+        format!(
+            "[[rule]]\ntenant = 'beta'\nagent = 'm-*'\neffect = 'allow'\naccess = '{access}'\ntopic = 'a/{{agent}}'\n"
+        )
+    };
+    let plan = hq.path("state/fabric/plan.toml");
+    std::fs::write(&plan, std::fs::read_to_string(&plan).unwrap() + &rule("read") + &rule("write")).unwrap();
+    said(hq, "fabric apply --yes", 0);
+    let (list, out) = (hq.path("meters.csv"), hq.path("devices"));
+    let enrol = format!("enrol beta/hq {} --out {}", list.display(), out.display());
+
+    std::fs::write(&list, "m-1\n#N/A\n").unwrap();
+    says(hq, &enrol, 2, "meters.csv:2");
+    std::fs::write(&list, "m-1\nm-2\nm-3\nm-4\nM-5\n").unwrap();
+    says(hq, &enrol, 0, "no rule for a fleet confines beta/hq/M-5 (read and write);");
+
+    said(hq, "revoke --agent beta/hq/m-1", 0);
+    std::fs::copy(out.join("m-4/agent.key"), out.join("m-2/agent.key")).unwrap();
+    std::fs::remove_file(out.join("m-3/agent.pem")).unwrap();
+    let results = ["M-5 not due", "m-1 failed", "m-2 failed", "m-3 failed", "m-4 not due"];
+    assert_eq!(listed(hq, &enrol, "result"), results.map(|result| format!("beta/hq/{result}")));
+}
+
+#[test]
 fn a_broker_names_the_clients_that_still_use_an_ending_certificate() {
     let hub = Hub::start(&[]);
     let (hq, device) = (&hub.machine, hub.joined_agent("press"));

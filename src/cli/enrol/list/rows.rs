@@ -32,10 +32,14 @@ impl Row {
         self.cells.iter().filter(|cell| !cell.is_empty()).count()
     }
 
-    /// Returns true if the row begins with `#`. A cell such as `#12` before others is a row number.
+    /// Returns true if the row begins with `#`. A cell such as `#12` before others is a row number, and `#N/A` is an error of a spreadsheet.
     pub(super) fn is_comment(&self) -> bool {
         let is_number = |rest: &str| self.filled() > 1 && rest.parse::<u64>().is_ok();
-        self.cell(0).strip_prefix('#').is_some_and(|rest| !is_number(rest))
+        let is_error = |rest: &str| {
+            ["N/A", "NV", "NAME?"].contains(&rest)
+                || (rest.ends_with('!') && !rest.contains(|c: char| c.is_lowercase() || c == ' '))
+        };
+        self.cell(0).strip_prefix('#').is_some_and(|rest| !is_number(rest) && !is_error(rest))
     }
 
     pub(super) fn mistake(&self, text: String, advice: &'static str) -> Mistake {
