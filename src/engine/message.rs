@@ -4,6 +4,7 @@ pub(crate) mod asked;
 pub(crate) mod cache;
 pub(crate) mod encoder;
 pub(crate) mod matches;
+pub(crate) mod queued;
 pub(crate) mod record;
 pub(crate) mod seal;
 pub(crate) mod sender;

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use glocal_core::access::identity::{Credential, Principal, Role};
 use glocal_core::count::Drop as DropReason;
-use glocal_core::hash::fnv1a;
 use glocal_core::limits::HEADERS_BYTES_MAX;
 use glocal_core::mqtt::message::{self, Mark, Writer, mark_of};
 use glocal_core::mqtt::stored::{Interest, Publish, Request, StoreState, Takers};
@@ -18,6 +17,7 @@ use glocal_wire::mqtt::headers::Facts;
 use glocal_wire::mqtt::{Qos, names};
 
 use crate::message::asked::Asked;
+use crate::message::queued::Queued;
 use crate::message::{Full, Message};
 use crate::shared::Shared;
 
@@ -43,13 +43,6 @@ pub(crate) struct MqttFacts<'m> {
     pub(crate) follows_since: Option<Time>,
 }
 
-/// Sessions that get a message from session stores.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Queued {
-    pub(crate) here: Takers,
-    pub(crate) elsewhere: Takers,
-}
-
 /// Decision about the copy for the session store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Plan {
@@ -69,25 +62,6 @@ pub(crate) struct Entering<'e> {
     pub(crate) mqtt: Option<&'e MqttFacts<'e>>,
     /// Number of a publish whose answer waits for the commit.
     pub(crate) number: Option<u64>,
-}
-
-impl Queued {
-    pub(crate) fn is_wanted(self) -> bool {
-        self != Self::default()
-    }
-
-    /// Returns true if the store keeps the message for the sessions of other stores.
-    pub(crate) fn is_far(self) -> bool {
-        self.elsewhere != Takers::None
-    }
-
-    /// Returns the mark for the live copy of a session's message, if it needs one.
-    pub(crate) fn mark(self, publisher: &SessionHandle, message: &Message<'_>) -> Option<Mark> {
-        let session = publisher.id();
-        let numbers = [message.incarnation, session, message.destination.class().index() as u64, message.seq];
-        let id = || fnv1a(numbers.into_iter().flat_map(u64::to_le_bytes));
-        self.is_far().then(|| Mark { takers: self.elsewhere, session, id: id() })
-    }
 }
 
 impl Plan {

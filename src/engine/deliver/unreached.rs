@@ -9,7 +9,7 @@ use glocal_core::tenant::Tenant;
 use glocal_wire::control::Unreached;
 
 use crate::deliver::home::HomeCopy;
-use crate::deliver::queued::Queued;
+use crate::message::queued::Queued;
 use crate::shared::Shared;
 
 /// Brokers that have not got one message.

@@ -14,9 +14,7 @@ use glocal_core::time::Time;
 use glocal_wire::control::{Ack, Denied};
 use parking_lot::Mutex;
 
-use super::Shared;
 use super::flows::Waiting;
-use crate::deliver::unreached::Missed;
 use crate::message::encoder;
 
 /// Table of these publishes. The queues of the home bound its size.
@@ -79,28 +77,10 @@ impl Commits {
         }
     }
 
-    /// Acknowledges the committed publishes that have waited too long for other brokers, each with a warning.
-    pub(crate) fn end_late(&self, shared: &Shared, now: Time) {
-        loop {
-            let late = pop_older(&mut self.0.lock().committed, MQTT_QUEUED_ACK_MS_MAX, now);
-            let Some(Publish { waiting, brief_for: Some(tenant), .. }) = late else { return };
-            let Some((joint, targets)) = waiting.joint.as_ref().and_then(|joint| Some((joint, joint.end_early()?)))
-            else {
-                continue;
-            };
-            let windows = shared.reliable.windows(tenant, now);
-            let slowest = windows.iter().max_by_key(|(_, window)| window.oldest_micros);
-            if let Some((_, window)) = slowest.filter(|_| waiting.session.hears_of_cuts())
-                && let Some(tenant) = shared.tenants().by_key(tenant)
-            {
-                let missed = Missed::given_up(window.target, false).queued(joint.queued());
-                encoder::answer(
-                    &waiting.session,
-                    &missed.notice(shared, tenant.table().routes(), waiting.number).into(),
-                );
-            }
-            encoder::answer(&waiting.session, &Ack { seq: waiting.number, targets }.into());
-        }
+    /// Removes a committed publish that has waited too long for other brokers, and returns it with its tenant.
+    pub(crate) fn take_late(&self, now: Time) -> Option<(Waiting, TenantKey)> {
+        let Publish { waiting, brief_for, .. } = pop_older(&mut self.0.lock().committed, MQTT_QUEUED_ACK_MS_MAX, now)?;
+        Some((waiting, brief_for?))
     }
 }
 

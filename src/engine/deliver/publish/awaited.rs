@@ -14,9 +14,9 @@ use glocal_core::name::Class;
 use super::Publisher;
 use super::choose::TargetBroker;
 use crate::deliver::batch::Batch;
-use crate::deliver::queued::Queued;
 use crate::deliver::reliable;
 use crate::message::Message;
+use crate::message::queued::Queued;
 use crate::shared::flows::{Flow, Joint, Requester, Waiting};
 
 /// Acknowledgement and replies of one publish.

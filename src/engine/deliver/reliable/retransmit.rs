@@ -16,7 +16,7 @@ use glocal_core::name::{Class, Destination, NodeId, QueueGroup, RawName};
 use glocal_core::table::choose_local;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
-use glocal_wire::control::{Control, Delivered, Memberless, NoResponders, clip};
+use glocal_wire::control::{Ack, Control, Delivered, Memberless, NoResponders, clip};
 use smallvec::SmallVec;
 
 use super::{acknowledge_publishes, refuse, relieve, way};
@@ -31,7 +31,7 @@ use crate::shared::flows::{Flow, OwedAck, Requester, StoredMessage, TICK};
 /// too long. Returns true if a tenant has work left, so that the next call should follow without a pause.
 pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) -> bool {
     batch.work.begin();
-    shared.devices.commits.end_late(shared, now);
+    end_late_publishes(shared, now);
     let mut is_behind = false;
     // Copied, because `rest` below takes the same lock for writing.
     let active = shared.reliable.active.read().clone();
@@ -58,6 +58,23 @@ pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) -> bool {
         }
     }
     is_behind
+}
+
+/// Acknowledges the publishes that a session store has committed, and that have waited too long for other brokers. Each gets a warning.
+fn end_late_publishes(shared: &Shared, now: Time) {
+    while let Some((waiting, tenant)) = shared.devices.commits.take_late(now) {
+        let Some(joint) = &waiting.joint else { continue };
+        let Some(targets) = joint.end_early() else { continue };
+        let windows = shared.reliable.windows(tenant, now);
+        let slowest = windows.iter().max_by_key(|(_, window)| window.oldest_micros);
+        if let Some((_, window)) = slowest.filter(|_| waiting.session.hears_of_cuts())
+            && let Some(tenant) = shared.tenants().by_key(tenant)
+        {
+            let missed = Missed::given_up(window.target, false).queued(joint.queued());
+            encoder::answer(&waiting.session, &missed.notice(shared, tenant.table().routes(), waiting.number).into());
+        }
+        encoder::answer(&waiting.session, &Ack { seq: waiting.number, targets }.into());
+    }
 }
 
 /// Retransmission of one tenant's messages.

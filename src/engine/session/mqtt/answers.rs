@@ -27,7 +27,7 @@ use glocal_wire::mqtt::{Code, Qos, Step, Version, encode};
 
 use super::end::{Refusal, for_publish};
 use super::peer::Peer;
-use crate::deliver::queued::Queued;
+use crate::message::queued::Queued;
 use crate::session::client::Published;
 use crate::shared::repeats::{Done, PUBLISH_BYTES, PublishKey};
 

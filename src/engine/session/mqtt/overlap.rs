@@ -12,7 +12,6 @@ use glocal_core::mqtt::message::mark_of;
 use glocal_core::time::Time;
 
 use super::outbox::Arrival;
-use super::state::{Phase, State};
 use crate::message::record::Record;
 
 /// Estimated memory of one id, in bytes.
@@ -29,6 +28,27 @@ pub(super) struct Overlap {
 }
 
 impl Overlap {
+    /// Begins the time of live copies. The ids of an `earlier` one stay.
+    pub(super) fn begin(earlier: Option<Box<Self>>, now: Time) -> Box<Self> {
+        let seen = earlier.map(|earlier| earlier.seen).unwrap_or_default();
+        Box::new(Self { until: now.plus_millis(MQTT_OVERLAP_MS), is_running: true, seen })
+    }
+
+    pub(super) const fn until(&self) -> Time {
+        self.until
+    }
+
+    /// Follows the time. Returns true once the last live copy has arrived.
+    pub(super) fn has_ended(&mut self, now: Time) -> bool {
+        self.is_running = self.wakes_at().is_some_and(|time| now < time);
+        !self.is_running
+    }
+
+    /// Returns true if the entries of all its messages have had time to come, on a connection of this age.
+    pub(super) fn is_stale(&self, connected_at: Time, now: Time) -> bool {
+        now >= connected_at.max(self.until).plus_millis(MQTT_REPEAT_MS_MAX)
+    }
+
     pub(super) fn wakes_at(&self) -> Option<Time> {
         self.is_running.then(|| self.until.plus_millis(MQTT_PATIENCE_MS_MAX))
     }
@@ -54,32 +74,5 @@ impl Overlap {
             self.seen.insert((key, is_stored));
         }
         false
-    }
-}
-
-impl State {
-    pub(super) fn begin_overlap(&mut self, now: Time) {
-        let seen = self.overlap.take().map(|overlap| overlap.seen).unwrap_or_default();
-        let until = now.plus_millis(MQTT_OVERLAP_MS);
-        self.overlap = Some(Box::new(Overlap { until, is_running: true, seen }));
-        self.handle().set_live_until(until);
-    }
-
-    /// Returns the time until which the session takes live copies.
-    pub(super) fn live_until(&self) -> Time {
-        self.overlap.as_ref().map_or(Time::IMMEDIATELY, |overlap| overlap.until)
-    }
-
-    /// Follows the time. The ids stay until the entries of their messages have had time to come.
-    pub(super) fn tend_overlap(&mut self, now: Time) {
-        let Some(overlap) = &mut self.overlap else { return };
-        if overlap.wakes_at().is_some_and(|time| time <= now) {
-            overlap.is_running = false;
-            return self.handle().set_live_until(Time::IMMEDIATELY);
-        }
-        let forgets_at = self.store.connected_at.max(overlap.until).plus_millis(MQTT_REPEAT_MS_MAX);
-        if matches!(self.phase, Phase::Connected) && now >= forgets_at {
-            self.overlap = None;
-        }
     }
 }

@@ -20,6 +20,7 @@ use glocal_wire::mqtt::{Code, Qos, Step, encode, names};
 use super::attachment::{Attached, Stored};
 use super::end::{MqttEnd, Refusal};
 use super::outbox::{Arrival, Entry};
+use super::overlap::Overlap;
 use super::state::{Phase, State};
 use crate::message::record::{Record, Retain};
 use crate::session::client::Effects;
@@ -94,8 +95,10 @@ impl State {
         self.store.has_will = will.is_some();
         let is_takeover = !self.store.is_persistent && self.deferred.is_none() && !self.subscriptions.is_empty();
         if is_takeover {
-            self.begin_overlap(now);
+            self.overlap = Some(Overlap::begin(self.overlap.take(), now));
         }
+        let live_until = self.overlap.as_ref().map_or(Time::IMMEDIATELY, |overlap| overlap.until());
+        self.handle().set_live_until(live_until);
         let credential = Credential::encode(&self.identity.principal).into();
         let open = Open {
             key: self.key(),
@@ -104,7 +107,7 @@ impl State {
             is_clean,
             expiry_seconds,
             will,
-            live_until: self.live_until(),
+            live_until,
         };
 
         let mut attached =
@@ -161,6 +164,15 @@ impl State {
             self.hand_over(now);
         } else if let Some(time) = &mut self.store.retries_at {
             *time = now.plus_millis(MQTT_STORE_RETRY_MS);
+        }
+    }
+
+    fn tend_overlap(&mut self, now: Time) {
+        if self.overlap.as_mut().is_some_and(|overlap| overlap.has_ended(now)) {
+            self.handle().set_live_until(Time::IMMEDIATELY);
+        }
+        if matches!(self.phase, Phase::Connected) {
+            self.overlap.take_if(|overlap| overlap.is_stale(self.store.connected_at, now));
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use glocal_core::queue::session::SessionHandle;
 use parking_lot::Mutex;
 
-use crate::deliver::queued::Queued;
+use crate::message::queued::Queued;
 
 /// A native session that waits for the acknowledgement of its publish.
 #[derive(Debug)]

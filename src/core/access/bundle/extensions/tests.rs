@@ -45,7 +45,7 @@ fn malformed_and_unknown_critical_extensions_are_refused() {
     let too_many_cas = Extension::own_cas(&vec![some_certificate(true); OWN_CAS_MAX + 1]);
     let too_many = (2..).take(EXTENSIONS_MAX + 1).map(|kind| unknown(kind, false)).collect();
     let cases = [
-        (vec![unknown(9, true)], BundleError::UnknownExtension(acme(), 9)),
+        (vec![unknown(900, true)], BundleError::UnknownExtension(acme(), 900)),
         (vec![unknown(9, false), own_ca()], BundleError::ExtensionOrder(acme())),
         (vec![own_ca(), own_ca()], BundleError::ExtensionOrder(acme())),
         (too_many, BundleError::TooMany("extensions", EXTENSIONS_MAX + 1)),

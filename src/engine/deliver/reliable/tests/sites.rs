@@ -63,7 +63,7 @@ impl Line {
 
 #[test]
 fn a_site_stores_what_enters_there_and_the_home_the_rest() {
-    let (mut line, mut home, _site) = Line::with_site(Some("*.y"));
+    let (mut line, mut home, mut site) = Line::with_site(Some("*.y"));
     assert_eq!(line.nodes[G].driver.control().present(line.nodes[G].tenant("tenantA").key()).len(), 1);
     let mut far = line.client(B, "far");
     line.say(B, &mut far, subscribe(1, "x.y"));
@@ -76,11 +76,14 @@ fn a_site_stores_what_enters_there_and_the_home_the_rest() {
     assert_eq!(line.subjects_at(A), NONE);
     assert_eq!(line.subjects_at(B), ["x.y"]);
 
-    line.store(B, &mut home, Some("*.y"));
-    line.carry();
-    line.publish_all(A, &["$KV.y", "$O.y"]);
-    assert_eq!(line.subjects_at(A), NONE);
-    assert_eq!(line.subjects_at(B), ["$KV.y", "$O.y"]);
+    for name in ["$KV.y", "$O.y"] {
+        line.store(A, &mut site, Some(name));
+        line.store(B, &mut home, Some(name));
+        line.carry();
+        line.publish_all(A, &[name]);
+        assert_eq!(line.subjects_at(A), NONE);
+        assert_eq!(line.subjects_at(B), [name]);
+    }
 }
 
 #[test]

@@ -56,7 +56,7 @@ fn a_native_publish_that_is_queued_for_a_silent_broker_is_acknowledged_with_a_wa
     line.answer(A, &mut site, request, QUEUED);
     assert_eq!(acks(&client.read()), []);
     let shared = &line.nodes[A].shared;
-    shared.devices.commits.end_late(shared, line.now.plus_millis(MQTT_QUEUED_ACK_MS_MAX));
+    tick(shared, line.now.plus_millis(MQTT_QUEUED_ACK_MS_MAX), &mut Batch::default());
     assert_eq!(acks(&client.read()), [(1, 1)]);
     line.carry();
     assert_eq!(acks(&client.read()), [], "the late answer of the broker is no second acknowledgement");
