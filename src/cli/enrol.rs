@@ -166,7 +166,7 @@ fn usable<'f>(folders: &'f [Folder], clients: &[ClientInfo], report: &mut Report
         let is_revoked = folder.chain().is_some() && revoked.contains(folder.agent());
         match folder.fault().or(is_revoked.then_some("its certificate is revoked")) {
             Some(fault) => {
-                report.add(folder, Err(anyhow::anyhow!("{fault}; to give the device a new key, delete its folder")))?
+                report.add(folder, Err(anyhow::anyhow!("{fault}; to give the device a new key, delete its folder")))?;
             }
             None => usable.push(folder),
         }

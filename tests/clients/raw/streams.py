@@ -86,7 +86,7 @@ def create_stream(d):
         "subject twice": {"subjects": ["§x.a", "§x.a"]},
         "bad subject": {"subjects": ["§x..a"]},
         "subject of the API": {"subjects": ["$JS.API.>"]},
-        "leading wildcard": {"subjects": ["*.§.a.b.c.d.e"]},
+        "every subject": {"subjects": [">"]},
         "inbox": {"subjects": ["_INBOX.§x"]},
         "replicas": {"num_replicas": 3},
         "bad retention": {"retention": "never"},
