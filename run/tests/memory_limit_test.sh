@@ -161,8 +161,8 @@ has_connected() {
         backlogs* | rounded* | bursts | quic_handshakes+rounded) [ "$2" -gt 32 ] ;;
         # These sessions reserve five times as much.
         http_* | quic_*) [ "$2" -ge $((SESSIONS / 5)) ] ;;
-        # A will is reserved, too.
-        mqtt_wills) [ "$2" -ge $((SESSIONS / 3)) ] ;;
+        # A will is reserved, too, and a store has a second copy of it.
+        mqtt_wills) if $IS_STORED; then [ "$2" -ge $((SESSIONS / 5)) ]; else [ "$2" -ge $((SESSIONS / 3)) ]; fi ;;
         *) [ "$2" -ge "$SESSIONS" ] ;;
     esac
 }

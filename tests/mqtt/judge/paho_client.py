@@ -25,6 +25,17 @@ class Options:
     agent: str = "acme/press"
 
 
+class Paho(paho.Client):
+    """After two attempts to reconnect, paho 2.2 publishes a message of QoS 2 again that it has released. No broker can know the repeat."""
+
+    def _messages_reconnect_reset_out(self) -> None:
+        with self._out_message_mutex:
+            for message in self._out_messages.values():
+                if message.state == paho.mqtt_ms_resend_pubrel:
+                    message.state = paho.mqtt_ms_wait_for_pubcomp
+            super()._messages_reconnect_reset_out()
+
+
 class Client:
     def __init__(self, options: Options, files: tuple[str, str, str] | None) -> None:
         self.messages: list[paho.MQTTMessage] = []
@@ -32,7 +43,7 @@ class Client:
         # Reason code and time of each answer, by packet id.
         self.answers: dict[int, tuple[int, float]] = {}
         version = {"protocol": paho.MQTTv5} if options.is_v5 else {"clean_session": not options.is_persistent}
-        self.paho = paho.Client(
+        self.paho = Paho(
             paho.CallbackAPIVersion.VERSION2,
             options.client_id,
             reconnect_on_failure=options.reconnects,
