@@ -10,6 +10,7 @@ from world import ACTOR, UNDISTURBED, matches_any
 
 # Texts that differ between any two runs: the tenant, times, the numbers of deliveries, and names that the store invents.
 ACCIDENTS = [
+    (re.compile(r"Glocal-Mqtt-Writer: [0-9a-f ]+"), "Glocal-Mqtt-Writer: (writer)"),
     (re.compile(rf"t\d{{9}}[ab]|{UNDISTURBED}"), "(tenant)"),
     (re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+Z"), "(time)"),
     (re.compile(r"(\$JS\.ACK\.[\w.-]+)\.\d+\.\d+(\.\d+)\b"), r"\1.(delivery)\2"),

@@ -24,6 +24,8 @@ async def mosquitto_clients(fabric):
         publish = ["mosquitto_pub", *options_of(fabric.plant), *version]
         await run(*publish, "-t", f"{topic}/state", "-m", "on", "-r", "-q", 1)
         subscribe = ["mosquitto_sub", *options_of(fabric.hub), *version, "-t", f"{topic}/#", "-q", 2]
+        # A site with stored sessions acknowledges before the home has the value.
+        await run(*subscribe, "-C", 1)
         async with running(*subscribe, "-F", "%t %p %q %r", stdout=subprocess.PIPE) as subscriber:
 
             async def line(subscriber=subscriber):

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::{MQTT_FAN_OUT_COST_MAX, MQTT_STEP_ITEMS_MAX};
+use glocal_core::limits::{MQTT_FAN_OUT_COST_MAX, MQTT_OVERLAP_MS, MQTT_STEP_ITEMS_MAX};
 use glocal_core::mqtt::message::Message;
 use glocal_core::time::Time;
 
@@ -13,6 +13,9 @@ use super::deliver::Offer;
 use super::entry::{Audience, ForClient, ForPeer, Item, Want};
 use super::{Number, Sessions, percent_of};
 use crate::keeper::{Keeper, MissingRows};
+
+/// Time by which the age of a peer's entry may be too low, in milliseconds. It lacks the time on the link.
+const JITTER_MS: u64 = 500;
 
 #[derive(Debug)]
 pub(super) struct FanOut {
@@ -72,7 +75,7 @@ impl Sessions {
             if self.peers.contains_key(&number) {
                 let want = ids.last().and_then(|want| Want::ALL.get(usize::try_from(*want).ok()?));
                 self.offer_to_peer(keeper, number, want.copied().unwrap_or_default(), &fan_out, &message);
-            } else if !self.has_live_copy(number, &fan_out) {
+            } else if !self.has_live_copy(keeper, number, &fan_out, &message) {
                 let is_own = number == fan_out.source;
                 let offer =
                     Offer { message: &message, encoded: &encoded, ns: fan_out.ns, audience: fan_out.here, is_own };
@@ -88,8 +91,18 @@ impl Sessions {
         self.fan_outs.push_front(fan_out);
     }
 
-    fn has_live_copy(&self, number: Number, fan_out: &FanOut) -> bool {
-        fan_out.arrived_at.is_some_and(|at| self.clients.get(&number).is_some_and(|client| at < client.live_until))
+    /// Returns true if a session that this store has taken over gets a message directly, or has got it before.
+    fn has_live_copy(&self, keeper: &Keeper, number: Number, fan_out: &FanOut, message: &Message<'_>) -> bool {
+        let live_until = self.clients.get(&number).map_or(Time::IMMEDIATELY, |client| client.live_until);
+        if let Some(arrived_at) = fan_out.arrived_at {
+            return arrived_at < live_until;
+        }
+        if live_until == Time::IMMEDIATELY || message.id == 0 || !self.peers.contains_key(&fan_out.source) {
+            return false;
+        }
+        // The session knows the ids of live copies only from the takeover on.
+        let age_ms = keeper.clock.ns.saturating_sub(fan_out.ns) / 1_000_000;
+        keeper.now.plus_millis(MQTT_OVERLAP_MS) < live_until.plus_millis(age_ms.saturating_add(JITTER_MS))
     }
 
     fn receivers(&self, keeper: &mut Keeper, fan_out: &FanOut, message: &Message<'_>) -> Vec<(Number, u64)> {
