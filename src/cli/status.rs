@@ -5,13 +5,14 @@ use std::process::ExitCode;
 
 use glocal_core::time::UnixTime;
 use glocal_node::ops::protocol::Request;
-use glocal_node::ops::protocol::status::{AwaitedSection, ClassCounts, EdgeSummary, Status, TenantStatus, WaitingCopy};
+use glocal_node::ops::protocol::status::{AwaitedSection, ClassCounts, EdgeSummary, Status, TenantStatus};
 use serde::de::DeserializeOwned;
 
 use super::output::{self, Out, escape};
 use super::socket::{Broker, DEADLINE, Received};
 use super::usage;
 
+mod brokers;
 mod outlook;
 mod revoked;
 
@@ -20,18 +21,11 @@ Examples:
   glocal status --state-dir state
   glocal status --socket state/glocal.sock --tenant acme
   glocal status --state-dir state --json | jq '.edges[] | {name, state}'
+  glocal status --json | jq '.brokers[] | select(.state != \"ok\")'    at the controller
   glocal status --state-dir state --revoked carol@region-a.pem
 
 Exit codes: 0 the broker answered, 1 it did not or has not started yet, 2 wrong usage. With --revoked, 0 also means that
 the certificate is revoked at this broker.";
-
-/// Maximum number of tenants whose refused streams are listed. A store that does not open refuses all tenants.
-const REFUSALS_SHOWN: usize = 5;
-
-/// Next step for a store that does not open.
-const STORE_ADVICE: &str = "next step: if the reason above names none, check the owner and mode of streams.redb. \
-    If it is damaged, stop the broker, move it away with streams.log and streams.values, start the broker, and restore \
-    backups with 'glocal stream import'";
 
 /// Arguments for a report: the broker, the tenant and the format.
 #[derive(Debug, clap::Args)]
@@ -113,6 +107,7 @@ pub(crate) fn print_lines(out: &mut Out, lines: impl IntoIterator<Item = String>
 fn show(out: &mut Out, status: &Status) -> anyhow::Result<()> {
     print_lines(out, overview(status))?;
     print_lines(out, troubles(status))?;
+    print_lines(out, status.brokers.iter().flat_map(brokers::lines))?;
     let awaited: Vec<_> = status.bundle.awaited.iter().map(awaited_row).collect();
     further_table(out, &["NEW SECTION OF", "CAN COME FROM", "UNTIL THEN"], &awaited)?;
     out.line("")?;
@@ -122,7 +117,8 @@ fn show(out: &mut Out, status: &Status) -> anyhow::Result<()> {
     let tenants: Vec<_> = status.tenants.iter().flat_map(tenant_rows).collect();
     out.table(&["TENANT", "CLASS", "FILTERS", "PUBLISHED", "DELIVERED", "OUT", "IN", "DROPPED", "DENIED"], &tenants)?;
     let drops: Vec<_> = status.tenants.iter().flat_map(drop_rows).collect();
-    further_table(out, &["TENANT", "CLASS", "DISCARDED", "REASON"], &drops)
+    further_table(out, &["TENANT", "CLASS", "DISCARDED", "REASON"], &drops)?;
+    further_table(out, brokers::HEADER, &status.brokers.iter().map(brokers::row).collect::<Vec<_>>())
 }
 
 fn overview(status: &Status) -> Vec<String> {
@@ -143,65 +139,16 @@ fn overview(status: &Status) -> Vec<String> {
     if let Some(outlook) = &status.outlook {
         lines.extend(outlook::lines(outlook, glocal_node::trust::unix_now()));
     }
+    lines.extend(status.backup.as_ref().map(brokers::backup_line));
     if status.disk_full {
         lines.push("the disk of the store is full, so streams refuse new messages".to_owned());
     }
     lines
 }
 
-/// Returns a line for each refused file, bundle or store, and for each tenant with changes that are not in force.
+/// Returns a line for each problem of the broker itself.
 fn troubles(status: &Status) -> Vec<String> {
-    let mut lines: Vec<_> = status.pending.iter().map(|text| format!("refused, and tried again: {text}")).collect();
-    lines.extend(status.certificate.clone());
-    lines.extend_from_slice(&status.duplicates);
-    lines.extend_from_slice(&status.enrolment);
-    lines.extend_from_slice(&status.stream_warnings);
-    lines.extend(status.left_streams.iter().take(REFUSALS_SHOWN).cloned());
-    lines.extend(stream_troubles(&status.refused_streams, status.store_failed));
-    lines.extend(stopped_copies(status.waiting_copies.as_deref().unwrap_or_default()));
-    lines.extend_from_slice(&status.system_advice);
-    lines.extend(status.device_advice.iter().take(REFUSALS_SHOWN).cloned());
-    for ending in status.ending_certificates.iter().take(REFUSALS_SHOWN) {
-        lines.push(format!("certificates of {} end soon: {}", ending.tenant, ending.text()));
-    }
-    for refused in &status.bundle.refused {
-        // A refused file that is tried again is in both lists.
-        if !status.pending.contains(&refused.to_string()) {
-            lines.push(format!("refused bundle from {refused}"));
-        }
-    }
-    for tenant in &status.bundle.undone {
-        lines.push(format!(
-            "not in force: changes by administrators of {tenant}; give this bundle to the re-signer, which adds them again"
-        ));
-    }
-    lines
-}
-
-/// Returns the lines about tenants whose streams the home refuses.
-fn stream_troubles(refusals: &[String], has_store_failed: bool) -> Vec<String> {
-    let mut lines: Vec<_> = refusals.iter().take(REFUSALS_SHOWN).map(|line| format!("not available: {line}")).collect();
-    if refusals.len() > REFUSALS_SHOWN {
-        lines.push(format!("not available: streams of {} more; --json lists all", refusals.len() - REFUSALS_SHOWN));
-    }
-    // Errors of the database may have no advice. The other reasons name their next step.
-    if has_store_failed && !refusals.is_empty() {
-        lines.push(STORE_ADVICE.to_owned());
-    }
-    lines
-}
-
-/// Returns the lines about sources and mirrors that have stopped.
-fn stopped_copies(copies: &[WaitingCopy]) -> Vec<String> {
-    let line = |WaitingCopy { tenant, stream, origin, site, state, cause, .. }: &WaitingCopy| {
-        Some(format!("not copied: {origin}@{site} into {stream} of {tenant} ({state}): {}", cause.as_ref()?))
-    };
-    let mut lines: Vec<_> = copies.iter().filter_map(line).collect();
-    if lines.len() > REFUSALS_SHOWN {
-        let more = lines.drain(REFUSALS_SHOWN..).count();
-        lines.push(format!("not copied: {more} more; --json lists them"));
-    }
-    lines
+    glocal_node::ops::problems::lines(status).into_iter().map(|problem| problem.text).collect()
 }
 
 fn awaited_row(section: &AwaitedSection) -> Vec<String> {
@@ -270,14 +217,5 @@ mod tests {
         let tenant = TenantStatus { tenant: "acme".to_owned(), classes: vec![class], ..TenantStatus::default() };
         assert_eq!(tenant_rows(&tenant)[0][7], "0");
         assert_eq!(drop_rows(&tenant), [["acme", "bulk", "2", "unsaid"]]);
-    }
-
-    #[test]
-    fn the_advice_for_a_store_follows_its_state_and_not_the_words_of_a_refusal() {
-        let has_advice = |refusal: &str, has_failed| {
-            stream_troubles(&[refusal.to_owned()], has_failed).contains(&STORE_ADVICE.to_owned())
-        };
-        assert!(has_advice("streams of 'acme': in other words", true));
-        assert!(!has_advice("streams of 'acme': the key file /streams.redb.key is missing", false));
     }
 }

@@ -5,6 +5,8 @@
 
 pub mod agents;
 pub mod configured;
+mod differences;
+mod record;
 pub mod reports;
 mod restored;
 pub mod tokens;
@@ -83,6 +85,7 @@ pub enum ChangeError {
 pub struct Directory {
     fabric: PathBuf,
     state: PathBuf,
+    author: record::Author,
 }
 
 /// The right to change a directory. Other changes wait until it is dropped.
@@ -128,12 +131,13 @@ impl Directory {
     /// Returns the directory `fabric` of a controller with this `state_dir`.
     #[must_use]
     pub const fn new(fabric: PathBuf, state: PathBuf) -> Self {
-        Self { fabric, state }
+        Self { fabric, state, author: record::Author::User }
     }
 
     /// Returns the directory of a broker that is the controller.
     pub(crate) fn of(config: &Config) -> Option<Self> {
-        Some(Self::new(config.controller.as_ref()?.fabric_dir.clone(), config.state_dir.clone()))
+        let author = record::Author::Named("the controller".to_owned());
+        Some(Self { author, ..Self::new(config.controller.as_ref()?.fabric_dir.clone(), config.state_dir.clone()) })
     }
 
     /// Returns the path of a file in the directory.
@@ -283,6 +287,7 @@ impl Turn<'_> {
             }
         }
         let revokes = !gone.is_empty() || !revocations.of_brokers.is_empty() || !revocations.of_agents.is_empty();
+        let items = directory.describe(&text, &revocations, &rotate);
         // A certificate of this second must be covered, too.
         removed.add(gone, UnixTime(now().0 + 1));
         revocations.add(&removed.revocations(&plan));
@@ -294,6 +299,7 @@ impl Turn<'_> {
         };
         glocal_fabric::preview(&plan, Some(&directory.fabric), options.clone())?;
 
+        let record = directory.begin_record(items)?;
         // The plan comes first, so that no later change can undo a bundle that was signed before a crash.
         directory.write(UNFINISHED, "")?;
         if let Some(text) = removed.render() {
@@ -325,6 +331,7 @@ impl Turn<'_> {
         }
         let marker = directory.path(UNFINISHED);
         glocal_files::remove(&marker).map_err(FileError::at(&marker))?;
+        record.finish()?;
         Ok(Changed { plan, applied, events, revokes })
     }
 

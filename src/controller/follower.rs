@@ -2,6 +2,8 @@
 //!
 //! A failed call stops nothing. A broker never fetches configuration, so its site can always narrow the rules.
 
+mod health;
+
 use std::cell::RefCell;
 use std::fmt;
 use std::path::Path;
@@ -211,7 +213,7 @@ pub(crate) fn start(context: &Context) {
                 let _ = changes.changed().await;
             }
             tracing::info!(node = %own.shared.node, "Installed region-CA-signed identity");
-            tokio::join!(keep_fetching(&own), keep_renewing(&own));
+            tokio::join!(keep_fetching(&own), keep_renewing(&own), health::keep_reporting(&own));
         };
         own.stop.run_until_cancelled(Box::pin(calls)).await;
     });
@@ -264,11 +266,13 @@ async fn fetch(context: &Context, fetched: &mut Fetched) -> Result<(), EnrollErr
     ask_again(context, &controller).await?;
     let Fetched { tag, version } = &*fetched;
     let path = format!(
-        "{}?tag={tag}&version={version}&extensions={}",
+        "{}?tag={tag}&version={version}&health=1&extensions={}",
         api::NODE,
         join(KNOWN_EXTENSIONS.iter()).replace(' ', "")
     );
-    let Some(files) = controller.poll::<NodeFiles>(&path).await? else { return Ok(()) };
+    let answer = controller.poll::<NodeFiles>(&path).await;
+    health::note_answer(context, &answer);
+    let Some(files) = answer? else { return Ok(()) };
 
     let config = context.config();
     let bytes = bundle_of(&files)?;

@@ -13,6 +13,7 @@
 //! | `issuer` | decisions about tokens, enrolments, renewals, and lookups and lists of agents |
 //! | `server` | HTTP on `enroll_port` |
 //! | `upkeep` | the controller's own certificate and bundle, and its warnings |
+//! | `oversight` | the controller's list of brokers, and its log of local commands |
 //! | `follower` | a broker's calls to its controller |
 
 pub mod directory;
@@ -20,6 +21,7 @@ pub mod edit;
 pub mod follower;
 pub mod issuer;
 pub mod names;
+mod oversight;
 mod server;
 #[cfg(test)]
 mod tests;
@@ -99,6 +101,8 @@ pub fn start(context: &Context) -> Result<(), StartError> {
     context.enrolment.set_settling(true);
     let address = settings.listen;
     server::start(Arc::clone(&controller), address).map_err(|source| StartError::Listen { address, source })?;
+    context.tasks.spawn(oversight::watch_brokers(Arc::clone(&controller)));
+    context.tasks.spawn(oversight::log_changes(Arc::clone(&controller)));
     context.tasks.spawn(upkeep::run(controller));
     Ok(())
 }

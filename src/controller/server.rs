@@ -9,6 +9,7 @@ mod brokers;
 mod call;
 mod est;
 mod fetches;
+mod health;
 mod queues;
 
 use std::io;
@@ -259,6 +260,7 @@ async fn answer(controller: Arc<Controller>, peer: Arc<Peer>, request: Request<I
         (Method::GET, ..) if agent.is_some() => agents::certificates(call, agent.unwrap_or_default()).await,
         (Method::GET, api::TOKEN, _) => est::purpose(call).await,
         (Method::GET, api::NODE, _) => brokers::node_files(call).await,
+        (Method::POST, api::HEALTH, _) => health::take(call).await,
         (Method::GET, api::BROKERS, _) => brokers::addresses(&call),
         (Method::GET, api::TOKENS, _) => administrators::list_tokens(call).await,
         (Method::POST, api::TOKENS, _) => administrators::create_token(call).await,
@@ -274,6 +276,7 @@ async fn answer(controller: Arc<Controller>, peer: Arc<Peer>, request: Request<I
         if context.logs_unknown_peer() {
             let what = match path.as_str() {
                 api::NODE => "fetch",
+                api::HEALTH => "report",
                 _ if agent.is_some() => "lookup",
                 _ if path.ends_with(glocal_enroll::est::RENEW) => "renewal",
                 _ => "enrolment",

@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 pub const TOKEN: &str = "/glocal/v1/token";
 /// Route of a broker's bundle and addresses.
 pub const NODE: &str = "/glocal/v1/node";
+/// Route of a broker's report of its problems.
+pub const HEALTH: &str = "/glocal/v1/health";
 /// Route of the brokers that an agent should dial. An agent behind a proxy adds the query `via=proxy`.
 pub const BROKERS: &str = "/glocal/v1/brokers";
 /// Route of the certificates of an agent. `/<region>/<name>` follows it.
@@ -68,6 +70,9 @@ pub struct NodeFiles {
     /// True if a broker of this name may have run before. Only answers to a request without `version` have it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_run: bool,
+    /// Incarnation of a controller that has the route [`HEALTH`]. Another value means that it has lost the broker's report.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health_to: Option<u64>,
     /// Settings for its first configuration.
     pub settings: NodeSettings,
 }

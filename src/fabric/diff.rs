@@ -9,7 +9,7 @@ use glocal_core::access::identity::KeyId;
 use glocal_core::name::TenantId;
 use glocal_core::text::hex;
 
-use crate::inspect::{Certificate, date};
+use crate::inspect::Certificate;
 use crate::own_ca;
 
 /// Returns the differences between `before` and `after`, one per line: `+` for added, `-` for removed, `~` for changed
@@ -145,19 +145,8 @@ pub fn grant_text(giver: &TenantId, grant: &Grant) -> String {
     format!("grant {} of tenant {giver} ({grant})", grant.name)
 }
 
-/// Returns the certificates that a revocation covers, in words.
-pub(crate) fn revocation_text(revocation: &Revocation) -> String {
-    match revocation {
-        Revocation::Serial { serial, .. } => format!("serial {}", hex(serial)),
-        Revocation::IssuedBefore { region, agent, before } => {
-            let agent = agent.as_ref().map_or("*", |agent| agent.as_str());
-            format!("{region}/{agent} issued before {}", date(*before))
-        }
-    }
-}
-
 fn revocations(lines: &mut Vec<String>, what: &str, before: &[Revocation], after: &[Revocation]) {
-    let texts = |revocations: &[Revocation]| revocations.iter().map(revocation_text).collect::<Vec<_>>();
+    let texts = |revocations: &[Revocation]| revocations.iter().map(ToString::to_string).collect::<Vec<_>>();
     set(lines, what, &texts(before), &texts(after));
 }
 

@@ -2,14 +2,17 @@
 
 pub mod accept;
 pub mod attach;
+pub mod brokers;
 pub mod control_queue;
 pub mod dial_requests;
+pub mod dropping;
 pub mod duplicates;
 pub mod edge_status;
 pub(crate) mod effects;
 pub mod ending;
 pub mod enrolment;
 pub(crate) mod growth;
+pub mod health;
 pub mod later_incarnation;
 pub(crate) mod left_streams;
 pub mod missing_streams;
@@ -17,6 +20,7 @@ pub mod page_keys;
 pub mod parking;
 pub(crate) mod polling;
 pub(crate) mod quic_port;
+pub mod record;
 pub mod reloader;
 pub mod single_port;
 pub mod streams;
@@ -98,6 +102,12 @@ pub struct Context {
     pub duplicates: Arc<Duplicates>,
     /// State of enrolment and renewal, for reports.
     pub enrolment: Arc<Enrolment>,
+    /// The other brokers, if this one is their controller.
+    pub brokers: Arc<brokers::Brokers>,
+    /// Queues for other stores that have lately dropped messages.
+    pub dropping: Arc<dropping::Dropping>,
+    /// Deletions and purges of streams, for the log.
+    pub removals: Arc<record::Removals>,
     /// Access to the operators' page.
     pub page_keys: Arc<PageKeys>,
     /// Counters of the node.

@@ -106,6 +106,9 @@ impl Node {
             later_incarnation: Arc::default(),
             duplicates: Arc::default(),
             enrolment: Arc::default(),
+            brokers: Arc::default(),
+            dropping: Arc::default(),
+            removals: Arc::default(),
             page_keys: Arc::new(PageKeys::new(ports.ops_address())),
             clock,
             control,
@@ -168,6 +171,8 @@ impl Node {
         if tokio::time::timeout(STOP, self.context.tasks.wait()).await.is_err() {
             tracing::warn!("some connections did not end in time");
         }
+        // The home may have stored removals after the last summary.
+        self.context.removals.summarise();
         drop(self);
         tracing::info!("stopped");
     }

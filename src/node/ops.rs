@@ -6,6 +6,7 @@ pub(crate) mod inquiry;
 pub(crate) mod metrics;
 pub(crate) mod outlook;
 mod page;
+pub mod problems;
 pub mod protocol;
 mod reports;
 pub mod service;

@@ -1,9 +1,11 @@
-//! The machine: clocks, random numbers, file descriptors, and the files in `state_dir`.
+//! The machine: clocks, random numbers, file descriptors, users, and the files in `state_dir`.
 
 pub mod clock;
 pub mod descriptors;
 pub(crate) mod fine_timer;
+pub mod last_backup;
 pub mod live;
 pub(crate) mod random;
 pub(crate) mod reasons;
 pub mod state;
+pub mod user;

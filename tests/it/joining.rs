@@ -9,7 +9,9 @@ mod fleets;
 mod machine;
 mod many_devices;
 mod operation;
+mod oversight;
 mod protocols;
+mod record;
 mod removals;
 mod sites;
 

@@ -136,3 +136,16 @@ tests:
             exp_annotations:
               summary: The disk of b1 lasts 1h 0m 0s
               description: Free some space, or limit a stream. 'glocal status' shows the growth of each site.
+  # One broker stays silent, and one has a short break.
+  - interval: 1m
+    input_series:
+      - { series: 'glocal_broker_silent{instance="hq", broker="plant/b1"}', values: "0x4 1x20" }
+      - { series: 'glocal_broker_silent{instance="hq", broker="lab/b1"}', values: "0x7 1 1 0x20" }
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: GlocalBrokerSilent
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: hq, broker: plant/b1 }
+            exp_annotations:
+              summary: plant/b1 has stopped calling its controller
+              description: Run 'glocal status' on its machine. If it is gone for good, remove or revoke it.

@@ -43,6 +43,45 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses a file, or cannot store one"
           description: "'glocal status' names the file and the reason."
+      - alert: GlocalBackupOld
+        expr: glocal_backup_age_seconds > 2 * 86400
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The last backup of {{ $labels.instance }} is {{ $value | humanizeDuration }} old"
+          description: "Run 'glocal backup' on its machine, and find out why its timer has failed."
+
+  # Only a controller has these metrics. They cover the brokers that Prometheus cannot reach.
+  - name: glocal-fabric
+    rules:
+      - alert: GlocalBrokerSilent
+        expr: glocal_broker_silent == 1
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.broker }} has stopped calling its controller"
+          description: "Run 'glocal status' on its machine. If it is gone for good, remove or revoke it."
+      - alert: GlocalBrokerReportsFailure
+        expr: glocal_broker_problems{level="critical"} > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.broker }} reports a failure ({{ $labels.kind }})"
+          description: "'glocal status' at the controller has its text."
+      - alert: GlocalBrokerReportsProblem
+        expr: glocal_broker_problems{level="warning"} > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.broker }} reports a problem ({{ $labels.kind }})"
+          description: "'glocal status' at the controller has its text."
+      - alert: GlocalBrokerBackupOld
+        expr: glocal_broker_backup_age_seconds > 2 * 86400
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The last backup of {{ $labels.broker }} is {{ $value | humanizeDuration }} old"
+          description: "Run 'glocal backup' on its machine, and find out why its timer has failed."
 
   - name: glocal-edges
     rules:

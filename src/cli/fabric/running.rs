@@ -413,6 +413,7 @@ pub(super) fn renew_authorities(common: &Common) -> anyhow::Result<ExitCode> {
         let root = open_root(&control).hint("pass the root's key with --root-key FILE")?;
         let turn = control.turn()?;
         authorities::renew(&control.directory.applied()?, &directory, &root, now())?;
+        control.directory.record("renewed the CAs of the regions and the bundle key")?;
         let changed = turn.apply(control.change()).map_err(advised)?;
         drop(turn);
 

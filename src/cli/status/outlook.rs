@@ -49,7 +49,7 @@ fn sessions(outlook: &Outlook, now: UnixTime) -> String {
     }
 }
 
-fn span(seconds: u64) -> String {
+pub(super) fn span(seconds: u64) -> String {
     const YEAR_S: u64 = 365 * 86_400;
     if seconds > YEAR_S { "over a year".to_owned() } else { show_duration(seconds * 1_000_000_000) }
 }

@@ -92,6 +92,13 @@ pub(crate) fn may_have_run(directory: &Directory, plan: &Plan, bundle: &Bundle, 
     read(directory, &node.id).is_some() || is_unknown(directory, node) || is_revoked
 }
 
+/// Returns true if the bundle revokes the last certificate with which a broker has called.
+pub(crate) fn has_revoked_certificate(directory: &Directory, bundle: &Bundle, node: &NodeId) -> bool {
+    let chain = read_certificates(&directory.path(shown_certificate(node))).unwrap_or_default();
+    let shown = chain.first().and_then(|leaf| leaf_name(leaf).ok()).zip(bundle.node(node));
+    shown.is_some_and(|(name, entry)| entry.issuers.iter().any(|issuer| bundle.revokes(&name, *issuer)))
+}
+
 /// Returns the start of validity of the last certificate with which a broker has called.
 fn shown_start(directory: &Directory, node: &NodeId) -> Option<UnixTime> {
     let chain = read_certificates(&directory.path(shown_certificate(node))).ok()?;

@@ -266,7 +266,7 @@ impl Record {
     }
 }
 
-fn entries(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
+pub(super) fn entries(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
     match std::fs::read_dir(directory) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
         listed => listed
@@ -277,10 +277,15 @@ fn entries(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
 
 fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, FileError> {
     let Some(bytes) = files::read(path, PEM_BYTES_MAX).map_err(FileError::at(path))? else { return Ok(None) };
-    let document: serde_json::Value = serde_json::from_slice(&bytes).map_err(FileError::at(path))?;
+    decode(path, &bytes).map(Some)
+}
+
+/// Decodes a JSON file, unless a later release has written it.
+pub(super) fn decode<T: DeserializeOwned>(path: &Path, bytes: &[u8]) -> Result<T, FileError> {
+    let document: serde_json::Value = serde_json::from_slice(bytes).map_err(FileError::at(path))?;
     let version = document.get("format").and_then(serde_json::Value::as_u64).unwrap_or(format::FIRST);
     format::check(version, format::FIRST).map_err(FileError::at(path))?;
-    serde_json::from_value(document).map(Some).map_err(FileError::at(path))
+    serde_json::from_value(document).map_err(FileError::at(path))
 }
 
 fn store(path: &Path, document: &impl Serialize) -> Result<(), FileError> {

@@ -4,6 +4,7 @@ use glocal_core::name::Label;
 use glocal_core::time::UnixTime;
 use glocal_enroll::api::Purpose;
 use glocal_enroll::{Chain, Secret};
+use glocal_fabric::diff::short;
 use glocal_fabric::pki::{self, PkiError, PublicKey};
 
 use super::tokens::State;
@@ -113,6 +114,8 @@ impl Issuer<'_> {
         let chain = self.issue(&holder, key, record.terms.extras.days)?;
         let used = Use { name: holder.to_string(), at: self.now.0, from: from.to_owned(), certificate: chain.to_pem() };
         record.add_use(key.id(), &used)?;
+        let directory = self.directory.on_behalf_of(format!("the token's holder at {from}"));
+        directory.record(&format!("used token {} for {holder}, with the key {}", record.id(), short(&key.id())))?;
         if uses > 1 && count + 1 >= uses {
             record.mark_used();
         }

@@ -86,6 +86,8 @@ impl Issuer<'_> {
         let token = self.token(&holder, secret)?;
         let terms = Terms { purpose, uses, created: self.now.0, expires, by, extras };
         let record = tokens::create(self.directory, secret.digest(), terms)?;
+        // After a failure nobody learns the secret, so no token works without a record.
+        self.directory.record(&creation(&record))?;
         Ok(CreatedToken { token: token.to_string(), info: self.info(&record, &removed)?, warnings })
     }
 
@@ -126,6 +128,7 @@ impl Issuer<'_> {
         }
         // The enrolments of other tenants must not wait while thousands of uses are read.
         drop(turn);
+        self.directory.record(&format!("revoked token {} for {}", record.id(), record.terms.purpose.name))?;
         self.info(&record, &removed)
     }
 
@@ -263,4 +266,14 @@ impl Issuer<'_> {
             extras: record.terms.extras,
         })
     }
+}
+
+/// Returns the creation of a token in words, without its secret.
+fn creation(record: &Record) -> String {
+    let Terms { purpose, uses, expires, extras, .. } = &record.terms;
+    let kind = if purpose.broker { "broker" } else { "agent" };
+    let days = extras.days.map(|days| format!(", certificates for {days} days")).unwrap_or_default();
+    let names = if extras.chosen_names { ", chosen names" } else { "" };
+    let until = UnixTime(*expires);
+    format!("created token {} for {kind} {}: {uses} uses until {until}{days}{names}", record.id(), purpose.name)
 }

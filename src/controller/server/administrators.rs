@@ -18,9 +18,10 @@ use glocal_wire::bundle::encode_answer;
 
 use super::call::{Call, Response, json, respond};
 use super::queues::Queue;
+use crate::Directory;
 use crate::directory::reports;
 use crate::directory::tokens::Creator;
-use crate::issuer::Refusal;
+use crate::issuer::{Issuer, Refusal};
 
 /// The sender of a request.
 struct Administrator {
@@ -43,6 +44,12 @@ impl Administrator {
         tokio::time::sleep(Duration::from_millis(TENANT_REQUEST_PAUSE_MS)).await;
         // It may have lost its rights while it waited.
         Self::identify(call)
+    }
+
+    /// Returns the directory that records changes under this administrator's name.
+    fn directory(&self, call: &Call) -> Directory {
+        let by = format!("administrator {}/{} at {}", self.tenant, self.place, call.peer.remote.ip());
+        call.controller.directory.on_behalf_of(by)
     }
 
     fn identify(call: &Call) -> Result<Self, Refusal> {
@@ -84,7 +91,9 @@ pub(super) async fn list_clients(call: Call) -> Result<Response, Refusal> {
 
 pub(super) async fn create_token(mut call: Call) -> Result<Response, Refusal> {
     let body = call.body(ENROLL_REQUEST_BYTES_MAX).await?;
-    let Administrator { tenant, creator, .. } = Administrator::of(&call).await?;
+    let administrator = Administrator::of(&call).await?;
+    let directory = administrator.directory(&call);
+    let Administrator { tenant, creator, .. } = administrator;
     let NewToken { agent, uses, ttl_s, days, chosen_names } =
         serde_json::from_slice(&body).map_err(|error| Refusal::Invalid(error.to_string()))?;
     // This comes before any other check, so that the answer says nothing about other tenants.
@@ -95,19 +104,20 @@ pub(super) async fn create_token(mut call: Call) -> Result<Response, Refusal> {
     let purpose = Purpose { broker: false, name: agent };
     let extras = Extras { days, chosen_names };
     let queue = Queue::Tokens(tenant);
-    let create = call
-        .controller
-        .decide_in(queue, move |issuer| issuer.create_token(purpose, uses, ttl_s, extras, Some(creator)));
-    let created = create.await?;
-    let info = &created.info;
-    tracing::info!(token = info.id, by = info.by, "an administrator has made a token for {}", info.purpose.name);
-    Ok(json(&created))
+    let create = call.controller.decide_in(queue, move |issuer| {
+        Issuer { directory: &directory, ..issuer }.create_token(purpose, uses, ttl_s, extras, Some(creator))
+    });
+    Ok(json(&create.await?))
 }
 
 pub(super) async fn delete_token(call: Call, id: String) -> Result<Response, Refusal> {
-    let tenant = Administrator::of(&call).await?.tenant;
-    let queue = Queue::Tokens(tenant.clone());
-    Ok(json(&call.controller.decide_in(queue, move |issuer| issuer.delete_token(Some(&tenant), &id)).await?))
+    let administrator = Administrator::of(&call).await?;
+    let directory = administrator.directory(&call);
+    let tenant = administrator.tenant;
+    let delete = call.controller.decide_in(Queue::Tokens(tenant.clone()), move |issuer| {
+        Issuer { directory: &directory, ..issuer }.delete_token(Some(&tenant), &id)
+    });
+    Ok(json(&delete.await?))
 }
 
 /// Answers with the tenant's regions, and with those of its brokers that may lack the request's `version` of the bundle.

@@ -41,6 +41,10 @@ pub(super) async fn node_files(call: Call) -> Result<Response, Refusal> {
     let node = call.broker().map_err(Refusal::of_certificate)?;
     let open = Open::new(&call.controller, &node, call.peer.remote, &call.peer.replaced);
     call.peer.known.cancel();
+    if call.parameter("version").is_some() {
+        let context = &call.controller.context;
+        context.brokers.note_call(&node, call.parameter("health").is_some(), context.clock.now());
+    }
     let changed = tokio::select! {
         biased;
         text = open.replaced() => {
@@ -79,13 +83,14 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<NodeFiles, Refusal>
     {
         tracing::warn!("the report of a broker was not stored: {error}");
     }
+    let health_to = call.parameter("health").map(|_| controller.context.shared.incarnation());
     loop {
         let plan = controller.plan();
         let holding = controller.context.reloader.holding();
         // The change for which a broker waits may be its own revocation.
         call.broker().map_err(Refusal::of_certificate)?;
         if has_same_edges(&plan, &holding, node) {
-            let files = files_of(&plan, &holding, node, named_controller(call).as_ref())?;
+            let files = files_of(&plan, &holding, node, named_controller(call).as_ref(), health_to)?;
             if call.parameter("tag") != Some(&files.tag) {
                 return Ok(files);
             }
@@ -124,7 +129,13 @@ fn report(call: &Call) -> Option<Report> {
     Some(Report { version, extensions: extensions.take(EXTENSIONS_MAX).collect() })
 }
 
-fn files_of(plan: &Plan, holding: &Holding, id: &NodeId, named: Option<&HostPort>) -> Result<NodeFiles, Refusal> {
+fn files_of(
+    plan: &Plan,
+    holding: &Holding,
+    id: &NodeId,
+    named: Option<&HostPort>,
+    health_to: Option<u64>,
+) -> Result<NodeFiles, Refusal> {
     let node = plan.node(id).ok_or_else(|| Refusal::Forbidden(format!("the fabric has no broker {id}")))?;
     let tenants: BTreeSet<_> = tenants_of(plan, id).into_iter().collect();
     let pieces = holding.pieces().filter(|piece| tenants.contains(&piece.section.tenant));
@@ -145,6 +156,7 @@ fn files_of(plan: &Plan, holding: &Holding, id: &NodeId, named: Option<&HostPort
         hosts: node.hosts.clone(),
         away_days: plan.away.map(Away::days),
         has_run: false,
+        health_to,
         settings: settings_of(node, plan.operator.as_str()),
     };
     files.tag = hex(&glocal_pki::sha256(&serde_json::to_vec(&files).unwrap_or_default()));

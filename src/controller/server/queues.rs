@@ -27,6 +27,8 @@ pub(super) enum Queue {
     Lookups(TenantId),
     /// Reports and renewals of a broker.
     Broker(NodeId),
+    /// Reports of a broker about its problems.
+    Health(NodeId),
     /// Open requests of one administrator, each until its answer is read.
     Administrator(TenantId, NodeId),
     /// The pauses that limit the rate of a tenant's administrators.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use glocal_core::count::Counter;
 use glocal_core::name::{NodeId, TenantId};
@@ -24,6 +24,8 @@ pub struct Enrolment {
     /// Current problems, by the work that has them.
     warnings: Mutex<BTreeMap<&'static str, String>>,
     is_settling: AtomicBool,
+    /// Incarnation of this broker's controller, or 0 while that takes no reports of problems.
+    pub health_to: AtomicU64,
     /// Present once this broker's controller has started.
     pub releases: OnceLock<Box<dyn Releases>>,
     /// Certificates that this controller has issued for a token.

@@ -119,9 +119,15 @@ impl Task {
     }
 
     pub(super) fn send(&mut self, tenant: TenantKey, mut answers: Vec<Answer>) {
-        for notice in answers.extract_if(.., |answer| matches!(answer.target, Target::Broker(_))) {
-            if let Target::Broker(notice) = notice.target {
-                self.on_notice(tenant, notice);
+        for own in answers.extract_if(.., |answer| matches!(answer.target, Target::Broker(_) | Target::Log(_))) {
+            match own.target {
+                Target::Broker(notice) => self.on_notice(tenant, notice),
+                Target::Log(removal) => {
+                    if let Some(id) = self.id(tenant) {
+                        self.context.removals.note(&id, *removal);
+                    }
+                }
+                _ => {}
             }
         }
         self.apply_interests(tenant);

@@ -100,7 +100,7 @@ async fn report(context: &Context, request: Result<Request, Refusal>) -> Result<
     })
 }
 
-fn permit<'t>(context: &Context, tenant: Option<&'t str>) -> Result<Permit<Administer<'t>>, String> {
+pub(super) fn permit<'t>(context: &Context, tenant: Option<&'t str>) -> Result<Permit<Administer<'t>>, String> {
     let operator = Arc::new(Principal::operator(context.config().tenant_id.clone()));
     let asked = context.shared.policy().authorize(&operator, Administer { tenant });
     asked.map_err(|reason| match (reason, tenant) {

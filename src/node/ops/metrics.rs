@@ -28,6 +28,7 @@ use crate::ops::protocol::status::{EndingCertificates, Outlook};
 use crate::ops::telemetry;
 use crate::reload::awaited;
 
+mod brokers;
 mod mqtt;
 mod sites;
 
@@ -113,6 +114,7 @@ impl Collector for NodeCollector {
         self.copies(&mut encoder)?;
         self.sites(&mut encoder)?;
         self.mqtt(&mut encoder)?;
+        self.brokers(&mut encoder)?;
         self.memory(&mut encoder)?;
         self.tenants(&mut encoder)
     }

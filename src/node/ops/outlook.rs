@@ -13,6 +13,8 @@ use crate::context::growth::{Growth, Rate, lasts_s};
 use crate::context::streams::SiteBytes;
 use crate::ops::protocol::status::{Outlook, SiteOutlook};
 
+/// Remaining time from which a quota or a disk is a problem, in seconds.
+pub(super) const SOON_S: u64 = 24 * 60 * 60;
 /// Time between two measurements while nobody asks.
 const INTERVAL: Duration = Duration::from_secs(30);
 /// Time for which a report waits for a busy store. It is well below the deadline of the request.

@@ -11,6 +11,7 @@
 //! requests of other sites. The page keeps its secret in `sessionStorage`, which belongs to one origin and one tab.
 
 mod attention;
+mod brokers;
 mod chart;
 mod devices;
 mod edges;

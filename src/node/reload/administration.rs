@@ -5,6 +5,7 @@
 //! make the fabric spread more than one bundle in [`TENANT_CHANGES_MS_MIN`], however many they are.
 
 mod desk;
+mod differences;
 pub(super) mod request;
 
 use std::sync::Arc;
@@ -13,12 +14,13 @@ use glocal_core::access::bundle::{Bundle, Piece, SectionDigest, TenantAnswer, Te
 use glocal_core::access::identity::Principal;
 use glocal_core::limits::{TENANT_CHANGES_MS_MIN, TENANT_CHANGES_SETTLE_MS, TENANT_PART_BYTES_MAX};
 use glocal_core::name::TenantId;
+use glocal_core::sender;
 use glocal_core::time::Time;
 use glocal_wire::bundle::{encode_answer, encode_section};
 
-use crate::context::Context;
 use crate::context::reloader::resigner::{Administration, Served, Waiting};
 use crate::context::reloader::{Held, Reloader, Resigner};
+use crate::context::{Context, record};
 use crate::trust::unix_now;
 
 impl Administration {
@@ -80,8 +82,10 @@ impl Reloader {
             }
             match held.changed(&administrator, &change) {
                 Ok(piece) => {
+                    let old = held.holding.bundle().section(administrator.tenant().as_str());
+                    let items = old.map(|old| differences::describe(old, &piece.section)).unwrap_or_default();
                     changes.push((change.base, piece));
-                    allowed.push((administrator, done));
+                    allowed.push((administrator, items, done));
                 }
                 // If the administrator does not wait any more, the answer is lost.
                 Err(refusal) => drop(done.send(Err(refusal))),
@@ -94,11 +98,12 @@ impl Reloader {
         if let Err(error) = &result {
             tracing::error!("changes of tenants were not signed: {error}");
         }
-        for (administrator, done) in allowed {
+        for (administrator, items, done) in allowed {
             if result.is_ok() {
                 let tenant = administrator.tenant();
                 let version = held.holding.signed().head.version;
                 tracing::info!(%tenant, version, "an administrator has changed the tenant's section: {administrator}");
+                record::log(&format!("administrator {}", sender::value_of(&administrator)), unix_now(), &items);
             }
             drop(done.send(result.clone()));
         }

@@ -305,6 +305,7 @@ impl World {
                             });
                         }
                         Target::Store { .. } => self.requests.push((tenant, answer)),
+                        Target::Log(_) => {}
                         Target::Broker(notice) => self.notices.push(notice.clone()),
                         Target::Subject(_) | Target::Republished(_) => {
                             if let Some(unsent) = &mut self.unsent {

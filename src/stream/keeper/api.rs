@@ -101,7 +101,7 @@ impl Keeper {
             ["STREAM", "UPDATE", name] => self.update_stream(name, operation),
             ["STREAM", "INFO", name] => self.describe_stream(name, &query()?, operation),
             ["STREAM", kind @ ("NAMES" | "LIST")] => self.list_streams(kind == "NAMES", &query()?).map(Progress::Done),
-            ["STREAM", "DELETE", name] => self.delete_stream(name),
+            ["STREAM", "DELETE", name] => self.delete_stream(name, operation),
             ["STREAM", "PURGE", name] => self.purge(name, operation),
             ["STREAM", "REDRIVE", name] => self.redrive_letters(name, operation),
             ["STREAM", "SCHEDULES", name] => self.list_schedules(name, operation),

@@ -219,6 +219,8 @@ pub enum Target {
     },
     /// This broker itself.
     Broker(Notice),
+    /// The log of this broker.
+    Log(Box<super::Removal>),
 }
 
 /// Message that the home sends after the commit.

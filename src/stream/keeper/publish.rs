@@ -243,7 +243,11 @@ impl Keeper {
                 let state = self.state_mut(stream)?;
                 state.unrecorded = state.unrecorded.max(state.first);
             }
-            Some(Rollup::All) => self.state_mut(stream)?.rollup = seq,
+            Some(Rollup::All) => {
+                self.state_mut(stream)?.rollup = seq;
+                let name = self.catalog.stream(stream)?.row.config.name.clone();
+                self.note_removal(&name, super::RemovalKind::Rollup, rights);
+            }
             None => {}
         }
         if let Some(id) = prepared.id {

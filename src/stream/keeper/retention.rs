@@ -9,7 +9,7 @@ use super::job::Scope;
 use super::messages::lower;
 use super::search::optional_filter;
 use super::walk::Walk;
-use super::{ConsumerId, Keeper, Operation, Progress, StepError, StreamId, done};
+use super::{ConsumerId, Keeper, Operation, Progress, RemovalKind, StepError, StreamId, done};
 use crate::config::{Retention, limit, read_json};
 use crate::key::Kind;
 use crate::rows::Entry;
@@ -216,9 +216,18 @@ impl Keeper {
         }
     }
 
-    /// Deletes one message in each step. Messages that are stored after the first step stay.
     pub(super) fn purge(&mut self, name: &str, operation: &Operation) -> Result<Progress<Value>, StepError> {
         let request: Deletion = read_json(&operation.payload)?;
+        let messages = done!(self.purge_step(name, &request)?);
+        // Clients of buckets often purge subjects that have no messages.
+        if messages > 0 || request.filter.is_empty() {
+            self.note_removal(name, RemovalKind::Purge { filter: request.filter, messages }, &*operation.rights);
+        }
+        Ok(Progress::Done(json!({ "success": true, "purged": messages })))
+    }
+
+    /// Deletes one message in each step, and returns their number. Messages that are stored after the first step stay.
+    fn purge_step(&mut self, name: &str, request: &Deletion) -> Result<Progress<u64>, StepError> {
         let Scope { stream, mut last } = self.scope(name)?;
         self.check_not_bucket_mirror(stream)?;
         let filters = optional_filter(&request.filter)?;
@@ -233,8 +242,7 @@ impl Keeper {
             // One step is enough if no row of a subject must change, and if no message has arrived since the request began.
             (0, 0) if filters.is_empty() && state.subjects == 0 && state.last == last => {
                 self.remove_all(stream)?;
-                let purged = self.job().done as u64 + state.messages;
-                return Ok(Progress::Done(json!({ "success": true, "purged": purged })));
+                return Ok(Progress::Done(self.job().done as u64 + state.messages));
             }
             (0, 0) => {}
             (seq, 0) => last = last.min(seq - 1),
@@ -253,7 +261,7 @@ impl Keeper {
         let walk = Walk::new(self.spans(stream)?, &filters, last);
         let job = self.job.get_or_insert_default();
         let Some(entry) = done!(walk.find(&mut self.cache, &mut job.cursor)?) else {
-            return Ok(Progress::Done(json!({ "success": true, "purged": job.done })));
+            return Ok(Progress::Done(job.done as u64));
         };
         if self.remove(stream, entry.seq)? {
             self.job().done += 1;

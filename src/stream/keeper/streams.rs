@@ -19,7 +19,7 @@ use super::mapping::mapping_agent;
 use super::patch::{patch_in, patched_stream};
 use super::retained::check_configurable;
 use super::search::{Search, check_filters, check_subject, optional_filter};
-use super::{Keeper, Operation, Owner, Progress, Rights, StepError, StreamId, done};
+use super::{Keeper, Operation, Owner, Progress, RemovalKind, Rights, StepError, StreamId, done};
 use crate::clock::text_of;
 use crate::config::{StreamConfig, limit, name_ignored, read_json, unknown_metadata, unknown_settings};
 use crate::key::Kind;
@@ -244,7 +244,7 @@ impl Keeper {
     }
 
     /// Deletes a stream. Its consumers go first, a few in each step.
-    pub(super) fn delete_stream(&mut self, name: &str) -> Result<Progress<Value>, StepError> {
+    pub(super) fn delete_stream(&mut self, name: &str, operation: &Operation) -> Result<Progress<Value>, StepError> {
         let stream_id = self.catalog.any_id(name).ok_or_else(ApiError::stream_not_found)?;
         let cost_before = self.cache.cost;
         let first_consumer = |keeper: &Self| keeper.catalog.consumers_of(stream_id).next().map(|consumer| consumer.id);
@@ -254,8 +254,10 @@ impl Keeper {
             }
             self.delete_consumer(id)?;
         }
+        let messages = self.catalog.stream(stream_id)?.state.messages;
         self.discard_stream(stream_id)?;
         self.advise_stream(stream_id, Action::Deleted)?;
+        self.note_removal(name, RemovalKind::Deletion { messages }, &*operation.rights);
         Ok(Progress::Done(json!({ "success": true })))
     }
 

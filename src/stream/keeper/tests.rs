@@ -388,7 +388,7 @@ pub(crate) fn is_event(answer: &Answer) -> bool {
     let tokens = ["CREATED", "UPDATED", "DELETED", "PAUSE", "PINNED", "UNPINNED", "BATCH_ABANDONED"];
     match &answer.target {
         Target::Subject(subject) => subject.split('.').nth(4).is_some_and(|token| tokens.contains(&token)),
-        Target::Republished(_) => true,
+        Target::Republished(_) | Target::Log(_) => true,
         Target::Requester { .. } | Target::Store { .. } | Target::Broker(_) => false,
     }
 }

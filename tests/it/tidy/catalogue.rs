@@ -23,6 +23,7 @@ const LIMITS: &[&str] = &[
     "src/core/limits/migration.rs",
     "src/core/limits/mqtt.rs",
     "src/core/limits/mqtt_store.rs",
+    "src/core/limits/oversight.rs",
     "src/core/limits/page.rs",
     "src/core/limits/processor.rs",
     "src/core/limits/reliable.rs",

@@ -1,11 +1,13 @@
 //! Index of revoked certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use super::{Bundle, BundleError, Revocation};
 use crate::access::identity::{KeyId, LeafName};
 use crate::limits::SERIAL_BYTES_MAX;
 use crate::name::{Label, TenantId};
+use crate::text::hex;
 use crate::time::UnixTime;
 
 impl Revocation {
@@ -13,6 +15,18 @@ impl Revocation {
     #[must_use]
     pub fn covers(&self, leaf: &LeafName, issuer: KeyId) -> bool {
         RevocationIndex::build(std::slice::from_ref(self), String::new).is_ok_and(|index| index.covers(leaf, issuer))
+    }
+}
+
+impl fmt::Display for Revocation {
+    /// Writes the certificates that it covers.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Serial { serial, .. } => write!(f, "serial {}", hex(serial)),
+            Self::IssuedBefore { region, agent, before } => {
+                write!(f, "{region}/{} issued before {before}", agent.as_ref().map_or("*", |agent| agent.as_str()))
+            }
+        }
     }
 }
 

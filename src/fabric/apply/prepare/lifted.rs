@@ -10,14 +10,14 @@ use glocal_core::access::bundle::{Bundle, Section};
 use super::Work;
 use super::signing::Known;
 use crate::bundle::{Issuers, revocations_for};
-use crate::diff::{revocation_text, some};
+use crate::diff::some;
 
 impl Work<'_> {
     /// Names the revocations that end with the `next` bundle, and those that stay although the plan lacks them.
     pub(super) fn report_lifted(&mut self, known: &Known, next: &Bundle, keys: &Issuers) {
         let of_nodes = known.bundles().flat_map(|earlier| &earlier.head().revocations);
         let lifted = of_nodes.filter(|one| !next.head().revocations.contains(one));
-        let lifted: BTreeSet<_> = lifted.map(revocation_text).collect();
+        let lifted: BTreeSet<_> = lifted.map(ToString::to_string).collect();
         if !lifted.is_empty() {
             self.warnings.push(format!("brokers that are no longer revoked: {}", some(lifted.iter())));
         }
@@ -35,7 +35,7 @@ impl Work<'_> {
     fn note_unplanned(&mut self, section: &Section, keys: &Issuers) {
         let planned = self.plan.revocations.iter().filter(|planned| planned.tenant == section.tenant);
         let planned: Vec<_> = planned.flat_map(|planned| revocations_for(planned, keys)).collect();
-        let kept = some(section.revocations.iter().filter(|one| !planned.contains(one)).map(revocation_text));
+        let kept = some(section.revocations.iter().filter(|one| !planned.contains(one)));
         if !kept.is_empty() {
             self.notes
                 .push(format!("tenant '{}' keeps revocations that the plan lacks: {kept}. {WAY_OUT}", section.tenant));
@@ -47,7 +47,7 @@ const WAY_OUT: &str = "After a change by its administrators, only a plan without
 
 fn lifted_of_tenant(earlier: &[&Section], next: &Section) -> Option<String> {
     let lifted = earlier.iter().flat_map(|section| &section.revocations).filter(|one| !next.revocations.contains(one));
-    let lifted: BTreeSet<_> = lifted.map(revocation_text).collect();
+    let lifted: BTreeSet<_> = lifted.map(ToString::to_string).collect();
     if lifted.is_empty() {
         return None;
     }

@@ -12,26 +12,28 @@ use tokio::net::UnixStream;
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::context::Context;
 use crate::context::streams::served_store;
+use crate::context::{Context, record};
 use crate::ops::protocol::streams::{
     Action, Checked, Command, Confirmed, Done, Exported, Finding, HandedOver, Interim, TenantCount,
 };
 use crate::ops::protocol::{Refusal, encode};
 use crate::os::state::STORE_FILE;
+use crate::os::user;
 
 /// Carries out a command, however long it takes, and answers it.
 pub(super) async fn answer(context: &Context, command: Command, stream: BufReader<UnixStream>) -> io::Result<()> {
+    let by = user::of_peer(stream.get_ref());
     let socket = Socket { stream: Arc::new(Mutex::new(stream)), stop: context.stop.clone() };
-    let Some(result) = context.stop.run_until_cancelled(run(context, command, socket.clone())).await else {
+    let Some(result) = context.stop.run_until_cancelled(run(context, command, socket.clone(), &by)).await else {
         return Ok(());
     };
     let line = format!("{}\n", result.unwrap_or_else(|error| encode(&Refusal::from(error.report()))));
     socket.within_limit(socket.stream.lock().await.write_all(line.as_bytes())).await
 }
 
-/// Returns the JSON of the answer.
-async fn run(context: &Context, command: Command, mut socket: Socket) -> Result<String, StoreError> {
+/// Returns the JSON of the answer. `by` is the user who asks.
+async fn run(context: &Context, command: Command, mut socket: Socket, by: &str) -> Result<String, StoreError> {
     // The tenant need not be in the bundle: the rows of a removed tenant can still be exported and erased.
     super::permit(context, None).map_err(refused)?;
     let Command { action, tenant, key, other_store } = command;
@@ -52,6 +54,7 @@ async fn run(context: &Context, command: Command, mut socket: Socket) -> Result<
     if action == Action::DeleteOrphans {
         let tenants = store.run(EncryptedStore::delete_orphans).await?;
         tracing::info!(tenants, "an operator has given up the rows whose head is missing");
+        record::log_now(by, format!("deleted the rows of {tenants} tenants whose head is missing"));
         return Ok(encode(&TenantCount { tenants }));
     }
     if action == Action::Confirm {
@@ -77,7 +80,10 @@ async fn run(context: &Context, command: Command, mut socket: Socket) -> Result<
         Action::Handover | Action::Confirm | Action::DeleteOrphans => {
             return Err(refused("this request concerns all tenants"));
         }
-        Action::Erase => subject.depose(move |store, tenant| store.erase(tenant, generation)).await?,
+        Action::Erase => {
+            subject.depose(move |store, tenant| store.erase(tenant, generation)).await?;
+            record::log_now(by, format!("erased all streams of {}", subject.tenant));
+        }
         Action::Export | Action::Close => {
             if action == Action::Close {
                 subject.depose(move |store, tenant| store.close(tenant, generation)).await?;
@@ -107,6 +113,8 @@ async fn run(context: &Context, command: Command, mut socket: Socket) -> Result<
                 store.import(tenant, Import { place, replaces, key: key.as_ref() }, &mut socket)
             };
             subject.depose(import).await?;
+            let verb = if replaces { "replaced all" } else { "imported" };
+            record::log_now(by, format!("{verb} streams of {} from an export", subject.tenant));
         }
     }
     if action != Action::Rotate

@@ -3,6 +3,7 @@
 //! Of each kind, the page lists the [`PAGE_PROBLEMS_MAX`] largest and counts the others. So one cause with a thousand victims hides no
 //! other cause.
 
+mod brokers;
 mod fabric;
 mod sites;
 mod storage;
@@ -73,6 +74,7 @@ impl Attention {
         let mut attention = Self::default();
         trust::find(&scene, &mut attention);
         fabric::find(&scene, reached, &mut attention);
+        brokers::find(&scene, &mut attention);
         storage::find(&scene, &mut attention);
         sites::find(&scene, &mut attention);
         traffic::find(&scene, &mut attention);

@@ -5,10 +5,12 @@ use serde_json::{Value, json};
 use super::attention::Attention;
 use super::sampler::{Sampler, Samples};
 use super::table::Query;
-use super::{devices, edges, queues, sessions, streams, tenants};
+use super::{brokers, devices, edges, queues, sessions, streams, tenants};
 use crate::context::Context;
 use crate::ops::protocol::status::Outlook;
 use crate::ops::reports;
+use crate::os::last_backup::LastBackup;
+use crate::trust::unix_now;
 
 /// Returns the report.
 ///
@@ -43,7 +45,8 @@ fn table(context: &Context, samples: &Samples, query: &Query) -> Result<Value, S
         "streams" => streams::table(&all, &context.shared.node, &samples.survey, query),
         "copies" => streams::copies(&all, &samples.survey, query),
         "devices" => devices::table(&all, &samples.survey, query),
-        _ => Err("the tables are edges, tenants, sessions, queues, streams, copies and devices".to_owned()),
+        "brokers" => brokers::table(context, query),
+        _ => Err("the tables are edges, tenants, sessions, queues, streams, copies, devices and brokers".to_owned()),
     }
 }
 
@@ -63,6 +66,8 @@ fn assemble(context: &Context, samples: &Samples, table: Value, with_map: bool) 
             "version": env!("CARGO_PKG_VERSION"),
             "uptime_s": now.as_millis() / 1000,
             "is_leaving": context.lame_duck.is_cancelled(),
+            "is_controller": context.config().controller.is_some(),
+            "backup_age_s": LastBackup::read(&context.config().state_dir, unix_now()).age_s,
             "cell": context.streams.store().cell_status().as_ref().map(reports::cell),
             "bundle_version": head.version,
             // Seconds since 1970.

@@ -3,8 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::edges::Bridge;
+use crate::context::brokers::BrokerStatus;
 pub use crate::context::ending::EndingCertificates;
 pub use crate::context::reloader::RefusedBundle;
+use crate::os::last_backup::LastBackup;
 pub use crate::reload::AwaitedSection;
 
 /// State of one broker.
@@ -52,6 +54,18 @@ pub struct Status {
     /// True while the store refuses messages because its disk is full.
     #[serde(default)]
     pub disk_full: bool,
+    /// Damaged rows that the store has met since the broker's start. 0 in a report for one tenant.
+    #[serde(default)]
+    pub damaged_rows: u64,
+    /// A line for each queue of MQTT messages for another store that has lately dropped some.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dropping_queues: Vec<String>,
+    /// The last backup. Absent in a report for one tenant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<LastBackup>,
+    /// At a controller, the other brokers. Absent in a report for one tenant, because their problems can name any tenant.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub brokers: Vec<BrokerStatus>,
     /// `null` unless the broker has `stream_store`.
     pub cell: Option<Cell>,
     /// A line for each tenant whose streams are still here, although this broker is neither its home nor a site.

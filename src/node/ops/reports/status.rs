@@ -11,6 +11,7 @@ use glocal_core::policy::{Administer, Permit};
 use glocal_core::tenant::Tenant;
 use glocal_core::text::hex;
 use glocal_store::{CellStatus, Role};
+use glocal_stream::home::Survey;
 use glocal_stream::keeper::CopyState;
 
 use super::{bridge, names, permitted, planned};
@@ -21,6 +22,7 @@ use crate::ops::protocol::edges::Bridge;
 use crate::ops::protocol::status::{
     BundleStatus, Cell, ClassCounts, EdgeSummary, RefusedBundle, Revoked, Scope, Status, TenantStatus, WaitingCopy,
 };
+use crate::os::last_backup::LastBackup;
 use crate::reload::awaited;
 use crate::trust::unix_now;
 
@@ -31,8 +33,9 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
     let one = permit.tenant();
     let only = one.map(|tenant| tenant.id());
     let inspection = context.control.inspect().await;
-    let (refused_streams, outlook, waiting_copies) =
-        tokio::join!(refused_streams(context, only), outlook(context, only), waiting_copies(context, only));
+    let survey = async { tokio::time::timeout(HOME_TIMEOUT, context.streams.survey()).await.ok().flatten() };
+    let (refused_streams, outlook, survey) =
+        tokio::join!(refused_streams(context, only), outlook(context, only), survey);
     let trust = context.trust();
     let tenants = permitted(context, permit);
     let memory = context.shared.tenants().memory().clone();
@@ -62,7 +65,11 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
         disk_full: store.is_full(),
         cell: store.cell_status().as_ref().map(cell),
         left_streams: context.streams.left.warnings(&trust, only),
-        waiting_copies,
+        damaged_rows: survey.as_ref().filter(|_| one.is_none()).map_or(0, |survey| survey.damaged),
+        dropping_queues: survey.as_ref().map(|survey| dropping_queues(context, survey, only)).unwrap_or_default(),
+        waiting_copies: survey.map(|survey| waiting_copies(context, survey, only)),
+        backup: one.is_none().then(|| LastBackup::read(&context.config().state_dir, unix_now())),
+        brokers: if one.is_none() { context.brokers.list(context.clock.now()) } else { Vec::new() },
         outlook,
         system_advice: system_advice(context),
         device_advice: tenants.iter().filter_map(|tenant| device_advice(context, tenant)).collect(),
@@ -115,8 +122,19 @@ fn device_advice(context: &Context, tenant: &Tenant) -> Option<String> {
     })
 }
 
-async fn waiting_copies(context: &Context, only: Option<&TenantId>) -> Option<Vec<WaitingCopy>> {
-    let survey = tokio::time::timeout(HOME_TIMEOUT, context.streams.survey()).await.ok()??;
+fn dropping_queues(context: &Context, survey: &Survey, only: Option<&TenantId>) -> Vec<String> {
+    let tenants = context.shared.tenants();
+    let line = |(key, store, dropped)| {
+        let tenant = tenants.by_key(key).filter(|tenant| only.is_none_or(|only| only == tenant.id()))?.id();
+        Some(format!(
+            "the queue of {tenant} for the store '{store}' drops MQTT messages, {dropped} so far; restore the link, or raise \
+             queues_percent or the store's stream_bytes in the plan"
+        ))
+    };
+    context.dropping.review(&survey.mqtt, context.clock.now()).into_iter().filter_map(line).collect()
+}
+
+fn waiting_copies(context: &Context, survey: Survey, only: Option<&TenantId>) -> Vec<WaitingCopy> {
     let tenants = context.shared.tenants();
     let waiting = survey.copies.into_iter().filter(|(_, copy)| copy.state != CopyState::Current);
     let shown = waiting.filter_map(|(key, copy)| {
@@ -131,7 +149,7 @@ async fn waiting_copies(context: &Context, only: Option<&TenantId>) -> Option<Ve
             lag: copy.lag,
         })
     });
-    Some(shown.collect())
+    shown.collect()
 }
 
 async fn refused_streams(context: &Context, only: Option<&TenantId>) -> Vec<String> {

@@ -284,7 +284,7 @@ impl<'r, 'm> Run<'r, 'm> {
         let is_of_copy = |answer: &Answer| match &answer.target {
             Target::Store { .. } => true,
             Target::Requester { to, .. } => to.token == COPY_TOKEN,
-            Target::Subject(_) | Target::Republished(_) | Target::Broker(_) => false,
+            Target::Subject(_) | Target::Republished(_) | Target::Broker(_) | Target::Log(_) => false,
         };
         let (of_copies, answers): (Vec<_>, Vec<_>) = answers.into_iter().partition(is_of_copy);
         of_copies.into_iter().for_each(|answer| self.copy(answer));
@@ -304,7 +304,7 @@ impl<'r, 'm> Run<'r, 'm> {
                     }
                     Target::Subject(name) => advisor.publish(tenant, name, payload, *now),
                     Target::Republished(subject) => advisor.republish(tenant, &subject, headers, payload, *now),
-                    Target::Store { .. } | Target::Broker(_) => {}
+                    Target::Store { .. } | Target::Broker(_) | Target::Log(_) => {}
                 }
             }
             effects.flush(&site.shared, *now);
@@ -323,7 +323,7 @@ impl<'r, 'm> Run<'r, 'm> {
             Target::Requester { to, .. } => {
                 once(self.meter, Kind::Copied, || self.home.copied(tenant, None, &to.inbox, &headers, payload));
             }
-            Target::Subject(_) | Target::Republished(_) | Target::Broker(_) => {}
+            Target::Subject(_) | Target::Republished(_) | Target::Broker(_) | Target::Log(_) => {}
         }
     }
 

@@ -164,7 +164,7 @@ impl Stores {
             let to = match &answer.target {
                 Target::Store { site: wanted, .. } => (0..3).find(|store| site(*store) == *wanted).unwrap(),
                 Target::Requester { to, .. } => (0..3).find(|store| broker(*store) == to.origin).unwrap(),
-                Target::Subject(_) | Target::Republished(_) | Target::Broker(_) => continue,
+                Target::Subject(_) | Target::Republished(_) | Target::Broker(_) | Target::Log(_) => continue,
             };
             assert!(answer.payload.len() <= SMALL.payload_bytes as usize);
             if self.is_cut[from] || self.is_cut[to] || self.random.chance(self.faults) {
@@ -188,7 +188,7 @@ impl Stores {
                 home.offer(TENANT, Operation { subject, headers, payload, reply, rights: Arc::new(Owner), mqtt: None });
             }
             Target::Requester { to, .. } => home.copied(TENANT, site(from).as_ref(), &to.inbox, &headers, payload),
-            Target::Subject(_) | Target::Republished(_) | Target::Broker(_) => {}
+            Target::Subject(_) | Target::Republished(_) | Target::Broker(_) | Target::Log(_) => {}
         }
     }
 }

@@ -4,12 +4,11 @@ use glocal_stream::keeper::{CopyReport, CopyState};
 
 use super::storage::{Owner, for_agent_of};
 use super::{Attention, Level, Problem, Scene, counted};
+use crate::ops::outlook::SOON_S;
 use crate::ops::page::streams::origin;
 
 /// Time without contact from which a copy counts as stalled, in milliseconds. An idle origin answers far more often.
 const STALLED_MS: u64 = 60_000;
-/// Remaining time from which a quota or a disk needs attention, in seconds.
-const SOON_S: u64 = 24 * 60 * 60;
 
 pub(super) fn find(scene: &Scene<'_>, attention: &mut Attention) {
     let copies = &scene.samples.survey.copies;

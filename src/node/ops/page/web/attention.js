@@ -74,6 +74,7 @@ export function figures(broker) {
     cell && figure("Cell", cell.role, cellRemark(cell), cell.problem !== null),
     figure("Certificate valid", left(broker.certificate_ends), ""),
     figure("Bundle valid", left(broker.bundle_ends), ""),
+    broker.backup_age_s !== null && figure("Last backup", duration(broker.backup_age_s), "ago"),
     outlook && figure("Takes sessions in a cut", left(outlook.new_sessions_until), `by its ${outlook.limited_by}`),
     ...(outlook ? roomFigures(outlook) : []),
   );

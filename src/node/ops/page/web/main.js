@@ -129,7 +129,7 @@ function renderFrame({ broker, attention }, at) {
     html("a", { href: `#view=${one.name}`, "aria-current": one === view && "page" }, one.title, one === VIEWS[0] && counter);
   document.title = `${problems > 0 ? `(${problems}) ` : ""}${broker.node} · Glocal`;
   show(byId("node"), broker.node, html("span", { class: "quiet" }, broker.fabric));
-  show(byId("tabs"), ...VIEWS.map(tab));
+  show(byId("tabs"), ...VIEWS.filter((one) => broker.is_controller || !one.needsController).map(tab));
   const isLive = !isPaused && byId("notice").hidden;
   show(byId("live"), html("i", { class: isLive && "on" }), clock(new Date(at)));
   show(byId("pause"), isPaused ? "Resume" : "Pause");
@@ -222,7 +222,7 @@ function onKey(event) {
   }
   const brokers = [...document.querySelectorAll("#map .broker")];
   const step = { ArrowDown: 1, ArrowRight: 1, ArrowUp: -1, ArrowLeft: -1 }[key];
-  const chosen = VIEWS[Number.parseInt(key) - 1];
+  const chosen = VIEWS[key === "0" && shown?.state.broker.is_controller ? 9 : Number.parseInt(key) - 1];
   if (brokers.includes(target) && step) {
     /** @type {SVGElement} */ (brokers.at((brokers.indexOf(target) + step) % brokers.length)).focus();
   } else if (brokers.includes(target) && key === "Enter") {

@@ -15,6 +15,8 @@ interface Broker {
   version: string;
   uptime_s: number;
   is_leaving: boolean;
+  is_controller: boolean;
+  backup_age_s: number | null;
   cell: { role: string; active: string | null; answers: boolean; takeovers: number; problem: string | null } | null;
   bundle_version: number;
   bundle_ends: number;

@@ -9,6 +9,7 @@ import { bytes, bytesPerSecond, count, duration, millis, percent, rate } from ".
  * @property {string} title
  * @property {(keyof State["charts"])[]} charts
  * @property {boolean} [hasMap]
+ * @property {boolean} [needsController]
  * @property {{ name: string, title: string, hint: string, sort: string, columns: import("./table.js").Column[], isOneWay?: boolean }} [table]
  */
 
@@ -28,7 +29,9 @@ function badge(state) {
   const ofCopies = { current: "good", copying: "good", connecting: "neutral", unreachable: "warning" };
   /** @type {Record<string, string>} */
   const ofDevices = { connected: "good", absent: "neutral" };
-  const level = levels[state] ?? ofCopies[state] ?? ofDevices[state] ?? "critical";
+  /** @type {Record<string, string>} */
+  const ofBrokers = { problems: "warning", "no-report": "neutral", awaited: "neutral", "never-called": "neutral", "not-joined": "neutral", revoked: "neutral" };
+  const level = levels[state] ?? ofCopies[state] ?? ofDevices[state] ?? ofBrokers[state] ?? "critical";
   return html("span", { class: `badge ${level}` }, state);
 }
 
@@ -211,6 +214,27 @@ export const VIEWS = [
         { key: "waiting", title: "Messages", number: count },
         { key: "backlog", title: "Backlog", number: bytes },
         { key: "dropped", title: "Dropped", number: count, isBad: isAny },
+      ],
+    },
+  },
+  {
+    name: "brokers",
+    title: "Brokers",
+    charts: [],
+    needsController: true,
+    table: {
+      name: "brokers",
+      title: "Reports of the other brokers",
+      hint: "Broker, state, release or problem",
+      sort: "urgency",
+      columns: [
+        { key: "broker", title: "Broker" },
+        { key: "state", title: "State", text: badge },
+        { key: "release", title: "Release" },
+        { key: "called", title: "Last call", number: duration },
+        { key: "backup", title: "Age of backup", number: duration },
+        { key: "problems", title: "Problems", number: count, isBad: isAny },
+        { key: "first", title: "First problem", isFixed: true },
       ],
     },
   },

@@ -1,0 +1,141 @@
+//! A change of a fabric in words, for the record of changes.
+//!
+//! Plans are compared by their keys, so each key counts, also one that no bundle has. Comments and the order of tables do not.
+
+use std::collections::BTreeMap;
+
+use glocal_core::access::bundle::Revocation;
+use glocal_core::name::TenantId;
+use glocal_fabric::bundle::Revocations;
+use toml_edit::{DocumentMut, Value};
+
+use super::{APPLIED_PLAN, Directory};
+
+/// The settings of each table of a plan, by its title. The top level has an empty title.
+type Tables = BTreeMap<String, BTreeMap<String, String>>;
+
+impl Directory {
+    /// Returns an item for each effect of a change. It must be called before the change.
+    pub(super) fn describe(&self, plan: &str, revocations: &Revocations, rotate: &[TenantId]) -> Vec<String> {
+        let mut items = of_plans(&self.text(APPLIED_PLAN).unwrap_or_default(), plan);
+        items.extend(revocations.of_brokers.iter().map(|one| format!("revoked among brokers: {one}")));
+        let bundle = if revocations.of_agents.is_empty() { None } else { self.bundle().ok() };
+        for (tenant, listed) in &revocations.of_agents {
+            // Each CRL repeats the earlier ones.
+            let section = bundle.as_ref().and_then(|bundle| bundle.section(tenant.as_str()));
+            let new: Vec<&Revocation> =
+                section.map_or_else(|| listed.iter().collect(), |section| section.lacking(listed).collect());
+            items.extend(new.into_iter().map(|one| format!("revoked in {tenant}: {one}")));
+        }
+        items.extend(rotate.iter().map(|tenant| format!("gave the sealed tenant {tenant} a new key")));
+        items
+    }
+}
+
+fn of_plans(old: &str, new: &str) -> Vec<String> {
+    if old == new {
+        return Vec::new();
+    }
+    let (old, new) = (tables(old), tables(new));
+    let gone = old.keys().filter(|title| !new.contains_key(*title));
+    let mut items: Vec<_> = gone.map(|title| format!("plan: removed {title}")).collect();
+    for (title, settings) in &new {
+        let Some(before) = old.get(title) else {
+            let listed = if settings.is_empty() { String::new() } else { format!(": {}", list(settings)) };
+            items.push(format!("plan: added {title}{listed}"));
+            continue;
+        };
+        let place = if title.is_empty() { String::new() } else { format!(" of {title}") };
+        let added = settings.keys().filter(|key| !before.contains_key(*key));
+        for key in before.keys().chain(added).filter(|key| before.get(*key) != settings.get(*key)) {
+            let [from, to] = [before, settings].map(|of| of.get(key).map_or("not set", String::as_str));
+            items.push(format!("plan: changed {key}{place} from {from} to {to}"));
+        }
+    }
+    items
+}
+
+/// A plan that cannot be read has no settings, so all of the next one count as added.
+fn tables(plan: &str) -> Tables {
+    let mut tables = Tables::new();
+    let top = plan.parse::<DocumentMut>().unwrap_or_default().into_table().into_inline_table();
+    let settings = collect(&top, "", &mut tables);
+    tables.insert(String::new(), settings);
+    tables
+}
+
+/// Returns the settings of a table, and adds the tables in its lists to `tables`. `owner` ends their titles.
+fn collect(table: &toml_edit::InlineTable, owner: &str, tables: &mut Tables) -> BTreeMap<String, String> {
+    let mut settings = BTreeMap::new();
+    for (key, value) in table {
+        let Some(list) = value.as_array().filter(|list| list.iter().any(Value::is_inline_table)) else {
+            settings.insert(key.to_owned(), text(value));
+            continue;
+        };
+        for (whole, member) in list.iter().filter_map(|member| Some((member, member.as_inline_table()?))) {
+            let Some((title, named_by)) = title(key, member, owner) else {
+                // A rule or a revocation has no name, so another value makes it another one.
+                tables.insert(format!("{key} {}{owner}", text(whole)), BTreeMap::new());
+                continue;
+            };
+            let mut own = collect(member, &format!(" of {title}"), tables);
+            own.remove(named_by);
+            tables.insert(title, own);
+        }
+    }
+    settings
+}
+
+/// Returns the title of a table in a list, and the key that names it.
+fn title(kind: &str, table: &toml_edit::InlineTable, owner: &str) -> Option<(String, &'static str)> {
+    let word = |key| table.get(key).and_then(Value::as_str);
+    let named_by = if table.contains_key("id") { "id" } else { "name" };
+    // Names of agents and grants are not unique in a plan.
+    let scope: String =
+        ["tenant", "from", "region"].into_iter().filter_map(word).flat_map(|word| [word, "/"]).collect();
+    Some((format!("{kind} {scope}{}{owner}", word(named_by)?), named_by))
+}
+
+/// Returns a value without its comments and line breaks.
+fn text(value: &Value) -> String {
+    match value {
+        Value::String(string) => format!("{:?}", string.value()),
+        Value::Array(values) => format!("[{}]", values.iter().map(text).collect::<Vec<_>>().join(", ")),
+        Value::InlineTable(table) => {
+            format!("{{ {} }}", list(&table.iter().map(|(key, value)| (key.to_owned(), text(value))).collect()))
+        }
+        other => other.clone().decorated("", "").to_string(),
+    }
+}
+
+fn list(settings: &BTreeMap<String, String>) -> String {
+    settings.iter().map(|(key, value)| format!("{key} = {value}")).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_key_counts_but_no_comment_and_no_order() {
+        let old = "leaf_days = 90\n[[tenant]]\nid = 'a'\nweight = 1\n[[tenant.site]]\nname = 'p'\nbroker = 'p/1'\n\
+                   [[tenant]]\nid = 'b'\n[[rule]]\ntenant = 'a'\nfilter = 'x'\n\
+                   [[agent]]\nname = 'n'\ntenant = 'a'\n[[agent]]\nname = 'n'\ntenant = 'b'\n";
+        assert!(of_plans(old, &old.replace("weight = 1", "weight   = 1 # heavy").replace('\'', "\"")).is_empty());
+        let new = "[[rule]]\nfilter = 'y'\ntenant = 'a'\n[[tenant]]\nid = 'c'\nregions = [\n'hq', # first\n]\n\
+                   [[tenant]]\nid = 'a'\nweight = 2\nmqtt.stored = true\n[[tenant.site]]\nname = 'p'\nbroker = 'p/2'\n\
+                   [[agent]]\nname = 'n'\ntenant = 'b'\n";
+        let expected = [
+            "plan: removed agent a/n",
+            r#"plan: removed rule { filter = "x", tenant = "a" }"#,
+            "plan: removed tenant b",
+            "plan: changed leaf_days from 90 to not set",
+            r#"plan: added rule { filter = "y", tenant = "a" }"#,
+            r#"plan: changed broker of site p of tenant a from "p/1" to "p/2""#,
+            "plan: changed weight of tenant a from 1 to 2",
+            "plan: changed mqtt of tenant a from not set to { stored = true }",
+            r#"plan: added tenant c: regions = ["hq"]"#,
+        ];
+        assert_eq!(of_plans(old, new), expected);
+    }
+}

@@ -1,0 +1,155 @@
+//! The way of a change into the controller's log. [`Directory::record`] is all that a caller needs.
+//!
+//! The controller logs its own work at once. A local command is another process, and the controller may be off. So the command
+//! leaves a file in `<state_dir>/changes`, which the controller logs and then deletes. An apply writes its file before its first
+//! change, as `<name>.begun`, and renames it after its last one. So a command that is killed leaves a record, too.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::SystemTime;
+
+use glocal_core::limits::CHANGE_LINES_PER_SECOND;
+use glocal_core::time::UnixTime;
+use glocal_fabric::FileError;
+use glocal_fabric::apply::now;
+use glocal_node::context::record;
+use glocal_node::os::user;
+use serde::{Deserialize, Serialize};
+
+use super::{Directory, write};
+
+const CHANGES: &str = "changes";
+const DONE: &str = "json";
+const BEGUN: &str = "begun";
+
+/// Author of the changes that are made through a [`Directory`].
+#[derive(Clone, Debug)]
+pub(super) enum Author {
+    /// The user of this process, which is a local command.
+    User,
+    /// The controller, or one of its peers. This process has the log.
+    Named(String),
+}
+
+/// Contents of a file.
+#[derive(Debug, Serialize, Deserialize)]
+struct Entry {
+    by: String,
+    /// Seconds since 1970.
+    at: i64,
+    items: Vec<String>,
+}
+
+/// The record of a change that is not complete yet.
+#[must_use]
+pub(super) enum Begun {
+    Empty,
+    File(PathBuf),
+    Lines { by: String, items: Vec<String> },
+}
+
+impl Directory {
+    /// Records a change in the controller's log, with its author. `what` is one line without secrets, such as `began a rekey`.
+    /// [`super::Turn::apply`] records plans and revocations itself.
+    ///
+    /// # Errors
+    /// [`FileError`] if a local command cannot leave the record for the controller.
+    pub fn record(&self, what: &str) -> Result<(), FileError> {
+        match &self.author {
+            Author::User => self.leave(vec![what.to_owned()], DONE).map(drop),
+            Author::Named(by) => {
+                record::log_now(by, what.to_owned());
+                Ok(())
+            }
+        }
+    }
+
+    /// Returns the directory for work that a peer of the controller has asked for. A local command stays the author of its work.
+    pub(crate) fn on_behalf_of(&self, peer: String) -> Self {
+        let author = if matches!(self.author, Author::User) { Author::User } else { Author::Named(peer) };
+        Self { author, ..self.clone() }
+    }
+
+    /// Begins the record of an apply. The caller has the turn.
+    pub(super) fn begin_record(&self, items: Vec<String>) -> Result<Begun, FileError> {
+        Ok(match &self.author {
+            _ if items.is_empty() => Begun::Empty,
+            Author::User => Begun::File(self.leave(items, BEGUN)?),
+            Author::Named(by) => Begun::Lines { by: by.clone(), items },
+        })
+    }
+
+    fn leave(&self, items: Vec<String>, extension: &str) -> Result<PathBuf, FileError> {
+        static NUMBER: AtomicU64 = AtomicU64::new(0);
+        let nanos = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
+        let name = format!("{nanos:020}-{}-{}.{extension}", std::process::id(), NUMBER.fetch_add(1, Ordering::Relaxed));
+        let path = self.state.join(CHANGES).join(name);
+        let entry = Entry { by: user::of_this_process(), at: now().0, items };
+        write(&path, &serde_json::to_vec(&entry).unwrap_or_default())?;
+        Ok(path)
+    }
+
+    /// Logs and deletes the oldest records of local commands. Returns the first failure. Its file stays, and delays no other.
+    pub(crate) fn log_records(&self) -> Result<(), FileError> {
+        let mut paths = self.waiting_records()?;
+        // With the turn, no apply is running. So a record that is still begun is that of an interrupted one.
+        let _turn = if paths.iter().any(|path| has_extension(path, BEGUN)) {
+            let turn = self.turn()?;
+            paths = self.waiting_records()?;
+            Some(turn)
+        } else {
+            None
+        };
+        let mut lines = 0;
+        let mut result = Ok(());
+        for path in paths {
+            match take(&path) {
+                Ok(entry) => lines += record::log(&entry.by, UnixTime(entry.at), &entry.items),
+                Err(error) => result = result.and(Err(error)),
+            }
+            if lines >= CHANGE_LINES_PER_SECOND {
+                break;
+            }
+        }
+        result
+    }
+
+    fn waiting_records(&self) -> Result<Vec<PathBuf>, FileError> {
+        let mut paths = super::tokens::entries(&self.state.join(CHANGES))?;
+        paths.retain(|path| has_extension(path, DONE) || has_extension(path, BEGUN));
+        paths.sort();
+        Ok(paths)
+    }
+}
+
+impl Begun {
+    /// Notes that the change is complete.
+    pub(super) fn finish(self) -> Result<(), FileError> {
+        match self {
+            Self::Empty => {}
+            Self::File(path) => {
+                glocal_files::rename(&path, &path.with_extension(DONE)).map_err(FileError::at(&path))?
+            }
+            Self::Lines { by, items } => drop(record::log(&by, now(), &items)),
+        }
+        Ok(())
+    }
+}
+
+fn has_extension(path: &Path, extension: &str) -> bool {
+    path.extension().is_some_and(|own| own == extension)
+}
+
+/// Reads and deletes a file. One that cannot be deleted would be logged every second, so it is not returned.
+fn take(path: &Path) -> Result<Entry, FileError> {
+    let bytes = std::fs::read(path).map_err(FileError::at(path))?;
+    let mut entry: Entry = super::tokens::decode(path, &bytes)?;
+    if has_extension(path, BEGUN) {
+        for item in &mut entry.items {
+            item.insert_str(0, "interrupted, and perhaps not in force: ");
+        }
+    }
+    // After a power cut, a line may come twice. That is better than a sync for each of thousands of files.
+    std::fs::remove_file(path).map_err(FileError::at(path))?;
+    Ok(entry)
+}

@@ -1,0 +1,64 @@
+//! The controller's work for its operator: the list of brokers, and the log of local commands.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use glocal_core::name::NodeId;
+use glocal_fabric::plan::NodePlan;
+use glocal_node::context::brokers::State;
+
+use crate::directory::reports::{self, Standing};
+use crate::issuer::Issuer;
+use crate::server::Controller;
+
+const BROKERS_LOOK: Duration = Duration::from_secs(5);
+const RECORDS_LOOK: Duration = Duration::from_secs(1);
+
+/// Logs the changes of local commands until the node ends.
+pub(crate) async fn log_changes(controller: Arc<Controller>) {
+    let context = &controller.context;
+    while !context.stop.is_cancelled() {
+        let failure = controller.decide(|issuer| Ok(issuer.directory.log_records().err())).await.unwrap_or_default();
+        let warning = failure.map(|error| format!("a change is not logged: {error}; repair or delete this file"));
+        context.enrolment.set_warning("record", warning);
+        context.stop.run_until_cancelled(tokio::time::sleep(RECORDS_LOOK)).await;
+    }
+}
+
+/// Keeps the list of brokers up to date until the node ends. Logs each broker that becomes silent, or calls again.
+pub(crate) async fn watch_brokers(controller: Arc<Controller>) {
+    let context = &controller.context;
+    let mut silent = BTreeSet::new();
+    while !context.stop.is_cancelled() {
+        if let Ok(planned) = controller.decide(|issuer| Ok(planned(issuer))).await {
+            context.brokers.follow_plan(planned);
+        }
+        let before = std::mem::take(&mut silent);
+        for status in context.brokers.list(context.clock.now()) {
+            let was_silent = before.contains(&status.broker);
+            if status.state == State::Silent {
+                if !was_silent {
+                    tracing::warn!(broker = status.broker, "a broker has stopped calling the controller");
+                }
+                silent.insert(status.broker);
+            } else if was_silent && status.last_call_s.is_some() {
+                tracing::info!(broker = status.broker, "a silent broker calls the controller again");
+            }
+        }
+        context.stop.run_until_cancelled(tokio::time::sleep(BROKERS_LOOK)).await;
+    }
+}
+
+/// Returns the other brokers with their states by the directory.
+fn planned(Issuer { directory, plan, bundle, .. }: Issuer<'_>) -> Vec<(NodeId, State)> {
+    let state = |node: &NodePlan| match reports::standing(directory, plan, bundle, node) {
+        // A revocation in the plan leaves the broker's report where it is.
+        Standing::Reported(_) if reports::has_revoked_certificate(directory, bundle, &node.id) => State::Revoked,
+        Standing::Reported(_) => State::Awaited,
+        Standing::Silent => State::NeverCalled,
+        Standing::Revoked => State::Revoked,
+        Standing::NotJoined => State::NotJoined,
+    };
+    plan.nodes.iter().filter(|node| !node.is_controller()).map(|node| (node.id.clone(), state(node))).collect()
+}

@@ -1,0 +1,27 @@
+//! The reports of brokers about their problems. They stay in memory, and only the operator's tools show them.
+
+use std::time::Duration;
+
+use glocal_core::limits::HEALTH_BYTES_MAX;
+
+use super::call::{Call, Response, json};
+use super::queues::Queue;
+use crate::issuer::Refusal;
+
+/// Pause after each report. The reports of one broker take turns, so it can cause at most two in a second.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// Takes the report of the broker that the certificate names.
+pub(super) async fn take(mut call: Call) -> Result<Response, Refusal> {
+    let node = call.broker().map_err(Refusal::of_certificate)?;
+    // Requests wait as unknown peers, so a broker with many of them displaces only its own network.
+    let _turn = call.controller.queues.turn(Queue::Health(node.clone())).await?;
+    call.peer.known.cancel();
+    tokio::time::sleep(PAUSE).await;
+    let body = call.body(HEALTH_BYTES_MAX).await?;
+    // The parser's error would quote the sender's words in the log.
+    let health = serde_json::from_slice(&body).map_err(|_| Refusal::Invalid("the report is malformed".to_owned()))?;
+    let context = &call.controller.context;
+    context.brokers.note_health(node, health, context.clock.now());
+    Ok(json(&serde_json::Map::new()))
+}

@@ -1,0 +1,28 @@
+//! Limits of the brokers' reports to their controller, and of the record of changes.
+
+/// Maximum number of problems in a broker's report. It has the critical ones first, and counts the others.
+pub const HEALTH_PROBLEMS_MAX: usize = 16;
+/// Longest text of a problem in a report, in bytes: a cause and its next step.
+pub const HEALTH_TEXT_BYTES_MAX: usize = 500;
+/// Largest report, in bytes. JSON can double the size of each text.
+pub const HEALTH_BYTES_MAX: usize = 20 * 1024;
+/// Shortest time between two looks of a broker at its own problems, and so between two reports, in milliseconds.
+pub const HEALTH_LOOK_MS_MIN: u64 = 5_000;
+/// Longest time between two looks, also after a failed report, in milliseconds.
+pub const HEALTH_LOOK_MS_MAX: u64 = 60_000;
+/// Shortest time before a report in which only texts have changed, in milliseconds. Some texts have counts that keep growing.
+pub const HEALTH_REWORDING_MS_MIN: u64 = 300_000;
+/// Time without a call after which the controller counts a broker as silent, in seconds. It covers a call that gets no answer, and
+/// the pause after it.
+pub const BROKER_SILENT_SECONDS: u64 = super::FETCH_WAIT_SECONDS + 70;
+/// Number of bytes that are read of the file with the time of the last backup. It has one number.
+pub const LAST_BACKUP_BYTES_MAX: u64 = 64;
+/// Largest step back of the clock after which a backup still counts as new, in seconds. Beyond it, the age is not known.
+pub const BACKUP_AHEAD_SECONDS_MAX: i64 = 3_600;
+/// Maximum number of log lines for one change. A larger change has several items in each line.
+pub const CHANGE_LINES_MAX: usize = 100;
+/// Maximum number of lines in a second that the controller logs for local commands. They must not fill the queue of the log.
+pub const CHANGE_LINES_PER_SECOND: usize = 1_000;
+/// Number of deletions and purges of one tenant that get a log line each, within [`super::LOG_SUMMARY_MS`]. Further ones are summed
+/// up by client and stream, in as many lines again, and beyond that by client.
+pub const REMOVAL_LINES_MAX: usize = 200;

@@ -1,0 +1,193 @@
+//! The controller's view of the other brokers: their last calls and their last reports. It is empty at any other broker.
+//!
+//! All of it is in memory, so no broker can keep the disk busy with it. After a restart, the controller's directory says which brokers
+//! have called before. They send their reports again, or count as silent.
+
+use std::collections::BTreeMap;
+
+use glocal_core::limits::BROKER_SILENT_SECONDS;
+use glocal_core::name::NodeId;
+use glocal_core::time::Time;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use super::health::{Health, Problem};
+
+/// The brokers of the plan, without the controller.
+#[derive(Debug, Default)]
+pub struct Brokers(Mutex<BTreeMap<NodeId, Known>>);
+
+#[derive(Debug)]
+struct Known {
+    /// State by the directory alone.
+    planned: State,
+    /// Start of its last call since the controller's start.
+    called: Option<Time>,
+    /// Its last report, with the time of arrival.
+    health: Option<(Time, Health)>,
+}
+
+/// State of a broker at its controller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum State {
+    /// It calls, and reports no problem.
+    Ok,
+    /// It calls, and reports problems.
+    Problems,
+    /// It has stopped calling.
+    Silent,
+    /// It calls, but has sent no report. Release 0.6.0 sends none.
+    NoReport,
+    /// It has called before the controller's start, and still has time to call again.
+    Awaited,
+    /// It has not run yet, or has copied files and does not call.
+    NeverCalled,
+    /// Its token is not used yet.
+    NotJoined,
+    /// Its certificate is revoked.
+    Revoked,
+    /// A state of a later release.
+    #[serde(other)]
+    Unknown,
+}
+
+/// One broker, as its controller sees it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct BrokerStatus {
+    /// Its name.
+    pub broker: String,
+    /// Its state.
+    pub state: State,
+    /// Seconds since the start of its last call; `null` without one since the controller's start.
+    pub last_call_s: Option<u64>,
+    /// Numbers of its release; `null` without a report.
+    pub release: Option<[u16; 3]>,
+    /// Seconds since its last backup; `null` without a backup or a report.
+    pub backup_age_s: Option<u64>,
+    /// Problems in its last report, the critical ones first.
+    pub problems: Vec<Problem>,
+    /// Number of problems that it has left out.
+    pub omitted: u32,
+}
+
+impl Brokers {
+    /// Replaces the list of brokers. Each has its state by the directory: [`State::Awaited`] if it has ever called.
+    pub fn follow_plan(&self, planned: Vec<(NodeId, State)>) {
+        let mut all = self.0.lock();
+        let mut before = std::mem::take(&mut *all);
+        for (node, planned) in planned {
+            let earlier = before.remove(&node).filter(|_| planned != State::Revoked);
+            all.insert(node, Known { planned, ..earlier.unwrap_or(Known::NEW) });
+        }
+    }
+
+    /// Notes a call of a running broker that the bundle admits. One that sends no reports may have gone back to an older release.
+    pub fn note_call(&self, node: &NodeId, sends_reports: bool, now: Time) {
+        let mut all = self.0.lock();
+        let known = all.entry(node.clone()).or_insert(Known::NEW);
+        known.called = Some(now);
+        known.health.take_if(|_| !sends_reports);
+    }
+
+    /// Notes the report of a broker that the bundle admits.
+    pub fn note_health(&self, node: NodeId, health: Health, now: Time) {
+        let health = Some((now, health.bounded()));
+        self.0.lock().entry(node).or_insert(Known::NEW).health = health;
+    }
+
+    /// Returns all brokers, by name.
+    pub fn list(&self, now: Time) -> Vec<BrokerStatus> {
+        self.0.lock().iter().map(|(node, known)| known.status(node, now)).collect()
+    }
+}
+
+impl Known {
+    const NEW: Self = Self { planned: State::Awaited, called: None, health: None };
+
+    fn status(&self, node: &NodeId, now: Time) -> BrokerStatus {
+        let since = |time: Time| now.micros_since(time) / 1_000_000;
+        let is_expected = self.called.is_some() || self.planned == State::Awaited;
+        // The clock begins at the controller's start.
+        let is_late = since(self.called.unwrap_or_default()) >= BROKER_SILENT_SECONDS;
+        let health = self.health.as_ref().map(|(_, health)| health);
+        let state = match health {
+            _ if is_expected && is_late => State::Silent,
+            Some(health) if health.problems.is_empty() => State::Ok,
+            Some(_) => State::Problems,
+            None if self.called.is_some() => State::NoReport,
+            None => self.planned,
+        };
+        let backup_age = |(at, health): &(Time, Health)| Some(health.backup_age_s?.saturating_add(since(*at)));
+        BrokerStatus {
+            broker: node.to_string(),
+            state,
+            last_call_s: self.called.map(since),
+            release: health.map(|health| health.release),
+            backup_age_s: self.health.as_ref().and_then(backup_age),
+            problems: health.map(|health| health.problems.clone()).unwrap_or_default(),
+            omitted: health.map_or(0, |health| health.omitted),
+        }
+    }
+}
+
+impl State {
+    /// Returns its word in JSON and in tables.
+    #[must_use]
+    pub const fn code(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Problems => "problems",
+            Self::Silent => "silent",
+            Self::NoReport => "no-report",
+            Self::Awaited => "awaited",
+            Self::NeverCalled => "never-called",
+            Self::NotJoined => "not-joined",
+            Self::Revoked => "revoked",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+impl BrokerStatus {
+    /// Returns its release, such as `0.7.0`.
+    #[must_use]
+    pub fn release_text(&self) -> Option<String> {
+        self.release.map(|[major, minor, patch]| format!("{major}.{minor}.{patch}"))
+    }
+
+    /// Returns the number of its problems, with those that it has left out.
+    #[must_use]
+    pub fn problem_count(&self) -> u64 {
+        self.problems.len() as u64 + u64::from(self.omitted)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> Time {
+        Time::from_millis(seconds * 1000)
+    }
+
+    #[test]
+    fn only_a_broker_that_has_called_before_becomes_silent() {
+        let nodes = ["a/1", "a/2", "a/3", "a/4"].map(|name| NodeId::parse(name).unwrap());
+        let brokers = Brokers::default();
+        let follow = |states: [State; 4]| brokers.follow_plan(nodes.iter().cloned().zip(states).collect());
+        let states = |seconds| brokers.list(at(seconds)).iter().map(|one| one.state.code()).collect::<Vec<_>>();
+        follow([State::Awaited, State::NeverCalled, State::NotJoined, State::Awaited]);
+        brokers.note_call(&nodes[2], false, at(50));
+        brokers.note_call(&nodes[3], true, at(50));
+        brokers.note_health(nodes[3].clone(), Health { backup_age_s: Some(7), ..Health::default() }, at(50));
+        assert_eq!(states(BROKER_SILENT_SECONDS - 1), ["awaited", "never-called", "no-report", "ok"]);
+        assert_eq!(states(BROKER_SILENT_SECONDS), ["silent", "never-called", "no-report", "ok"]);
+        assert_eq!(states(BROKER_SILENT_SECONDS + 50), ["silent", "never-called", "silent", "silent"]);
+        assert_eq!(brokers.list(at(60))[3].backup_age_s, Some(17));
+
+        follow([State::Awaited, State::NeverCalled, State::Revoked, State::Awaited]);
+        brokers.note_call(&nodes[3], false, at(999));
+        assert_eq!(states(999), ["silent", "never-called", "revoked", "no-report"]);
+    }
+}

@@ -1,0 +1,128 @@
+//! The record of changes: log lines that say who has changed what.
+//!
+//! They have the target [`TARGET`], which `log_level` does not hide. A client cannot hide a change behind a flood of others: beyond
+//! the limits, lines are joined or summed up, and each still names its author.
+
+use std::collections::BTreeMap;
+
+use glocal_core::limits::{CHANGE_LINES_MAX, REMOVAL_LINES_MAX};
+use glocal_core::name::TenantId;
+use glocal_core::text::printable;
+use glocal_core::time::UnixTime;
+use glocal_stream::keeper::{Removal, RemovalKind};
+use parking_lot::Mutex;
+
+use crate::trust::unix_now;
+
+/// Target of the lines.
+pub const TARGET: &str = "glocal::changes";
+
+/// Logs the items of a change that `by` has made at the time `at`. Returns the number of lines.
+pub fn log(by: &str, at: UnixTime, items: &[String]) -> usize {
+    let by = printable(by.as_bytes());
+    let lines = items.chunks(items.len().div_ceil(CHANGE_LINES_MAX).max(1));
+    let count = lines.len();
+    for line in lines {
+        let what = printable(line.join("; ").as_bytes());
+        tracing::info!(target: TARGET, parent: None, by, %at, "change: {what}");
+    }
+    count
+}
+
+/// Logs one item of this moment.
+pub fn log_now(by: &str, what: String) {
+    log(by, unix_now(), &[what]);
+}
+
+/// Deletions and purges of streams since the last summary, by tenant.
+#[derive(Debug, Default)]
+pub struct Removals(Mutex<BTreeMap<TenantId, Recent>>);
+
+#[derive(Debug, Default)]
+struct Recent {
+    logged: usize,
+    /// Those without a line, by client and stream. `None` stands for the streams that exceed the limit.
+    sums: BTreeMap<(String, Option<String>), Sum>,
+}
+
+#[derive(Debug, Default)]
+struct Sum {
+    deletions: u64,
+    purges: u64,
+}
+
+impl Removals {
+    /// Logs a removal that is stored, or keeps it for the next summary.
+    pub(crate) fn note(&self, tenant: &TenantId, removal: Removal) {
+        let single = self.0.lock().entry(tenant.clone()).or_default().take(removal);
+        if let Some(removal) = single {
+            log_now(&removal.by, describe(tenant, &removal));
+        }
+    }
+
+    /// Logs the sums, and begins the next interval.
+    pub(crate) fn summarise(&self) {
+        let all = std::mem::take(&mut *self.0.lock());
+        for (tenant, recent) in all {
+            for ((by, stream), Sum { deletions, purges }) in recent.sums {
+                let streams = stream.map_or_else(|| "further streams".to_owned(), |name| format!("stream {name}"));
+                log_now(&by, format!("{streams} of {tenant}: {deletions} deletions and {purges} purges more"));
+            }
+        }
+    }
+}
+
+impl Recent {
+    /// Returns the removal if it gets a line of its own. Otherwise adds it to a sum.
+    fn take(&mut self, removal: Removal) -> Option<Removal> {
+        if self.logged < REMOVAL_LINES_MAX {
+            self.logged += 1;
+            return Some(removal);
+        }
+        let mut key = (removal.by, Some(removal.stream));
+        if self.sums.len() >= REMOVAL_LINES_MAX && !self.sums.contains_key(&key) {
+            key.1 = None;
+        }
+        let sum = self.sums.entry(key).or_default();
+        match removal.kind {
+            RemovalKind::Deletion { .. } => sum.deletions += 1,
+            RemovalKind::Purge { .. } | RemovalKind::Rollup => sum.purges += 1,
+        }
+        None
+    }
+}
+
+fn describe(tenant: &TenantId, Removal { stream, kind, .. }: &Removal) -> String {
+    match kind {
+        RemovalKind::Deletion { messages } => format!("deleted stream {stream} of {tenant} with {messages} messages"),
+        RemovalKind::Purge { filter, messages } => {
+            let under = if filter.is_empty() { String::new() } else { format!(" under {filter}") };
+            format!("purged stream {stream} of {tenant}: {messages} messages{under}")
+        }
+        RemovalKind::Rollup => format!("purged stream {stream} of {tenant} by a publish with Nats-Rollup: all"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_of_purges_has_a_limit_and_hides_nobody() {
+        let mut recent = Recent::default();
+        let purge = |number| Removal { stream: format!("s{number}"), by: "flood".into(), kind: RemovalKind::Rollup };
+        assert_eq!((0..10_000).filter_map(|number| recent.take(purge(number))).count(), REMOVAL_LINES_MAX);
+        let deletion = Removal { by: "other".into(), kind: RemovalKind::Deletion { messages: 1 }, ..purge(0) };
+        assert_eq!(recent.take(deletion), None);
+
+        assert_eq!(recent.sums.len(), REMOVAL_LINES_MAX + 2);
+        assert_eq!(recent.sums[&("other".to_owned(), None)].deletions, 1);
+        assert_eq!(recent.sums.values().map(|sum| sum.purges).sum::<u64>(), 10_000 - REMOVAL_LINES_MAX as u64);
+    }
+
+    #[test]
+    fn a_large_change_has_a_limited_number_of_lines() {
+        let lines = [0, 3, 10_000].map(|items| log("me", UnixTime(0), &vec![String::new(); items]));
+        assert_eq!(lines, [0, 3, CHANGE_LINES_MAX]);
+    }
+}

@@ -1,0 +1,66 @@
+//! The age of this broker's last complete backup. `glocal backup` leaves its time in `state_dir`.
+
+use std::io::{ErrorKind, Read as _};
+use std::path::Path;
+
+use glocal_core::limits::{BACKUP_AHEAD_SECONDS_MAX, LAST_BACKUP_BYTES_MAX};
+use glocal_core::time::UnixTime;
+use serde::{Deserialize, Serialize};
+
+/// Name of the file. It has the time in seconds since 1970, as decimal text.
+pub const LAST_BACKUP_FILE: &str = "last-backup";
+
+/// The last complete backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastBackup {
+    /// Its time, in seconds since 1970; `null` if there was none, or if that is not known.
+    pub at: Option<i64>,
+    /// Seconds since then.
+    pub age_s: Option<u64>,
+    /// Reason why the time is not known.
+    pub problem: Option<String>,
+}
+
+impl LastBackup {
+    /// Reads the file.
+    #[must_use]
+    pub fn read(state_dir: &Path, now: UnixTime) -> Self {
+        let path = state_dir.join(LAST_BACKUP_FILE);
+        let unknown = |cause: String| {
+            let problem = format!("the age of the last backup is not known: {}: {cause}", path.display());
+            Self { problem: Some(problem), ..Self::default() }
+        };
+        let mut text = String::new();
+        match std::fs::File::open(&path).and_then(|file| file.take(LAST_BACKUP_BYTES_MAX).read_to_string(&mut text)) {
+            Ok(_) => {}
+            Err(error) if error.kind() == ErrorKind::NotFound => return Self::default(),
+            Err(error) => return unknown(error.to_string()),
+        }
+        match text.trim().parse::<i64>() {
+            Ok(at) if at.saturating_sub(now.0) > BACKUP_AHEAD_SECONDS_MAX => {
+                unknown("its time is in the future; check the clock, and make a backup".to_owned())
+            }
+            Ok(at) => {
+                let age_s = u64::try_from(now.0.saturating_sub(at)).unwrap_or(0);
+                Self { at: Some(at), age_s: Some(age_s), problem: None }
+            }
+            Err(_) => unknown("it has no time; make a backup".to_owned()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_file_or_a_wrong_clock_never_gives_a_new_backup() {
+        let directory = tempfile::tempdir().unwrap();
+        assert_eq!(LastBackup::read(directory.path(), UnixTime(0)), LastBackup::default());
+        for (text, age_s) in [("400\n", Some(600)), ("1010\n", Some(0)), ("9999\n", None), ("", None), ("x", None)] {
+            std::fs::write(directory.path().join(LAST_BACKUP_FILE), text).unwrap();
+            let backup = LastBackup::read(directory.path(), UnixTime(1000));
+            assert_eq!((backup.age_s, backup.problem.is_some()), (age_s, age_s.is_none()), "{text}");
+        }
+    }
+}

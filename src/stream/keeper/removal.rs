@@ -1,0 +1,43 @@
+//! Notes for the log about clients that delete or purge streams. They travel as answers, so only a stored removal is logged.
+
+use bytes::Bytes;
+
+use super::{Answer, Keeper, Rights, Target};
+
+/// Deletion or purge of a stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Removal {
+    /// Name of the stream.
+    pub stream: String,
+    /// Verified name of the client.
+    pub by: String,
+    /// Its effect.
+    pub kind: RemovalKind,
+}
+
+/// Effect of a [`Removal`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RemovalKind {
+    /// The stream is gone.
+    Deletion {
+        /// Number of messages that it had.
+        messages: u64,
+    },
+    /// A request has deleted messages.
+    Purge {
+        /// Their subjects; empty for all.
+        filter: String,
+        /// Their number.
+        messages: u64,
+    },
+    /// A publish has replaced all earlier messages.
+    Rollup,
+}
+
+impl Keeper {
+    pub(super) fn note_removal(&mut self, stream: &str, kind: RemovalKind, rights: &dyn Rights) {
+        let by = rights.sender().unwrap_or_else(|| "a client without a name".to_owned());
+        let removal = Box::new(Removal { stream: stream.to_owned(), by, kind });
+        self.output.answers.push(Answer::new(Target::Log(removal), Bytes::new()));
+    }
+}

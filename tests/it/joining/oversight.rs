@@ -1,0 +1,108 @@
+//! The controller shows the problems, backups and silence of the other brokers.
+
+use std::path::Path;
+use std::process::Command;
+
+use glocal_core::limits::HEALTH_BYTES_MAX;
+use glocal_core::text::is_unprintable;
+use serde_json::{Value, json};
+
+use super::machine::{Hub, Machine, text};
+use super::sites::{said, says, soon_says};
+use crate::support::eventually_blocking;
+
+const PLANT: &str = r#"broker="plant/b1""#;
+
+fn joined_site(hub: &Hub) -> Machine {
+    let site = Machine::new();
+    site.ok(&["join", &hub.broker_token("plant/b1", 4000), "--no-start"]);
+    site
+}
+
+#[test]
+fn a_damaged_store_and_the_age_of_a_backup_reach_the_controller_also_after_its_restart() {
+    let mut hub = Hub::start(&[]);
+    let site = joined_site(&hub);
+    let hq = &hub.machine;
+    said(hq, "fabric add site acme plant/b1", 0);
+    let broker = site.run_site();
+    hub.broker.shows("status", "/brokers/0/state", "ok");
+    says(&site, "status", 0, "last backup: none");
+    soon_says(hq, "stream create log --site plant", "stream log at site plant");
+    drop(broker);
+
+    std::fs::write(site.path("state/streams.redb"), "damaged".repeat(1000)).unwrap();
+    let three_days_ago = glocal_node::trust::unix_now().0 - 3 * 86_400;
+    std::fs::write(site.path("state/last-backup"), format!("{three_days_ago}\n")).unwrap();
+    let broker = site.run_site();
+    says(&site, "status", 0, "last backup: 3d ago");
+    assert!(broker.metric("glocal_backup_age_seconds", &[]) >= 3 * 86_400);
+    for _ in 0..2 {
+        soon_says(hq, "status", "plant/b1 reports: not available");
+        says(hq, "status", 0, &format!("plant/b1\tproblems\t{}\t", env!("CARGO_PKG_VERSION")));
+        assert!(hub.broker.metric("glocal_broker_problems", &[PLANT, r#"kind="store""#, r#"level="critical""#]) > 0);
+        assert!(hub.broker.metric("glocal_broker_backup_age_seconds", &[PLANT]) >= 3 * 86_400);
+        hub.broker.page_shows("Broker plant/b1 reports");
+        assert_eq!(hq.json(&["status", "--tenant", "acme", "--json"])["brokers"], Value::Null);
+        hub.broker.kill();
+        hub.broker = hq.run(&[]);
+    }
+}
+
+#[test]
+fn a_report_is_bounded_text_and_only_a_broker_can_send_one() {
+    let hub = Hub::start(&[]);
+    let site = joined_site(&hub);
+    let post = |identity: &[String], body: &str| {
+        std::fs::write(site.path("body"), body).unwrap();
+        let mut curl = Command::new("curl");
+        curl.args(["-sSk", "--noproxy", "*", "-o", "/dev/null", "-w", "%{http_code}", "-H", "Expect:"]).args(identity);
+        curl.args(["--data-binary", &format!("@{}", site.path("body").display())]);
+        let output = curl.arg(format!("https://{}/glocal/v1/health", hub.enroll)).output().unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let file = |name| site.path(name).display().to_string();
+    let broker = ["--cert".to_owned(), file("state/node.pem"), "--key".to_owned(), file("state/node.key")];
+    let problem = json!({"kind": "x\"} 1\nglocal_forged{", "critical": true, "text": "\u{1b}[2J\nforged\u{202e}"});
+    let report = json!({"release": [9, 8, 7], "backup_age_s": u64::MAX, "problems": vec![problem; 99], "later": 1});
+
+    assert_eq!(post(&[], &report.to_string()), "403");
+    assert_eq!(post(&broker, r#"{"release": "\u001b", "problems": []}"#), "400");
+    assert_ne!(post(&broker, &format!("{report}{}", " ".repeat(HEALTH_BYTES_MAX))), "200");
+    assert_eq!(hub.broker.ask("status")["brokers"][0]["release"], Value::Null);
+    assert_eq!(post(&broker, &report.to_string()), "200");
+
+    let shown = &hub.broker.ask("status")["brokers"][0];
+    assert_eq!((shown["problems"].as_array().unwrap().len(), &shown["omitted"]), (16, &json!(83)));
+    assert!(!shown["problems"][0]["text"].as_str().unwrap().contains(is_unprintable));
+    says(&hub.machine, "status", 0, "plant/b1 reports 94 more");
+    assert_eq!(hub.broker.metric("glocal_broker_release", &[PLANT]), 9_008_007);
+    assert_eq!(hub.broker.metric("glocal_broker_problems", &[PLANT, r#"kind="other""#]), 16);
+    let metrics = format!("http://{}/metrics", hub.broker.ops());
+    assert!(
+        !text(&Command::new("curl").args(["-sS", "--noproxy", "*", &metrics]).output().unwrap()).contains("forged")
+    );
+}
+
+#[test]
+fn a_restarted_controller_misses_only_the_brokers_that_have_called() {
+    let mut hub = Hub::start(&[]);
+    let site = joined_site(&hub);
+    hub.broker_token("plant/b2", 5000);
+    let broker = site.run_site();
+    hub.broker.shows("status", "/brokers/0/state", "ok");
+    drop(broker);
+    hub.broker.kill();
+
+    // The monotonic clock of this controller follows the machine's day.
+    hub.broker = hub.machine.spawn(&[], &[("FAKETIME_DONT_FAKE_MONOTONIC", Path::new("0"))]);
+    hub.broker.shows("status", "/brokers/0/state", "awaited");
+    hub.machine.set_day(1);
+    soon_says(&hub.machine, "status", "plant/b1 is silent: it has not called this controller since its start");
+    assert_eq!(hub.broker.ask("status")["brokers"][1]["state"], "not-joined");
+    assert_eq!(hub.broker.metric("glocal_broker_silent", &[]), 1);
+    hub.broker.page_shows("Broker plant/b1 is silent");
+
+    said(&hub.machine, "revoke --broker plant/b1", 0);
+    eventually_blocking("the end of the alarm", || (hub.broker.metric("glocal_broker_silent", &[]) == 0).then_some(()));
+}
