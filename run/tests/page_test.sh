@@ -5,6 +5,8 @@ set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 # shellcheck source=run/postgres-lib.sh
 source "$REPO/run/postgres-lib.sh"
+# shellcheck source=run/join-lib.sh
+source "$REPO/run/join-lib.sh"
 
 usage() {
     cat <<'END'
@@ -160,6 +162,13 @@ grows() { client $ALICE $NEAR stream put readings $PAYLOAD && metric_at_least $N
 check "a site's growth is a metric" wait_for 30 grows
 http_get "$(node_key $NEAR ops_listen)" /metrics >"$MESH_DIR/site.metrics"
 http_get "$(node_key $HOME_NODE ops_listen)" /metrics >"$MESH_DIR/home.metrics"
+check 'a controller starts' start_controller acme
+check 'a broker joins it' join_broker plant/b1 acme
+date +%s >"$(state_of b1)/last-backup"
+say 'no_such_key = 1' >>"$(state_of b1)/node.toml"
+check "the controller has the broker's problem" eventually 60 metric_at_least hq 1 glocal_broker_problems broker=plant/b1 kind=file
+http_get "$(node_key hq ops_listen)" /metrics >"$MESH_DIR/controller.metrics" || true
+for host in b1 hq; do stop_broker $host; done
 check 'they use only metrics and labels that brokers have' "$REPO/tests/page/monitoring.py" "$REPO/run/package/monitoring" "$MESH_DIR"/*.metrics
 # promtool also advises other units in some names, which must stay.
 has_all_help() { ! { promtool check metrics <"$1" 2>&1 || true; } | grep -v 'use base unit' | grep . && grep -q '_total' "$1"; }
