@@ -11,7 +11,7 @@ declare -A PACKAGES=(
     [chromium]=chromium [curl]=curl [jq]=jq [faketime]=faketime [postgres]=postgresql [pgbouncer]=pgbouncer
     [tinyproxy]=tinyproxy-bin [squid]=squid [haproxy]=haproxy [mosquitto]='mosquitto mosquitto-clients'
     [small_tls]='gcc libc6-dev libbearssl-dev libmbedtls-dev libwolfssl-dev'
-    [readelf]=binutils [dpkg-deb]=dpkg [podman]=podman [skopeo]=skopeo [dnsmasq]=dnsmasq-base
+    [readelf]=binutils [dpkg-deb]=dpkg [podman]=podman [skopeo]=skopeo [dnsmasq]=dnsmasq-base [strace]=strace
     [aarch64-linux-gnu-gcc]='gcc-aarch64-linux-gnu libc6-dev-arm64-cross' [qemu-aarch64]=qemu-user
     [x86_64-linux-gnu-gcc]='gcc-x86-64-linux-gnu libc6-dev-amd64-cross' [qemu-x86_64]=qemu-user
 )

@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use clap::builder::styling::{AnsiColor, Styles};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
+mod backup;
 #[cfg(feature = "bench")]
 mod bench;
 mod bucket;
@@ -128,6 +129,10 @@ enum Command {
     Clients(clients::Args),
     /// Revokes the certificates of an agent or a broker.
     Revoke(revoke::Args),
+    /// Saves the keys, the configuration and the streams of a running broker.
+    Backup(backup::save::Args),
+    /// Verifies a backup, and makes its broker again on an empty machine.
+    Restore(backup::restore::Args),
     /// Runs a broker from its configuration.
     Run(run::Args),
     /// Checks a broker's configuration without opening ports.
@@ -238,6 +243,8 @@ fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
         Command::Enrol(args) => enrol::run(&args),
         Command::Clients(args) => clients::run(&args),
         Command::Revoke(args) => revoke::run(args),
+        Command::Backup(args) => backup::save::run(&args),
+        Command::Restore(args) => backup::restore::run(&args),
         Command::Run(args) => run::run(args),
         Command::Check(args) => check::run(args),
         Command::Fabric(args) => fabric::run(args),
@@ -320,6 +327,8 @@ mod tests {
             "enrol",
             "clients",
             "revoke",
+            "backup",
+            "restore",
             "pub",
             "sub",
             "request",

@@ -10,7 +10,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Commands for requests and stored data", &["request", "reply", "stream", "kv", "object", "seal", "open"]),
     ("Commands for a move from NATS", &["migrate", "proxy"]),
     ("Commands for your identity and tenant", &["whoami", "context", "renew", "tenant", "enrol", "clients"]),
-    ("Commands for operators", &["fabric", "revoke", "run", "check", "reload", "pki"]),
+    ("Commands for operators", &["fabric", "revoke", "backup", "restore", "run", "check", "reload", "pki"]),
     (
         "Commands for whoever is on call",
         &["page", "edges", "routes", "sessions", "top", "trace", "disconnect", "bench"],

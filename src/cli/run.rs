@@ -67,6 +67,7 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
     let mut signals = Signals::take()?;
     let Args { config, define, report_ready } = args;
     let loaded = Config::load(&config, &define, config::environment())?;
+    super::site::refuse_unfinished_restore(&loaded.config.state_dir)?;
     telemetry::start(&loaded.config);
     for config::Note { warning, what } in &loaded.notes {
         if *warning { tracing::warn!("{what}") } else { tracing::info!("{what}") }

@@ -28,6 +28,8 @@ use super::{WithHint as _, usage};
 
 pub(super) mod detach;
 
+/// File that exists from the first write of a restore until its last one.
+pub(crate) const RESTORING: &str = "restoring";
 const SERVICE_DIRECTORY: &str = "/var/lib/glocal";
 const SERVICE_CONFIG: &str = "/etc/glocal/node.toml";
 const UNIT_DIRECTORIES: [&str; 3] = ["/etc/systemd/system", "/lib/systemd/system", "/usr/lib/systemd/system"];
@@ -57,6 +59,13 @@ pub(crate) struct Paths {
 
 impl SiteArgs {
     pub(crate) fn site(&self) -> anyhow::Result<Site> {
+        let site = self.site_to_restore()?;
+        refuse_unfinished_restore(&site.dir)?;
+        Ok(site)
+    }
+
+    /// Works as [`Self::site`], but also returns a directory with an unfinished restore.
+    pub(crate) fn site_to_restore(&self) -> anyhow::Result<Site> {
         let dir = self.dir.clone().or_else(default_directory);
         let dir = dir.ok_or_else(|| usage("no directory for the broker: HOME is not set", "pass --dir"))?;
         let dir = std::path::absolute(dir)?;
@@ -68,6 +77,16 @@ impl SiteArgs {
             dir,
         })
     }
+}
+
+/// Refuses a directory that `glocal restore` has not completed. A broker there would confirm messages without its streams, and
+/// `init` would make a new fabric.
+pub(crate) fn refuse_unfinished_restore(dir: &Path) -> anyhow::Result<()> {
+    if !dir.join(RESTORING).exists() {
+        return Ok(());
+    }
+    Err(anyhow::anyhow!("the restore into '{}' is not finished", dir.display()))
+        .hint("repeat 'glocal restore', which continues; or delete the directory")
 }
 
 /// Returns the directory of the broker if no flag names one.

@@ -16,7 +16,7 @@ mod delete;
 mod get;
 mod home;
 mod local;
-mod operate;
+pub(super) mod operate;
 mod outage;
 mod paced;
 mod pipe;
@@ -28,6 +28,7 @@ pub(super) mod units;
 mod worker;
 
 // Buckets are streams, so their commands share these parts.
+pub(super) use check::warn as warn_of_damage;
 pub(super) use delete::{confirm, confirm_named};
 pub(super) use home::{Home, Remote};
 pub(super) use paced::Paced;

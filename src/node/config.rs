@@ -15,6 +15,7 @@ mod glob;
 mod keys;
 mod kubernetes;
 pub(crate) mod memory;
+mod named;
 mod schema;
 mod table;
 mod value;
@@ -37,6 +38,7 @@ pub use fetched::{ADDRESSES, RENEWED_CERTIFICATE, TUNNELS};
 pub use glob::{TenantGlob, TenantSet};
 pub use glocal_settings::{ConfigErrors, Place, Problem};
 pub use keys::{KEYS, OTHER_VARIABLES};
+pub use named::{Named, named};
 pub use schema::{Key, Kind, Presence};
 pub use value::{Secret, SecretSource};
 
@@ -390,14 +392,18 @@ pub fn compile(
     overrides: &[(String, String)],
     env: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Loaded, ConfigErrors> {
-    let parsed = if glocal_settings::has_pairs(file) {
-        glocal_settings::parse_pairs(text, file, |key| cresco::ignored(key).is_some())?
-    } else {
-        glocal_settings::parse(text, file).map_err(|errors| named_toml(file, errors))?
-    };
+    let parsed = parse(text, file)?;
     let findings = glocal_settings::Findings::new(file, parsed.problems);
     let (table, notes) = walk::walk(&findings, &parsed.entries, overrides, env);
     build::build(&table, &findings, notes)
+}
+
+fn parse(text: &str, file: &Path) -> Result<glocal_settings::Parsed, ConfigErrors> {
+    if glocal_settings::has_pairs(file) {
+        glocal_settings::parse_pairs(text, file, |key| cresco::ignored(key).is_some())
+    } else {
+        glocal_settings::parse(text, file).map_err(|errors| named_toml(file, errors))
+    }
 }
 
 /// Adds to the syntax errors of a file how its name decides about its form, unless the name ends in `.toml`.

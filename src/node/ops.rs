@@ -1,6 +1,7 @@
 //! The operator's view: the local socket, metrics, health routes, the web page, logs, and the service manager.
 
 pub mod admin;
+pub mod backup;
 pub(crate) mod http;
 pub(crate) mod inquiry;
 pub(crate) mod metrics;

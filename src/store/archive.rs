@@ -60,6 +60,11 @@ impl Place<'_> {
     pub const fn home(generation: u32) -> Self {
         Self { store: SiteName::HOME, generation, takes_other_store: false }
     }
+
+    /// Returns the store that a backup is restored to. It has no name, because it becomes the store that the export names.
+    pub(crate) const fn of_backup(generation: u32) -> Self {
+        Self { store: "", generation, takes_other_store: true }
+    }
 }
 
 const fn magic_for(kinds: Kinds) -> [u8; 16] {

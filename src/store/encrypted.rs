@@ -4,6 +4,7 @@
 //! rotation, an import or a failed commit. Every change of the database holds the lock of the [`Writer`]; reads never do. The other
 //! locks of this module are never held during I/O.
 
+mod backup;
 mod check;
 mod chores;
 mod commit;
@@ -24,6 +25,7 @@ use glocal_stream::key::Key;
 use glocal_stream::store::{KeyRange, Row, Rows, Term};
 use parking_lot::{FairMutex, FairMutexGuard, Mutex};
 
+pub use self::backup::{Standing, verify_export};
 pub use self::check::Inspection;
 use self::chores::Chore;
 use self::orphans::ORPHANS_HINT;

@@ -119,7 +119,11 @@ impl Keys {
         (!ciphers.is_empty()).then_some(Self { secrets, ciphers })
     }
 
-    pub(crate) fn random() -> Result<Self, StoreError> {
+    /// Returns one random key.
+    ///
+    /// # Errors
+    /// [`StoreError::Cryptography`].
+    pub fn random() -> Result<Self, StoreError> {
         Self::from_secrets(random::<KEY_BYTES>()?.to_vec().into()).ok_or(StoreError::Cryptography)
     }
 
@@ -158,11 +162,15 @@ impl Keys {
     }
 
     /// Returns true if an encrypted value names one of these keys.
-    pub(crate) fn knows(&self, sealed: &[u8]) -> bool {
+    pub fn knows(&self, sealed: &[u8]) -> bool {
         self.ciphers.iter().any(|(label, _)| sealed.starts_with(label))
     }
 
-    pub(crate) fn seal(&self, associated_data: &[u8], plain: &[u8]) -> Result<Bytes, StoreError> {
+    /// Encrypts a value with the last key.
+    ///
+    /// # Errors
+    /// [`StoreError::Cryptography`].
+    pub fn seal(&self, associated_data: &[u8], plain: &[u8]) -> Result<Bytes, StoreError> {
         self.sealer([plain.len()].into_iter())?.seal(associated_data, plain)
     }
 
@@ -176,7 +184,7 @@ impl Keys {
     }
 
     /// Decrypts a value. Returns `None` if it was changed, or belongs to another key or other associated data.
-    pub(crate) fn open(&self, associated_data: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
+    pub fn open(&self, associated_data: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         // Ids are short, so two keys of a file can share one. Each key with the value's id is tried.
         self.ciphers.iter().find_map(|(label, cipher)| {
             let (nonce, text) = sealed.strip_prefix(label)?.split_first_chunk()?;

@@ -58,7 +58,7 @@ mod version;
 pub use archive::Place;
 pub use disk::{DiskUse, is_no_space, with_reserve};
 pub use embedded::NO_STORE_FILE;
-pub use encrypted::{EncryptedStore, Import, Inspection};
+pub use encrypted::{EncryptedStore, Import, Inspection, Standing, verify_export};
 pub use error::StoreError;
 pub use keys::Keys;
 pub use local::Local;

@@ -16,7 +16,7 @@ use crate::backend::Backend;
 use crate::embedded::Embedded;
 use crate::limits::Limits;
 use crate::postgres::Postgres;
-use crate::{CellStatus, Database, DiskUse, EncryptedStore, Role, StoreError};
+use crate::{CellStatus, Database, DiskUse, EncryptedStore, Role, Standing, StoreError};
 
 /// This broker's encrypted store: in a directory of this machine, or in the database of its cell.
 ///
@@ -192,6 +192,24 @@ impl Local {
     pub async fn unclosed_tenants(&self) -> Result<Vec<TenantId>, OwnError> {
         let has_files = self.encrypted.tables.embedded().is_some_and(|files| !files.is_absent());
         if has_files { Ok(self.run(EncryptedStore::unclosed_tenants).await?) } else { Ok(Vec::new()) }
+    }
+
+    /// Returns the tenants that have a head in the embedded store.
+    ///
+    /// # Errors
+    /// The database does not open.
+    pub async fn standings(&self) -> Result<Vec<(TenantId, Standing)>, StoreError> {
+        let has_files = self.encrypted.tables.embedded().is_some_and(|files| !files.is_absent());
+        if has_files { self.run(EncryptedStore::standings).await } else { Ok(Vec::new()) }
+    }
+
+    /// Returns the store for a caller that may block, and has no runtime.
+    ///
+    /// # Errors
+    /// The lack of a thread.
+    pub fn blocking(&self) -> Result<&EncryptedStore, StoreError> {
+        self.queues()?;
+        Ok(&self.encrypted)
     }
 
     /// Measures the space of the embedded store. Returns `None` for a cell, and while the store has no open files.

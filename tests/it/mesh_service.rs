@@ -54,6 +54,23 @@ async fn systemd_accepts_the_unit_and_rates_it_as_hardened() {
 }
 
 #[tokio::test]
+async fn systemd_accepts_the_timer_of_backups() {
+    let directory = tempfile::tempdir().unwrap();
+    let files = ["glocal-backup.service", "glocal-backup.timer"].map(|name| {
+        let unit = std::fs::read_to_string(crate::tidy::root().join("run/package/backup").join(name)).unwrap();
+        let file = directory.path().join(name);
+        std::fs::write(&file, unit.replace("/usr/bin/glocal", env!("CARGO_BIN_EXE_glocal"))).unwrap();
+        file
+    });
+    let arguments = ["verify", "--man=no", "--recursive-errors=no"];
+    let output = Command::new("systemd-analyze").args(arguments).args(files).output().await.unwrap();
+    assert!(
+        output.status.success() && !String::from_utf8_lossy(&output.stderr).contains("glocal-backup"),
+        "{output:?}"
+    );
+}
+
+#[tokio::test]
 async fn systemd_accepts_the_unit_with_bbr_and_a_lower_priority() {
     let file = crate::tidy::root().join("run/package/glocal.service");
     let output = Command::new("systemd-analyze").args(["security", "--offline=yes"]).arg(&file).output().await.unwrap();

@@ -37,6 +37,7 @@ check 'the package installs, and starts the service' asks start --install /gloca
 check 'its files have their checksums' is_intact
 check 'it has every page of the manual' has_every_page
 check 'it has manual pages' test -s "$ROOT/usr/share/man/man1/glocal-init.1.gz"
+check 'it has the timer of backups' test -s "$ROOT/lib/systemd/system/glocal-backup.timer"
 check 'the service is enabled' test -L "$ENABLED"
 check 'the user glocal owns the state directory' test "$(there stat -c %U:%a /var/lib/glocal)" = glocal:700
 

@@ -68,6 +68,7 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
                 let partial = regular.begin().with_context(failed)?;
                 let mut file = Paced::new(partial.file());
                 transfer.copy(|chunk| file.write_all(chunk).with_context(failed)).await?;
+                file.flush().with_context(failed)?;
                 regular.finish(partial).with_context(failed)
             };
             // The signal must be caught before the partial file exists, which is deleted when it is dropped.

@@ -55,7 +55,7 @@ pub(super) fn run(Args { tenant, common }: Args) -> anyhow::Result<ExitCode> {
 }
 
 /// Prints a warning for each damaged or missing row that an export has met.
-pub(super) fn warn(Exported { damaged, findings, .. }: &Exported) {
+pub(crate) fn warn(Exported { damaged, findings, .. }: &Exported) {
     for finding in findings {
         complain("warning", &describe(finding));
     }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow, bail};
+use glocal_core::limits::STORE_STEP_BYTES;
 use glocal_core::name::TenantId;
 use glocal_files::{Draft, SECRET};
 use glocal_node::ops::protocol::streams::{Action, Command, Done, Exported, Interim, Keys, TenantCount};
@@ -140,7 +141,9 @@ pub(super) fn export(Export { tenant, file, key_file, close, common }: Export) -
     let draft = Draft::begin(&file, SECRET).with_context(|| name(&file))?;
     let (action, done) = if close { (Action::Close, "closed and exported") } else { (Action::Export, "exported") };
     let socket = send(common.broker, action, Some(&tenant), key)?;
-    let answer: Received<Exported> = receive(socket, &mut Paced::new(draft.file()), |_| ())?;
+    let mut out = Paced::uncached(draft.file());
+    let answer: Received<Exported> = receive(socket, &mut out, |_| ())?;
+    out.flush().with_context(|| name(&file))?;
 
     // The key is on stable storage before the export appears.
     if let Some((text, path)) = new_key {
@@ -213,7 +216,7 @@ pub(super) fn import(
 }
 
 /// Sends a command that needs no key, and returns its answer.
-pub(super) fn ask<T: DeserializeOwned>(
+pub(crate) fn ask<T: DeserializeOwned>(
     broker: Broker,
     action: Action,
     tenant: Option<&TenantId>,
@@ -222,7 +225,7 @@ pub(super) fn ask<T: DeserializeOwned>(
 }
 
 /// Sends a command over the operators' socket.
-pub(super) fn send(
+pub(crate) fn send(
     broker: Broker,
     action: Action,
     tenant: Option<&TenantId>,
@@ -244,20 +247,32 @@ fn send_command(broker: Broker, command: Command) -> anyhow::Result<UnixStream> 
     Ok(socket)
 }
 
+/// Error: the broker has refused a command, or has failed in it.
+#[derive(Debug)]
+pub(crate) struct Declined(pub(crate) Refusal);
+
+impl std::fmt::Display for Declined {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0.error)
+    }
+}
+
+impl std::error::Error for Declined {}
+
 /// Returns the broker's answer, and writes the pieces of an export to `out`. `progress` gets the rows of a check.
-pub(super) fn receive<T: DeserializeOwned>(
+pub(crate) fn receive<T: DeserializeOwned>(
     socket: UnixStream,
     out: &mut impl Write,
     progress: impl Fn(u64),
 ) -> anyhow::Result<Received<T>> {
-    let mut socket = BufReader::new(socket);
+    let mut socket = BufReader::with_capacity(2 * STORE_STEP_BYTES, socket);
     loop {
         let mut line = Vec::new();
         let answer = socket.read_until(b'\n', &mut line).ok().and_then(|_| serde_json::from_slice(&line).ok());
         let answer: Value = answer
             .context("the broker did not answer, so the outcome is unknown; read its log, and repeat the command")?;
         if let Ok(refusal) = Refusal::deserialize(&answer) {
-            bail!("{}", refusal.error);
+            return Err(Declined(refusal).into());
         }
         match Interim::deserialize(&answer) {
             Ok(Interim::Progress { progress: rows }) => progress(rows),

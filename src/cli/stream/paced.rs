@@ -2,28 +2,68 @@
 
 use std::fs::File;
 use std::io::{self, Write};
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::thread::JoinHandle;
 
 use glocal_core::limits::STORE_STEP_BYTES;
+use rustix::fs::{Advice, fadvise};
 
 /// Size of a part, in bytes.
 const PART_BYTES: usize = 8 * STORE_STEP_BYTES;
 
 /// Syncs a file while it is written. One sync at the end would make the commits of a home on the same disk wait for all of it.
+///
+/// A thread syncs one part while the next one is written. Call [`Write::flush`] at the end: the system reports a failed sync only once.
 pub(crate) struct Paced<'f> {
     file: &'f File,
+    stays_in_cache: bool,
     unsynced_bytes: usize,
+    syncer: Option<(SyncSender<()>, JoinHandle<io::Result<()>>)>,
 }
 
 impl<'f> Paced<'f> {
     pub(crate) const fn new(file: &'f File) -> Self {
-        Self { file, unsynced_bytes: 0 }
+        Self { file, stays_in_cache: true, unsynced_bytes: 0, syncer: None }
     }
+
+    /// Works as [`Self::new`], for a file that must not push the pages of a store out of the system's cache.
+    pub(crate) const fn uncached(file: &'f File) -> Self {
+        Self { file, stays_in_cache: false, unsynced_bytes: 0, syncer: None }
+    }
+
+    /// Waits for the sync of the part before, and begins the next one.
+    fn begin_sync(&mut self) -> io::Result<()> {
+        self.unsynced_bytes = 0;
+        if self.syncer.is_none() {
+            let (file, stays_in_cache) = (self.file.try_clone()?, self.stays_in_cache);
+            let (requests, received) = sync_channel(0);
+            let work = move || received.iter().try_for_each(|()| sync(&file, stays_in_cache));
+            self.syncer = Some((requests, std::thread::Builder::new().name("sync".to_owned()).spawn(work)?));
+        }
+        let has_failed = self.syncer.as_ref().is_some_and(|(requests, _)| requests.send(()).is_err());
+        if has_failed { self.end_syncer() } else { Ok(()) }
+    }
+
+    fn end_syncer(&mut self) -> io::Result<()> {
+        let Some((requests, thread)) = self.syncer.take() else { return Ok(()) };
+        drop(requests);
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    }
+}
+
+fn sync(file: &File, stays_in_cache: bool) -> io::Result<()> {
+    file.sync_data()?;
+    if !stays_in_cache {
+        // This is only advice.
+        let _ = fadvise(file, 0, None, Advice::DontNeed);
+    }
+    Ok(())
 }
 
 impl Write for Paced<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.unsynced_bytes >= PART_BYTES {
-            self.flush()?;
+            self.begin_sync()?;
         }
         let written = self.file.write(bytes)?;
         self.unsynced_bytes += written;
@@ -32,6 +72,7 @@ impl Write for Paced<'_> {
 
     fn flush(&mut self) -> io::Result<()> {
         self.unsynced_bytes = 0;
-        self.file.sync_data()
+        self.end_syncer()?;
+        sync(self.file, self.stays_in_cache)
     }
 }

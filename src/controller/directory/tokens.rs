@@ -132,6 +132,23 @@ pub fn list(directory: &Directory) -> Result<Vec<Record>, FileError> {
     Ok(records)
 }
 
+/// Lets all tokens with uses left expire at `end`, and returns their number. A backup does not know which of them were used or
+/// deleted after it.
+///
+/// # Errors
+/// [`FileError`].
+pub fn end_open(directory: &Directory, end: UnixTime) -> Result<usize, FileError> {
+    let _turn = turn(directory)?;
+    let mut ended = 0;
+    for mut record in list(directory)? {
+        if record.terms.expires > end.0 && record.count()? < record.terms.uses as usize {
+            record.set_terms(Terms { expires: end.0, ..record.terms.clone() })?;
+            ended += 1;
+        }
+    }
+    Ok(ended)
+}
+
 /// Stores a new token.
 pub(crate) fn create(directory: &Directory, digest: String, terms: Terms) -> Result<Record, FileError> {
     let path = directory.path(TOKENS).join(&digest);

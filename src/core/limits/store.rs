@@ -20,3 +20,13 @@ pub const EXPORT_BACKLOG_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub const EXPORT_RECORD_BYTES_MAX: usize = 2 * EXPORT_BACKLOG_BYTES_MAX;
 /// Longest time that an export or import waits for the operator's command to take or give bytes, in milliseconds.
 pub const EXPORT_STALL_MS_MAX: u64 = 60_000;
+/// Maximum size of a broker's files in a backup, in bytes. They pass through memory. A controller has about 4 KiB for each client.
+pub const BACKUP_FILES_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+/// Maximum size of a file in a backup that no key of the configuration names, in bytes. A larger one is not Glocal's.
+pub const BACKUP_FOUND_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// Maximum depth of a backup below a controller's directory. It ends a circle of links.
+pub const BACKUP_DEPTH_MAX: usize = 12;
+/// Maximum size of the list of a backup, in bytes: enough for 250,000 tenants.
+pub const BACKUP_LIST_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// Share of the store's disk, in percent, above which a backup there gives up. The home would soon refuse messages.
+pub const BACKUP_DISK_PERCENT_MAX: u64 = STORE_DISK_PERCENT_MAX - 1;

@@ -13,6 +13,7 @@ use super::schema::{Key, Kind, Presence, has_all_listeners};
 
 /// Variables that begin with `GLOCAL_` but are not configuration keys, with their descriptions.
 pub const OTHER_VARIABLES: &[(&str, &str)] = &[
+    ("GLOCAL_BACKUP_KEY", "key for `backup` and `restore`, in place of `--key-file`"),
     ("GLOCAL_CERT", "certificate file for client commands"),
     ("GLOCAL_CONFIG_DIR", "directory for the saved contexts of client commands"),
     ("GLOCAL_CONTEXT", "saved context for client commands"),

@@ -55,6 +55,17 @@ pub fn note_earlier_run(state_dir: &Path) -> io::Result<()> {
     glocal_files::replace(&state_dir.join(NO_STORE_FILE), b"", SECRET)
 }
 
+/// Adds tenants to the list of a broker that does not run, because the backup that it is restored from lacks their streams.
+///
+/// # Errors
+/// The error of the file system.
+pub fn note_lacking(state_dir: &Path, tenants: impl IntoIterator<Item = TenantId>) -> io::Result<()> {
+    let file = state_dir.join(FILE);
+    let mut all = read(&file)?;
+    all.extend(tenants);
+    write(&file, &all)
+}
+
 /// Notes that the first start of a home or site has not reached its controller.
 ///
 /// # Errors

@@ -6,6 +6,7 @@
 //! Commands print the broker's JSON for `--json`, so a field is never removed or renamed. A new field needs `#[serde(default)]`,
 //! because commands also read the reports of older brokers. States and reasons are strings, because a later broker may have more.
 
+pub mod backup;
 pub mod edges;
 mod request;
 pub mod routes;

@@ -175,13 +175,17 @@ fn stored(
 /// # Errors
 /// The file system's error, or the bundle is too large for a file.
 pub(crate) fn store(config: &Config, holding: &Holding) -> std::io::Result<()> {
+    glocal_files::replace(&path(config), &encode(holding)?, SECRET)
+}
+
+/// Returns the file that [`store`] writes.
+pub(crate) fn encode(holding: &Holding) -> std::io::Result<Vec<u8>> {
     let signed = holding.signed();
     let sections = holding.pieces().map(|piece| piece.bytes.to_vec()).collect();
     let mut envelope =
         Envelope::new(signed.certificate.to_vec(), signed.bytes.to_vec(), signed.signature.to_vec(), sections);
     envelope.earlier = holding.earlier().iter().map(earlier).collect();
-    let bytes = envelope.encode().map_err(std::io::Error::other)?;
-    glocal_files::replace(&path(config), &bytes, SECRET)
+    envelope.encode().map_err(std::io::Error::other)
 }
 
 fn earlier(earlier: &Earlier) -> EarlierSections {

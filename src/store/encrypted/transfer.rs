@@ -296,15 +296,17 @@ impl EncryptedStore {
                 break;
             }
         }
-        // Earlier releases have exported such tenants.
-        if let Some(key) = outline.missing() {
-            return Err(StoreError::Command(format!(
-                "the export lacks the row {key}, so the home could not open '{tenant}'; nothing was replaced; import an \
-                 earlier export"
-            )));
-        }
+        check_outline(tenant, &outline)?;
         Ok(keys)
     }
+}
+
+/// Refuses an export with which no home could open the tenant. Earlier releases have written such exports.
+pub(super) fn check_outline(tenant: &TenantId, outline: &Outline) -> Result<(), StoreError> {
+    let Some(key) = outline.missing() else { return Ok(()) };
+    Err(StoreError::Command(format!(
+        "the export lacks the row {key}, so the home could not open '{tenant}'; nothing was replaced; import an earlier export"
+    )))
 }
 
 fn interrupted(tenant: &TenantId) -> StoreError {

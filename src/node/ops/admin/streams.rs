@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::context::streams::served_store;
 use crate::context::{Context, record};
+use crate::ops::backup;
 use crate::ops::protocol::streams::{
     Action, Checked, Command, Confirmed, Done, Exported, Finding, HandedOver, Interim, TenantCount,
 };
@@ -57,6 +58,9 @@ async fn run(context: &Context, command: Command, mut socket: Socket, by: &str) 
         record::log_now(by, format!("deleted the rows of {tenants} tenants whose head is missing"));
         return Ok(encode(&TenantCount { tenants }));
     }
+    if action == Action::Inventory {
+        return Ok(encode(&backup::inventory(context).await?));
+    }
     if action == Action::Confirm {
         return Ok(encode(&confirm(context, tenant.as_deref()).await?));
     }
@@ -77,7 +81,7 @@ async fn run(context: &Context, command: Command, mut socket: Socket, by: &str) 
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
-        Action::Handover | Action::Confirm | Action::DeleteOrphans => {
+        Action::Handover | Action::Confirm | Action::DeleteOrphans | Action::Inventory => {
             return Err(refused("this request concerns all tenants"));
         }
         Action::Erase => {
@@ -228,8 +232,8 @@ impl Read for Socket {
 
 impl Write for Socket {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let piece = [format!("{}\n", encode(&Interim::Piece { bytes: bytes.len() as u64 })).as_bytes(), bytes].concat();
-        self.send(&piece)?;
+        self.send(format!("{}\n", encode(&Interim::Piece { bytes: bytes.len() as u64 })).as_bytes())?;
+        self.send(bytes)?;
         Ok(bytes.len())
     }
 

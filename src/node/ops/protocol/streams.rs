@@ -54,6 +54,8 @@ pub enum Action {
     Confirm,
     /// Delete the rows whose head is missing. The answer is [`TenantCount`].
     DeleteOrphans,
+    /// List what a backup must save. The answer is a [`super::backup::Inventory`].
+    Inventory,
 }
 
 /// Line that precedes the answer.

@@ -1,0 +1,32 @@
+//! `glocal backup` and `glocal restore`. docs/FORMATS.md has the format.
+//!
+//! A backup is a sequence of *parts*: the broker's files, an export for each tenant, and the list. It lies in a directory with a file
+//! for each part, or passes a pipe as one stream. The list comes last and names all other parts, so without it there is no backup.
+//!
+//! | module | job |
+//! | --- | --- |
+//! | `key`, `list`, `contents`, `chunks` | the key, the list, the part with the files, and the framing in a stream |
+//! | `shelf` | the directory that holds several backups |
+//! | `gather`, `sink`, `save` | finding a broker's files, writing parts, and the command `backup` |
+//! | `source`, `layout`, `target`, `report`, `restore` | reading parts, the new places of files, writing them, and the command `restore` |
+
+mod chunks;
+mod contents;
+mod gather;
+mod key;
+mod layout;
+mod list;
+mod report;
+pub(super) mod restore;
+pub(super) mod save;
+mod shelf;
+mod sink;
+mod source;
+mod target;
+
+/// Stands for standard output or standard input.
+const PIPE: &str = "-";
+/// File in `state_dir` with the time of the last complete backup.
+const LAST_BACKUP: &str = "last-backup";
+/// File in `state_dir` with the id of the backup from which it was restored.
+const RESTORED: &str = "restored";

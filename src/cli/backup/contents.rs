@@ -1,0 +1,167 @@
+//! The part `broker.files`: a broker's configuration and files, and what else a restore must know.
+//!
+//! ```text
+//! part     "glocal-broker--1" · random id 16 · encrypted value; its associated data is the first 32 bytes
+//! value    length u32 · JSON of the manifest · the bytes of each file, in the manifest's order
+//! ```
+
+use std::io::{Read, Write};
+use std::path::{Component, Path, PathBuf};
+
+use anyhow::{Context as _, anyhow, ensure};
+use bytes::{Buf as _, Bytes};
+use glocal_core::limits::BACKUP_FILES_BYTES_MAX;
+use glocal_core::text::hex;
+use glocal_node::ops::protocol::backup::StoredTenant;
+use glocal_node::ops::protocol::streams::Keys;
+use serde::{Deserialize, Serialize};
+
+use super::list::START_BYTES;
+
+/// Name of the part.
+pub(super) const FILES: &str = "broker.files";
+const MAGIC: [u8; 16] = *b"glocal-broker--1";
+
+/// Place of a file. A relative path stays below its directory.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Place {
+    /// Below `state_dir`. A controller's directory is `fabric` there, wherever it was.
+    State(PathBuf),
+    /// Below the directory of the configuration.
+    Config(PathBuf),
+    /// Anywhere else, with its absolute path. A restore never writes there.
+    Elsewhere(PathBuf),
+}
+
+/// A saved file.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct SavedFile {
+    pub(super) place: Place,
+    /// True if everybody could read it.
+    pub(super) public: bool,
+    pub(super) length: usize,
+    #[serde(skip)]
+    pub(super) bytes: Bytes,
+}
+
+/// Everything but the streams.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Contents {
+    /// Random id of the backup, in hexadecimal. It is known once the part is read.
+    #[serde(skip)]
+    pub(super) id: String,
+    pub(super) broker: String,
+    pub(super) fabric: String,
+    /// Begin of the backup, in seconds since 1970.
+    pub(super) created: i64,
+    /// Name of the configuration's file, whose extension decides about its form.
+    pub(super) config_name: PathBuf,
+    pub(super) config: String,
+    pub(super) config_public: bool,
+    /// Each key of the configuration that names a path, with the place of that path.
+    pub(super) paths: Vec<(String, Place)>,
+    /// Other keys that had their value from `-D` or the environment.
+    pub(super) outside: Vec<String>,
+    /// URL of the cell's database.
+    pub(super) database: Option<String>,
+    pub(super) tenants: Vec<StoredTenant>,
+    pub(super) files: Vec<SavedFile>,
+}
+
+impl Contents {
+    pub(super) fn file(&self, place: &Place) -> Option<&SavedFile> {
+        self.files.iter().find(|file| file.place == *place)
+    }
+
+    /// Returns the place that a key of the configuration names.
+    pub(super) fn place_of(&self, key: &str) -> Option<&Place> {
+        self.paths.iter().find(|(known, _)| known == key).map(|(_, place)| place)
+    }
+
+    pub(super) fn write(&self, out: &mut dyn Write, key: &Keys) -> anyhow::Result<()> {
+        let manifest = serde_json::to_vec(self)?;
+        let mut plain = u32::try_from(manifest.len())?.to_be_bytes().to_vec();
+        plain.extend(manifest);
+        for file in &self.files {
+            plain.extend_from_slice(&file.bytes);
+        }
+        let start = [MAGIC, glocal_fabric::pki::random()?].concat();
+        let sealed = key.seal(&start, &plain)?;
+        ensure!(sealed.len() as u64 <= BACKUP_FILES_BYTES_MAX, "the broker's files are too large for a backup");
+        out.write_all(&start)?;
+        Ok(out.write_all(&sealed)?)
+    }
+
+    pub(super) fn read(input: &mut dyn Read, key: &Keys) -> anyhow::Result<Self> {
+        let mut bytes = Vec::new();
+        input.take(BACKUP_FILES_BYTES_MAX + START_BYTES as u64).read_to_end(&mut bytes)?;
+        let damaged = || anyhow!("{FILES} is damaged");
+        let (start, sealed) = bytes.split_at_checked(START_BYTES).ok_or_else(damaged)?;
+        let id = hex(start.strip_prefix(&MAGIC).ok_or_else(damaged)?);
+        ensure!(key.knows(sealed), "{FILES} is encrypted with another key");
+        let plain = key.open(start, sealed).ok_or_else(damaged)?;
+        let contents = Self::decode(plain.into()).with_context(|| format!("{FILES} is malformed"))?;
+        Ok(Self { id, ..contents })
+    }
+
+    fn decode(mut plain: Bytes) -> Option<Self> {
+        let length = plain.try_get_u32().ok()? as usize;
+        let mut take = |length| (length <= plain.len()).then(|| plain.split_to(length));
+        let mut contents: Self = serde_json::from_slice(&take(length)?).ok()?;
+        for file in &mut contents.files {
+            file.bytes = take(file.length)?;
+        }
+        // Whoever has broken into a broker may have its key of backups, and root restores them.
+        let mut places =
+            contents.files.iter().map(|file| &file.place).chain(contents.paths.iter().map(|(_, place)| place));
+        let is_confined = places.all(|place| match place {
+            Place::State(path) | Place::Config(path) => stays_below(path),
+            Place::Elsewhere(path) => path.is_absolute(),
+        });
+        is_confined.then_some(contents)
+    }
+}
+
+fn stays_below(path: &Path) -> bool {
+    path.components().all(|component| matches!(component, Component::Normal(_)))
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    pub(in crate::cli::backup) fn with_files(places: &[Place]) -> Contents {
+        let file = |place: &Place| SavedFile { place: place.clone(), public: false, length: 6, bytes: "secret".into() };
+        Contents {
+            id: String::new(),
+            broker: "hq/broker".to_owned(),
+            fabric: "glocal".to_owned(),
+            created: 1,
+            config_name: "node.toml".into(),
+            config: String::new(),
+            config_public: true,
+            paths: Vec::new(),
+            outside: Vec::new(),
+            database: None,
+            tenants: Vec::new(),
+            files: places.iter().map(file).collect(),
+        }
+    }
+
+    fn read_back(place: Place) -> anyhow::Result<Contents> {
+        let (key, mut part) = (Keys::random().unwrap(), Vec::new());
+        with_files(&[place]).write(&mut part, &key).unwrap();
+        assert!(!part.windows(6).any(|window| window == b"secret"));
+        Contents::read(&mut part.as_slice(), &key)
+    }
+
+    #[test]
+    fn no_file_leaves_its_directory() {
+        assert_eq!(read_back(Place::State("fabric/plan.toml".into())).unwrap().files[0].bytes, "secret");
+        for path in ["../x", "/x", "a/../../x"] {
+            assert!(read_back(Place::State(path.into())).is_err(), "{path}");
+            assert!(read_back(Place::Config(path.into())).is_err(), "{path}");
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Finds and reads the files of a broker: those that its configuration names, those in `state_dir`, and all below a controller's
+//! directory. It knows only the files to leave out, so a backup also has those that a later release adds.
+
+use std::collections::BTreeMap;
+use std::io::{ErrorKind, Read as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use glocal_controller::Directory;
+use glocal_controller::directory::FABRIC;
+use glocal_core::limits::{BACKUP_DEPTH_MAX, BACKUP_FILES_BYTES_MAX, BACKUP_FOUND_BYTES_MAX};
+use glocal_core::text::{decode, parse_hex};
+use glocal_node::ops::protocol::backup::Inventory;
+
+use super::contents::{Contents, Place, SavedFile};
+use super::list::LIST;
+use super::{LAST_BACKUP, RESTORED};
+use crate::cli::output::complain;
+
+/// Key of the master key's file.
+pub(super) const MASTER_KEY: &str = "stream_key_file";
+/// Default name of that file in `state_dir`.
+pub(super) const MASTER_KEY_FILE: &str = "stream-key";
+const STORE_FILES: [&str; 5] = ["streams.redb", "streams.log", "streams.copies", "streams.reserve", MASTER_KEY_FILE];
+
+/// Returns the files of a broker. `backup_key` is left out.
+pub(super) fn gather(inventory: &Inventory, created: i64, backup_key: Option<&Path>) -> anyhow::Result<Contents> {
+    let mut found = Found::new(inventory, backup_key)?;
+    // A change of the fabric writes several files.
+    let directory = found.fabric.clone().map(|fabric| Directory::new(fabric, found.state.clone()));
+    let _turn = directory.as_ref().map(Directory::turn).transpose()?;
+
+    let mut paths = Vec::new();
+    for (key, path) in &inventory.paths {
+        let place = match key.as_str() {
+            "ready_file" => continue,
+            "state_dir" => Place::State(PathBuf::new()),
+            "fabric_dir" => Place::State(FABRIC.into()),
+            // A restored store gets a new master key.
+            MASTER_KEY if inventory.database.is_none() => found.place(&resolved(path)),
+            _ => found.add(&resolved(path)).with_context(|| format!("{key}: {} cannot be saved", path.display()))?,
+        };
+        paths.push((key.clone(), place));
+    }
+    if inventory.database.is_some() && path_of(inventory, MASTER_KEY).is_none() {
+        found.add(&found.state.join(MASTER_KEY_FILE)).context("the master key of the cell cannot be saved")?;
+    }
+    found.walk(&found.state.clone(), None)?;
+    if let Some(fabric) = found.fabric.clone() {
+        found.walk(&fabric, Some(BACKUP_DEPTH_MAX))?;
+    }
+    let bundle = parse_hex(&inventory.bundle).context("the broker's bundle is malformed")?;
+    found.insert(Place::State("bundle.glocal".into()), false, bundle.into());
+
+    let (config_public, config) = read(&inventory.config).with_context(|| inventory.config.display().to_string())?;
+    Ok(Contents {
+        id: String::new(),
+        broker: inventory.node.clone(),
+        fabric: inventory.fabric.clone(),
+        created,
+        config_name: inventory.config.file_name().unwrap_or_default().into(),
+        config: decode(&config)?.text,
+        config_public,
+        paths,
+        outside: inventory.outside.clone(),
+        database: inventory.database.clone(),
+        tenants: inventory.tenants.clone(),
+        files: found.files.into_values().collect(),
+    })
+}
+
+/// Returns the path that a key of the broker's configuration names.
+pub(super) fn path_of<'i>(inventory: &'i Inventory, key: &str) -> Option<&'i Path> {
+    inventory.paths.iter().find(|(known, _)| known == key).map(|(_, path)| path.as_path())
+}
+
+/// Returns a path without links and `..` in its directory. The file itself may be a link, as a mounted secret is.
+pub(super) fn resolved(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let resolve = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
+    resolve().unwrap_or(path)
+}
+
+/// The files so far, and the directories that decide about their places.
+struct Found {
+    state: PathBuf,
+    fabric: Option<PathBuf>,
+    config_directory: PathBuf,
+    left_out: Vec<PathBuf>,
+    files: BTreeMap<Place, SavedFile>,
+    bytes: u64,
+}
+
+impl Found {
+    fn new(inventory: &Inventory, backup_key: Option<&Path>) -> anyhow::Result<Self> {
+        let real = |path: &Path| path.canonicalize().with_context(|| path.display().to_string());
+        let config = resolved(&inventory.config);
+        let mut left_out = vec![config.clone()];
+        let others = [backup_key, path_of(inventory, MASTER_KEY), path_of(inventory, "ready_file")];
+        left_out.extend(others.into_iter().flatten().map(resolved));
+        Ok(Self {
+            state: real(path_of(inventory, "state_dir").context("the broker names no state_dir")?)?,
+            fabric: path_of(inventory, "fabric_dir").map(real).transpose()?,
+            config_directory: config.parent().unwrap_or(&config).to_owned(),
+            left_out,
+            files: BTreeMap::new(),
+            bytes: 0,
+        })
+    }
+
+    /// The inner one of `state_dir` and the controller's directory decides. After `fabric adopt`, either can contain the other.
+    fn place(&self, path: &Path) -> Place {
+        let below = |directory: &Path| path.strip_prefix(directory).ok();
+        let of_state = below(&self.state);
+        let of_fabric = self.fabric.as_deref().and_then(below);
+        let is_inner = |rest: &&Path| of_state.is_none_or(|other| rest.as_os_str().len() <= other.as_os_str().len());
+        match (of_fabric.filter(is_inner), of_state, below(&self.config_directory)) {
+            (Some(rest), ..) => Place::State(Path::new(FABRIC).join(rest)),
+            (None, Some(rest), _) => Place::State(rest.to_owned()),
+            (None, None, Some(rest)) => Place::Config(rest.to_owned()),
+            (None, None, None) => Place::Elsewhere(path.to_owned()),
+        }
+    }
+
+    fn add(&mut self, path: &Path) -> anyhow::Result<Place> {
+        let (public, bytes) = read(path)?;
+        let place = self.place(path);
+        self.insert(place.clone(), public, bytes);
+        Ok(place)
+    }
+
+    fn insert(&mut self, place: Place, public: bool, bytes: Bytes) {
+        self.bytes += bytes.len() as u64;
+        self.files.insert(place.clone(), SavedFile { place, public, length: bytes.len(), bytes });
+    }
+
+    /// Adds the files of a directory, and with a `depth` those below it.
+    fn walk(&mut self, directory: &Path, depth: Option<usize>) -> anyhow::Result<()> {
+        let Some(entries) = unless_gone(directory.read_dir(), directory)? else { return Ok(()) };
+        for entry in entries {
+            let path = entry.with_context(|| directory.display().to_string())?.path();
+            let Some(metadata) = unless_gone(path.metadata(), &path)? else { continue };
+            if metadata.is_dir() {
+                let Some(depth) = depth.filter(|_| self.belongs_to_fabric(&path)) else { continue };
+                ensure!(depth > 0, "{} is too deep, or part of a circle of links", path.display());
+                self.walk(&path, Some(depth - 1))?;
+            } else if metadata.is_file() && !is_transient(&path, depth.is_none()) && !self.left_out.contains(&path) {
+                self.add_found(&path, metadata.len())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns false for a directory below the controller's that has a broker's state or a backup, or is a link back.
+    fn belongs_to_fabric(&self, directory: &Path) -> bool {
+        let leads_back = |target: PathBuf| self.fabric.as_ref().is_some_and(|fabric| fabric.starts_with(target));
+        let is_hidden = directory.file_name().is_some_and(|name| name.to_string_lossy().starts_with('.'));
+        let is_foreign =
+            directory == self.state || directory.ends_with("streams.values") || directory.join(LIST).exists();
+        !(is_hidden || is_foreign || directory.canonicalize().is_ok_and(leads_back))
+    }
+
+    fn add_found(&mut self, path: &Path, length: u64) -> anyhow::Result<()> {
+        if length > BACKUP_FOUND_BYTES_MAX {
+            complain("warning", &format!("{} is left out: it is too large for a file of a broker", path.display()));
+            return Ok(());
+        }
+        let Some((public, bytes)) = unless_gone(read(path), path)? else { return Ok(()) };
+        let place = self.place(path);
+        if !is_root_key(&place, &bytes) {
+            self.insert(place, public, bytes);
+        }
+        ensure!(self.bytes < BACKUP_FILES_BYTES_MAX, "the broker's files are too large for a backup");
+        Ok(())
+    }
+}
+
+/// Returns true for stores, logs, locks and drafts, and for the files in `state_dir` that describe this machine's past.
+fn is_transient(path: &Path, is_in_state: bool) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let is_of_store = STORE_FILES.contains(&name.strip_suffix(".draft").unwrap_or(&name));
+    let is_local = name.ends_with(".log") || [LAST_BACKUP, RESTORED, "no-store"].contains(&&*name);
+    is_of_store || name.starts_with('.') || name.starts_with("broker.log") || (is_in_state && is_local)
+}
+
+/// Returns true for the root's key, and for a copy or a successor of it. No rekey can repair its theft.
+fn is_root_key(place: &Place, bytes: &[u8]) -> bool {
+    let Place::State(path) = place else { return false };
+    let is_named_so = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("root.key"));
+    is_named_so
+        || (path.starts_with(Path::new(FABRIC).join("root")) && String::from_utf8_lossy(bytes).contains("PRIVATE KEY"))
+}
+
+/// Returns the bytes of a file, after true if everybody may read it.
+fn read(path: &Path) -> std::io::Result<(bool, Bytes)> {
+    let file = std::fs::File::open(path)?;
+    let is_public = file.metadata()?.permissions().mode() & 0o004 != 0;
+    let mut bytes = Vec::new();
+    file.take(BACKUP_FILES_BYTES_MAX).read_to_end(&mut bytes)?;
+    Ok((is_public, bytes.into()))
+}
+
+/// Returns `None` for a file that the running broker has deleted meanwhile.
+fn unless_gone<T>(result: std::io::Result<T>, path: &Path) -> anyhow::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some).with_context(|| format!("{} cannot be saved", path.display())),
+    }
+}

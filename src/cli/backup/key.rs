@@ -1,0 +1,41 @@
+//! The key of backups: a file in the form of a master key, or its text in a variable.
+
+use std::path::PathBuf;
+
+use anyhow::anyhow;
+use glocal_node::ops::protocol::streams::Keys;
+
+use crate::cli::failure::new_path;
+use crate::cli::{WithHint as _, usage};
+
+/// The image has no program that could put a file into a container.
+const VARIABLE: &str = "GLOCAL_BACKUP_KEY";
+
+/// The flag that names the key.
+#[derive(Debug, clap::Args)]
+pub(super) struct KeyArgs {
+    /// File with the key that encrypts the backup. Without it, the variable GLOCAL_BACKUP_KEY has the key's 64 hexadecimal digits.
+    #[arg(long, value_name = "FILE", value_parser = new_path)]
+    pub(super) key_file: Option<PathBuf>,
+}
+
+impl KeyArgs {
+    /// Returns the key, or `None` if its file is missing.
+    pub(super) fn find(&self) -> anyhow::Result<Option<Keys>> {
+        if let Some(file) = &self.key_file {
+            return Ok(Keys::read(file)?);
+        }
+        let text = std::env::var(VARIABLE).ok().filter(|text| !text.is_empty());
+        let text =
+            text.ok_or_else(|| usage("a backup needs a key", format!("pass --key-file FILE, or set {VARIABLE}")))?;
+        let malformed =
+            || usage(format!("{VARIABLE} is malformed"), "a key has 64 hexadecimal digits: openssl rand -hex 32");
+        Keys::parse(&text).map(Some).ok_or_else(malformed)
+    }
+
+    /// Returns the key of an existing backup.
+    pub(super) fn read(&self) -> anyhow::Result<Keys> {
+        let missing = || anyhow!("the key file {} is missing", self.key_file.clone().unwrap_or_default().display());
+        self.find()?.ok_or_else(missing).hint("name the key with which the backup was made")
+    }
+}

@@ -1,0 +1,160 @@
+//! The paths of a backup's files on the new machine, and the configuration that names them.
+//!
+//! A restore writes only into the broker's directory and beside the configuration. So a backup of the package's service also starts
+//! in a container, and the reverse. Only the paths that would lead elsewhere are changed in the configuration.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use glocal_core::text::hex;
+use glocal_node::config::{self, KEYS};
+use toml_edit::{DocumentMut, Item, TableLike};
+
+use super::contents::{Contents, Place, SavedFile};
+use super::gather::{MASTER_KEY, MASTER_KEY_FILE};
+
+/// Directory for the files of the configuration, if that is in `state_dir`. Both may have a `bundle.glocal`.
+const CONFIG_FILES: &str = "config";
+
+/// New places of a backup's files.
+pub(super) struct Layout<'c> {
+    /// Each file to write, with its path.
+    pub(super) files: Vec<(PathBuf, &'c SavedFile)>,
+    pub(super) config_file: PathBuf,
+    pub(super) config: String,
+    /// Keys of the configuration that have got another path, with that path.
+    pub(super) moved: BTreeMap<String, PathBuf>,
+    pub(super) master_key: PathBuf,
+}
+
+impl<'c> Layout<'c> {
+    /// Lays a backup out for a `state_dir` and a file of the configuration, which are both absolute.
+    pub(super) fn new(contents: &'c Contents, state: &Path, config_file: PathBuf) -> anyhow::Result<Self> {
+        let config_directory = config_file.parent().context("the configuration has no directory")?;
+        let beside = if config_directory == state { state.join(CONFIG_FILES) } else { config_directory.to_owned() };
+        let path_of = |place: &Place| match place {
+            Place::State(path) => state.join(path),
+            Place::Config(path) => beside.join(path),
+            // Another program may provide this file, and renew it.
+            Place::Elsewhere(path) if contents.file(place).is_none_or(|file| has_bytes(path, &file.bytes)) => {
+                path.clone()
+            }
+            Place::Elsewhere(path) => beside.join(unique_name(path)),
+        };
+        let files = contents.files.iter().map(|file| (path_of(&file.place), file));
+        let files = files.filter(|(path, file)| file.place != Place::Elsewhere(path.clone())).collect();
+
+        let named: BTreeMap<_, _> = config::named(&contents.config, &config_file, &[], [])?.paths.into_iter().collect();
+        let wanted = contents.paths.iter().map(|(key, place)| (key.clone(), path_of(place)));
+        let moved: BTreeMap<_, _> = wanted.filter(|(key, path)| named.get(key) != Some(path)).collect();
+        let mut config = contents.config.clone();
+        for (key, path) in &moved {
+            // A relative path lets the directory be moved.
+            let relative = path.strip_prefix(config_directory).unwrap_or(path);
+            let value = Some(relative.display().to_string()).filter(|text| !text.is_empty()).unwrap_or(".".to_owned());
+            let set = if glocal_settings::has_pairs(&config_file) { set_in_pairs } else { set_in_toml };
+            config = set(&config, key, &value).with_context(|| format!("{key} cannot be set in the configuration"))?;
+        }
+        let master_key = contents.place_of(MASTER_KEY).map_or_else(|| state.join(MASTER_KEY_FILE), path_of);
+        Ok(Self { files, config_file, config, moved, master_key })
+    }
+}
+
+/// Returns true if a file exists with this content.
+pub(super) fn has_bytes(path: &Path, bytes: &[u8]) -> bool {
+    let has_length = path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() == bytes.len() as u64);
+    has_length && std::fs::read(path).is_ok_and(|found| found == bytes)
+}
+
+/// Returns the name of a file after a hash of its path, because two directories may have the same name.
+fn unique_name(path: &Path) -> String {
+    let hash = glocal_pki::sha256(path.as_os_str().as_encoded_bytes());
+    format!("{}-{}", hex(hash.get(..4).unwrap_or_default()), path.file_name().unwrap_or_default().display())
+}
+
+/// Returns the other name of a key with the file of a secret. A configuration may have only one of the two.
+fn other_name(key: &str) -> Option<&'static str> {
+    KEYS.iter().map(|known| known.name).find(|name| key.strip_suffix("_file") == Some(name))
+}
+
+fn set_in_toml(text: &str, key: &str, value: &str) -> Option<String> {
+    let mut document: DocumentMut = text.parse().ok()?;
+    let mut steps: Vec<_> = key.split('.').collect();
+    let last = steps.pop()?;
+    let mut item = document.as_item_mut();
+    for step in steps {
+        item = match step.parse::<usize>() {
+            Ok(index) => item.get_mut(index)?,
+            Err(_) => item.get_mut(step)?,
+        };
+    }
+    let table: &mut dyn TableLike = item.as_table_like_mut()?;
+    if let Some(other) = other_name(key) {
+        table.remove(other);
+    }
+    // An assignment keeps the comment above the key.
+    *table.entry(last).or_insert(Item::None) = toml_edit::value(value);
+    Some(document.to_string())
+}
+
+/// Keys before the first section belong to the broker. A value with a line end or an escape has no safe form.
+fn set_in_pairs(text: &str, key: &str, value: &str) -> Option<String> {
+    let is_of_key = |line: &str| {
+        let name = line.trim_start().split(['=', ':', ' ', '\t']).next();
+        name == Some(key) || name == other_name(key)
+    };
+    let rest: String = text.split_inclusive('\n').filter(|line| !is_of_key(line)).collect();
+    (!value.contains(['\n', '\\', '"'])).then(|| format!("{key}=\"{value}\"\n{rest}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::contents::tests::with_files;
+    use super::*;
+
+    /// Returns the new configuration of a broker with these paths, after it has checked that each one leads to its file.
+    fn restored(config: &str, paths: &[(&str, Place)], state: &str, file: &str) -> String {
+        let places: Vec<_> = paths.iter().map(|(_, place)| place.clone()).collect();
+        let paths = paths.iter().map(|(key, place)| ((*key).to_owned(), place.clone())).collect();
+        let contents = Contents { config: config.to_owned(), paths, ..with_files(&places) };
+        let layout = Layout::new(&contents, Path::new(state), file.into()).unwrap();
+        let named = config::named(&layout.config, Path::new(file), &[], []).unwrap().paths;
+        for ((key, _), (path, _)) in contents.paths.iter().zip(&layout.files) {
+            assert!(named.contains(&(key.clone(), path.clone())), "{key} in {}", layout.config);
+            assert!(path.starts_with(state) || path.starts_with(Path::new(file).parent().unwrap()), "{key}");
+        }
+        layout.config
+    }
+
+    #[test]
+    fn the_service_moves_into_one_directory_and_back() {
+        let paths = [("state_dir", Place::State("".into())), ("node_key_file", Place::State("node.key".into()))];
+        let service = "# Mine.\nstate_dir = \"/var/lib/glocal/.\"\nnode_key_file = \"/var/lib/glocal/node.key\"\n";
+        assert_eq!(restored(service, &paths, "/var/lib/glocal", "/etc/glocal/node.toml"), service);
+        let moved = restored(service, &paths, "/data", "/data/node.toml");
+        assert_eq!(moved, "# Mine.\nstate_dir = \".\"\nnode_key_file = \"node.key\"\n");
+        assert!(
+            restored(&moved, &paths, "/var/lib/glocal", "/etc/glocal/node.toml")
+                .contains("\"/var/lib/glocal/node.key\"")
+        );
+    }
+
+    #[test]
+    fn files_beside_the_configuration_and_elsewhere_are_found_again() {
+        let key = Place::Elsewhere("/nowhere/secrets/key".into());
+        let paths = [
+            ("bundle", Place::Config("bundle.glocal".into())),
+            ("node_key_file", key.clone()),
+            ("edges.0.certificates.0.key", Place::Config("acme.key".into())),
+        ];
+        let config = "node_key = \"/nowhere/secrets/key\"\n[[edges]]\n[[edges.certificates]]\nkey = \"acme.key\"\n";
+        assert!(restored(config, &paths, "/data", "/data/node.toml").contains("bundle = \"config/bundle.glocal\""));
+        assert!(!restored(config, &paths, "/data", "/etc/glocal/node.toml").contains("bundle"));
+        let pairs = "[general]\nnode_key = /nowhere/secrets/key\nregionname=hq\n";
+        assert!(
+            restored(pairs, &[("node_key_file", key)], "/data", "/data/node.ini")
+                .ends_with("[general]\nregionname=hq\n")
+        );
+    }
+}

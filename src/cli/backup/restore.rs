@@ -1,0 +1,316 @@
+//! `glocal restore`: makes a broker again from its backup, while it does not run.
+
+use std::collections::BTreeSet;
+use std::io::IsTerminal as _;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context as _, anyhow};
+use glocal_controller::Directory;
+use glocal_controller::directory::reports;
+use glocal_core::time::UnixTime;
+use glocal_fabric::apply::now;
+use glocal_fabric::bundle::tenants_of;
+use glocal_fabric::diff::{join, some};
+use glocal_node::config::Config;
+use glocal_node::ops::backup::OfflineStore;
+use glocal_node::ops::protocol::streams::Keys;
+use glocal_node::start::check_files;
+use serde_json::json;
+
+use super::contents::Contents;
+use super::key::KeyArgs;
+use super::layout::Layout;
+use super::list::List;
+use super::source::{Source, choose};
+use super::target::{Target, examine};
+use super::{PIPE, report};
+use crate::cli::failure::{new_path, with_hint};
+use crate::cli::output::{self, complain, counted};
+use crate::cli::site::{Site, SiteArgs, quoted};
+use crate::cli::{WithHint as _, usage};
+
+const EXAMPLES: &str = "\
+Examples:
+  glocal restore /mnt/backups --key-file backup.key              the newest backup there
+  glocal restore /mnt/backups --key-file backup.key --dry-run    only verifies it
+  glocal restore /mnt/backups/hq-broker-20260301T020000Z --key-file backup.key
+  ssh vault cat hub.backup | glocal restore - --key-file backup.key
+
+Make sure that the old machine is off, and start the broker afterwards with 'glocal start'.
+A restore replaces no file, and a faulty backup changes nothing. If it is interrupted, repeat it.";
+
+/// Arguments of `glocal restore`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Args {
+    /// A backup, a directory with backups, a file that 'glocal backup -' has written, or '-' for standard input.
+    #[arg(value_name = "BACKUP", value_parser = new_path)]
+    from: PathBuf,
+    #[command(flatten)]
+    key: KeyArgs,
+    /// Reads and verifies the whole backup, and writes nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// Takes a backup that lacks the streams of some tenants, because their export has failed.
+    #[arg(long)]
+    partial: bool,
+    #[command(flatten)]
+    site: SiteArgs,
+    /// File that gets the configuration; by default, the one that 'glocal start' uses.
+    #[arg(short, long, value_name = "FILE", value_parser = new_path)]
+    config: Option<PathBuf>,
+    /// Prints the result as JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Runs the command.
+pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
+    let is_piped = args.from == Path::new(PIPE);
+    if is_piped && std::io::stdin().is_terminal() {
+        return Err(usage(
+            "standard input is a terminal",
+            "redirect it from a backup; 'docker run' needs -i without -t",
+        ));
+    }
+    let key = args.key.read()?;
+    let backup = Backup { path: choose(&args.from)?, key: &key, takes_partial: args.partial };
+    if args.dry_run {
+        let mut source = backup.open("verifying")?;
+        let list = backup.verify(&mut source)?;
+        let document = report::document(&backup.path, &list, source.contents.database.as_deref());
+        warn_of_flaws(&list);
+        let line = format!("verified {}: {}", report::title(&list), report::summary(&list));
+        return output::print(args.json, &document.into(), |out| out.line(&line));
+    }
+
+    let site = args.site.site_to_restore()?;
+    let can_read_twice = !is_piped && (backup.path.is_dir() || backup.path.is_file());
+    let mut source = backup.open(if can_read_twice { "verifying" } else { "restoring" })?;
+    let contents = source.contents.clone();
+    let layout = Layout::new(&contents, &site.dir, config_file(args, &site, &contents)?)?;
+    examine(&site, &contents, &layout)?;
+    if can_read_twice {
+        backup.verify(&mut source)?;
+        source = backup.open("restoring")?;
+        anyhow::ensure!(source.contents.id == contents.id, "{} has changed meanwhile", backup.name());
+    }
+    let (list, ended_tokens) = match Target::begin(&site, &contents, &layout)? {
+        Some(target) => restore(&backup, &mut source, &site, &layout, target)?,
+        // The command before was interrupted after its last write.
+        None => (backup.verify(&mut source)?, 0),
+    };
+    Outcome { site: &site, contents: &contents, layout: &layout, list: &list, ended_tokens }
+        .print(&backup.path, args.json)
+}
+
+fn config_file(args: &Args, site: &Site, contents: &Contents) -> anyhow::Result<PathBuf> {
+    let has_pairs = glocal_settings::has_pairs(&contents.config_name);
+    let extension = contents.config_name.extension().filter(|_| has_pairs);
+    let Some(file) = &args.config else {
+        return Ok(extension.map_or_else(|| site.config(), |extension| site.config().with_extension(extension)));
+    };
+    if glocal_settings::has_pairs(file) != has_pairs {
+        let text =
+            format!("the backup has the configuration {}, which has another form", contents.config_name.display());
+        return Err(usage(text, "give --config the same extension"));
+    }
+    Ok(std::path::absolute(file)?)
+}
+
+/// Fills the directory. Returns the list, and the number of ended tokens.
+fn restore(
+    backup: &Backup<'_>,
+    source: &mut Source<'_>,
+    site: &Site,
+    layout: &Layout<'_>,
+    target: Target<'_>,
+) -> anyhow::Result<(List, usize)> {
+    let store = OfflineStore::new(&site.dir, &layout.master_key);
+    let imported = import(backup, source, site, &store);
+    // The last checkpoint may create files.
+    site.as_owner(move || {
+        drop(store);
+        Ok(())
+    })?;
+    match imported {
+        Ok(list) => {
+            let ended = target.finish(&list).hint("the restore is unfinished; remove the cause, and repeat it")?;
+            Ok((list, ended))
+        }
+        Err(error) => {
+            if let Err(failure) = target.undo() {
+                complain("warning", &format!("'{}' keeps an unfinished restore: {failure:#}", site.dir.display()));
+            }
+            Err(error)
+        }
+    }
+}
+
+fn import(backup: &Backup<'_>, source: &mut Source<'_>, site: &Site, store: &OfflineStore) -> anyhow::Result<List> {
+    let key = backup.key;
+    let list = source.read_exports(|stored, input| site.as_owner(|| Ok(store.import(stored, key, input)?)));
+    let list = list.with_context(|| format!("{} is not restored", backup.name()))?;
+    backup.check_lacking(&list)?;
+    let lacking: BTreeSet<_> = list.lacking.iter().collect();
+    let mut saved = source.contents.tenants.iter().filter(|stored| !lacking.contains(&stored.tenant));
+    site.as_owner(|| Ok(saved.try_for_each(|stored| store.complete(stored))?))?;
+    Ok(list)
+}
+
+fn warn_of_flaws(list: &List) {
+    for flaw in &list.flaws {
+        complain("warning", &format!("at the time of the backup: {flaw}"));
+    }
+}
+
+/// The backup that the command reads.
+struct Backup<'k> {
+    path: PathBuf,
+    key: &'k Keys,
+    takes_partial: bool,
+}
+
+impl<'k> Backup<'k> {
+    fn name(&self) -> String {
+        if self.path == Path::new(PIPE) {
+            "the backup on standard input".to_owned()
+        } else {
+            format!("the backup '{}'", self.path.display())
+        }
+    }
+
+    fn open(&self, verb: &'static str) -> anyhow::Result<Source<'k>> {
+        Source::open(&self.path, self.key, verb).map_err(|error| self.refused(error))
+    }
+
+    fn verify(&self, source: &mut Source<'_>) -> anyhow::Result<List> {
+        let list = source.verify().map_err(|error| self.refused(error))?;
+        self.check_lacking(&list)?;
+        Ok(list)
+    }
+
+    fn refused(&self, error: anyhow::Error) -> anyhow::Error {
+        let hint = "nothing was changed; check the key, and try another copy or an earlier backup";
+        with_hint(error.context(format!("{} is refused", self.name())), hint)
+    }
+
+    fn check_lacking(&self, list: &List) -> anyhow::Result<()> {
+        if list.lacking.is_empty() || self.takes_partial {
+            return Ok(());
+        }
+        Err(anyhow!("{} is incomplete: it lacks the streams of {}", self.name(), some(list.lacking.iter())))
+            .hint("name an earlier backup; or add --partial, and import these tenants from an earlier one")
+    }
+}
+
+/// A finished restore.
+struct Outcome<'a> {
+    site: &'a Site,
+    contents: &'a Contents,
+    layout: &'a Layout<'a>,
+    list: &'a List,
+    ended_tokens: usize,
+}
+
+impl Outcome<'_> {
+    fn print(&self, path: &Path, is_json: bool) -> anyhow::Result<ExitCode> {
+        let Self { site, contents, layout, list, ended_tokens } = *self;
+        let (unshared, problems) = site.as_owner(|| Ok((unshared_tenants(&site.directory()), self.problems())))?;
+        let mut warnings = problems;
+        if !unshared.is_empty() {
+            warnings.push(format!(
+                "no other broker serves {}, so revocations and changes of rules after {} are lost there; if there were \
+                 any, run 'glocal fabric apply' after the start, and repeat them",
+                some(unshared.iter()),
+                UnixTime(list.created)
+            ));
+        }
+        if !contents.outside.is_empty() {
+            let keys = join(contents.outside.iter());
+            warnings
+                .push(format!("the backup lacks the values that -D or the environment gave to {keys}; set them again"));
+        }
+        if !list.lacking.is_empty() {
+            let tenants = some(list.lacking.iter());
+            warnings.push(format!("the streams of {tenants} are missing; run 'glocal stream import' after the start"));
+        }
+        let mut document = report::document(path, list, contents.database.as_deref());
+        let more = [
+            ("dir", json!(site.dir.display().to_string())),
+            ("config", json!(layout.config_file.display().to_string())),
+            ("ended_tokens", json!(ended_tokens)),
+            ("unshared_tenants", json!(unshared)),
+            ("warnings", json!(warnings)),
+        ];
+        document.extend(more.map(|(key, value)| (key.to_owned(), value)));
+        output::print(is_json, &document.into(), |out| out.lines(self.lines()))?;
+        warn_of_flaws(list);
+        for warning in warnings {
+            complain("warning", &warning);
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+
+    /// Returns the reasons why the broker may not start as it is.
+    fn problems(&self) -> Vec<String> {
+        let config = match Config::load(&self.layout.config_file, &[], []) {
+            Ok(loaded) => loaded.config,
+            Err(errors) => return errors.problems().iter().map(ToString::to_string).collect(),
+        };
+        let mut problems: Vec<_> = check_files(&config).errors.iter().map(ToString::to_string).collect();
+        let has_expired = self.site.directory().bundle().is_ok_and(|bundle| now() >= bundle.head().expires);
+        if has_expired {
+            problems.push(format!(
+                "the backup's bundle has expired; if the fabric has other brokers, first run 'glocal fabric apply{} --above \
+                 FILE' with the bundle.glocal of one",
+                self.site.flag()
+            ));
+        } else if !problems.is_empty() && config.controller.is_none() {
+            problems
+                .push("a broker with a controller replaces an expired certificate or bundle at its start".to_owned());
+        }
+        problems
+    }
+
+    fn lines(&self) -> Vec<String> {
+        let Self { site, contents, layout, list, ended_tokens } = *self;
+        let mut lines =
+            vec![format!("restored {} to {}: {}", report::title(list), quoted(&site.dir), report::summary(list))];
+        lines.extend(layout.moved.iter().map(|(key, path)| format!("{key} is now {}", quoted(path))));
+        if ended_tokens > 0 {
+            lines.push(format!("ended {}; make new ones where they are needed", counted(ended_tokens, "open token")));
+        }
+        lines.push(String::new());
+        if let Some(url) = &contents.database {
+            lines.push(format!(
+                "The streams are in {url}. If that database is lost, too, restore it first with pg_restore."
+            ));
+        }
+        let start = if layout.config_file == site.config() {
+            format!("glocal start{}", site.flag())
+        } else {
+            format!("glocal run -c {}", quoted(&layout.config_file))
+        };
+        lines.push(format!(
+            "Make sure that the old machine is off, and that this one has its address. Then run: {start}"
+        ));
+        if site.directory().exists() {
+            lines.push(format!(
+                "No backup has the root's key or your contexts. After the start, 'glocal init{}' makes the administrator's again.",
+                site.flag()
+            ));
+        }
+        lines
+    }
+}
+
+/// Returns the tenants of a controller for which no other broker can bring back a revocation.
+fn unshared_tenants(directory: &Directory) -> Vec<String> {
+    let Ok(plan) = directory.applied() else { return Vec::new() };
+    let others = plan.nodes.iter().filter(|node| !node.is_controller());
+    let running = others.filter(|node| !node.join || reports::read(directory, &node.id).is_some());
+    let shared: BTreeSet<_> = running.flat_map(|node| tenants_of(&plan, &node.id)).collect();
+    plan.tenants.iter().filter(|tenant| !shared.contains(&tenant.id)).map(|tenant| tenant.id.to_string()).collect()
+}

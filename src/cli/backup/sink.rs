@@ -1,0 +1,112 @@
+//! Writes the parts of a backup: as files of a directory, or as one stream on standard output.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use glocal_core::limits::BACKUP_DISK_PERCENT_MAX;
+use glocal_files::{Draft, SECRET, SECRET_DIRECTORY, make_directory};
+use indicatif::ProgressBar;
+
+use super::chunks::ChunkWriter;
+use super::list::{MAGIC, Meter, Part};
+use crate::cli::stream::Paced;
+
+const STDOUT_FAILED: &str = "cannot write to standard output";
+
+/// Destination of the parts.
+pub(super) enum Sink {
+    Directory { path: PathBuf, shares_disk: bool },
+    Stream(BufWriter<File>),
+}
+
+impl Sink {
+    /// Creates the directory. `store` is the directory of the broker's store, if it has one.
+    pub(super) fn directory(path: PathBuf, store: Option<&Path>) -> anyhow::Result<Self> {
+        make_directory(&path, SECRET_DIRECTORY).with_context(|| format!("cannot make '{}'", path.display()))?;
+        let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+        Ok(Self::Directory { shares_disk: store.and_then(device) == device(&path), path })
+    }
+
+    pub(super) fn stdout() -> anyhow::Result<Self> {
+        // `Stdout` itself would search all bytes for line ends.
+        let mut out = BufWriter::new(File::from(io::stdout().as_fd().try_clone_to_owned()?));
+        out.write_all(MAGIC.as_bytes())?;
+        Ok(Self::Stream(out))
+    }
+
+    /// Writes one part. If `fill` fails, the part does not count, and can be written again.
+    pub(super) fn write<T>(
+        &mut self,
+        name: &str,
+        progress: &ProgressBar,
+        fill: impl FnOnce(&mut dyn Write) -> anyhow::Result<T>,
+    ) -> anyhow::Result<(Part, T)> {
+        let metered = |out: &mut dyn Write| {
+            let mut meter = Meter::new(out, progress);
+            fill(&mut meter).map(|result| (meter.into_part(name), result))
+        };
+        match self {
+            Self::Directory { path, shares_disk } => {
+                let file = path.join(name);
+                let failed = || format!("cannot write '{}'", file.display());
+                let draft = Draft::begin(&file, SECRET).with_context(failed)?;
+                let watched = shares_disk.then(|| draft.file());
+                let mut out = Sparing { out: Paced::uncached(draft.file()), watched };
+                let filled = metered(&mut out)?;
+                out.flush().with_context(failed)?;
+                draft.create().with_context(failed)?;
+                Ok(filled)
+            }
+            Self::Stream(out) => {
+                let mut part = ChunkWriter::begin(out, name).context(STDOUT_FAILED)?;
+                let filled = metered(&mut part);
+                part.end(filled.is_ok()).context(STDOUT_FAILED)?;
+                filled
+            }
+        }
+    }
+
+    /// Returns when all parts are on stable storage, or in the pipe.
+    pub(super) fn finish(self) -> anyhow::Result<()> {
+        let Self::Stream(mut out) = self else { return Ok(()) };
+        out.flush().context(STDOUT_FAILED)?;
+        if out.get_ref().metadata()?.is_file() {
+            out.get_ref().sync_data().context(STDOUT_FAILED)?;
+        }
+        Ok(())
+    }
+}
+
+/// Writer that does not take the room which a store on the same disk needs.
+struct Sparing<'f> {
+    out: Paced<'f>,
+    /// The file, if it is on the store's disk.
+    watched: Option<&'f File>,
+}
+
+impl Write for Sparing<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.watched.is_some_and(is_nearly_full) {
+            return Err(io::Error::other(format!(
+                "the disk is {BACKUP_DISK_PERCENT_MAX} % full, and the broker's store on it would soon refuse messages; make room, or \
+                 back up to another disk"
+            )));
+        }
+        self.out.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}
+
+/// Counts as `df` and the store do: without the blocks that only root may use.
+fn is_nearly_full(file: &File) -> bool {
+    let Ok(disk) = rustix::fs::fstatvfs(file) else { return false };
+    let used = disk.f_blocks.saturating_sub(disk.f_bfree);
+    used.saturating_mul(100) > used.saturating_add(disk.f_bavail).saturating_mul(BACKUP_DISK_PERCENT_MAX)
+}

@@ -1,0 +1,58 @@
+//! The paths that a configuration names. They follow from the table of keys, so a backup misses no file of a new key.
+
+use std::path::{Path, PathBuf};
+
+use super::schema::Kind;
+use super::table::{Table, Value};
+use super::{ConfigErrors, Place, SecretSource};
+
+/// Paths of a configuration, and its keys that are not in its file.
+#[derive(Clone, Debug, Default)]
+pub struct Named {
+    /// Each path with its key, such as `node_key_file`, or `edges.0.certificates.1.key` in a list of tables.
+    pub paths: Vec<(String, PathBuf)>,
+    /// Keys of other kinds that have their value from `-D` or the environment.
+    pub outside: Vec<String>,
+}
+
+/// Returns the paths of a configuration, also those of defaults. The arguments are those of [`super::compile`].
+///
+/// # Errors
+/// Errors of the file's syntax. Keys with a wrong value are left out.
+pub fn named(
+    text: &str,
+    file: &Path,
+    overrides: &[(String, String)],
+    env: impl IntoIterator<Item = (String, String)>,
+) -> Result<Named, ConfigErrors> {
+    let parsed = super::parse(text, file)?;
+    let findings = glocal_settings::Findings::new(file, parsed.problems);
+    let (table, _) = super::walk::walk(&findings, &parsed.entries, overrides, env);
+    let mut named = Named::default();
+    named.add(&table, "");
+    Ok(named)
+}
+
+impl Named {
+    fn add(&mut self, table: &Table, prefix: &str) {
+        for (key, slot) in &table.slots {
+            match (&slot.value, slot.kind) {
+                (Some(Value::Path(path)), _) => self.paths.push((format!("{prefix}{key}"), path.clone())),
+                (Some(Value::Secret(SecretSource::File(path))), Kind::SecretPem { file_key }) => {
+                    self.paths.push((format!("{prefix}{file_key}"), path.clone()));
+                }
+                (Some(Value::List(items)), Kind::Tables { .. }) => {
+                    for (index, item) in items.iter().enumerate() {
+                        if let Value::Table(table) = item {
+                            self.add(table, &format!("{prefix}{key}.{index}."));
+                        }
+                    }
+                }
+                _ if matches!(slot.place, Some(Place::Override(_) | Place::Variable(_))) => {
+                    self.outside.push((*key).to_owned());
+                }
+                _ => {}
+            }
+        }
+    }
+}

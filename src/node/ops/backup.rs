@@ -1,0 +1,89 @@
+//! The broker's part of `glocal backup`, and the store that `glocal restore` fills while no broker runs.
+
+use std::io::Read;
+use std::path::{Path, absolute};
+
+use glocal_core::limits::CONFIG_BYTES_MAX;
+use glocal_core::name::TenantId;
+use glocal_core::text::hex;
+use glocal_store::{Keys, Local, Standing};
+pub use glocal_store::{StoreError, verify_export};
+
+use crate::config::{self, Named};
+use crate::context::Context;
+use crate::ops::protocol::backup::{Inventory, StoredTenant};
+use crate::os::state::read_bounded;
+use crate::start::stored;
+
+/// Lists the files and the tenants of this broker.
+pub(super) async fn inventory(context: &Context) -> Result<Inventory, StoreError> {
+    let config = context.config();
+    let failed = |error: std::io::Error| StoreError::Command(error.to_string());
+    let file = absolute(&config.file).map_err(failed)?;
+    let Named { paths, outside } = named(&config.file, &context.reloader.overrides)?;
+    let paths = paths.into_iter().map(|(key, path)| absolute(path).map(|path| (key, path)));
+    let tenants = context.streams.store().standings().await?.into_iter().map(|(tenant, standing)| StoredTenant {
+        tenant: tenant.to_string(),
+        generation: standing.generation,
+        closed: standing.is_closed,
+        has_rows: standing.has_rows,
+    });
+    let trust = context.trust();
+    Ok(Inventory {
+        node: config.node.to_string(),
+        fabric: trust.bundle().head().fabric.to_string(),
+        config: file,
+        paths: paths.collect::<Result<_, _>>().map_err(failed)?,
+        outside,
+        bundle: hex(&stored::encode(&context.reloader.holding()).map_err(failed)?),
+        database: config.stream_store.as_ref().map(|store| store.url.to_string()),
+        tenants: tenants.collect(),
+        warnings: context.streams.warnings(&trust, None),
+    })
+}
+
+/// Reads the configuration as the next start would. A backup with a faulty one would give a broker that does not start.
+fn named(file: &Path, overrides: &[(String, String)]) -> Result<Named, StoreError> {
+    let faulty =
+        |errors: config::ConfigErrors| StoreError::Command(format!("correct the configuration first: {errors}"));
+    let bytes = read_bounded(file, CONFIG_BYTES_MAX);
+    let bytes = bytes.map_err(|error| StoreError::Command(format!("{} cannot be read: {error}", file.display())))?;
+    let text = glocal_settings::decode(&bytes, file).map_err(faulty)?;
+    config::compile(&text, file, overrides, config::environment()).map_err(faulty)?;
+    config::named(&text, file, overrides, config::environment()).map_err(faulty)
+}
+
+/// Embedded store of a broker that does not run. Its threads have the user of the first call. Dropping it closes the files.
+#[derive(Debug)]
+pub struct OfflineStore(Local);
+
+impl OfflineStore {
+    /// Returns the store in `state_dir`, without I/O. The caller must hold the lock of that directory.
+    #[must_use]
+    pub fn new(state_dir: &Path, key_file: &Path) -> Self {
+        Self(Local::new(state_dir, key_file))
+    }
+
+    /// Imports the export of a tenant, unless an interrupted restore has done so.
+    ///
+    /// # Errors
+    /// The export is refused, or the store cannot be written.
+    pub fn import(&self, stored: &StoredTenant, key: &Keys, input: &mut dyn Read) -> Result<(), StoreError> {
+        let (tenant, standing) = parse(stored)?;
+        self.0.blocking()?.restore_rows(&tenant, standing, key, input)
+    }
+
+    /// Gives a tenant the state that its export lacks.
+    ///
+    /// # Errors
+    /// The store cannot be written.
+    pub fn complete(&self, stored: &StoredTenant) -> Result<(), StoreError> {
+        let (tenant, standing) = parse(stored)?;
+        self.0.blocking()?.restore_standing(&tenant, standing)
+    }
+}
+
+fn parse(stored: &StoredTenant) -> Result<(TenantId, Standing), StoreError> {
+    let tenant = TenantId::parse(&stored.tenant).map_err(|error| StoreError::Command(error.to_string()))?;
+    Ok((tenant, Standing { generation: stored.generation, is_closed: stored.closed, has_rows: stored.has_rows }))
+}

@@ -1,0 +1,41 @@
+//! Answer to [`super::streams::Action::Inventory`]: everything that `glocal backup` must save.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+/// Files and tenants of a running broker. All paths are absolute.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Inventory {
+    /// Name of the broker.
+    pub node: String,
+    /// Name of the fabric.
+    pub fabric: String,
+    /// File of the configuration.
+    pub config: PathBuf,
+    /// Each path that the configuration names, with its key. Defaults, `-D` and the environment count.
+    pub paths: Vec<(String, PathBuf)>,
+    /// Other keys that have their value from `-D` or the environment.
+    pub outside: Vec<String>,
+    /// File of the bundle in force, in hexadecimal. On a full disk, the one in `state_dir` may be older.
+    pub bundle: String,
+    /// URL of the cell's database, which has the streams. It has no password.
+    pub database: Option<String>,
+    /// Tenants of the embedded store.
+    pub tenants: Vec<StoredTenant>,
+    /// A line for each sign that stored messages are missing.
+    pub warnings: Vec<String>,
+}
+
+/// Tenant of an embedded store.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct StoredTenant {
+    /// Tenant id.
+    pub tenant: String,
+    /// Generation of the store that has written its rows.
+    pub generation: u32,
+    /// True if it was closed for a move.
+    pub closed: bool,
+    /// False if there is nothing to export.
+    pub has_rows: bool,
+}

@@ -1,0 +1,85 @@
+//! Parts of `glocal backup` and `glocal restore`: the list of a store's tenants, and their return into a new store.
+
+use std::io::Read;
+
+use glocal_core::name::TenantId;
+use glocal_stream::check::Outline;
+
+use super::transfer::check_outline;
+use super::{EncryptedStore, Import};
+use crate::archive::{Archive, Place};
+use crate::heads::Entry;
+use crate::{Keys, StoreError};
+
+/// State of a tenant that its export does not bring back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Standing {
+    /// Generation of the store that has written the rows.
+    pub generation: u32,
+    /// True if the tenant was closed for a move.
+    pub is_closed: bool,
+    /// False after an erasure.
+    pub has_rows: bool,
+}
+
+/// Checks that an import would take an export of this tenant. It needs no store.
+///
+/// # Errors
+/// The export is incomplete or damaged, or belongs to another tenant or key.
+pub fn verify_export(tenant: &TenantId, key: &Keys, input: &mut dyn Read) -> Result<(), StoreError> {
+    let mut archive = Archive::open(input, key, tenant, Place::of_backup(0))?;
+    let mut outline = Outline::default();
+    while let Some(edit) = archive.read()? {
+        outline.apply(&edit.deleted, &edit.written);
+    }
+    check_outline(tenant, &outline)
+}
+
+impl EncryptedStore {
+    /// Returns all tenants that have a head. One with a damaged head counts as having rows, so that its export names the damage.
+    ///
+    /// # Errors
+    /// The database does not open.
+    pub fn standings(&self) -> Result<Vec<(TenantId, Standing)>, StoreError> {
+        let standing = |entry: Entry| {
+            let has_rows = entry.may_have_rows();
+            let head = entry.sound().unwrap_or_default();
+            Standing { generation: head.generation, is_closed: head.is_closed, has_rows }
+        };
+        Ok(self.snapshot()?.entries()?.into_iter().map(|(tenant, entry)| (tenant, standing(entry))).collect())
+    }
+
+    /// Imports an export from a backup, in the generation that it had. It does nothing if an interrupted restore has done so.
+    ///
+    /// # Errors
+    /// As for [`Self::import`].
+    pub fn restore_rows(
+        &self,
+        tenant: &TenantId,
+        standing: Standing,
+        key: &Keys,
+        input: &mut dyn Read,
+    ) -> Result<(), StoreError> {
+        if self.snapshot()?.head(tenant)?.is_some_and(|head| head.has_rows()) {
+            return Ok(());
+        }
+        let place = Place::of_backup(standing.generation);
+        self.import(tenant, Import { place, replaces: true, key: Some(key) }, input)
+    }
+
+    /// Gives a tenant the rest of its state, after [`Self::restore_rows`]. A tenant that was closed must not serve a second history,
+    /// and one that was erased after a move must not wait for an import.
+    ///
+    /// # Errors
+    /// The master key or the database is not usable.
+    pub fn restore_standing(&self, tenant: &TenantId, standing: Standing) -> Result<(), StoreError> {
+        let Standing { generation, is_closed, has_rows } = standing;
+        if !has_rows {
+            self.erase(tenant, Some(generation))?;
+        }
+        if !is_closed || self.snapshot()?.head(tenant)?.is_some_and(|head| head.is_closed) {
+            return Ok(());
+        }
+        self.close(tenant, Some(generation))
+    }
+}
