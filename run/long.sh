@@ -45,6 +45,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   sites      every answered publish of a site reaches the home once and in order, in 100 rounds of cuts, kills, full quotas and restores,
              and in 26 with a cell as the home (run/tests/sites_test.sh). Copies resume, fill their link and idle within their
              bounds (run/bench/sites.sh; 15 min in all, needs root)
+  forward    'glocal forward' loses, repeats and reorders nothing in five rounds of cuts and kills, and keeps its other promises
+             (run/tests/forward_test.sh). Its rate, delay and memory keep their bounds (run/bench/forward.sh; 15 min in all, needs root)
   mqtt       clients of MQTT work, and no acknowledged reading is lost in 20 cuts and kills (run/tests/mqtt_test.sh). Floods and attacks on
              stored sessions harm no other tenant. Processor time and memory keep their bounds (run/bench/mqtt.sh)
   judge      devices get from a hub and a site what they get from two Mosquittos with a bridge, through slow links, cuts, restarts and
@@ -91,8 +93,8 @@ Each run takes a new seed for its random cases, and prints it. TEST_SEED=N repea
 END
 }
 
-PARTS=(release clients upgrade failover links cuts join firewall recovery turns power flips cost kills cell sites mqtt judge migrate timing modes tunnels
-    matrix interference models http soak cellsoak differential fuzz package manual rustdoc deny workflow msrv)
+PARTS=(release clients upgrade failover links cuts join firewall recovery turns power flips cost kills cell sites forward mqtt judge migrate timing
+    modes tunnels matrix interference models http soak cellsoak differential fuzz package manual rustdoc deny workflow msrv)
 
 # Targets of the release build for which no binary is named.
 UNBUILT=()
@@ -271,6 +273,16 @@ part_sites() {
     run/tests/sites_test.sh --rounds 100 || failed=1
     run/tests/sites_test.sh --cell --rounds 26 || failed=1
     run/bench/sites.sh || failed=1
+    return "$failed"
+}
+
+# shellcheck disable=SC2329
+part_forward() {
+    local -x MESH_BIN=$MESH_BIN CHECK_BOUNDS=1
+    local failed=0
+    prepare python jq openssl mosquitto faketime tinyproxy ip namespaces tun || return 1
+    run/tests/forward_test.sh --rounds 5 || failed=1
+    run/bench/forward.sh || failed=1
     return "$failed"
 }
 

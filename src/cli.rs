@@ -29,6 +29,7 @@ mod fabric;
 mod failure;
 mod fields;
 mod first_process;
+mod forward;
 mod grants;
 mod help;
 mod http_proxy;
@@ -161,6 +162,8 @@ enum Command {
     Kv(kv::Args),
     /// Stores and reads files of any size.
     Object(object::Args),
+    /// Sends the messages of a stream to another organisation.
+    Forward(forward::Args),
     /// Moves the streams, buckets and consumers of a NATS account into your tenant.
     #[command(after_help = migrate::EXAMPLES)]
     Migrate(stream::Remote<migrate::Args>),
@@ -258,6 +261,7 @@ fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
         Command::Stream(args) => stream::run(args),
         Command::Kv(args) => kv::run(args),
         Command::Object(args) => object::run(args),
+        Command::Forward(args) => forward::run(args),
         Command::Migrate(args) => migrate::run(args),
         Command::Proxy(args) => proxy::run(args),
         Command::Tenant(args) => tenant::run(args),
@@ -335,6 +339,7 @@ mod tests {
             "reply",
             "seal",
             "open",
+            "forward",
             "migrate",
             "proxy",
             "tenant",
@@ -384,6 +389,8 @@ mod tests {
             "glocal whoami --json --server tls://h:1,quic://h:2 --root r --cert c --key k",
             "glocal context add dev --server h:1 --root r --cert c --key k --use",
             "glocal context validate --connect",
+            "glocal forward --from own --to partner --stream orders --prefix orders=acme.orders",
+            "glocal forward --into beta --stream readings --filter readings.beta.> --site plant --until-empty",
             "glocal tenant show --json --timeout 3",
             "glocal tenant apply rules.toml --server h:1",
             "glocal bench pub --rate 100/s --duration 2 --size 64KiB",
@@ -430,6 +437,9 @@ mod tests {
             "glocal stream pull a --ack --delay 1s",
             "glocal stream purge a --before 0",
             "glocal stream purge a --subject=",
+            "glocal forward --stream a",
+            "glocal forward --to b --stream a --filter $JS.>",
+            "glocal forward --to b --stream a --prefix a=_INBOX",
             "glocal kv create a.b",
             "glocal kv create a --history 65",
             "glocal kv put a k v --create --revision 1",

@@ -188,18 +188,22 @@ pub(crate) fn saved_options(name: &str, saved: Saved) -> anyhow::Result<ConnectO
 pub(crate) async fn connect(options: ConnectOptions) -> anyhow::Result<Client> {
     let may_renew_later = options.reconnect.enabled;
     let options = super::renew::usable(spare::select(options, may_renew_later)).await;
+    let client = connect_without_renewal(&options).await?;
+    if options.reconnect.enabled {
+        // A command can outlast its certificate. The task ends with the command's runtime.
+        tokio::spawn(glocal_enroll::keep_renewed(options));
+    }
+    Ok(client)
+}
+
+/// Works as [`connect`] for a command that renews its certificate itself.
+pub(crate) async fn connect_without_renewal(options: &ConnectOptions) -> anyhow::Result<Client> {
     let error = match Client::connect(options.clone()).await {
-        Ok(client) => {
-            if options.reconnect.enabled {
-                // A command can outlast its certificate. The task ends with the command's runtime.
-                tokio::spawn(glocal_enroll::keep_renewed(options));
-            }
-            return Ok(client);
-        }
+        Ok(client) => return Ok(client),
         Err(error) => error,
     };
-    let specific = advice_on_hosts(&options, &error).await.or(advice_on_inspection(&options, &error).await);
-    let specific = specific.or_else(|| advice_on_names(&options, &error)).or_else(|| advice_on_chain(&options, &error));
+    let specific = advice_on_hosts(options, &error).await.or(advice_on_inspection(options, &error).await);
+    let specific = specific.or_else(|| advice_on_names(options, &error)).or_else(|| advice_on_chain(options, &error));
     match specific.or_else(|| advice(&error).map(str::to_owned)) {
         Some(text) => Err(error).hint(text),
         None => Err(error.into()),

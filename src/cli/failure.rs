@@ -60,6 +60,11 @@ pub(crate) fn with_hint(error: anyhow::Error, hint: impl Into<String>) -> anyhow
     Failure { message: format!("{error:#}"), hint: Some(hint.into()), code: 1 }.into()
 }
 
+/// Returns the hint of an error, if it has one.
+pub(crate) fn hint_of(error: &anyhow::Error) -> Option<&str> {
+    error.downcast_ref::<Failure>()?.hint.as_deref()
+}
+
 /// Replaces the hint of an error. `change` gets the present one, if there is any.
 pub(crate) fn rehint(error: anyhow::Error, change: impl FnOnce(Option<String>) -> Option<String>) -> anyhow::Error {
     match error.downcast::<Failure>() {
@@ -90,11 +95,10 @@ pub(crate) fn report(error: &anyhow::Error) -> ExitCode {
     for line in format!("{error:#}").lines() {
         super::output::complain("error", line);
     }
-    let failure = error.downcast_ref::<Failure>();
-    if let Some(hint) = failure.and_then(|f| f.hint.as_deref()) {
+    if let Some(hint) = hint_of(error) {
         super::output::complain("hint", hint);
     }
-    ExitCode::from(failure.map_or(1, |f| f.code))
+    ExitCode::from(error.downcast_ref::<Failure>().map_or(1, |failure| failure.code))
 }
 
 #[cfg(test)]

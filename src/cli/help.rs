@@ -7,7 +7,10 @@ use clap::Command;
 /// Headings with their commands. The first group is enough for a new user's first hour.
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Commands for the first hour", &["demo", "init", "sub", "pub", "token", "join", "status", "stop", "start"]),
-    ("Commands for requests and stored data", &["request", "reply", "stream", "kv", "object", "seal", "open"]),
+    (
+        "Commands for requests and stored data",
+        &["request", "reply", "stream", "kv", "object", "forward", "seal", "open"],
+    ),
     ("Commands for a move from NATS", &["migrate", "proxy"]),
     ("Commands for your identity and tenant", &["whoami", "context", "renew", "tenant", "enrol", "clients"]),
     ("Commands for operators", &["fabric", "revoke", "backup", "restore", "run", "check", "reload", "pki"]),

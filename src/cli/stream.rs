@@ -30,8 +30,9 @@ mod worker;
 // Buckets are streams, so their commands share these parts.
 pub(super) use check::warn as warn_of_damage;
 pub(super) use delete::{confirm, confirm_named};
-pub(super) use home::{Home, Remote};
+pub(super) use home::{Home, Remote, advice, name, site};
 pub(super) use paced::Paced;
+pub(super) use put::schedules_of;
 pub(super) use report::print_list;
 pub(super) use units::{duration, show_duration, show_size, show_time};
 

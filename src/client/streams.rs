@@ -340,8 +340,26 @@ impl Storing {
     }
 
     /// Waits as [`Self::stored`] does. The answer is not lost if the future is dropped.
-    pub(crate) async fn answer(&mut self) -> Result<Stored, StreamError> {
+    ///
+    /// # Errors
+    /// As [`Self::stored`].
+    pub async fn answer(&mut self) -> Result<Stored, StreamError> {
         Stored::deserialize(parse(&self.0.next().await?)?).map_err(|_| StreamError::Malformed)
+    }
+}
+
+impl Pulled {
+    /// Returns the time at which the message was stored, in nanoseconds since 1970. It tells apart the messages that have had one
+    /// sequence, before and after their stream was restored or made again.
+    #[must_use]
+    pub fn stored_ns(&self) -> Option<u64> {
+        Some(Lease::parse(self.message.reply()?)?.stored_ns)
+    }
+
+    /// Returns the number of messages that the consumer had yet to deliver after this one.
+    #[must_use]
+    pub fn pending(&self) -> Option<u64> {
+        Some(Lease::parse(self.message.reply()?)?.pending)
     }
 }
 

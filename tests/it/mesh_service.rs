@@ -41,14 +41,25 @@ fn next(socket: &UnixDatagram, patience: Duration) -> Option<String> {
 #[tokio::test]
 async fn systemd_accepts_the_unit_and_rates_it_as_hardened() {
     let fabric = Fabric::new();
-    let file = fabric.path().join("glocal.service");
-    std::fs::write(&file, unit(&fabric)).unwrap();
+    check_unit(&fabric.path().join("glocal.service"), &unit(&fabric)).await;
+}
+
+#[tokio::test]
+async fn systemd_accepts_the_unit_of_a_forward() {
+    let directory = tempfile::tempdir().unwrap();
+    let unit = include_str!("../../run/package/glocal-forward@.service");
+    let unit = unit.replace("/usr/bin/glocal", env!("CARGO_BIN_EXE_glocal"));
+    check_unit(&directory.path().join("glocal-forward@orders.service"), &unit).await;
+}
+
+async fn check_unit(file: &std::path::Path, unit: &str) {
+    std::fs::write(file, unit).unwrap();
     for arguments in [["verify", "--man=no", "--recursive-errors=no"], ["security", "--offline=yes", "--threshold=15"]]
     {
-        let output = Command::new("systemd-analyze").args(arguments).arg(&file).output().await;
+        let output = Command::new("systemd-analyze").args(arguments).arg(file).output().await;
         let output = output.expect("systemd-analyze is needed: apt-get install systemd");
         // Unknown keys and wrong values are only warnings.
-        let has_warning = String::from_utf8_lossy(&output.stderr).contains("glocal.service");
+        let has_warning = String::from_utf8_lossy(&output.stderr).contains(file.file_name().unwrap().to_str().unwrap());
         assert!(output.status.success() && !has_warning, "{output:?}");
     }
 }

@@ -289,7 +289,8 @@ impl Home {
     }
 }
 
-fn advice(error: &StreamError) -> Option<&'static str> {
+/// Returns the next step after an error of the own tenant's store, where there is one.
+pub(crate) fn advice(error: &StreamError) -> Option<&'static str> {
     match error {
         StreamError::Request(RequestError::Denied(_)) | StreamError::Status { code: 403, .. } => {
             advice_for(ErrorKind::NotPermitted)
@@ -366,12 +367,12 @@ pub(super) fn number(value: &Value, pointer: &str) -> u64 {
 }
 
 /// Parses the name of a site, or `home`.
-fn site(text: &str) -> Result<String, String> {
+pub(crate) fn site(text: &str) -> Result<String, String> {
     SiteName::parse_store(text).map(|_| text.to_owned()).map_err(|error| error.to_string())
 }
 
 /// Parses the name of a stream or consumer. It becomes one token of a request's subject.
-pub(super) fn name(text: &str) -> Result<String, String> {
+pub(crate) fn name(text: &str) -> Result<String, String> {
     if text.is_empty() || text.contains(|c: char| c.is_whitespace() || c.is_control() || ".*>/\\".contains(c)) {
         return Err("a name is needed, not a subject: one word without '.', '*', '>' and slashes".to_owned());
     }

@@ -77,7 +77,7 @@ pub(super) struct Args {
 }
 
 /// Returns the first token of the subjects under which the scheduled messages of a stream wait.
-pub(super) fn schedules_of(stream: &str) -> String {
+pub(crate) fn schedules_of(stream: &str) -> String {
     format!("{stream}-scheduled")
 }
 

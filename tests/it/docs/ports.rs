@@ -9,7 +9,7 @@ use std::ops::Range;
 const BROKERS: [u16; 4] = [32010, 32110, 32210, 32310];
 const OFFSETS: [u16; 3] = [0, 1, 70];
 /// Ports for enrolment, NATS, HTTP and MQTT.
-const OTHERS: [u16; 8] = [32020, 4222, 4223, 4224, 4225, 8443, 8883, 8884];
+const OTHERS: [u16; 9] = [32020, 32120, 4222, 4223, 4224, 4225, 8443, 8883, 8884];
 /// Neither the system nor `free_ports` in `run/lib.sh` hands out these ports.
 const RANGE: Range<u16> = 12000..20000;
 const BLOCK_SIZE: usize = 100;

@@ -1,0 +1,163 @@
+//! The consumer of a forward. It is made if it is missing, and never taken from another purpose without `--update`.
+
+use anyhow::anyhow;
+use glocal_client::{AckPolicy, ConsumerConfig, ConsumerInfo, ErrorKind, Retention, StreamError, StreamInfo, Streams};
+use glocal_core::jetstream::SYNC_KEY;
+use glocal_core::limits::ACK_PENDING_MAX;
+use glocal_core::name::is_special;
+use serde_json::Value;
+
+use super::queue::LEASE;
+use crate::cli::failure::with_hint;
+use crate::cli::stream::schedules_of;
+
+/// The consumer that the user has asked for.
+pub(super) struct Wanted {
+    pub(super) stream: String,
+    pub(super) site: Option<String>,
+    pub(super) name: String,
+    /// Empty for the whole stream.
+    pub(super) filters: Vec<String>,
+    /// Description of the consumer. Forwards to different receivers must not share a consumer, because each would get a part.
+    pub(super) purpose: String,
+    pub(super) may_update: bool,
+}
+
+/// A consumer that is ready for use.
+pub(super) struct Consumer {
+    pub(super) info: ConsumerInfo,
+    /// True if an acknowledgement deletes the message.
+    pub(super) is_of_queue: bool,
+}
+
+/// Reason why the source delivers nothing.
+pub(super) enum Trouble {
+    /// It may pass by itself, or by a change at the broker.
+    Passing(StreamError),
+    /// The user must change the command.
+    Lasting(anyhow::Error),
+}
+
+impl From<StreamError> for Trouble {
+    fn from(error: StreamError) -> Self {
+        Self::Passing(error)
+    }
+}
+
+impl Wanted {
+    /// Returns the stream in words for the user.
+    pub(super) fn title(&self) -> String {
+        let site = self.site.as_ref().map(|site| format!(" at {site}")).unwrap_or_default();
+        format!("stream {}{site}", self.stream)
+    }
+
+    /// Finds, makes or updates the consumer.
+    pub(super) async fn ensure(&self, streams: &Streams) -> Result<Consumer, Trouble> {
+        let stream = streams.stream_info(&self.stream).await?;
+        let subjects = &stream.config.subjects;
+        if !subjects.is_empty() && subjects.iter().all(|subject| is_special(subject)) {
+            let error = anyhow!("{} has only names of the broker, which never cross", self.title());
+            return Err(Trouble::Lasting(with_hint(
+                error,
+                "buckets, retained messages and advisories stay in their tenant",
+            )));
+        }
+        let answer = match streams.consumer_info(&self.stream, &self.name).await {
+            Ok(old) => match self.difference(&old.config, &stream) {
+                None => Ok(old),
+                Some(_) if self.may_update => {
+                    streams.update_consumer(&self.stream, &self.config(old.config, &stream)).await
+                }
+                Some(difference) => {
+                    let error = anyhow!("the consumer {} of {} exists, and {difference}", self.name, self.title());
+                    let hint = "give this forward its own with --consumer NAME, or change that one with --update";
+                    return Err(Trouble::Lasting(with_hint(error, hint)));
+                }
+            },
+            Err(error) if error.kind() == Some(ErrorKind::ConsumerNotFound) => {
+                streams.create_consumer(&self.stream, &self.config(ConsumerConfig::durable(&self.name), &stream)).await
+            }
+            Err(error) => Err(error),
+        };
+        let info = answer.map_err(|error| self.trouble(error))?;
+        if !is_safe(&info.config) {
+            let error = anyhow!("the consumer {} of {} could lose messages", self.name, self.title());
+            return Err(Trouble::Lasting(with_hint(error, "give this forward its own with --consumer NAME")));
+        }
+        Ok(Consumer { info, is_of_queue: stream.config.retention == Retention::WorkQueue })
+    }
+
+    /// Returns the settings of a forward, on top of `base`.
+    fn config(&self, base: ConsumerConfig, stream: &StreamInfo) -> ConsumerConfig {
+        let limit = stream.json().pointer("/config/consumer_limits/max_ack_pending").and_then(Value::as_u64);
+        // Without a subject for dead letters, giving a message up would finish it. If no stream has this one, the letter stays in place.
+        let letters = base.dead_letter_subject().map_or_else(|| format!("{}-dead", self.stream), str::to_owned);
+        let mut config = base
+            .description(&self.purpose)
+            .filter_subjects(self.filters(stream))
+            .ack_wait(LEASE)
+            .backoff([])
+            .headers_only(false)
+            .max_ack_pending(limit.filter(|limit| *limit > 0).unwrap_or(ACK_PENDING_MAX.unsigned_abs()))
+            .dead_letter(letters)
+            // A delivery need not wait for the disk, because a forgotten one is repeated with the same id.
+            .metadata(SYNC_KEY, "acks");
+        config.max_deliver = None;
+        config
+    }
+
+    /// Returns the filters of the consumer. In a work queue they leave out the schedules, which a delivery would end.
+    fn filters(&self, stream: &StreamInfo) -> Vec<String> {
+        let config = &stream.config;
+        let schedules = format!("{}.>", schedules_of(&self.stream));
+        let has_schedules = config.retention == Retention::WorkQueue && config.subjects.contains(&schedules);
+        if self.filters.is_empty() && has_schedules && config.sources.is_empty() {
+            return config.subjects.iter().filter(|subject| **subject != schedules).cloned().collect();
+        }
+        self.filters.clone()
+    }
+
+    /// Says how an existing consumer differs from the wanted one.
+    fn difference(&self, old: &ConsumerConfig, stream: &StreamInfo) -> Option<String> {
+        let mut wanted = self.filters(stream);
+        let mut found: Vec<_> = old.filters().collect();
+        wanted.sort_unstable();
+        found.sort_unstable();
+        if old.description.is_empty() {
+            Some("is not that of a forward".to_owned())
+        } else if old.description != self.purpose {
+            Some(format!("its purpose is '{}'", old.description))
+        } else if found != wanted {
+            Some(format!("reads {}", if found.is_empty() { "all subjects".to_owned() } else { found.join(" ") }))
+        } else {
+            (!is_safe(old)).then(|| "its settings could lose messages".to_owned())
+        }
+    }
+
+    /// Tells the mistakes of the user from the refusals that may pass.
+    fn trouble(&self, error: StreamError) -> Trouble {
+        let hint = match error.kind() {
+            Some(ErrorKind::FilterOutside) => {
+                "each --filter must match subjects of the stream; 'glocal stream info' shows them"
+            }
+            Some(ErrorKind::FiltersOverlap) => "leave out the narrower --filter",
+            Some(ErrorKind::QueueNotUnique | ErrorKind::QueueFilterNotUnique) => {
+                "each job of a work queue has one consumer; if the receiver is to get the jobs of the workers, add \
+                 --consumer workers --update"
+            }
+            Some(ErrorKind::InvalidConsumerConfig) => "give this forward its own consumer with --consumer NAME",
+            _ => return Trouble::Passing(error),
+        };
+        Trouble::Lasting(with_hint(anyhow!("{}: {error}", self.title()), hint))
+    }
+}
+
+/// Returns true if a message stays whole in its stream until it is acknowledged, and is never given up unasked.
+fn is_safe(config: &ConsumerConfig) -> bool {
+    config.ack_policy == AckPolicy::Explicit
+        && config.max_deliver.is_none()
+        && config.dead_letter_subject().is_some()
+        && !config.headers_only
+        && config.backoff.is_empty()
+        && config.ack_wait >= Some(LEASE)
+}

@@ -1,0 +1,186 @@
+//! Events of a forward, as lines for people or as JSON.
+//!
+//! The receiver chooses the texts of its refusals. So their length and their number are limited here, and they are escaped.
+
+use std::cell::{Cell, RefCell};
+use std::convert::Infallible;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use crate::cli::failure::hint_of;
+use crate::cli::output::{Out, complain, counted};
+
+/// Interval of the line about a backlog.
+const PROGRESS: Duration = Duration::from_secs(10);
+/// Average time between two causes of one notice, and the time for which it may save up.
+const CAUSE_INTERVAL: Duration = Duration::from_secs(10);
+const CAUSE_BURST: Duration = Duration::from_secs(100);
+/// Length at which a cause is cut, in characters.
+const CAUSE_CHARS: usize = 500;
+
+/// End of a forward that an event is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Side {
+    Source,
+    Receiver,
+}
+
+/// Counters and output of the command.
+#[derive(Default)]
+pub(super) struct Log {
+    is_json: bool,
+    forwarded: Cell<u64>,
+    duplicates: Cell<u64>,
+    skipped: Cell<u64>,
+    dead: Cell<u64>,
+    /// Number of messages that the consumer had yet to deliver at its last delivery.
+    backlog: Cell<u64>,
+    /// Reasons for skips that the user was told.
+    explained: RefCell<Vec<&'static str>>,
+}
+
+/// Tells the user once why something waits, and when it continues.
+pub(super) struct Notice<'l> {
+    log: &'l Log,
+    side: Side,
+    /// Line for the end of the wait.
+    relief: String,
+    /// Event that the user was last told, while the wait lasts.
+    told: RefCell<Option<Value>>,
+    /// Time at which all lines so far are paid for.
+    paid_at: Cell<Instant>,
+}
+
+impl Log {
+    pub(super) fn new(is_json: bool) -> Self {
+        Self { is_json, ..Self::default() }
+    }
+
+    pub(super) fn notice(&self, side: Side, relief: String) -> Notice<'_> {
+        Notice { log: self, side, relief, told: RefCell::new(None), paid_at: Cell::new(Instant::now()) }
+    }
+
+    /// Tells that the consumer is ready. `stream` and `receiver` are in words for the user.
+    pub(super) fn started(&self, stream: &str, consumer: &str, receiver: &str, backlog: u64) {
+        let waiting = counted(backlog, "message");
+        let line = format!("forwarding {stream} to {receiver}; the consumer {consumer} has {waiting} to send");
+        self.emit("note", &line, json!({ "event": "started", "consumer": consumer, "backlog": backlog }));
+    }
+
+    pub(super) fn set_backlog(&self, backlog: u64) {
+        self.backlog.set(backlog);
+    }
+
+    pub(super) fn forwarded(&self, is_duplicate: bool) {
+        let counter = if is_duplicate { &self.duplicates } else { &self.forwarded };
+        counter.set(counter.get() + 1);
+    }
+
+    /// Counts a message that does not cross, and explains the first one of each kind.
+    pub(super) fn skipped(&self, seq: u64, reason: &'static str) {
+        self.skipped.set(self.skipped.get() + 1);
+        if self.explained.borrow().contains(&reason) {
+            return;
+        }
+        self.explained.borrow_mut().push(reason);
+        let line = format!("message {seq} is skipped, and so are later ones of its kind: {reason}");
+        self.emit("note", &line, json!({ "event": "skipped", "seq": seq, "reason": reason }));
+    }
+
+    pub(super) fn dead(&self, seq: u64, reason: &str) {
+        self.dead.set(self.dead.get() + 1);
+        let line = format!("message {seq} is a dead letter: {reason}");
+        self.emit("warning", &line, json!({ "event": "dead", "seq": seq, "reason": reason }));
+    }
+
+    /// Shows the counters from time to time, while the command works off a backlog.
+    pub(super) async fn show_progress(&self) -> Infallible {
+        loop {
+            let before = self.forwarded.get();
+            tokio::time::sleep(PROGRESS).await;
+            if self.backlog.get() > 0 && self.forwarded.get() > before {
+                let line = format!("{}; {} more wait", self.summary(), self.backlog.get());
+                self.emit("note", &line, self.counters("progress"));
+            }
+        }
+    }
+
+    pub(super) fn stopped(&self) {
+        self.emit("note", &self.summary(), self.counters("stopped"));
+    }
+
+    fn summary(&self) -> String {
+        let mut line = format!("forwarded {}", counted(self.forwarded.get(), "message"));
+        for (counter, noun) in [(&self.duplicates, "duplicate"), (&self.skipped, "skip"), (&self.dead, "dead letter")] {
+            if counter.get() > 0 {
+                line = format!("{line}, {}", counted(counter.get(), noun));
+            }
+        }
+        line
+    }
+
+    fn counters(&self, event: &str) -> Value {
+        json!({
+            "event": event,
+            "forwarded": self.forwarded.get(),
+            "duplicates": self.duplicates.get(),
+            "skipped": self.skipped.get(),
+            "dead": self.dead.get(),
+            "backlog": self.backlog.get(),
+        })
+    }
+
+    fn emit(&self, kind: &str, line: &str, event: Value) {
+        if !self.is_json {
+            return complain(kind, line);
+        }
+        let mut out = Out::new();
+        // The messages matter more than a reader of the events that has gone.
+        let _ = out.json(&event).and_then(|()| out.flush());
+    }
+}
+
+impl Notice<'_> {
+    /// Tells the cause of a wait, unless the user knows it. The caller repeats its attempt, so a cause above the rate comes later.
+    pub(super) fn waits(&self, about: &str, error: &anyhow::Error) {
+        let cause = shortened(&format!("{about}: {error:#}"));
+        let hint = hint_of(error);
+        let event = json!({ "event": "waiting", "side": self.side.name(), "cause": cause, "hint": hint });
+        let now = Instant::now();
+        if self.told.borrow().as_ref() == Some(&event) || self.paid_at.get() > now + CAUSE_BURST {
+            return;
+        }
+        self.paid_at.set(self.paid_at.get().max(now) + CAUSE_INTERVAL);
+        self.told.replace(Some(event.clone()));
+        self.log.emit("waiting", &cause, event);
+        if let Some(hint) = hint.filter(|_| !self.log.is_json) {
+            complain("hint", hint);
+        }
+    }
+
+    /// Tells that the wait is over, if the user knows of it.
+    pub(super) fn ends(&self) {
+        if self.told.take().is_some() {
+            self.log.emit("note", &self.relief, json!({ "event": "continuing", "side": self.side.name() }));
+        }
+    }
+}
+
+impl Side {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Source => "source",
+            Self::Receiver => "receiver",
+        }
+    }
+}
+
+/// Cuts a text that may contain the words of the receiver.
+pub(super) fn shortened(text: &str) -> String {
+    match text.char_indices().nth(CAUSE_CHARS).and_then(|(end, _)| text.get(..end)) {
+        Some(beginning) => format!("{beginning}…"),
+        None => text.to_owned(),
+    }
+}

@@ -1,0 +1,186 @@
+//! Messages that are leased at the source, and that the receiver has not confirmed. The source adds them, and the target removes them.
+//!
+//! The source pulls only while there is room, so memory does not grow with the backlog. It also stops while the oldest message is near
+//! the end of its lease. So a slow receiver causes no second delivery, and no lease must be prolonged.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use glocal_client::{Acknowledgement, Class, Client, Publish, Pulled};
+use glocal_core::limits::{CLIENT_IN_FLIGHT_DEFAULT, COPY_WINDOW_BYTES_MAX};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::log::Log;
+
+/// Length of a lease. After a kill, the next copy waits so long.
+pub(super) const LEASE: Duration = Duration::from_secs(5);
+/// Longest wait of a pull for its first message.
+pub(super) const PULL_WAIT: Duration = Duration::from_secs(2);
+/// Age of the oldest message from which no pull begins. A pull that begins earlier ends within that message's lease.
+const PULL_AGE: Duration = Duration::from_secs(2);
+/// Longest wait for an answer of the source's store.
+pub(super) const ANSWER_WAIT: Duration = Duration::from_secs(5);
+/// Number of confirmed messages that are remembered: more than can have an acknowledgement on its way.
+const REMEMBERED: usize = 4 * CLIENT_IN_FLIGHT_DEFAULT;
+
+/// A delivery, with the connection that can answer it.
+pub(super) struct Lease {
+    pub(super) pulled: Pulled,
+    pub(super) stored_ns: u64,
+    pub(super) client: Client,
+}
+
+/// A message on its way.
+pub(super) struct Parcel {
+    pub(super) lease: Lease,
+    pub(super) publish: Publish,
+    pub(super) bytes: usize,
+    pulled_at: Instant,
+}
+
+/// Messages in the order of their delivery.
+#[derive(Default)]
+pub(super) struct Queue {
+    parcels: RefCell<VecDeque<Parcel>>,
+    bytes: Cell<usize>,
+    /// Number of messages that the target may have in flight. It is 0 while the target waits.
+    window: Cell<usize>,
+    /// True if messages were given up, so that later ones must not overtake them.
+    has_gap: Cell<bool>,
+    /// Times and sequences of the last confirmed messages. If the source has lost their acknowledgements, they need not cross again.
+    confirmed: RefCell<BTreeSet<(u64, u64)>>,
+    added: Notify,
+    freed: Notify,
+}
+
+impl Lease {
+    /// Acknowledges the message, and does not wait for the commit.
+    pub(super) async fn finish(&self) {
+        let subject = self.pulled.message.reply().unwrap_or_default();
+        let publish = Publish { class: Some(Class::Ctrl), ..Publish::new(subject, "+ACK") };
+        if self.client.publish_with(publish).await.is_err() {
+            // Otherwise each further acknowledgement would wait as long. The source connects again.
+            self.client.close().await;
+        }
+    }
+
+    /// Makes the message a dead letter. After a failure it is delivered again, and has the same fault.
+    pub(super) async fn give_up(&self, reason: &str, log: &Log) {
+        let streams = self.client.streams(ANSWER_WAIT);
+        match streams.acknowledge(&self.pulled, Acknowledgement::Terminate(reason)).await {
+            Ok(()) => log.dead(self.pulled.seq, reason),
+            Err(error) if error.is_outage() => self.client.close().await,
+            Err(_) => {}
+        }
+    }
+
+    const fn key(&self) -> (u64, u64) {
+        (self.stored_ns, self.pulled.seq)
+    }
+}
+
+/// The side of the source.
+impl Queue {
+    /// Waits for room, and returns the number of messages to pull. Returns `None` once after a gap.
+    pub(super) async fn room(&self) -> Option<usize> {
+        loop {
+            if self.has_gap.take() {
+                return None;
+            }
+            let window = self.window.get();
+            // One window is in flight while the next one is pulled.
+            let room = (2 * window).saturating_sub(self.parcels.borrow().len());
+            let is_fresh = self.age().is_none_or(|age| age < PULL_AGE);
+            if room > window / 2 && self.bytes.get() < 2 * COPY_WINDOW_BYTES_MAX && is_fresh {
+                return Some(room);
+            }
+            self.freed.notified().await;
+        }
+    }
+
+    pub(super) fn push(&self, lease: Lease, publish: Publish) {
+        if self.has_gap.get() {
+            return;
+        }
+        let headers: usize = publish.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+        let bytes = publish.subject.len() + headers + publish.payload.len();
+        self.bytes.set(self.bytes.get() + bytes);
+        self.parcels.borrow_mut().push_back(Parcel { lease, publish, bytes, pulled_at: Instant::now() });
+        self.added.notify_one();
+    }
+
+    /// Returns true if a delivery repeats a message that the receiver has confirmed.
+    pub(super) fn is_confirmed(&self, lease: &Lease) -> bool {
+        // After 'glocal stream seek', a message has its first delivery again, and the user wants it to cross.
+        lease.pulled.deliveries > 1 && self.confirmed.borrow().contains(&lease.key())
+    }
+
+    /// Waits until no message is left. The caller then knows of all gaps so far.
+    pub(super) async fn emptied(&self) {
+        while !self.is_empty() {
+            self.freed.notified().await;
+        }
+        self.has_gap.set(false);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.parcels.borrow().is_empty()
+    }
+}
+
+/// The side of the target.
+impl Queue {
+    pub(super) async fn added(&self) {
+        self.added.notified().await;
+    }
+
+    /// Returns the message at a position, with its size.
+    pub(super) fn publish_at(&self, index: usize) -> Option<(Publish, usize)> {
+        self.parcels.borrow().get(index).map(|parcel| (parcel.publish.clone(), parcel.bytes))
+    }
+
+    /// Returns the subject of the first message.
+    pub(super) fn first_subject(&self) -> String {
+        self.parcels.borrow().front().map(|parcel| parcel.publish.subject.clone()).unwrap_or_default()
+    }
+
+    pub(super) fn remove(&self, index: usize) -> Option<Parcel> {
+        let parcel = self.parcels.borrow_mut().remove(index)?;
+        self.bytes.set(self.bytes.get() - parcel.bytes);
+        self.freed.notify_one();
+        Some(parcel)
+    }
+
+    pub(super) fn note_confirmed(&self, lease: &Lease) {
+        let mut confirmed = self.confirmed.borrow_mut();
+        confirmed.insert(lease.key());
+        if confirmed.len() > REMEMBERED {
+            confirmed.pop_first();
+        }
+    }
+
+    pub(super) fn window(&self) -> usize {
+        self.window.get()
+    }
+
+    pub(super) fn set_window(&self, window: usize) {
+        self.window.set(window);
+        self.freed.notify_one();
+    }
+
+    /// Leaves all messages to their stream if the first one has waited so long. None may be in flight.
+    pub(super) fn abandon_after(&self, patience: Duration) {
+        if self.age().is_some_and(|age| age > patience) {
+            self.parcels.take();
+            self.bytes.set(0);
+            self.has_gap.set(true);
+            self.freed.notify_one();
+        }
+    }
+
+    fn age(&self) -> Option<Duration> {
+        self.parcels.borrow().front().map(|parcel| parcel.pulled_at.elapsed())
+    }
+}

@@ -1,0 +1,93 @@
+//! Meaning of the receiver's refusals. Only a fault of the message itself makes a dead letter. Everything else may pass.
+
+use anyhow::anyhow;
+use glocal_client::{Client, Denied, ErrorKind, PublishError, RequestError, StreamError};
+use glocal_core::deny::Deny;
+
+use super::log::shortened;
+use crate::cli::failure::with_hint;
+use crate::cli::grants;
+
+/// Refusals that no change of rules, grants or quotas ends.
+const FAULTS: [Deny; 4] =
+    [Deny::PayloadTooLarge, Deny::HeadersTooLarge, Deny::MalformedName, Deny::CompositeDestination];
+
+const NO_STREAM: &str =
+    "the receiver needs a stream that stores this name, and its home must be up; --prefix changes the name";
+
+/// Returns the reason for a dead letter, if the message itself has caused the error.
+pub(super) fn fault(error: &StreamError) -> Option<String> {
+    let is_fault = match error {
+        StreamError::Request(RequestError::Publish(PublishError::TooLarge { .. } | PublishError::Malformed(_))) => true,
+        StreamError::Request(RequestError::Denied(denied)) => FAULTS.iter().any(|fault| fault.code() == denied.code),
+        _ => error.kind() == Some(ErrorKind::MessageTooLarge),
+    };
+    is_fault.then(|| shortened(&format!("the receiver cannot take it: {error}")))
+}
+
+/// Returns the cause of a wait, with the next step.
+pub(super) fn cause(client: &Client, subject: &str, error: &StreamError) -> anyhow::Error {
+    let (cause, hint) = match error {
+        StreamError::Request(RequestError::NoResponders(_)) => match client.take_cut_of_last_request() {
+            Some(cut) => (cut.cause(), "the receiver's operator finds the cause with 'glocal edges'".to_owned()),
+            None => ("no stream answers".to_owned(), NO_STREAM.to_owned()),
+        },
+        StreamError::Request(RequestError::Timeout) => ("no confirmation in time".to_owned(), NO_STREAM.to_owned()),
+        // The time until the next attempt is left out, because it would make each cause a new one.
+        StreamError::Request(RequestError::Denied(denied)) => {
+            (format!("{} ({})", denied.text, denied.code), after_denial(subject, denied))
+        }
+        _ => (error.to_string(), after_refusal(error).to_owned()),
+    };
+    with_hint(anyhow!(cause), hint)
+}
+
+fn after_denial(subject: &str, denied: &Denied) -> String {
+    let is_passing = [Deny::Rate, Deny::Congested, Deny::Unreachable, Deny::Memory, Deny::OpenRequests];
+    let general = if is_passing.iter().any(|reason| reason.code() == denied.code) {
+        "the receiver takes less than you send; ask its operator if this lasts"
+    } else {
+        "ask the receiver to let this client write the name; 'glocal trace' shows the rule that decides"
+    };
+    grants::after_refusal(subject, denied).unwrap_or_else(|| general.to_owned())
+}
+
+fn after_refusal(error: &StreamError) -> &'static str {
+    match error.kind() {
+        Some(ErrorKind::StreamFull | ErrorKind::ResourceLimits | ErrorKind::NoStorage) => {
+            "the receiver must delete messages, or raise its limit"
+        }
+        Some(ErrorKind::NoMemory) => {
+            "the receiver remembers each id for its stream's duplicate window; a shorter --duplicate-window needs less memory"
+        }
+        _ if *error == StreamError::Malformed => {
+            "a service of the receiver answers on this name; its stream needs names of its own, which --prefix can choose"
+        }
+        _ => "ask the receiver; the messages wait in their stream",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use glocal_core::deny::Access;
+
+    use super::*;
+
+    #[test]
+    fn only_faults_of_the_message_make_dead_letters() {
+        let refused = |kind: &&ErrorKind| {
+            fault(&StreamError::Refused { err_code: kind.number(), description: "x".repeat(100_000) })
+                .inspect(|reason| assert!(reason.len() < 1_000))
+                .is_some()
+        };
+        assert_eq!(ErrorKind::ALL.iter().filter(refused).collect::<Vec<_>>(), [&ErrorKind::MessageTooLarge]);
+        for reason in Deny::ALL {
+            let code = reason.code().to_owned();
+            let denied =
+                Denied { access: Access::Write, subject: "a".into(), code, text: "b".into(), retry_after: None };
+            assert_eq!(fault(&RequestError::Denied(denied).into()).is_some(), FAULTS.contains(reason));
+        }
+        assert_eq!(fault(&StreamError::Malformed), None);
+        assert_eq!(fault(&RequestError::Timeout.into()), None);
+    }
+}

@@ -1,0 +1,146 @@
+//! Keeps the order after a break.
+//!
+//! A kill, a lost connection or a crash of the store can leave messages leased that nobody has. The store would give newer ones
+//! first. So the source waits until all leases are over: the store then repeats these messages, oldest first.
+//!
+//! If the tenant's rate is used up, new messages still overtake the repeats. The source leaves those leased, and takes them in a
+//! further round. It pulls few at a time, so each round is shorter than the one before.
+
+use std::time::Duration;
+
+use glocal_client::{ConsumerInfo, StreamError, Streams};
+use tokio::time::{Instant, sleep};
+
+use super::queue::{LEASE, PULL_WAIT};
+
+/// Interval at which the source looks at a consumer whose leases it waits for.
+const GLANCE: Duration = Duration::from_millis(250);
+/// Number of pulls in a row without a repeat, after which the rest has expired, or another copy has it.
+const VAIN_PULLS: u32 = 5;
+
+/// Messages that must be delivered again before any new one may cross.
+#[derive(Debug, Default)]
+pub(super) struct Repeats {
+    owed: u64,
+    /// Highest sequence that was delivered before the break.
+    frontier: u64,
+    /// Number of repeats since the last pause.
+    streak: u64,
+    vain_pulls: u32,
+    /// True if the present pull has brought a repeat.
+    has_progress: bool,
+    /// True if the present pull has brought a new message too early.
+    is_paced: bool,
+    /// True if any pull has.
+    was_overtaken: bool,
+}
+
+/// Step after a pull.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    Pull,
+    /// The tenant's rate needs time.
+    Pause,
+    /// Messages that came too early are leased, so this round is over.
+    Again {
+        /// True if some repeats have not come.
+        was_in_vain: bool,
+    },
+}
+
+impl Repeats {
+    /// Waits until the leases that a consumer has now are over. It keeps asking, because a restart of the store begins them again.
+    pub(super) async fn await_leases(streams: &Streams, first: &ConsumerInfo) -> Result<Self, StreamError> {
+        let lease = first.config.ack_wait.unwrap_or(LEASE) + GLANCE;
+        let mut leases_end = Instant::now() + lease;
+        // The broker may not know yet that the last connection has ended, and then still serves its pull.
+        let old_pull_ends = Instant::now() + PULL_WAIT + 2 * GLANCE;
+        let mut info = first.clone();
+        loop {
+            let now = Instant::now();
+            let has_leases = info.num_ack_pending > 0 && now < leases_end;
+            let may_get_leases = info.num_waiting > 0 && now < old_pull_ends;
+            if !has_leases && !may_get_leases {
+                return Ok(Self { owed: info.num_ack_pending, frontier: info.delivered.stream_seq, ..Self::default() });
+            }
+            sleep(GLANCE).await;
+            let delivered = info.delivered;
+            info = streams.consumer_info(&first.stream_name, &first.name).await?;
+            if info.delivered == delivered {
+                continue;
+            }
+            // Another copy is at work, so there is no order to keep.
+            if now >= old_pull_ends {
+                return Ok(Self::default());
+            }
+            leases_end = Instant::now() + lease;
+        }
+    }
+
+    /// Returns the size of the next pull, while repeats are owed.
+    pub(super) fn batch(&self) -> Option<usize> {
+        let batch = (self.streak / 4).max(1).min(self.owed);
+        usize::try_from(batch).ok().filter(|batch| *batch > 0)
+    }
+
+    /// Returns true if a delivered message is the next one to cross.
+    pub(super) fn admits(&mut self, seq: u64) -> bool {
+        if self.owed == 0 {
+            return !self.was_overtaken;
+        }
+        if seq > self.frontier {
+            self.is_paced = true;
+            self.was_overtaken = true;
+            return false;
+        }
+        self.owed -= 1;
+        self.streak += 1;
+        self.has_progress = true;
+        true
+    }
+
+    pub(super) fn after_pull(&mut self) -> Step {
+        let has_progress = std::mem::take(&mut self.has_progress);
+        let is_paced = std::mem::take(&mut self.is_paced);
+        self.vain_pulls = if has_progress || self.owed == 0 { 0 } else { self.vain_pulls + 1 };
+        let was_in_vain = self.vain_pulls >= VAIN_PULLS;
+        if was_in_vain {
+            self.owed = 0;
+        }
+        if self.owed == 0 {
+            return if self.was_overtaken { Step::Again { was_in_vain } } else { Step::Pull };
+        }
+        if has_progress && !is_paced {
+            return Step::Pull;
+        }
+        self.streak = 0;
+        Step::Pause
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_new_message_passes_a_repeat_or_one_that_came_too_early() {
+        let mut repeats = Repeats { owed: 2, frontier: 5, ..Repeats::default() };
+        assert_eq!((repeats.admits(4), repeats.after_pull()), (true, Step::Pull));
+        assert_eq!((repeats.admits(6), repeats.after_pull()), (false, Step::Pause));
+        assert_eq!((repeats.admits(5), repeats.admits(7)), (true, false));
+        assert_eq!(repeats.after_pull(), Step::Again { was_in_vain: false });
+    }
+
+    #[test]
+    fn repeats_that_never_come_are_given_up() {
+        for (is_idle, last) in [(true, Step::Pull), (false, Step::Again { was_in_vain: true })] {
+            let mut repeats = Repeats { owed: 1, frontier: 5, ..Repeats::default() };
+            for _ in 1..VAIN_PULLS {
+                assert!(is_idle || !repeats.admits(6));
+                assert_eq!(repeats.after_pull(), Step::Pause);
+            }
+            assert_eq!(repeats.after_pull(), last);
+            assert_eq!(repeats.batch(), None);
+        }
+    }
+}

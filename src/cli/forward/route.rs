@@ -1,0 +1,306 @@
+//! Decides which messages cross, and under which name, with which headers and with which id. It does no I/O.
+//!
+//! **Loops.** Each forward adds a *mark* to the header `Glocal-Forwarded`: a hash of the fabric, the tenant and the name that the
+//! message leaves. A message never goes to a place and name whose mark it has. The name counts, too, so an answer that copies the
+//! headers of its request may go back.
+
+use std::fmt;
+
+use bytes::Bytes;
+use glocal_client::{Headers, Publish};
+use glocal_core::access::identity::KeyId;
+use glocal_core::limits::COPY_PATH_MAX;
+use glocal_core::name::{RawFilter, RawName, TenantId, is_special};
+use glocal_core::text::hex;
+use glocal_pki::sha256;
+
+/// Header with the marks of a message. Commas separate the forwards, and `+` the marks of a fabric with several roots.
+const MARKS_HEADER: &str = "Glocal-Forwarded";
+/// Beginnings of the headers that stores, brokers and client libraries act on, or take for facts.
+const RESERVED: [&str; 2] = ["Nats-", "Glocal-"];
+/// Reserved headers that only describe the payload. Publishers of MQTT set them.
+const DESCRIPTIVE: [&str; 3] = ["Glocal-Mqtt-Content-Type", "Glocal-Mqtt-Payload-Format", "Glocal-Mqtt-Correlation"];
+
+const SPECIAL: &str = "names that begin with '$', inboxes and advisories never cross";
+const SCHEDULE: &str = "it is a schedule, and only the messages that it makes cross";
+const LOOP: &str = "it has come from the receiver, or has left under this name before";
+
+/// A tenant in a fabric.
+#[derive(Clone, Debug)]
+pub(super) struct Place {
+    /// Keys of the fabric's roots. It has two while it changes its root.
+    pub(super) roots: Vec<KeyId>,
+    pub(super) tenant: TenantId,
+    /// True if the client belongs to another tenant, and so must qualify its names.
+    pub(super) is_granted: bool,
+}
+
+/// Replacement of the first tokens of names. Each part is empty, or whole tokens.
+#[derive(Clone, Debug)]
+pub(super) struct Prefix {
+    old: String,
+    new: String,
+}
+
+/// The user's choice of what crosses.
+pub(super) struct Route {
+    pub(super) stream: String,
+    /// Empty for the whole stream.
+    pub(super) filters: Vec<RawFilter>,
+    pub(super) prefix: Option<Prefix>,
+}
+
+/// A message as its stream has it.
+pub(super) struct Original<'m> {
+    pub(super) seq: u64,
+    pub(super) stored_ns: u64,
+    pub(super) subject: &'m str,
+    pub(super) headers: Headers,
+    pub(super) payload: Bytes,
+}
+
+/// Reason why a message does not cross.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Stays {
+    /// It is outside the filters, so somebody has changed the consumer.
+    Unwanted,
+    /// It is not meant for the receiver.
+    Skipped(&'static str),
+    /// It cannot be sent.
+    Faulty(String),
+}
+
+impl Route {
+    /// Returns the message that the receiver gets.
+    pub(super) fn cross(&self, original: Original<'_>, from: &Place, to: &Place) -> Result<Publish, Stays> {
+        let Original { seq, stored_ns, subject, headers, payload } = original;
+        let name = RawName::parse(subject.as_bytes()).map_err(|_| Stays::Unwanted)?;
+        if !self.filters.is_empty() && !self.filters.iter().any(|filter| filter.matches(name)) {
+            return Err(Stays::Unwanted);
+        }
+        if is_special(subject) {
+            return Err(Stays::Skipped(SPECIAL));
+        }
+        if headers.value("Nats-Schedule").is_some_and(|pattern| !pattern.is_empty()) {
+            return Err(Stays::Skipped(SCHEDULE));
+        }
+        let renamed = self.rename(subject)?;
+        let marks = marks(headers.value(MARKS_HEADER), (from, subject), (to, &renamed))?;
+
+        // The time tells the lives of a stream apart. The hash hides how many messages the stream has for others.
+        let id = digest::<16>(format!("{} {} {seq} {stored_ns} {renamed}", from.tenant, self.stream).as_bytes());
+        let own = [("Nats-Msg-Id", id.as_str()), (MARKS_HEADER, marks.as_str())];
+        let subject = if to.is_granted { format!("T.{}.bulk.{renamed}", to.tenant) } else { renamed };
+        let mut publish = Publish::new(subject, payload);
+        for (name, value) in own.into_iter().chain(headers.iter().filter(|(name, _)| is_kept(name))) {
+            publish.headers.add(name, value).map_err(|error| Stays::Faulty(error.to_string()))?;
+        }
+        Ok(publish)
+    }
+
+    fn rename(&self, subject: &str) -> Result<String, Stays> {
+        let Some(renamed) = self.prefix.as_ref().and_then(|prefix| prefix.apply(subject)) else {
+            return Ok(subject.to_owned());
+        };
+        // Without its prefix, a name may begin with '$JS', or be the qualified name of a third tenant.
+        check_name(&renamed).map_err(|cause| Stays::Faulty(format!("its new name cannot be used: {cause}")))?;
+        Ok(renamed)
+    }
+}
+
+impl Place {
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        self.tenant == other.tenant && self.roots.iter().any(|root| other.roots.contains(root))
+    }
+
+    fn marks<'p>(&'p self, subject: &'p str) -> impl Iterator<Item = String> + 'p {
+        let tenant = self.tenant.as_str().as_bytes();
+        self.roots.iter().map(move |root| digest::<8>(&[&root.0[..], tenant, b" ", subject.as_bytes()].concat()))
+    }
+}
+
+impl Prefix {
+    /// Parses `OLD=NEW`. A dot at the end of a part changes nothing.
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        let (old, new) = text.split_once('=').ok_or("write OLD=NEW, such as orders=acme.orders")?;
+        let [old, new] = [old, new].map(|part| part.strip_suffix('.').unwrap_or(part));
+        for part in [old, new].into_iter().filter(|part| !part.is_empty()) {
+            if part.split('.').any(|token| matches!(token, "*" | ">")) {
+                return Err("a prefix has no wildcards: write orders=acme.orders for all names below 'orders'".into());
+            }
+            check_name(part)?;
+        }
+        if old == new {
+            return Err("OLD and NEW are the same".into());
+        }
+        Ok(Self { old: old.to_owned(), new: new.to_owned() })
+    }
+
+    /// Returns `None` for a name that does not begin with the old tokens.
+    fn apply(&self, subject: &str) -> Option<String> {
+        let rest = match subject.strip_prefix(&self.old)? {
+            rest if self.old.is_empty() || rest.is_empty() => rest,
+            rest => rest.strip_prefix('.')?,
+        };
+        let dot = if self.new.is_empty() || rest.is_empty() { "" } else { "." };
+        Some([&self.new, dot, rest].concat())
+    }
+}
+
+impl fmt::Display for Prefix {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}={}", self.old, self.new)
+    }
+}
+
+/// Parses the value of `--filter`.
+pub(super) fn filter(text: &str) -> Result<RawFilter, String> {
+    if is_special(text) {
+        return Err(SPECIAL.to_owned());
+    }
+    RawFilter::parse(text.as_bytes()).map_err(|error| error.to_string())
+}
+
+fn check_name(text: &str) -> Result<(), String> {
+    RawName::parse(text.as_bytes()).map_err(|error| error.to_string())?;
+    if is_special(text) { Err(SPECIAL.to_owned()) } else { Ok(()) }
+}
+
+/// Returns the marks of a message after this forward.
+fn marks(earlier: Option<&str>, from: (&Place, &str), to: (&Place, &str)) -> Result<String, Stays> {
+    let own: Vec<String> = from.0.marks(from.1).collect();
+    if from.1 == to.1 && from.0.is_same(to.0) {
+        return Err(Stays::Skipped(LOOP));
+    }
+    let Some(earlier) = earlier else { return Ok(own.join("+")) };
+    // The own mark ends a loop in which a receiver changes the names itself.
+    let mut closing = to.0.marks(to.1).chain(own.iter().cloned());
+    if closing.any(|mark| earlier.split([',', '+']).any(|known| known == mark)) {
+        return Err(Stays::Skipped(LOOP));
+    }
+    if earlier.split(',').count() >= COPY_PATH_MAX {
+        return Err(Stays::Faulty(format!("it was forwarded {COPY_PATH_MAX} times, so prefixes may form a loop")));
+    }
+    Ok(format!("{earlier},{}", own.join("+")))
+}
+
+/// Returns true for a header of users. Some readers ignore the case of names, so this does, too.
+fn is_kept(name: &str) -> bool {
+    let begins_with = |start: &&str| name.get(..start.len()).is_some_and(|own| own.eq_ignore_ascii_case(start));
+    !RESERVED.iter().any(begins_with) || DESCRIPTIVE.contains(&name)
+}
+
+/// Returns the first bytes of a hash as hex digits.
+fn digest<const BYTES: usize>(bytes: &[u8]) -> String {
+    hex(sha256(bytes).get(..BYTES).unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn place(roots: &[u8], tenant: &str) -> Place {
+        let roots = roots.iter().map(|root| KeyId([*root; 32])).collect();
+        Place { roots, tenant: TenantId::parse(tenant).unwrap(), is_granted: false }
+    }
+
+    fn route(prefix: &str) -> Route {
+        Route { stream: "orders".into(), filters: Vec::new(), prefix: Prefix::parse(prefix).ok() }
+    }
+
+    fn original<'m>(subject: &'m str, headers: &Headers) -> Original<'m> {
+        Original { seq: 7, stored_ns: 1, subject, headers: headers.clone(), payload: Bytes::new() }
+    }
+
+    fn cross(route: &Route, subject: &str, headers: &str) -> Result<Publish, Stays> {
+        let headers = Headers::decode(format!("NATS/1.0\r\n{headers}\r\n\r\n").as_bytes());
+        route.cross(original(subject, &headers), &place(&[1], "acme"), &place(&[2], "acme"))
+    }
+
+    /// Forwards a message from place to place, and returns the number of steps with the reason for the end.
+    fn travel(route: &Route, steps: &[(&Place, &Place)]) -> (usize, Stays) {
+        let mut message = Publish::new("orders.new", "");
+        for (count, (from, to)) in steps.iter().cycle().take(100).enumerate() {
+            match route.cross(original(&message.subject, &message.headers), from, to) {
+                Ok(next) => message = next,
+                Err(stays) => return (count, stays),
+            }
+        }
+        panic!("the loop has no end")
+    }
+
+    #[test]
+    fn a_prefix_replaces_whole_tokens() {
+        for (prefix, subject, renamed) in [
+            ("orders=acme.orders", "orders.new", "acme.orders.new"),
+            ("orders.=in.", "orders", "in"),
+            ("orders=in", "orders2.new", "orders2.new"),
+            ("=acme", "orders.new", "acme.orders.new"),
+            ("out.beta=", "out.beta.orders", "orders"),
+        ] {
+            assert_eq!(cross(&route(prefix), subject, "").unwrap().subject, renamed);
+        }
+        for wrong in ["a", "=", "a=a.", "a.>=b.>", "a=$JS", "a=T.beta", "$MQTT=a", "a=b c"] {
+            assert!(Prefix::parse(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn no_name_of_a_broker_or_a_third_tenant_crosses() {
+        for name in ["$JS.API.STREAM.DELETE.a", "$MQTT.retained.a", "$KV.a.b", "_INBOX.a", "inbox.hq.anna"] {
+            assert_eq!(cross(&route("=in"), name, "").unwrap_err(), Stays::Skipped(SPECIAL));
+            assert!(matches!(cross(&route("out="), &format!("out.{name}"), ""), Err(Stays::Faulty(_))), "{name}");
+        }
+        for name in ["out.T.third.bulk.a", "out"] {
+            assert!(matches!(cross(&route("out="), name, ""), Err(Stays::Faulty(_))), "{name}");
+        }
+        let narrow = Route { filters: vec![filter("orders.beta.>").unwrap()], ..route("") };
+        assert_eq!(cross(&narrow, "orders.gamma.1", "").unwrap_err(), Stays::Unwanted);
+        assert_eq!(cross(&route(""), "later.1", "Nats-Schedule: @every 1s").unwrap_err(), Stays::Skipped(SCHEDULE));
+    }
+
+    #[test]
+    fn only_the_headers_of_users_cross() {
+        let given = "Trace: 1\r\nNats-Msg-Id: mine\r\nnats-rollup: all\r\nGLOCAL-SENDER: a\r\nGlocal-Acks: a\r\nTrace: 2\r\n\
+                     Glocal-Mqtt-Retain: 1\r\nGlocal-Mqtt-Content-Type: text";
+        let headers = cross(&route(""), "a", given).unwrap().headers;
+        let names: Vec<_> = headers.iter().map(|(name, _)| name).collect();
+        assert_eq!(names, ["Nats-Msg-Id", MARKS_HEADER, "Trace", "Trace", "Glocal-Mqtt-Content-Type"]);
+        assert_ne!(headers.value("Nats-Msg-Id"), Some("mine"));
+        assert!(matches!(cross(&route(""), "a", "A: b\rNats-Rollup: all"), Err(Stays::Faulty(_))));
+    }
+
+    #[test]
+    fn an_id_stays_with_its_message_and_differs_in_another_life() {
+        let id = |seq, stored_ns, roots: &[u8]| {
+            let original = Original { seq, stored_ns, ..original("a", &Headers::new()) };
+            let publish = route("").cross(original, &place(roots, "acme"), &place(&[9], "beta")).unwrap();
+            publish.headers.value("Nats-Msg-Id").unwrap().to_owned()
+        };
+        // Copies of two releases must agree on it.
+        assert_eq!(id(1, 5, &[1]), "5abe60aea4ed947dfd05b79b77ef0ca4");
+        assert_eq!(id(1, 5, &[1]), id(1, 5, &[2]));
+        assert_ne!(id(1, 5, &[1]), id(1, 6, &[1]));
+        assert_ne!(id(1, 5, &[1]), id(2, 5, &[1]));
+    }
+
+    #[test]
+    fn every_circle_ends() {
+        let [a, b, c] = [1, 2, 3].map(|root| place(&[root], "acme"));
+        let skipped = |count| (count, Stays::Skipped(LOOP));
+        assert_eq!(travel(&route(""), &[(&a, &b), (&b, &a)]), skipped(1));
+        assert_eq!(travel(&route(""), &[(&a, &b), (&b, &c), (&c, &a)]), skipped(2));
+        assert_eq!(travel(&route("other=name"), &[(&a, &a)]), skipped(0));
+        // One side knows a new root of 'a' beside the old one, or in its place.
+        assert_eq!(travel(&route(""), &[(&place(&[1, 4], "acme"), &b), (&b, &place(&[4], "acme"))]), skipped(1));
+        assert_eq!(travel(&route(""), &[(&a, &b), (&b, &place(&[4], "acme"))]), skipped(2));
+        assert!(matches!(travel(&route("=more"), &[(&a, &b), (&b, &a)]), (COPY_PATH_MAX, Stays::Faulty(_))));
+    }
+
+    #[test]
+    fn an_answer_with_the_headers_of_its_request_goes_back() {
+        let request = cross(&route(""), "orders.new", "").unwrap();
+        let answer = original("orders.accepted", &request.headers);
+        assert!(route("").cross(answer, &place(&[2], "acme"), &place(&[1], "acme")).is_ok());
+    }
+}

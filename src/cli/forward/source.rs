@@ -1,0 +1,264 @@
+//! Pulls the messages of the stream into the queue, in their order.
+
+use std::time::{Duration, SystemTime};
+
+use anyhow::anyhow;
+use glocal_client::{Client, Event, Pulled, RequestError, StreamError, Streams};
+use tokio::sync::broadcast;
+use tokio::time::{Instant, sleep};
+
+use super::consumer::{Consumer, Trouble, Wanted};
+use super::end::{Backoff, End};
+use super::log::{Log, Notice, Side};
+use super::queue::{ANSWER_WAIT, Lease, PULL_WAIT, Queue};
+use super::repeats::{Repeats, Step};
+use super::route::{Original, Route, Stays};
+use crate::cli::failure::with_hint;
+use crate::cli::stream::advice;
+
+/// Wait of a pull with `--until-empty`.
+const LAST_WAIT: Duration = Duration::from_millis(25);
+/// Pause in which a tenant's rate allows further repeats: its default burst.
+const RATE_PAUSE: Duration = Duration::from_secs(1);
+/// Longest time for the messages of one pull: a large one on a slow link. Pings and the broker find a dead link or store sooner.
+const PULL_PATIENCE: Duration = Duration::from_secs(120);
+/// Time for the messages of a pull from which the next one is smaller, so that no lease ends on a slow link.
+const SLOW_PULL: Duration = Duration::from_secs(1);
+/// Size of the smallest pull. The broker would repeat a pull of one message in silence, and so hide a lost delivery.
+const SMALL_PULL: usize = 2;
+
+/// The side of a forward that reads.
+pub(super) struct Source<'f> {
+    from: &'f End<'f>,
+    to: &'f End<'f>,
+    route: &'f Route,
+    wanted: Wanted,
+    queue: &'f Queue,
+    log: &'f Log,
+    notice: Notice<'f>,
+    backoff: Backoff,
+    /// Creation time of the consumer that the user was last told of.
+    announced: Option<SystemTime>,
+    /// True if the last run has waited for repeats in vain. Two copies could otherwise wait for each other's without end.
+    skips_repeats: bool,
+}
+
+/// Use of the consumer between two breaks.
+struct Run {
+    client: Client,
+    streams: Streams,
+    events: broadcast::Receiver<Event>,
+    is_of_queue: bool,
+    /// Largest number of messages in the next pull.
+    batch: usize,
+    repeats: Repeats,
+}
+
+/// Reason why a run has ended without an error.
+enum Ending {
+    /// Some delivered messages were not sent.
+    Gap,
+    Empty,
+}
+
+impl<'f> Source<'f> {
+    pub(super) fn new(
+        from: &'f End<'f>,
+        to: &'f End<'f>,
+        route: &'f Route,
+        wanted: Wanted,
+        queue: &'f Queue,
+        log: &'f Log,
+    ) -> Self {
+        let notice = log.notice(Side::Source, format!("{} can be read", wanted.title()));
+        Self {
+            from,
+            to,
+            route,
+            wanted,
+            queue,
+            log,
+            notice,
+            backoff: Backoff::default(),
+            announced: None,
+            skips_repeats: false,
+        }
+    }
+
+    /// Returns only after a mistake of the user, or with `until_empty` when all messages are acknowledged.
+    pub(super) async fn run(&mut self, until_empty: bool) -> anyhow::Result<()> {
+        loop {
+            let client = self.from.client().await;
+            match self.attempt(&client, until_empty).await {
+                Ok(Ending::Empty) => return Ok(()),
+                Ok(Ending::Gap) => {}
+                Err(Trouble::Lasting(error)) => return Err(error),
+                // The next attempt to connect tells why a connection has ended.
+                Err(Trouble::Passing(_)) if !client.is_connected() => {}
+                Err(Trouble::Passing(error)) => {
+                    let about = format!("{} of {} cannot be read", self.wanted.title(), self.from.title());
+                    self.notice.waits(&about, &cause(&client, error));
+                }
+            }
+            self.backoff.pause().await;
+        }
+    }
+
+    /// Prepares the consumer for a run.
+    async fn begin(&mut self, client: &Client) -> Result<Run, Trouble> {
+        let streams = client.streams(ANSWER_WAIT);
+        let streams = self.wanted.site.as_ref().map(|site| streams.at_site(site)).transpose()?.unwrap_or(streams);
+        self.queue.emptied().await;
+        let Consumer { info, is_of_queue } = self.wanted.ensure(&streams).await?;
+        // Two copies with different filters must not take the consumer from each other for ever.
+        self.wanted.may_update = false;
+        if self.announced.replace(info.created) != Some(info.created) {
+            self.notice.ends();
+            let backlog = info.num_pending + info.num_ack_pending;
+            self.log.started(&self.wanted.title(), &info.name, &self.to.title(), backlog);
+        }
+        let repeats = Repeats::await_leases(&streams, &info).await?;
+        let repeats = if std::mem::take(&mut self.skips_repeats) { Repeats::default() } else { repeats };
+        Ok(Run { client: client.clone(), streams, events: client.events(), is_of_queue, batch: SMALL_PULL, repeats })
+    }
+
+    async fn attempt(&mut self, client: &Client, until_empty: bool) -> Result<Ending, Trouble> {
+        let mut run = self.begin(client).await?;
+        loop {
+            let room = tokio::select! {
+                room = self.queue.room() => room,
+                () = client.closed() => return Err(StreamError::from(RequestError::Disconnected).into()),
+            };
+            let Some(room) = room else { return Ok(Ending::Gap) };
+            let wait = if until_empty { LAST_WAIT } else { PULL_WAIT };
+            let Some(count) = self.pull(&mut run, room, wait).await? else { return Ok(Ending::Gap) };
+            run.check_acknowledgements()?;
+            self.notice.ends();
+            self.backoff.reset();
+            match run.repeats.after_pull() {
+                Step::Pull => {}
+                Step::Pause => sleep(RATE_PAUSE).await,
+                Step::Again { was_in_vain } => {
+                    self.skips_repeats = was_in_vain;
+                    return Ok(Ending::Gap);
+                }
+            }
+            if until_empty && count == 0 && self.is_done(&run.streams).await? {
+                return Ok(Ending::Empty);
+            }
+        }
+    }
+
+    /// Makes one pull, and returns the number of its messages. Returns `None` if the consumer has changed.
+    async fn pull(&self, run: &mut Run, room: usize, wait: Duration) -> Result<Option<usize>, StreamError> {
+        let batch = room.min(run.batch).max(SMALL_PULL);
+        let batch = run.repeats.batch().map_or(batch, |owed| owed.min(batch));
+        let streams = run.streams.with_timeout(PULL_PATIENCE);
+        let mut pull = streams.pull(&self.wanted.stream, &self.wanted.name, batch, wait).await?;
+        let mut count = 0;
+        let mut first_at = None;
+        while let Some(pulled) = pull.next().await? {
+            first_at.get_or_insert_with(Instant::now);
+            count += 1;
+            if run.repeats.admits(pulled.seq) && !self.take(run, pulled).await? {
+                return Ok(None);
+            }
+        }
+        if pull.is_unanswered() {
+            return Err(RequestError::Timeout.into());
+        }
+        if first_at.is_some_and(|time| time.elapsed() > SLOW_PULL) {
+            run.batch = count / 2;
+        } else {
+            run.batch = run.batch.max(2 * count);
+        }
+        Ok(Some(count))
+    }
+
+    /// Queues a message, or answers one that does not cross. Returns false if the consumer should not have delivered it.
+    async fn take(&self, run: &Run, pulled: Pulled) -> Result<bool, StreamError> {
+        let stored_ns = pulled.stored_ns().ok_or(StreamError::Malformed)?;
+        self.log.set_backlog(pulled.pending().unwrap_or(0));
+        let lease = Lease { pulled, stored_ns, client: run.client.clone() };
+        if self.queue.is_confirmed(&lease) {
+            lease.finish().await;
+            return Ok(true);
+        }
+        let Pulled { message, seq, .. } = &lease.pulled;
+        let (subject, headers, payload) = (message.subject(), message.headers(), message.payload_shared());
+        let original = Original { seq: *seq, stored_ns, subject, headers, payload };
+        let crossing = self.route.cross(original, &self.from.place(), &self.to.place());
+        match crossing {
+            Ok(publish) => self.queue.push(lease, publish),
+            Err(Stays::Unwanted) => return Ok(self.pass_unwanted(run, &lease).await),
+            Err(Stays::Skipped(reason)) => self.skip(run, &lease, reason).await,
+            Err(Stays::Faulty(reason)) => lease.give_up(&reason, self.log).await,
+        }
+        Ok(true)
+    }
+
+    /// Handles a message outside the filters. Only one that was open before the filters were changed is delivered again.
+    async fn pass_unwanted(&self, run: &Run, lease: &Lease) -> bool {
+        let is_earlier = lease.pulled.deliveries > 1;
+        if is_earlier {
+            self.skip(run, lease, "it is outside the filters").await;
+        }
+        is_earlier
+    }
+
+    async fn skip(&self, run: &Run, lease: &Lease, reason: &'static str) {
+        // An acknowledgement would delete a job that nobody has done.
+        if run.is_of_queue {
+            return lease.give_up(reason, self.log).await;
+        }
+        self.log.skipped(lease.pulled.seq, reason);
+        lease.finish().await;
+    }
+
+    /// Returns true if the consumer has finished all its messages.
+    async fn is_done(&self, streams: &Streams) -> Result<bool, StreamError> {
+        if !self.queue.is_empty() {
+            return Ok(false);
+        }
+        let info = streams.consumer_info(&self.wanted.stream, &self.wanted.name).await?;
+        Ok(info.num_pending == 0 && info.num_ack_pending == 0)
+    }
+}
+
+impl Run {
+    /// Returns the broker's refusal of an acknowledgement. Nothing waits for their answers.
+    fn check_acknowledgements(&mut self) -> Result<(), StreamError> {
+        loop {
+            match self.events.try_recv() {
+                Ok(Event::Denied(denied)) => return Err(RequestError::Denied(denied).into()),
+                Ok(_) | Err(broadcast::error::TryRecvError::Lagged(_)) => {}
+                Err(_) => return Ok(()),
+            }
+        }
+    }
+}
+
+/// Returns the cause of a wait, with the next step.
+fn cause(client: &Client, error: StreamError) -> anyhow::Error {
+    if error.is_outage() {
+        let cause =
+            client.take_cut_of_last_request().map_or_else(|| "its store does not answer".to_owned(), |cut| cut.cause());
+        return with_hint(
+            anyhow!(cause),
+            "its home or site must be up; at a broker, 'glocal edges' shows the edges that are down",
+        );
+    }
+    let hint = advice(&error);
+    let error = match error {
+        // The subject of an acknowledgement would make each cause a new one.
+        StreamError::Request(RequestError::Denied(denied)) => {
+            let request = denied.subject.split('.').take(4).collect::<Vec<_>>().join(".");
+            anyhow!("'{request}…' is refused: {} ({})", denied.text, denied.code)
+        }
+        error => error.into(),
+    };
+    match hint {
+        Some(hint) => with_hint(error, hint),
+        None => error,
+    }
+}

@@ -1,0 +1,223 @@
+//! Publishes the queue at the receiver, with many messages in flight, and acknowledges each confirmed one.
+//!
+//! After a failure it begins again with the first unconfirmed message alone. The window grows by one with each confirmation, as in
+//! the slow start of TCP. So a receiver that refuses gets one message for each attempt, and a slow link gets little at first.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use glocal_client::{Client, RequestError, Stored, Storing, StreamError, Streams};
+use glocal_core::limits::{CLIENT_IN_FLIGHT_DEFAULT, COPY_WINDOW_BYTES_MAX};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+
+use super::end::{Backoff, End, NO_DEADLINE};
+use super::log::{Log, Notice, Side};
+use super::queue::Queue;
+use super::refusal;
+
+/// Longest time without any answer, besides that for the size of the first message.
+const ANSWER_WAIT: Duration = Duration::from_secs(10);
+/// Slowest link on which a large message gets its confirmation in time, in bytes per second.
+const SLOW_LINK: usize = 16 * 1024;
+/// Delay of a confirmation, beyond two round trips, from which nothing more is sent. A store that has crashed with some messages
+/// must not get later ones after its restart.
+const LATE: Duration = Duration::from_millis(200);
+/// Time for which messages stay in memory while the receiver takes none. Then they are read again, because their owner may have
+/// deleted them, or another copy may have sent them.
+const HOLD: Duration = Duration::from_secs(30);
+
+/// The side of a forward that publishes.
+pub(super) struct Target<'f> {
+    end: &'f End<'f>,
+    queue: &'f Queue,
+    log: &'f Log,
+    notice: Notice<'f>,
+    backoff: Backoff,
+}
+
+/// Publishes of the first messages of the queue, in their order.
+struct Flight {
+    streams: Streams,
+    sent: VecDeque<Sent>,
+    bytes: usize,
+    /// Shortest time in which an answer has come.
+    round_trip: Option<Duration>,
+    answered_at: Instant,
+}
+
+struct Sent {
+    /// An error if the message could not be sent.
+    storing: Result<Storing, StreamError>,
+    bytes: usize,
+    at: Instant,
+}
+
+impl<'f> Target<'f> {
+    pub(super) fn new(end: &'f End<'f>, queue: &'f Queue, log: &'f Log) -> Self {
+        let notice = log.notice(Side::Receiver, format!("{} stores messages again", end.title()));
+        Self { end, queue, log, notice, backoff: Backoff::default() }
+    }
+
+    pub(super) async fn run(&mut self) -> Infallible {
+        loop {
+            let client = self.connect().await;
+            let mut flight = Flight::new(&client);
+            self.queue.set_window(1);
+            let error = self.send_all(&client, &mut flight).await;
+            self.queue.set_window(0);
+
+            // The next attempt to connect tells why a connection has ended.
+            if client.is_connected() {
+                let subject = self.queue.first_subject();
+                let about = format!("{} does not store '{subject}'", self.end.title());
+                self.notice.waits(&about, &refusal::cause(&client, &subject, &error));
+            }
+            self.collect(flight).await;
+            if error == StreamError::Request(RequestError::Timeout) {
+                // The connection may be dead, and must not deliver its messages between later ones.
+                client.close().await;
+            }
+            self.backoff.pause().await;
+        }
+    }
+
+    async fn connect(&self) -> Client {
+        let abandon = async {
+            loop {
+                self.queue.abandon_after(HOLD);
+                sleep(Duration::from_secs(1)).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            never = abandon => never,
+            client = self.end.client() => client,
+        }
+    }
+
+    /// Sends messages until one fails, or the connection ends. The failed message is the first of the queue, and not in flight.
+    async fn send_all(&mut self, client: &Client, flight: &mut Flight) -> StreamError {
+        loop {
+            flight.fill(self.queue).await;
+            let deadline = flight.deadline();
+            let overdue = async {
+                match deadline {
+                    Some(deadline) => sleep_until(deadline).await,
+                    None => std::future::pending().await,
+                }
+            };
+            let answer = tokio::select! {
+                biased;
+                answer = flight.first_answer() => answer,
+                () = self.queue.added() => continue,
+                () = client.closed() => Err(RequestError::Disconnected.into()),
+                () = overdue => Err(RequestError::Timeout.into()),
+            };
+            flight.pop();
+            if let Err(error) = self.settle(0, answer).await {
+                return error;
+            }
+            self.backoff.reset();
+            self.queue.set_window((self.queue.window() + 1).min(CLIENT_IN_FLIGHT_DEFAULT));
+        }
+    }
+
+    /// Takes the answers to the messages behind a failed one. Those that are stored must not be sent again after the duplicate window.
+    async fn collect(&self, flight: Flight) {
+        let deadline = Instant::now() + flight.patience();
+        let mut index = 1;
+        for mut sent in flight.sent {
+            let answer = timeout_at(deadline, sent.answer()).await.unwrap_or(Err(RequestError::Timeout.into()));
+            if self.settle(index, answer).await.is_err() {
+                index += 1;
+            }
+        }
+    }
+
+    /// Finishes a message of the queue, or returns the error for which it must wait.
+    async fn settle(&self, index: usize, answer: Result<Stored, StreamError>) -> Result<(), StreamError> {
+        let outcome = match answer {
+            Ok(stored) => Ok(stored),
+            Err(error) => Err(refusal::fault(&error).ok_or(error)?),
+        };
+        let Some(parcel) = self.queue.remove(index) else { return Ok(()) };
+        match outcome {
+            Ok(stored) => {
+                if index == 0 {
+                    self.notice.ends();
+                }
+                self.log.forwarded(stored.duplicate);
+                self.queue.note_confirmed(&parcel.lease);
+                parcel.lease.finish().await;
+            }
+            Err(fault) => parcel.lease.give_up(&fault, self.log).await,
+        }
+        Ok(())
+    }
+}
+
+impl Flight {
+    fn new(client: &Client) -> Self {
+        let streams = client.streams(NO_DEADLINE);
+        Self { streams, sent: VecDeque::new(), bytes: 0, round_trip: None, answered_at: Instant::now() }
+    }
+
+    /// Sends the next messages of the queue, as far as the window allows.
+    async fn fill(&mut self, queue: &Queue) {
+        while self.has_room(queue.window())
+            && let Some((publish, bytes)) = queue.publish_at(self.sent.len())
+        {
+            let at = Instant::now();
+            self.bytes += bytes;
+            let storing = timeout(time_for(self.bytes), self.streams.send(publish)).await;
+            let storing = storing.unwrap_or(Err(RequestError::Timeout.into()));
+            self.sent.push_back(Sent { storing, bytes, at });
+        }
+    }
+
+    fn has_room(&self, window: usize) -> bool {
+        let (Some(first), Some(last)) = (self.sent.front(), self.sent.back()) else { return true };
+        let is_full = self.sent.len() >= window || self.bytes >= COPY_WINDOW_BYTES_MAX;
+        !is_full && last.storing.is_ok() && first.at.elapsed() < self.patience()
+    }
+
+    /// Returns the time after which a confirmation is late.
+    fn patience(&self) -> Duration {
+        LATE + 2 * self.round_trip.unwrap_or_default()
+    }
+
+    /// Returns the time at which the first message has failed without an answer.
+    fn deadline(&self) -> Option<Instant> {
+        self.sent.front().map(|first| first.at.max(self.answered_at) + time_for(first.bytes))
+    }
+
+    /// Waits for the answer to the first message, and for ever if there is none.
+    async fn first_answer(&mut self) -> Result<Stored, StreamError> {
+        match self.sent.front_mut() {
+            Some(first) => first.answer().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    fn pop(&mut self) {
+        let Some(first) = self.sent.pop_front() else { return };
+        self.bytes -= first.bytes;
+        self.answered_at = Instant::now();
+        let taken = self.answered_at - first.at;
+        if first.storing.is_ok() && taken < ANSWER_WAIT {
+            self.round_trip = Some(self.round_trip.map_or(taken, |known| known.min(taken)));
+        }
+    }
+}
+
+impl Sent {
+    async fn answer(&mut self) -> Result<Stored, StreamError> {
+        self.storing.as_mut().map_err(|error| error.clone())?.answer().await
+    }
+}
+
+/// Returns the time in which the receiver must take so many bytes, and answer.
+fn time_for(bytes: usize) -> Duration {
+    ANSWER_WAIT + Duration::from_secs((bytes / SLOW_LINK) as u64)
+}
