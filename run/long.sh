@@ -280,7 +280,7 @@ part_sites() {
 part_forward() {
     local -x MESH_BIN=$MESH_BIN CHECK_BOUNDS=1
     local failed=0
-    prepare python jq openssl mosquitto faketime tinyproxy ip namespaces tun || return 1
+    prepare python jq openssl postgres mosquitto faketime tinyproxy ip namespaces tun || return 1
     run/tests/forward_test.sh --rounds 5 || failed=1
     run/bench/forward.sh || failed=1
     return "$failed"

@@ -7,6 +7,8 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 source "$REPO/run/join-lib.sh"
 # shellcheck source=run/forward-lib.sh
 source "$REPO/run/forward-lib.sh"
+# shellcheck source=run/postgres-lib.sh
+source "$REPO/run/postgres-lib.sh"
 
 usage() {
     cat <<'END'
@@ -26,6 +28,7 @@ Cases:
   loops      both directions, and a ring of three
   grant      a request grant, its withdrawal, and a sealed receiver
   far        a site as the source, and homes behind other brokers, which are killed
+  cell       a cell as the source and as the receiver, whose active broker is killed
   paced      a kill while the source's tenant has a rate limit
   renewal    both certificates are renewed, through a proxy
 
@@ -33,7 +36,7 @@ FORWARD_BIN names another binary for the forwards than MESH_BIN. KEEP=1 keeps th
 END
 }
 
-CASES=(faults twins crossing refusals lives loops grant far paced renewal)
+CASES=(faults twins crossing refusals lives loops grant far cell paced renewal)
 FAULTS=(kill_forward cut_receiver cut_source drop_receiver drop_source kill_receiver kill_source stop_forward)
 ROUNDS=1
 while [ $# -gt 0 ]; do
@@ -47,6 +50,7 @@ while [ $# -gt 0 ]; do
     shift
 done
 temporary_hosts forward
+trap 'postgres_stop "$MESH_DIR/db" immediate; end_hosts' EXIT
 RUN=$MESH_DIR/run
 
 # ── Helpers ───────────────────────────────────────────────────────────────────
@@ -195,7 +199,7 @@ case_twins() {
     start_forward one --from a --to b --stream twins
     check 'messages arrive after a kill' grows b twins
     must 'both copies have begun' says one forwarding
-    for _ in {1..30}; do must 'messages arrive' grows b twins; done
+    must 'many more arrive' eventually 120 has_more_than "$(($(stored b twins) + 3000))" b twins
     stop_writer
     check 'each message has arrived once' equals a b twins sort
     stop_subscribers
@@ -425,6 +429,64 @@ case_far() {
     stop_broker door
 }
 
+# ── A cell ────────────────────────────────────────────────────────────────────
+
+print_cell_plan() {
+    local node
+    printf 'fabric = "cell"\noperator = "operator"\n[[region]]\nname = "cell"\n'
+    for node in one two; do
+        printf '[[node]]\nname = "cell/%s"\nrole = "region"\nstream_key_file = "%s"\n' "$node" "$MESH_DIR/stream-key"
+        postgres_keys "$MESH_DIR/db"
+    done
+    printf '[[edge]]\nname = "pair"\ndial = "cell/two"\naccept = "cell/one"\ntenants = ["*"]\n'
+    printf '[[agent]]\nname = "app"\nregion = "cell"\ntenant = "acme"\n'
+    printf '[[tenant]]\nid = "acme"\nregions = ["cell"]\nhome = ["cell/one", "cell/two"]\n'
+}
+
+# cell_context HOST NODE…: the context 'cell' dials these brokers.
+cell_context() {
+    local node servers=() files=$MESH_DIR/agents/acme
+    for node in "${@:2}"; do servers+=(--server "127.0.0.1:$(node_key "$node" broker_port)"); done
+    on "$1" context add cell "${servers[@]}" --root "$files/root.pem" --cert "$files/app@cell.pem" --key "$files/app@cell.key"
+}
+
+# Kills the active broker, and starts it again when the other one has taken over.
+take_over() {
+    local active=cell-one other=cell-two
+    metric_is cell-one 1 glocal_cell_active || { active=cell-two other=cell-one; }
+    stop_broker "$active" KILL
+    eventually 30 metric_is "$other" 1 glocal_cell_active && start_broker "$active" && eventually 20 has_edges_up "$active" 1
+}
+
+case_cell() {
+    must 'PostgreSQL starts' postgres_create "$MESH_DIR/db" 'shared_buffers = 16MB'
+    print_cell_plan >"$MESH_DIR/plan.toml"
+    plan_with_free_ports "$MESH_DIR/plan.toml" >"$MESH_DIR/fabric.toml"
+    make_fabric
+    must 'the first broker starts' start_broker cell-one
+    must 'the second broker starts' start_broker cell-two
+    must 'the forwards dial both' cell_context gate cell-one cell-two
+    must 'so does the reader' cell_context cell cell-one cell-two
+    must 'that is its context' on cell context use cell
+    must 'the cell has a stream' eventually 30 on cell stream create chain
+    must 'the ends have one' both chain
+    start_writing a chain.new
+    start_forward inward --from a --to cell --stream chain
+    start_forward outward --from cell --to b --stream chain
+    must 'messages pass the cell' grows b chain
+    for _ in $(seq "$((2 * ROUNDS))"); do
+        must 'the other broker takes over' take_over
+        check 'messages pass after the takeover' grows b chain
+    done
+    stop_writer
+    check 'each message has reached the cell once' equals a cell chain sort
+    check "each has left it once, and in the cell's order" equals cell b chain cat
+    stop_subscribers
+    stop_broker cell-one
+    stop_broker cell-two
+    postgres_stop "$MESH_DIR/db"
+}
+
 # ── A rate limit ──────────────────────────────────────────────────────────────
 
 set_rate() { sed -i '/^id = "acme"/a bytes_per_s = '"$1" "$(state_of f)/fabric/plan.toml" && on f fabric apply --wait; }
@@ -474,7 +536,7 @@ case_renewal() {
         FAKETIME_NO_CACHE=1 FAKETIME_DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1)
     set_clock +0
     port=$(free_ports 1)
-    printf '%s\n' "Port $port" 'Listen 127.0.0.1' 'Timeout 600000' 'LogLevel Connect' "LogFile \"$RUN/proxy.log\"" >"$RUN/tinyproxy.conf"
+    printf '%s\n' "Port $port" 'Listen 127.0.0.1' 'Timeout 600000' >"$RUN/tinyproxy.conf"
     serve proxy tinyproxy -d -c "$RUN/tinyproxy.conf"
     must 'a fabric starts under the clock' start_fabric d 127.0.0.1 acme
     must 'and another one' start_fabric e 127.0.0.1 partner
@@ -491,12 +553,13 @@ case_renewal() {
     check "the receiver's certificate is renewed" eventually 60 is_renewed brief-e "$second"
     set_clock +30h
     stop_broker d && stop_broker e
+    check 'the source is dialled through the proxy' says late "'brief-d' cannot connect: .*the proxy"
+    check 'so is the receiver' says late "'brief-e' cannot connect: .*the proxy"
     must 'the source starts again' start_broker d
     must 'the receiver starts again' start_broker e
     put d late.new 11 20
     check 'messages arrive after the end of the first certificates' eventually 60 has_stored 20 e late
     stop_subscribers
-    check 'the proxy has carried the connections' test "$(grep -cE "CONNECT 127.0.0.1:(${PORT[d]}|${PORT[e]}) " "$RUN/proxy.log")" -ge 4
 }
 
 must 'the first fabric starts' start_fabric a 127.0.0.1 acme
