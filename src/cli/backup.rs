@@ -26,7 +26,5 @@ mod target;
 
 /// Stands for standard output or standard input.
 const PIPE: &str = "-";
-/// File in `state_dir` with the time of the last complete backup.
-const LAST_BACKUP: &str = "last-backup";
 /// File in `state_dir` with the id of the backup from which it was restored.
 const RESTORED: &str = "restored";

@@ -14,7 +14,7 @@ start_traffic
 must 'traffic runs' traffic_goes_on
 
 must 'the backup runs beside the traffic' back_up hq
-check 'the broker knows the time of its backup' same "$(<"$(state_of hq)/last-backup")" "$(sed -n 2p "$(backups_of hq)/backup.list" | jq .created)"
+check 'status shows the age of the backup' test "$(status_of hq .backup.age_s)" -lt 600
 check 'no key and no message is readable in the backup' finds_none -rE 'PRIVATE KEY|readings\.new' "$MESH_DIR/backups"
 must 'late is revoked after the backup' on hq revoke --agent acme/hq/late --wait
 must 'lost is revoked after the backup' on hq revoke --agent solo/hq/lost --wait

@@ -89,4 +89,35 @@ must 'hq starts' start_broker hq
 refuses_beta() { on hq status | grep "'beta' were closed for a move"; }
 check 'beta is still closed' eventually 20 refuses_beta
 
+# ── The new home of two moved tenants serves them after its restore: one was imported, and one erased
+
+must 'the controller settles' eventually 90 is_settled
+must 'hq/b1 joins' join_broker hq/b1 beta,idle
+must 'a client of idle joins' join_agent idle/hq/ida ida
+sed -i '/^id = "\(beta\|idle\)"/,/^home/s|^home = .*|home = "hq/b1"|' "$(state_of hq)/fabric/plan.toml"
+must 'both tenants move' on hq fabric apply --yes --wait
+must 'beta is imported' on b1 stream import beta "$MESH_DIR/move" "${KEY[@]}"
+must 'idle starts without streams' on b1 stream erase idle --yes
+must 'the new home is backed up' back_up b1
+lose b1
+must 'it is restored' restore b1
+must 'it starts' start_broker b1
+check 'it serves the imported tenant' eventually 30 has_numbers bob 5
+check 'it serves the erased tenant' eventually 30 on ida stream create events
+
+# ── A damaged message, and a backup on the disk of the store
+
+stop_broker hq
+flip "$(find "$(state_of hq)/streams.values" -size +200k)" 100000
+must 'hq starts with a damaged message' start_broker hq
+GOOD=$(backups_of hq)
+check 'its backup is not whole' fails_with "'acme' have 1 damaged place" back_up hq --keep 1
+check 'the whole one stays' test -d "$GOOD"
+stop_broker hq
+# shellcheck disable=SC2016 # the inner shell expands them
+check 'a backup leaves the store its room' fails_with 'disk is 89 % full' on_small_disk 100m '
+    export GLOCAL_DIR="$1/b" && "$0" restore "$3" --key-file "$2" && "$0" start || exit 2
+    fallocate -l $((91000 - $(df -k --output=used "$1" | tail -n 1)))K "$1/other"
+    "$0" backup "$1/backups" --key-file "$2"; code=$?; "$0" stop; exit $code'
+
 summary

@@ -13,10 +13,11 @@ use glocal_controller::directory::FABRIC;
 use glocal_core::limits::{BACKUP_DEPTH_MAX, BACKUP_FILES_BYTES_MAX, BACKUP_FOUND_BYTES_MAX};
 use glocal_core::text::{decode, parse_hex};
 use glocal_node::ops::protocol::backup::Inventory;
+use glocal_node::os::last_backup::LAST_BACKUP_FILE;
 
+use super::RESTORED;
 use super::contents::{Contents, Place, SavedFile};
 use super::list::LIST;
-use super::{LAST_BACKUP, RESTORED};
 use crate::cli::output::complain;
 
 /// Key of the master key's file.
@@ -181,7 +182,7 @@ impl Found {
 fn is_transient(path: &Path, is_in_state: bool) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let is_of_store = STORE_FILES.contains(&name.strip_suffix(".draft").unwrap_or(&name));
-    let is_local = name.ends_with(".log") || [LAST_BACKUP, RESTORED, "no-store"].contains(&&*name);
+    let is_local = name.ends_with(".log") || [LAST_BACKUP_FILE, RESTORED, "no-store"].contains(&&*name);
     is_of_store || name.starts_with('.') || name.starts_with("broker.log") || (is_in_state && is_local)
 }
 

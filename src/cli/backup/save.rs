@@ -13,6 +13,7 @@ use glocal_files::SECRET;
 use glocal_node::ops::protocol::RefusalCode;
 use glocal_node::ops::protocol::backup::Inventory;
 use glocal_node::ops::protocol::streams::{Action, Exported, Keys};
+use glocal_node::os::last_backup::LAST_BACKUP_FILE;
 use indicatif::ProgressBar;
 
 use super::contents::FILES;
@@ -22,7 +23,7 @@ use super::list::{EXPORT_SUFFIX, LIST, List, Part};
 use super::shelf::Shelf;
 use super::sink::Sink;
 use super::source::Source;
-use super::{LAST_BACKUP, PIPE, report};
+use super::{PIPE, report};
 use crate::cli::failure::{new_path, with_hint};
 use crate::cli::object::progress;
 use crate::cli::output::{self, complain, counted, note};
@@ -77,17 +78,17 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let key = key.map_or_else(|| create_key(args, shelf.as_ref()), Ok)?;
     let job = Job { args, inventory: &inventory, state, key: &key };
 
-    let (list, path, deleted) = match &shelf {
-        None => (job.write(Sink::stdout()?, now())?, args.to.clone(), Vec::new()),
-        Some(shelf) => {
-            let (list, path) = job.add_to(shelf)?;
-            let deleted = args.keep.map(|keep| shelf.prune(&path, &list, &key, keep.into()));
-            (list, path, deleted.transpose()?.unwrap_or_default())
-        }
+    let (list, path) = match &shelf {
+        Some(shelf) => job.add_to(shelf)?,
+        None => (job.write(Sink::stdout()?, now())?, args.to.clone()),
     };
     if list.is_whole() {
         note_time(state, &list);
     }
+    let deleted = match shelf.zip(args.keep) {
+        Some((shelf, keep)) => shelf.prune(&path, &list, &key, keep.into())?,
+        None => Vec::new(),
+    };
     let lines = report::saved(&path, &list, inventory.database.as_deref(), &deleted);
     if is_piped {
         note(&lines.join("\n"));
@@ -148,7 +149,7 @@ fn create_key(args: &Args, shelf: Option<&Shelf>) -> anyhow::Result<Keys> {
 fn note_time(state: &Path, list: &List) {
     let text = format!("{}\n", list.created);
     if let Err(error) =
-        as_owner(state, || Ok(glocal_files::replace(&state.join(LAST_BACKUP), text.as_bytes(), SECRET)?))
+        as_owner(state, || Ok(glocal_files::replace(&state.join(LAST_BACKUP_FILE), text.as_bytes(), SECRET)?))
     {
         complain("warning", &format!("'glocal status' will not know of this backup: {}: {error}", state.display()));
     }

@@ -18,12 +18,13 @@ use glocal_fabric::apply::now;
 use glocal_files::{Draft, PUBLIC, PUBLIC_DIRECTORY, SECRET, SECRET_DIRECTORY, make_directory};
 use glocal_node::config::Config;
 use glocal_node::context::missing_streams;
+use glocal_node::os::last_backup::LAST_BACKUP_FILE;
 use glocal_node::os::state::{self, StateLock};
 
+use super::RESTORED;
 use super::contents::{Contents, Place};
 use super::layout::{Layout, has_bytes};
 use super::list::List;
-use super::{LAST_BACKUP, RESTORED};
 use crate::cli::failure::with_hint;
 use crate::cli::owner::{as_owner, other_owner};
 use crate::cli::site::{RESTORING, Site, quoted};
@@ -177,7 +178,7 @@ impl<'a> Target<'a> {
                 missing_streams::note_lacking(dir, lacking).with_context(|| cannot_write(dir))?;
             }
             if list.is_whole() {
-                glocal_files::replace(&dir.join(LAST_BACKUP), format!("{}\n", list.created).as_bytes(), SECRET)?;
+                glocal_files::replace(&dir.join(LAST_BACKUP_FILE), format!("{}\n", list.created).as_bytes(), SECRET)?;
             }
             // The earlier time also holds if either clock is wrong.
             let end = now().min(UnixTime(contents.created));
