@@ -125,11 +125,8 @@ fn unknown_path(directory: &Directory, node: &NodeId) -> PathBuf {
     directory.path(format!("brokers/{node}.unknown"))
 }
 
-/// Stores a report if it is news.
+/// Stores a report.
 pub(crate) fn note(directory: &Directory, node: &NodeId, report: &Report) -> Result<(), FileError> {
-    if read(directory, node).as_ref() == Some(report) {
-        return Ok(());
-    }
     super::write(&path(directory, node), &serde_json::to_vec(report).unwrap_or_default())
 }
 

@@ -112,7 +112,15 @@ async fn note(call: &Call, node: NodeId) -> Result<(), Refusal> {
         {
             controller.has_new_leaf.store(true, Ordering::Release);
         }
-        Ok(report.map_or(Ok(()), |report| reports::note(issuer.directory, &node, &report))?)
+        let stored = reports::read(issuer.directory, &node);
+        let Some(report) = report.filter(|report| stored.as_ref() != Some(report)) else { return Ok(()) };
+        // Commands wait for this report. It can repeat only after another one, which has been paid for.
+        let newest = issuer.bundle.head().version;
+        let confirms = report.version == newest && stored.is_some_and(|stored| stored.version != newest);
+        if confirms || controller.fetches.may_store(&node, controller.context.clock.now()) {
+            reports::note(issuer.directory, &node, &report)?;
+        }
+        Ok(())
     });
     stored.await
 }

@@ -17,6 +17,9 @@ use super::Controller;
 const GAP_MS: u64 = 2_000;
 /// Time in which a running broker brings its edge up, in milliseconds: a dial without an answer, the longest pause, and a dial.
 const DIALLED_MS: u64 = 2 * glocal_core::limits::DIAL_MS_MAX + glocal_core::limits::REDIAL_MS_MAX;
+/// Number of changed reports of a broker that are stored at once, and the time for each further one in milliseconds.
+const STORED_BURST: u64 = 20;
+const STORED_INTERVAL_MS: u64 = 10_000;
 
 /// The newest request of each broker.
 #[derive(Debug, Default)]
@@ -30,6 +33,21 @@ struct Fetch {
     ended: Option<Time>,
     /// Start of the first of the requests that have followed each other without a gap.
     calling_since: Time,
+    /// Time at which the broker's stored reports are paid for, see [`Fetches::may_store`].
+    paid_at: Time,
+}
+
+impl Fetches {
+    /// Returns true if a changed report of a broker may be written now. One that keeps changing its report must not keep the disk busy.
+    pub(super) fn may_store(&self, node: &NodeId, now: Time) -> bool {
+        let mut fetches = self.0.lock();
+        let Some(fetch) = fetches.get_mut(node) else { return false };
+        let has_credit = fetch.paid_at < now.plus_millis(STORED_BURST * STORED_INTERVAL_MS);
+        if has_credit {
+            fetch.paid_at = fetch.paid_at.max(now).plus_millis(STORED_INTERVAL_MS);
+        }
+        has_credit
+    }
 }
 
 impl Fetch {
@@ -57,7 +75,8 @@ impl<'c> Open<'c> {
         let mut fetches = controller.fetches.0.lock();
         let calling_since =
             fetches.get(node).filter(|older| older.is_recent(now)).map_or(now, |older| older.calling_since);
-        let fetch = Fetch { remote, replaced: replaced.clone(), began: now, ended: None, calling_since };
+        let paid_at = fetches.get(node).map_or(now, |older| older.paid_at);
+        let fetch = Fetch { remote, replaced: replaced.clone(), began: now, ended: None, calling_since, paid_at };
         if let Some(older) = fetches.insert(node.clone(), fetch) {
             older.replaced.cancel();
         }

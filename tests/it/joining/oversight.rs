@@ -89,6 +89,10 @@ fn a_restarted_controller_misses_only_the_brokers_that_have_called() {
     let mut hub = Hub::start(&[]);
     let site = joined_site(&hub);
     hub.broker_token("plant/b2", 5000);
+    let plan = hub.machine.path("state/fabric/plan.toml");
+    let copied = "\n[[node]]\nname = 'plant/copied'\nrole = 'region'\nhosts = ['copied.example']\n";
+    std::fs::write(&plan, std::fs::read_to_string(&plan).unwrap() + copied).unwrap();
+    said(&hub.machine, "fabric apply --yes --upgraded", 0);
     let broker = site.run_site();
     hub.broker.shows("status", "/brokers/0/state", "ok");
     drop(broker);
@@ -100,9 +104,31 @@ fn a_restarted_controller_misses_only_the_brokers_that_have_called() {
     hub.machine.set_day(1);
     soon_says(&hub.machine, "status", "plant/b1 is silent: it has not called this controller since its start");
     assert_eq!(hub.broker.ask("status")["brokers"][1]["state"], "not-joined");
+    assert_eq!(hub.broker.ask("status")["brokers"][2]["state"], "never-called");
     assert_eq!(hub.broker.metric("glocal_broker_silent", &[]), 1);
     hub.broker.page_shows("Broker plant/b1 is silent");
 
     said(&hub.machine, "revoke --broker plant/b1", 0);
     eventually_blocking("the end of the alarm", || (hub.broker.metric("glocal_broker_silent", &[]) == 0).then_some(()));
+}
+
+#[test]
+fn a_broker_that_keeps_changing_its_version_does_not_keep_the_disk_busy() {
+    let hub = Hub::start(&[]);
+    let site = joined_site(&hub);
+    let stored_after = |version: u64| {
+        let mut curl = Command::new("curl");
+        curl.args(["-sSkf", "--noproxy", "*", "--cert"]).arg(site.path("state/node.pem"));
+        curl.arg("--key").arg(site.path("state/node.key"));
+        text(
+            &curl.arg(format!("https://{}/glocal/v1/node?version={version}&extensions=", hub.enroll)).output().unwrap(),
+        );
+        let report = std::fs::read(hub.machine.path("state/fabric/brokers/plant/b1.json")).unwrap();
+        serde_json::from_slice::<Value>(&report).unwrap()["version"] == version
+    };
+    assert!((1..100).any(|version| !stored_after(version)), "each report was stored");
+    assert!(
+        stored_after(hub.broker.ask("status")["bundle"]["version"].as_u64().unwrap()),
+        "commands wait for this one"
+    );
 }
