@@ -37,7 +37,7 @@ pub fn lines(status: &Status) -> Vec<Problem> {
     found.warn(Kind::Store, status.left_streams.iter().take(LINES_SHOWN));
     found.alarm(Kind::Store, stream_troubles(&status.refused_streams, status.store_failed));
     let damage = "the store has met damaged rows since the broker's start; run 'glocal stream check'";
-    found.alarm(Kind::Store, (status.damaged_rows > 0).then_some(damage));
+    found.alarm(Kind::Store, status.damaged_rows.map(|_| damage));
     found.alarm(Kind::Queue, status.dropping_queues.iter().take(LINES_SHOWN));
     found.warn(Kind::Copy, stopped_copies(status.waiting_copies.as_deref().unwrap_or_default()));
     found.warn(Kind::System, &status.system_advice);

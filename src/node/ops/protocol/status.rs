@@ -54,9 +54,9 @@ pub struct Status {
     /// True while the store refuses messages because its disk is full.
     #[serde(default)]
     pub disk_full: bool,
-    /// Damaged rows that the store has met since the broker's start. 0 in a report for one tenant.
-    #[serde(default)]
-    pub damaged_rows: u64,
+    /// Damaged rows that the store has met since the broker's start. Absent without any, and in a report for one tenant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damaged_rows: Option<u64>,
     /// A line for each queue of MQTT messages for another store that has lately dropped some.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dropping_queues: Vec<String>,

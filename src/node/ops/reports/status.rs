@@ -65,7 +65,7 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
         disk_full: store.is_full(),
         cell: store.cell_status().as_ref().map(cell),
         left_streams: context.streams.left.warnings(&trust, only),
-        damaged_rows: survey.as_ref().filter(|_| one.is_none()).map_or(0, |survey| survey.damaged),
+        damaged_rows: survey.as_ref().map(|survey| survey.damaged).filter(|rows| *rows > 0 && one.is_none()),
         dropping_queues: survey.as_ref().map(|survey| dropping_queues(context, survey, only)).unwrap_or_default(),
         waiting_copies: survey.map(|survey| waiting_copies(context, survey, only)),
         backup: one.is_none().then(|| LastBackup::read(&context.config().state_dir, unix_now())),
