@@ -187,18 +187,29 @@ pub(crate) fn saved_options(name: &str, saved: Saved) -> anyhow::Result<ConnectO
 /// Connects. An error contains a hint for the user.
 pub(crate) async fn connect(options: ConnectOptions) -> anyhow::Result<Client> {
     let may_renew_later = options.reconnect.enabled;
-    let options = super::renew::usable(spare::select(options, may_renew_later)).await;
-    let client = connect_without_renewal(&options).await?;
+    let mut options = super::renew::usable(spare::select(options, may_renew_later)).await;
+    let mut connected = Client::connect(options.clone()).await;
+    if connected.as_ref().is_err_and(may_follow_rekey) {
+        options = spare::select(options, true);
+        if Box::pin(super::renew::after_rekey(&options)).await {
+            connected = Client::connect(options.clone()).await;
+        }
+    }
+    let client = with_advice(&options, connected).await?;
     if options.reconnect.enabled {
-        // A command can outlast its certificate. The task ends with the command's runtime.
+        // A command can outlast its certificate. The tasks end with the command's runtime.
+        tokio::spawn(glocal_enroll::renew_when_refused(options.clone(), client.events()));
         tokio::spawn(glocal_enroll::keep_renewed(options));
     }
     Ok(client)
 }
 
-/// Works as [`connect`] for a command that renews its certificate itself.
-pub(crate) async fn connect_without_renewal(options: &ConnectOptions) -> anyhow::Result<Client> {
-    let error = match Client::connect(options.clone()).await {
+/// Adds a hint for the user to the error of a connection.
+pub(crate) async fn with_advice(
+    options: &ConnectOptions,
+    connected: Result<Client, ConnectError>,
+) -> anyhow::Result<Client> {
+    let error = match connected {
         Ok(client) => return Ok(client),
         Err(error) => error,
     };
@@ -208,6 +219,14 @@ pub(crate) async fn connect_without_renewal(options: &ConnectOptions) -> anyhow:
         Some(text) => Err(error).hint(text),
         None => Err(error.into()),
     }
+}
+
+/// Returns true for the errors of a client that has missed a rekey.
+pub(crate) fn may_follow_rekey(error: &ConnectError) -> bool {
+    each_error(error).iter().any(|error| {
+        let is_refused = matches!(error, ConnectError::RefusedCertificate { .. }) && !error.is_revoked();
+        is_refused || matches!(error, ConnectError::Server { source: ServerError::Certificate(_), .. })
+    })
 }
 
 /// Returns the error of each address.

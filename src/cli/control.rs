@@ -37,7 +37,7 @@ const RELEASE_OF_NEW_KEYS: (u32, u32) = (0, 6);
 pub(crate) struct ChangeArgs {
     #[command(flatten)]
     pub(crate) site: SiteArgs,
-    /// Private key of the root, if you have taken it offline. Only a new region and 'fabric renew-ca' need it.
+    /// Private key of the root, if you have taken it offline. Only a new region, 'fabric renew-ca' and 'fabric rekey' need it.
     #[arg(long, value_name = "FILE")]
     root_key: Option<PathBuf>,
     /// Seals a tenant or gives it its own CA or a site, although a broker has not reported that it knows such sections.
@@ -91,9 +91,15 @@ impl ChangeArgs {
 
     /// Returns the controller, or a usage error if this machine has none.
     pub(crate) fn control(&self) -> anyhow::Result<Control> {
+        let control = self.control_of_rekey()?;
+        control.check_root_key(self.root_key.as_deref())?;
+        Ok(control)
+    }
+
+    /// Works as [`Self::control`] without a check of the root's key. A repeated rekey still names that of the old root.
+    pub(crate) fn control_of_rekey(&self) -> anyhow::Result<Control> {
         let control = self.control_at(self.site.site()?)?;
         if control.directory.exists() {
-            control.check_root_key(self.root_key.as_deref())?;
             return Ok(control);
         }
         Err(usage(
@@ -175,6 +181,11 @@ impl Control {
         json: bool,
     ) -> anyhow::Result<ExitCode> {
         self.spread(changed)?.print(changed, done, details, json)
+    }
+
+    /// Makes the controller take a change, if it runs.
+    pub(crate) fn await_controller_with(&self, changed: &Changed) -> anyhow::Result<()> {
+        if self.site.is_running() { self.await_controller(changed.applied.bundle_version) } else { Ok(()) }
     }
 
     fn await_controller(&self, version: u64) -> anyhow::Result<()> {

@@ -18,7 +18,7 @@ use glocal_client::dial::Proxy;
 use glocal_core::limits::NAME_LIST_BYTES_MAX;
 use glocal_core::name::{Label, TenantId};
 use glocal_enroll::api::{ClientInfo, NewToken};
-use glocal_enroll::{Applicant, EnrollError, Renewal, Token, new_key, renew, renew_if_due, with_proxy};
+use glocal_enroll::{Applicant, EnrollError, Renewal, Token, new_key, renew, renew_if_needed, with_proxy};
 use glocal_fabric::diff::some;
 use glocal_fabric::plan::{label_name, tenant_name};
 
@@ -215,7 +215,7 @@ async fn renew_all(folders: &[&Folder], force: bool, proxy: Option<&Proxy>, repo
     let renew_one = async |folder: &Folder| {
         let options = with_proxy(folder.options(), proxy);
         let attempt = || async {
-            match renew_if_due(&options).await? {
+            match renew_if_needed(&options).await? {
                 Renewal::NotDue(chain) if !force => Ok(Outcome::NotDue(chain)),
                 Renewal::Renewed(chain) => Ok(Outcome::Renewed(chain)),
                 Renewal::NotDue(_) | Renewal::NotRenewable => renew(&options).await.map(Outcome::Renewed),

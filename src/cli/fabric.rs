@@ -21,6 +21,7 @@ use super::output::{self, Out};
 mod adopt;
 mod away;
 mod caution;
+mod rekey;
 mod running;
 mod seal;
 mod show;
@@ -69,6 +70,8 @@ enum Command {
     /// Renews the certificates of the region CAs and of the bundle key for five years. Keys stay.
     #[command(after_help = "Examples:\n  glocal fabric renew-ca --root-key /media/safe/root.key")]
     RenewCa(running::Common),
+    /// Replaces the region CAs and the bundle keys, and with --root the root, while the fabric runs.
+    Rekey(rekey::Args),
     /// Gives a fabric with copied files a controller, so that machines can join and renew.
     Adopt(adopt::Args),
     /// Shows a plan's brokers with their tenants, those whose loss splits a tenant, and the files that it would make; writes nothing.
@@ -235,6 +238,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Away(args) => away::run(&args),
         Command::Tenants(common) => running::tenants(&common),
         Command::RenewCa(common) => running::renew_authorities(&common),
+        Command::Rekey(args) => rekey::run(&args),
         Command::Adopt(args) => adopt::run(&args),
         Command::Sign { directory, days, above, json } => sign(&directory, days, above, json),
         Command::Diff { before, after, json } => diff(&before, &after, json),

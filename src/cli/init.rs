@@ -342,7 +342,11 @@ fn write_config(site: &Site, node: &NodePlan) -> anyhow::Result<()> {
 /// Enrols the first administrator, unless this user has its context. Returns `None` if the plan no longer has that agent.
 fn first_context(control: &Control, keys: &Keys, plan: &Plan, node: &NodePlan) -> anyhow::Result<Option<Stored>> {
     let root = control.site.as_owner(|| Ok(std::fs::read_to_string(control.directory.path("root/root.pem"))?))?;
-    let origin = format!("init-{}", hex(glocal_pki::sha256(root.as_bytes()).get(..6).unwrap_or_default()));
+    // The first root names the fabric, also after a rekey.
+    let all_roots = control.site.as_owner(|| Ok(control.directory.all_roots()?))?;
+    let first_root =
+        if all_roots.len() > 1 { pki::all_to_pem(all_roots.get(..1).unwrap_or_default()) } else { root.clone() };
+    let origin = format!("init-{}", hex(glocal_pki::sha256(first_root.as_bytes()).get(..6).unwrap_or_default()));
     let _turn = keys.turn()?;
     if let Some(stored) = keys.find(&origin, None)? {
         return Ok(Some(stored));
@@ -357,6 +361,7 @@ fn first_context(control: &Control, keys: &Keys, plan: &Plan, node: &NodePlan) -
     let purpose = Purpose { broker: false, name: format!("{}/{place}", tenant.id) };
     let chain = control.site.as_owner(|| {
         control.decide(|issuer| {
+            issuer.mark_exposed(key.id())?;
             let token: Token = issuer.create_token(purpose, 1, 60, Extras::default(), None)?.token.parse()?;
             Ok(issuer.enrol(&token.secret, place.region(), &key, "'glocal init'")?.1)
         })
@@ -416,7 +421,7 @@ fn next_steps(control: &Control, plan: &Plan, node: &NodePlan, context: Option<&
     let root_key = control.directory.path("root/root.key");
     if root_key.exists() {
         text += &format!(
-            "\nIn production, move {} to a safe place.\nOnly a new region needs it again, with --root-key FILE.\n",
+            "\nIn production, move {} to a safe place.\nOnly a new region and a rekey need it again, with --root-key FILE.\n",
             quoted(&root_key)
         );
     }

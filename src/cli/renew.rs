@@ -4,7 +4,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use glocal_client::{ConnectOptions, PemSource};
-use glocal_enroll::{Chain, Controller, Renewal, check_writable, keep_renewed, renew, renew_if_due, request_renewal};
+use glocal_enroll::{
+    Chain, Controller, Renewal, check_writable, keep_renewed, renew, renew_if_due, renew_if_needed, request_renewal,
+};
 use glocal_fabric::apply::now;
 use glocal_fabric::inspect::date;
 use serde_json::json;
@@ -23,6 +25,7 @@ Examples:
   glocal renew press --force    renews one now
 
 A certificate is due after two thirds of its lifetime, and can be renewed until 90 days after its end. Key and names stay.
+After 'glocal fabric rekey', it is renewed early, and root.pem follows the fabric's root.
 A context from 'glocal join' also gets the current brokers of its region.
 Brokers and other commands renew by themselves. The package has a timer: systemctl enable --now glocal-renew@USER.timer
 
@@ -84,11 +87,35 @@ pub(super) async fn before_use(options: &ConnectOptions) {
     let (patience, verb) =
         if now() > chain.ends() { (LATE_PATIENCE, "expired at") } else { (EARLY_PATIENCE, "is valid until") };
     let failure = match tokio::time::timeout(patience, when_ready(|| renew_if_due(options))).await {
-        Ok(Ok(_)) => return,
+        Ok(Ok(_)) => {
+            if has_several_roots(options) {
+                after_rekey(options).await;
+            }
+            return;
+        }
         Ok(Err(error)) => error.to_string(),
         Err(_) => "the controller does not answer".to_owned(),
     };
     complain("warning", &format!("the certificate {verb} {}, and was not renewed: {failure}", date(chain.ends())));
+}
+
+/// Follows a rekey, if there was one. Returns true if the certificate is new.
+pub(super) async fn after_rekey(options: &ConnectOptions) -> bool {
+    match tokio::time::timeout(EARLY_PATIENCE, renew_if_needed(options)).await {
+        Ok(Ok(renewal)) => matches!(renewal, Renewal::Renewed(_)),
+        Ok(Err(error)) => {
+            complain("warning", &format!("the fabric has new keys, and this client has not followed: {error}"));
+            false
+        }
+        Err(_) => false,
+    }
+}
+
+/// Returns true while a client has the old and the new root of a rekey. It must drop the old one soon after the end.
+fn has_several_roots(options: &ConnectOptions) -> bool {
+    let roots = options.root_certificates().unwrap_or_default();
+    let has_cross_signed_ca = Chain::of(options).is_ok_and(|chain| chain.certificates().len() > 2);
+    roots.len() > 1 && has_cross_signed_ca
 }
 
 /// Runs the command.
@@ -144,7 +171,7 @@ async fn renew_one(store: &Store, name: &str, force: bool) -> anyhow::Result<Ren
         );
     }
     let attempt = || async {
-        match renew_if_due(&options).await? {
+        match renew_if_needed(&options).await? {
             Renewal::NotDue(_) if force => renew(&options).await.map(Renewal::Renewed),
             other => Ok(other),
         }

@@ -293,7 +293,10 @@ fn of_broker(control: &Control, broker: &NodeId, json: bool) -> anyhow::Result<E
     let known = || some(plan.nodes.iter().map(|node| &node.id));
     let node =
         plan.node(broker).with_context(|| format!("there is no broker '{broker}'; the brokers are: {}", known()))?;
-    anyhow::ensure!(!node.is_controller(), "{broker} is the controller; if its keys are stolen, make a new fabric");
+    anyhow::ensure!(
+        !node.is_controller(),
+        "{broker} is the controller; if its keys are stolen, see 'glocal fabric rekey --help'"
+    );
     let revocations = Revocations { of_brokers: vec![all_of(broker)], ..Revocations::default() };
     let changed = turn.apply(Change { revocations, ..control.change() }).map_err(advised)?;
     drop(turn);

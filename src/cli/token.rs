@@ -194,6 +194,7 @@ pub(super) fn call<T>(
 ) -> anyhow::Result<T> {
     block_on(async {
         super::renew::before_use(options).await;
+        super::renew::after_rekey(options).await;
         let controller = match Controller::of(options) {
             Err(EnrollError::NotRenewable(_)) => {
                 return Err(anyhow::anyhow!("this context's certificate names no controller")).hint(NO_CONTROLLER);

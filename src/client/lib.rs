@@ -84,7 +84,7 @@ pub use message::{Message, Publish, Published};
 pub use nats::NatsSession;
 pub use options::{
     Address, AddressError, Buffering, ConnectOptions, DEFAULT_QUIC_PORT, DEFAULT_TLS_PORT, Identity, Overflow,
-    PemSource, Reconnect, Scheme, Timeouts,
+    PemSource, Reconnect, Scheme, Timeouts, retired_roots_file,
 };
 #[doc(hidden)]
 pub use race::dial_host;

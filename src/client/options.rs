@@ -274,7 +274,23 @@ pub struct ConnectOptions {
     pub buffering: Buffering,
 }
 
+/// Returns the file beside that of a client's roots in which a renewal keeps those that a rekey has retired. They verify only the
+/// senders of stored sealed messages.
+#[must_use]
+pub fn retired_roots_file(root: &std::path::Path) -> PathBuf {
+    root.with_extension("retired.pem")
+}
+
 impl ConnectOptions {
+    /// Reads the trusted roots.
+    ///
+    /// # Errors
+    /// The error of their file.
+    #[doc(hidden)]
+    pub fn root_certificates(&self) -> Result<Vec<rustls_pki_types::CertificateDer<'static>>, crate::ConnectError> {
+        crate::tls::certificates("root certificate", &self.root)
+    }
+
     /// Returns the defaults: no certificate, class `live`, echo and reconnects enabled.
     #[must_use]
     pub fn new(addresses: Vec<Address>, root: PemSource) -> Self {

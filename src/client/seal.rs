@@ -11,7 +11,7 @@ mod replay;
 mod tests;
 
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
@@ -64,6 +64,8 @@ pub struct Sealer {
     identity: Identity,
     own: Agent,
     chain: Mutex<Arc<OwnChain>>,
+    /// Second in which the chain was last read.
+    read_at: AtomicI64,
     signer: Box<dyn rustls::sign::Signer>,
     /// `None` for a key that can only sign.
     key: Option<UnwrappingKey>,
@@ -106,9 +108,10 @@ impl Sealer {
         Ok(Self {
             own,
             chain: Mutex::new(Arc::new(chain)),
+            read_at: AtomicI64::new(now().0),
             signer: tls::signer(&identity)?,
             key: UnwrappingKey::new(&tls::key(&identity.key)?),
-            senders: Senders::under(tls::roots(&options.root)?),
+            senders: Senders::under(&options.root)?,
             replays: Mutex::default(),
             refused: AtomicU64::new(0),
             identity,
@@ -178,7 +181,7 @@ impl Sealer {
     /// # Errors
     /// [`OpenError`].
     pub fn open_stored(&self, subject: Option<&str>, envelope: &[u8]) -> Result<Opened, OpenError> {
-        self.count(self.open_message(subject, envelope))
+        self.count(self.open_message(subject, envelope, agents::Origin::Stored))
     }
 
     /// Opens a reply. It must be for this request, and from one of its recipients.
@@ -239,6 +242,14 @@ impl Sealer {
     /// Returns a chain that is valid now. With any other, a stored message could never be opened.
     fn chain_at(&self, now: UnixTime) -> Result<Arc<OwnChain>, SealError> {
         let mut chain = lock(&self.chain);
+        // After a rekey, recipients refuse a certificate that is still valid. So the file is read again, at most once a second.
+        if self.read_at.swap(now.0, Ordering::Relaxed) != now.0
+            && let Ok((agent, renewed)) = OwnChain::read(&self.identity)
+            && agent == self.own
+            && renewed.is_valid_at(now)
+        {
+            *chain = Arc::new(renewed);
+        }
         if !chain.is_valid_at(now) {
             let (agent, renewed) = OwnChain::read(&self.identity)?;
             if agent != self.own {
@@ -253,14 +264,19 @@ impl Sealer {
     }
 
     fn open_at(&self, subject: &str, envelope: &[u8], now: UnixTime) -> Result<Opened, OpenError> {
-        self.once(self.open_message(Some(subject), envelope)?, now)
+        self.once(self.open_message(Some(subject), envelope, agents::Origin::Live)?, now)
     }
 
-    fn open_message(&self, subject: Option<&str>, envelope: &[u8]) -> Result<Opened, OpenError> {
+    fn open_message(
+        &self,
+        subject: Option<&str>,
+        envelope: &[u8],
+        origin: agents::Origin,
+    ) -> Result<Opened, OpenError> {
         let opened = self.unseal(envelope, |contents| match contents.answers {
             // Otherwise a broker could turn a reply into a command to the requester.
             Some(_) => Err(OpenError::Reply),
-            None => self.senders.identify(&self.own.tenant, &contents.chain, contents.time),
+            None => self.senders.identify(&self.own.tenant, &contents.chain, contents.time, origin),
         })?;
         if let Some(subject) = subject
             && Subject::parse(&self.own.tenant, subject).as_ref() != Some(&opened.subject)

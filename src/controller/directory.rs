@@ -7,6 +7,7 @@ pub mod agents;
 pub mod configured;
 mod differences;
 mod record;
+pub(crate) mod rekey;
 pub mod reports;
 mod restored;
 pub mod tokens;
@@ -29,6 +30,7 @@ use glocal_fabric::removed::{self, Removed};
 use glocal_fabric::{Above, Applied, ApplyError, Event, FileError, Options, Plan, Renew, Running, issue};
 use glocal_files::{SECRET, SECRET_DIRECTORY, make_directory};
 use glocal_node::config::{ADDRESSES, Config, ConfigErrors, TUNNELS};
+use rustls_pki_types::CertificateDer;
 
 pub use self::restored::Missed;
 use crate::edit::{CaFile, Draft, EditError};
@@ -112,6 +114,8 @@ pub struct Change {
     pub is_upgraded: bool,
     /// True if the operator has seen the changes that the directory has [missed](Directory::missed).
     pub is_repair: bool,
+    /// True for a step of a rekey. It also signs from a restored directory, because a thief may have signed the bundles of the others.
+    pub is_rekey: bool,
 }
 
 /// Result of a change.
@@ -222,7 +226,18 @@ impl Directory {
     /// # Errors
     /// [`FileError`].
     pub fn turn(&self) -> Result<Turn<'_>, FileError> {
-        Ok(Turn { directory: self, _lock: lock(&self.fabric, ".change")? })
+        let turn = Turn { directory: self, _lock: lock(&self.fabric, ".change")? };
+        glocal_fabric::rekey::complete(&self.fabric)?;
+        Ok(turn)
+    }
+
+    /// Returns all roots that the fabric has had, oldest first.
+    ///
+    /// # Errors
+    /// [`FileError`].
+    pub fn all_roots(&self) -> Result<Vec<CertificateDer<'static>>, FileError> {
+        let retired = glocal_fabric::rekey::retired_roots(&self.fabric)?;
+        Ok([retired, issue::read_certificates(&self.path("root/root.pem"))?].concat())
     }
 
     /// Returns the tenants and brokers that have left the plan.
@@ -230,8 +245,16 @@ impl Directory {
         Removed::read(&self.fabric)
     }
 
+    /// Returns the file of the bundle in force, unless a rekey has retired its key.
     fn in_force(&self) -> Option<PathBuf> {
-        Some(self.state.join("bundle.glocal")).filter(|path| path.exists())
+        let path = Some(self.state.join("bundle.glocal")).filter(|path| path.exists())?;
+        if !matches!(self.rekey(), Ok(Some(_))) {
+            return Some(path);
+        }
+        let epoch = |path: &Path| Some(glocal_wire::bundle::decode_head(&bundle::read(path).ok()?.head).ok()?.epoch);
+        let is_retired =
+            epoch(&path).is_some_and(|in_force| Some(in_force) < epoch(&self.path("bundle/bundle.glocal")));
+        (!is_retired).then_some(path)
     }
 
     fn text(&self, name: &str) -> Result<String, FileError> {
@@ -265,7 +288,8 @@ impl Turn<'_> {
     /// [`ChangeError`]. Only an error of the file system can leave the change unfinished, and the next one completes it.
     pub fn apply(&self, change: Change) -> Result<Changed, ChangeError> {
         let directory = self.directory;
-        let Change { plan: new_text, mut revocations, rotate, root_key, above, is_upgraded, is_repair } = change;
+        let Change { plan: new_text, mut revocations, rotate, root_key, above, is_upgraded, is_repair, is_rekey } =
+            change;
         let above = above.unwrap_or(Above::Version(0));
         let old = directory.exists().then(|| directory.applied()).transpose()?;
         let text = match &new_text {
@@ -279,7 +303,7 @@ impl Turn<'_> {
             return Err(ChangeError::OtherController(controller.id.clone()));
         }
         let mut removed = directory.removed()?;
-        let mut gone = self.check_age(old.as_ref(), &above, is_repair)?;
+        let mut gone = self.check_age(old.as_ref().filter(|_| !is_rekey), &above, is_repair)?;
         if let Some(old) = &old {
             gone.extend(removed::lacking(old, &plan));
             if !is_upgraded {

@@ -3,6 +3,7 @@
 //! A failed call stops nothing. A broker never fetches configuration, so its site can always narrow the rules.
 
 mod health;
+mod credentials;
 
 use std::cell::RefCell;
 use std::fmt;
@@ -11,24 +12,20 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use glocal_client::{ConnectOptions, PemSource};
-use glocal_core::access::bundle::KNOWN_EXTENSIONS;
+use glocal_client::PemSource;
+use glocal_core::access::bundle::{Head, KNOWN_EXTENSIONS};
 use glocal_core::time::Time;
 use glocal_enroll::api::{self, NodeFiles};
-use glocal_enroll::{Chain, Controller, EnrollError, replace_file, request_renewal, with_proxy};
+use glocal_enroll::{Authorities, Chain, Controller, EnrollError, roots_parameter};
 use glocal_fabric::diff::join;
-use glocal_fabric::issue::{read_certificates, read_roots};
 use glocal_fabric::plan::Away;
-use glocal_fabric::{FileError, pki};
-use glocal_node::config::{Config, RENEWED_CERTIFICATE};
+use glocal_node::config::Config;
 use glocal_node::context::{Context, missing_streams};
 use glocal_node::os::state::with_reserve;
-use glocal_node::start::signers;
-use glocal_node::trust::{
-    BundleFileError, Roots, head_signed_under, load_roots, read_bundle, read_bundle_file, unix_now,
-};
+use glocal_node::trust::{BundleFileError, Roots, head_signed_under, read_bundle, read_bundle_file, unix_now};
 use rustls_pki_types::ServerName;
 
+use self::credentials::{credentials, first_roots, follow_rekey, new_certificate, of_file, renew, store_successors};
 use crate::directory::{write, write_addresses};
 
 /// Interval at which a broker compares its certificate with the clock, and first pause after a failed call.
@@ -133,7 +130,7 @@ async fn ask_again(context: &Context, controller: &Controller) -> Result<(), Enr
 /// Returns the controller of a broker that its bundle file names as a home or a site. The start itself reports bad files.
 fn controller_of_store(config: &Config) -> Option<Controller> {
     let now = unix_now();
-    let roots = signers(config, &read_roots(&config.fabric_root).ok()?, now);
+    let roots = first_roots(config)?;
     let file = read_bundle_file(&config.bundle, &roots, 0, now).ok()?;
     file.pieces.iter().find_map(|piece| piece.section.store_at(&config.node))?;
     Controller::of(&credentials(config, &roots).ok()?).ok()
@@ -155,18 +152,24 @@ enum Files {
 
 async fn replace_invalid_files(config: &Config, wait: &RefCell<Wait>) -> Result<Files, EnrollError> {
     // The start itself reports files that cannot be read.
-    let Ok(configured) = read_roots(&config.fabric_root) else { return Ok(Files::Valid) };
-    let roots = signers(config, &configured, unix_now());
-    let Ok(mut options) = credentials(config, &roots) else { return Ok(Files::Valid) };
+    let Some(roots) = first_roots(config) else { return Ok(Files::Valid) };
+    let Ok(options) = credentials(config, &roots) else { return Ok(Files::Valid) };
     let Some(chain) = Chain::of(&options).ok().filter(|chain| chain.controller().is_some()) else {
         return Ok(Files::Valid);
     };
-    let (begins, ends) = (chain.name().not_before, chain.ends());
-    let needs_certificate = !(begins..=ends).contains(&unix_now());
-    let needs_bundle = has_only_expired_bundles(config, &roots);
-    if needs_certificate {
-        wait.borrow_mut().begin(format!("the certificate is valid only from {begins} to {ends}"));
-        let chain = new_certificate(config, &options).await?;
+    let Some(defect) = certificate_defect(&chain, &roots).or_else(|| bundle_defect(config, &roots, &chain)) else {
+        return Ok(Files::Valid);
+    };
+    wait.borrow_mut().begin(defect);
+
+    // There may have been a rekey while the broker was off.
+    let authorities = Authorities::fetch(&options).await?;
+    store_successors(config, &options, &authorities)?;
+    let roots = first_roots(config).unwrap_or(roots);
+    let mut options = credentials(config, &roots)?;
+    let mut chain = chain;
+    if certificate_defect(&chain, &roots).is_some() || !authorities.has_issued(&chain) {
+        chain = new_certificate(config, &options).await?;
         if chain.ends() < unix_now() {
             return Ok(Files::Expired);
         }
@@ -174,27 +177,63 @@ async fn replace_invalid_files(config: &Config, wait: &RefCell<Wait>) -> Result<
             identity.certificate = PemSource::Text(chain.to_pem());
         }
     }
-    if needs_bundle {
-        wait.borrow_mut().begin("the bundle has expired".to_owned());
-        let files: NodeFiles = Controller::of(&options)?.get(api::NODE).await?;
-        let bundle = bundle_of(&files)?;
-        if head_signed_under(&roots, &bundle, unix_now()).is_none() {
-            return Err(EnrollError::BadAnswer("its bundle is not signed under a root of this fabric".to_owned()));
-        }
-        with_reserve(&config.state_dir, || {
-            write(&config.state_dir.join("bundle.glocal"), &bundle).map_err(of_file)?;
-            store_files(config, &files, &bundle)
-        })?;
+    if bundle_defect(config, &roots, &chain).is_some() {
+        replace_bundle(config, &roots, &Controller::of(&options)?).await?;
         if has_only_expired_bundles(config, &roots) {
             return Ok(Files::Expired);
         }
     }
-    Ok(if needs_certificate || needs_bundle { Files::Replaced } else { Files::Valid })
+    Ok(Files::Replaced)
+}
+
+fn certificate_defect(chain: &Chain, roots: &Roots) -> Option<String> {
+    let now = unix_now();
+    let (begins, ends) = (chain.name().not_before, chain.ends());
+    if !(begins..=ends).contains(&now) {
+        return Some(format!("the certificate is valid only from {begins} to {ends}"));
+    }
+    roots.dates().all(|(_, ends)| ends < now).then(|| "the root has expired".to_owned())
+}
+
+fn bundle_defect(config: &Config, roots: &Roots, chain: &Chain) -> Option<String> {
+    if has_only_expired_bundles(config, roots) {
+        return Some("the bundle has expired".to_owned());
+    }
+    // After a rekey, the broker may have stopped between its new certificate and its new bundle.
+    let head = newest_head(config, roots)?;
+    let entry = head.nodes.iter().find(|entry| entry.node == config.node)?;
+    let is_ours = glocal_pki::verify(roots, &chain.certificates(), glocal_pki::Usage::Client, unix_now()).is_ok();
+    (is_ours && !entry.issuers.contains(&chain.issuer()?)).then(|| "the bundle lacks the certificate's CA".to_owned())
+}
+
+async fn replace_bundle(config: &Config, roots: &Roots, controller: &Controller) -> Result<(), EnrollError> {
+    let files: NodeFiles = controller.get(api::NODE).await?;
+    let bundle = bundle_of(&files)?;
+    let bad = |text: &str| EnrollError::BadAnswer(text.to_owned());
+    let head = head_signed_under(roots, &bundle, unix_now());
+    let head = head.ok_or_else(|| bad("its bundle is not signed under a root of this fabric"))?;
+    if newest_head(config, roots).is_some_and(|known| head.epoch < known.epoch) {
+        return Err(bad("its bundle is signed with a key that a rekey has retired"));
+    }
+    with_reserve(&config.state_dir, || {
+        write(&config.state_dir.join("bundle.glocal"), &bundle).map_err(of_file)?;
+        store_files(config, &files, &bundle).map(drop)
+    })
+}
+
+/// Returns the newer head of the configured and the stored bundle, however old it is.
+fn newest_head(config: &Config, roots: &Roots) -> Option<Head> {
+    let head = |path: &Path| {
+        let bytes = glocal_fabric::files::read_existing(path, glocal_core::limits::BUNDLE_BYTES_MAX).ok()?;
+        head_signed_under(roots, &bytes, unix_now())
+    };
+    let heads = head(&config.bundle).into_iter().chain(head(&config.state_dir.join("bundle.glocal")));
+    heads.max_by_key(|head| (head.epoch, head.version))
 }
 
 fn has_only_expired_bundles(config: &Config, roots: &Roots) -> bool {
     let now = unix_now();
-    if load_roots(&config.fabric_root, now).is_err() {
+    if roots.dates().all(|(begins, ends)| !(begins..=ends).contains(&now)) {
         return false;
     }
     let read = |path: &Path| read_bundle_file(path, roots, 0, now).map_err(|error| error.source);
@@ -232,10 +271,20 @@ struct Fetched {
 
 async fn keep_fetching(context: &Context) {
     let mut fetched = Fetched::default();
+    let mut followed = String::new();
     let mut pause = LOOK;
     loop {
         let mut changes = context.changes.subscribe();
         let mut failure = fetch(context, &mut fetched).await.err();
+        if may_lack_rekey(context, failure.as_ref(), fetched.tag != followed) {
+            // Neighbours get the time to take the bundle that admits the next certificate.
+            tokio::time::sleep(LOOK).await;
+            let obstacle = follow_rekey(context).await.err();
+            followed = if obstacle.is_none() { fetched.tag.clone() } else { String::new() };
+            let lasting = obstacle.filter(|error| matches!(error, EnrollError::Refused(_) | EnrollError::File { .. }));
+            let warning = lasting.map(|error| format!("this broker cannot follow the fabric's new keys: {error}"));
+            context.enrolment.set_warning("rekey", warning);
+        }
         let has_failed = failure.is_some();
         if let Some(duplicate) = failure.take_if(|error| matches!(error, EnrollError::Duplicate(_))) {
             context.counters.duplicate_nodes.add(1);
@@ -259,16 +308,27 @@ async fn keep_fetching(context: &Context) {
     }
 }
 
+/// Returns true if the result of a fetch is a reason to compare roots and CA with the controller's.
+fn may_lack_rekey(context: &Context, failure: Option<&EnrollError>, is_new_answer: bool) -> bool {
+    match failure {
+        None => is_new_answer && context.trust().bundle().head().epoch > glocal_fabric::bundle::EPOCH,
+        Some(error) => {
+            matches!(error, EnrollError::Untrusted { .. } | EnrollError::Refused(_) | EnrollError::BadAnswer(_))
+        }
+    }
+}
+
 /// Reports the last answer, waits for the next one, and puts it into force.
 async fn fetch(context: &Context, fetched: &mut Fetched) -> Result<(), EnrollError> {
-    let options = credentials(&context.config(), context.trust().roots())?;
+    let options = credentials::running(context)?;
     let controller = Controller::of(&options)?;
     ask_again(context, &controller).await?;
     let Fetched { tag, version } = &*fetched;
     let path = format!(
-        "{}?tag={tag}&version={version}&health=1&extensions={}",
+        "{}?tag={tag}&version={version}&health=1&extensions={}&{}",
         api::NODE,
-        join(KNOWN_EXTENSIONS.iter()).replace(' ', "")
+        join(KNOWN_EXTENSIONS.iter()).replace(' ', ""),
+        roots_parameter(&options.root_certificates()?)
     );
     let answer = controller.poll::<NodeFiles>(&path).await;
     health::note_answer(context, &answer);
@@ -279,12 +339,13 @@ async fn fetch(context: &Context, fetched: &mut Fetched) -> Result<(), EnrollErr
     let refused = |error: &dyn fmt::Display| EnrollError::BadAnswer(format!("its bundle is refused: {error}"));
     let file = read_bundle(&bytes, context.trust().configured_roots(), config.bundle_min_version, unix_now());
     let file = file.map_err(|error| refused(&error))?;
-    let version = file.signed.head.version;
+    let (epoch, version) = (file.signed.head.epoch, file.signed.head.version);
     let is_complete = file.node == Some(config.node.to_string());
     let offered = context.reloader.offer(context, file.signed, file.pieces, is_complete, "the controller").await;
     offered.map_err(|error| refused(&error))?;
     // A controller from a backup has old addresses and hosts, too.
-    if version == context.trust().bundle().head().version {
+    let in_force = context.trust();
+    if (epoch, version) == (in_force.bundle().head().epoch, in_force.bundle().head().version) {
         if store_files(&config, &files, &bytes)? {
             context.reloader.reload(context).await;
         }
@@ -341,49 +402,4 @@ async fn keep_renewing(context: &Context) {
         }
         tokio::time::sleep(LOOK).await;
     }
-}
-
-async fn renew(context: &Context) -> Result<(), EnrollError> {
-    let config = context.config();
-    let options = credentials(&config, context.trust().roots())?;
-    let chain = new_certificate(&config, &options).await?;
-    context.reloader.reload(context).await;
-    tracing::info!("the certificate was renewed until {}", chain.ends());
-    Ok(())
-}
-
-/// Fetches and stores a certificate, unless the broker could not start with it.
-async fn new_certificate(config: &Config, options: &ConnectOptions) -> Result<Chain, EnrollError> {
-    let chain = request_renewal(options).await?;
-    let (here, begins) = (unix_now(), chain.name().not_before);
-    if here < begins {
-        return Err(EnrollError::NotValidYet { here, begins });
-    }
-    with_reserve(&config.state_dir, || store_certificate(config, &chain))?;
-    Ok(chain)
-}
-
-/// Replaces the configured certificate. A service cannot write to its configuration, so it uses `state_dir` instead.
-fn store_certificate(config: &Config, chain: &Chain) -> Result<(), EnrollError> {
-    let pem = chain.to_pem();
-    if replace_file(&config.node_certificate, pem.as_bytes()).is_ok() {
-        return Ok(());
-    }
-    write(&config.state_dir.join(RENEWED_CERTIFICATE), pem.as_bytes()).map_err(of_file)
-}
-
-/// Returns the options for calls that trust only `roots`. A further root in `fabric_root` could otherwise play the controller.
-fn credentials(config: &Config, roots: &Roots) -> Result<ConnectOptions, EnrollError> {
-    let key = config.node_key.read().map_err(|error| EnrollError::Key(error.to_string()))?;
-    let mut trusted = read_certificates(&config.fabric_root).map_err(of_file)?;
-    trusted.retain(|root| roots.keys().any(|key| glocal_pki::key_of(root) == Some(key)));
-    let options =
-        ConnectOptions::new(Vec::new(), PemSource::Text(trusted.iter().map(|root| pki::to_pem(root)).collect()));
-    let options =
-        options.identity(PemSource::File(config.node_certificate.clone()), PemSource::Text(key.reveal().to_owned()));
-    Ok(with_proxy(options, config.proxy.as_ref()))
-}
-
-fn of_file(error: FileError) -> EnrollError {
-    EnrollError::File { path: error.path, cause: std::io::Error::other(error.text) }
 }

@@ -9,6 +9,8 @@ mod enrol;
 mod fleets;
 mod lookup;
 mod refusal;
+mod retired;
+mod stragglers;
 mod tokens;
 
 use glocal_core::access::bundle::{Bundle, Connection};
@@ -18,13 +20,14 @@ use glocal_core::limits::RENEWAL_GRACE_SECONDS;
 use glocal_core::name::{HostPort, Label, NodeId};
 use glocal_core::time::UnixTime;
 use glocal_enroll::Chain;
-use glocal_fabric::Plan;
 use glocal_fabric::issue::{read_certificates, read_roots, start_of_validity};
 use glocal_fabric::pki::{self, BACKDATE_SECONDS, Ca, LeafKind, LeafRequest, PublicKey};
+use glocal_fabric::{Plan, rekey};
 use glocal_pki::Usage;
 use rustls_pki_types::CertificateDer;
 
 pub use self::refusal::Refusal;
+pub use self::stragglers::{Lack, Straggler};
 use crate::Directory;
 use crate::names::Holder;
 
@@ -42,22 +45,24 @@ pub struct Issuer<'a> {
 }
 
 impl Issuer<'_> {
-    /// Returns the root and the CA of a region, in this order.
+    /// Returns the roots, the CA of a region and the links between all roots, in this order. Joiners of 0.6.0 take the first one as their root.
     ///
     /// # Errors
     /// [`Refusal`].
     pub fn authorities(&self, region: &Label) -> Result<Vec<CertificateDer<'static>>, Refusal> {
         self.known_region(region)?;
         let read = |path: &str| read_certificates(&self.directory.path(path));
-        Ok([read("root/root.pem")?, read(&format!("regions/{region}/ca.pem"))?].concat())
+        let links = rekey::links(&self.directory.path(""))?;
+        Ok([read("root/root.pem")?, read(&format!("regions/{region}/ca.pem"))?, links].concat())
     }
 
-    /// Returns the root, and then the CAs of all regions.
+    /// Returns the roots, the CAs of all regions, and the links.
     pub(crate) fn all_authorities(&self) -> Result<Vec<CertificateDer<'static>>, Refusal> {
         let mut all = read_certificates(&self.directory.path("root/root.pem"))?;
         for region in &self.plan.regions {
             all.extend(read_certificates(&self.directory.path(format!("regions/{region}/ca.pem")))?);
         }
+        all.extend(rekey::links(&self.directory.path(""))?);
         Ok(all)
     }
 
@@ -85,6 +90,10 @@ impl Issuer<'_> {
         let forbidden = |text: &str| Refusal::Forbidden(text.to_owned());
         let ca = self.authority(region)?;
         let name = self.verify_for_renewal(old, &ca)?;
+        if self.now.0 - name.not_after.0 > RENEWAL_GRACE_SECONDS {
+            let ended = name.not_after;
+            return Err(forbidden(&format!("the certificate expired at {ended}, too long ago; join with a new token")));
+        }
         if glocal_pki::controller::of(old).is_none() {
             return Err(forbidden("this certificate names no controller, so it is never renewed; join with a token"));
         }
@@ -112,21 +121,20 @@ impl Issuer<'_> {
         Ok((holder, chain))
     }
 
-    /// Returns the names in a leaf that `ca` has issued. The peer's own copy of the CA's certificate may be outdated.
+    /// Returns the names in a leaf that `ca` has issued, or that may cross over to it. The peer's own copy of the CA's certificate may be
+    /// outdated.
     fn verify_for_renewal(&self, leaf: &CertificateDer<'static>, ca: &Ca) -> Result<LeafName, Refusal> {
+        if self.is_by_retired_ca(leaf)? {
+            self.check_provenance(leaf)?;
+            return glocal_core::access::identity::leaf_name(leaf).map_err(Refusal::of_certificate);
+        }
         let facts = glocal_core::access::identity::certificate_facts(leaf).map_err(Refusal::of_certificate)?;
-        let ended = facts.not_after;
-        let while_valid = self.now.max(facts.not_before).min(ended);
+        let while_valid = self.now.max(facts.not_before).min(facts.not_after);
         let roots = read_roots(&self.directory.path("root/root.pem"))?;
         let verified = glocal_pki::verify(&roots, &[leaf.clone(), ca.der().clone()], Usage::Client, while_valid);
         let verified = verified.map_err(Refusal::of_certificate)?;
         if verified.issuer != key_id(ca)? {
             return Err(Refusal::of_certificate(Deny::IssuerBinding));
-        }
-        if self.now.0 - ended.0 > RENEWAL_GRACE_SECONDS {
-            return Err(Refusal::Forbidden(format!(
-                "the certificate expired at {ended}, too long ago; join with a new token"
-            )));
         }
         Ok(verified.leaf)
     }
@@ -185,7 +193,7 @@ impl Issuer<'_> {
         controller: Option<HostPort>,
     ) -> Result<Chain, Refusal> {
         let leaf = pki::issue_from(ca, request, key, start, self.now, controller.as_ref())?;
-        let chain = Chain::new(vec![leaf, ca.der().clone()]).ok_or(pki::PkiError::Malformed)?;
+        let chain = Chain::new(ca.chain_of(leaf)).ok_or(pki::PkiError::Malformed)?;
         self.admit(chain.name(), key_id(ca)?)?;
         Ok(chain)
     }

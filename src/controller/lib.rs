@@ -12,6 +12,7 @@
 //! | `directory` | the files of the controller, and the apply of a change |
 //! | `issuer` | decisions about tokens, enrolments, renewals, and lookups and lists of agents |
 //! | `server` | HTTP on `enroll_port` |
+//! | `keys` | warnings about the root and an open rekey |
 //! | `upkeep` | the controller's own certificate and bundle, and its warnings |
 //! | `oversight` | the controller's list of brokers, and its log of local commands |
 //! | `follower` | a broker's calls to its controller |
@@ -20,6 +21,7 @@ pub mod directory;
 pub mod edit;
 pub mod follower;
 pub mod issuer;
+mod keys;
 pub mod names;
 mod oversight;
 mod server;

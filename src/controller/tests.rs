@@ -5,6 +5,7 @@ mod changes;
 mod clients;
 mod fleets;
 mod lookups;
+mod rekey;
 mod rights;
 mod single_port;
 mod sites;

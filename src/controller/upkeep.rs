@@ -19,7 +19,7 @@ use glocal_node::trust::unix_now;
 
 use crate::directory::{Change, ChangeError, reports};
 use crate::server::Controller;
-use crate::{Directory, StartError};
+use crate::{Directory, StartError, keys};
 
 const LOOK: Duration = Duration::from_secs(1);
 /// Pause after a renewal, in milliseconds. One that fails, or does not help, must not sign a bundle every second.
@@ -32,6 +32,11 @@ const SWEEP_MS: u64 = 3_600_000;
 /// Renews a certificate or a bundle with which the controller could not start. Returns true if it had to.
 pub(crate) fn catch_up(directory: &Directory, config: &Config) -> Result<bool, StartError> {
     let now = unix_now();
+    let was_interrupted = glocal_fabric::rekey::is_interrupted(&directory.path(""));
+    if was_interrupted {
+        // Keys and certificates do not fit together before this.
+        drop(directory.turn().map_err(ChangeError::from)?);
+    }
     // The start itself reports files that cannot be read.
     let chain = read_certificates(&config.node_certificate).ok().and_then(Chain::new);
     let is_invalid = chain.is_some_and(|chain| !is_valid(&chain, now))
@@ -40,7 +45,7 @@ pub(crate) fn catch_up(directory: &Directory, config: &Config) -> Result<bool, S
         tracing::warn!("the controller's certificate or bundle is not valid at {now}: renewing them");
         with_reserve(&config.state_dir, || renew(directory))?;
     }
-    Ok(is_invalid)
+    Ok(is_invalid || was_interrupted)
 }
 
 /// A certificate begins in the future if the clock was ahead at its renewal.
@@ -96,6 +101,10 @@ pub(crate) async fn run(controller: Arc<Controller>) {
             context.enrolment.set_warning("plan", plan);
             context.enrolment.set_warning("single port", single_port_warning(&controller.plan(), &context.config()));
             context.enrolment.set_warning("authorities", authority);
+            let of_keys = controller.decide(|issuer| Ok(keys::warnings(issuer.directory, issuer.plan, issuer.now)));
+            for (kind, warning) in of_keys.await.into_iter().flatten() {
+                context.enrolment.set_warning(kind, warning);
+            }
         }
         if now >= next_sweep {
             next_sweep = now.plus_millis(SWEEP_MS);

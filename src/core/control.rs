@@ -155,6 +155,11 @@ impl Control {
         self.presence.forget_own_exclusions(self.mesh.topology.own());
     }
 
+    /// Certifies this node's link key with its new certificate.
+    pub fn certify(&mut self, certifier: &dyn crate::mesh::topology::LinkCertifier) {
+        self.mesh.topology.certify(certifier);
+    }
+
     /// Adds a subscription that policy has permitted. `tag` is the client's text for it, if there is one. `local_only`
     /// subscriptions, such as reply inboxes, are not announced to other brokers.
     ///

@@ -46,6 +46,11 @@ impl Chain {
         &self.name
     }
 
+    /// Returns the leaf.
+    pub const fn leaf(&self) -> &CertificateDer<'static> {
+        &self.leaf
+    }
+
     /// Returns all certificates, leaf first.
     pub fn certificates(&self) -> Vec<CertificateDer<'static>> {
         std::iter::once(&self.leaf).chain(&self.authorities).cloned().collect()
@@ -54,6 +59,11 @@ impl Chain {
     /// Returns the id of the leaf's key.
     pub fn key(&self) -> Option<KeyId> {
         glocal_pki::key_of(&self.leaf)
+    }
+
+    /// Returns the id of the key of the leaf's CA, if the chain has that.
+    pub fn issuer(&self) -> Option<KeyId> {
+        glocal_pki::key_of(self.authorities.first()?)
     }
 
     /// Returns the controller that renews the leaf.

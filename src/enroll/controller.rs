@@ -95,6 +95,12 @@ impl Controller {
         Ok(Self::new(token.controller.clone(), tls, options.addresses.iter().find_map(Address::proxy)))
     }
 
+    /// Returns the same address with no check of the server, and without the caller's certificate or token.
+    pub(crate) fn unverified(&self) -> Result<Self, EnrollError> {
+        let tls = pin::unverified().map_err(glocal_client::ConnectError::Tls)?;
+        Ok(Self::new(self.address.clone(), tls, self.proxy.as_ref()))
+    }
+
     fn new(address: HostPort, mut tls: rustls::ClientConfig, proxy: Option<&Proxy>) -> Self {
         tls.alpn_protocols = vec![ALPN.to_vec()];
         Self { address, tls: Arc::new(tls), secret: None, proxy: proxy.cloned() }

@@ -5,7 +5,6 @@ use glocal_client::{ConnectOptions, PemSource};
 use glocal_core::access::pem;
 use glocal_core::limits::TENANT_REQUEST_SECONDS_MAX;
 use glocal_core::name::Label;
-use glocal_pki::Roots;
 use hyper::Method;
 use rcgen::{KeyPair, PublicKeyData as _};
 use rustls_pki_types::CertificateDer;
@@ -13,7 +12,7 @@ use rustls_pki_types::CertificateDer;
 use crate::api::{self, Purpose};
 use crate::chain::to_pem;
 use crate::controller::decode;
-use crate::{Chain, Controller, EnrollError, Token, est, with_proxy};
+use crate::{Authorities, Chain, Controller, EnrollError, Token, est, roots_parameter, with_proxy};
 
 /// Makes a private key, and returns it as the text of a PEM file.
 ///
@@ -29,7 +28,8 @@ pub struct Applicant {
     token: Token,
     controller: Controller,
     purpose: Purpose,
-    root: CertificateDer<'static>,
+    authorities: Authorities,
+    roots: Vec<CertificateDer<'static>>,
 }
 
 /// Result of an enrolment.
@@ -83,11 +83,12 @@ impl Applicant {
         }
         let purpose = decode(&answer.body)?;
 
-        let answer = controller.call(Method::GET, &est::path(&token.region, est::CA_CERTIFICATES), None).await?;
-        let root = est::decode_certificates(&answer.body).and_then(|authorities| authorities.into_iter().next());
-        let root = root.filter(|root| Roots::new(std::slice::from_ref(root)).is_ok());
-        let root = root.ok_or_else(|| EnrollError::BadAnswer("it has no root certificate".to_owned()))?;
-        Ok(Self { token, controller, purpose, root })
+        let authorities = Authorities::get(&controller, &est::path(&token.region, est::CA_CERTIFICATES)).await?;
+        let roots = authorities.roots();
+        if roots.is_empty() {
+            return Err(EnrollError::BadAnswer("it has no root certificate".to_owned()));
+        }
+        Ok(Self { token, controller, purpose, authorities, roots })
     }
 
     /// Returns the kind and name of the certificate that the token gives.
@@ -95,9 +96,15 @@ impl Applicant {
         &self.purpose
     }
 
-    /// Returns the fabric's root certificate as the text of a PEM file.
+    /// Returns the fabric's root certificate as the text of a PEM file. There are two while the root is replaced.
     pub fn root_pem(&self) -> String {
-        to_pem(&self.root)
+        self.roots.iter().map(|root| to_pem(root)).collect()
+    }
+
+    /// Returns true if one of these roots is the fabric's, or has been before a rekey.
+    #[doc(hidden)]
+    pub fn is_under(&self, roots: &[CertificateDer<'_>]) -> bool {
+        self.roots.iter().any(|root| roots.contains(root)) || !self.authorities.succession(roots).is_empty()
     }
 
     /// Uses the token for a key in PEM form. Store the key first: the same key gets the same certificate again, so a crash or a
@@ -106,7 +113,7 @@ impl Applicant {
     /// # Errors
     /// [`EnrollError`].
     pub async fn enrol(&self, key_pem: &str) -> Result<Enrolled, EnrollError> {
-        let path = est::path(&self.token.region, est::ENROL);
+        let path = format!("{}?{}", est::path(&self.token.region, est::ENROL), roots_parameter(&self.roots));
         let chain = certify(&self.controller, &path, key_pem.as_bytes()).await?;
         let options = ConnectOptions::new(Vec::new(), PemSource::Text(self.root_pem()))
             .identity(PemSource::Text(chain.to_pem()), PemSource::Text(key_pem.to_owned()));
@@ -122,7 +129,7 @@ impl Applicant {
     #[doc(hidden)]
     pub async fn enrol_as(&self, name: &Label, key_pem: &str) -> Result<Chain, EnrollError> {
         // An older controller would ignore a query, and give a random name. It refuses this path.
-        let path = format!("{}/{name}", est::path(&self.token.region, est::ENROL));
+        let path = format!("{}/{name}?{}", est::path(&self.token.region, est::ENROL), roots_parameter(&self.roots));
         certify(&self.controller, &path, key_pem.as_bytes()).await
     }
 }

@@ -1,15 +1,17 @@
 //! Joins a Glocal fabric with a token, and renews certificates, over EST (RFC 7030).
 //!
-//! A private key never leaves its machine. A Rust agent needs one function of this crate:
+//! A private key never leaves its machine. A Rust agent keeps its certificate up to date like this:
 //!
 //! ```no_run
 //! # async fn agent(options: glocal_client::ConnectOptions) -> Result<(), Box<dyn std::error::Error>> {
-//! // The first call matters if the device was off until after the end of its certificate.
-//! if let Err(error) = glocal_enroll::renew_if_due(&options).await {
+//! // The first call matters if the device was off until after the end of its certificate, or of a rekey.
+//! if let Err(error) = glocal_enroll::renew_if_needed(&options).await {
 //!     eprintln!("the certificate was not renewed: {error}");
 //! }
 //! tokio::spawn(glocal_enroll::keep_renewed(options.clone()));
-//! let client = glocal_client::Client::connect(options).await?;
+//! let client = glocal_client::Client::connect(options.clone()).await?;
+//! // Without this, a client that a rekey has locked out is back within an hour.
+//! tokio::spawn(glocal_enroll::renew_when_refused(options, client.events()));
 //! # Ok(()) }
 //! ```
 //!
@@ -20,6 +22,7 @@
 mod address_book;
 #[doc(hidden)]
 pub mod api;
+mod authorities;
 mod chain;
 mod controller;
 mod error;
@@ -32,12 +35,14 @@ mod renew;
 mod token;
 
 pub use address_book::AddressBook;
+#[doc(hidden)]
+pub use authorities::{Authorities, root_name, roots_parameter};
 pub use chain::Chain;
 pub use controller::{Controller, with_proxy};
 pub use error::EnrollError;
 pub use file::{check_writable, replace_file};
 pub use join::{Applicant, Enrolled, new_key};
-pub use renew::{Renewal, keep_renewed, renew, renew_if_due, request_renewal};
+pub use renew::{Renewal, keep_renewed, renew, renew_if_due, renew_if_needed, renew_when_refused, request_renewal};
 pub use token::{Secret, Token, TokenError};
 
 /// Returns the system time.

@@ -14,6 +14,15 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 /// Returns a configuration that accepts only a server with this key.
 pub(crate) fn config(pin: KeyId) -> Result<ClientConfig, Error> {
+    without_certificate(Some(pin))
+}
+
+/// Returns a configuration that accepts **any** server. It is only for answers that prove themselves.
+pub(crate) fn unverified() -> Result<ClientConfig, Error> {
+    without_certificate(None)
+}
+
+fn without_certificate(pin: Option<KeyId>) -> Result<ClientConfig, Error> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let verifier = Pinned { pin, algorithms: provider.signature_verification_algorithms };
     let mut config = ClientConfig::builder_with_provider(provider)
@@ -29,12 +38,13 @@ pub(crate) fn config(pin: KeyId) -> Result<ClientConfig, Error> {
 /// Makes a configuration with a client's certificate accept only a server with this key, under any host name.
 pub(crate) fn restrict(config: &mut ClientConfig, pin: KeyId) {
     let algorithms = config.crypto_provider().signature_verification_algorithms;
-    config.dangerous().set_certificate_verifier(Arc::new(Pinned { pin, algorithms }));
+    config.dangerous().set_certificate_verifier(Arc::new(Pinned { pin: Some(pin), algorithms }));
 }
 
 #[derive(Debug)]
 struct Pinned {
-    pin: KeyId,
+    /// `None` accepts every key.
+    pin: Option<KeyId>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -47,7 +57,7 @@ impl ServerCertVerifier for Pinned {
         _ocsp_response: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if glocal_pki::key_of(end_entity) == Some(self.pin) {
+        if self.pin.is_none() || glocal_pki::key_of(end_entity) == self.pin {
             return Ok(ServerCertVerified::assertion());
         }
         if let Some(foreign) = Foreign::of(end_entity) {

@@ -1,14 +1,16 @@
-//! Renewal of a certificate. Key and names stay, so only one file changes.
+//! Renewal of a certificate. Key and names stay, so only one file changes. After a rekey, the file of the roots may change, too.
 
 use std::path::Path;
 use std::time::Duration;
 
-use glocal_client::{ConnectOptions, PemSource};
+use glocal_client::{ConnectOptions, Event, PemSource};
 use glocal_core::limits::{EXPIRED_PAUSE_SECONDS_MAX, RENEWAL_PAUSE_SECONDS_MAX};
 use glocal_core::time::UnixTime;
+use tokio::sync::broadcast::Receiver;
+use tokio::sync::broadcast::error::RecvError;
 
 use crate::join::certify;
-use crate::{Chain, Controller, EnrollError, est, file};
+use crate::{Authorities, Chain, Controller, EnrollError, est, file, roots_parameter};
 
 /// Interval at which a waiting task reads the clock. Timers do not run while a machine sleeps.
 const LOOK: Duration = Duration::from_secs(1);
@@ -25,11 +27,11 @@ pub enum Renewal {
 }
 
 /// Renews a client's certificate for as long as the future runs. Failed attempts are logged as warnings, and repeated.
-/// Returns at once if the certificate names no controller, or is not in a file.
+/// It asks the controller once an hour if there was a rekey. Returns at once if the certificate names no controller, or is not in a file.
 pub async fn keep_renewed(options: ConnectOptions) {
     let mut pause_s = 1;
     loop {
-        let next = match renew_if_due(&options).await {
+        let next = match renew_if_needed(&options).await {
             Ok(Renewal::NotRenewable) => return,
             Ok(Renewal::NotDue(chain)) => {
                 pause_s = 1;
@@ -46,6 +48,31 @@ pub async fn keep_renewed(options: ConnectOptions) {
         let is_valid = Chain::of(&options).is_ok_and(|chain| crate::now() <= chain.ends());
         pause_s = (pause_s * 2).min(if is_valid { RENEWAL_PAUSE_SECONDS_MAX } else { EXPIRED_PAUSE_SECONDS_MAX });
         sleep_until(next).await;
+    }
+}
+
+/// Renews a client's certificate at once when its broker refuses it after a rekey. `events` are those of the client. Ends with it.
+pub async fn renew_when_refused(options: ConnectOptions, mut events: Receiver<Event>) {
+    let mut pause_s = 1;
+    let mut is_refused = false;
+    loop {
+        let event = tokio::select! {
+            event = events.recv() => Some(event),
+            () = sleep_until(in_seconds(pause_s)), if is_refused => None,
+        };
+        match event {
+            Some(Err(RecvError::Closed)) => return,
+            Some(Ok(Event::Connected { .. })) => is_refused = false,
+            Some(Ok(Event::Refused { .. })) | None => {
+                let failure = follow_rekey(&options).await.err();
+                is_refused = failure.as_ref().is_some_and(EnrollError::is_transient);
+                pause_s = if is_refused { EXPIRED_PAUSE_SECONDS_MAX.min(pause_s * 2) } else { 1 };
+                if let Some(error @ EnrollError::Refused(_)) = failure {
+                    tracing::warn!("the certificate was not renewed: {error}");
+                }
+            }
+            Some(_) => {}
+        }
     }
 }
 
@@ -82,11 +109,48 @@ pub async fn renew_if_due(options: &ConnectOptions) -> Result<Renewal, EnrollErr
     renew(options).await.map(Renewal::Renewed)
 }
 
+/// Works as [`renew_if_due`], and otherwise asks the controller if there was a rekey. It then renews early, and updates the file of the
+/// roots. A controller that cannot be asked is no error while the certificate is not due.
+///
+/// # Errors
+/// [`EnrollError`].
+pub async fn renew_if_needed(options: &ConnectOptions) -> Result<Renewal, EnrollError> {
+    let renewal = renew_if_due(options).await?;
+    let Renewal::NotDue(_) = renewal else { return Ok(renewal) };
+    let Ok(authorities) = Authorities::fetch(options).await else { return Ok(renewal) };
+    Ok(follow(options, &authorities).await?.map_or(renewal, Renewal::Renewed))
+}
+
 /// Renews a client's certificate now, and replaces its file.
 ///
 /// # Errors
 /// [`EnrollError`]. The file is then unchanged.
 pub async fn renew(options: &ConnectOptions) -> Result<Chain, EnrollError> {
+    let issuer = Chain::of(options)?.issuer();
+    match replace_certificate(options).await {
+        // The renewal has worked, and the next check repeats the rest.
+        Ok(chain) if chain.issuer() != issuer => Ok(follow_rekey(options).await.ok().flatten().unwrap_or(chain)),
+        Err(error @ EnrollError::Untrusted { .. }) => follow_rekey(options).await?.ok_or(error),
+        result => result,
+    }
+}
+
+/// Returns the new certificate if a rekey has made one necessary.
+async fn follow_rekey(options: &ConnectOptions) -> Result<Option<Chain>, EnrollError> {
+    follow(options, &Authorities::fetch(options).await?).await
+}
+
+async fn follow(options: &ConnectOptions, authorities: &Authorities) -> Result<Option<Chain>, EnrollError> {
+    // Brokers still serve a client that has only the previous root, so its certificate is renewed anyway.
+    let stored = authorities.store_roots(options);
+    // A renewal tells the controller that the new root has arrived.
+    let is_needed = matches!(stored, Ok(true)) || !authorities.has_issued(&Chain::of(options)?);
+    let renewed = if is_needed { Some(replace_certificate(options).await) } else { None };
+    stored?;
+    renewed.transpose()
+}
+
+async fn replace_certificate(options: &ConnectOptions) -> Result<Chain, EnrollError> {
     let path = certificate_file(options).ok_or(EnrollError::NotRenewable("it is not in a file"))?;
     let of_file = |cause| EnrollError::File { path: path.to_owned(), cause };
     // The controller must not issue certificates that are thrown away.
@@ -116,7 +180,8 @@ pub async fn request_renewal(options: &ConnectOptions) -> Result<Chain, EnrollEr
             std::fs::read(path).map_err(|cause| EnrollError::File { path: path.clone(), cause })?
         }
     };
-    let new = certify(&controller, &est::path(region, est::RENEW), &key).await?;
+    let path = format!("{}?{}", est::path(region, est::RENEW), roots_parameter(&options.root_certificates()?));
+    let new = certify(&controller, &path, &key).await?;
     let here = crate::now();
     // A controller whose clock is ahead must not end a certificate that works.
     if new.is_ahead(here) && here <= old.ends() {

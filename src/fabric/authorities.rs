@@ -14,6 +14,7 @@ use crate::issue::read_certificates;
 use crate::node_config::SIGNING_CERTIFICATE;
 use crate::pki::{self, Ca, PkiError};
 use crate::plan::Plan;
+use crate::rekey::History;
 
 /// A certificate that the root has signed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +44,7 @@ pub fn list(plan: &Plan, directory: &Path) -> Result<Vec<Authority>, FileError> 
 /// # Errors
 /// [`FileError`]. The files that were renewed before it are valid, and another call renews all.
 pub fn renew(plan: &Plan, directory: &Path, root: &Ca, now: UnixTime) -> Result<(), FileError> {
+    let epoch = History::read(directory, &[])?.epoch();
     for (path, region) in paths(plan) {
         let file = directory.join(path);
         let old = first(&file)?;
@@ -51,8 +53,8 @@ pub fn renew(plan: &Plan, directory: &Path, root: &Ca, now: UnixTime) -> Result<
             return Err(FileError::at(&file)("is not signed by root/root.pem"));
         }
         let params = match region {
-            Some(region) => pki::ca_params(region, false, now),
-            None => pki::bundle_key_params(&plan.fabric, EPOCH, now),
+            Some(region) => pki::ca_params(region, false, EPOCH, now),
+            None => pki::bundle_key_params(&plan.fabric, epoch, now),
         };
         let renewed = params.and_then(|params| pki::certify_again(params, &old, root)).map_err(FileError::at(&file))?;
         glocal_files::replace(&file, pki::to_pem(&renewed).as_bytes(), PUBLIC).map_err(FileError::at(&file))?;

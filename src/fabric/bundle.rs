@@ -49,13 +49,19 @@ pub enum BundleFileError {
     Key(#[from] PkiError),
 }
 
-/// CAs that issue the brokers and agents of a plan.
+/// Roots and CAs that a bundle lists.
 pub(crate) struct Issuers {
-    /// Key of each region's CA.
-    pub(crate) regions: BTreeMap<Label, KeyId>,
-    /// Certificate of each region's CA.
-    pub(crate) certificates: BTreeMap<Label, CertificateDer<'static>>,
+    pub(crate) epoch: u64,
+    pub(crate) roots: Vec<KeyId>,
+    /// Key and certificate of each region's CA. During a rekey, the old one comes before it.
+    pub(crate) regions: BTreeMap<Label, Vec<(KeyId, CertificateDer<'static>)>>,
     pub(crate) own: OwnCas,
+}
+
+impl Issuers {
+    pub(crate) fn keys_of(&self, region: &Label) -> impl Iterator<Item = KeyId> {
+        self.regions.get(region).into_iter().flatten().map(|(key, _)| *key)
+    }
 }
 
 /// A head and the encoded sections.
@@ -69,14 +75,13 @@ impl Contents {
     /// depends only on the salt, the tenant and its critical types, so that the same plan gives the same bytes.
     pub(crate) fn of(
         plan: &Plan,
-        root: KeyId,
         keys: &Issuers,
         salt: &[u8],
         (homes, stores): (&Homes, &Stores),
     ) -> Result<Self, BundleFileError> {
         let mut head = Head::empty(plan.fabric.clone(), UnixTime(0), UnixTime(1));
-        head.epoch = EPOCH;
-        head.roots = vec![root];
+        head.epoch = keys.epoch;
+        head.roots.clone_from(&keys.roots);
         head.max_payload_bytes = plan.max_payload_bytes;
         head.resigner.clone_from(&plan.resigner);
         head.superusers = plan.superusers.clone();
@@ -87,7 +92,7 @@ impl Contents {
             .map(|node| NodeEntry {
                 node: node.id.clone(),
                 tenant: plan.operator.clone(),
-                issuers: keys.regions.get(node.id.region()).copied().into_iter().collect(),
+                issuers: keys.keys_of(node.id.region()).collect(),
                 clients: ClientAddresses {
                     nats: node.client_address(Listener::Nats),
                     nats_ws: node.client_address(Listener::NatsWs),
@@ -378,14 +383,12 @@ fn section(plan: &Plan, tenant: &TenantPlan, edges: Option<&Vec<&Label>>, keys: 
     section.owner_only_replies = tenant.owner_only_replies;
     section.administrators.agents.clone_from(&tenant.administrators);
     if tenant.has_region_cas() {
-        let issuer =
-            |region: &Label| Some(IssuerEntry { key: *keys.regions.get(region)?, regions: vec![region.clone()] });
-        section.issuers = tenant.regions.iter().filter_map(issuer).collect();
-        section.issuers.sort_by(|x, y| x.regions.cmp(&y.regions));
+        let regions: BTreeSet<_> = tenant.regions.iter().collect();
+        let cas = || keys.regions.iter().filter(|(region, _)| regions.contains(region));
+        let cas = || cas().flat_map(|(region, cas)| cas.iter().map(move |(key, der)| (region, *key, der)));
+        section.issuers = cas().map(|(region, key, _)| IssuerEntry { key, regions: vec![region.clone()] }).collect();
         if plan.has_devices(tenant) {
-            let regions: BTreeSet<_> = tenant.regions.iter().collect();
-            let with_ca = |region| Some((region, keys.certificates.get::<Label>(region)?.as_ref()));
-            section.set_region_cas(regions.into_iter().filter_map(with_ca));
+            section.set_region_cas(cas().map(|(region, _, der)| (region, der.as_ref())));
         }
     }
     keys.own.add_to(&mut section, tenant);
@@ -435,7 +438,7 @@ pub(crate) fn revocations_for(planned: &RevocationPlan, keys: &Issuers) -> Vec<R
     let region = &planned.region;
     match &planned.what {
         Revoked::Serial(serial) => {
-            let issuers = keys.regions.get(region).copied().into_iter().chain(keys.own.keys(&planned.tenant));
+            let issuers = keys.keys_of(region).chain(keys.own.keys(&planned.tenant));
             issuers.map(|issuer| Revocation::Serial { issuer, serial: serial.clone() }).collect()
         }
         Revoked::IssuedBefore { agent, before } => {

@@ -2,6 +2,7 @@
 //!
 //! Existing files are never overwritten. A leaf that the given bundle refuses is not written.
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -69,6 +70,24 @@ pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Fi
     pki::certificates(&bytes).map_err(FileError::at(path))
 }
 
+/// Returns the paths of the PEM files in these folders of `out`, as deep as `nodes/<broker>/<tenant>/`. Folders that cannot be read have none.
+pub(crate) fn find_certificates(out: &Path, folders: &[&str]) -> BTreeSet<PathBuf> {
+    const DEPTH: usize = 2;
+    let mut paths = BTreeSet::new();
+    let mut unread: Vec<_> = folders.iter().map(|folder| (PathBuf::from(folder), DEPTH)).collect();
+    while let Some((folder, depth)) = unread.pop() {
+        for entry in std::fs::read_dir(out.join(&folder)).into_iter().flatten().flatten() {
+            let path = folder.join(entry.file_name());
+            if path.extension().is_some_and(|extension| extension == "pem") && entry.path().is_file() {
+                paths.insert(path);
+            } else if depth > 0 && entry.path().is_dir() {
+                unread.push((path, depth - 1));
+            }
+        }
+    }
+    paths
+}
+
 /// Reads the roots of a fabric from a PEM or DER file.
 ///
 /// # Errors
@@ -98,13 +117,13 @@ fn check_private(path: &Path) -> Result<(), FileError> {
 /// # Errors
 /// [`FileError`] if the files cannot be read or are not those of a CA, or if the key is open to everybody.
 pub fn open_ca(certificate: &Path, key: &Path) -> Result<(Ca, Option<Label>), FileError> {
-    let der = read_certificates(certificate)?.into_iter().next();
-    let der = der.ok_or(PkiError::NoCertificate).map_err(FileError::at(certificate))?;
+    let certificates = read_certificates(certificate)?;
+    let der = certificates.first().cloned().ok_or(PkiError::NoCertificate).map_err(FileError::at(certificate))?;
     let text = files::read_existing(key, PEM_BYTES_MAX).map_err(FileError::at(key))?;
     let key_pair = pki::key_from_pem(&text).map_err(FileError::at(key))?;
     check_private(key)?;
     let region = pki::common_name(&der).and_then(|name| Label::parse(name.strip_suffix(" CA")?).ok());
-    Ok((Ca::new(der, key_pair).map_err(FileError::at(certificate))?, region))
+    Ok((Ca::new(der, key_pair).map_err(FileError::at(certificate))?.with_file(certificates), region))
 }
 
 /// Issues a leaf with the CA of its region and writes it to `<out>/<agent>@<region>.pem` and `.key`.
@@ -136,7 +155,7 @@ pub fn issue(
     let leaf_key = pki::new_key().map_err(FileError::at(certificate))?;
     let der = pki::issue_from(&ca, request, &leaf_key, start, now, None).map_err(FileError::at(certificate))?;
     if let (Some(root), Some(file), Some(envelope)) = (trust.root, trust.bundle, &envelope) {
-        let answer = explain_renewed(&[der.clone(), ca.der().clone()], &read_roots(root)?, envelope, now);
+        let answer = explain_renewed(&ca.chain_of(der.clone()), &read_roots(root)?, envelope, now);
         if let Some(step) = answer.steps.iter().find(|step| !step.passed) {
             let code = step.deny.map_or("bundle", |deny| deny.code());
             let remedy = match revoked_before(rules.as_ref(), request) {
@@ -162,7 +181,7 @@ pub fn issue(
     }
     make_directory(out, SECRET_DIRECTORY).map_err(FileError::at(out))?;
     glocal_files::create(&key_path, leaf_key.serialize_pem().as_bytes(), SECRET).map_err(FileError::at(&key_path))?;
-    let chain = pki::to_pem(&der) + &pki::to_pem(ca.der());
+    let chain = pki::all_to_pem(&ca.chain_of(der.clone()));
     glocal_files::create(&pem_path, chain.as_bytes(), PUBLIC).map_err(FileError::at(&pem_path))?;
     Ok(Issued { certificate: pem_path, key: key_path, der })
 }

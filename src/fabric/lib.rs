@@ -19,6 +19,7 @@ pub mod node_config;
 pub mod own_ca;
 pub mod pki;
 pub mod plan;
+pub mod rekey;
 pub mod removed;
 pub mod sign;
 mod stores;

@@ -129,6 +129,12 @@ pub fn to_pem(der: &[u8]) -> String {
     format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
 }
 
+/// Encodes certificates as the text of a PEM file.
+#[must_use]
+pub fn all_to_pem(certificates: &[CertificateDer<'_>]) -> String {
+    certificates.iter().map(|der| to_pem(der)).collect()
+}
+
 /// Decodes a private key from PEM.
 ///
 /// # Errors
@@ -152,6 +158,12 @@ pub fn new_key() -> Result<KeyPair, PkiError> {
 /// [`PkiError::Certificate`].
 pub fn new_bundle_key() -> Result<KeyPair, PkiError> {
     Ok(KeyPair::generate_for(&PKCS_ED25519)?)
+}
+
+/// Returns true if a key is of the kind that [`new_key`] makes.
+#[must_use]
+pub fn is_p256(key: &KeyPair) -> bool {
+    key.algorithm() == &rcgen::PKCS_ECDSA_P256_SHA256
 }
 
 /// Returns true if the key belongs to the certificate.
@@ -201,6 +213,8 @@ impl PublicKeyData for PublicKey {
 /// A CA with its certificate and private key.
 pub struct Ca {
     der: CertificateDer<'static>,
+    /// Certificate of the same key by another root, during and after a change of the root.
+    cross_signed: Option<CertificateDer<'static>>,
     issuer: Issuer<'static, KeyPair>,
 }
 
@@ -217,7 +231,18 @@ impl Ca {
             return Err(PkiError::NotCa);
         }
         let issuer = Issuer::from_ca_cert_der(&der, key)?;
-        Ok(Self { der, issuer })
+        Ok(Self { der, cross_signed: None, issuer })
+    }
+
+    /// Takes a further certificate of the CA's key from the contents of its file, if there is one.
+    pub(crate) fn with_file(self, certificates: Vec<CertificateDer<'static>>) -> Self {
+        let is_further = |other: &CertificateDer<'_>| *other != self.der && key_fits(self.issuer.key(), other);
+        Self { cross_signed: certificates.into_iter().find(is_further), ..self }
+    }
+
+    /// Returns a leaf of this CA with the certificates that follow it in a handshake.
+    pub fn chain_of(&self, leaf: CertificateDer<'static>) -> Vec<CertificateDer<'static>> {
+        [leaf, self.der.clone()].into_iter().chain(self.cross_signed.clone()).collect()
     }
 
     /// Makes a CA with a new key: a root, or the CA of a region below `root`.
@@ -276,21 +301,31 @@ pub fn make_ca(
     key: &KeyPair,
     now: UnixTime,
 ) -> Result<CertificateDer<'static>, PkiError> {
-    let params = ca_params(name, root.is_none(), now)?;
+    let params = ca_params(name, root.is_none(), 1, now)?;
     Ok(match root {
         Some(root) => params.signed_by(key, root.issuer())?.into(),
         None => params.self_signed(key)?.into(),
     })
 }
 
-pub(crate) fn ca_params(name: &Label, is_root: bool, now: UnixTime) -> Result<CertificateParams, PkiError> {
+/// After a rekey, the subject also has the epoch, because small TLS libraries find an issuer by its name alone.
+pub(crate) fn ca_params(name: &Label, is_root: bool, epoch: u64, now: UnixTime) -> Result<CertificateParams, PkiError> {
     let (days, title, path_length) = if is_root { (ROOT_DAYS, "root", 1) } else { (CA_DAYS, "CA", 0) };
     let mut params = base(now, days)?;
     params.distinguished_name.push(DnType::CommonName, format!("{name} {title}"));
+    if epoch > 1 {
+        params.distinguished_name.push(DnType::OrganizationalUnitName, format!("epoch {epoch}"));
+    }
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(path_length));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
     params.use_authority_key_identifier_extension = !is_root;
     Ok(params)
+}
+
+/// Makes the parameters of a root fit for a certificate by another one.
+pub(crate) const fn with_authority_key(mut params: CertificateParams) -> CertificateParams {
+    params.use_authority_key_identifier_extension = true;
+    params
 }
 
 /// Makes the certificate with which the root certifies a bundle key.
@@ -317,13 +352,17 @@ pub(crate) fn bundle_key_params(fabric: &Label, epoch: u64, now: UnixTime) -> Re
     Ok(params)
 }
 
-/// Signs a certificate with the key and the start of validity of an `old` one.
+/// Signs a certificate with the key, the unit and the start of validity of an `old` one.
 pub(crate) fn certify_again(
     mut params: CertificateParams,
     old: &[u8],
     root: &Ca,
 ) -> Result<CertificateDer<'static>, PkiError> {
-    params.not_before = parse(old)?.validity().not_before.to_datetime();
+    let parsed = parse(old)?;
+    params.not_before = parsed.validity().not_before.to_datetime();
+    if let Some(unit) = parsed.subject().iter_organizational_unit().find_map(|unit| unit.as_str().ok()) {
+        params.distinguished_name.push(DnType::OrganizationalUnitName, unit);
+    }
     Ok(params.signed_by(&public_key(old)?, root.issuer())?.into())
 }
 

@@ -31,6 +31,7 @@ use crate::context::reloader::{BundleRefusal, Held, Refused, Reloader};
 use crate::start::{self, stored};
 use crate::trust::{Trust, TrustError, check_signer, unix_now};
 
+use self::identity::put_in_force;
 pub use administration::request::answer_administrator;
 pub use awaited::{AwaitedSection, awaited, sources};
 pub use configuration::{Report, reloadable_keys};
@@ -135,7 +136,7 @@ impl Held {
         complete: bool,
     ) -> Result<bool, Refused> {
         // This comes first, because a stranger's version must not stop the re-signer.
-        let is_listed = check_signer(&signed, context.trust().roots(), unix_now());
+        let is_listed = check_signer(&signed, &context.trust().signers(), unix_now());
         is_listed.map_err(|error| Refused::new(BundleRefusal::of_file(&error), error))?;
         let standing = self.holding.standing(&signed.head, &signed.digest);
         if standing != Standing::Foreign {
@@ -329,15 +330,6 @@ fn next_trust(before: &Trust, bundle: &Arc<Bundle>, config: &Config) -> Result<T
         return Ok(trust);
     }
     renewed
-}
-
-/// Starts a trust epoch. A new certificate also requires a new incarnation.
-fn put_in_force(context: &Context, trust: Trust) {
-    let is_renewed = trust.identity().chain() != context.trust().identity().chain();
-    context.trust.replace(Arc::new(trust));
-    if is_renewed {
-        context.later_incarnation.leave(context.shared.incarnation());
-    }
 }
 
 /// Stores a bundle. A failed attempt is repeated later.

@@ -118,8 +118,10 @@ impl Prepared {
     }
 }
 
-fn roots(config: &Config, now: UnixTime) -> Result<Roots, StartError> {
-    trust::load_roots(&config.fabric_root, now).map_err(credential("fabric_root", "fabric_root"))
+/// Reads the configured roots, with those that have replaced them.
+pub(crate) fn roots(config: &Config, now: UnixTime) -> Result<Roots, StartError> {
+    let successors = trust::successors::read(&config.state_dir);
+    trust::load_roots_with(&config.fabric_root, &successors, now).map_err(credential("fabric_root", "fabric_root"))
 }
 
 fn first_trust(
@@ -130,7 +132,9 @@ fn first_trust(
     now: UnixTime,
 ) -> Result<Trust, StartError> {
     let trust = Trust::new(roots, Arc::clone(bundle), identity, options(config), now);
-    trust.map_err(|source| StartError::of_trust(config, source))
+    let trust = trust.map_err(|source| StartError::of_trust(config, source))?;
+    let successors = trust::successors::read(&config.state_dir);
+    Ok(trust.with_roots(trust.configured_roots(), successors).unwrap_or(trust))
 }
 
 /// Returns the local options that narrow the bundle.

@@ -15,6 +15,7 @@ mod refusal;
 mod signed;
 mod signers;
 mod signing;
+pub mod successors;
 mod tenant_leaf;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -32,7 +33,7 @@ use glocal_core::time::{Time, UnixTime};
 use rustls_pki_types::CertificateDer;
 
 pub(crate) use credential::Flaw;
-pub use credential::{CredentialError, NamedPem, NodeIdentity, load_roots};
+pub use credential::{CredentialError, NamedPem, NodeIdentity, load_roots, load_roots_with};
 pub use glocal_pki::{HeadError, Roots, Usage, VerifiedChain};
 pub use link::{LinkKeyError, NodeLinkCrypto, admit_by};
 pub use peer::PeerChain;
@@ -124,6 +125,8 @@ fn anonymous_obstacle(reason: Deny, is_superuser: bool) -> String {
 pub struct Trust {
     configured_roots: Roots,
     roots: Roots,
+    /// Links and roots that the controller has announced, see [`successors`].
+    successors: Arc<[CertificateDer<'static>]>,
     bundle: Arc<Bundle>,
     identity: NodeIdentity,
     /// Time at which the first certificate of this node's chain expires, including the root.
@@ -154,6 +157,7 @@ impl Trust {
         let mut trust = Self {
             configured_roots: roots,
             roots: used,
+            successors: Arc::default(),
             bundle,
             identity_ends: identity.not_after(),
             identity,
@@ -196,6 +200,16 @@ impl Trust {
         Ok(trust)
     }
 
+    /// Returns this epoch with further configured roots, and with the present [`successors`]. Returns `None` if nothing is new.
+    pub(crate) fn with_roots(&self, configured: &Roots, successors: Vec<CertificateDer<'static>>) -> Option<Self> {
+        let configured_roots = self.configured_roots.and(configured);
+        if configured_roots.keys().eq(self.configured_roots.keys()) && *successors == *self.successors {
+            return None;
+        }
+        let roots = configured_roots.listed_in(&self.bundle.head().roots)?;
+        Some(Self { configured_roots, roots, successors: successors.into(), ..self.clone() })
+    }
+
     fn check(&mut self, now: UnixTime) -> Result<(), TrustError> {
         let node = self.node().clone();
         // A broker both dials and accepts bridges, so its certificate must allow both.
@@ -223,7 +237,7 @@ impl Trust {
     }
 
     /// Returns all locally configured roots, including those that the bundle does not list. They verify signatures before a head is
-    /// decoded, but only [`Self::roots`] may sign a bundle that comes into force.
+    /// decoded, but only [`Self::signers`] may sign a bundle that comes into force.
     pub const fn configured_roots(&self) -> &Roots {
         &self.configured_roots
     }
@@ -231,6 +245,11 @@ impl Trust {
     /// Returns the configured roots that the bundle lists.
     pub const fn roots(&self) -> &Roots {
         &self.roots
+    }
+
+    /// Returns the roots that may certify the next bundle and the controller: those of [`Self::roots`], and their successors.
+    pub fn signers(&self) -> Roots {
+        self.roots.with_successors(&self.successors)
     }
 
     /// Returns the bundle.

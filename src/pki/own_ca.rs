@@ -35,15 +35,16 @@ pub fn verify_client(
     })
 }
 
-/// Returns the leaf with the CA of the region that it claims. Returns `None` if the bundle has no such CA, or if the chain has it.
-fn with_region_ca<'c>(bundle: &'c Bundle, chain: &'c [CertificateDer<'_>]) -> Option<[CertificateDer<'c>; 2]> {
+/// Returns the leaf with the CA of the region that it claims, or both CAs during a rekey. Returns `None` if the chain has them.
+fn with_region_ca<'c>(bundle: &'c Bundle, chain: &'c [CertificateDer<'_>]) -> Option<Vec<CertificateDer<'c>>> {
     let leaf = chain.first()?;
     let claimed = leaf_name(leaf).ok()?;
     let wanted = claimed.region?;
     let section = bundle.section(claimed.tenant.as_str())?;
-    let (_, ca) = section.region_cas().find(|(region, _)| *region == wanted.as_str())?;
-    let is_new = chain.iter().all(|presented| presented.as_ref() != ca);
-    is_new.then(|| [leaf.as_ref().into(), ca.into()])
+    let cas = section.region_cas().filter(|(region, _)| *region == wanted.as_str()).map(|(_, ca)| ca);
+    let new = cas.filter(|ca| chain.iter().all(|presented| presented.as_ref() != *ca));
+    let completed: Vec<_> = std::iter::once(leaf.as_ref()).chain(new).map(CertificateDer::from).collect();
+    (completed.len() > 1).then_some(completed)
 }
 
 fn verify_by_own_ca(bundle: &Bundle, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<VerifiedChain, Deny> {

@@ -97,6 +97,7 @@ verify 'earlier brokers refuse or pass on requests under a grant' env "MESH_BIN=
 verify 'an upgraded fabric gets a site' env "MESH_BIN=$TODAY" tests/upgrade/sites.sh "$CACHE/glocal-${RELEASES[2]}"
 # The fourth is 0.6.0, the first one with MQTT.
 verify 'devices work while sessions become stored' env "MESH_BIN=$TODAY" tests/upgrade/devices.sh "$CACHE/glocal-${RELEASES[3]}"
+verify 'earlier brokers and clients work throughout a rekey' env "MESH_BIN=$TODAY" tests/upgrade/rekey.sh "$CACHE/glocal-${RELEASES[3]}"
 verify 'no flag, key, field or metric is missing' python3 -u tests/upgrade/names.py check "$TODAY" --all
 
 describe_api today

@@ -44,14 +44,23 @@ impl Control {
         let signed_at = now();
         self.tell_remarks(changed);
         let version = changed.applied.bundle_version;
-        let is_running = self.site.is_running();
-        if is_running {
-            self.await_controller(version)?;
-        }
+        self.await_controller_with(changed)?;
         // From here on, the controller takes no further token of an administrator that has lost its rights.
         let ended = self.decide(|issuer| Ok(issuer.end_orphaned_tokens()?));
         let ended = ended.with_context(|| format!("bundle {version} is signed, but the tokens were not checked"))?;
 
+        let spread = self.await_brokers(changed)?;
+        // A revocation covers the whole of this second, and would also hit the token that is made next.
+        while changed.revokes && now() == signed_at {
+            std::thread::sleep(LOOK);
+        }
+        Ok(Spread { ended, ..spread })
+    }
+
+    /// Waits for the brokers to take a change that the controller has.
+    pub(crate) fn await_brokers(&self, changed: &Changed) -> anyhow::Result<Spread> {
+        let version = changed.applied.bundle_version;
+        let is_running = self.site.is_running();
         let bundle = self.directory.bundle()?;
         let deadline = Instant::now() + self.wait.wait.unwrap_or(PATIENCE);
         let mut spread = self.survey(&changed.plan, &bundle, version, is_running);
@@ -59,11 +68,7 @@ impl Control {
             std::thread::sleep(LOOK);
             spread = self.survey(&changed.plan, &bundle, version, true);
         }
-        // A revocation covers the whole of this second, and would also hit the token that is made next.
-        while changed.revokes && now() == signed_at {
-            std::thread::sleep(LOOK);
-        }
-        Ok(Spread { ended, ..spread })
+        Ok(spread)
     }
 
     fn survey(&self, plan: &Plan, bundle: &Bundle, version: u64, is_controller_running: bool) -> Spread {

@@ -410,6 +410,9 @@ pub(super) fn renew_authorities(common: &Common) -> anyhow::Result<ExitCode> {
     let control = common.change.control()?;
     control.site.as_owner(|| {
         let directory = control.directory.path("");
+        if control.directory.rekey()?.is_some_and(|last| last.is_open() && last.replaces_root) {
+            return Err(usage("the root is being replaced", "run 'glocal fabric rekey --finish' first"));
+        }
         let root = open_root(&control).hint("pass the root's key with --root-key FILE")?;
         let turn = control.turn()?;
         authorities::renew(&control.directory.applied()?, &directory, &root, now())?;
@@ -422,7 +425,10 @@ pub(super) fn renew_authorities(common: &Common) -> anyhow::Result<ExitCode> {
         if renewed.iter().any(|one| one.ends > root_ends) {
             complain(
                 "warning",
-                &format!("the root ends at {}, and cannot be renewed; make a new fabric before then", date(root_ends)),
+                &format!(
+                    "the root ends at {}, and cannot be renewed; run 'glocal fabric rekey --root' before then",
+                    date(root_ends)
+                ),
             );
         }
         let done: Vec<_> =
@@ -432,7 +438,7 @@ pub(super) fn renew_authorities(common: &Common) -> anyhow::Result<ExitCode> {
     })
 }
 
-fn open_root(control: &Control) -> anyhow::Result<Ca> {
+pub(super) fn open_root(control: &Control) -> anyhow::Result<Ca> {
     let file = |name| control.directory.path(format!("root/{name}"));
     let Some(key) = control.change().root_key else {
         return Ok(glocal_fabric::issue::open_ca(&file("root.pem"), &file("root.key"))?.0);

@@ -40,7 +40,7 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&
     let site = args.site.site()?;
     let node = NodeId::parse(&applicant.purpose().name).context("the controller names no broker")?;
     let root = applicant.root_pem();
-    check_site(&site, &node, &root)?;
+    check_site(&site, &node, applicant)?;
     site.create()?;
     let turn = site.as_owner(|| Ok(Turn::take(std::fs::File::create(site.dir.join(LOCK))?)?))?;
     // Another join may have run meanwhile.
@@ -48,7 +48,7 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&
         drop(turn);
         return start(&site, args, false, &[]);
     }
-    check_site(&site, &node, &root)?;
+    check_site(&site, &node, applicant)?;
     let is_first = !site.config().exists();
     let new_key = site.dir.join(format!("joining-{id}.key"));
     let key = site.as_owner(|| key_in(&new_key))?;
@@ -140,11 +140,12 @@ fn save_proxy(site: &Site, proxy: &Proxy) -> anyhow::Result<String> {
 }
 
 /// Refuses a directory with another broker, before the token is used.
-fn check_site(site: &Site, node: &NodeId, root: &str) -> anyhow::Result<()> {
+fn check_site(site: &Site, node: &NodeId, applicant: &Applicant) -> anyhow::Result<()> {
     let dir = site.dir.display();
     let refuse = |text: String, hint: &str| Err(usage(text, format!("{hint}; the token is not used")));
-    let known_root = std::fs::read_to_string(site.dir.join(ROOT)).ok();
-    if site.directory().exists() || known_root.as_ref().is_some_and(|known| known != root) {
+    let file = site.dir.join(ROOT);
+    let known_root = file.exists().then(|| glocal_fabric::issue::read_certificates(&file).unwrap_or_default());
+    if site.directory().exists() || known_root.as_ref().is_some_and(|known| !applicant.is_under(known)) {
         return refuse(format!("'{dir}' belongs to a controller, or to another fabric"), "pass another --dir");
     }
     match site.configured_node()? {

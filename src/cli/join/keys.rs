@@ -182,6 +182,42 @@ impl Keys {
         })
     }
 
+    /// Returns true if a join has made the certificate of a context.
+    pub(crate) fn has_files_of(&self, name: &str, certificate: &Path) -> bool {
+        certificate == self.dir.join(name).join(CERTIFICATE)
+    }
+
+    /// Gives a context a new key, certificate and root. The caller must have the [`Turn`].
+    pub(crate) fn replace(&self, name: &str, key: &str, chain: &Chain, root: &str) -> anyhow::Result<()> {
+        self.as_owner(|| {
+            let (old, new) = (self.dir.join(name), self.replacement(name));
+            for entry in std::fs::read_dir(&old)? {
+                let file = entry?.file_name();
+                write(&new.join(&file), &std::fs::read(old.join(&file))?)?;
+            }
+            write(&new.join(KEY), key.as_bytes())?;
+            write(&new.join(CERTIFICATE), chain.to_pem().as_bytes())?;
+            write(&new.join(ROOT), root.as_bytes())?;
+            let kept = self.set_aside(name).with_context(|| format!("cannot replace '{}'", old.display()))?;
+            note(&format!("the earlier key is in '{}'; delete it if no sealed message needs it", kept.display()));
+            Ok(())
+        })?;
+        self.complete_replacement(name)
+    }
+
+    /// Does the last step of [`Self::replace`], if that is missing.
+    pub(crate) fn complete_replacement(&self, name: &str) -> anyhow::Result<()> {
+        let (dir, new) = (self.dir.join(name), self.replacement(name));
+        if dir.exists() || !new.exists() {
+            return Ok(());
+        }
+        self.as_owner(|| glocal_files::rename(&new, &dir).with_context(|| format!("cannot make '{}'", dir.display())))
+    }
+
+    fn replacement(&self, name: &str) -> PathBuf {
+        self.dir.join(format!(".rekey-{name}"))
+    }
+
     /// With sudo, the contexts may be in the home directory of another user.
     fn as_owner<T: Send>(&self, work: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
         owner::as_owner(self.dir.ancestors().find(|dir| dir.exists()).unwrap_or(&self.dir), work)
@@ -241,7 +277,9 @@ impl Keys {
         if self.contexts.exists(name) && !has_these_files(name) {
             return Some(name.to_owned());
         }
-        let is_same_fabric = std::fs::read_to_string(dir.join(ROOT)).is_ok_and(|known| known == root);
+        // While the root is replaced, one of the two files may have a further one.
+        let mut known = read_certificates(&dir.join(ROOT)).unwrap_or_default().into_iter();
+        let is_same_fabric = known.any(|known| root.contains(&glocal_fabric::pki::to_pem(&known)));
         if !dir.exists() || (is_same_fabric && is_of_agent(&dir, agent)) {
             return None;
         }

@@ -98,17 +98,33 @@ impl Recipient {
     }
 }
 
+/// The way on which a message has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    Live,
+    Stored,
+}
+
 /// The senders that a recipient accepts.
 pub(super) struct Senders {
     /// CAs whose agents of the own tenant are accepted.
     authorities: Option<Roots>,
+    /// These with the roots that a rekey has retired. They count only for stored messages.
+    of_stored: Option<Roots>,
     /// Agents that are accepted by their keys, because a renewal changes the rest of a certificate.
     pinned: Vec<Agent>,
 }
 
 impl Senders {
-    pub(super) const fn under(roots: Roots) -> Self {
-        Self { authorities: Some(roots), pinned: Vec::new() }
+    pub(super) fn under(root: &PemSource) -> Result<Self, SealError> {
+        let roots = tls::roots(root)?;
+        let retired = match root {
+            PemSource::File(path) => Some(crate::retired_roots_file(path)).filter(|file| file.exists()),
+            PemSource::Text(_) => None,
+        };
+        let retired = retired.map(|file| tls::roots(&PemSource::File(file))).transpose()?;
+        let of_stored = retired.map(|retired| roots.and(&retired));
+        Ok(Self { authorities: Some(roots), of_stored, pinned: Vec::new() })
     }
 
     pub(super) fn read(files: &[PemSource]) -> Result<Self, SealError> {
@@ -126,7 +142,7 @@ impl Senders {
                 pinned.push(Agent::of(leaf).map_err(|reason| SealError::certificate(file, reason))?);
             }
         }
-        Ok(Self { authorities: Roots::new(&authorities).ok(), pinned })
+        Ok(Self { authorities: Roots::new(&authorities).ok(), of_stored: None, pinned })
     }
 
     /// Returns the agent that had this chain at `time`, if it is accepted. The caller has verified a signature of the leaf's key.
@@ -135,13 +151,15 @@ impl Senders {
         own: &TenantId,
         chain: &[CertificateDer<'_>],
         time: UnixTime,
+        origin: Origin,
     ) -> Result<Agent, OpenError> {
         let claimed = Agent::of(chain.first().ok_or(OpenError::Damaged)?).map_err(OpenError::Sender)?;
         // The names come from the file. Nobody has verified those in the envelope.
         if let Some(pinned) = self.pinned.iter().find(|pinned| pinned.key == claimed.key) {
             return Ok(pinned.clone());
         }
-        let authorities = self.authorities.as_ref().ok_or(OpenError::Sender("its key is not an accepted one"))?;
+        let authorities = self.of_stored.as_ref().filter(|_| origin == Origin::Stored).or(self.authorities.as_ref());
+        let authorities = authorities.ok_or(OpenError::Sender("its key is not an accepted one"))?;
         glocal_pki::verify(authorities, chain, Usage::Client, time).map_err(|reason| {
             OpenError::Sender(match reason {
                 Deny::CertUntrusted => "no accepted CA has issued its certificate",

@@ -94,9 +94,10 @@ pub(crate) fn note(
     let path = path(directory, tenant, agent);
     // A damaged file is replaced, so a renewal repairs it.
     let mut leaves = read(&path).unwrap_or_default();
-    // A leaf from a clock that was ahead ends later, but is not valid yet.
+    // A leaf from a clock that was ahead ends later, but is not valid yet. One of a retired CA may soon be refused.
     let is_as_good = |old: &Chain| {
-        new.name().not_after.0 - old.name().not_after.0 < GAIN_SECONDS
+        new.certificates().get(1).is_none_or(|ca| pki::is_signed_by(old.leaf(), ca))
+            && new.name().not_after.0 - old.name().not_after.0 < GAIN_SECONDS
             && old.name().not_before.0 - new.name().not_before.0 < GAIN_SECONDS
     };
     // The list of agents must show the first renewal, and one that has shortened the life.

@@ -42,6 +42,12 @@ pub fn read(directory: &Directory, node: &NodeId) -> Option<Report> {
     serde_json::from_slice(&std::fs::read(path(directory, node)).ok()?).ok()
 }
 
+/// Returns the time at which a broker's report has last changed.
+pub(crate) fn last_seen(directory: &Directory, node: &NodeId) -> Option<UnixTime> {
+    use std::os::unix::fs::MetadataExt as _;
+    Some(UnixTime(path(directory, node).metadata().ok()?.mtime()))
+}
+
 /// State of a broker other than the controller, as far as the directory knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {

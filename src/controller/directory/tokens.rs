@@ -2,11 +2,13 @@
 //!
 //! `token.json` has the terms. Each use is one file, `<key id>.use`, with its certificate. It appears atomically, so a token is
 //! used exactly if its certificate exists. `issued/<key id>.pem` then marks the key for all other tokens. If the token gives its own
-//! life, `issued/<key id>.days` keeps this for renewals, also after the record has gone.
+//! life, `issued/<key id>.days` keeps this for renewals, also after the record has gone. The empty `issued/<key id>.exposed`
+//! marks a key that has lain on the controller's machine.
 //!
 //! Two empty files mark the end of a token. `used` saves counting the uses, and may be missing. `ended` says that its administrator
 //! has lost its rights, so that the token does not come back with them.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -16,6 +18,7 @@ use glocal_core::format;
 use glocal_core::limits::PEM_BYTES_MAX;
 use glocal_core::text::hex;
 use glocal_core::time::UnixTime;
+use glocal_enroll::Chain;
 use glocal_enroll::api::{Extras, Purpose};
 use glocal_fabric::FileError;
 use glocal_fabric::files;
@@ -30,6 +33,7 @@ const TOKENS: &str = "tokens";
 const TERMS: &str = "token.json";
 const USE: &str = "use";
 const DAYS: &str = "days";
+const EXPOSED: &str = "exposed";
 const USED: &str = "used";
 const ENDED: &str = "ended";
 
@@ -174,8 +178,24 @@ pub fn issued_names(directory: &Directory) -> Result<Vec<String>, FileError> {
 }
 
 /// Returns the names and dates in the certificate that a token has given to a key.
-pub(super) fn first_leaf(directory: &Directory, key: KeyId) -> Option<LeafName> {
+pub(crate) fn first_leaf(directory: &Directory, key: KeyId) -> Option<LeafName> {
     leaf_name(read_certificates(&issued_path(directory, key)).ok()?.first()?).ok()
+}
+
+/// Returns the certificates that tokens have given, except to these keys.
+pub(crate) fn first_leaves(directory: &Directory, except: &BTreeSet<KeyId>) -> Result<Vec<Chain>, FileError> {
+    let known: BTreeSet<_> = except.iter().map(|key| issued_path(directory, *key)).collect();
+    let mut paths = entries(&directory.path("issued"))?;
+    paths.retain(|path| path.extension().is_some_and(|extension| extension == "pem") && !known.contains(path));
+    Ok(paths.iter().filter_map(|path| Chain::new(read_certificates(path).ok()?)).collect())
+}
+
+pub(crate) fn mark_exposed(directory: &Directory, key: KeyId) -> Result<(), FileError> {
+    write(&issued_path(directory, key).with_extension(EXPOSED), &[])
+}
+
+pub(crate) fn is_exposed(directory: &Directory, key: KeyId) -> bool {
+    issued_path(directory, key).with_extension(EXPOSED).exists()
 }
 
 /// Marks a key as certified, unless it is.

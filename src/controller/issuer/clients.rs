@@ -6,6 +6,7 @@ use glocal_enroll::api::ClientInfo;
 use glocal_fabric::inspect::{Certificate, inspect};
 use glocal_fabric::issue::read_certificates;
 use glocal_fabric::pki::PkiError;
+use glocal_fabric::rekey;
 use glocal_fabric::removed::Removed;
 
 use super::{Issuer, Refusal};
@@ -40,6 +41,9 @@ impl Issuer<'_> {
         let certificates = read_certificates(&self.directory.path(format!("regions/{region}/ca.pem")))?;
         let ca = inspect(certificates.first().ok_or(PkiError::NoCertificate)?)?;
         let is_trusted = self.trusts(tenant, ca.key_id);
+        let retired = rekey::retired_cas(&self.directory.path(""), region)?;
+        let mut cas = retired.iter().map(|der| inspect(der)).collect::<Result<Vec<_>, _>>()?;
+        cas.push(ca.clone());
         let mut clients = Vec::with_capacity(noted.len());
         for agent in noted {
             // One damaged file must not hide the others. The agent's next renewal replaces it.
@@ -59,7 +63,7 @@ impl Issuer<'_> {
             };
             clients.push(ClientInfo {
                 name: format!("{tenant}/{agent}"),
-                state: if is_trusted { self.state_of(&leaf, &ca) } else { "revoked" }.to_owned(),
+                state: if is_trusted { self.state_of(&leaf, &cas) } else { "revoked" }.to_owned(),
                 expires: leaf.not_after.to_string(),
                 renewed: latest.is_renewal.then(|| latest.at.to_string()),
                 unconfined: None,
@@ -76,9 +80,11 @@ impl Issuer<'_> {
             .is_some_and(|section| section.issuers.iter().any(|issuer| issuer.key == ca))
     }
 
-    fn state_of(&self, leaf: &LeafName, ca: &Certificate) -> &'static str {
-        // A renewed CA keeps its start, so an older leaf is from one that was replaced.
-        if leaf.not_before < ca.not_before || self.bundle.revokes(leaf, ca.key_id) {
+    /// `cas` are the region's CA and those that rekeys have retired. Their holders can still renew.
+    fn state_of(&self, leaf: &LeafName, cas: &[Certificate]) -> &'static str {
+        // A renewed CA keeps its start, so an older leaf is from one that was replaced by hand.
+        let is_replaced = cas.iter().all(|ca| leaf.not_before < ca.not_before);
+        if is_replaced || cas.iter().any(|ca| self.bundle.revokes(leaf, ca.key_id)) {
             "revoked"
         } else if self.now > leaf.not_after {
             "expired"

@@ -6,6 +6,7 @@ use glocal_core::limits::AGENT_KEYS_MAX;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_enroll::Chain;
 use glocal_fabric::issue::{read_certificates, read_roots};
+use glocal_fabric::rekey;
 use glocal_pki::Usage;
 
 use super::{Issuer, Refusal};
@@ -19,7 +20,8 @@ impl Issuer<'_> {
     pub fn certificates_of(&self, tenant: &TenantId, agent: &NodeId) -> Result<Vec<Chain>, Refusal> {
         self.known_region(agent.region())?;
         let roots = read_roots(&self.directory.path("root/root.pem"))?;
-        let authority = read_certificates(&self.directory.path(format!("regions/{}/ca.pem", agent.region())))?;
+        let mut authority = read_certificates(&self.directory.path(format!("regions/{}/ca.pem", agent.region())))?;
+        authority.extend(rekey::retired_cas(&self.directory.path(""), agent.region())?.into_iter().take(1));
         let mut keys = BTreeSet::new();
         let mut valid = Vec::new();
         for leaf in agents::leaves(self.directory, tenant, agent)? {

@@ -104,7 +104,10 @@ pub(super) async fn create_token(mut call: Call) -> Result<Response, Refusal> {
     let purpose = Purpose { broker: false, name: agent };
     let extras = Extras { days, chosen_names };
     let queue = Queue::Tokens(tenant);
+    let leaf = call.peer.chain.first().cloned();
     let create = call.controller.decide_in(queue, move |issuer| {
+        // The thief of a retired CA could otherwise enrol keys under the new one.
+        leaf.map_or(Ok(()), |leaf| issuer.check_provenance(&leaf))?;
         Issuer { directory: &directory, ..issuer }.create_token(purpose, uses, ttl_s, extras, Some(creator))
     });
     Ok(json(&create.await?))

@@ -105,8 +105,12 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<NodeFiles, Refusal>
 async fn note(call: &Call, node: NodeId) -> Result<(), Refusal> {
     let report = report(call);
     let leaf = call.peer.chain.first().cloned();
+    let roots = call.parameter("roots").map(str::to_owned);
     let controller = Arc::clone(&call.controller);
     let stored = call.controller.decide_in(Queue::Broker(node.clone()), move |issuer| {
+        if let Some(leaf) = &leaf {
+            issuer.note_follower(leaf, roots.as_deref());
+        }
         if let Some(leaf) = leaf
             && reports::note_certificate(issuer.directory, &node, &leaf, issuer.now)?
         {

@@ -110,13 +110,16 @@ async fn enrol(
     call.controller.require_settled()?;
     let remote = call.peer.remote;
     let from = remote.ip().to_string();
+    let roots = call.parameter("roots").map(str::to_owned);
     let screen = move |issuer: Issuer<'_>| Ok((issuer.screen(&secret, &key)?, key));
     let (owner, key) = call.controller.decide_in(Queue::Strangers, screen).await?;
     let (name, chain) = call
         .controller
         .decide_in(Queue::Enrolments(owner), move |issuer| {
             let region = region.map_or_else(|| region_of(&issuer.purpose(&secret)?), Ok)?;
-            issuer.enrol_as(&secret, &region, &key, &from, chosen.as_ref())
+            let (name, chain) = issuer.enrol_as(&secret, &region, &key, &from, chosen.as_ref())?;
+            issuer.note_follower(chain.leaf(), roots.as_deref());
+            Ok((name, chain))
         })
         .await?;
     call.controller.context.enrolment.enrolled.add(1);
@@ -138,8 +141,13 @@ async fn renew(mut call: Call, region: Option<Label>) -> Result<Vec<CertificateD
     let region = region.or_else(|| glocal_core::access::identity::leaf_name(&old).ok()?.region);
     let region = region.ok_or_else(|| Refusal::Forbidden("the certificate names no region".to_owned()))?;
     call.controller.require_settled()?;
-    let (holder, chain) =
-        call.controller.decide_in(call.queue_of_renewal(), move |issuer| issuer.renew(&old, &region, &key)).await?;
+    let roots = call.parameter("roots").map(str::to_owned);
+    let renewed = call.controller.decide_in(call.queue_of_renewal(), move |issuer| {
+        let (holder, chain) = issuer.renew(&old, &region, &key)?;
+        issuer.note_follower(chain.leaf(), roots.as_deref());
+        Ok((holder, chain))
+    });
+    let (holder, chain) = renewed.await?;
     let context = &call.controller.context;
     context.enrolment.renewed.add(1);
     if context.logs_unknown_peer() {

@@ -21,6 +21,7 @@ use crate::mesh::routes::{BrokerIndex, Brokers};
 use crate::name::Label;
 use crate::time::{Time, UnixTime};
 
+mod certify;
 pub(crate) mod digest;
 mod home;
 mod incarnation;
@@ -31,6 +32,7 @@ mod record;
 mod review;
 mod silence;
 
+pub use certify::{LinkCertifier, rank};
 pub use digest::{BUCKETS, Digest};
 pub use home::HomeRecord;
 pub use incarnation::{Incarnations, NextIncarnation};
@@ -458,19 +460,16 @@ impl Topology {
     fn on_key(&mut self, from: EdgeKey, link_key: LinkKey) -> Result<(), LinkError> {
         let broker = self.brokers.index(&link_key.node).ok_or(LinkError::Unknown)?;
         let known = self.incarnation_of(broker);
-        if link_key.incarnation <= known {
-            self.on_known_record(from, Item::Key(broker), link_key.incarnation == known);
+        if link_key.incarnation == known {
+            return self.on_known_key(from, broker, link_key);
+        }
+        if link_key.incarnation < known {
+            self.on_known_record(from, Item::Key(broker), false);
             return Ok(());
         }
 
         self.check_date(link_key.incarnation)?;
-        if !self.crypto.admits(&link_key) {
-            return Err(LinkError::NotAdmitted);
-        }
-        let bytes = LinkKey::signed_bytes(&self.fabric, &link_key.node, link_key.incarnation, &link_key.key);
-        if !self.crypto.verify_key(&link_key, &bytes) {
-            return Err(LinkError::Signature);
-        }
+        self.verify_key(&link_key)?;
         // Checked after the signature, so that a forged key cannot make this broker begin another incarnation.
         if broker == self.own {
             let incarnation = link_key.incarnation;

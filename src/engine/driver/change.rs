@@ -10,7 +10,7 @@ use glocal_core::control::{Narrowed, Refused};
 use glocal_core::deny::Access;
 use glocal_core::mesh::edge::{EdgeKey, TenantSet};
 use glocal_core::mesh::routes::Brokers;
-use glocal_core::mesh::topology::LinkCrypto;
+use glocal_core::mesh::topology::{LinkCertifier, LinkCrypto};
 use glocal_core::policy::{DenyLine, Policy};
 use glocal_core::queue::session::SessionHandle;
 use glocal_core::time::Time;
@@ -37,6 +37,8 @@ pub enum Change {
     },
     /// This node begins another incarnation, since the mesh knows a later one.
     NewIncarnation(Box<NewIncarnation>),
+    /// This node has a new certificate, and keeps its incarnation.
+    Certificate(Box<dyn LinkCertifier>),
     /// The peer of an edge now has the same bundle as this node.
     PeerHasBundle {
         /// Edge.
@@ -84,6 +86,7 @@ impl Driver {
                 self.purge(&narrowed);
             }
             Change::PeerHasBundle { edge } => self.control.peer_has_bundle(edge),
+            Change::Certificate(certifier) => self.control.certify(&*certifier),
             Change::NewIncarnation(incarnation) => self.begin_incarnation(*incarnation),
         }
     }

@@ -17,12 +17,13 @@ use rustls_pki_types::CertificateDer;
 use self::leaves::{Leaves, is_ageing};
 use self::signing::Known;
 use super::{Action, Applied, ApplyError, Item, Options, Write};
-use crate::bundle::{self, EPOCH, Issuers};
+use crate::bundle::{self, Issuers};
 use crate::files::{self, FileError};
 use crate::inspect::{date, inspect};
 use crate::own_ca::OwnCas;
 use crate::pki::{self, Ca, LeafKind, LeafRequest, PkiError};
 use crate::plan::{NodePlan, Plan};
+use crate::rekey::{History, ROOT_KEY};
 use crate::{former_defaults, issue, node_config};
 
 mod away;
@@ -50,8 +51,10 @@ pub(super) fn prepare(
     options: &Options,
     now: UnixTime,
 ) -> Result<Prepared, ApplyError> {
+    let history = out.map(|out| History::read(out, &plan.regions)).transpose()?.unwrap_or_default();
     let mut work = Work {
         plan,
+        history: &history,
         out: out.unwrap_or(Path::new("")),
         found: out.is_some(),
         options,
@@ -76,6 +79,7 @@ pub(super) fn prepare(
 
 struct Work<'a> {
     plan: &'a Plan,
+    history: &'a History,
     out: &'a Path,
     /// True if existing files in `out` are used.
     found: bool,
@@ -163,6 +167,14 @@ impl Work<'_> {
         let Some(root) = self.authority(&plan.fabric, None)? else { return Ok(None) };
         let mut regions = Vec::new();
         for region in &plan.regions {
+            let file = PathBuf::from(format!("regions/{region}/ca.pem"));
+            if self.history.next_root.is_some() && !self.out.join(&file).exists() {
+                self.conflict(
+                    &file,
+                    "cannot be made while the root is replaced; run 'glocal fabric rekey --finish' first",
+                );
+                continue;
+            }
             if let Some(authority) = self.authority(region, Some(&root))? {
                 regions.push((region.clone(), authority));
             }
@@ -197,7 +209,7 @@ impl Work<'_> {
             made: count(Action::Made),
             kept: count(Action::Kept),
             updated: count(Action::Updated),
-            bundle_epoch: EPOCH,
+            bundle_epoch: self.history.epoch(),
             bundle_version: current.bundle.head().version,
             bundle_expires: current.bundle.head().expires,
             notes: std::mem::take(&mut self.notes),
@@ -210,13 +222,18 @@ impl Work<'_> {
 
     /// Returns the keys of the region CAs, and reads the own CAs of tenants.
     fn issuers(&self, Authorities { root, regions }: &Authorities) -> Result<Issuers, ApplyError> {
-        let certificates = regions.iter().map(|(region, authority)| (region.clone(), authority.der.clone())).collect();
-        let keys = regions.iter().map(|(region, authority)| Ok((region.clone(), pki::key_id(&authority.der)?)));
-        let regions = keys.collect::<Result<BTreeMap<_, _>, PkiError>>()?;
-        let mut of_fabric = vec![pki::key_id(&root.der)?];
-        of_fabric.extend(regions.values());
+        let with_key = |der: &CertificateDer<'static>| Ok((pki::key_id(der)?, der.clone()));
+        let accepted = |(region, authority): &(Label, Authority)| {
+            let cas = self.history.overlapping_ca(region).into_iter().chain([&authority.der]);
+            Ok((region.clone(), cas.map(with_key).collect::<Result<_, PkiError>>()?))
+        };
+        let regions = regions.iter().map(accepted).collect::<Result<BTreeMap<_, Vec<_>>, PkiError>>()?;
+        let roots = self.history.roots_of_agents(&root.der);
+        let roots = roots.iter().map(|root| pki::key_id(root)).collect::<Result<Vec<_>, _>>()?;
+        let mut of_fabric = roots.clone();
+        of_fabric.extend(regions.values().flatten().map(|(key, _)| *key));
         let own = OwnCas::read(self.plan, &of_fabric).map_err(ApplyError::Conflicts)?;
-        Ok(Issuers { regions, certificates, own })
+        Ok(Issuers { epoch: self.history.epoch(), roots, regions, own })
     }
 
     /// Warns from two thirds of the lifetime of a certificate that `--renew` does not cover.
@@ -250,9 +267,15 @@ impl Work<'_> {
             |root, key| Ok(vec![pki::make_ca(label, root, key, now)?]),
         )?;
         let Some(Pair { der, key }) = pair else { return Ok(None) };
-        let remedy = if root.is_some() { RENEWAL_BY_ROOT } else { "set up a new fabric before then" };
+        let remedy = if root.is_some() {
+            RENEWAL_BY_ROOT
+        } else {
+            "give the fabric a controller, and run 'glocal fabric rekey --root' before then"
+        };
         self.warn_of_age(Path::new(&format!("{stem}.pem")), &der, remedy)?;
-        let ca = key.map(|key| Ca::new(der.clone(), key)).transpose()?;
+        let file = self.read(Path::new(&format!("{stem}.pem")), PEM_BYTES_MAX)?;
+        let in_file = file.map(|pem| pki::certificates(&pem)).transpose()?.unwrap_or_default();
+        let ca = key.map(|key| Ca::new(der.clone(), key)).transpose()?.map(|ca| ca.with_file(in_file));
         Ok(Some(Authority { der, ca, name, key_path: self.out.join(key_path), is_root: root.is_none() }))
     }
 
@@ -321,7 +344,7 @@ impl Work<'_> {
         };
         let what = format!("node {}", node.id);
         self.leaf(["node.pem", "node.key"].map(|name| directory.join(name)), &what, &request, ca, &current.bundle)?;
-        self.root_certificate(&directory, root)?;
+        self.root_certificates(&directory, &self.history.roots_of_brokers(&root.der))?;
         self.narrowed(directory.join("bundle.glocal"), &node.id, &current.envelope, root)?;
         if self.plan.resigner.as_ref() == Some(&node.id) {
             let files = [node_config::SIGNING_CERTIFICATE, node_config::SIGNING_KEY].map(|name| directory.join(name));
@@ -369,7 +392,7 @@ impl Work<'_> {
             let Some((_, ca)) = regions.iter().find(|(region, _)| *region == agent.region) else { continue };
             let directory = PathBuf::from("agents").join(agent.tenant.as_str());
             if tenants.insert(agent.tenant.clone()) {
-                self.root_certificate(&directory, root)?;
+                self.root_certificates(&directory, &self.history.roots_of_agents(&root.der))?;
             }
             let stem = format!("{}@{}", agent.name, agent.region);
             let request = LeafRequest {
@@ -391,16 +414,13 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Keeps or makes a copy of the root certificate.
-    fn root_certificate(&mut self, directory: &Path, root: &Authority) -> Result<(), ApplyError> {
+    /// Keeps or makes a file with these roots.
+    fn root_certificates(&mut self, directory: &Path, roots: &[CertificateDer<'_>]) -> Result<(), ApplyError> {
         let path = directory.join("root.pem");
-        let pem = pki::to_pem(&root.der).into_bytes();
+        let pem = pki::all_to_pem(roots).into_bytes();
         let existing = self.read(&path, PEM_BYTES_MAX.max(pem.len()))?;
         // Editors and version control change line ends and encodings, which every reader of the file accepts.
-        let is_same = |bytes: &[u8]| {
-            glocal_core::access::pem::certificates(bytes)
-                .is_ok_and(|text| text.as_bytes().trim_ascii() == pem.trim_ascii())
-        };
+        let is_same = |bytes: &[u8]| pki::certificates(bytes).is_ok_and(|found| found == roots);
         let what = "root certificate".to_owned();
         match existing {
             None => self.put(path, what, None, pem, PUBLIC),
@@ -422,11 +442,12 @@ impl Work<'_> {
     }
 
     fn key(&mut self, path: &Path) -> Option<KeyPair> {
-        if !self.found {
+        // While the root is replaced, the key is that of the next one.
+        if !self.found || (path == Path::new(ROOT_KEY) && self.history.next_root.is_some()) {
             return None;
         }
         let given = self.options.running.as_ref().and_then(|running| running.root_key.as_ref());
-        let read = match given.filter(|_| path == Path::new("root/root.key")) {
+        let read = match given.filter(|_| path == Path::new(ROOT_KEY)) {
             Some(pem) => pki::key_from_pem(pem).map(Some).map_err(FileError::at(Path::new("--root-key"))),
             None => issue::read_private_key(&self.out.join(path)),
         };

@@ -14,6 +14,8 @@ pub(crate) struct Reports {
     pub(crate) over: u64,
     /// Latest incarnation that a neighbour has refused because it lies too far in the future.
     pub(crate) refused: u64,
+    /// Number of new certificates with which the node keeps its incarnation.
+    pub(crate) certificates: u64,
 }
 
 impl LaterIncarnation {
@@ -35,6 +37,11 @@ impl LaterIncarnation {
     /// Notes that the node must leave this incarnation, because a new certificate must certify the link key.
     pub(crate) fn leave(&self, incarnation: u64) {
         self.0.send_if_modified(|reports| raise(&mut reports.over, incarnation));
+    }
+
+    /// Notes that a new certificate must certify the present link key.
+    pub(crate) fn certify(&self) {
+        self.0.send_modify(|reports| reports.certificates += 1);
     }
 
     /// Forgets reports about incarnations after `own`. The node had them while its clock was ahead, and they would hide new reports.

@@ -50,6 +50,9 @@ impl Reloader {
         let mut report = Report::default();
         let before = context.trust();
         self.reload_config(context, &mut report).await;
+        if self.reload_roots(context).await {
+            report.changed.push("further roots".to_owned());
+        }
         self.reload_signer(context, &mut report);
         let mut identity = self.reload_identity(context).await;
         self.reload_bundle(context, &mut report).await;
@@ -117,12 +120,12 @@ impl Reloader {
         }
     }
 
-    /// Takes a renewed certificate of the bundle key. The old one stays if the file cannot be used.
+    /// Takes a renewed certificate of the bundle key, or the key of a later epoch. The old one stays if the files cannot be used.
     fn reload_signer(&self, context: &Context, report: &mut Report) {
         let Some(resigner) = self.resigner() else { return };
         let trust = context.trust();
         if let Ok(Some(signer)) = start::signer(&context.config(), trust.configured_roots(), trust.bundle().head())
-            && resigner.signer.take_certificate(&signer)
+            && resigner.signer.follow(signer)
         {
             report.changed.push("bundle_signing_certificate renewed".to_owned());
         }

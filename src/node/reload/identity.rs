@@ -1,15 +1,27 @@
-//! Applies a renewed certificate of this node while it runs. New handshakes use it at once. It also certifies the link
-//! key of the node's next incarnation, for which bridges are dialled again. Sessions stay open.
+//! Applies new roots, and a renewed certificate of this node, while it runs. New handshakes use it at once. It also certifies the node's
+//! link key, for which bridges are dialled again. Sessions stay open.
 
 use std::sync::Arc;
 
-use super::put_in_force;
+use glocal_core::mesh::topology::rank;
+
 use crate::context::Context;
 use crate::context::reloader::Reloader;
 use crate::start::{self, StartError};
-use crate::trust::unix_now;
+use crate::trust::{Trust, Usage, successors, unix_now};
 
 impl Reloader {
+    /// Adds the roots that the files have gained. Returns true if there are any. No root is removed: the bundle says which ones count.
+    pub(super) async fn reload_roots(&self, context: &Context) -> bool {
+        let held = self.held.lock().await;
+        let Ok(configured) = start::roots(&held.raw, unix_now()) else { return false };
+        let Some(trust) = context.trust().with_roots(&configured, successors::read(&held.raw.state_dir)) else {
+            return false;
+        };
+        put_in_force(context, trust);
+        true
+    }
+
     /// Applies the node's certificate and key, if the file contains another certificate than the current one.
     ///
     /// # Errors
@@ -29,5 +41,26 @@ impl Reloader {
         renewed.unlock(&context.shared.tenants(), context.clock.now());
         put_in_force(context, renewed);
         Ok(())
+    }
+}
+
+/// Starts a trust epoch. A new certificate must also certify the link key: the present one, or that of a new incarnation.
+pub(super) fn put_in_force(context: &Context, trust: Trust) {
+    let before = context.trust();
+    let trust = Arc::new(trust);
+    context.trust.replace(Arc::clone(&trust));
+    let (old, new) = (before.identity().chain(), trust.identity().chain());
+    // The end of a rekey only reorders the certificates.
+    if new.len() == old.len() && new.iter().all(|certificate| old.contains(certificate)) {
+        return;
+    }
+    // Brokers of 0.6.0 ignore a second certificate of a link key, and lose their routes for some seconds when the first one ends. So
+    // only a fabric that has had a rekey relies on it.
+    let is_understood = trust.bundle().head().epoch > 1;
+    let is_still_known = trust.admit_broker(old, Usage::Server, unix_now()).is_ok();
+    if is_understood && is_still_known && rank(new) > rank(old) {
+        context.later_incarnation.certify();
+    } else {
+        context.later_incarnation.leave(context.shared.incarnation());
     }
 }

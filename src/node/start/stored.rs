@@ -11,7 +11,7 @@ use super::older_file::{is_only_old, read_superseded, refusal_of_older, unreadab
 use crate::config::Config;
 use crate::context::reloader::{BundleRefusal, Refused, Reloader};
 use crate::trust::{
-    BundleFile, BundleFileError, BundleLoadError, Roots, check_signer, first_signers, read_bundle_file,
+    BundleFile, BundleFileError, BundleLoadError, Roots, check_signer, first_signers, read_bundle_file, successors,
 };
 
 /// Name of the newest bundle in `state_dir`.
@@ -21,10 +21,11 @@ fn path(config: &Config) -> PathBuf {
     config.state_dir.join(FILE)
 }
 
-/// Returns those of the configured roots that the broker's files show to be the fabric's.
+/// Returns those of the configured roots that the broker's files show to be the fabric's, with their successors.
 #[must_use]
 pub fn signers(config: &Config, roots: &Roots, now: UnixTime) -> Roots {
-    first_signers(roots, &config.node_certificate, &path(config), &config.bundle, now)
+    let listed = first_signers(roots, &config.node_certificate, &path(config), &config.bundle, now);
+    listed.with_successors(&successors::read(&config.state_dir))
 }
 
 /// Results of the comparison of the configured file with the stored bundle, for the reloader.

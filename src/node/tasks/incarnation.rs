@@ -22,9 +22,13 @@ const LOOK_MS: u64 = 1_000;
 pub(crate) async fn watch(context: Context) {
     let mut changes = context.later_incarnation.subscribe();
     let mut incarnations = Incarnations::default();
+    let mut certificates = 0;
     loop {
         context.later_incarnation.forget_after(context.shared.incarnation());
         let reports = *changes.borrow_and_update();
+        if std::mem::replace(&mut certificates, reports.certificates) != reports.certificates {
+            certify(&context).await;
+        }
         incarnations.note_later(reports.later);
         incarnations.leave(reports.over);
         incarnations.refuse(reports.refused);
@@ -44,6 +48,16 @@ pub(crate) async fn watch(context: Context) {
             () = tokio::time::sleep_until(context.clock.instant(until)) => {}
             () = context.stop.cancelled() => return,
         }
+    }
+}
+
+/// Certifies the link key with the node's new certificate. Bridges reconnect now, and not all at once when the old one ends.
+async fn certify(context: &Context) {
+    let identity = context.trust().identity().clone();
+    context.control.apply(vec![Command::Change(Change::Certificate(Box::new(identity)))]).await;
+    tracing::info!("this broker has a new certificate: its bridges reconnect");
+    for status in &context.edges.list() {
+        status.end_bridge();
     }
 }
 

@@ -128,17 +128,33 @@ impl Flaw {
 /// # Errors
 /// The first error, with the file name.
 pub fn load_roots(file: &Path, now: UnixTime) -> Result<Roots, CredentialError> {
-    read_file(file).and_then(|pem| roots_from_pem(&pem, now)).map_err(|flaw| flaw.of(file.display()))
+    load_roots_with(file, &[], now)
+}
+
+/// Works as [`load_roots`], and adds the roots that have replaced those of the file.
+///
+/// # Errors
+/// As [`load_roots`].
+pub fn load_roots_with(
+    file: &Path,
+    successors: &[CertificateDer<'_>],
+    now: UnixTime,
+) -> Result<Roots, CredentialError> {
+    read_file(file).and_then(|pem| roots_with(&pem, successors, now)).map_err(|flaw| flaw.of(file.display()))
 }
 
 /// Reads the fabric's roots from PEM text.
-///
-/// During a change of roots, one may have expired and another may not be valid yet. At least one must be valid.
 pub(super) fn roots_from_pem(pem: &[u8], now: UnixTime) -> Result<Roots, Flaw> {
+    roots_with(pem, &[], now)
+}
+
+/// During a change of roots, one may have expired and another may not be valid yet. At least one must be valid.
+fn roots_with(pem: &[u8], successors: &[CertificateDer<'_>], now: UnixTime) -> Result<Roots, Flaw> {
     let roots = Roots::new(&certificates(pem)?).map_err(|reason| match reason {
         Deny::CertUsage => Flaw::NotAnAuthority,
         reason => Flaw::BadCertificate(reason),
     })?;
+    let roots = roots.with_successors(successors);
     roots.dates().map(|(from, until)| check_dates(from, until, now)).reduce(Result::or).transpose()?;
     Ok(roots)
 }

@@ -1,7 +1,7 @@
 //! Cryptography of link state: the link key of this node's incarnation, and verification of other brokers' records.
 
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
-use glocal_core::mesh::topology::{LinkCrypto, LinkKey, PublicKey, Signature};
+use glocal_core::mesh::topology::{LinkCertifier, LinkCrypto, LinkKey, PublicKey, Signature};
 use glocal_core::name::{Label, NodeId};
 use rustls_pki_types::CertificateDer;
 
@@ -43,15 +43,26 @@ impl NodeLinkCrypto {
         let pair = Ed25519KeyPair::generate().map_err(|_| LinkKeyError::Make)?;
         let key: PublicKey = pair.public_key().as_ref().try_into().map_err(|_| LinkKeyError::Make)?;
         let bytes = LinkKey::signed_bytes(fabric, identity.node(), incarnation, &key);
-        let certified = identity.certified_key();
-        let schemes = super::provider::signature_algorithms().supported_schemes();
-        let signer = certified.key.choose_scheme(&schemes);
-        let signer = signer.ok_or_else(|| LinkKeyError::Sign(rustls::Error::General("no scheme fits".to_owned())))?;
-        let signature = signer.sign(&bytes).map_err(LinkKeyError::Sign)?;
-        let chain = identity.chain().iter().map(|certificate| certificate.to_vec()).collect();
+        let (chain, signature) = certify(identity, &bytes).map_err(LinkKeyError::Sign)?;
         let own = LinkKey { node: identity.node().clone(), incarnation, key, chain, signature };
         Ok(Self { pair, own, admit })
     }
+}
+
+impl LinkCertifier for NodeIdentity {
+    fn certify(&self, bytes: &[u8]) -> Option<(Vec<Vec<u8>>, Vec<u8>)> {
+        certify(self, bytes)
+            .inspect_err(|error| tracing::error!("the node's key does not sign its link key: {error}"))
+            .ok()
+    }
+}
+
+/// Returns a node's chain, and its signature over `bytes`.
+fn certify(identity: &NodeIdentity, bytes: &[u8]) -> Result<(Vec<Vec<u8>>, Vec<u8>), rustls::Error> {
+    let schemes = super::provider::signature_algorithms().supported_schemes();
+    let signer = identity.certified_key().key.choose_scheme(&schemes);
+    let signature = signer.ok_or_else(|| rustls::Error::General("no scheme fits".to_owned()))?.sign(bytes)?;
+    Ok((identity.chain().iter().map(|certificate| certificate.to_vec()).collect(), signature))
 }
 
 impl LinkCrypto for NodeLinkCrypto {

@@ -1,7 +1,8 @@
 //! Roots that may certify the key of the next bundle: the configured ones that the bundle in force lists.
 //!
 //! `fabric_root` may have further roots, such as a partner's. Every bundle lists the root of its own key, so that list proves nothing.
-//! A fabric changes its root with a bundle that the old root certifies, and that lists both.
+//! A fabric changes its root with a bundle that the old root certifies, and that lists both. A broker that has missed this bundle
+//! follows the old root's link instead ([`super::successors`]).
 //!
 //! Before a start, no bundle is in force, and each file could be a stranger's. The root of the broker's own certificate then decides.
 
@@ -42,11 +43,14 @@ pub(crate) fn first_signers(
     }
     // Without a valid certificate, the start fails anyway.
     let Some(own) = own_roots(configured, certificate, now) else { return configured.clone() };
-    let listed_in = |path: &Path, roots: &Roots| {
-        let head = read_bounded(path, BUNDLE_BYTES_MAX).ok().and_then(|bytes| head_signed_under(roots, &bytes, now));
-        head.map(|head| head.roots).unwrap_or_default()
-    };
-    let listed = [listed_in(stored, &own), listed_in(file, &own)].concat();
+    let head_of =
+        |path: &Path, roots: &Roots| head_signed_under(roots, &read_bounded(path, BUNDLE_BYTES_MAX).ok()?, now);
+    let listed_in = |path: &Path, roots: &Roots| head_of(path, roots).map(|head| head.roots).unwrap_or_default();
+    let heads: Vec<_> = [stored, file].into_iter().filter_map(|path| head_of(path, &own)).collect();
+    // A file from before a rekey must not bring back a retired root.
+    let epoch = heads.iter().map(|head| head.epoch).max();
+    let listed: Vec<_> =
+        heads.into_iter().filter(|head| Some(head.epoch) == epoch).flat_map(|head| head.roots).collect();
     // While the root changes, the broker's certificate may be ahead of its bundles.
     let of_stored = || configured.listed_in(&listed_in(stored, configured));
     configured.listed_in(&listed).or_else(of_stored).unwrap_or(own)

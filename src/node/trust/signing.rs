@@ -22,15 +22,22 @@ use super::signed::Unsigned;
 
 /// Key that signs bundles, with its certificate.
 pub struct BundleSigner {
-    pair: Ed25519KeyPair,
-    certificate: Mutex<Bytes>,
+    key: Mutex<CertifiedKey>,
     fabric: Label,
+}
+
+struct CertifiedKey {
+    pair: Ed25519KeyPair,
+    certificate: Bytes,
     epoch: u64,
 }
 
 impl std::fmt::Debug for BundleSigner {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("BundleSigner").field("fabric", &self.fabric).field("epoch", &self.epoch).finish_non_exhaustive()
+        f.debug_struct("BundleSigner")
+            .field("fabric", &self.fabric)
+            .field("epoch", &self.epoch())
+            .finish_non_exhaustive()
     }
 }
 
@@ -81,21 +88,24 @@ impl BundleSigner {
         if epoch < head.epoch {
             return Err(Flaw::RetiredEpoch { found: epoch, wanted: head.epoch }.of(file));
         }
-        Ok(Self { pair, certificate: Mutex::new(Bytes::copy_from_slice(der)), fabric, epoch })
+        Ok(Self { key: Mutex::new(CertifiedKey { pair, certificate: Bytes::copy_from_slice(der), epoch }), fabric })
     }
 
     /// Returns the epoch in the key's certificate.
-    pub const fn epoch(&self) -> u64 {
-        self.epoch
+    pub fn epoch(&self) -> u64 {
+        self.key.lock().epoch
     }
 
-    /// Takes the certificate of a signer with the same key and epoch. Returns true if it is another one.
-    pub(crate) fn take_certificate(&self, other: &Self) -> bool {
-        if self.pair.public_key().as_ref() != other.pair.public_key().as_ref() || self.epoch != other.epoch {
-            return false;
+    /// Takes another certificate of the same key and epoch, or the key of a later epoch. Returns true if anything has changed.
+    pub(crate) fn follow(&self, other: Self) -> bool {
+        let new = other.key.into_inner();
+        let mut key = self.key.lock();
+        let is_same_key = key.pair.public_key().as_ref() == new.pair.public_key().as_ref() && key.epoch == new.epoch;
+        let is_news = new.epoch > key.epoch || (is_same_key && key.certificate != new.certificate);
+        if is_news {
+            *key = new;
         }
-        let renewed = other.certificate.lock().clone();
-        std::mem::replace(&mut *self.certificate.lock(), renewed.clone()) != renewed
+        is_news
     }
 
     /// Signs a head. The caller must verify the result like any other head.
@@ -104,7 +114,8 @@ impl BundleSigner {
     /// An error if the head cannot be encoded.
     pub fn sign(&self, head: &Head) -> Result<Unsigned, BundleCodecError> {
         let head = encode_head(head)?;
-        let signature = Bytes::copy_from_slice(self.pair.sign(&head).as_ref());
-        Ok(Unsigned { certificate: self.certificate.lock().clone(), head: head.into(), signature })
+        let key = self.key.lock();
+        let signature = Bytes::copy_from_slice(key.pair.sign(&head).as_ref());
+        Ok(Unsigned { certificate: key.certificate.clone(), head: head.into(), signature })
     }
 }

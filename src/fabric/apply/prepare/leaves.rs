@@ -18,13 +18,11 @@ use crate::apply::{Action, ApplyError, Item, Renew, Write};
 use crate::diff::some;
 use crate::files::FileError;
 use crate::inspect::date;
-use crate::issue::{read_certificates, start_of_validity};
+use crate::issue::{find_certificates, read_certificates, start_of_validity};
 use crate::pki::{self, DAY_SECONDS, LeafKind, LeafRequest};
 
 /// Directories that are searched for certificates which the plan does not name.
 const SEARCHED: [&str; 3] = ["agents", "nodes", "revoked"];
-/// Number of directories between a searched one and its certificates, as in `nodes/<broker>/<tenant>/`.
-const SEARCH_DEPTH: usize = 2;
 
 const AGAIN: &str = "move it away, and it will be issued again";
 
@@ -65,28 +63,29 @@ impl Work<'_> {
         let [path, key_path] = files;
         let start = start_of_validity(Some(bundle), request, now);
         let controller = self.plan.controller_address();
+        let cas = [std::slice::from_ref(&ca.der), self.history.retired_cas(&request.region)].concat();
         let pair = self.pair(
             Planned { path: path.clone(), what: format!("certificate of {what}") },
             Planned { path: key_path.clone(), what: format!("private key of {what}") },
             |der| {
-                check_leaf(der, request, &ca.der)?;
+                check_leaf(der, request, &cas)?;
                 // A controller renews a certificate whose hosts have changed.
                 if controller.is_some() { Ok(()) } else { check_hosts(der, request) }
             },
             ca.signer("issued"),
             pki::new_key,
-            |signer, key| {
-                Ok(vec![pki::issue_from(signer, request, key, start, now, controller.as_ref())?, ca.der.clone()])
-            },
+            |signer, key| Ok(signer.chain_of(pki::issue_from(signer, request, key, start, now, controller.as_ref())?)),
         )?;
-        let Some(Pair { der, .. }) = pair else { return Ok(()) };
+        let Some(Pair { der, key }) = pair else { return Ok(()) };
         let name = leaf_name(&der).map_err(|deny| FileError::at(&path)(deny.text("")))?;
 
         // The last two items are the key and the certificate.
         let is_kept = |path: &Path| {
             self.items.iter().rev().take(2).any(|item| item.path == path && item.action() == Action::Kept)
         };
-        let leaf = Leaf { is_new: !is_kept(&path), path, name, issuer: pki::key_id(&ca.der)? };
+        let retired = self.history.retired_cas(&request.region).iter().find(|ca| pki::is_signed_by(&der, ca));
+        let leaf = Leaf { is_new: !is_kept(&path), path, name, issuer: pki::key_id(retired.unwrap_or(&ca.der))? };
+        let is_retired = retired.is_some();
         let is_node = leaf.name.node.is_some();
         if bundle.revokes(&leaf.name, leaf.issuer) {
             self.leaves.revoked.push(leaf.path.clone());
@@ -106,7 +105,9 @@ impl Work<'_> {
                     leaf.path.display()
                 ));
             }
-        } else if self.needs_renewal(&leaf, &der, request, bundle)
+        } else if is_retired && key.is_some() {
+            // The next step of the rekey replaces this key, so the new CA must not certify it.
+        } else if (is_retired || self.needs_renewal(&leaf, &der, request, bundle))
             && let Some(write) = self.renewal(&leaf.name, &der, request, ca, bundle)?
             && let Some(item) = self.items.last_mut()
         {
@@ -136,10 +137,7 @@ impl Work<'_> {
         if !self.found {
             return Ok(());
         }
-        let mut paths = BTreeSet::new();
-        for directory in SEARCHED {
-            find_certificates(self.out, Path::new(directory), SEARCH_DEPTH, &mut paths);
-        }
+        let mut paths = find_certificates(self.out, &SEARCHED);
         for item in &self.items {
             paths.remove(&item.path);
         }
@@ -239,7 +237,7 @@ impl Work<'_> {
         };
         let controller = self.plan.renewed_controller_address(glocal_pki::controller::of(old).as_ref());
         let renewed = pki::issue_from(signer, request, &pki::public_key(old)?, start, self.now, controller.as_ref())?;
-        let bytes = (pki::to_pem(&renewed) + &pki::to_pem(&ca.der)).into_bytes();
+        let bytes = pki::all_to_pem(&signer.chain_of(renewed)).into_bytes();
         Ok(Some(Write { bytes, mode: PUBLIC, replace: true }))
     }
 
@@ -294,20 +292,7 @@ fn has_administrators(name: &LeafName, bundle: &Bundle) -> bool {
     bundle.section(name.tenant.as_str()).is_some_and(|section| !section.administrators.agents.is_empty())
 }
 
-/// Adds the paths of the PEM files in a directory below `out`. Directories that cannot be read have none.
-fn find_certificates(out: &Path, directory: &Path, depth: usize, paths: &mut BTreeSet<PathBuf>) {
-    let Ok(entries) = std::fs::read_dir(out.join(directory)) else { return };
-    for entry in entries.flatten() {
-        let path = directory.join(entry.file_name());
-        if path.extension().is_some_and(|extension| extension == "pem") && entry.path().is_file() {
-            paths.insert(path);
-        } else if depth > 0 && entry.path().is_dir() {
-            find_certificates(out, &path, depth - 1, paths);
-        }
-    }
-}
-
-fn check_leaf(der: &CertificateDer<'_>, request: &LeafRequest, ca: &CertificateDer<'_>) -> Result<(), String> {
+fn check_leaf(der: &CertificateDer<'_>, request: &LeafRequest, cas: &[CertificateDer<'_>]) -> Result<(), String> {
     let name = leaf_name(der).map_err(|deny| deny.text(""))?;
     let node = match &request.kind {
         LeafKind::Agent => None,
@@ -322,7 +307,7 @@ fn check_leaf(der: &CertificateDer<'_>, request: &LeafRequest, ca: &CertificateD
         let LeafRequest { tenant, region, agent, .. } = request;
         return Err(format!("is not of {kind} CN={agent}, OU={region}, O={tenant}; {AGAIN}"));
     }
-    if !pki::is_signed_by(der, ca) {
+    if !cas.iter().any(|ca| pki::is_signed_by(der, ca)) {
         return Err(format!("is not issued by the present CA of region '{}'; {AGAIN}", request.region));
     }
     Ok(())

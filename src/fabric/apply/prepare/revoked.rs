@@ -19,7 +19,7 @@ use crate::inspect::date;
 use crate::plan::{RevocationPlan, Revoked};
 
 const RESIGNER: &str = "hits the re-signer. Its key bundle-signing.key stays valid, and can sign any rule; if the thief has \
-                        it, too, set up a new fabric";
+                        it, too, replace it with 'glocal fabric rekey', which needs a controller";
 const ONE_CERTIFICATE: &str = "covers one certificate only. A renewal keeps the key, so another certificate may have it, too; \
                                for a stolen key, use agent and before instead of serial";
 

@@ -117,8 +117,9 @@ impl Work<'_> {
 
 /// Returns true if a certificate is that of `node`, and is not revoked. Its expiry does not count, because a renewal keeps the key.
 fn is_unrevoked(der: &CertificateDer<'_>, node: &NodeId, issuers: &Issuers, revocations: &[Revocation]) -> bool {
-    let (Ok(name), Some(issuer)) = (leaf_name(der), issuers.regions.get(node.region())) else { return false };
-    name.node.as_ref() == Some(node) && !revocations.iter().any(|revocation| revocation.covers(&name, *issuer))
+    let Ok(name) = leaf_name(der) else { return false };
+    let is_revoked = |issuer| revocations.iter().any(|revocation| revocation.covers(&name, issuer));
+    name.node.as_ref() == Some(node) && !issuers.keys_of(node.region()).any(is_revoked)
 }
 
 /// Returns true if a key was made for exactly these members and leaf keys.

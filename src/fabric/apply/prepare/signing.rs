@@ -12,7 +12,7 @@ use glocal_wire::bundle::{Envelope, decode_head};
 
 use super::super::{Above, ApplyError};
 use super::{Authority, Pair, Planned, RENEWAL_BY_ROOT, Work};
-use crate::bundle::{self, BundleFileError, Contents, EPOCH, Issuers, Revocations, administered, may_lack_changes};
+use crate::bundle::{self, BundleFileError, Contents, Issuers, Revocations, administered, may_lack_changes};
 use crate::files::{self, FileError};
 use crate::homes::Homes;
 use crate::inspect::date;
@@ -120,6 +120,9 @@ impl Work<'_> {
         for file in file.into_iter().chain(at_controller) {
             let bytes = files::read_existing(file, BUNDLE_BYTES_MAX).map_err(FileError::at(file))?;
             let Some((_, in_force)) = self.envelope(file, &bytes, root)? else { return Ok(None) };
+            if held.as_ref().is_some_and(|held| in_force.head().epoch < held.bundle.head().epoch) {
+                return self.refuse(file, "is signed with a key that a rekey has retired");
+            }
             homes.add(&in_force);
             given.push(in_force);
         }
@@ -174,7 +177,7 @@ impl Work<'_> {
         };
         let Some(salt) = self.salt()? else { return Ok(None) };
         let Some(removed) = self.removed(known)? else { return Ok(None) };
-        let mut contents = Contents::of(self.plan, pki::key_id(&root.der)?, keys, &salt, generations)?;
+        let mut contents = Contents::of(self.plan, keys, &salt, generations)?;
         self.inherit(&mut contents, known, &removed)?;
 
         let path = PathBuf::from(BUNDLE);
@@ -289,9 +292,10 @@ impl Work<'_> {
         let fabric = &self.plan.fabric;
         let now = self.now;
         let roots = root.roots()?;
+        let epoch = self.history.epoch();
         let [path, key_path] = files;
         let pair = self.pair(
-            Planned { path: path.clone(), what: format!("certificate of the bundle key, epoch {EPOCH}") },
+            Planned { path: path.clone(), what: format!("certificate of the bundle key, epoch {epoch}") },
             Planned { path: key_path, what: what.to_owned() },
             |der| match BundleKey::verify(der, &roots, now) {
                 Ok(_) => Ok(()),
@@ -299,7 +303,7 @@ impl Work<'_> {
             },
             root.signer("made"),
             pki::new_bundle_key,
-            |ca, key| Ok(vec![pki::make_bundle_certificate(ca, fabric, EPOCH, key, now)?]),
+            |ca, key| Ok(vec![pki::make_bundle_certificate(ca, fabric, epoch, key, now)?]),
         )?;
         if let Some(Pair { der, .. }) = &pair {
             self.warn_of_age(&path, der, RENEWAL_BY_ROOT)?;
@@ -336,7 +340,7 @@ impl Work<'_> {
             Err(error) => return self.refuse(path, error),
         };
         let fabric = &self.plan.fabric;
-        let roots = root.roots()?;
+        let roots = self.history.all_roots(&root.der)?;
         let mut verified = bundle::verify(&envelope, &roots, self.now);
         // A controller continues its fabric even if the certificate of the bundle key was renewed only after its end.
         if verified.is_err()
@@ -348,6 +352,9 @@ impl Work<'_> {
         match verified {
             Ok(bundle) if bundle.head().fabric != *fabric => {
                 self.refuse(path, format!("is of fabric '{}', not '{fabric}'", bundle.head().fabric))
+            }
+            Ok(bundle) if bundle.head().epoch > self.history.epoch() => {
+                self.refuse(path, "is from after a rekey that this directory lacks; restore a later backup")
             }
             Ok(bundle) => Ok(Some((envelope, bundle))),
             Err(error) => self.refuse(path, error),

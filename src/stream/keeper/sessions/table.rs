@@ -349,7 +349,9 @@ fn stored_form(keeper: &Keeper, Write { message, ns, agent }: Write<'_>) -> Resu
     if let Some(agent) = agent {
         let Writer { client, connection, age_ms } = message.writer.unwrap_or_default();
         let began_ms = (ns / 1_000_000).saturating_sub(age_ms);
-        facts.push((WRITER_HEADER, format!("{:x} {client:x} {connection:x} {began_ms:x}", fnv1a(agent.bytes()))));
+        // With a fixed width, the size of a value does not depend on its connection.
+        let agent = fnv1a(agent.bytes());
+        facts.push((WRITER_HEADER, format!("{agent:016x} {client:016x} {connection:016x} {began_ms:x}")));
     }
     let facts: Vec<_> = facts.iter().map(|(name, value)| (*name, value.as_str())).collect();
     let headers = rewrite(message.headers, &facts, &[]);

@@ -1,0 +1,90 @@
+#!/usr/bin/env bash
+# nats-py, nats.go, curl and mosquitto_pub work in each phase of 'rekey --root', and so does a fabric whose root has expired.
+# shellcheck source=run/rekey-lib.sh
+source "$REPO/run/rekey-lib.sh"
+
+need_tool mosquitto_pub
+need_tool faketime
+CLIENTS=$REPO/tests/clients
+must 'the libraries are installed' "$CLIENTS/install.sh" python go
+PORT=$(free_broker_port)
+must 'hq starts' start_broker hq init --host 127.0.0.1 --tenant acme --port "$PORT" --nats-port $((PORT + 2)) --enroll-port $((PORT + 3)) \
+    --http-port $((PORT + 4)) --mqtt-port $((PORT + 5))
+must 'a client joins' join_agent acme/hq/press press
+must 'a broker joins' join_broker plant/b1 acme
+take_root_key_away
+KEYS=$(keys_of press)
+cp -a "$KEYS" "$MESH_DIR/first"
+
+# Each takes a folder with root.pem, agent.pem and agent.key.
+with_python() {
+    "$CLIENTS/python/.venv/bin/python" - "$1" $((PORT + 2)) <<'END'
+import asyncio, ssl, sys, nats
+tls = ssl.create_default_context(cafile=f"{sys.argv[1]}/root.pem")
+tls.load_cert_chain(f"{sys.argv[1]}/agent.pem", f"{sys.argv[1]}/agent.key")
+async def main():
+    client = await nats.connect(f"tls://127.0.0.1:{sys.argv[2]}", tls=tls, max_reconnect_attempts=1)
+    await client.flush()
+asyncio.run(main())
+END
+}
+with_go() { "$CLIENTS/go/.build/streams" --url "tls://127.0.0.1:$((PORT + 2))" --ca "$1/root.pem" --cert "$1/agent.pem" --key "$1/agent.key"; }
+with_curl() { curl -fsS --noproxy '*' --cacert "$1/root.pem" --cert "$1/agent.pem" --key "$1/agent.key" "https://127.0.0.1:$((PORT + 4))/v1/streams"; }
+with_mosquitto() { mosquitto_pub -h 127.0.0.1 -p $((PORT + 5)) --cafile "$1/root.pem" --cert "$1/agent.pem" --key "$1/agent.key" -t a -m b -q 1; }
+
+# all_work PHASE FOLDER
+all_work() {
+    local client
+    for client in python go curl mosquitto; do check "$1: $client" "with_$client" "$2"; done
+}
+
+# leaf_works FOLDER: a small device sends its certificate without the CA.
+leaf_works() {
+    rm -rf "$MESH_DIR/leaf" && cp -a "$1" "$MESH_DIR/leaf"
+    openssl x509 -in "$1/agent.pem" -out "$MESH_DIR/leaf/agent.pem" && with_mosquitto "$MESH_DIR/leaf"
+}
+
+seal_note() { on press seal notes.own --to hq/press <<<hello >"$MESH_DIR/note.sealed"; }
+must 'the client seals a file for itself' seal_note
+must 'the rekey begins' on hq "${REKEY_ROOT[@]}"
+all_work 'overlap, first files' "$KEYS"
+check 'overlap: a first leaf without its CA' leaf_works "$KEYS"
+check 'renew follows the rekey' renewal_is press renewed
+check 'once' renewal_is press 'not due'
+all_work 'overlap, renewed files' "$KEYS"
+check 'overlap: a renewed leaf without its CA' leaf_works "$KEYS"
+check 'nobody is behind' eventually 30 behind_are
+must 'the overlap ends without force' on hq fabric rekey --finish
+all_work 'finished, files of the overlap' "$KEYS"
+check 'renew drops the old root' on press renew
+check 'it has one' has_roots press 1
+all_work 'finished, only the new root' "$KEYS"
+check 'finished: a leaf without its CA' leaf_works "$KEYS"
+is_refused() { ! "$@"; }
+cp "$KEYS/root.pem" "$MESH_DIR/first"
+check 'the first certificate is refused' is_refused with_curl "$MESH_DIR/first"
+check 'the sealed file still opens' same "$(on press open <"$MESH_DIR/note.sealed")" hello
+
+stop_broker b1
+must 'the hub is alone' on hq fabric remove broker plant/b1 --yes
+stop_broker hq
+# The root ends after ten years.
+at_day() {
+    HOST_VARIABLES=("LD_PRELOAD=$(faketime now printenv LD_PRELOAD)" "FAKETIME=+$1d" FAKETIME_DONT_FAKE_MONOTONIC=1)
+}
+sed -i '1i leaf_days = 825' "$(state_of hq)/fabric/plan.toml"
+must 'certificates get a long life' on hq fabric apply
+for day in 0 800 1600 2400 3200 3400; do
+    at_day "$day"
+    must "the CAs are renewed on day $day" on hq fabric renew-ca --root-key "$NEW_ROOT_KEY"
+    must 'hq starts' start_broker hq
+    must 'the client renews' eventually 90 renewal_is press renewed --force
+    [ "$day" -eq 3400 ] || stop_broker hq
+done
+check "status warns of the root's end" eventually 20 warns hq "the root expires .* 'glocal fabric rekey --root'"
+stop_broker hq
+at_day 3660
+check 'a rekey after the end needs --root' same "$(on hq fabric rekey --root-key "$NEW_ROOT_KEY" 2>&1 | grep -c 'root has expired')" 1
+must 'it works after the end' on hq fabric rekey --root --root-key "$NEW_ROOT_KEY"
+must 'hq starts' start_broker hq
+check 'the client follows from its expired root' eventually 90 connects_as acme/hq/press press

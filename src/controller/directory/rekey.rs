@@ -1,0 +1,131 @@
+//! The steps of a rekey in the controller's directory, and the record of the holders that have followed it.
+//!
+//! `rekeyed/<epoch>/<key id>` exists once a holder has a certificate of the new CA. It says `root` if the holder also has the newest root.
+
+use std::path::PathBuf;
+
+use glocal_core::access::identity::KeyId;
+use glocal_core::text::hex;
+use glocal_fabric::apply::{now, shown_certificate};
+use glocal_fabric::issue::read_certificates;
+use glocal_fabric::pki::Ca;
+use glocal_fabric::rekey::{self, NewRoot, Phase, Rekey};
+use glocal_fabric::{FileError, Plan};
+
+use super::{Change, ChangeError, Changed, Directory, Turn, UNFINISHED, tokens, write};
+
+const REKEYED: &str = "rekeyed";
+const WITH_ROOT: &[u8] = b"root\n";
+
+/// The part of a rekey that a holder has followed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Followed {
+    Nothing,
+    Certificate,
+    CertificateAndRoot,
+}
+
+impl Directory {
+    /// Returns the last rekey, or `None` if there was none.
+    ///
+    /// # Errors
+    /// [`FileError`].
+    pub fn rekey(&self) -> Result<Option<Rekey>, FileError> {
+        Rekey::read(&self.fabric)
+    }
+
+    /// Returns true if the directory was restored, and has not been compared with the bundles of other brokers.
+    pub fn is_unchecked_copy(&self) -> bool {
+        self.applied().is_ok_and(|plan| self.is_copy(&plan))
+    }
+
+    pub(crate) fn followed(&self, rekey: &Rekey, key: KeyId) -> Followed {
+        match std::fs::read(self.follower_path(rekey, key)) {
+            Ok(text) if text == WITH_ROOT => Followed::CertificateAndRoot,
+            Ok(_) => Followed::Certificate,
+            Err(_) => Followed::Nothing,
+        }
+    }
+
+    pub(crate) fn note_followed(&self, rekey: &Rekey, key: KeyId, followed: Followed) -> Result<(), FileError> {
+        if self.followed(rekey, key) >= followed {
+            return Ok(());
+        }
+        write(&self.follower_path(rekey, key), if followed == Followed::CertificateAndRoot { WITH_ROOT } else { &[] })
+    }
+
+    fn follower_path(&self, rekey: &Rekey, key: KeyId) -> PathBuf {
+        self.path(format!("{REKEYED}/{}/{}", rekey.epoch, hex(&key.0)))
+    }
+}
+
+impl Turn<'_> {
+    /// Makes new CAs and bundle keys. [`Self::sign_rekey`] must follow this step, and each of the others.
+    ///
+    /// # Errors
+    /// [`ChangeError`].
+    pub fn begin_rekey(&self, root: &Ca, new_root: Option<NewRoot>) -> Result<(), ChangeError> {
+        let directory = self.directory;
+        if let Some(missed) = directory.missed(None)? {
+            return Err(missed.into());
+        }
+        let plan = directory.applied()?;
+        let epoch = directory.bundle()?.head().epoch.max(directory.rekey()?.map_or(0, |last| last.epoch)) + 1;
+        directory.write(UNFINISHED, "")?;
+        // Records of an earlier epoch only take room.
+        let _ = std::fs::remove_dir_all(directory.path(REKEYED));
+        Ok(rekey::begin(&plan, &directory.fabric, root, new_root, epoch, now())?)
+    }
+
+    /// Replaces the keys that lie in the directory, unless that is done. Tokens name the controller's key, so all of them end.
+    ///
+    /// # Errors
+    /// [`ChangeError`].
+    pub fn replace_keys(&self) -> Result<(), ChangeError> {
+        let directory = self.directory;
+        let Some(begun) = directory.rekey()?.filter(|last| last.phase == Phase::Begun) else { return Ok(()) };
+        let _tokens = tokens::turn(directory)?;
+        tokens::list(directory)?.iter().try_for_each(tokens::Record::mark_ended)?;
+        directory.write(UNFINISHED, "")?;
+        Ok(rekey::replace_keys(&directory.fabric, &begun, &directory.bundle()?, now())?)
+    }
+
+    /// Ends the overlap, unless that is done.
+    ///
+    /// # Errors
+    /// [`ChangeError`].
+    pub fn finish_rekey(&self) -> Result<(), ChangeError> {
+        let directory = self.directory;
+        let Some(open) = directory.rekey()?.filter(|last| last.phase == Phase::Overlap) else { return Ok(()) };
+        let plan = directory.applied()?;
+        directory.write(UNFINISHED, "")?;
+        self.forget_doubtful_brokers(&plan, &open)?;
+        Ok(rekey::finish(&plan, &directory.fabric, &open)?)
+    }
+
+    /// Signs the bundle for the present step of a rekey.
+    ///
+    /// # Errors
+    /// [`ChangeError`].
+    pub fn sign_rekey(&self) -> Result<Changed, ChangeError> {
+        self.apply(Change { is_rekey: true, ..Change::default() })
+    }
+
+    /// Deletes the certificates that brokers have shown without a record of their keys. The thief of an old CA may have made them, and
+    /// would get the keys of sealed tenants.
+    fn forget_doubtful_brokers(&self, plan: &Plan, rekey: &Rekey) -> Result<(), FileError> {
+        let directory = self.directory;
+        for node in &plan.nodes {
+            let file = directory.path(shown_certificate(&node.id));
+            let Some(key) = read_certificates(&file).ok().and_then(|chain| glocal_pki::key_of(chain.first()?)) else {
+                continue;
+            };
+            let first = tokens::first_leaf(directory, key);
+            let is_recorded = first.is_some_and(|first| first.node.as_ref() == Some(&node.id));
+            if !is_recorded && directory.followed(rekey, key) == Followed::Nothing {
+                glocal_files::remove(&file).map_err(FileError::at(&file))?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,97 @@
+//! A broker's roots and certificate: their use in calls to the controller, and their replacement after a rekey.
+
+use glocal_client::{ConnectOptions, PemSource};
+use glocal_enroll::{Authorities, Chain, EnrollError, replace_file, request_renewal, with_proxy};
+use glocal_fabric::issue::{read_certificates, read_roots};
+use glocal_fabric::{FileError, pki};
+use glocal_node::config::{Config, RENEWED_CERTIFICATE};
+use glocal_node::context::Context;
+use glocal_node::os::state::with_reserve;
+use glocal_node::start::signers;
+use glocal_node::trust::{Roots, successors, unix_now};
+use glocal_pki::succession::is_self_signed;
+
+use crate::directory::write;
+
+/// Returns the options for calls that trust only `roots`. A further root in `fabric_root` could otherwise play the controller.
+pub(super) fn credentials(config: &Config, roots: &Roots) -> Result<ConnectOptions, EnrollError> {
+    let key = config.node_key.read().map_err(|error| EnrollError::Key(error.to_string()))?;
+    let mut trusted = read_certificates(&config.fabric_root).map_err(of_file)?;
+    trusted.extend(successors::read(&config.state_dir).into_iter().filter(is_self_signed));
+    trusted.retain(|root| roots.keys().any(|key| glocal_pki::key_of(root) == Some(key)));
+    let options = ConnectOptions::new(Vec::new(), PemSource::Text(pki::all_to_pem(&trusted)));
+    let options =
+        options.identity(PemSource::File(config.node_certificate.clone()), PemSource::Text(key.reveal().to_owned()));
+    Ok(with_proxy(options, config.proxy.as_ref()))
+}
+
+/// Returns the options for the calls of a running broker.
+pub(super) fn running(context: &Context) -> Result<ConnectOptions, EnrollError> {
+    credentials(&context.config(), &context.trust().signers())
+}
+
+/// Returns the roots of a broker that does not run yet, or `None` if their file cannot be read.
+pub(super) fn first_roots(config: &Config) -> Option<Roots> {
+    let configured = read_roots(&config.fabric_root).ok()?.with_successors(&successors::read(&config.state_dir));
+    Some(signers(config, &configured, unix_now()))
+}
+
+/// Takes the controller's new roots, and renews a certificate whose CA has changed.
+pub(super) async fn follow_rekey(context: &Context) -> Result<(), EnrollError> {
+    let options = running(context)?;
+    let authorities = Authorities::fetch(&options).await?;
+    if store_successors(&context.config(), &options, &authorities)? {
+        context.reloader.reload(context).await;
+    }
+    if authorities.are_those_of(&Chain::of(&options)?) { Ok(()) } else { renew(context).await }
+}
+
+/// Stores the links and roots that continue those of `options`. Returns true if there are new ones.
+pub(super) fn store_successors(
+    config: &Config,
+    options: &ConnectOptions,
+    authorities: &Authorities,
+) -> Result<bool, EnrollError> {
+    let known = successors::read(&config.state_dir);
+    let mut new = authorities.succession(&options.root_certificates()?);
+    new.retain(|certificate| !known.contains(certificate));
+    if new.is_empty() {
+        return Ok(false);
+    }
+    let pem = pki::all_to_pem(&[known, new].concat());
+    let file = config.state_dir.join(successors::FILE);
+    with_reserve(&config.state_dir, || write(&file, pem.as_bytes()).map_err(of_file))?;
+    tracing::info!("the fabric has a new root, which its predecessor has signed");
+    Ok(true)
+}
+
+pub(super) async fn renew(context: &Context) -> Result<(), EnrollError> {
+    let chain = new_certificate(&context.config(), &running(context)?).await?;
+    context.reloader.reload(context).await;
+    tracing::info!("the certificate was renewed until {}", chain.ends());
+    Ok(())
+}
+
+/// Fetches and stores a certificate, unless the broker could not start with it.
+pub(super) async fn new_certificate(config: &Config, options: &ConnectOptions) -> Result<Chain, EnrollError> {
+    let chain = request_renewal(options).await?;
+    let (here, begins) = (unix_now(), chain.name().not_before);
+    if here < begins {
+        return Err(EnrollError::NotValidYet { here, begins });
+    }
+    with_reserve(&config.state_dir, || store_certificate(config, &chain))?;
+    Ok(chain)
+}
+
+/// Replaces the configured certificate. A service cannot write to its configuration, so it uses `state_dir` instead.
+fn store_certificate(config: &Config, chain: &Chain) -> Result<(), EnrollError> {
+    let pem = chain.to_pem();
+    if replace_file(&config.node_certificate, pem.as_bytes()).is_ok() {
+        return Ok(());
+    }
+    write(&config.state_dir.join(RENEWED_CERTIFICATE), pem.as_bytes()).map_err(of_file)
+}
+
+pub(super) fn of_file(error: FileError) -> EnrollError {
+    EnrollError::File { path: error.path, cause: std::io::Error::other(error.text) }
+}

@@ -1,0 +1,162 @@
+//! Certificates of a CA that a rekey has retired.
+//!
+//! The thief of that CA can make any certificate, so its signature proves nothing. A holder crosses over to the new CA only if the
+//! controller has recorded its key with its name, when a token was used or in a file of the plan. The record decides about revocations,
+//! too, because a thief can give a stolen key new dates. No key that has lain on the controller's machine crosses over.
+
+use std::path::PathBuf;
+
+use glocal_core::access::identity::{KeyId, LeafName, leaf_name};
+use glocal_core::deny::Deny;
+use glocal_core::name::NodeId;
+use glocal_enroll::Chain;
+use glocal_fabric::issue::read_certificates;
+use glocal_fabric::pki::{self, PublicKey};
+use glocal_fabric::rekey;
+use rustls_pki_types::CertificateDer;
+
+use super::{Issuer, Refusal};
+use crate::directory::{agents, tokens};
+use crate::names::Holder;
+
+/// Time after the root's making within which `glocal init` has enrolled its administrator, in seconds.
+const FIRST_CONTEXT_SECONDS: i64 = 10;
+
+/// The controller's knowledge about the key in a certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Provenance {
+    /// It belongs to this name, and was made elsewhere.
+    Recorded,
+    Revoked,
+    /// It has lain on the controller's machine.
+    Exposed,
+    /// The plan has a file for this name, and the controller has made its key.
+    Copied,
+    Unknown,
+}
+
+impl Issuer<'_> {
+    /// Returns true if a retired CA has issued a leaf.
+    ///
+    /// # Errors
+    /// [`Refusal::File`].
+    pub fn is_by_retired_ca(&self, leaf: &CertificateDer<'_>) -> Result<bool, Refusal> {
+        let Some(region) = leaf_name(leaf).ok().and_then(|name| name.region) else { return Ok(false) };
+        Ok(rekey::retired_cas(&self.directory.path(""), &region)?.iter().any(|ca| pki::is_signed_by(leaf, ca)))
+    }
+
+    /// Refuses a leaf of a retired CA that may not cross over. Passes all other leaves.
+    pub(crate) fn check_provenance(&self, leaf: &CertificateDer<'_>) -> Result<(), Refusal> {
+        if !self.is_by_retired_ca(leaf)? {
+            return Ok(());
+        }
+        let cause = match self.provenance(leaf)? {
+            Provenance::Recorded => return Ok(()),
+            Provenance::Revoked => return Err(Refusal::of_certificate(Deny::CertRevoked)),
+            Provenance::Exposed => "its key has lain on the controller's machine; join with a new token",
+            Provenance::Copied => "its key has lain on the controller's machine; copy the new files from there",
+            Provenance::Unknown => "the controller has no record of its key; join with a new token",
+        };
+        Err(Refusal::Forbidden(format!("a rekey has retired the CA of this certificate, and {cause}")))
+    }
+
+    /// Notes that a key lies on the controller's machine. It is not renewed after a rekey.
+    ///
+    /// # Errors
+    /// [`Refusal::File`].
+    pub fn mark_exposed(&self, key: KeyId) -> Result<(), Refusal> {
+        Ok(tokens::mark_exposed(self.directory, key)?)
+    }
+
+    /// Certifies a new key on the controller's machine for the agent of a retired CA's leaf. Returns `None` if that leaf is revoked.
+    ///
+    /// # Errors
+    /// [`Refusal`].
+    pub fn replace_key(&self, old: &CertificateDer<'_>, key: &PublicKey) -> Result<Option<Chain>, Refusal> {
+        let name = leaf_name(old).map_err(Refusal::of_certificate)?;
+        let Some(place) = place_of(&name).filter(|_| name.node.is_none()) else { return Ok(None) };
+        let Some(old_key) = glocal_pki::key_of(old) else { return Ok(None) };
+        self.mark_exposed(old_key)?;
+        if self.provenance(old)? == Provenance::Revoked {
+            return Ok(None);
+        }
+        let days = tokens::days(self.directory, old_key)?;
+        let chain = self.issue(&Holder::Agent(name.tenant, place), key, days)?;
+        self.mark_exposed(key.id())?;
+        tokens::mark_issued(self.directory, key.id(), &chain.to_pem())?;
+        if let Some(days) = days {
+            tokens::set_days(self.directory, key.id(), days)?;
+        }
+        self.note(&chain, false);
+        Ok(Some(chain))
+    }
+
+    pub(super) fn provenance(&self, leaf: &CertificateDer<'_>) -> Result<Provenance, Refusal> {
+        let name = leaf_name(leaf).map_err(Refusal::of_certificate)?;
+        let (Some(key), Some(place)) = (glocal_pki::key_of(leaf), place_of(&name)) else {
+            return Ok(Provenance::Unknown);
+        };
+        let planned_file = self.planned_file(&name, &place).map(|file| self.directory.path(file));
+        let planned = planned_file.as_ref().and_then(|file| Chain::new(read_certificates(file).ok()?));
+        let of_plan = planned.filter(|planned| planned.key() == Some(key)).map(|planned| planned.name().clone());
+        let of_token = tokens::first_leaf(self.directory, key).filter(|first| has_same_names(first, &name));
+
+        let mut known = vec![name.clone()];
+        known.extend(of_plan.iter().chain(&of_token).cloned());
+        // A damaged list is no reason to refuse: the record has the dates that count.
+        let renewed = agents::leaves(self.directory, &name.tenant, &place).unwrap_or_default();
+        known.extend(renewed.iter().filter(|leaf| leaf.key() == Some(key)).map(|leaf| leaf.name().clone()));
+        let cas = self.all_cas(&place)?;
+        if known.iter().any(|leaf| cas.iter().any(|ca| self.bundle.revokes(leaf, *ca))) {
+            return Ok(Provenance::Revoked);
+        }
+
+        let has_key_here = planned_file.is_some_and(|file| file.with_extension("key").exists());
+        Ok(match (of_token, of_plan) {
+            (Some(first), _) if tokens::is_exposed(self.directory, key) || self.is_of_init(&first) => {
+                Provenance::Exposed
+            }
+            (Some(_), _) => Provenance::Recorded,
+            (None, _) if has_key_here => Provenance::Copied,
+            (None, Some(_)) => Provenance::Recorded,
+            (None, None) => Provenance::Unknown,
+        })
+    }
+
+    /// Returns the file that an apply writes for this name, if the plan has it.
+    pub(super) fn planned_file(&self, name: &LeafName, place: &NodeId) -> Option<PathBuf> {
+        if name.node.is_some() {
+            let node = self.plan.node(place)?;
+            return Some(PathBuf::from("nodes").join(node.directory()).join("node.pem"));
+        }
+        Some(format!("agents/{}/{}@{}.pem", name.tenant, place.agent(), place.region()).into())
+    }
+
+    /// Returns the keys of all CAs that a holder's region has had.
+    fn all_cas(&self, place: &NodeId) -> Result<Vec<KeyId>, Refusal> {
+        let region = place.region();
+        let mut cas = rekey::retired_cas(&self.directory.path(""), region)?;
+        cas.extend(read_certificates(&self.directory.path(format!("regions/{region}/ca.pem")))?);
+        Ok(cas.iter().filter_map(glocal_pki::key_of).collect())
+    }
+
+    /// Returns true for the administrator that `glocal init` has enrolled. Release 0.6.0 has not marked its key.
+    fn is_of_init(&self, first: &LeafName) -> bool {
+        let is_first_tenant = self.plan.tenants.first().is_some_and(|tenant| tenant.id == first.tenant);
+        if !is_first_tenant || first.agent.as_ref().is_none_or(|agent| agent.as_str() != "admin") {
+            return false;
+        }
+        let Ok(roots) = self.directory.all_roots() else { return true };
+        let made = roots.first().and_then(|root| glocal_core::access::identity::certificate_facts(root).ok());
+        let is_early = made.is_some_and(|root| first.not_before.0 - root.not_before.0 < FIRST_CONTEXT_SECONDS);
+        is_early && self.plan.controller().is_some_and(|node| first.region.as_ref() == Some(node.id.region()))
+    }
+}
+
+pub(super) fn place_of(name: &LeafName) -> Option<NodeId> {
+    Some(NodeId::new(name.region.clone()?, name.agent.clone()?))
+}
+
+fn has_same_names(one: &LeafName, other: &LeafName) -> bool {
+    (&one.tenant, &one.region, &one.agent, &one.node) == (&other.tenant, &other.region, &other.agent, &other.node)
+}

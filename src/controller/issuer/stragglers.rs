@@ -1,0 +1,145 @@
+//! The brokers and agents that have not followed the last rekey.
+
+use std::collections::BTreeSet;
+
+use glocal_core::access::identity::KeyId;
+use glocal_core::name::{NodeId, TenantId};
+use glocal_core::time::UnixTime;
+use glocal_enroll::{Chain, root_name};
+use glocal_fabric::apply::shown_certificate;
+use glocal_fabric::issue::read_certificates;
+use glocal_fabric::plan::NodePlan;
+use glocal_fabric::rekey::Rekey;
+use rustls_pki_types::CertificateDer;
+
+use super::retired::{Provenance, place_of};
+use super::{Issuer, Refusal};
+use crate::directory::rekey::Followed;
+use crate::directory::{agents, reports, tokens};
+
+/// The step that a holder lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lack {
+    /// It has not renewed its certificate.
+    Renewal,
+    /// It has renewed, but has not said that it has the new root.
+    Root,
+    /// The controller has made its key, and it has not called with the new files.
+    Files,
+    /// Its key cannot cross over to the new CA.
+    Token,
+}
+
+/// A broker or agent that the end of the overlap locks out, at least until it has caught up.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Straggler {
+    /// False for a broker.
+    pub is_agent: bool,
+    /// `<region>/<name>` of a broker, or `<tenant>/<region>/<name>` of an agent.
+    pub name: String,
+    /// Its next step.
+    pub lack: Lack,
+    /// Time of the last call that the controller has noted.
+    pub last_seen: Option<UnixTime>,
+}
+
+impl Issuer<'_> {
+    /// Returns the holders that have not followed a rekey, brokers first.
+    ///
+    /// # Errors
+    /// [`Refusal::File`].
+    pub fn stragglers(&self, rekey: &Rekey) -> Result<Vec<Straggler>, Refusal> {
+        let mut found = BTreeSet::new();
+        for node in self.plan.nodes.iter().filter(|node| !node.is_controller()) {
+            found.extend(self.straggling_broker(rekey, node)?);
+        }
+        let mut keys = BTreeSet::new();
+        for leaf in self.leaves_of_agents()? {
+            let name = leaf.name();
+            let is_in_use = name.node.is_none() && name.not_after >= self.now;
+            let Some(place) = place_of(name).filter(|place| is_in_use && self.is_served(&name.tenant, place)) else {
+                continue;
+            };
+            let lack = if keys.insert(leaf.key()) { self.lack(rekey, &leaf)? } else { None };
+            let Some(lack) = lack else { continue };
+            let latest = agents::latest(self.directory, &name.tenant, &place).ok().flatten();
+            let name = format!("{}/{place}", name.tenant);
+            found.insert(Straggler { is_agent: true, name, lack, last_seen: latest.map(|latest| latest.at) });
+        }
+        Ok(found.into_iter().collect())
+    }
+
+    /// Notes that a holder has a leaf of the present CA. `roots` is its list of the roots that it trusts. A failure only keeps it
+    /// among the stragglers.
+    pub(crate) fn note_follower(&self, leaf: &CertificateDer<'_>, roots: Option<&str>) {
+        let note = || {
+            let (Some(rekey), Some(key)) = (self.directory.rekey()?, glocal_pki::key_of(leaf)) else { return Ok(()) };
+            if self.is_by_retired_ca(leaf)? {
+                return Ok(());
+            }
+            let newest = read_certificates(&self.directory.path("root/root.pem"))?.pop();
+            let newest = newest.and_then(|root| glocal_pki::key_of(&root)).map(root_name);
+            let has_root = roots.unwrap_or_default().split(',').any(|name| Some(name) == newest.as_deref());
+            let followed = if has_root { Followed::CertificateAndRoot } else { Followed::Certificate };
+            Ok::<_, Refusal>(self.directory.note_followed(&rekey, key, followed)?)
+        };
+        if let Err(error) = note() {
+            tracing::warn!("'glocal fabric rekey --status' may list a holder that has caught up: {error}");
+        }
+    }
+
+    fn straggling_broker(&self, rekey: &Rekey, node: &NodePlan) -> Result<Option<Straggler>, Refusal> {
+        if !reports::standing(self.directory, self.plan, self.bundle, node).may_lack(u64::MAX) {
+            return Ok(None);
+        }
+        let shown = read_certificates(&self.directory.path(shown_certificate(&node.id))).ok().and_then(Chain::new);
+        let lack = match shown {
+            Some(leaf) => self.lack(rekey, &leaf)?,
+            None if node.join => Some(Lack::Renewal),
+            None => Some(Lack::Files),
+        };
+        let last_seen = reports::last_seen(self.directory, &node.id);
+        Ok(lack.map(|lack| Straggler { is_agent: false, name: node.id.to_string(), lack, last_seen }))
+    }
+
+    fn lack(&self, rekey: &Rekey, leaf: &Chain) -> Result<Option<Lack>, Refusal> {
+        let Some(key) = leaf.key() else { return Ok(None) };
+        let followed = self.directory.followed(rekey, key);
+        if followed == Followed::CertificateAndRoot || (followed == Followed::Certificate && !rekey.replaces_root) {
+            return Ok(None);
+        }
+        Ok(match self.provenance(leaf.leaf())? {
+            Provenance::Revoked => None,
+            _ if followed == Followed::Certificate => Some(Lack::Root),
+            Provenance::Recorded => Some(Lack::Renewal),
+            Provenance::Copied => Some(Lack::Files),
+            // `rekey` lists the contexts of the controller's machine itself, and their old keys are meant to end.
+            Provenance::Exposed => None,
+            Provenance::Unknown => Some(Lack::Token),
+        })
+    }
+
+    /// Returns the known leaves of agents, for each key the newest first.
+    fn leaves_of_agents(&self) -> Result<Vec<Chain>, Refusal> {
+        let mut names = BTreeSet::new();
+        for tenant in &self.plan.tenants {
+            let noted = tenant.regions.iter().flat_map(|region| agents::noted(self.directory, &tenant.id, region));
+            names.extend(noted.map(|place| (&tenant.id, place)));
+        }
+        let planned = self.plan.agents.iter();
+        names.extend(planned.map(|agent| (&agent.tenant, NodeId::new(agent.region.clone(), agent.name.clone()))));
+        let mut leaves = Vec::new();
+        for (tenant, place) in names {
+            // The first certificate stands in for a damaged list.
+            leaves.extend(agents::leaves(self.directory, tenant, &place).unwrap_or_default());
+        }
+        let known: BTreeSet<KeyId> = leaves.iter().filter_map(Chain::key).collect();
+        leaves.extend(tokens::first_leaves(self.directory, &known)?);
+        Ok(leaves)
+    }
+
+    fn is_served(&self, tenant: &TenantId, place: &NodeId) -> bool {
+        let planned = self.plan.tenant(tenant.as_str());
+        planned.is_some_and(|tenant| tenant.has_region_cas() && tenant.regions.contains(place.region()))
+    }
+}

@@ -1,0 +1,50 @@
+//! Warnings about the keys of the fabric.
+
+use glocal_core::access::identity::certificate_facts;
+use glocal_core::limits::AUTHORITY_WARNING_SECONDS;
+use glocal_core::time::UnixTime;
+use glocal_fabric::Plan;
+use glocal_fabric::issue::read_certificates;
+use glocal_fabric::rekey::{Phase, ROOT_KEY};
+
+use crate::Directory;
+
+/// Returns the warning of each kind, by the name of the kind.
+pub(crate) fn warnings(directory: &Directory, plan: &Plan, now: UnixTime) -> [(&'static str, Option<String>); 3] {
+    [("root", of_root(directory, now)), ("root key", of_root_key(directory, plan)), ("rekey", of_rekey(directory))]
+}
+
+fn of_root(directory: &Directory, now: UnixTime) -> Option<String> {
+    let newest = read_certificates(&directory.path("root/root.pem")).ok()?.pop()?;
+    let ends = certificate_facts(&newest).ok()?.not_after;
+    (ends.0 - now.0 < AUTHORITY_WARNING_SECONDS).then(|| {
+        format!(
+            "the root expires at {ends}, and the fabric with it; run 'glocal fabric rekey --root' with the root key"
+        )
+    })
+}
+
+fn of_root_key(directory: &Directory, plan: &Plan) -> Option<String> {
+    let key = directory.path(ROOT_KEY);
+    let is_reachable = plan.controller().is_some_and(|node| !node.listen.is_loopback());
+    (is_reachable && key.exists()).then(|| {
+        format!(
+            "{} lies on a machine that others can reach, and no rekey repairs its theft; move it to a safe place",
+            key.display()
+        )
+    })
+}
+
+fn of_rekey(directory: &Directory) -> Option<String> {
+    let rekey = directory.rekey().ok()??;
+    let began = UnixTime(rekey.began);
+    match rekey.phase {
+        Phase::Begun => {
+            Some(format!("the rekey of {began} has not replaced all keys yet; 'glocal fabric rekey' continues it"))
+        }
+        Phase::Overlap => Some(format!(
+            "the old CAs are still accepted, since the rekey of {began}; 'glocal fabric rekey --finish' ends that"
+        )),
+        Phase::Finished => None,
+    }
+}

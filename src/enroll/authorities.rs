@@ -1,0 +1,137 @@
+//! The roots and the CA that a controller has now. After a rekey they differ from those of a holder.
+//!
+//! A holder adds a root that one of its own has signed. It drops a root that has signed a successor as soon as the controller no longer
+//! lists it. The other roots in its file stay, such as a partner's.
+
+use std::path::Path;
+
+use glocal_client::{ConnectOptions, PemSource};
+use glocal_core::access::identity::KeyId;
+use glocal_core::limits::ROOTS_MAX;
+use glocal_core::text::hex;
+use glocal_pki::succession::{is_of_root, is_self_signed, succession};
+use glocal_pki::{Roots, key_of};
+use hyper::Method;
+use rustls_pki_types::CertificateDer;
+
+use crate::chain::to_pem;
+use crate::{Chain, Controller, EnrollError, est, file};
+
+/// A controller's answer to `cacerts`.
+#[derive(Clone, Debug)]
+pub struct Authorities(Vec<CertificateDer<'static>>);
+
+impl Authorities {
+    /// Asks the controller of a holder, which may have a newer root than the holder.
+    ///
+    /// # Errors
+    /// [`EnrollError`].
+    pub async fn fetch(options: &ConnectOptions) -> Result<Self, EnrollError> {
+        let chain = Chain::of(options)?;
+        let region = chain.name().region.as_ref().ok_or(EnrollError::NotRenewable("it names no region"))?;
+        let path = est::path(region, est::CA_CERTIFICATES);
+        let controller = Controller::of(options)?;
+        let distrust = match Self::get(&controller, &path).await {
+            Err(error @ EnrollError::Untrusted { .. }) => error,
+            answer => return answer,
+        };
+
+        // Links prove themselves, so anybody may send them. Only the verified answer says which root has ended.
+        let Ok(unverified) = Self::get(&controller.unverified()?, &path).await else { return Err(distrust) };
+        let own = options.root_certificates()?;
+        let new = unverified.new_roots(&own);
+        if new.is_empty() {
+            return Err(distrust);
+        }
+        let root = PemSource::Text(own.iter().chain(&new).map(|root| to_pem(root)).collect());
+        Self::get(&Controller::of(&ConnectOptions { root, ..options.clone() })?, &path).await
+    }
+
+    pub(crate) async fn get(controller: &Controller, path: &str) -> Result<Self, EnrollError> {
+        let answer = controller.call(Method::GET, path, None).await?;
+        let all = est::decode_certificates(&answer.body);
+        all.map(Self).ok_or_else(|| EnrollError::BadAnswer("it has no certificates".to_owned()))
+    }
+
+    /// Returns the roots in use. There are two while the root is replaced.
+    pub(crate) fn roots(&self) -> Vec<CertificateDer<'static>> {
+        self.0.iter().filter(|certificate| is_self_signed(certificate)).take(ROOTS_MAX).cloned().collect()
+    }
+
+    /// Returns the links and roots that continue `own`.
+    #[must_use]
+    pub fn succession(&self, own: &[CertificateDer<'_>]) -> Vec<CertificateDer<'static>> {
+        Roots::new(own).map(|roots| succession(&roots, &self.0)).unwrap_or_default()
+    }
+
+    /// Returns true if the region's present CA has issued a chain.
+    #[must_use]
+    pub fn has_issued(&self, chain: &Chain) -> bool {
+        // A leaf without its CA is renewed once, and then has it.
+        self.of_region().any(|ca| key_of(ca) == chain.issuer())
+    }
+
+    /// Returns true if a chain has the certificates of the region's CA in their present order.
+    #[must_use]
+    pub fn are_those_of(&self, chain: &Chain) -> bool {
+        self.of_region().eq(chain.certificates().iter().skip(1))
+    }
+
+    /// Brings a holder's file of roots up to date. Returns true if it has gained one.
+    pub(crate) fn store_roots(&self, options: &ConnectOptions) -> Result<bool, EnrollError> {
+        let PemSource::File(path) = &options.root else { return Ok(false) };
+        let own = options.root_certificates()?;
+        let new = self.new_roots(&own);
+        let (retired, kept): (Vec<_>, Vec<_>) = own.into_iter().partition(|root| self.has_retired(root));
+        let next = [kept, new.clone()].concat();
+        if next.is_empty() || (new.is_empty() && retired.is_empty()) {
+            return Ok(false);
+        }
+        if !retired.is_empty() {
+            keep_retired(path, &retired);
+        }
+        let pem: String = next.iter().map(|root| to_pem(root)).collect();
+        file::store(path, &pem).map_err(|cause| EnrollError::File { path: path.clone(), cause })?;
+        tracing::info!("the fabric's root is replaced: {} is updated", path.display());
+        Ok(!new.is_empty())
+    }
+
+    fn of_region(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
+        self.0.iter().filter(|certificate| !is_of_root(certificate) && !is_self_signed(certificate))
+    }
+
+    fn new_roots(&self, own: &[CertificateDer<'_>]) -> Vec<CertificateDer<'static>> {
+        let mut new = self.succession(own);
+        new.retain(|root| is_self_signed(root) && own.iter().all(|known| key_of(known) != key_of(root)));
+        new
+    }
+
+    fn has_retired(&self, root: &CertificateDer<'_>) -> bool {
+        let is_listed = self.roots().iter().any(|listed| key_of(listed) == key_of(root));
+        !is_listed && self.succession(std::slice::from_ref(root)).iter().any(is_self_signed)
+    }
+}
+
+/// Keeps roots for the senders of stored sealed messages. A failure must not keep a retired root in use.
+fn keep_retired(root_file: &Path, retired: &[CertificateDer<'_>]) {
+    let path = glocal_client::retired_roots_file(root_file);
+    let mut text = std::fs::read_to_string(&path).unwrap_or_default();
+    let lacking: String = retired.iter().map(|root| to_pem(root)).filter(|pem| !text.contains(pem)).collect();
+    text += &lacking;
+    if let Err(error) = glocal_files::replace(&path, text.as_bytes(), glocal_files::PUBLIC) {
+        tracing::warn!("{}: {error}; stored sealed messages from before the rekey need the old root", path.display());
+    }
+}
+
+/// Returns the short name of a root in [`roots_parameter`].
+#[must_use]
+pub fn root_name(key: KeyId) -> String {
+    hex(key.0.get(..8).unwrap_or_default())
+}
+
+/// Returns the parameter of a query that names the roots of a holder. The controller thus learns who can do without an old root.
+#[must_use]
+pub fn roots_parameter(roots: &[CertificateDer<'_>]) -> String {
+    let names: Vec<_> = roots.iter().rev().take(ROOTS_MAX).filter_map(key_of).map(root_name).collect();
+    format!("roots={}", names.join(","))
+}

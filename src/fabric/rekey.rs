@@ -1,0 +1,213 @@
+//! Replacement of a fabric's keys: the CAs of its regions, its bundle keys, and on request its root.
+//!
+//! Each of the three steps changes its files together, and the next apply signs the result. No step follows by a timer.
+//!
+//! While the root is replaced, each new key has two certificates in one file: by the old root, and by the new one. The first one counts.
+//! In the overlap that is the old root's, so brokers and clients that know only the old root notice nothing. [`finish`] reverses the order.
+//! OpenSSL looks only at the first certificate of a CA in a chain, and so cannot be served with one order throughout.
+
+mod document;
+mod history;
+mod journal;
+mod leaves;
+
+use std::path::{Path, PathBuf};
+
+use glocal_core::access::bundle::Bundle;
+use glocal_core::name::Label;
+use glocal_core::time::UnixTime;
+use rcgen::KeyPair;
+use rustls_pki_types::CertificateDer;
+
+pub(crate) use self::history::History;
+use self::history::{LINKS, RETIRED_ROOTS, ROOTS, STATE, retired_cas_file};
+pub use self::history::{Phase, Rekey, links, retired_cas, retired_roots};
+use self::journal::Journal;
+pub use self::journal::{complete, is_interrupted};
+use crate::apply::ApplyError;
+use crate::files::FileError;
+use crate::issue::read_certificates;
+use crate::node_config::{SIGNING_CERTIFICATE, SIGNING_KEY};
+use crate::pki::{self, Ca, PkiError};
+use crate::plan::Plan;
+
+/// The root's private key, below the fabric's directory.
+pub const ROOT_KEY: &str = "root/root.key";
+
+/// The key of a new root.
+pub struct NewRoot {
+    /// The private key.
+    pub key: KeyPair,
+    /// True if the caller has stored it outside the directory.
+    pub is_kept_elsewhere: bool,
+}
+
+/// Makes new CAs and bundle keys for an epoch, and deletes the old private keys.
+///
+/// # Errors
+/// [`ApplyError`]. Either nothing has changed, or [`complete`] writes the rest.
+pub fn begin(
+    plan: &Plan,
+    directory: &Path,
+    root: &Ca,
+    new_root: Option<NewRoot>,
+    epoch: u64,
+    now: UnixTime,
+) -> Result<(), ApplyError> {
+    let mut journal = Journal::default();
+    let next = new_root.map(|new| add_root(plan, directory, root, new, (epoch, now), &mut journal)).transpose()?;
+    let signers: Vec<&Ca> = std::iter::once(root).chain(&next).collect();
+    delete_unused_keys(plan, directory, &mut journal);
+
+    for region in &plan.regions {
+        let file = ca_file(region);
+        let mut retired = retired_cas(directory, region)?;
+        retired.splice(..0, read_certificates(&directory.join(&file))?.into_iter().take(1));
+        journal.certificates(retired_cas_file(region), &retired);
+        let key = pki::new_key()?;
+        let certified = certify(&signers, &key, || pki::ca_params(region, false, epoch, now))?;
+        journal.key(file.with_extension("key"), &key);
+        journal.certificates(file, &certified);
+    }
+    for [certificate_file, key_file] in bundle_key_files(plan) {
+        let key = pki::new_bundle_key()?;
+        let certified = certify(&signers, &key, || pki::bundle_key_params(&plan.fabric, epoch, now))?;
+        journal.key(key_file, &key);
+        journal.certificates(certificate_file, &certified);
+    }
+
+    let rekey = Rekey {
+        epoch,
+        phase: Phase::Begun,
+        replaces_root: next.is_some(),
+        began: now.0,
+        regions: plan.regions.iter().map(Label::to_string).collect(),
+        replaced: Vec::new(),
+    };
+    commit(journal, directory, &rekey)
+}
+
+/// Replaces the keys of the brokers and agents that lie in the directory, including the controller's. Brokers that lack the new bundle
+/// refuse their new certificates, so this is a step of its own.
+///
+/// # Errors
+/// As [`begin`].
+pub fn replace_keys(directory: &Path, rekey: &Rekey, bundle: &Bundle, now: UnixTime) -> Result<(), ApplyError> {
+    let mut journal = Journal::default();
+    let replaced = leaves::replace_keys(directory, bundle, now, &mut journal)?;
+    commit(journal, directory, &Rekey { phase: Phase::Overlap, replaced, ..rekey.clone() })
+}
+
+/// Ends the overlap.
+///
+/// # Errors
+/// As [`begin`].
+pub fn finish(plan: &Plan, directory: &Path, rekey: &Rekey) -> Result<(), ApplyError> {
+    let mut journal = Journal::default();
+    if rekey.replaces_root {
+        retire_root(plan, directory, &mut journal)?;
+    }
+    commit(journal, directory, &Rekey { phase: Phase::Finished, ..rekey.clone() })
+}
+
+fn commit(mut journal: Journal, directory: &Path, rekey: &Rekey) -> Result<(), ApplyError> {
+    journal.text(STATE, document::render(rekey).map_err(FileError::at(&directory.join(STATE)))?);
+    Ok(journal.commit(directory)?)
+}
+
+/// Returns a certificate of the key by each signer.
+fn certify(
+    signers: &[&Ca],
+    key: &KeyPair,
+    params: impl Fn() -> Result<rcgen::CertificateParams, PkiError>,
+) -> Result<Vec<CertificateDer<'static>>, PkiError> {
+    signers.iter().map(|signer| Ok(params()?.signed_by(key, signer.issuer())?.into())).collect()
+}
+
+fn add_root(
+    plan: &Plan,
+    directory: &Path,
+    old: &Ca,
+    NewRoot { key, is_kept_elsewhere }: NewRoot,
+    (epoch, now): (u64, UnixTime),
+    journal: &mut Journal,
+) -> Result<Ca, ApplyError> {
+    let params = || pki::ca_params(&plan.fabric, true, epoch, now);
+    let link = || Ok(pki::with_authority_key(params()?));
+    journal.certificates(LINKS, &[links(directory)?, certify(&[old], &key, link)?].concat());
+    if is_kept_elsewhere {
+        journal.delete(ROOT_KEY);
+    } else {
+        journal.key(ROOT_KEY, &key);
+    }
+    let der: CertificateDer<'static> = params()?.self_signed(&key).map_err(PkiError::from)?.into();
+    list_roots(directory, &retired_roots(directory)?, &[old.der().clone(), der.clone()], journal);
+    Ok(Ca::new(der, key)?)
+}
+
+fn retire_root(plan: &Plan, directory: &Path, journal: &mut Journal) -> Result<(), ApplyError> {
+    let mut retired = retired_roots(directory)?;
+    retired.extend(read_certificates(&directory.join(ROOTS))?);
+    let current = retired.split_off(retired.len().saturating_sub(1));
+    journal.certificates(RETIRED_ROOTS, &retired);
+    list_roots(directory, &retired, &current, journal);
+
+    let is_by_new_root = |der: &CertificateDer<'_>| current.iter().any(|root| pki::is_signed_by(der, root));
+    for [file, _] in bundle_key_files(plan) {
+        let mut certificates = read_certificates(&directory.join(&file))?;
+        certificates.retain(is_by_new_root);
+        journal.certificates(file, &certificates);
+    }
+    let leaves =
+        leaves::pem_files(directory).into_iter().filter(|path| leaves::leaf_in(&directory.join(path)).is_some());
+    for file in plan.regions.iter().map(ca_file).chain(leaves) {
+        let mut certificates = read_certificates(&directory.join(&file))?;
+        if let [.., first, second] = certificates.as_mut_slice()
+            && is_by_new_root(second)
+            && pki::key_id(first)? == pki::key_id(second)?
+        {
+            std::mem::swap(first, second);
+            journal.certificates(file, &certificates);
+        }
+    }
+    Ok(())
+}
+
+/// Writes the roots in use, and their copies for brokers and agents.
+fn list_roots(directory: &Path, retired: &[CertificateDer<'_>], current: &[CertificateDer<'_>], journal: &mut Journal) {
+    journal.certificates(ROOTS, current);
+    for copy in leaves::pem_files(directory).into_iter().filter(|path| path.ends_with("root.pem")) {
+        let earlier = if copy.starts_with("nodes") { retired } else { &[] };
+        journal.text(copy, pki::all_to_pem(earlier) + &pki::all_to_pem(current));
+    }
+}
+
+/// Deletes the keys of regions and re-signers that have left the plan. An apply would use them again if these came back.
+fn delete_unused_keys(plan: &Plan, directory: &Path, journal: &mut Journal) {
+    let folders = |parent: &'static str| {
+        let entries = std::fs::read_dir(directory.join(parent)).into_iter().flatten().flatten();
+        entries.map(move |entry| Path::new(parent).join(entry.file_name()))
+    };
+    let mut used: Vec<_> = plan.regions.iter().map(ca_file).collect();
+    used.extend(bundle_key_files(plan).into_iter().map(|[certificate, _]| certificate));
+    let cas = folders("regions").map(|folder| folder.join("ca.pem"));
+    let signers = folders("nodes").map(|folder| folder.join(SIGNING_CERTIFICATE));
+    for file in cas.chain(signers).filter(|file| !used.contains(file)) {
+        journal.delete(file.with_extension("key"));
+        journal.delete(file);
+    }
+}
+
+fn ca_file(region: &Label) -> PathBuf {
+    format!("regions/{region}/ca.pem").into()
+}
+
+/// Returns the files of each bundle key: its certificate, and its private key.
+fn bundle_key_files(plan: &Plan) -> Vec<[PathBuf; 2]> {
+    let mut files = vec![["bundle/bundle-key.pem", "bundle/bundle.key"].map(PathBuf::from)];
+    if let Some(resigner) = plan.resigner.as_ref().and_then(|resigner| plan.node(resigner)) {
+        let folder = Path::new("nodes").join(resigner.directory());
+        files.push([SIGNING_CERTIFICATE, SIGNING_KEY].map(|name| folder.join(name)));
+    }
+    files
+}

@@ -1,0 +1,29 @@
+//! The files of a rekey: TOML after a line with the version of the format.
+
+use std::path::Path;
+
+use glocal_core::format;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::files::{self, FileError};
+
+/// Largest file, in bytes. A journal has a key and a certificate for each agent of the plan.
+const BYTES_MAX: usize = 1 << 30;
+
+pub(super) fn render(value: &impl Serialize) -> Result<String, toml::ser::Error> {
+    Ok(format!("format = {}\n{}", format::FIRST, toml::to_string(value)?))
+}
+
+/// Returns `None` if the file does not exist.
+pub(super) fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, FileError> {
+    let Some(bytes) = files::read(path, BYTES_MAX).map_err(FileError::at(path))? else { return Ok(None) };
+    // The errors of the parser quote lines, which may be those of a private key.
+    let damaged = |error: toml::de::Error| FileError::at(path)(format!("is damaged: {}", error.message()));
+    let table: toml::Table = String::from_utf8_lossy(&bytes).parse().map_err(damaged)?;
+    let version = table.get("format").and_then(toml::Value::as_integer).and_then(|found| u64::try_from(found).ok());
+    format::check(version.unwrap_or(format::FIRST), format::FIRST)
+        .map_err(files::too_new)
+        .map_err(FileError::at(path))?;
+    table.try_into().map(Some).map_err(damaged)
+}

@@ -1,0 +1,19 @@
+//! The file in `state_dir` with the roots that have replaced the configured ones, and the links that prove this.
+//!
+//! Every reader verifies the links again ([`glocal_pki::succession`]), so the file adds no trust of its own. A broker's `fabric_root`
+//! never has to change, and may be read-only.
+
+use std::path::Path;
+
+use rustls_pki_types::CertificateDer;
+
+use super::credential::{certificates, read_file};
+
+/// Name of the file.
+pub const FILE: &str = "successors.pem";
+
+/// Returns the certificates of the file. A damaged one has none, and the broker then asks its controller again.
+#[must_use]
+pub fn read(state_dir: &Path) -> Vec<CertificateDer<'static>> {
+    read_file(&state_dir.join(FILE)).and_then(|pem| certificates(&pem)).unwrap_or_default()
+}
