@@ -2,8 +2,8 @@
 //!
 //! A failed call stops nothing. A broker never fetches configuration, so its site can always narrow the rules.
 
-mod health;
 mod credentials;
+mod health;
 
 use std::cell::RefCell;
 use std::fmt;

@@ -46,6 +46,15 @@ leaf_works() {
 
 seal_note() { on press seal notes.own --to hq/press <<<hello >"$MESH_DIR/note.sealed"; }
 must 'the client seals a file for itself' seal_note
+# by_the_manual HEADING: runs the commands below a heading of the manual, in a device's folder.
+by_the_manual() {
+    local commands
+    commands=$(sed -n '/^## Join with curl/,/^pem()/p' "$REPO/docs/ENROLMENT.md" | tail -n 3)
+    commands+=$'\n'$(sed -n "/^#* $1/,/^\`\`\`\$/p" "$REPO/docs/ENROLMENT.md" | sed '1,/^```sh/d; $d')
+    mkdir -p "$MESH_DIR/device" && cd "$MESH_DIR/device" && TOKEN=$TOKEN no_proxy='*' bash -ec "$commands" && mv renewed.pem agent.pem
+}
+TOKEN=$(agent_token acme/hq/device)
+check 'a device joins with curl' by_the_manual 'Join with curl'
 must 'the rekey begins' on hq "${REKEY_ROOT[@]}"
 all_work 'overlap, first files' "$KEYS"
 check 'overlap: a first leaf without its CA' leaf_works "$KEYS"
@@ -53,9 +62,11 @@ check 'renew follows the rekey' renewal_is press renewed
 check 'once' renewal_is press 'not due'
 all_work 'overlap, renewed files' "$KEYS"
 check 'overlap: a renewed leaf without its CA' leaf_works "$KEYS"
+check 'the device follows with curl' by_the_manual 'After a rekey'
 check 'nobody is behind' eventually 30 behind_are
 must 'the overlap ends without force' on hq fabric rekey --finish
 all_work 'finished, files of the overlap' "$KEYS"
+check 'finished: the device' with_curl "$MESH_DIR/device"
 check 'renew drops the old root' on press renew
 check 'it has one' has_roots press 1
 all_work 'finished, only the new root' "$KEYS"

@@ -59,7 +59,7 @@ check '--root waits for its end' same "$(on hq fabric rekey --root --root-key "$
 must 'its end' on hq fabric rekey --finish --force
 check "the first root's key is refused" fails_with 'does not belong' on hq fabric rekey --root --root-key "$OLD_ROOT_KEY"
 must 'a third root' on hq fabric rekey --root --root-key "$NEW_ROOT_KEY"
-check 'a new region waits for the end' fails_with 'rekey --finish' on hq fabric add tenant beta --regions lab
+check 'a new region waits for the end' fails_with 'rekey --finish' broker_token lab/b2 acme
 must 'its end' on hq fabric rekey --finish --force
 must 'hq starts' start_broker hq
 must 'the broker that has slept starts' start_broker b1
@@ -70,6 +70,6 @@ check 'it trusts only the third root' has_roots sleeper 1
 must 'a responder at the hub' listen echo hq reply echo --echo
 check 'the sealed tenant has its keys at both brokers' eventually 30 gets_echo sleeper
 check 'the CAs can be renewed' on hq fabric renew-ca --wait
-check 'a new region needs only the newest root' on hq fabric add tenant beta --regions lab --wait
+check 'a new region needs only the newest root' broker_token lab/b2 acme
 check 'the client still renews' renewal_is sleeper renewed --force
 check 'and connects' connects_as acme/plant/sleeper sleeper

@@ -3,8 +3,8 @@
 //! The client does not reconnect by itself, because a message must not follow one that a lost connection has taken with it. Each new
 //! connection reads the context, its certificate and its roots again.
 
-use std::cell::{Ref, RefCell};
-use std::time::Duration;
+use std::cell::{Cell, Ref, RefCell};
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use glocal_client::{Client, ConnectOptions, PemSource};
@@ -16,7 +16,7 @@ use rustls_pki_types::pem::PemObject as _;
 
 use super::log::{Log, Notice, Side};
 use super::route::Place;
-use crate::cli::connect::{connect_without_renewal, saved_options};
+use crate::cli::connect::{may_follow_rekey, saved_options, with_advice};
 use crate::cli::context::Store;
 use crate::cli::{WithHint as _, spare};
 
@@ -26,6 +26,8 @@ const PULL_BUFFER_BYTES: usize = MAX_PAYLOAD_BYTES_CEILING as usize * 17 / 8;
 const SOURCE_SILENCE: Duration = Duration::from_secs(5);
 /// Longest pause between two attempts.
 const LONG_PAUSE: Duration = Duration::from_secs(2);
+/// Shortest time between two questions to the controller while a broker refuses the certificate.
+const REKEY_PAUSE: Duration = Duration::from_secs(15);
 /// Wait for room in the receiver's connection. The target has its own deadline, which knows the size of the messages.
 pub(super) const NO_DEADLINE: Duration = Duration::from_secs(24 * 3_600);
 
@@ -38,6 +40,8 @@ pub(super) struct End<'l> {
     place: RefCell<Place>,
     client: RefCell<Option<Client>>,
     notice: Notice<'l>,
+    /// Last time at which the controller was asked for new keys.
+    asked: Cell<Option<Instant>>,
 }
 
 /// Pauses between attempts, which grow until one succeeds.
@@ -58,7 +62,15 @@ impl<'l> End<'l> {
         let place = place_of(&options, into.as_ref()).with_context(|| format!("context '{context}'"));
         let place = RefCell::new(place.hint(format!("'glocal context show {context}' names its files"))?);
         let notice = log.notice(side, format!("context '{context}' is connected"));
-        Ok(Self { context: context.to_owned(), side, into, place, client: RefCell::new(None), notice })
+        Ok(Self {
+            context: context.to_owned(),
+            side,
+            into,
+            place,
+            client: RefCell::new(None),
+            notice,
+            asked: Cell::new(None),
+        })
     }
 
     /// Returns the fabric and the tenant whose stream is at this end.
@@ -113,7 +125,21 @@ impl<'l> End<'l> {
             return Err(error).hint("restore the context, or start the command again");
         }
         self.place.replace(place);
-        connect_without_renewal(&options).await
+        let connected = Client::connect(options.clone()).await;
+        if connected.as_ref().is_err_and(may_follow_rekey) {
+            self.follow_rekey(&options);
+        }
+        with_advice(&options, connected).await
+    }
+
+    /// Fetches the new keys of the fabric, if it has any. A later attempt to connect reads them.
+    fn follow_rekey(&self, options: &ConnectOptions) {
+        if self.asked.get().is_some_and(|asked| asked.elapsed() < REKEY_PAUSE) {
+            return;
+        }
+        self.asked.set(Some(Instant::now()));
+        let options = options.clone();
+        tokio::spawn(async move { crate::cli::renew::after_rekey(&options).await });
     }
 }
 

@@ -71,6 +71,8 @@ impl Turn<'_> {
         }
         let plan = directory.applied()?;
         let epoch = directory.bundle()?.head().epoch.max(directory.rekey()?.map_or(0, |last| last.epoch)) + 1;
+        let keys = if new_root.is_some() { "the root and the CAs" } else { "the CAs" };
+        directory.record(&format!("began the rekey of {keys} for epoch {epoch}, which ends all tokens"))?;
         directory.write(UNFINISHED, "")?;
         // Records of an earlier epoch only take room.
         let _ = std::fs::remove_dir_all(directory.path(REKEYED));
@@ -98,6 +100,7 @@ impl Turn<'_> {
         let directory = self.directory;
         let Some(open) = directory.rekey()?.filter(|last| last.phase == Phase::Overlap) else { return Ok(()) };
         let plan = directory.applied()?;
+        directory.record(&format!("finished the rekey for epoch {}", open.epoch))?;
         directory.write(UNFINISHED, "")?;
         self.forget_doubtful_brokers(&plan, &open)?;
         Ok(rekey::finish(&plan, &directory.fabric, &open)?)

@@ -5,9 +5,11 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use glocal_controller::issuer::{Lack, Straggler};
+use glocal_core::name::TenantId;
 use glocal_core::time::UnixTime;
 use glocal_fabric::diff::{join, some};
 use glocal_fabric::inspect::date;
+use glocal_fabric::plan::TenantPlan;
 use glocal_fabric::rekey::{Phase, ROOT_KEY, Rekey};
 use serde_json::{Value, json};
 
@@ -26,11 +28,15 @@ pub(super) struct Report {
     contexts: Contexts,
     directory: PathBuf,
     has_root_key: bool,
+    /// Tenants whose clients never call the controller.
+    with_own_ca: Vec<TenantId>,
 }
 
 impl Report {
     pub(super) fn of(control: &Control, rekey: Rekey) -> anyhow::Result<Self> {
         let stragglers = control.site.as_owner(|| control.decide(|issuer| Ok(issuer.stragglers(&rekey)?)))?;
+        let tenants = control.site.as_owner(|| Ok(control.directory.applied()?.tenants))?;
+        let with_own_ca = tenants.into_iter().filter(TenantPlan::has_own_ca).map(|tenant| tenant.id).collect();
         let has_root_key = control.directory.path(ROOT_KEY).exists();
         Ok(Self {
             rekey,
@@ -38,6 +44,7 @@ impl Report {
             contexts: Contexts::default(),
             directory: control.directory.path(""),
             has_root_key,
+            with_own_ca,
         })
     }
 
@@ -67,6 +74,7 @@ impl Report {
     pub(super) fn print(&self, json: bool) -> anyhow::Result<ExitCode> {
         output::print(json, &self.document(), |out| {
             out.line(&self.headline())?;
+            out.lines(self.unlisted())?;
             if self.stragglers.is_empty() {
                 return out.line(&self.next_step());
             }
@@ -97,6 +105,7 @@ impl Report {
             lines
                 .push(format!("move the new root's key, {}, to a safe place", self.directory.join(ROOT_KEY).display()));
         }
+        lines.extend(self.unlisted());
         lines.push(self.next_step());
         lines.push("make a backup now: earlier ones lack the new keys".to_owned());
         lines
@@ -118,9 +127,18 @@ impl Report {
             "root": self.rekey.replaces_root,
             "began": date(UnixTime(self.rekey.began)),
             "behind": self.stragglers.iter().map(one).collect::<Vec<_>>(),
+            "tenants_with_own_ca": self.with_own_ca.iter().map(TenantId::as_str).collect::<Vec<_>>(),
             "replaced_keys": self.replaced().collect::<Vec<_>>(),
             "replaced_contexts": self.contexts.replaced,
             "ended_contexts": self.contexts.ended,
+        })
+    }
+
+    fn unlisted(&self) -> Option<String> {
+        (self.rekey.replaces_root && !self.with_own_ca.is_empty()).then(|| {
+            let root = self.directory.join("root/root.pem");
+            let tenants = some(self.with_own_ca.iter());
+            format!("the clients of {tenants} have their own CA and are not listed; give them {}", root.display())
         })
     }
 
