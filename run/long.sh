@@ -27,7 +27,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              (run/tests/lifetimes_test.sh --years, run/tests/enrolment_test.sh in full, run/bench/join.sh and clients.sh; 30 min)
   firewall   sites join and work through tinyproxy, Squid and HAProxy, by satellite, and behind a firewall that drops UDP; errors name
              each obstacle (run/tests/firewall_test.sh in full; needs root)
-  recovery   a hub, a site and a cell come back from their backups; no kill, damage or full disk spoils a backup or a restore
+  recovery   a hub, a site and a cell come back from their backups; no kill, damage or full disk spoils a backup or a restore.
+             A rekey locks a thief out, and nobody else
              (run/tests/recovery_test.sh in full; needs root). A backup of 5 GiB keeps its bounds (run/bench/backup.sh; needs 11 GiB in TMPDIR)
   turns      a search for the input that makes one turn of a broker cost most finds none above 2 million instructions
              and none above 100 million at a home (run/bench/turns.sh; searches for 10 min)
@@ -221,7 +222,7 @@ part_firewall() { prepare ip namespaces openssl curl jq python faketime tinyprox
 part_recovery() {
     local -x MESH_BIN=$MESH_BIN
     local failed=0
-    prepare ip namespaces openssl curl jq python mosquitto postgres strace || return 1
+    prepare ip namespaces openssl curl jq python mosquitto postgres strace faketime || return 1
     run/tests/recovery_test.sh || failed=1
     run/bench/backup.sh || failed=1
     return "$failed"

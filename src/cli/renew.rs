@@ -101,10 +101,10 @@ pub(super) async fn before_use(options: &ConnectOptions) {
 
 /// Follows a rekey, if there was one. Returns true if the certificate is new.
 pub(super) async fn after_rekey(options: &ConnectOptions) -> bool {
-    match tokio::time::timeout(EARLY_PATIENCE, renew_if_needed(options)).await {
+    match tokio::time::timeout(EARLY_PATIENCE, when_ready(|| renew_if_needed(options))).await {
         Ok(Ok(renewal)) => matches!(renewal, Renewal::Renewed(_)),
         Ok(Err(error)) => {
-            complain("warning", &format!("the fabric has new keys, and this client has not followed: {error}"));
+            complain("warning", &format!("the certificate was not renewed: {error}"));
             false
         }
         Err(_) => false,

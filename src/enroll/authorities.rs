@@ -67,8 +67,8 @@ impl Authorities {
     /// Returns true if the region's present CA has issued a chain.
     #[must_use]
     pub fn has_issued(&self, chain: &Chain) -> bool {
-        // A leaf without its CA is renewed once, and then has it.
-        self.of_region().any(|ca| key_of(ca) == chain.issuer())
+        let cas: Vec<_> = self.of_region().cloned().collect();
+        Roots::new(&cas).is_ok_and(|cas| cas.has_issued(chain.leaf()))
     }
 
     /// Returns true if a chain has the certificates of the region's CA in their present order.

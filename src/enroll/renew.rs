@@ -110,14 +110,18 @@ pub async fn renew_if_due(options: &ConnectOptions) -> Result<Renewal, EnrollErr
 }
 
 /// Works as [`renew_if_due`], and otherwise asks the controller if there was a rekey. It then renews early, and updates the file of the
-/// roots. A controller that cannot be asked is no error while the certificate is not due.
+/// roots. A controller that cannot be reached is no error while the certificate is not due.
 ///
 /// # Errors
 /// [`EnrollError`].
 pub async fn renew_if_needed(options: &ConnectOptions) -> Result<Renewal, EnrollError> {
     let renewal = renew_if_due(options).await?;
     let Renewal::NotDue(_) = renewal else { return Ok(renewal) };
-    let Ok(authorities) = Authorities::fetch(options).await else { return Ok(renewal) };
+    let authorities = match Authorities::fetch(options).await {
+        Ok(authorities) => authorities,
+        Err(busy @ EnrollError::NotReady(_)) => return Err(busy),
+        Err(_) => return Ok(renewal),
+    };
     Ok(follow(options, &authorities).await?.map_or(renewal, Renewal::Renewed))
 }
 

@@ -65,7 +65,9 @@ impl Roots {
         Self::new(certificates).map_or_else(|_| self.clone(), |other| self.and(&other))
     }
 
-    fn has_issued(&self, certificate: &CertificateDer<'_>) -> bool {
+    /// Returns true if one of these keys has signed a certificate. Names and dates do not count.
+    #[must_use]
+    pub fn has_issued(&self, certificate: &CertificateDer<'_>) -> bool {
         let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return false };
         self.signer_of(parsed.tbs_certificate.as_ref(), &parsed.signature_value.data).is_some()
     }

@@ -1,5 +1,8 @@
 #!/usr/bin/env bash
 # nats-py, nats.go, curl and mosquitto_pub work in each phase of 'rekey --root', and so does a fabric whose root has expired.
+set -euo pipefail
+# shellcheck source=run/recovery-lib.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../../recovery-lib.sh"
 # shellcheck source=run/rekey-lib.sh
 source "$REPO/run/rekey-lib.sh"
 
@@ -99,3 +102,5 @@ check 'a rekey after the end needs --root' same "$(on hq fabric rekey --root-key
 must 'it works after the end' on hq fabric rekey --root --root-key "$NEW_ROOT_KEY"
 must 'hq starts' start_broker hq
 check 'the client follows from its expired root' eventually 90 connects_as acme/hq/press press
+
+summary

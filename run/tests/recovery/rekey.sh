@@ -1,5 +1,8 @@
 #!/usr/bin/env bash
 # 'rekey --root' under traffic, while a site is cut off and a client is switched off. Afterwards, the old hub's keys open nothing.
+set -euo pipefail
+# shellcheck source=run/recovery-lib.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../../recovery-lib.sh"
 # shellcheck source=run/rekey-lib.sh
 source "$REPO/run/rekey-lib.sh"
 
@@ -112,3 +115,5 @@ check 'a site refuses its bundle' fails_with 'does not list' on east reload
 stop_broker east
 must 'the site starts with that file' start_broker east
 check 'it keeps the new bundle' has_epoch east 2
+
+summary

@@ -1,5 +1,8 @@
 #!/usr/bin/env bash
 # A kill at each step of a rekey; machines that sleep through several rekeys, or through the end of the root.
+set -euo pipefail
+# shellcheck source=run/recovery-lib.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../../recovery-lib.sh"
 # shellcheck source=run/rekey-lib.sh
 source "$REPO/run/rekey-lib.sh"
 
@@ -73,3 +76,5 @@ check 'the CAs can be renewed' on hq fabric renew-ca --wait
 check 'a new region needs only the newest root' broker_token lab/b2 acme
 check 'the client still renews' renewal_is sleeper renewed --force
 check 'and connects' connects_as acme/plant/sleeper sleeper
+
+summary

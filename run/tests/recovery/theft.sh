@@ -1,5 +1,8 @@
 #!/usr/bin/env bash
 # After a break-in, an earlier backup is restored and gets new keys. Nothing that the thief has signed or enrolled remains.
+set -euo pipefail
+# shellcheck source=run/recovery-lib.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../../recovery-lib.sh"
 # shellcheck source=run/rekey-lib.sh
 source "$REPO/run/rekey-lib.sh"
 
@@ -39,3 +42,5 @@ stop_traffic
 check 'the hub gets each reading that the sites hold, once' eventually 60 hub_has_all_readings
 check 'nobody is behind' eventually 30 behind_are
 check 'the hub has no complaint about keys or the restore' no_warning hq 'rekey|restore|root'
+
+summary

@@ -3,13 +3,11 @@
 use std::path::Path;
 
 use glocal_core::format;
+use glocal_core::limits::BUNDLE_BYTES_MAX;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::files::{self, FileError};
-
-/// Largest file, in bytes. A journal has a key and a certificate for each agent of the plan.
-const BYTES_MAX: usize = 1 << 30;
 
 pub(super) fn render(value: &impl Serialize) -> Result<String, toml::ser::Error> {
     Ok(format!("format = {}\n{}", format::FIRST, toml::to_string(value)?))
@@ -17,7 +15,7 @@ pub(super) fn render(value: &impl Serialize) -> Result<String, toml::ser::Error>
 
 /// Returns `None` if the file does not exist.
 pub(super) fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, FileError> {
-    let Some(bytes) = files::read(path, BYTES_MAX).map_err(FileError::at(path))? else { return Ok(None) };
+    let Some(bytes) = files::read(path, BUNDLE_BYTES_MAX).map_err(FileError::at(path))? else { return Ok(None) };
     // The errors of the parser quote lines, which may be those of a private key.
     let damaged = |error: toml::de::Error| FileError::at(path)(format!("is damaged: {}", error.message()));
     let table: toml::Table = String::from_utf8_lossy(&bytes).parse().map_err(damaged)?;

@@ -50,6 +50,9 @@ impl Journal {
     pub(super) fn commit(self, directory: &Path) -> Result<(), FileError> {
         let path = directory.join(FILE);
         let text = document::render(&self).map_err(FileError::at(&path))?;
+        if text.len() > glocal_core::limits::BUNDLE_BYTES_MAX {
+            return Err(FileError::at(directory)("has too many keys for a rekey; move those of agents away"));
+        }
         glocal_files::replace(&path, text.as_bytes(), SECRET).map_err(FileError::at(&path))?;
         complete(directory).map(drop)
     }
