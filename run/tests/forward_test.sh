@@ -31,12 +31,13 @@ Cases:
   cell       a cell as the source and as the receiver, whose active broker is killed
   paced      a kill while the source's tenant has a rate limit
   renewal    both certificates are renewed, through a proxy
+  rekey      both fabrics replace their roots, and end the overlap before the forward has asked
 
 FORWARD_BIN names another binary for the forwards than MESH_BIN. KEEP=1 keeps the logs.
 END
 }
 
-CASES=(faults twins crossing refusals lives loops grant far cell paced renewal)
+CASES=(faults twins crossing refusals lives loops grant far cell paced renewal rekey)
 FAULTS=(kill_forward cut_receiver cut_source drop_receiver drop_source kill_receiver kill_source stop_forward)
 ROUNDS=1
 while [ $# -gt 0 ]; do
@@ -560,6 +561,29 @@ case_renewal() {
     put d late.new 11 20
     check 'messages arrive after the end of the first certificates' eventually 60 has_stored 20 e late
     stop_subscribers
+}
+
+# ── New keys ──────────────────────────────────────────────────────────────────
+
+case_rekey() {
+    local host
+    must 'a fabric starts' start_fabric g 127.0.0.1 acme
+    must 'and another one' start_fabric h 127.0.0.1 partner
+    must 'the source has a stream' on g stream create keyed
+    must 'the receiver has one' on h stream create keyed
+    start_forward keyed --from g --to h --stream keyed
+    put g keyed.new 1 10
+    check 'messages arrive' eventually 30 has_stored 10 h keyed
+    for host in g h; do
+        must 'a rekey begins' on "$host" fabric rekey --root
+        must 'it ends by force' on "$host" fabric rekey --finish --force
+    done
+    check 'the forward is refused' says keyed 'cannot connect'
+    put g keyed.new 11 20
+    check 'it catches up with both fabrics' equals g h keyed cat
+    stop_subscribers
+    stop_broker g
+    stop_broker h
 }
 
 must 'the first fabric starts' start_fabric a 127.0.0.1 acme
