@@ -3,6 +3,7 @@
 # "goal <name> <measured> <bound> ok|short"; fails when one is short.
 set -euo pipefail
 HERE=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+[ "${1:-}" != --bytes ] || exec "$HERE/links/bytes.sh" "${@:2}"
 # A binary that is named is taken as it is.
 BUILD=()
 [ -n "${MESH_BIN:-}" ] || BUILD+=(--bin glocal)
@@ -14,6 +15,7 @@ source "$HERE/../netns-lib.sh"
 usage() {
     cat <<'END'
 usage: run/bench/links.sh [--link NAME]… [--broker NAME]… [--stay | --short] [--jobs N]
+       run/bench/links.sh --bytes [OPTION]…     counts the bytes of a site instead; see --bytes --help
 
 One tenant floods a link, and another sends 100 messages/s. Needs root.
 

@@ -32,6 +32,7 @@ class Shape:
     loss: float
     buffer_s: float
     stall_s: float
+    nat: "Nat | None"
     is_cut: bool = False
 
     def rate_at(self, now: float) -> float:
@@ -43,11 +44,34 @@ class Shape:
 
 
 @dataclass
+class Nat:
+    """A NAT in front of 'right'. A flow that it has forgotten passes no more, because it would get another port."""
+
+    idle_s: float
+    # Time of the last packet from 'right', by protocol, its port and the other port.
+    flows: dict[tuple[int, bytes, bytes], float] = field(default_factory=dict)
+
+    def passes(self, packet: bytes, is_outbound: bool, now: float) -> bool:
+        if packet[0] >> 4 != 4:
+            return False
+        ports = packet[4 * (packet[0] & 15) :]
+        flow = (packet[9], ports[:2], ports[2:4]) if is_outbound else (packet[9], ports[2:4], ports[:2])
+        if flow not in self.flows and not is_outbound:
+            return False
+        if now - self.flows.get(flow, now) > self.idle_s:
+            return False
+        if is_outbound:
+            self.flows[flow] = now
+        return True
+
+
+@dataclass
 class Direction:
     source: int
     target: int
     shape: Shape
     chance: random.Random
+    is_outbound: bool
     free_at: float = 0.0
     # Packets in the buffer, as the time at which each has left it, and its size.
     buffered: deque[tuple[float, int]] = field(default_factory=deque)
@@ -63,6 +87,8 @@ class Direction:
             self.offer(packet, time.monotonic())
 
     def offer(self, packet: bytes, now: float) -> None:
+        if self.shape.nat and not self.shape.nat.passes(packet, self.is_outbound, now):
+            return
         while self.buffered and self.buffered[0][0] <= now:
             self.buffered_bytes -= self.buffered.popleft()[1]
         if self.buffered_bytes > self.shape.buffer_s * self.shape.bytes_per_s:
@@ -99,6 +125,7 @@ def parse_shape() -> Shape:
     parser.add_argument("--loss", type=float, default=0, help="percent of the packets of each direction")
     parser.add_argument("--buffer", type=float, default=333, help="milliseconds of the rate")
     parser.add_argument("--stall", type=float, default=0, help="seconds of each period of 10 s")
+    parser.add_argument("--nat", type=float, help="seconds after which a NAT in front of 'right' forgets an idle port")
     options = parser.parse_args()
     return Shape(
         bytes_per_s=options.rate * 125_000,
@@ -107,6 +134,7 @@ def parse_shape() -> Shape:
         loss=options.loss / 100,
         buffer_s=options.buffer / 1000,
         stall_s=options.stall,
+        nat=Nat(options.nat) if options.nat else None,
     )
 
 
@@ -120,7 +148,10 @@ def main() -> None:
     signal.signal(signal.SIGUSR2, set_cut)
     left = open_device("left")
     right = open_device("right")
-    directions = {left: Direction(left, right, shape, random.Random(1)), right: Direction(right, left, shape, random.Random(2))}
+    directions = {
+        left: Direction(left, right, shape, random.Random(1), is_outbound=False),
+        right: Direction(right, left, shape, random.Random(2), is_outbound=True),
+    }
     # A device refuses writes until it is up, so the caller says when both are.
     print("created", flush=True)
     input()

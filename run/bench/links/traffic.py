@@ -1,0 +1,227 @@
+#!/usr/bin/env python3
+"""Load for one measurement of run/bench/links.sh --bytes. It prints the bytes of IP packets that have crossed the link, in both
+directions: for each second of the load 'idle', and otherwise for each reading.
+
+The brokers run already. The same clients drive Glocal and its peers.
+"""
+
+import argparse
+import json
+import pathlib
+import random
+import socket
+import ssl
+import time
+from collections.abc import Callable, Iterator
+
+import packets
+
+BACKLOG_READINGS = 20_000
+# Time after which the setup causes no more traffic, in seconds.
+SETTLE_S = 15
+PATIENCE_S = 120
+MQTT_LEVEL = 4
+
+
+def readings() -> Iterator[tuple[str, bytes]]:
+    """Yield the sensor and the payload of readings of 82 bytes."""
+    chance = random.Random(1)
+    for number in range(10**9):
+        sensor = f"press-{number % 20:02}"
+        value = f'"temperature":{chance.uniform(20, 90):.3f},"pressure":{chance.uniform(1, 9):.4f}'
+        yield sensor, f'{{"machine":"{sensor}","time":{1_800_000_000_000 + number * 1000},{value}}}'.encode()
+
+
+def secure(plain: socket.socket, keys: pathlib.Path | None) -> socket.socket:
+    if keys is None:
+        return plain
+    tls = ssl.create_default_context(cafile=keys / "root.pem")
+    # Clients use another address than the link, so that the link counts none of their bytes.
+    tls.check_hostname = False
+    tls.load_cert_chain(keys / "agent.pem", keys / "agent.key")
+    return tls.wrap_socket(plain)
+
+
+class Nats:
+    """A client of NATS that waits for each answer."""
+
+    def __init__(self, host: str, keys: pathlib.Path | None) -> None:
+        plain = socket.create_connection((host, 4222), PATIENCE_S)
+        with plain.makefile("rb") as greeting:
+            greeting.readline()
+        self.socket = secure(plain, keys)
+        self.lines = self.socket.makefile("rb")
+        self.inbox = f"_INBOX.{host.replace('.', '-')}"
+        self.socket.sendall(f'CONNECT {{"verbose":false}}\r\nSUB {self.inbox}.* 1\r\n'.encode())
+
+    def send(self, subject: str, payload: bytes) -> None:
+        self.socket.sendall(f"PUB {subject} {self.inbox}.1 {len(payload)}\r\n".encode() + payload + b"\r\n")
+
+    def read(self, kind: bytes) -> list[bytes]:
+        """Return the words of the next line of this kind."""
+        while words := self.lines.readline().split():
+            if words[0] == kind:
+                return words
+            if words[0] == b"PING":
+                self.socket.sendall(b"PONG\r\n")
+            if words[0] == b"-ERR":
+                break
+        raise ConnectionError(f"the broker has ended the session: {words}")
+
+    def answer(self) -> dict:
+        answer = json.loads(self.lines.read(int(self.read(b"MSG")[-1]) + 2))
+        if "error" in answer:
+            raise ConnectionError(answer["error"])
+        return answer
+
+    def request(self, subject: str, payload: bytes = b"") -> dict:
+        self.send(subject, payload)
+        return self.answer()
+
+    def ping(self) -> None:
+        self.socket.sendall(b"PING\r\n")
+        self.read(b"PONG")
+
+
+class Store:
+    """The streams of one broker, and a client there."""
+
+    def __init__(self, domain: str, host: str, keys: pathlib.Path | None) -> None:
+        self.api = f"$JS.{domain}.API"
+        self.client = Nats(host, keys)
+
+    def create(self, name: str, **config: object) -> None:
+        self.client.request(f"{self.api}.STREAM.CREATE.{name}", json.dumps({"name": name, **config}).encode())
+
+    def origin(self, name: str) -> dict:
+        return {"name": name, "external": {"api": self.api}}
+
+    def await_messages(self, name: str, count: int) -> None:
+        deadline = time.monotonic() + PATIENCE_S
+        while self.client.request(f"{self.api}.STREAM.INFO.{name}")["state"]["messages"] < count:
+            if time.monotonic() > deadline:
+                raise TimeoutError(f"the stream '{name}' has not got {count} messages")
+            time.sleep(0.1)
+
+
+class Mqtt:
+    """A client of MQTT with a persistent session."""
+
+    def __init__(self, name: str, host: str, keys: pathlib.Path | None) -> None:
+        self.socket = secure(socket.create_connection((host, 8883), PATIENCE_S), keys)
+        self.stream = self.socket.makefile("rb")
+        self.exchange(packets.connect(MQTT_LEVEL, name, clean=False, keep_alive=3600))
+
+    def receive(self) -> packets.Packet:
+        # No packet here needs a second byte for its length.
+        first, length = self.stream.read(2)
+        return packets.decode(MQTT_LEVEL, first, self.stream.read(length))
+
+    def exchange(self, packet: bytes) -> None:
+        self.socket.sendall(packet)
+        self.receive()
+
+    def take_reading(self) -> None:
+        self.socket.sendall(packets.answer(packets.PUBACK, self.receive().id))
+
+
+def link_bytes(options: argparse.Namespace) -> int:
+    lines = options.counters.read_text().splitlines()
+    fields = next(line.split(":")[1].split() for line in lines if line.strip().startswith("left:"))
+    return int(fields[0]) + int(fields[8])
+
+
+def each_second(seconds: int, action: Callable[[], object]) -> None:
+    began = time.monotonic()
+    for second in range(1, seconds + 1):
+        action()
+        time.sleep(max(0.0, began + second - time.monotonic()))
+
+
+def steady(options: argparse.Namespace, action: Callable[[], object]) -> float:
+    """Return the bytes in each second while an action is repeated."""
+    each_second(SETTLE_S, action)
+    before = link_bytes(options)
+    each_second(options.seconds, action)
+    return (link_bytes(options) - before) / options.seconds
+
+
+def backlog(options: argparse.Namespace, home: Store, site: Store) -> float:
+    source = readings()
+    for _ in range(BACKLOG_READINGS // 100):
+        for _ in range(100):
+            sensor, payload = next(source)
+            site.client.send(f"readings.{sensor}", payload)
+        for _ in range(100):
+            site.client.answer()
+    time.sleep(2)
+    before = link_bytes(options)
+    home.create("readings", sources=[site.origin("readings")])
+    home.await_messages("readings", BACKLOG_READINGS)
+    return (link_bytes(options) - before) / BACKLOG_READINGS
+
+
+def copies(options: argparse.Namespace) -> float:
+    home = Store("home", options.home, options.home_keys)
+    site = Store("plant", options.site, options.site_keys)
+    site.create("readings", subjects=["readings.>"])
+    if options.load == "backlog":
+        return backlog(options, home, site)
+    source = readings()
+
+    def publish() -> None:
+        sensor, payload = next(source)
+        site.client.request(f"readings.{sensor}", payload)
+
+    home.create("readings", sources=[site.origin("readings")])
+    home.create("plans", subjects=["plans.>"])
+    site.create("plans", mirror=home.origin("plans"))
+    if options.load == "copy":
+        figure = steady(options, publish)
+        home.await_messages("readings", SETTLE_S + options.seconds)
+        return figure
+
+    def cross(count: int) -> None:
+        publish()
+        home.client.request("plans.today", b"{}")
+        home.await_messages("readings", count)
+        site.await_messages("plans", count)
+
+    # Both publishers stay connected, and both copies must still work afterwards.
+    cross(1)
+    figure = steady(options, lambda: (home.client.ping(), site.client.ping()))
+    cross(2)
+    return figure
+
+
+def mqtt(options: argparse.Namespace) -> float:
+    subscriber = Mqtt("office", options.home, options.home_keys)
+    subscriber.exchange(packets.subscribe(MQTT_LEVEL, "readings/#", 1))
+    time.sleep(3)
+    publisher = Mqtt("press", options.site, options.site_keys)
+    source = readings()
+
+    def publish() -> None:
+        sensor, payload = next(source)
+        publisher.exchange(packets.publish(MQTT_LEVEL, packets.Message(f"readings/{sensor}", payload, 1)))
+
+    figure = steady(options, publish)
+    for _ in range(SETTLE_S + options.seconds):
+        subscriber.take_reading()
+    return figure
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("load", choices=["idle", "backlog", "copy", "mqtt"])
+    parser.add_argument("--seconds", type=int, required=True)
+    parser.add_argument("--counters", type=pathlib.Path, required=True, help="/proc/PID/net/dev of the home")
+    for side in ("home", "site"):
+        parser.add_argument(f"--{side}", required=True, help="address of the broker")
+        parser.add_argument(f"--{side}-keys", type=pathlib.Path, help="directory of a client's keys, for TLS")
+    options = parser.parse_args()
+    print(f"{mqtt(options) if options.load == 'mqtt' else copies(options):.1f}")
+
+
+if __name__ == "__main__":
+    main()
