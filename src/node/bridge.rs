@@ -373,7 +373,7 @@ async fn carry(
     let ended = tokio::select! {
         biased;
         () = cancel.cancelled() => replaced(),
-        ended = path.watch(context.clock, status, |rtt_micros| status.rtt(rtt_micros)) => ended,
+        ended = path.watch(context.clock, status, |measured| status.update(|state| measured.apply(state))) => ended,
         never = path.report_silence(context, status) => match never {},
         ended = conversation.run(&mut follower, control, to_answer) => ended,
         ended = reader::run(context, connection, &incoming, &path, &mut readers) => ended,

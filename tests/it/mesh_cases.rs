@@ -295,7 +295,12 @@ async fn a_destination_is_the_same_on_every_hop_and_after_every_break() {
     for arrival in 0..MESSAGES {
         if arrival == MESSAGES / 10 {
             // The link is lost while messages are in transit. They are retransmitted over the next one.
-            link.rebind().await;
+            // Only the handshake of the next one has packets with a long header.
+            let mut is_new = false;
+            link.rule(move |datagram| {
+                is_new |= datagram.bytes[0] & 0x80 != 0;
+                is_new
+            });
             lost.notify_one();
         }
         if arrival == MESSAGES * 3 / 4 {

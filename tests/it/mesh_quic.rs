@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use glocal_client::{Address, Client, Publish, Scheme, Subscription};
-use glocal_core::limits::{BRIDGE_STREAM_WINDOW_BYTES, BRIDGE_WINDOW_BYTES, NATIVE_WINDOW_BYTES, REDIAL_MS_MAX};
+use glocal_core::limits::{BRIDGE_STREAM_WINDOW_BYTES, BRIDGE_WINDOW_BYTES, NATIVE_WINDOW_BYTES};
 use glocal_core::name::Class;
 use glocal_node::trust::tls::BRIDGE_SERVER_NAME;
 use quinn::congestion::{Controller, ControllerFactory};
@@ -464,9 +464,9 @@ async fn a_bridges_first_flight_replayed_brings_nothing_about() {
     }
 }
 
-/// Case RB-64 for bridges: migration is disabled, and the bridge is up again in less than two seconds.
+/// Case RB-64 for bridges: the bridge follows its dialler to a new port or IP address.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bridge_with_a_changed_address_is_up_in_two_seconds_for_the_same_tenants() {
+async fn a_bridge_continues_when_its_address_changes() {
     let fabric = Fabric::new();
     let global = Local::start(&fabric, GLOBAL).await;
     let link = UdpProxy::start(global.at().bridge).await;
@@ -478,6 +478,8 @@ async fn a_bridge_with_a_changed_address_is_up_in_two_seconds_for_the_same_tenan
     let mut orders = anna.subscribe("T.tenantA.ctrl.orders", None).await.unwrap();
     a.knows_filters("tenantA", 1).await;
     let alice = fabric.client(a.at(), "alice").await;
+    let mut files = alice.subscribe("T.tenantA.bulk.files", None).await.unwrap();
+    global.knows_filters("tenantA", 1).await;
     let carried = global.edge(EDGE).edge().effective().len();
     let publishing = Arc::new(AtomicU64::new(0));
     let count = Arc::clone(&publishing);
@@ -493,15 +495,10 @@ async fn a_bridge_with_a_changed_address_is_up_in_two_seconds_for_the_same_tenan
     let mut expected = 0u64;
     let mut longest = Duration::ZERO;
     for round in 0..setting("GLOCAL_REBINDS", 2) {
-        // The back-off grows for bridges that fail soon after their start. Here the address changes only now and then.
-        let old = Instant::now() + Duration::from_millis(if round < 2 { 0 } else { REDIAL_MS_MAX + 500 });
-        while Instant::now() < old {
-            assert_eq!(soon("a message", orders.next()).await.unwrap().payload(), expected.to_string().as_bytes());
-            expected += 1;
-        }
         let ups = global.edge(EDGE).ups.value();
         let began = Instant::now();
-        link.rebind().await;
+        // quinn keeps its congestion controller only for a new port of the same IPv4 address.
+        link.rebind_to(&format!("127.0.0.{}", 1 + round.div_ceil(2) % 200)).await;
         // Reads until messages arrive that were published after the change.
         let after = publishing.load(Ordering::Relaxed) + 5;
         let mut last = began;
@@ -513,11 +510,14 @@ async fn a_bridge_with_a_changed_address_is_up_in_two_seconds_for_the_same_tenan
             last = Instant::now();
             expected += 1;
         }
-        bounds::check!(longest < Duration::from_secs(2), "round {round}: {longest:?}");
-        assert_eq!(global.edge(EDGE).ups.value(), ups + 1, "one bridge more, and no storm");
+        bounds::check!(longest < Duration::from_secs(1), "round {round}: {longest:?}");
+        // This needs more than one window of the side that has followed.
+        anna.publish("T.tenantA.bulk.files", vec![7; 900_000]).await.unwrap();
+        assert_eq!(soon("the file", files.next()).await.unwrap().payload().len(), 900_000);
+        assert_eq!(global.edge(EDGE).ups.value(), ups, "the same bridge");
         assert_eq!(global.edge(EDGE).edge().effective().len(), carried, "the same tenants");
-        let remote = global.edge(EDGE).state().remote;
-        assert!(link.seen_as().iter().any(|at| at.to_string() == remote), "{remote} is shown");
+        let is_shown = || link.seen_as().iter().any(|at| at.to_string() == global.edge(EDGE).state().remote);
+        eventually("the new address", async || is_shown().then_some(())).await;
     }
     println!("longest pause {longest:?}");
     publisher.abort();

@@ -64,6 +64,35 @@ async fn udp_is_used_where_it_works_and_a_tunnel_where_it_is_blocked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_edge_leaves_its_tunnel_when_udp_returns_and_loses_no_acknowledged_message() {
+    let fabric = Fabric::new();
+    let (hub, single) = hub(&fabric).await;
+    let firewall = UdpProxy::with(hub.at().bridge, |_| false).await;
+    fabric.point_to(REGION_A, &[firewall.at.to_string(), tcp(single)]);
+    let site = Local::start(&fabric, REGION_A).await;
+    assert_eq!(transport(&site, EDGE).await, Transport::Tcp);
+    let anna = fabric.client(hub.at(), "anna").await;
+    let mut orders = anna.subscribe("T.tenantA.ctrl.orders", None).await.unwrap();
+    site.knows_filters("tenantA", 1).await;
+    let alice = fabric.client(site.at(), "alice").await;
+
+    firewall.rule(|_| true);
+    let began = std::time::Instant::now();
+    for number in 0_u32.. {
+        let has_returned = site.edge(EDGE).state().transport == Some(Transport::Udp);
+        alice.publish("T.tenantA.ctrl.orders", number.to_string()).await.unwrap();
+        assert_eq!(message(&mut orders).await.payload(), number.to_string().as_bytes());
+        if has_returned {
+            break;
+        }
+        assert!(began.elapsed().as_secs() < 90, "the edge stays in its tunnel");
+        tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+    }
+    has_tunnels(&hub, 0).await;
+    assert_eq!(transport(&hub, EDGE).await, Transport::Udp);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn each_tenant_of_a_dedicated_edge_has_a_tunnel_and_all_end_with_their_connections() {
     let fabric = Fabric::shaped(&crate::support::fabric::Shape {
         edge_tenants: ["\"tenantA\", \"tenantB\"", "\"*\""],

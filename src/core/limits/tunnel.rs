@@ -21,8 +21,14 @@ pub const UDP_HEAD_START_MS: u64 = 1_000;
 pub const UDP_SHORT_LIFE_MS: u64 = 30_000;
 /// Number of such bridges in a row after which dials try the tunnel first.
 pub const UDP_SHORT_LIVES_MAX: u32 = 3;
-/// Time for which they do so, in milliseconds.
+/// Time for which they do so at first, in milliseconds. It doubles until a bridge over UDP lives longer.
 pub const TUNNEL_FIRST_MS: u64 = 3_600_000;
+/// Longest such time, in milliseconds.
+pub const TUNNEL_FIRST_MS_MAX: u64 = 24 * TUNNEL_FIRST_MS;
+/// Time after which a bridge in a tunnel first tries UDP again, in milliseconds. It doubles with each trial.
+pub const UDP_TRIAL_MS_MIN: u64 = 5_000;
+/// Longest time between two such trials, in milliseconds.
+pub const UDP_TRIAL_MS_MAX: u64 = 240_000;
 /// Maximum number of connections on one port whose hello is incomplete, or waits for its service.
 pub const HELLOS_MAX: usize = 512;
 /// Largest hello of a TLS client on such a port, in bytes: one full record. A post-quantum hello has about 2,000.

@@ -1,8 +1,8 @@
 //! Pauses before an edge is dialled again: back-off with jitter. Also the choice of the transport that is tried first.
 
 use glocal_core::limits::{
-    DIAL_MS_MAX, DUPLICATE_NODE_MS, REDIAL_MS_MAX, REDIAL_MS_MIN, TUNNEL_FIRST_MS, UDP_SHORT_LIFE_MS,
-    UDP_SHORT_LIVES_MAX,
+    DIAL_MS_MAX, DUPLICATE_NODE_MS, REDIAL_MS_MAX, REDIAL_MS_MIN, TUNNEL_FIRST_MS, TUNNEL_FIRST_MS_MAX,
+    UDP_SHORT_LIFE_MS, UDP_SHORT_LIVES_MAX, UDP_TRIAL_MS_MAX, UDP_TRIAL_MS_MIN,
 };
 use glocal_core::time::Time;
 
@@ -14,11 +14,19 @@ pub struct Redial {
     /// Number of bridges over UDP in a row that fell silent soon after their start.
     short_lives: u32,
     tunnel_first_until: Time,
+    /// Length of the next time in which dials prefer the tunnel.
+    tunnel_first_ms: u64,
 }
 
 impl Default for Redial {
     fn default() -> Self {
-        Self { pause_ms: REDIAL_MS_MIN, duplicate: false, short_lives: 0, tunnel_first_until: Time(0) }
+        Self {
+            pause_ms: REDIAL_MS_MIN,
+            duplicate: false,
+            short_lives: 0,
+            tunnel_first_until: Time(0),
+            tunnel_first_ms: TUNNEL_FIRST_MS,
+        }
     }
 }
 
@@ -43,6 +51,7 @@ impl Redial {
     pub fn udp_ended(&mut self, fell_silent: bool, began: Time, now: Time) -> bool {
         if now >= began.plus_millis(UDP_SHORT_LIFE_MS) {
             self.short_lives = 0;
+            self.tunnel_first_ms = TUNNEL_FIRST_MS;
         } else if fell_silent {
             self.short_lives += 1;
         }
@@ -50,8 +59,21 @@ impl Redial {
             return false;
         }
         self.short_lives = 0;
-        self.tunnel_first_until = now.plus_millis(TUNNEL_FIRST_MS);
+        self.tunnel_first_until = now.plus_millis(self.tunnel_first_ms);
+        self.tunnel_first_ms = (2 * self.tunnel_first_ms).min(TUNNEL_FIRST_MS_MAX);
         true
+    }
+
+    /// Returns the time that a bridge in a tunnel waits before it tries UDP again, after `trials` that have failed.
+    #[must_use]
+    pub fn udp_trial_ms(&self, trials: u32, now: Time) -> u64 {
+        let pause_ms = UDP_TRIAL_MS_MIN.saturating_mul(2_u64.saturating_pow(trials)).min(UDP_TRIAL_MS_MAX);
+        pause_ms.max(self.tunnel_first_until.micros_since(now).div_ceil(1_000))
+    }
+
+    /// Notes that a working tunnel is given up for UDP. If that bridge has a short life, the tunnel is preferred at once.
+    pub const fn leaves_tunnel(&mut self) {
+        self.short_lives = UDP_SHORT_LIVES_MAX - 1;
     }
 
     /// Returns true if a dial must try the tunnel before UDP.
@@ -123,6 +145,27 @@ mod tests {
         let later = now.plus_millis(3_600_000);
         assert!(!redial.prefers_tunnel(later));
         assert!(!redial.udp_ended(true, later, later), "the count begins afresh");
+    }
+
+    #[test]
+    fn a_tunnel_tries_udp_within_five_minutes_and_ever_more_rarely_if_that_cuts_the_edge() {
+        let mut redial = Redial::default();
+        let seconds = [0, 1, 5, 6, u32::MAX].map(|trials| redial.udp_trial_ms(trials, Time(1)) / 1_000);
+        assert_eq!(seconds, [5, 10, 160, 240, 240]);
+
+        let mut now = Time(0);
+        for hours in [1, 2, 4, 8, 16, 24, 24] {
+            redial.leaves_tunnel();
+            assert!(redial.udp_ended(true, now, now));
+            assert_eq!(redial.udp_trial_ms(0, now), hours * 3_600_000);
+            now = now.plus_millis(hours * 3_600_000);
+        }
+        redial.leaves_tunnel();
+        let later = now.plus_millis(UDP_SHORT_LIFE_MS);
+        assert!(!redial.udp_ended(true, now, later), "UDP has worked");
+        redial.leaves_tunnel();
+        assert!(redial.udp_ended(true, later, later));
+        assert_eq!(redial.udp_trial_ms(0, later), TUNNEL_FIRST_MS);
     }
 
     #[test]

@@ -22,21 +22,24 @@ use crate::context::edge_status::Failure;
 use crate::context::quic_port;
 use crate::net::handshakes::{Handshakes, Place};
 use crate::net::quic_driver::Driver;
-use crate::trust::{PeerChain, Usage, unix_now};
+use crate::trust::{PeerChain, Usage, tls, unix_now};
 
 /// Accepts bridges until the node ends. Their handshakes have a limit of their own, so that many new clients cannot keep
 /// brokers out.
-pub(crate) async fn serve(context: Context, endpoint: quinn::Endpoint) {
+pub(crate) async fn serve(context: Context, endpoint: quinn::Endpoint, server: quinn::ServerConfig) {
     let handshakes = Handshakes::new(context.clock);
     let next = || quic_port::accepted(&context, &endpoint, &handshakes, BRIDGE_HANDSHAKES_MAX, &context.stop);
     while let Some((incoming, place)) = next().await {
-        context.tasks.spawn(carry(context.clone(), incoming, place));
+        match tls::migrating(&server) {
+            Ok(config) => drop(context.tasks.spawn(carry(context.clone(), incoming, config, place))),
+            Err(error) => count_failure(&context, place.remote(), &error),
+        }
     }
 }
 
-async fn carry(context: Context, incoming: quinn::Incoming, place: Box<Place>) {
+async fn carry(context: Context, incoming: quinn::Incoming, config: Arc<quinn::ServerConfig>, place: Box<Place>) {
     let driver = Driver::new();
-    let Some((connection, chain, principal)) = shake_hands(&context, &driver, incoming, &place).await else {
+    let Some((connection, chain, principal)) = shake_hands(&context, &driver, incoming, config, &place).await else {
         return quic_port::free_refused(driver, place).await;
     };
     // The connection of a single tenant outlives this task.
@@ -49,6 +52,7 @@ async fn shake_hands(
     context: &Context,
     driver: &Driver,
     incoming: quinn::Incoming,
+    config: Arc<quinn::ServerConfig>,
     place: &Place,
 ) -> Option<(quinn::Connection, PeerChain, Principal)> {
     let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
@@ -56,7 +60,7 @@ async fn shake_hands(
         count_failure(context, place.remote(), why);
         None
     };
-    let connection = match place.step(timeout, driver.accept(incoming)).await {
+    let connection = match place.step(timeout, driver.accept(incoming, Some(config))).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return failed(&error),
         Err(unfinished) => return failed(&unfinished),

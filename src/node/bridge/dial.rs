@@ -4,6 +4,7 @@ mod addresses;
 pub(super) mod tunnel;
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::time::Duration;
 
 use glocal_core::limits::{DIAL_MS_MAX, REDIAL_MS_MAX};
@@ -91,7 +92,8 @@ async fn attempt(dial: &Dial<'_>, redial: &mut Redial) {
     let Failed { ended, remote } = match dialled {
         // A late tunnel must not replace the bridge that the peer has dialled meanwhile.
         Ok(candidate) if candidate.carrier.tunnel.is_some() && status.edge().is_up() => return,
-        Ok(candidate) => hold(context, status, candidate, redial).await,
+        Ok(candidate) if candidate.carrier.tunnel.is_some() => hold_tunnel(context, status, candidate, redial).await,
+        Ok(candidate) => hold_udp(context, status, candidate, redial).await,
         Err(failed) => failed,
     };
     if !is_superseded(context, status, &ended) {
@@ -104,17 +106,49 @@ async fn attempt(dial: &Dial<'_>, redial: &mut Redial) {
     redial.ended(ended.failure == Failure::DuplicateNode, lived_ms);
 }
 
-/// Runs a bridge until it ends, and notes how long one over UDP has lived.
-async fn hold(context: &Context, status: &EdgeStatus, candidate: Candidate, redial: &mut Redial) -> Failed {
-    let began = context.clock.now();
-    let remote = Some(canonical(candidate.connection.remote_address()));
-    let is_udp = candidate.carrier.tunnel.is_none();
-    let ended = run(context, candidate, None).await;
-    let has_tunnel = || configured(context, status).is_some_and(|edge| !edge.tunnels.is_empty());
-    if is_udp && redial.udp_ended(ended.is_silence(), began, context.clock.now()) && has_tunnel() {
-        tracing::warn!(edge = %status.edge().name(), peer = %status.edge().peer(),
-            "bridges over UDP fall silent soon after their start, so the tunnel is tried first for an hour");
+/// Runs a bridge in a tunnel until it ends, or until one over UDP has replaced it and has ended, too.
+async fn hold_tunnel(context: &Context, status: &EdgeStatus, candidate: Candidate, redial: &mut Redial) -> Failed {
+    let mut tunnelled = pin!(hold(context, candidate));
+    let mut trials = 0;
+    loop {
+        let pause = Duration::from_millis(redial.udp_trial_ms(trials, context.clock.now()));
+        trials += 1;
+        let found = tokio::select! {
+            failed = &mut tunnelled => return failed,
+            found = Box::pin(try_udp(context, status, pause)) => found,
+        };
+        let Some(candidate) = found else { continue };
+        redial.leaves_tunnel();
+        // The new bridge takes the edge only after the hellos, so the tunnel outlasts one that fails earlier.
+        let mut over_udp = Box::pin(hold_udp(context, status, candidate, redial));
+        tokio::select! {
+            _ = &mut tunnelled => return over_udp.await,
+            _ = &mut over_udp => {}
+        }
     }
+}
+
+async fn try_udp(context: &Context, status: &EdgeStatus, pause: Duration) -> Option<Candidate> {
+    tokio::time::sleep(pause).await;
+    let configured = configured(context, status)?;
+    Dial { context, status, configured: &configured }.udp_again().await
+}
+
+/// Runs a bridge over UDP until it ends, and notes how long it has lived.
+async fn hold_udp(context: &Context, status: &EdgeStatus, candidate: Candidate, redial: &mut Redial) -> Failed {
+    let began = context.clock.now();
+    let failed = hold(context, candidate).await;
+    let has_tunnel = || configured(context, status).is_some_and(|edge| !edge.tunnels.is_empty());
+    if redial.udp_ended(failed.ended.is_silence(), began, context.clock.now()) && has_tunnel() {
+        tracing::warn!(edge = %status.edge().name(), peer = %status.edge().peer(),
+            "bridges over UDP fall silent soon after their start, so the tunnel is tried first for an hour or more");
+    }
+    failed
+}
+
+async fn hold(context: &Context, candidate: Candidate) -> Failed {
+    let remote = Some(canonical(candidate.connection.remote_address()));
+    let ended = run(context, candidate, None).await;
     Failed { ended, remote }
 }
 

@@ -7,6 +7,7 @@
 //! readers pass them to its control stream, which answers. A peer that does not support probes receives none.
 
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -25,8 +26,25 @@ use tokio::time::MissedTickBehavior;
 
 use super::ended::Ended;
 use crate::context::Context;
-use crate::context::edge_status::{EdgeStatus, Failure};
+use crate::context::edge_status::{EdgeStatus, Failure, State};
 use crate::os::clock::Clock;
+
+/// Result of one check of a connection.
+pub(super) struct Measured {
+    /// Smoothed round-trip time.
+    rtt_micros: u64,
+    /// The peer's address, if it has changed.
+    moved_to: Option<SocketAddr>,
+}
+
+impl Measured {
+    pub(super) fn apply(self, state: &mut State) {
+        state.rtt_micros = self.rtt_micros;
+        if let Some(remote) = self.moved_to {
+            state.remote = remote.to_string();
+        }
+    }
+}
 
 /// Probes of one bridge, in both directions.
 pub(super) struct Path {
@@ -55,9 +73,10 @@ impl Path {
         (Self { connection: connection.clone(), probes, answers, is_silent, grace_ms }, to_answer)
     }
 
-    /// Returns when the peer is dead or half-dead. `on_rtt` is called at each check with the smoothed round-trip time in
-    /// microseconds. Each check also adds the connection's bytes to the counters of its edge.
-    pub(super) async fn watch(&self, clock: Clock, edge: &EdgeStatus, on_rtt: impl Fn(u64)) -> Ended {
+    /// Returns when the peer is dead or half-dead. `update` applies the measurements of each check to the connection's state.
+    /// Each check also adds the connection's bytes to the counters of its edge.
+    pub(super) async fn watch(&self, clock: Clock, edge: &EdgeStatus, update: impl Fn(Measured)) -> Ended {
+        let mut remote = self.connection.remote_address();
         let mut sent = 0;
         let mut arrived = 0;
         let mut liveness =
@@ -69,7 +88,8 @@ impl Path {
             let stats = self.connection.stats();
             let now = clock.now();
             let rtt_micros = micros(stats.path.rtt);
-            on_rtt(rtt_micros);
+            let earlier = std::mem::replace(&mut remote, self.connection.remote_address());
+            update(Measured { rtt_micros, moved_to: (remote != earlier).then_some(remote) });
             edge.sent_bytes.add(stats.udp_tx.bytes - sent);
             edge.received_bytes.add(stats.udp_rx.bytes - arrived);
             sent = stats.udp_tx.bytes;

@@ -31,7 +31,7 @@ where
 
 /// Tries UDP, and a tunnel when UDP has failed or has had its head start. Returns a success, or both errors.
 ///
-/// A bridge stays on its transport, so the tunnel must not win only because the peer or the link has returned between two packets of
+/// A change of the transport needs a new bridge, so the tunnel must not win only because the peer or the link has returned between two packets of
 /// UDP. Therefore UDP is repeated while the tunnel waits, and gets a last attempt of `grace` when the tunnel is ready.
 pub(super) async fn udp_first<T, E, U>(
     udp: impl Fn() -> U,

@@ -211,9 +211,9 @@ impl EdgeStatus {
         state.detail = if is_silent { "the peer does not answer at the moment".to_owned() } else { String::new() };
     }
 
-    /// Records a round-trip time.
-    pub fn rtt(&self, micros: u64) {
-        self.state.lock().rtt_micros = micros;
+    /// Changes the state of the live bridge.
+    pub(crate) fn update(&self, change: impl FnOnce(&mut State)) {
+        change(&mut self.state.lock());
     }
 
     /// Records a failure. Returns true if its reason differs from the last one, so it should be logged.

@@ -19,33 +19,30 @@ use tokio::sync::Notify;
 /// no subscriber.
 const UNREAD: Duration = Duration::from_secs(10);
 
-/// Creates the congestion controllers of bridges.
+/// Creates the congestion controllers of bridges that stay on their path.
 #[derive(Debug, Default)]
 pub(crate) struct Controllers;
 
 impl ControllerFactory for Controllers {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
         let window = SendWindow::new(u64::from(current_mtu));
-        let flight = Flight::new(&window);
-        let below = Below {
-            flight: Mutex::new(flight),
-            room: Notify::new(),
-            rate: AtomicU64::new(0),
-            packet_bytes: AtomicU64::new(u64::from(current_mtu)),
-            configured: AtomicU64::new(0),
-            tunnel_is_lossy: OnceLock::new(),
-            is_idle: AtomicBool::new(true),
-            was_idle: AtomicBool::new(true),
-        };
-        Box::new(Measuring {
-            window,
-            first_window_bytes: flight.congestion_window(),
-            congestion_window_bytes: flight.congestion_window(),
-            since: now,
-            delivered: 0,
-            rtt_micros: u64::MAX,
-            below: Arc::new(below),
-        })
+        let below = Arc::new(Below::new(&window));
+        Box::new(Measuring::new(window, below, now))
+    }
+}
+
+/// Creates the congestion controllers of one connection, whose peer may change its address. quinn gives each new path its own
+/// controller. They share one account, so the connection's [`Window`] follows the path in use.
+#[derive(Debug, Default)]
+pub(crate) struct PathControllers(OnceLock<Arc<Below>>);
+
+impl ControllerFactory for PathControllers {
+    fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
+        let window = SendWindow::new(u64::from(current_mtu));
+        let below = self.0.get_or_init(|| Arc::new(Below::new(&window)));
+        // Nothing is in flight on the new path, and its capacity is unknown.
+        below.adopt(&window, 0);
+        Box::new(Measuring::new(window, Arc::clone(below), now))
     }
 }
 
@@ -68,6 +65,26 @@ struct Below {
 }
 
 impl Below {
+    fn new(window: &SendWindow) -> Self {
+        Self {
+            flight: Mutex::new(Flight::new(window)),
+            room: Notify::new(),
+            rate: AtomicU64::new(0),
+            packet_bytes: AtomicU64::new(window.packet_bytes()),
+            configured: AtomicU64::new(0),
+            tunnel_is_lossy: OnceLock::new(),
+            is_idle: AtomicBool::new(true),
+            was_idle: AtomicBool::new(true),
+        }
+    }
+
+    /// Adopts the window of the path in use, with the bytes that are in flight on it.
+    fn adopt(&self, window: &SendWindow, in_flight_bytes: u64) -> Flight {
+        self.rate.store(window.known_rate().unwrap_or(0), Ordering::Relaxed);
+        self.packet_bytes.store(window.packet_bytes(), Ordering::Relaxed);
+        self.change(|flight| flight.on_acknowledged(window, in_flight_bytes))
+    }
+
     /// Changes the account, and wakes the writing task if it may be waiting.
     fn change(&self, change: impl FnOnce(&mut Flight)) -> Flight {
         let mut flight = self.flight.lock();
@@ -93,6 +110,21 @@ struct Measuring {
     below: Arc<Below>,
 }
 
+impl Measuring {
+    fn new(window: SendWindow, below: Arc<Below>, now: Instant) -> Self {
+        let first_window_bytes = Flight::new(&window).congestion_window();
+        Self {
+            window,
+            first_window_bytes,
+            congestion_window_bytes: first_window_bytes,
+            since: now,
+            delivered: 0,
+            rtt_micros: u64::MAX,
+            below,
+        }
+    }
+}
+
 impl Controller for Measuring {
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, _app_limited: bool, _rtt: &RttEstimator) {
         self.delivered += bytes;
@@ -116,9 +148,8 @@ impl Controller for Measuring {
             let configured = self.below.configured.load(Ordering::Relaxed);
             self.window.set_rate((configured > 0).then_some(configured));
             self.window.on_delivered(delivered, Time(micros(now, self.since)));
-            self.below.rate.store(self.window.known_rate().unwrap_or(0), Ordering::Relaxed);
         }
-        let flight = self.below.change(|flight| flight.on_acknowledged(&self.window, in_flight));
+        let flight = self.below.adopt(&self.window, in_flight);
         self.congestion_window_bytes = flight.congestion_window();
     }
 
@@ -133,7 +164,6 @@ impl Controller for Measuring {
 
     fn on_mtu_update(&mut self, new_mtu: u16) {
         self.window.set_packet_bytes(u64::from(new_mtu));
-        self.below.packet_bytes.store(u64::from(new_mtu), Ordering::Relaxed);
     }
 
     fn window(&self) -> u64 {
@@ -171,7 +201,7 @@ pub(crate) enum WriteError {
 pub(crate) struct Window(Arc<Below>);
 
 impl Window {
-    /// Returns the window of a connection, or `None` if [`Controllers`] did not create the connection's controller.
+    /// Returns the window of a connection, or `None` if the connection's controller is not one of this file.
     pub(crate) fn of(connection: &quinn::Connection) -> Option<Self> {
         let controller = connection.congestion_state().into_any().downcast::<Measuring>().ok()?;
         Some(Self(controller.below))

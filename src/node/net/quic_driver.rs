@@ -34,9 +34,16 @@ impl Driver {
         Self { guard: end.clone().drop_guard(), end }
     }
 
-    /// Performs the handshake of a connection, whose task belongs to this value.
-    pub(crate) async fn accept(&self, incoming: quinn::Incoming) -> Result<quinn::Connection, quinn::ConnectionError> {
-        let connecting = END.sync_scope(self.end.clone(), || incoming.accept());
+    /// Performs the handshake of a connection, whose task belongs to this value. `config` replaces that of the endpoint.
+    pub(crate) async fn accept(
+        &self,
+        incoming: quinn::Incoming,
+        config: Option<Arc<quinn::ServerConfig>>,
+    ) -> Result<quinn::Connection, quinn::ConnectionError> {
+        let connecting = END.sync_scope(self.end.clone(), || match config {
+            Some(config) => incoming.accept_with(config),
+            None => incoming.accept(),
+        });
         connecting.inspect_err(|_| self.end.cancel())?.await
     }
 
@@ -115,7 +122,7 @@ mod tests {
         let (server, client) = endpoints();
         let driver = Driver::new();
         let connecting = client.connect(server.local_addr().unwrap(), "localhost").unwrap();
-        let (near, far) = tokio::join!(driver.accept(server.accept().await.unwrap()), connecting);
+        let (near, far) = tokio::join!(driver.accept(server.accept().await.unwrap(), None), connecting);
         let far = far.unwrap();
 
         // The paused clock stands still, because this task never waits.

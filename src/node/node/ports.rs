@@ -27,6 +27,7 @@ pub(super) struct OpenPorts {
     ops: Option<TcpListener>,
     quic: quinn::Endpoint,
     bridges: quinn::Endpoint,
+    bridge_server: quinn::ServerConfig,
 }
 
 impl OpenPorts {
@@ -50,11 +51,12 @@ impl OpenPorts {
         };
         let server = tls::native_quic_server_config(trust)?;
         let quic = endpoint(Listener::Quic, server, quinn::EndpointConfig::default(), "clients", Runtime::Clients)?;
-        let server = tls::bridge_server_config(trust, Arc::clone(certificates))?;
+        let bridge_server = tls::bridge_server_config(trust, Arc::clone(certificates))?;
+        let server = bridge_server.clone();
         // The endpoint belongs to the runtime in which it is created.
         let _guard = bridge_threads.enter();
         let bridges = endpoint(Listener::Bridge, server, tls::bridge_endpoint_config(), "bridges", Runtime::Bridges)?;
-        Ok(Self { tcp, ops, quic, bridges })
+        Ok(Self { tcp, ops, quic, bridges, bridge_server })
     }
 
     /// Returns the endpoint of bridges, from which the node also dials.
@@ -99,7 +101,7 @@ impl OpenPorts {
                     context.tasks.spawn(serve_quic(context.clone(), self.quic.clone(), handshakes.clone()));
                 }
                 (Listener::Bridge, _) => {
-                    let serve = bridge::serve(context.clone(), self.bridges.clone());
+                    let serve = bridge::serve(context.clone(), self.bridges.clone(), self.bridge_server.clone());
                     context.tasks.spawn_on(serve, &context.bridge_threads);
                 }
                 (Listener::Nats, Some(socket)) => serve_nats(context, socket, Carrier::Tcp, &handshakes)?,

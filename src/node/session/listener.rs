@@ -245,7 +245,7 @@ async fn quic_handshake(
     place: &Place,
 ) -> Option<QuicClient> {
     let opened = async {
-        let connection = driver.accept(incoming).await?;
+        let connection = driver.accept(incoming, None).await?;
         let stream = connection.accept_bi().await?;
         Ok::<_, quinn::ConnectionError>((connection, stream))
     };

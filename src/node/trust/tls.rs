@@ -4,9 +4,8 @@
 //! Resumption and early data are disabled, because a ticket would outlive a revocation. Windows, streams and migration of
 //! QUIC are always set explicitly.
 //!
-//! Clients over QUIC may change their address, brokers may not. A client behind address translation would otherwise be
-//! silent for half a minute after its mapping is lost. A bridge is dialled again within the time of a failover, and
-//! cannot be moved without a handshake.
+//! Clients over QUIC and diallers of bridges may change their address, as behind a NAT that has lost its mapping. Only a new packet
+//! under the connection's keys moves it, and QUIC validates the new path before it sends much there (RFC 9000, section 9).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +33,7 @@ pub use super::provider::provider;
 use super::provider::provider_with_tls12;
 use super::verifier::{Expected, PeerVerifier};
 use super::{NodeIdentity, ServerCertificates, Trust};
-use crate::net::congestion::Controllers;
+use crate::net::congestion::{Controllers, PathControllers};
 use crate::os::live::Live;
 
 /// ALPN of native sessions, over TLS/TCP and QUIC.
@@ -151,6 +150,15 @@ pub(crate) fn bridge_server_config(
 ) -> Result<quinn::ServerConfig, TlsError> {
     let tls = server_config(certificates, trust, Expected::Dialler, ALPN_BRIDGE)?;
     quic_server_config(tls, bridge_transport()?, false)
+}
+
+/// Returns the configuration of [`bridge_server_config`] for one connection, which follows its peer to a new address.
+pub(crate) fn migrating(shared: &quinn::ServerConfig) -> Result<Arc<quinn::ServerConfig>, TlsError> {
+    let mut transport = bridge_transport()?;
+    transport.congestion_controller_factory(Arc::new(PathControllers::default()));
+    let mut config = shared.clone();
+    config.transport_config(Arc::new(transport)).migration(true);
+    Ok(Arc::new(config))
 }
 
 /// Configures the TLS of tunnels that other brokers dial.

@@ -71,9 +71,14 @@ impl UdpProxy {
 
     /// Changes the ports of all flows. Datagrams to the old ports are lost, as behind a NAT that has lost its state.
     pub(crate) async fn rebind(&self) {
+        self.rebind_to("127.0.0.1").await;
+    }
+
+    /// Works as [`Self::rebind`], with another IP address of loopback.
+    pub(crate) async fn rebind_to(&self, ip: &str) {
         let clients: Vec<SocketAddr> = self.inner.flows.lock().unwrap().keys().copied().collect();
         for client in clients {
-            let back = Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
+            let back = Arc::new(UdpSocket::bind((ip, 0)).await.unwrap());
             let mut flows = self.inner.flows.lock().unwrap();
             let flow = flows.get_mut(&client).unwrap();
             flow.reader.abort();

@@ -13,6 +13,9 @@ use crate::limits::{
 /// Round trips that a message may take on a bridge that loses packets. It waits one more for each repetition of an earlier packet.
 const LOSSY_ROUND_TRIPS: u64 = 3;
 
+/// Round trip up to which a window grows by one slice in each, in microseconds.
+const SHORT_WAY_MICROS: u64 = 50_000;
+
 /// Congestion window of one target.
 #[derive(Clone, Debug)]
 pub(crate) struct Window {
@@ -55,7 +58,7 @@ impl Window {
     }
 
     /// Notes that `bytes` were acknowledged. The window grows only if it was `used`: it doubles per round trip below
-    /// the threshold, and grows by a slice per round trip above it. It stops growing while its own copies wait in a
+    /// the threshold, and grows by a step per round trip above it. It stops growing while its own copies wait in a
     /// queue on the path: more of them would only wait longer, until they count as lost and are sent twice.
     pub(crate) fn acknowledged(&mut self, bytes: usize, used: bool) {
         self.backoff = 0;
@@ -66,9 +69,21 @@ impl Window {
         if !used {
             return;
         }
-        let more =
-            if self.bytes < self.threshold { bytes } else { SLICE_BYTES_MAX.saturating_mul(bytes) / self.bytes.max(1) };
+        let more = if self.bytes < self.threshold {
+            bytes
+        } else {
+            self.step_bytes().saturating_mul(bytes) / self.bytes.max(1)
+        };
         self.bytes = self.bytes.saturating_add(more).min(RELIABLE_WINDOW_BYTES_MAX);
+    }
+
+    /// Returns the growth per round trip above the threshold. A long way needs a larger window and has fewer round trips to find it.
+    /// So the step grows with the square of the round trip, as in TCP Hybla, up to half of the window.
+    fn step_bytes(&self) -> usize {
+        let way_micros = if self.last_micros == 0 { 0 } else { self.least_micros };
+        let lengths = usize::try_from(way_micros / SHORT_WAY_MICROS).unwrap_or(usize::MAX);
+        let step = SLICE_BYTES_MAX.saturating_mul(lengths.saturating_pow(2));
+        step.min(self.bytes / 2).max(SLICE_BYTES_MAX)
     }
 
     /// Notes the loss of message `seq` while `newest` was the last one in flight. The window halves, once per event.
@@ -171,9 +186,25 @@ mod tests {
         window.acknowledged(before, true);
         assert_eq!(window.bytes(), before + SLICE_BYTES_MAX, "and then it creeps");
         window.rerouted();
-        window.measured(400_000);
+        window.measured(90_000);
         window.acknowledged(window.bytes(), true);
         assert_eq!(window.bytes(), before + 2 * SLICE_BYTES_MAX, "a longer way is no queue");
+    }
+
+    #[test]
+    fn a_window_on_a_long_way_grows_in_larger_steps() {
+        for (micros, step) in
+            [(40_000, SLICE_BYTES_MAX), (100_000, 4 * SLICE_BYTES_MAX), (600_000, RELIABLE_WINDOW_BYTES_FIRST / 2)]
+        {
+            let mut window = Window::default();
+            window.measured(micros);
+            // The first copies wait until the bridge has found its rate.
+            window.measured(5 * micros);
+            window.acknowledged(window.bytes(), true);
+            window.measured(2 * micros);
+            window.acknowledged(window.bytes(), true);
+            assert_eq!(window.bytes(), RELIABLE_WINDOW_BYTES_FIRST + step, "{micros}");
+        }
     }
 
     #[test]

@@ -138,7 +138,9 @@ impl SendWindow {
         self.is_full().then(|| self.rate())
     }
 
-    pub(super) const fn packet_bytes(&self) -> u64 {
+    /// Returns the size of packets in bytes.
+    #[must_use]
+    pub const fn packet_bytes(&self) -> u64 {
         self.packet_bytes
     }
 

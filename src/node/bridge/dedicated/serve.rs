@@ -96,7 +96,7 @@ pub(super) async fn serve(
             biased;
             () = admission.cancel.cancelled() => Ended::new(Failure::Closed, "closed by this broker: replaced, no longer \
              allowed, or without its bridge"),
-            ended = path.watch(context.clock, status, |rtt| status.tenant(tenant, |state| state.rtt_micros = rtt)) => ended,
+            ended = path.watch(context.clock, status, |measured| status.tenant(tenant, |state| measured.apply(state))) => ended,
             ended = converse(bridge, &attached, &mut control, &admission, opened) => ended,
             ended = reader::run(context, connection, &incoming, &path, &mut readers) => ended,
             ended = write(connection, link, tenant, opening) => ended,

@@ -56,14 +56,23 @@ impl Dial<'_> {
         if addresses.is_empty() {
             return self.over_tunnel().await;
         }
-        let config = self.context.config();
-        if prefers_tunnel || tunnels.iter().any(|address| tunnel::is_proxied(&config, address)) {
+        if prefers_tunnel || self.is_proxied() {
             return match self.over_tunnel().await {
                 Ok(candidate) => Ok(candidate),
                 Err(of_tunnel) => self.over_udp().await.map_err(|of_udp| of_both([of_udp, of_tunnel])),
             };
         }
         udp_first(|| Box::pin(self.over_udp()), self.over_tunnel(), grace).await.map_err(of_both)
+    }
+
+    /// Dials over UDP, if that is the edge's first choice.
+    pub(super) async fn udp_again(&self) -> Option<Candidate> {
+        if self.is_proxied() { None } else { self.over_udp().await.ok() }
+    }
+
+    fn is_proxied(&self) -> bool {
+        let config = self.context.config();
+        self.configured.tunnels.iter().any(|address| tunnel::is_proxied(&config, address))
     }
 
     async fn over_udp(&self) -> Result<Candidate, Failed> {
