@@ -464,6 +464,7 @@ case_cell() {
     print_cell_plan >"$MESH_DIR/plan.toml"
     plan_with_free_ports "$MESH_DIR/plan.toml" >"$MESH_DIR/fabric.toml"
     make_fabric
+    must 'the cell is set up' "$MESH_BIN" stream init -c "$MESH_DIR/nodes/cell-one/node.toml"
     must 'the first broker starts' start_broker cell-one
     must 'the second broker starts' start_broker cell-two
     must 'the forwards dial both' cell_context gate cell-one cell-two
