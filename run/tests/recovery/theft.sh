@@ -23,11 +23,11 @@ must 'the rekey begins before the start' on hq "${REKEY_ROOT[@]}"
 check 'it warns of the revocations after the backup' grep 'was restored' "$RUN/step.out"
 must 'it ends at once' on hq fabric rekey --finish --force
 must 'the hub starts' start_broker hq
+must 'it has waited its minute for a neighbour' eventually 90 is_settled
 check 'a running site follows, although it has a higher version' eventually 60 has_epoch east 2
 must 'the other site starts' start_broker west
 check 'it follows, too' eventually 60 has_epoch west 2
 check 'both edges are back' eventually 60 at hq has_edges_up hq 2
-check 'the controller settles' eventually 90 is_settled
 check "the thief's revocation is gone" eventually 20 connects_as acme/hq/office office
 check "the thief's tenant is gone" same "$(on hq fabric tenants --json | jq -r .id)" acme
 check "the thief's client is refused" fails_with 'no record of its key' on spy whoami
@@ -35,7 +35,7 @@ as_old_admin() { on spy "$@" --server "${ADDRESS_OF[hq]}:32010" --root "$MESH_DI
 check "so is the old hub's administrator" fails_with 'has lain on the controller' as_old_admin whoami
 check "init makes a new administrator's context" on hq init
 check 'it works' connects_as acme/hq/admin hq
-check 'the keys of the streams are replaced' on hq stream rotate
+check 'the keys of the streams are replaced' on hq stream rotate acme
 check 'the fabric can be changed' on hq fabric add tenant beta --regions hq,east --wait
 check 'traffic has gone on' traffic_goes_on
 stop_traffic
