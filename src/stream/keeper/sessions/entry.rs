@@ -126,6 +126,8 @@ pub(super) enum Item {
     /// The home has no retained messages for this filter but those that follow, up to [`Self::ValuesEnd`].
     ValuesBegin(RawFilter),
     ValuesEnd(RawFilter),
+    /// The home's rows are from a backup, which lacks the entries of the last so many milliseconds.
+    Restored(u64),
 }
 
 /// Entry for a peer, without its time.
@@ -157,6 +159,7 @@ impl ForPeer {
             Item::ListEnd => out.number(6),
             Item::ValuesBegin(filter) => out.number(7).bytes(filter.as_str().as_bytes()),
             Item::ValuesEnd(filter) => out.number(8).bytes(filter.as_str().as_bytes()),
+            Item::Restored(lost_ms) => out.number(9).number(*lost_ms),
         };
         out
     }
@@ -180,6 +183,7 @@ impl ForPeer {
             6 => Item::ListEnd,
             7 => Item::ValuesBegin(filter(read)?),
             8 => Item::ValuesEnd(filter(read)?),
+            9 => Item::Restored(read.number()?),
             _ => Item::Nothing,
         };
         Some(Self { seen, item })

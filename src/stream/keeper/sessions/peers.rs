@@ -15,6 +15,7 @@
 //!   Subscribers get them, but the table keeps its own value, and repeats it for them in the end.
 //! - If the home does not take a write, it sends its own value back.
 //! - For a new filter of a site, the home sends all its values. The site deletes the others.
+//! - After a [`restore`] of either end, their tables become equal again.
 //! - No limit drops the last retained message of a topic from a queue.
 
 use std::collections::BTreeSet;
@@ -30,6 +31,7 @@ use crate::keeper::Keeper;
 mod last_values;
 mod offer;
 mod receive;
+mod restore;
 mod send;
 mod take;
 mod wants;
@@ -72,6 +74,8 @@ pub(super) struct Peer {
     /// Sequence after the last check in the queue.
     checked: u64,
     snapshot: Option<Snapshot>,
+    /// Time of the oldest value that a site returns to a restored home.
+    returns_since_ns: u64,
     pub(super) last_values: LastValues,
     held: Held,
 }
@@ -125,6 +129,9 @@ impl Sessions {
     fn skip_sequences(&mut self, keeper: &mut Keeper, number: Number) {
         let micros = keeper.clock.ns / 1000;
         let queue = self.queues.change(&mut keeper.cache, number);
+        if queue.next_at_start == 0 {
+            queue.next_at_start = queue.next;
+        }
         queue.next = queue.next.max(micros);
     }
 

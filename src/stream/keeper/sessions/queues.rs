@@ -50,6 +50,10 @@ pub(super) struct Queue {
     pub(super) dropped: u64,
     /// For a peer: sequence of the next entry in the opposite queue.
     pub(super) received: u64,
+    /// For a peer: time of the last entry that was taken from the opposite queue.
+    pub(super) heard_ns: u64,
+    /// For a peer: `next` as the rows had it at the first start since the peer's last request, or 0.
+    pub(super) next_at_start: u64,
 
     /// Sequence from which the present receiver has got nothing. This field and the following ones are not stored.
     pub(super) cursor: u64,
@@ -301,11 +305,12 @@ impl Queues {
     }
 
     pub(super) fn encode(&self, key: Key) -> Option<Bytes> {
-        let Queue { first, sent, next, size, unanswered, dropped, received, .. } =
+        let Queue { first, sent, next, size, unanswered, dropped, received, heard_ns, next_at_start, .. } =
             self.all.get(&key.a.try_into().ok()?)?;
         let mut out = Vec::new();
         out.number(*first).number(*sent).number(*next).number(size.messages).number(size.bytes);
         out.number(*dropped).number(*received).number(unanswered.messages).number(unanswered.bytes);
+        out.number(*heard_ns).number(*next_at_start);
         Some(out.into())
     }
 
@@ -317,11 +322,11 @@ impl Queues {
         let dropped = read.number()?;
         let received = read.number()?;
         let unanswered = Amount { messages: read.number().unwrap_or(0), bytes: read.number().unwrap_or(0) };
+        let heard_ns = read.number().unwrap_or(0);
+        let next_at_start = read.number().unwrap_or(0);
         self.bytes += size.bytes;
-        self.all.insert(
-            number,
-            Queue { first, sent, next, size, unanswered, dropped, received, cursor: first, ..Queue::default() },
-        );
+        let of_peer = Queue { received, heard_ns, next_at_start, ..Queue::default() };
+        self.all.insert(number, Queue { first, sent, next, size, unanswered, dropped, cursor: first, ..of_peer });
         Some(())
     }
 }

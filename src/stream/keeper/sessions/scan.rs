@@ -113,10 +113,14 @@ impl Sessions {
             self.end_scan(number, id);
             if let Some(filter) = filter.filter(|_| self.peers.contains_key(&number)) {
                 self.append_item(keeper, number, Item::ValuesEnd(filter));
+                self.ask_for_values(keeper, number);
             }
             return Ok(Progress::More);
         };
         let value = Value::of(keeper, &stored);
+        if !self.is_lacking_at(keeper, number, &value) {
+            return Ok(Progress::More);
+        }
         if self.peers.contains_key(&number) {
             self.append_value(keeper, number, &value);
         } else if let Some(message) = Message::decode(&value.message) {

@@ -235,6 +235,57 @@ fn a_home_from_a_backup_learns_the_filters_of_its_sites_again() {
 }
 
 #[test]
+fn a_home_from_a_backup_gets_the_newer_values_of_its_sites_and_keeps_its_own() {
+    let mut devices = devices();
+    let [office, machine] = [("office", HOME), ("machine", PLANT)].map(|(name, store)| devices.add(name, store));
+    devices.retain(machine, "other.taken", "of the plant");
+    devices.pass(500);
+    devices.retain(office, "other.taken", "of the office");
+    let viewer = devices.add_subscriber("viewer", PLANT, "state.*", 1);
+    for topic in ["state.valve", "state.recipe", "state.speed", "state.alarm"] {
+        devices.retain(machine, topic, "old");
+    }
+    devices.pass(2000);
+    let backup = devices.stores.homes[HOME].rows.clone();
+    devices.pass(2000);
+    devices.retain(machine, "state.valve", "closed");
+    devices.retain(machine, "state.speed", "fast");
+    devices.retain(machine, "state.alarm", "");
+    devices.retain(office, "state.recipe", "new");
+    devices.pass(2000);
+
+    devices.cut(Some(PLANT));
+    devices.stores.restart(HOME, Some(&backup));
+    devices.pass(2000);
+    devices.kill(HOME);
+    let later = devices.add("later", HOME);
+    devices.retain(later, "state.speed", "slow");
+    devices.cut(None);
+    devices.pass(8000);
+    let mut expected = devices.table(HOME);
+    assert_eq!(Vec::from_iter(expected.values()), ["of the office", "old", "new", "slow", "closed"]);
+    expected.remove("other.taken");
+    assert_eq!(devices.all[viewer].view(), expected);
+}
+
+#[test]
+fn a_site_from_a_backup_gets_the_values_that_it_has_lost() {
+    let mut devices = devices();
+    let office = devices.add("office", HOME);
+    devices.add_subscriber("viewer", PLANT, "state.*", 1);
+    devices.retain(office, "state.recipe", "old");
+    devices.retain(office, "state.alarm", "old");
+    devices.pass(2000);
+    let backup = devices.stores.homes[PLANT].rows.clone();
+    devices.retain(office, "state.recipe", "new");
+    devices.retain(office, "state.alarm", "");
+    devices.pass(2000);
+    devices.stores.restart(PLANT, Some(&backup));
+    devices.pass(8000);
+    assert_eq!(Vec::from_iter(devices.table(PLANT).into_values()), ["new"]);
+}
+
+#[test]
 fn the_queue_of_a_site_ends_when_the_site_leaves_the_plan() {
     let mut devices = devices();
     devices.add_subscriber("machine", PLANT, "orders", 1);

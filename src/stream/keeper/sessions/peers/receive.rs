@@ -28,7 +28,7 @@ pub(super) struct Receiving {
     pub(super) bytes: u64,
     /// True if something was lost. The batches before it are still taken.
     has_gap: bool,
-    /// True if the site must be told that the home has taken a retained message.
+    /// True if the peer must be told that this store has taken a retained message.
     pub(super) owes_receipt: bool,
     /// Time at which the request is repeated, or `None` without a run.
     pub(super) asks_at: Option<Time>,

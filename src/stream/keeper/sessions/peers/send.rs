@@ -117,6 +117,7 @@ impl Sessions {
         };
         let number = self.peer_number(site.as_ref()).unwrap_or_else(|| self.add_peer(keeper, site));
         self.note_answer(keeper, number);
+        self.check_restored(keeper, number, request.position);
 
         // A position that this queue has never had is from an earlier life of this store.
         let is_known = self.queues.get(number).is_some_and(|queue| request.position <= queue.next);

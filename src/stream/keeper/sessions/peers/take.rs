@@ -50,14 +50,19 @@ impl Sessions {
             Item::ListEnd => done!(self.end_their_list(keeper, number)),
             Item::ValuesBegin(filter) if is_site => self.begin_snapshot(keeper, number, filter),
             Item::ValuesEnd(filter) if is_site => done!(self.end_snapshot(keeper, number, &filter)?),
-            Item::Nothing | Item::ValuesBegin(_) | Item::ValuesEnd(_) => {}
+            Item::Restored(lost_ms) if is_site => {
+                self.return_values(keeper, number, lost_ms.saturating_add(entry.age_ms))
+            }
+            Item::Nothing | Item::ValuesBegin(_) | Item::ValuesEnd(_) | Item::Restored(_) => {}
         }
         self.pass_entry(keeper, number, entry);
         Ok(Progress::Done(()))
     }
 
     fn pass_entry(&mut self, keeper: &mut Keeper, number: Number, entry: &Entry) {
-        self.queues.change(&mut keeper.cache, number).received = entry.seq.saturating_add(1);
+        let queue = self.queues.change(&mut keeper.cache, number);
+        queue.received = entry.seq.saturating_add(1);
+        queue.heard_ns = queue.heard_ns.max(keeper.clock.ns.saturating_sub(entry.age_ms.saturating_mul(1_000_000)));
     }
 
     /// Ends the pending writes that the home has taken.
@@ -117,6 +122,12 @@ impl Sessions {
             }
             return Ok(Progress::Done(()));
         }
+        let is_returned = !is_site && audience == Audience::Value;
+        if is_returned && done!(has_newer_value(keeper, message.name, ns)?) {
+            // The site asks for the values of its filters after the last one that it returns.
+            self.peers.entry(number).and_modify(|peer| peer.receiving.owes_receipt = true);
+            return Ok(Progress::Done(()));
+        }
         let outcome = if is_permitted { Some(done!(self.retain(keeper, &fan_out)?)) } else { None };
 
         // A write that is not taken has changed nothing, so the step may still read.
@@ -136,7 +147,7 @@ impl Sessions {
         }
         if is_retained {
             self.confirm_name(keeper, number, message.name);
-            self.peers.entry(number).and_modify(|peer| peer.receiving.owes_receipt |= !is_site);
+            self.peers.entry(number).and_modify(|peer| peer.receiving.owes_receipt = true);
         }
         match outcome {
             Some(outcome) => self.pass_on(keeper, fan_out, &outcome),
@@ -201,4 +212,12 @@ impl Sessions {
         self.ready.extend(holders.map(|(client, _)| *client).filter(|client| self.scans.contains_key(client)));
         Ok(Progress::Done(()))
     }
+}
+
+/// Returns true if the table has got a value for this name after `ns`.
+fn has_newer_value(keeper: &mut Keeper, name: &str, ns: u64) -> Result<Progress<bool>, MissingRows> {
+    let Some(read) = tolerate(Value::read(keeper, name))? else { return Ok(Progress::Done(false)) };
+    let value = done!(read);
+    let exists = Message::decode(&value.message).is_some_and(|message| !message.payload.is_empty());
+    Ok(Progress::Done(exists && value.ns > ns))
 }

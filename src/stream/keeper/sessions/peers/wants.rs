@@ -117,7 +117,7 @@ impl Sessions {
     }
 
     /// At a site, asks again for the values that have not come. The home forgets such requests at a start.
-    pub(super) fn ask_for_values(&mut self, keeper: &Keeper, number: Number) {
+    pub(in crate::keeper::sessions) fn ask_for_values(&mut self, keeper: &Keeper, number: Number) {
         if let Some(peer) = self.peers.get_mut(&number).filter(|_| keeper.site().is_some()) {
             peer.listing.get_or_insert_default();
         }
