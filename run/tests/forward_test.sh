@@ -29,6 +29,7 @@ Cases:
   grant      a request grant, its withdrawal, and a sealed receiver
   far        a site as the source, and homes behind other brokers, which are killed
   cell       a cell as the source and as the receiver, whose active broker is killed
+  consumers  no two receivers share a consumer, and no second or deleted one sends all messages again
   paced      a kill while the source's tenant has a rate limit
   renewal    both certificates are renewed, through a proxy
   rekey      both fabrics replace their roots, and end the overlap before the forward has asked
@@ -37,7 +38,7 @@ FORWARD_BIN names another binary for the forwards than MESH_BIN. KEEP=1 keeps th
 END
 }
 
-CASES=(faults twins crossing refusals lives loops grant far cell paced renewal rekey)
+CASES=(faults twins crossing refusals lives loops grant far cell consumers paced renewal rekey)
 FAULTS=(kill_forward cut_receiver cut_source drop_receiver drop_source kill_receiver kill_source stop_forward)
 ROUNDS=1
 while [ $# -gt 0 ]; do
@@ -487,6 +488,32 @@ case_cell() {
     stop_broker cell-one
     stop_broker cell-two
     postgres_stop "$MESH_DIR/db"
+}
+
+# ── Consumers ─────────────────────────────────────────────────────────────────
+
+case_consumers() {
+    local options=(--from a --stream kept)
+    must 'another fabric has a tenant of the same name' start_fabric twin 127.0.0.1 partner
+    must 'the ends have a stream' both kept
+    must 'the receiver gives a second context' join_gate b partner/hq/again again
+    put a kept.new 1 5
+    must 'the messages cross' forward_all "${options[@]}" --to b
+    check 'the other fabric does not get the consumer' exits_with 1 'another root' "${options[@]}" --to twin --consumer forward-b
+    check 'the second context does not begin again' exits_with 1 'consumer forward-b;' "${options[@]}" --to again
+    check 'it continues with the consumer' exits_with 0 'forwarded 0' "${options[@]}" --to again --consumer forward-b
+    check 'a prefix must match the stream' exits_with 1 'changes no name' "${options[@]}" --to b --prefix keeps=acme --update
+
+    must 'the consumer is paused' on a stream pause kept --consumer forward-b
+    start_forward kept "${options[@]}" --to b
+    check 'the pause is named' says kept 'is paused'
+    must 'the pause ends' on a stream pause kept --consumer forward-b --resume
+    put a kept.new 6 6
+    check 'the forward goes on' eventually 30 has_stored 6 b kept
+    must 'the consumer is deleted' on a stream delete kept --consumer forward-b --yes
+    check 'the forward does not make it again' says kept 'was deleted'
+    stop_subscribers
+    stop_broker twin
 }
 
 # ── A rate limit ──────────────────────────────────────────────────────────────

@@ -48,7 +48,8 @@ message that is too large for the receiver becomes a dead letter: see 'glocal st
 The command renews both certificates, and uses the proxy of each context. Two copies may run at
 once. The package has a service: systemctl enable --now glocal-forward@NAME
 
-Exit codes: 0 stopped or done, 1 the consumer or a context cannot be used, 2 wrong usage.";
+Exit codes: 0 stopped or done, 1 the consumer or a context cannot be used, or --until-empty was
+interrupted, 2 wrong usage.";
 
 /// Longest wait for open confirmations after a signal, and then for the broker to take the acknowledgements.
 const FAREWELL: Duration = Duration::from_secs(2);
@@ -112,21 +113,25 @@ async fn forward(args: Args) -> anyhow::Result<ExitCode> {
     let mut source = Source::new(&from, &to, &route, wanted, &queue, &log);
     let mut target = Target::new(&to, &queue, &log);
 
+    let mut is_unfinished = false;
     let mut sending = pin!(target.run());
     let result = tokio::select! {
-        result = source.run(args.until_empty) => result,
-        () = interrupted() => Ok(()),
-        never = &mut sending => match never {},
-        never = log.show_progress() => match never {},
-    };
+            result = source.run(args.until_empty) => result,
+            () = interrupted() => {
+     is_unfinished = args.until_empty;
+     Ok(())
+    }
+            never = &mut sending => match never {},
+            never = log.show_progress() => match never {},
+        };
     tokio::select! {
         _ = tokio::time::timeout(FAREWELL, queue.emptied()) => {}
         never = &mut sending => match never {},
     }
     tokio::join!(from.leave(FAREWELL), to.leave(FAREWELL));
     result?;
-    log.stopped();
-    Ok(ExitCode::SUCCESS)
+    log.stopped(queue.len());
+    Ok(if is_unfinished { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
 /// Returns both ends, and begins to renew their certificates.
@@ -138,6 +143,12 @@ fn ends<'l>(args: &Args, log: &'l Log) -> anyhow::Result<(End<'l>, End<'l>)> {
         None => Store::open()?.current()?.ok_or_else(no_context)?,
     };
     let other = args.to.as_ref().unwrap_or(&own);
+    if args.from.is_none() && args.into.is_none() && *other == own {
+        return Err(usage(
+            format!("the receiver '{own}' is also the current context, which would read the stream"),
+            "name the context that reads the stream with --from",
+        ));
+    }
     let from = End::source(&own, log)?;
     let to = End::receiver(other, args.into.clone(), log)?;
     if args.prefix.is_none() && from.place().is_same(&to.place()) {
@@ -161,6 +172,9 @@ fn wanted(args: &Args, to: &End<'_>) -> Wanted {
         stream: args.stream.clone(),
         site: args.site.clone(),
         name: args.consumer.clone().unwrap_or(default_name),
+        is_named: args.consumer.is_some(),
+        prefix: args.prefix.clone(),
+        used_in: None,
         filters: args.filter.iter().map(|filter| filter.as_str().to_owned()).collect(),
         purpose: format!("forwards to tenant {}{renaming}", to.place().tenant),
         may_update: args.update,

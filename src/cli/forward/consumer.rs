@@ -1,26 +1,38 @@
 //! The consumer of a forward. It is made if it is missing, and never taken from another purpose without `--update`.
 
+use std::time::SystemTime;
+
 use anyhow::anyhow;
 use glocal_client::{AckPolicy, ConsumerConfig, ConsumerInfo, ErrorKind, Retention, StreamError, StreamInfo, Streams};
 use glocal_core::jetstream::SYNC_KEY;
 use glocal_core::limits::ACK_PENDING_MAX;
 use glocal_core::name::is_special;
+use glocal_core::text::hex;
 use serde_json::Value;
 
 use super::queue::LEASE;
+use super::route::{Place, Prefix};
 use crate::cli::failure::with_hint;
 use crate::cli::stream::schedules_of;
+
+/// Key in the metadata of a consumer for a root of the receiver. Two fabrics may have tenants of the same name.
+const ROOT_KEY: &str = "forward_root";
 
 /// The consumer that the user has asked for.
 pub(super) struct Wanted {
     pub(super) stream: String,
     pub(super) site: Option<String>,
     pub(super) name: String,
+    /// True if the user has chosen the name.
+    pub(super) is_named: bool,
+    pub(super) prefix: Option<Prefix>,
     /// Empty for the whole stream.
     pub(super) filters: Vec<String>,
     /// Description of the consumer. Forwards to different receivers must not share a consumer, because each would get a part.
     pub(super) purpose: String,
     pub(super) may_update: bool,
+    /// Creation time of the stream in which the command has last used the consumer.
+    pub(super) used_in: Option<SystemTime>,
 }
 
 /// A consumer that is ready for use.
@@ -34,6 +46,8 @@ pub(super) struct Consumer {
 pub(super) enum Trouble {
     /// It may pass by itself, or by a change at the broker.
     Passing(StreamError),
+    /// Somebody has stopped the consumer on purpose.
+    Held(anyhow::Error),
     /// The user must change the command.
     Lasting(anyhow::Error),
 }
@@ -52,21 +66,14 @@ impl Wanted {
     }
 
     /// Finds, makes or updates the consumer.
-    pub(super) async fn ensure(&self, streams: &Streams) -> Result<Consumer, Trouble> {
+    pub(super) async fn ensure(&mut self, streams: &Streams, to: &Place) -> Result<Consumer, Trouble> {
         let stream = streams.stream_info(&self.stream).await?;
-        let subjects = &stream.config.subjects;
-        if !subjects.is_empty() && subjects.iter().all(|subject| is_special(subject)) {
-            let error = anyhow!("{} has only names of the broker, which never cross", self.title());
-            return Err(Trouble::Lasting(with_hint(
-                error,
-                "buckets, retained messages and advisories stay in their tenant",
-            )));
-        }
+        self.check_subjects(&stream).map_err(Trouble::Lasting)?;
         let answer = match streams.consumer_info(&self.stream, &self.name).await {
-            Ok(old) => match self.difference(&old.config, &stream) {
+            Ok(old) => match self.difference(&old.config, &stream, to) {
                 None => Ok(old),
                 Some(_) if self.may_update => {
-                    streams.update_consumer(&self.stream, &self.config(old.config, &stream)).await
+                    streams.update_consumer(&self.stream, &self.config(old.config, &stream, to)).await
                 }
                 Some(difference) => {
                     let error = anyhow!("the consumer {} of {} exists, and {difference}", self.name, self.title());
@@ -75,7 +82,9 @@ impl Wanted {
                 }
             },
             Err(error) if error.kind() == Some(ErrorKind::ConsumerNotFound) => {
-                streams.create_consumer(&self.stream, &self.config(ConsumerConfig::durable(&self.name), &stream)).await
+                self.check_new(streams, &stream, to).await?;
+                let config = self.config(ConsumerConfig::durable(&self.name), &stream, to);
+                streams.create_consumer(&self.stream, &config).await
             }
             Err(error) => Err(error),
         };
@@ -84,16 +93,64 @@ impl Wanted {
             let error = anyhow!("the consumer {} of {} could lose messages", self.name, self.title());
             return Err(Trouble::Lasting(with_hint(error, "give this forward its own with --consumer NAME")));
         }
+        // Two copies with different filters must not take the consumer from each other for ever.
+        self.may_update = false;
+        self.used_in = Some(stream.created);
         Ok(Consumer { info, is_of_queue: stream.config.retention == Retention::WorkQueue })
     }
 
+    /// Refuses a stream from which nothing could cross as the user expects.
+    fn check_subjects(&self, stream: &StreamInfo) -> anyhow::Result<()> {
+        let subjects = &stream.config.subjects;
+        if subjects.is_empty() {
+            return Ok(());
+        }
+        if subjects.iter().all(|subject| is_special(subject)) {
+            let error = anyhow!("{} has only names of the broker, which never cross", self.title());
+            return Err(with_hint(error, "buckets, retained messages and advisories stay in their tenant"));
+        }
+        // Sources and transforms bring other names.
+        let has_others =
+            !stream.config.sources.is_empty() || stream.json().pointer("/config/subject_transform").is_some();
+        let is_unused = |prefix: &&Prefix| !subjects.iter().any(|subject| prefix.may_apply(subject));
+        match self.prefix.as_ref().filter(is_unused).filter(|_| !has_others && self.used_in.is_none()) {
+            Some(prefix) => Err(with_hint(
+                anyhow!("--prefix {prefix} changes no name of {}", self.title()),
+                format!("OLD must be the first tokens of a subject: {}", subjects.join(" ")),
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Refuses a new consumer that would send the receiver all messages once more.
+    async fn check_new(&self, streams: &Streams, stream: &StreamInfo, to: &Place) -> Result<(), Trouble> {
+        if self.used_in == Some(stream.created) {
+            let error = anyhow!("its consumer {} was deleted", self.name);
+            let hint = "end this command; when it is started again, it begins with the oldest message";
+            return Err(Trouble::Held(with_hint(error, hint)));
+        }
+        if self.is_named {
+            return Ok(());
+        }
+        // A forward needs no right to list the consumers.
+        let others = streams.list_consumers(&self.stream).await.unwrap_or_default();
+        let is_twin =
+            |other: &&ConsumerInfo| other.name != self.name && self.difference(&other.config, stream, to).is_none();
+        let Some(twin) = others.iter().find(is_twin) else { return Ok(()) };
+        let error =
+            anyhow!("the consumer {} of {} already forwards these messages to this receiver", twin.name, self.title());
+        let hint = format!("continue from its position with --consumer {}; another name sends all again", twin.name);
+        Err(Trouble::Lasting(with_hint(error, hint)))
+    }
+
     /// Returns the settings of a forward, on top of `base`.
-    fn config(&self, base: ConsumerConfig, stream: &StreamInfo) -> ConsumerConfig {
+    fn config(&self, base: ConsumerConfig, stream: &StreamInfo, to: &Place) -> ConsumerConfig {
         let limit = stream.json().pointer("/config/consumer_limits/max_ack_pending").and_then(Value::as_u64);
         // Without a subject for dead letters, giving a message up would finish it. If no stream has this one, the letter stays in place.
         let letters = base.dead_letter_subject().map_or_else(|| format!("{}-dead", self.stream), str::to_owned);
         let mut config = base
             .description(&self.purpose)
+            .metadata(ROOT_KEY, to.all_roots().last().map(|root| hex(&root.0)).unwrap_or_default())
             .filter_subjects(self.filters(stream))
             .ack_wait(LEASE)
             .backoff([])
@@ -118,7 +175,7 @@ impl Wanted {
     }
 
     /// Says how an existing consumer differs from the wanted one.
-    fn difference(&self, old: &ConsumerConfig, stream: &StreamInfo) -> Option<String> {
+    fn difference(&self, old: &ConsumerConfig, stream: &StreamInfo, to: &Place) -> Option<String> {
         let mut wanted = self.filters(stream);
         let mut found: Vec<_> = old.filters().collect();
         wanted.sort_unstable();
@@ -127,6 +184,8 @@ impl Wanted {
             Some("is not that of a forward".to_owned())
         } else if old.description != self.purpose {
             Some(format!("its purpose is '{}'", old.description))
+        } else if !to.all_roots().any(|root| old.metadata.get(ROOT_KEY) == Some(&hex(&root.0))) {
+            Some("forwards to a fabric with another root".to_owned())
         } else if found != wanted {
             Some(format!("reads {}", if found.is_empty() { "all subjects".to_owned() } else { found.join(" ") }))
         } else {

@@ -178,7 +178,17 @@ fn place_of(options: &ConnectOptions, into: Option<&TenantId>) -> anyhow::Result
         PemSource::File(path) => std::fs::read(path).with_context(|| format!("cannot read {}", options.root))?,
         PemSource::Text(text) => text.clone().into_bytes(),
     };
-    let roots = CertificateDer::pem_slice_iter(&pem).flatten().filter_map(|root| glocal_pki::key_of(&root));
+    let retired = match &options.root {
+        PemSource::File(path) => std::fs::read(glocal_client::retired_roots_file(path)).unwrap_or_default(),
+        PemSource::Text(_) => Vec::new(),
+    };
+    let keys =
+        |pem| CertificateDer::pem_slice_iter(pem).flatten().filter_map(|root| glocal_pki::key_of(&root)).collect();
     let grantor = into.filter(|into| **into != leaf.tenant);
-    Ok(Place { roots: roots.collect(), is_granted: grantor.is_some(), tenant: grantor.unwrap_or(&leaf.tenant).clone() })
+    Ok(Place {
+        roots: keys(&pem),
+        retired: keys(&retired),
+        is_granted: grantor.is_some(),
+        tenant: grantor.unwrap_or(&leaf.tenant).clone(),
+    })
 }

@@ -64,6 +64,7 @@ impl Log {
 
     /// Tells that the consumer is ready. `stream` and `receiver` are in words for the user.
     pub(super) fn started(&self, stream: &str, consumer: &str, receiver: &str, backlog: u64) {
+        self.backlog.set(backlog);
         let waiting = counted(backlog, "message");
         let line = format!("forwarding {stream} to {receiver}; the consumer {consumer} has {waiting} to send");
         self.emit("note", &line, json!({ "event": "started", "consumer": consumer, "backlog": backlog }));
@@ -107,7 +108,9 @@ impl Log {
         }
     }
 
-    pub(super) fn stopped(&self) {
+    /// Tells the counters at the end. `unconfirmed` messages were delivered, and wait for the next start.
+    pub(super) fn stopped(&self, unconfirmed: usize) {
+        self.backlog.set(self.backlog.get() + unconfirmed as u64);
         self.emit("note", &self.summary(), self.counters("stopped"));
     }
 

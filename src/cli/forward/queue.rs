@@ -125,6 +125,10 @@ impl Queue {
         self.has_gap.set(false);
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.parcels.borrow().len()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.parcels.borrow().is_empty()
     }

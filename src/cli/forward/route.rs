@@ -23,6 +23,7 @@ const DESCRIPTIVE: [&str; 3] = ["Glocal-Mqtt-Content-Type", "Glocal-Mqtt-Payload
 
 const SPECIAL: &str = "names that begin with '$', inboxes and advisories never cross";
 const SCHEDULE: &str = "it is a schedule, and only the messages that it makes cross";
+const MARKER: &str = "it only marks the end of another message";
 const LOOP: &str = "it has come from the receiver, or has left under this name before";
 
 /// A tenant in a fabric.
@@ -30,6 +31,8 @@ const LOOP: &str = "it has come from the receiver, or has left under this name b
 pub(super) struct Place {
     /// Keys of the fabric's roots. It has two while it changes its root.
     pub(super) roots: Vec<KeyId>,
+    /// Keys of its earlier roots. Stored messages and consumers still name them.
+    pub(super) retired: Vec<KeyId>,
     pub(super) tenant: TenantId,
     /// True if the client belongs to another tenant, and so must qualify its names.
     pub(super) is_granted: bool,
@@ -84,6 +87,9 @@ impl Route {
         if headers.value("Nats-Schedule").is_some_and(|pattern| !pattern.is_empty()) {
             return Err(Stays::Skipped(SCHEDULE));
         }
+        if payload.is_empty() && headers.value("Nats-Marker-Reason").is_some() {
+            return Err(Stays::Skipped(MARKER));
+        }
         let renamed = self.rename(subject)?;
         let marks = marks(headers.value(MARKS_HEADER), (from, subject), (to, &renamed))?;
 
@@ -113,9 +119,17 @@ impl Place {
         self.tenant == other.tenant && self.roots.iter().any(|root| other.roots.contains(root))
     }
 
-    fn marks<'p>(&'p self, subject: &'p str) -> impl Iterator<Item = String> + 'p {
-        let tenant = self.tenant.as_str().as_bytes();
-        self.roots.iter().map(move |root| digest::<8>(&[&root.0[..], tenant, b" ", subject.as_bytes()].concat()))
+    /// Returns the keys of all roots that the fabric has had, as far as the context knows them. The newest is the last.
+    pub(super) fn all_roots(&self) -> impl Iterator<Item = &KeyId> {
+        self.retired.iter().chain(&self.roots)
+    }
+
+    fn mark(&self, root: &KeyId, subject: &str) -> String {
+        digest::<8>(&[&root.0[..], self.tenant.as_str().as_bytes(), b" ", subject.as_bytes()].concat())
+    }
+
+    fn all_marks<'p>(&'p self, subject: &'p str) -> impl Iterator<Item = String> + 'p {
+        self.all_roots().map(move |root| self.mark(root, subject))
     }
 }
 
@@ -134,6 +148,13 @@ impl Prefix {
             return Err("OLD and NEW are the same".into());
         }
         Ok(Self { old: old.to_owned(), new: new.to_owned() })
+    }
+
+    /// Returns false if no name under this filter begins with the old tokens.
+    pub(super) fn may_apply(&self, filter: &str) -> bool {
+        let Ok(filter) = RawFilter::parse(filter.as_bytes()) else { return true };
+        let overlaps = |text: &String| RawFilter::parse(text.as_bytes()).is_ok_and(|own| own.overlaps(&filter));
+        self.old.is_empty() || [self.old.clone(), format!("{}.>", self.old)].iter().any(overlaps)
     }
 
     /// Returns `None` for a name that does not begin with the old tokens.
@@ -168,13 +189,13 @@ fn check_name(text: &str) -> Result<(), String> {
 
 /// Returns the marks of a message after this forward.
 fn marks(earlier: Option<&str>, from: (&Place, &str), to: (&Place, &str)) -> Result<String, Stays> {
-    let own: Vec<String> = from.0.marks(from.1).collect();
+    let own: Vec<String> = from.0.roots.iter().map(|root| from.0.mark(root, from.1)).collect();
     if from.1 == to.1 && from.0.is_same(to.0) {
         return Err(Stays::Skipped(LOOP));
     }
     let Some(earlier) = earlier else { return Ok(own.join("+")) };
     // The own mark ends a loop in which a receiver changes the names itself.
-    let mut closing = to.0.marks(to.1).chain(own.iter().cloned());
+    let mut closing = to.0.all_marks(to.1).chain(from.0.all_marks(from.1));
     if closing.any(|mark| earlier.split([',', '+']).any(|known| known == mark)) {
         return Err(Stays::Skipped(LOOP));
     }
@@ -201,7 +222,19 @@ mod tests {
 
     fn place(roots: &[u8], tenant: &str) -> Place {
         let roots = roots.iter().map(|root| KeyId([*root; 32])).collect();
-        Place { roots, tenant: TenantId::parse(tenant).unwrap(), is_granted: false }
+        Place { roots, retired: Vec::new(), tenant: TenantId::parse(tenant).unwrap(), is_granted: false }
+    }
+
+    #[test]
+    fn a_message_from_before_a_rekey_does_not_return() {
+        let sent = marks(None, (&place(&[1], "beta"), "a"), (&place(&[2], "acme"), "a")).unwrap();
+        let rekeyed = Place { retired: vec![KeyId([1; 32])], ..place(&[3], "beta") };
+        assert_eq!(marks(Some(&sent), (&place(&[2], "acme"), "a"), (&rekeyed, "a")), Err(Stays::Skipped(LOOP)));
+    }
+
+    #[test]
+    fn the_marker_of_an_expired_message_stays() {
+        assert_eq!(cross(&route(""), "a", "Nats-Marker-Reason: MaxAge").err(), Some(Stays::Skipped(MARKER)));
     }
 
     fn route(prefix: &str) -> Route {

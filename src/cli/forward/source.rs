@@ -95,13 +95,16 @@ impl<'f> Source<'f> {
                 Err(Trouble::Lasting(error)) => return Err(error),
                 // The next attempt to connect tells why a connection has ended.
                 Err(Trouble::Passing(_)) if !client.is_connected() => {}
-                Err(Trouble::Passing(error)) => {
-                    let about = format!("{} of {} cannot be read", self.wanted.title(), self.from.title());
-                    self.notice.waits(&about, &cause(&client, error));
-                }
+                Err(Trouble::Passing(error)) => self.waits(&cause(&client, error)),
+                Err(Trouble::Held(error)) => self.waits(&error),
             }
             self.backoff.pause().await;
         }
+    }
+
+    fn waits(&self, cause: &anyhow::Error) {
+        let about = format!("{} of {} cannot be read", self.wanted.title(), self.from.title());
+        self.notice.waits(&about, cause);
     }
 
     /// Prepares the consumer for a run.
@@ -109,13 +112,16 @@ impl<'f> Source<'f> {
         let streams = client.streams(ANSWER_WAIT);
         let streams = self.wanted.site.as_ref().map(|site| streams.at_site(site)).transpose()?.unwrap_or(streams);
         self.queue.emptied().await;
-        let Consumer { info, is_of_queue } = self.wanted.ensure(&streams).await?;
-        // Two copies with different filters must not take the consumer from each other for ever.
-        self.wanted.may_update = false;
+        let to = self.to.place().clone();
+        let Consumer { info, is_of_queue } = self.wanted.ensure(&streams, &to).await?;
         if self.announced.replace(info.created) != Some(info.created) {
             self.notice.ends();
             let backlog = info.num_pending + info.num_ack_pending;
             self.log.started(&self.wanted.title(), &info.name, &self.to.title(), backlog);
+        }
+        if info.pause_remaining.is_some() {
+            let error = anyhow!("its consumer {} is paused", info.name);
+            return Err(Trouble::Held(with_hint(error, "'glocal stream pause --resume' ends the pause")));
         }
         let repeats = Repeats::await_leases(&streams, &info).await?;
         let repeats = if std::mem::take(&mut self.skips_repeats) { Repeats::default() } else { repeats };
