@@ -39,7 +39,8 @@ Examples:
   glocal enrol acme/plant meters.csv --out devices --force              renews all now
 
 Each device gets the folder OUT/NAME with root.pem, agent.pem and agent.key. Run the command again to enrol new names, and to renew
-the certificates that have passed two thirds of their life. A renewal changes only agent.pem; copy it to the device.
+the certificates that have passed two thirds of their life. A renewal changes agent.pem, and after a rekey also
+root.pem; copy them to the device.
 On the controller's machine, you act as the operator. Elsewhere, or with --context, you act as an administrator of your tenant.
 
 Exit codes: 0 each device has its certificate, 1 some have not, 2 wrong usage or a faulty list.";
@@ -223,7 +224,13 @@ async fn renew_all(folders: &[&Folder], force: bool, proxy: Option<&Proxy>, repo
         };
         when_ready(attempt).await
     };
-    each(folders, renew_one, report).await
+    let roots = || folders.iter().map(|folder| folder.options().root_certificates().ok());
+    let before: Vec<_> = roots().collect();
+    each(folders, renew_one, report).await?;
+    if !roots().eq(before) {
+        complain("warning", "the fabric's root has changed: copy root.pem to each device, too");
+    }
+    Ok(())
 }
 
 fn enrol_batch(actor: &Actor, request: NewToken, batch: &[&Folder], report: &mut Report) -> anyhow::Result<()> {

@@ -190,7 +190,9 @@ fn advised(error: EnrollError) -> anyhow::Error {
              proxy, join with --proxy URL"
         }
         EnrollError::NoAnswer { .. } | EnrollError::NotReady(_) => "run the same command again",
-        EnrollError::Untrusted { .. } => "another server or fabric may be at this address, or a proxy that ends TLS",
+        EnrollError::Untrusted { .. } => {
+            "another server or fabric may be at this address, or a proxy that ends TLS; a token from before a rekey fails like this, too"
+        }
         _ => return error.into(),
     };
     with_hint(error.into(), hint)

@@ -359,7 +359,8 @@ impl Turn<'_> {
         Ok(Changed { plan, applied, events, revokes })
     }
 
-    /// Refuses to sign from a backup, unless the operator repairs it. Returns the tenants and brokers whose removal it has missed.
+    /// Refuses to sign from a backup, unless the operator repairs it. A repair never admits the CAs again that a rekey has ended.
+    /// Returns the tenants and brokers whose removal the backup has missed.
     fn check_age(&self, old: Option<&Plan>, above: &Above, is_repair: bool) -> Result<Vec<String>, ChangeError> {
         let further = match above {
             Above::Version(0) if old.is_some_and(|old| self.directory.is_copy(old)) => return Err(ChangeError::Copied),
@@ -368,7 +369,12 @@ impl Turn<'_> {
         };
         match self.directory.missed(further)? {
             None => Ok(Vec::new()),
-            Some(missed) if is_repair => Ok(missed.removed),
+            Some(missed) if is_repair => {
+                if missed.has_finished_rekey {
+                    self.finish_rekey()?;
+                }
+                Ok(missed.removed)
+            }
             Some(missed) => Err(missed.into()),
         }
     }

@@ -42,6 +42,7 @@ fn of_rekey(directory: &Directory) -> Option<String> {
         Phase::Begun => {
             Some(format!("the rekey of {began} has not replaced all keys yet; 'glocal fabric rekey' continues it"))
         }
+        Phase::Overlap if directory.missed(None).ok()?.is_some_and(|missed| missed.has_finished_rekey) => None,
         Phase::Overlap => Some(format!(
             "the old CAs are still accepted, since the rekey of {began}; 'glocal fabric rekey --finish' ends that"
         )),

@@ -77,6 +77,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
             Err(usage("a rekey without --root has not finished", "run 'glocal fabric rekey --finish' first"))
         }
         Some(last) if last.is_open() => {
+            check_same_root(&control, args.new_root_key.as_deref())?;
             complain("note", "a rekey has already begun; continuing it");
             overlap(&control, json)
         }
@@ -189,6 +190,21 @@ fn new_root(control: &Control, old: &Ca, file: Option<&Path>) -> anyhow::Result<
     }
     anyhow::ensure!(pki::is_p256(&key), "{}: the key of a root must be of P-256", failed());
     Ok(NewRoot { key, is_kept_elsewhere: true })
+}
+
+/// Refuses to continue a rekey if the user would take another file for the key of its root.
+fn check_same_root(control: &Control, key_file: Option<&Path>) -> anyhow::Result<()> {
+    let Some(file) = key_file else { return Ok(()) };
+    let newest = control.site.as_owner(|| Ok(read_certificates(&control.directory.path("root/root.pem"))?.pop()))?;
+    let pem = glocal_fabric::files::read_existing(file, PEM_BYTES_MAX).ok();
+    let key = pem.and_then(|pem| pki::key_from_pem(&pem).ok());
+    if key.zip(newest).is_some_and(|(key, root)| pki::key_fits(&key, &root)) {
+        return Ok(());
+    }
+    Err(usage(
+        format!("a rekey has already begun, and '{}' does not have the key of its new root", file.display()),
+        "keep the key that the first command has made, and continue with 'glocal fabric rekey'",
+    ))
 }
 
 /// Refuses a controller that reads copies of its files. It could not take its new keys.

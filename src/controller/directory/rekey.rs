@@ -4,7 +4,9 @@
 
 use std::path::PathBuf;
 
+use glocal_core::access::bundle::Head;
 use glocal_core::access::identity::KeyId;
+use glocal_core::name::Label;
 use glocal_core::text::hex;
 use glocal_fabric::apply::{now, shown_certificate};
 use glocal_fabric::issue::read_certificates;
@@ -37,6 +39,17 @@ impl Directory {
     /// Returns true if the directory was restored, and has not been compared with the bundles of other brokers.
     pub fn is_unchecked_copy(&self) -> bool {
         self.applied().is_ok_and(|plan| self.is_copy(&plan))
+    }
+
+    /// Returns true if `newest` has ended the overlap in which this directory is.
+    pub(super) fn has_finished_rekey(&self, newest: &Head) -> Result<bool, FileError> {
+        let open = self.rekey()?.filter(|last| last.phase == Phase::Overlap && last.epoch == newest.epoch);
+        let Some(open) = open else { return Ok(false) };
+        let mut old = Vec::new();
+        for region in open.regions.iter().filter_map(|region| Label::parse(region).ok()) {
+            old.extend(rekey::retired_cas(&self.fabric, &region)?.iter().filter_map(glocal_pki::key_of));
+        }
+        Ok(!newest.nodes.iter().flat_map(|node| &node.issuers).any(|issuer| old.contains(issuer)))
     }
 
     pub(crate) fn followed(&self, rekey: &Rekey, key: KeyId) -> Followed {

@@ -21,6 +21,8 @@ pub struct Missed {
     pub differences: Vec<String>,
     /// Tenants and brokers that were removed.
     pub(super) removed: Vec<String>,
+    /// True if the directory is in the overlap of a rekey that has finished since.
+    pub(crate) has_finished_rekey: bool,
     newest: Bundle,
 }
 
@@ -84,8 +86,12 @@ impl Directory {
             .map(|entry| entry.node.to_string());
         let removed: Vec<_> = tenants.chain(brokers).collect();
         // A section that has not arrived looks like a removed tenant.
-        let differences = diff::diff_to_partial(&own, &newest, is_removed);
-        Ok(Some(Missed { differences, removed, newest }))
+        let mut differences = diff::diff_to_partial(&own, &newest, is_removed);
+        let has_finished_rekey = self.has_finished_rekey(newest.head())?;
+        if has_finished_rekey {
+            differences.insert(0, "the end of the rekey, which the next apply repeats by itself".to_owned());
+        }
+        Ok(Some(Missed { differences, removed, has_finished_rekey, newest }))
     }
 }
 

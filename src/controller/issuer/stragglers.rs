@@ -54,18 +54,29 @@ impl Issuer<'_> {
             found.extend(self.straggling_broker(rekey, node)?);
         }
         let mut keys = BTreeSet::new();
+        let mut followers = BTreeSet::new();
         for leaf in self.leaves_of_agents()? {
             let name = leaf.name();
             let is_in_use = name.node.is_none() && name.not_after >= self.now;
             let Some(place) = place_of(name).filter(|place| is_in_use && self.is_served(&name.tenant, place)) else {
                 continue;
             };
+            let full_name = format!("{}/{place}", name.tenant);
+            if leaf.key().is_some_and(|key| self.directory.followed(rekey, key) > Followed::Nothing) {
+                followers.insert(full_name.clone());
+            }
             let lack = if keys.insert(leaf.key()) { self.lack(rekey, &leaf)? } else { None };
             let Some(lack) = lack else { continue };
             let latest = agents::latest(self.directory, &name.tenant, &place).ok().flatten();
-            let name = format!("{}/{place}", name.tenant);
-            found.insert(Straggler { is_agent: true, name, lack, last_seen: latest.map(|latest| latest.at) });
+            found.insert(Straggler {
+                is_agent: true,
+                name: full_name,
+                lack,
+                last_seen: latest.map(|latest| latest.at),
+            });
         }
+        // A client that has joined again no longer needs its unrecorded key.
+        found.retain(|one| one.lack != Lack::Token || !followers.contains(&one.name));
         Ok(found.into_iter().collect())
     }
 

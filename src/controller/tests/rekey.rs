@@ -100,6 +100,35 @@ fn no_certificate_of_a_thief_crosses_over() {
     assert_refused(fabric.renew(10, &exposed, &exposed_key), "has lain on the controller's machine");
     let press = "acme/hq/press".to_owned();
     assert_eq!(fabric.stragglers(), [(press.clone(), Lack::Renewal), (press, Lack::Token)]);
+    let (again, _) = fabric.joined("acme/hq/press");
+    fabric.after(0, |issuer| issuer.note_follower(again.leaf(), None));
+    assert!(fabric.stragglers().iter().all(|(_, lack)| *lack != Lack::Token), "a new token is the remedy");
+}
+
+#[test]
+fn a_backup_from_the_overlap_does_not_admit_the_old_cas_again() {
+    for (replaces_root, has_finished) in [(false, true), (true, true), (true, false)] {
+        let fabric = Fabric::new();
+        let (old, _) = fabric.joined("acme/hq/old");
+        fabric.begin_rekey(replaces_root);
+        let directory = fabric.directory.path("").canonicalize().unwrap();
+        let backup = directory.with_file_name("backup");
+        assert!(std::process::Command::new("cp").arg("-a").args([&directory, &backup]).status().unwrap().success());
+        if has_finished {
+            fabric.finish_rekey();
+        } else {
+            fabric.apply(&fabric.directory.edited_text().unwrap().replace("\"hq/admin\"", "\"hq/other\"")).unwrap();
+        }
+        // The controller starts from the backup, and a neighbour brings the newest bundle.
+        std::fs::rename(directory.join("bundle/bundle.glocal"), directory.with_file_name("bundle.glocal")).unwrap();
+        std::fs::remove_dir_all(&directory).unwrap();
+        std::fs::rename(backup, directory).unwrap();
+        fabric.directory.renew_stamp(&fabric.directory.applied().unwrap()).unwrap();
+
+        fabric.directory.turn().unwrap().apply(Change { is_repair: true, ..Change::default() }).unwrap();
+        assert_eq!(fabric.admits(&old).is_err(), has_finished);
+        assert_eq!(fabric.directory.rekey().unwrap().unwrap().is_open(), !has_finished);
+    }
 }
 
 #[test]

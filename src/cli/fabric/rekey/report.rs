@@ -159,7 +159,11 @@ impl Report {
 
     fn next_step(&self) -> String {
         match (self.stragglers.len(), self.rekey.is_open()) {
-            (0, true) => "everybody has followed; 'glocal fabric rekey --finish' ends the old CAs".to_owned(),
+            (0, true) => {
+                "everybody has followed; 'glocal fabric rekey --finish' ends the old CAs. Before that, copy the \
+                 folders of 'glocal enrol' to their devices, and restart programs that read their files only once"
+                    .to_owned()
+            }
             (0, false) => "everybody has followed".to_owned(),
             (count, _) => format!(
                 "{} behind: {}; 'glocal fabric rekey --status' says what each needs",

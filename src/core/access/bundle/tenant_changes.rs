@@ -11,7 +11,10 @@ use crate::name::TenantId;
 
 /// Section with the highest known revision, for each tenant that its administrators have changed.
 #[derive(Clone, Debug, Default)]
-pub struct TenantChanges(BTreeMap<TenantId, Arc<Section>>);
+pub struct TenantChanges {
+    epoch: u64,
+    sections: BTreeMap<TenantId, Arc<Section>>,
+}
 
 /// An operator's section with the changes of the tenant's administrators.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,32 +28,38 @@ pub struct Restored {
 impl TenantChanges {
     /// Takes the changes of a bundle that has come into force. Forgets tenants that were removed or replaced, or have no administrators.
     pub fn follow(&mut self, bundle: &Bundle) {
-        if !self.0.is_empty() {
+        // A rekey keeps the changes that the controller knows. Any others may be those of a thief.
+        if bundle.head().epoch > self.epoch {
+            *self = Self { epoch: bundle.head().epoch, sections: BTreeMap::new() };
+        }
+        if !self.sections.is_empty() {
             // A section with other critical extensions has another id, and may arrive after its head.
             let ids = bundle.head().sections.iter().filter_map(|entry| entry.id);
             let listed: BTreeSet<_> = ids.map(|id| id.lineage()).collect();
-            self.0.retain(|tenant, known| match bundle.section(tenant.as_str()) {
+            self.sections.retain(|tenant, known| match bundle.section(tenant.as_str()) {
                 Some(section) => !section.administrators.agents.is_empty() && !section.has_replaced(tenant, known),
                 None => listed.contains(&known.id().lineage()),
             });
         }
         for section in bundle.sections().filter(|section| section.administrators.revision > 0) {
             if !self.is_undone(section) {
-                self.0.insert(section.tenant.clone(), Arc::clone(section));
+                self.sections.insert(section.tenant.clone(), Arc::clone(section));
             }
         }
     }
 
     /// Returns the tenants for which `bundle` lacks known changes.
     pub fn undone<'a>(&'a self, bundle: &'a Bundle) -> impl Iterator<Item = &'a TenantId> {
-        self.0.keys().filter(|tenant| bundle.section(tenant.as_str()).is_some_and(|section| self.is_undone(section)))
+        self.sections
+            .keys()
+            .filter(|tenant| bundle.section(tenant.as_str()).is_some_and(|section| self.is_undone(section)))
     }
 
     /// Returns the sections that bring the lacking changes back. A section that awaits its successor is left out until that arrives.
     #[must_use]
     pub fn restored(&self, bundle: &Bundle) -> Vec<Restored> {
         let restore = |tenant: &TenantId| {
-            let known = self.0.get(tenant)?;
+            let known = self.sections.get(tenant)?;
             let entry = bundle.tenant(tenant)?;
             bundle.head().section(&entry.digest)?;
             let section = entry.section.with_part(entry.section.part_from(known), known.administrators.revision);
@@ -61,7 +70,7 @@ impl TenantChanges {
     }
 
     fn is_undone(&self, section: &Section) -> bool {
-        let known = self.0.get(&section.tenant);
+        let known = self.sections.get(&section.tenant);
         known.is_some_and(|known| section.administrators.revision < known.administrators.revision)
     }
 }
