@@ -56,6 +56,13 @@ cut_off() {
 # Ends all cuts.
 reconnect() { while in_netns net ip rule del priority 100 2>/dev/null; do :; done; }
 
+# mqtt_at HOST pub|sub OPTION…: the client of this broker speaks MQTT.
+mqtt_at() {
+    local client=${CLIENT_OF[$1]}
+    in_netns "$client" timeout "$CLIENT_SECONDS_MAX" "mosquitto_$2" -h "${ADDRESS_OF[$1]}" -p 8883 -V 5 -q 1 \
+        --cafile "$(joined "$client" root)" --cert "$(joined "$client" cert)" --key "$(joined "$client" key)" "${@:3}"
+}
+
 # at HOST COMMAND…: runs a helper that asks the metrics of this host.
 at() {
     # shellcheck disable=SC2034 # http_get uses it

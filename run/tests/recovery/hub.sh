@@ -4,7 +4,8 @@ set -euo pipefail
 # shellcheck source=run/recovery-lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../../recovery-lib.sh"
 
-start_fabric --tenant solo
+need_tool mosquitto_pub mosquitto-clients
+start_fabric --tenant solo --mqtt-port 8883
 for client in acme/hq/early acme/hq/late solo/hq/lone solo/hq/lost; do add_client "$client"; done
 must 'a bucket at the hub' on office kv create config
 must 'a value in it' on office kv put config speed 40
@@ -12,6 +13,9 @@ must 'early is revoked before the backup' on hq revoke --agent acme/hq/early --w
 OPEN_TOKEN=$(agent_token acme/hq/spare)
 start_traffic
 must 'traffic runs' traffic_goes_on
+valve_is() { same "$(mqtt_at "$1" sub -t state/valve -C 1 -W 5)" "$2"; }
+must 'a site retains a value' eventually 20 mqtt_at east pub -t state/valve -r -m open
+must 'the hub has it' eventually 20 valve_is hq open
 
 must 'the backup runs beside the traffic' back_up hq
 check 'status shows the age of the backup' test "$(status_of hq .backup.age_s)" -lt 600
@@ -19,6 +23,8 @@ check 'no key and no message is readable in the backup' finds_none -rE 'PRIVATE 
 must 'late is revoked after the backup' on hq revoke --agent acme/hq/late --wait
 must 'lost is revoked after the backup' on hq revoke --agent solo/hq/lost --wait
 must 'a client joins after the backup' add_client acme/east/newer
+must 'the value changes after the backup' mqtt_at east pub -t state/valve -r -m closed
+must 'the other site has that' eventually 20 valve_is west closed
 must 'traffic runs on' traffic_goes_on
 
 lose hq
@@ -38,6 +44,7 @@ check 'the controller settles' eventually 60 is_settled
 check 'a revocation after the backup comes back from the sites' eventually 20 fails_with revoked on late whoami
 check 'a token that was open is ended' fails_with expired on late join "$OPEN_TOKEN"
 check 'the bucket is back' same "$(on office kv get config speed)" 40
+for host in hq east west; do check "$host has the retained value from after the backup" eventually 20 valve_is "$host" closed; done
 renews() { same "$(on "$1" renew --force --json | jq -r .result)" renewed; }
 check 'a client renews' renews press
 check 'a client that has joined after the backup renews' renews newer

@@ -8,11 +8,7 @@ need_tool mosquitto_pub mosquitto-clients
 # shellcheck disable=SC2119 # it needs no options
 start_fabric
 
-# device pub|sub OPTION…: a client of MQTT at the site east.
-device() {
-    in_netns press timeout "$CLIENT_SECONDS_MAX" "mosquitto_$1" -h "${ADDRESS_OF[east]}" -p 8883 -V 5 -q 1 \
-        --cafile "$(joined press root)" --cert "$(joined press cert)" --key "$(joined press key)" "${@:2}"
-}
+device() { mqtt_at east "$@"; }
 readings_at_east() { on press stream get readings --site east --raw; }
 copy_field() { on office stream info readings --json | jq -r "[.. | objects | select(has(\"missed\")) | .$1] | add"; }
 copy_has() { same "$(copy_field "$1")" "$2"; }
