@@ -36,6 +36,12 @@ pub const RELIABLE_TIMEOUT_MS_MAX: u64 = 5_000;
 /// Retransmission time-out before any round trip was measured, in milliseconds (RFC 6298 section 2.1). A slow link must
 /// not be filled with repeats before its first answer.
 pub const RELIABLE_TIMEOUT_MS_FIRST: u64 = 1_000;
+/// Size from which the transfer of a message prolongs its time-out, and tells the rate of the way, in bytes.
+pub const RELIABLE_LARGE_BYTES: usize = 4 * 1024;
+/// Time for the transfer of 1 KiB before any was measured, in microseconds: that of a link with 50 kbit/s.
+pub const RELIABLE_KIB_MICROS_FIRST: u64 = 160_000;
+/// Longest time that the transfer of a large message adds to its time-out, in milliseconds: far less than the time to give up.
+pub const RELIABLE_TRANSFER_MS_MAX: u64 = 8_000;
 /// Time for which a target may be unreachable or silent before its messages are given up, in milliseconds: longer than
 /// any failover and most restarts of a link.
 pub const RELIABLE_GIVE_UP_MS: u64 = 30_000;

@@ -22,6 +22,7 @@ use crate::time::Time;
 mod held;
 mod returned;
 mod target;
+mod transfer;
 
 use target::{Copied, DoneCopy, Target};
 

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use smallvec::SmallVec;
 
+use super::transfer::Transfer;
 use super::{Groups, Step, Wanted, Way};
 use crate::delivery::reliable::window::Window;
 use crate::limits::RELIABLE_GIVE_UP_MS;
@@ -42,6 +43,7 @@ pub(super) struct Target {
     pub(super) flight: usize,
     pub(super) newest_sent: u64,
     pub(super) window: Window,
+    transfer: Transfer,
     pub(super) way: Option<Way>,
     unreachable_since: Option<Time>,
     /// Time of the last acknowledgement, or of the first copy after an idle period.
@@ -93,6 +95,7 @@ impl Target {
     /// Removes the copies up to `through`, adds them to `done`, and adapts the window. Returns their size in bytes.
     pub(super) fn remove_through(&mut self, through: u64, now: Time, done: &mut SmallVec<[DoneCopy; 16]>) -> usize {
         let was_window_used = self.bytes * 2 >= self.window.bytes();
+        let first_since = self.copies.front().map_or(now, |copy| copy.since);
         let mut freed_bytes = 0;
         let mut measured_since = None;
         while self.copies.front().is_some_and(|copy| copy.seq <= through) {
@@ -116,6 +119,7 @@ impl Target {
         }
         if freed_bytes > 0 {
             self.progressed = now;
+            self.transfer.acknowledged(freed_bytes, first_since, now);
             self.window.acknowledged(freed_bytes, was_window_used);
         }
         freed_bytes
@@ -153,13 +157,17 @@ impl Target {
 
         if let Some(first) = self.first_in_flight()
             && let Some(sent) = first.sent
-            && now >= sent.max(self.progressed).plus_micros(self.window.timeout_micros())
+            && now >= sent.max(self.progressed).plus_micros(self.timeout_micros(first))
         {
             self.window.lost(first.seq, self.newest_sent);
             self.window.timed_out();
             self.rewind(0);
         }
         now >= self.last_acknowledgement.plus_millis(RELIABLE_GIVE_UP_MS)
+    }
+
+    fn timeout_micros(&self, first: &Copied) -> u64 {
+        self.window.timeout_micros() + self.transfer.allowance_micros(first.bytes)
     }
 
     /// Returns the oldest copy, if it is in flight.
