@@ -42,7 +42,8 @@ print_plan() {
     printf 'fabric = "devices"\noperator = "operator"\nmqtt = { stored = true }\n[[region]]\nname = "site"\n'
     printf '[[node]]\nname = "site/%s"\nrole = "%s"\nnats_port = 0\nmqtt_port = 0\n' hub region plant agent
     printf '[[edge]]\nname = "plant-hub"\ndial = "site/plant"\naccept = "site/hub"\ntenants = ["*"]\n'
-    printf '[[tenant]]\nid = "acme"\nregions = ["site"]\nhome = "site/hub"\n'
+    # The payloads are padded with spaces. Compressed, they would not fill a slow link.
+    printf '[[tenant]]\nid = "acme"\nregions = ["site"]\nhome = "site/hub"\ncompress = false\n'
     printf '[[tenant.site]]\nname = "plant"\nbroker = "site/plant"\n'
     printf '[[agent]]\nname = "%s"\nregion = "site"\ntenant = "acme"\n' app press
     printf '[[tenant]]\nid = "tight"\nregions = ["site"]\nhome = "site/hub"\nstream_bytes = "4 MiB"\n'

@@ -117,6 +117,10 @@ fn extensions(lines: &mut Vec<String>, tenant: &str, before: &Section, after: &S
     changed(lines, &format!("{tenant}: sealed"), &sealing(before), &sealing(after));
     let mqtt = |section: &Section| section.mqtt().map_or_else(|| "in memory".to_owned(), |terms| terms.to_string());
     changed(lines, &format!("{tenant}: MQTT sessions"), &mqtt(before), &mqtt(after));
+    if !after.sites().is_empty() {
+        let compression = |section: &Section| if section.compresses() { "on" } else { "off" };
+        changed(lines, &format!("{tenant}: compression"), &compression(before), &compression(after));
+    }
     let region_cas = |section: &Section| -> BTreeMap<String, String> {
         section.region_cas().map(|(region, der)| (region.to_owned(), glocal_pki::fingerprint(der).uid())).collect()
     };

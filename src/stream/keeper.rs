@@ -206,6 +206,8 @@ pub struct Quota {
     pub is_replicated: bool,
     /// True if a stream may ask for replicas although the store has one copy. Each answer then names the setting as ignored.
     pub ignores_replicas: bool,
+    /// True if batches to and from other stores may be compressed.
+    pub compresses: bool,
 }
 
 /// Delivery that was acknowledged. A client that has missed the answer repeats the acknowledgement.

@@ -39,7 +39,10 @@
 //! **Interruptions.** A run begins with a batch at once, also an empty one. An origin that loses a run, as after a failed commit,
 //! sends a batch that follows no position.
 //!
-//! **Parts.** A batch that exceeds the largest payload of the mesh travels in several messages, which an [`Assembly`] joins.
+//! **Parts.** A batch travels in several messages if it exceeds the largest payload of the mesh, or if the link may be too thin to
+//! carry it in a few seconds. An [`Assembly`] joins them. Each part shows the copy that the origin lives.
+//!
+//! **Compression.** If the number of the request has [`Request::TAKES_PACKED`], the origin may send any batch as [`Packed`].
 //!
 //! **Refusals** are ordinary errors of the API in JSON, or a status of the mesh. They have no number, and end the run.
 //!
@@ -94,6 +97,7 @@ use crate::codec::{Read, Write};
 
 mod batch;
 mod outlook;
+mod packed;
 mod parcel;
 mod parts;
 mod position;
@@ -103,6 +107,8 @@ mod tests;
 
 pub use batch::{Batch, Message, Restart};
 pub(crate) use outlook::Outlook;
+pub use packed::Packed;
+pub(crate) use packed::Packer;
 pub use parcel::Parcel;
 pub(crate) use parts::refusal;
 pub use parts::{Assembly, Reply};

@@ -257,7 +257,7 @@ async def fill(pair, name, count):
     await pair.create_origin(name)
     for number in range(1, count + 1):
         if number % 500 and number < count:
-            await pair.site.publish(name, PAYLOAD)
+            await pair.site.publish(name, random.randbytes(len(PAYLOAD)))
         else:
             await pair.site.request(name, PAYLOAD, 60)
     await pair.await_count("plant", name, count)

@@ -20,6 +20,8 @@ its controller. A reading has 82 bytes of JSON. Needs root.
   --load NAME     only these; by default all of:
                     idle      a source, a mirror and two connected publishers; MB a day
                     backlog   a source copies 20,000 readings; bytes for each
+                    random    it copies 5,000 random payloads of 1 KiB; bytes for each
+                    thin      it copies 200 kB of random bytes in one message, at 50 kbit/s; bytes for each of them
                     copy      it copies one reading a second, beside an idle mirror; bytes for each
                     mqtt      one reading a second with QoS 1, to a persistent session at the home; bytes for each
   --broker NAME   only these; by default all of:
@@ -40,7 +42,7 @@ END
 LOADS=() BROKERS=() SECONDS_EACH='' JOBS=8
 while [ $# -gt 0 ]; do
     case $1:${2:-} in
-        --load:idle | --load:backlog | --load:copy | --load:mqtt) LOADS+=("$2") ;;
+        --load:idle | --load:backlog | --load:random | --load:thin | --load:copy | --load:mqtt) LOADS+=("$2") ;;
         --broker:udp | --broker:tunnel | --broker:metered | --broker:metered-tunnel | --broker:peer) BROKERS+=("$2") ;;
         --seconds:[1-9]*) SECONDS_EACH=$2 ;;
         --jobs:[1-9]*) JOBS=$2 ;;
@@ -49,7 +51,7 @@ while [ $# -gt 0 ]; do
     esac
     shift 2
 done
-[ ${#LOADS[@]} -gt 0 ] || LOADS=(idle backlog copy mqtt)
+[ ${#LOADS[@]} -gt 0 ] || LOADS=(idle backlog random thin copy mqtt)
 [ ${#BROKERS[@]} -gt 0 ] || BROKERS=(udp tunnel metered metered-tunnel peer)
 [[ $JOBS$SECONDS_EACH =~ ^[0-9]+$ ]] || die '--seconds and --jobs need whole numbers' 'see run/bench/links.sh --bytes --help'
 need_netns
@@ -67,7 +69,7 @@ RESULTS=$(mktemp -d "${TMPDIR:-/tmp}/glocal-links.XXXXXX")
 trap 'end_children $(jobs -p); rm -rf "$RESULTS"' EXIT
 trap 'exit 130' INT TERM
 
-declare -A GOAL=([idle]=3 [backlog]=30 [copy]=400 [mqtt]=500)
+declare -A GOAL=([idle]=3 [backlog]=30 [random]=1200 [thin]=1.2 [copy]=400 [mqtt]=500)
 
 # start_measurement LOAD BROKER
 start_measurement() {

@@ -68,7 +68,9 @@ start_mosquitto() {
 }
 
 link_open
-if [[ $BROKER == metered* ]]; then spoil_link cubic --nat 30; else spoil_link cubic; fi
+SHAPE=()
+[ "$LOAD" != thin ] || SHAPE=(--rate 0.05 --buffer 2000)
+if [[ $BROKER == metered* ]]; then spoil_link cubic --nat 30 "${SHAPE[@]}"; else spoil_link cubic "${SHAPE[@]}"; fi
 case $BROKER:$LOAD in
     peer:mqtt) start_mosquitto ;;
     peer:*) start_nats ;;

@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """Load for one measurement of run/bench/links.sh --bytes. It prints the bytes of IP packets that have crossed the link, in both
-directions: for each second of the load 'idle', and otherwise for each reading.
+directions: for each second of the load 'idle', for each byte of the load 'thin', and otherwise for each message.
 
 The brokers run already. The same clients drive Glocal and its peers.
 """
@@ -21,6 +21,8 @@ BACKLOG_READINGS = 20_000
 SETTLE_S = 15
 PATIENCE_S = 120
 MQTT_LEVEL = 4
+RANDOM_MESSAGES, RANDOM_BYTES = 5_000, 1_024
+THIN_BYTES = 200_000
 
 
 def readings() -> Iterator[tuple[str, bytes]]:
@@ -146,9 +148,16 @@ def steady(options: argparse.Namespace, action: Callable[[], object]) -> float:
     return (link_bytes(options) - before) / options.seconds
 
 
+def noise(size: int) -> Iterator[tuple[str, bytes]]:
+    """Yield a sensor with payloads that do not shrink."""
+    chance = random.Random(1)
+    while True:
+        yield "camera", chance.randbytes(size)
+
+
 def backlog(options: argparse.Namespace, home: Store, site: Store) -> float:
-    source = readings()
-    for _ in range(BACKLOG_READINGS // 100):
+    source, count = (readings(), BACKLOG_READINGS) if options.load == "backlog" else (noise(RANDOM_BYTES), RANDOM_MESSAGES)
+    for _ in range(count // 100):
         for _ in range(100):
             sensor, payload = next(source)
             site.client.send(f"readings.{sensor}", payload)
@@ -157,16 +166,40 @@ def backlog(options: argparse.Namespace, home: Store, site: Store) -> float:
     time.sleep(2)
     before = link_bytes(options)
     home.create("readings", sources=[site.origin("readings")])
-    home.await_messages("readings", BACKLOG_READINGS)
-    return (link_bytes(options) - before) / BACKLOG_READINGS
+    home.await_messages("readings", count)
+    return (link_bytes(options) - before) / count
+
+
+def thin(options: argparse.Namespace, home: Store, site: Store) -> float:
+    """Copy one large message. It fails if the copy says that something is wrong."""
+    home.create("readings", sources=[site.origin("readings")])
+    time.sleep(SETTLE_S)
+    before = link_bytes(options)
+    sensor, payload = next(noise(THIN_BYTES))
+    site.client.request(f"readings.{sensor}", payload)
+    deadline = time.monotonic() + PATIENCE_S
+    states = set()
+    while (info := home.client.request(f"{home.api}.STREAM.INFO.readings"))["state"]["messages"] == 0:
+        states.add(info["sources"][0].get("state", "copying"))
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"the message has not arrived; its copy has said {states}")
+        time.sleep(0.5)
+    # A second transmission would follow the first one.
+    time.sleep(5)
+    ratio = (link_bytes(options) - before) / THIN_BYTES
+    if states - {"current"} != {"copying"}:
+        raise ConnectionError(f"the copy has said {states}, and has needed {ratio:.2f} times its bytes")
+    return ratio
 
 
 def copies(options: argparse.Namespace) -> float:
     home = Store("home", options.home, options.home_keys)
     site = Store("plant", options.site, options.site_keys)
     site.create("readings", subjects=["readings.>"])
-    if options.load == "backlog":
+    if options.load in ("backlog", "random"):
         return backlog(options, home, site)
+    if options.load == "thin":
+        return thin(options, home, site)
     source = readings()
 
     def publish() -> None:
@@ -213,14 +246,14 @@ def mqtt(options: argparse.Namespace) -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("load", choices=["idle", "backlog", "copy", "mqtt"])
+    parser.add_argument("load", choices=["idle", "backlog", "random", "thin", "copy", "mqtt"])
     parser.add_argument("--seconds", type=int, required=True)
     parser.add_argument("--counters", type=pathlib.Path, required=True, help="/proc/PID/net/dev of the home")
     for side in ("home", "site"):
         parser.add_argument(f"--{side}", required=True, help="address of the broker")
         parser.add_argument(f"--{side}-keys", type=pathlib.Path, help="directory of a client's keys, for TLS")
     options = parser.parse_args()
-    print(f"{mqtt(options) if options.load == 'mqtt' else copies(options):.1f}")
+    print(f"{mqtt(options) if options.load == 'mqtt' else copies(options):.2f}")
 
 
 if __name__ == "__main__":

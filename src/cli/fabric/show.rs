@@ -105,6 +105,9 @@ fn tenant_lines(section: &Section, is_superuser: bool) -> Vec<String> {
     }
     lines.extend(section.streams.iter().map(|terms| format!("    streams {terms}")));
     lines.extend(section.sites().iter().map(|site| format!("    site    {} {}", site.name, site.terms)));
+    if !section.sites().is_empty() && !section.compresses() {
+        lines.push("    copies  not compressed".to_owned());
+    }
     lines.extend(section.mqtt().map(|terms| format!("    MQTT    sessions {terms}")));
     for issuer in &section.issuers {
         lines.push(format!("    issuer  {} in {}", short(&issuer.key), join(issuer.regions.iter())));
@@ -240,6 +243,7 @@ fn section_document(section: &Section) -> Value {
         "own_cas": own_ca::certificates(section).iter().map(ca_document).collect::<Vec<_>>(),
         "extensions": extensions,
         "excluded_brokers": texts(&Vec::from_iter(section.excluded_brokers())),
+        "compress": section.compresses(),
         "mqtt": section.mqtt().map(|terms| json!({
             "session_expiry_seconds": terms.session_seconds,
             "backlog_messages": terms.backlog_messages,

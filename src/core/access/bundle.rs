@@ -13,6 +13,7 @@ mod administration;
 mod admission;
 mod answer;
 mod checked;
+mod compression;
 mod elsewhere;
 mod error;
 mod extensions;

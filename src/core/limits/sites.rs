@@ -1,5 +1,7 @@
 //! Limits of sites, and of the copies between a tenant's stores.
 
+use super::MAX_PAYLOAD_BYTES_CEILING;
+
 /// Maximum number of sites of a tenant. A source for all sites keeps a position for each.
 pub const SITES_MAX: usize = 256;
 /// Maximum number of sources in the configuration of a stream. A source for all sites counts once.
@@ -10,6 +12,20 @@ pub const STREAM_SOURCES_MAX: usize = 2 * SITES_MAX;
 pub const COPY_PATH_MAX: usize = 8;
 /// Size of a batch of copied messages, in bytes: small enough not to delay other traffic. A larger message goes alone.
 pub const COPY_BATCH_BYTES: usize = 64 * 1024;
+/// Largest encoding of a batch, in bytes. Beside the largest payload it has room for headers, subject, position and outlook.
+pub const COPY_ENCODED_BYTES_MAX: usize = MAX_PAYLOAD_BYTES_CEILING as usize + 2 * COPY_BATCH_BYTES;
+/// Size of the parts of a batch on a link that has not shown itself to be fast, in bytes: 3 s at 50 kbit/s.
+pub const COPY_PART_BYTES: usize = 16 * 1024;
+/// Time for which a timely confirmation shows that a link is fast, in milliseconds. A mobile link can become thin at any moment.
+pub const COPY_FAST_LINK_MS: u64 = 5_000;
+/// Smallest batch that is compressed, in bytes. Smaller ones consist mostly of ids, which do not shrink.
+pub const PACKED_BYTES_MIN: usize = 256;
+/// Least saving for which a batch travels compressed, in percent.
+pub const PACKED_SAVING_PERCENT_MIN: usize = 10;
+/// Maximum number of batches that are not tried after one that has not shrunk. It bounds the work for random payloads.
+pub const PACKED_PAUSE_BATCHES_MAX: usize = 31;
+/// Unpacked bytes for each further block of a compressed batch. It bounds the time to unpack. Zstandard makes no smaller blocks.
+pub const PACKED_BLOCK_BYTES_MIN: usize = 8 * 1024;
 /// Smallest window of a copy, in bytes: one batch travels while another one is committed.
 pub const COPY_WINDOW_BYTES_MIN: usize = 2 * COPY_BATCH_BYTES;
 /// Largest window of a copy, in bytes: four times what a link of 100 Mbit/s and 40 ms holds.

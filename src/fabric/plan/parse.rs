@@ -281,6 +281,7 @@ fn read_tenants<'a>(
             weight: table.number("weight", 1..=TENANT_WEIGHT_MAX).unwrap_or(1),
             regions: distinct(&named, "region"),
             mqtt: read_mqtt(table, Some(mqtt)).terms(),
+            compress: table.flag("compress"),
             ca: read_ca(table),
             sealed_at: read_sealed_at(table, nodes),
             owner_only_replies: table.flag("owner_only_replies").unwrap_or(false),

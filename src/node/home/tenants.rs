@@ -138,6 +138,7 @@ impl Task {
             payload_bytes: shared.max_payload_bytes,
             is_replicated: terms.home.is_cell(),
             ignores_replicas: self.context.config().stream_ignore_replicas,
+            compresses: tenant.section().compresses(),
         };
         self.context.streams.store().set_generation(tenant.id(), generation);
         let secret = u128::from(rand_u64()) << 64 | u128::from(rand_u64());

@@ -37,6 +37,7 @@ const QUOTA: Quota = Quota {
     payload_bytes: 1 << 20,
     is_replicated: false,
     ignores_replicas: false,
+    compresses: true,
 };
 
 /// Returns the seeds in `GLOCAL_STREAM_SEEDS`, or else these. Both have the form `<first>..<end>`.

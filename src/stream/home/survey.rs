@@ -128,6 +128,7 @@ mod tests {
             payload_bytes: 1,
             is_replicated: false,
             ignores_replicas: false,
+            compresses: true,
         };
         let mut home = Home::default();
         for number in 0..=u32::try_from(2 * SURVEY_STEP_ITEMS).unwrap() {

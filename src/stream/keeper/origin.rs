@@ -231,7 +231,7 @@ impl Keeper {
             outlook,
             ..Batch::default()
         };
-        self.answer_copy(asked.to, &notice);
+        self.answer_copy(asked.to, &notice, notice.encode(self.quota.payload_bytes as usize));
         Ok(())
     }
 

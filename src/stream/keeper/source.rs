@@ -7,6 +7,7 @@
 //! | --- | --- |
 //! | `plan` | makes and ends copies as the configurations say |
 //! | `requests` | asks, and takes the answers |
+//! | `arrivals` | unpacks them |
 //! | `batches` | stores the messages, those of a mirror through [`super::mirror`] |
 //! | `lives` | remembers the lives of the origin, for its restore |
 //! | `purges` | passes the purges of a bucket's mirror on to its origin |
@@ -26,6 +27,7 @@ use crate::config::{Origin, Transform};
 use crate::protocol::{Assembly, Batch, Message, Mode};
 use crate::rows::SourceRow;
 
+mod arrivals;
 mod batches;
 mod lives;
 mod plan;
@@ -78,8 +80,10 @@ pub(super) struct Run {
     /// Time at which the request is repeated if no message comes.
     pub(super) repeats_at: Time,
     pub(super) assembly: Assembly,
+    /// Batches from the first packed one on. They follow `batches`.
+    arrivals: VecDeque<arrivals::Arrival>,
     pub(super) batches: VecDeque<Batch>,
-    /// Estimated memory of the batches in bytes.
+    /// Estimated memory of both in bytes.
     pub(super) batch_bytes: u64,
     /// Number of the messages or ranges of the first batch that are done.
     pub(super) done: usize,

@@ -40,6 +40,7 @@ mod mirrors;
 mod model;
 mod origin;
 mod overdue;
+mod packing;
 mod patch;
 mod priority;
 mod push;
@@ -170,6 +171,7 @@ impl Home {
             payload_bytes: 1 << 20,
             is_replicated: false,
             ignores_replicas: false,
+            compresses: true,
         };
         let mut keeper = Keeper::new(quota, 7);
         keeper.set_rights(Arc::new(All));

@@ -5,12 +5,16 @@
 
 use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{COPY_BATCH_BYTES, MAX_PAYLOAD_BYTES_CEILING, STREAM_REQUEST_BYTES_MAX};
+use glocal_core::limits::{COPY_ENCODED_BYTES_MAX, STREAM_REQUEST_BYTES_MAX};
 use serde::Deserialize;
 
-use super::{Batch, Message, VERSION, digest, open};
+use super::{Batch, Message, Packed, Packer, VERSION, digest};
 use crate::codec::{Read, Write};
 
+/// First byte of a packed batch, and of its parts.
+const PACKED_VERSION: u8 = 2;
+/// Number of bytes in front of a whole batch.
+const WHOLE_HEAD_BYTES: usize = 2;
 /// Upper bound for the bytes in front of the contents of a part.
 const PART_HEAD_BYTES: usize = 20;
 
@@ -20,6 +24,8 @@ const PART_HEAD_BYTES: usize = 20;
 pub enum Reply {
     /// A complete batch.
     Batch(Batch),
+    /// A complete batch that is yet to be unpacked.
+    Packed(Packed),
     /// A part of a batch. It shows that the origin lives.
     Part,
     /// A refusal of the origin, or of a broker on the way.
@@ -51,25 +57,39 @@ impl Batch {
     /// Returns the payloads of the batch, in order. None is larger than `payload_bytes_max`, if that leaves room for a part.
     #[must_use]
     pub fn encode(&self, payload_bytes_max: usize) -> Vec<Bytes> {
-        const WHOLE: [u8; 2] = [VERSION, 0];
+        self.encode_with(None, payload_bytes_max)
+    }
+
+    /// Does the same as [`Self::encode`], and packs the batch if the packer agrees.
+    pub(crate) fn encode_with(&self, packer: Option<&mut Packer>, payload_bytes_max: usize) -> Vec<Bytes> {
         let bytes: usize = self.messages.iter().map(Message::bytes).sum();
-        let mut whole = Vec::with_capacity(bytes + 256);
-        whole.extend(WHOLE);
-        self.write(&mut whole);
+        let mut plain = Vec::with_capacity(bytes + 256);
+        plain.extend([VERSION, 0]);
+        self.write(&mut plain);
+        let (_, contents) = plain.split_at(WHOLE_HEAD_BYTES);
+        let (version, whole) = match packer.and_then(|packer| packer.pack(contents)) {
+            Some(packed) => (PACKED_VERSION, [&[PACKED_VERSION, 0], packed.as_slice()].concat()),
+            None => (VERSION, plain),
+        };
         if whole.len() <= payload_bytes_max {
             return vec![whole.into()];
         }
 
-        let (_, contents) = whole.split_at(WHOLE.len());
+        let (_, contents) = whole.split_at(WHOLE_HEAD_BYTES);
         let checksum = digest(contents);
         let part_bytes = payload_bytes_max.saturating_sub(PART_HEAD_BYTES).max(1);
         let parts = contents.chunks(part_bytes).enumerate().map(|(index, chunk)| {
             let mut part = Vec::with_capacity(PART_HEAD_BYTES + chunk.len());
-            part.push(VERSION);
+            part.push(version);
             part.number(contents.len() as u64).number((index * part_bytes) as u64).number(checksum).extend(chunk);
             part.into()
         });
         parts.collect()
+    }
+
+    /// Returns `None` if the contents are no batch.
+    pub(crate) fn unpack(packed: &Packed) -> Option<Self> {
+        Self::decode(&packed.unpack()?)
     }
 }
 
@@ -79,10 +99,7 @@ impl Assembly {
         if payload.starts_with(b"{") {
             return refusal(payload).map_or(Reply::Unreadable, Reply::Refusal);
         }
-        let reply = open(payload).and_then(|mut read| match read.number()? {
-            0 => Batch::decode(&payload.slice_ref(read.0)).map(Reply::Batch),
-            batch_bytes => self.add(batch_bytes, read),
-        });
+        let reply = self.read(payload);
         if !matches!(reply, Some(Reply::Part)) {
             *self = Self::default();
         }
@@ -95,16 +112,24 @@ impl Assembly {
         self.contents.capacity()
     }
 
-    fn add(&mut self, batch_bytes: u64, mut read: Read<'_>) -> Option<Reply> {
+    fn read(&mut self, payload: &Bytes) -> Option<Reply> {
+        let (version, rest) =
+            payload.split_first().filter(|(version, _)| [VERSION, PACKED_VERSION].contains(version))?;
+        let mut read = Read(rest);
+        match read.number()? {
+            0 => complete(*version, &payload.slice_ref(read.0)),
+            batch_bytes => self.add(*version, batch_bytes, read),
+        }
+    }
+
+    fn add(&mut self, version: u8, batch_bytes: u64, mut read: Read<'_>) -> Option<Reply> {
         let offset = read.number()?;
         let checksum = read.number()?;
         if offset == 0 {
             *self = Self { checksum, contents: Vec::new() };
         }
         let is_next = checksum == self.checksum && offset == self.contents.len() as u64;
-        // Two batches leave room for the headers and the subject of the largest message, and for position and outlook.
-        let batch_bytes_max = u64::from(MAX_PAYLOAD_BYTES_CEILING) + 2 * COPY_BATCH_BYTES as u64;
-        if !is_next || batch_bytes > batch_bytes_max || offset + read.0.len() as u64 > batch_bytes {
+        if !is_next || batch_bytes > COPY_ENCODED_BYTES_MAX as u64 || offset + read.0.len() as u64 > batch_bytes {
             return None;
         }
         self.contents.extend_from_slice(read.0);
@@ -112,7 +137,15 @@ impl Assembly {
             return Some(Reply::Part);
         }
         let contents = Bytes::from(std::mem::take(&mut self.contents));
-        Batch::decode(&contents).filter(|_| digest(&contents) == checksum).map(Reply::Batch)
+        complete(version, &contents).filter(|_| digest(&contents) == checksum)
+    }
+}
+
+fn complete(version: u8, contents: &Bytes) -> Option<Reply> {
+    if version == PACKED_VERSION {
+        Packed::parse(contents).map(Reply::Packed)
+    } else {
+        Batch::decode(contents).map(Reply::Batch)
     }
 }
 

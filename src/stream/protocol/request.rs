@@ -88,6 +88,9 @@ impl Request {
     /// Bit in the number of a run whose copy can read the outlook of a batch. The numbers of release 0.6.0 are far lower.
     pub const TAKES_OUTLOOK: u64 = 1 << 62;
 
+    /// Bit in the number of a run whose copy takes packed batches. An origin of release 0.6.0 takes it for a part of the number.
+    pub const TAKES_PACKED: u64 = 1 << 59;
+
     /// Returns the payload of the request.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {

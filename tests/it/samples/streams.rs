@@ -95,6 +95,7 @@ impl Site {
             payload_bytes: 1 << 19,
             is_replicated: false,
             ignores_replicas: false,
+            compresses: true,
         };
         let mut home = Home::default();
         home.set(TENANT, quota, 1, &memory.open(TENANT), 1);

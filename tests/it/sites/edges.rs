@@ -13,12 +13,16 @@ const PAYLOAD_BYTES: u64 = 16 * 1024;
 /// Three seconds at the cap.
 const BACKLOG: u64 = 24;
 
-/// Starts the mesh with the edge `side`, a cap for tenantA, and a home and a site `north` for tenantB.
+/// Starts the mesh with the edge `side`, a cap without compression for tenantA, and a home and a site `north` for tenantB.
 async fn start() -> Sites {
     let mut sites = Sites::with_changes(SIDE, |plan| {
-        let capped = format!("id = \"tenantA\"\nedge_class_bytes_per_s = {{ bulk = {CAP_BYTES_PER_S} }}");
-        let stores =
-            format!("id = \"tenantB\"\nhome = '{GLOBAL}'\nsite = [{{ name = 'north', broker = '{REGION_A}' }}]");
+        let capped =
+            format!("id = \"tenantA\"\ncompress = false\nedge_class_bytes_per_s = {{ bulk = {CAP_BYTES_PER_S} }}");
+        // Without compression, the backlog would need most of a minute at this cap.
+        let stores = format!(
+            "id = \"tenantB\"\nedge_class_bytes_per_s = {{ bulk = 8192 }}\n\
+             home = '{GLOBAL}'\nsite = [{{ name = 'north', broker = '{REGION_A}' }}]"
+        );
         plan.replace("id = \"tenantA\"", &capped).replace("id = \"tenantB\"", &stores)
     })
     .await;

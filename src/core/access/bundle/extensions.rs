@@ -44,9 +44,13 @@ pub const FLEETS: u16 = 8;
 /// does not know it needs the CA's certificate from the client.
 pub(super) const REGION_CAS: u16 = 9;
 
+/// Type of the extension with the [switch for compression](Section::compresses), as one byte. It is not critical: a broker that does
+/// not know it never compresses.
+pub(super) const COMPRESSION: u16 = 10;
+
 /// Types of extensions that this release knows, in ascending order.
 pub const KNOWN_EXTENSIONS: &[u16] =
-    &[OWN_CAS, SEALED, CELL, EXCLUDED_BROKERS, SITES, SUCCESSORS, STORED_MQTT, FLEETS, REGION_CAS];
+    &[OWN_CAS, SEALED, CELL, EXCLUDED_BROKERS, SITES, SUCCESSORS, STORED_MQTT, FLEETS, REGION_CAS, COMPRESSION];
 
 /// Number of bytes at the start of a section's id that do not depend on its critical types.
 pub const LINEAGE_BYTES: usize = 8;

@@ -128,3 +128,17 @@ fn a_site_waits_on_any_broker_that_may_have_been_the_home() {
     std::fs::remove_file(fabric.out().join("bundle/stores")).unwrap();
     step(&fabric, "r/b", &[("hq", "r/a"), ("lab", "r/c")], &[2, 2, 1], &["an earlier home"]);
 }
+
+#[test]
+fn stores_compress_unless_their_tenant_is_sealed_or_switches_it_off() {
+    let fabric = fabric("home = 'r/a'");
+    for (keys, compresses) in [
+        ("", true),
+        ("compress = false", false),
+        ("sealed_at = ['r/a', 'r/c']", false),
+        ("sealed_at = ['r/a', 'r/c']\ncompress = true", true),
+    ] {
+        fabric.apply(&with(&format!("home = 'r/a'\n{keys}"), &[("plant", "r/c")]).unwrap()).unwrap();
+        assert_eq!(fabric.bundle("bundle/bundle.glocal").section("t").unwrap().compresses(), compresses, "{keys}");
+    }
+}

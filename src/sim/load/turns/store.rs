@@ -55,6 +55,7 @@ const QUOTA: Quota = Quota {
     payload_bytes: 1 << 20,
     is_replicated: false,
     ignores_replicas: false,
+    compresses: true,
 };
 
 struct Run<'r, 'm> {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use glocal_stream::key;
 
-use super::stores::{HOME, MILL, PLANT, Stores};
+use super::stores::{HOME, MILL, PLANT, Stores, padding};
 use super::*;
 
 /// Kind of origin and copy.
@@ -60,6 +60,8 @@ struct Figures {
     repeated: u64,
     missed: u64,
     restarts: u64,
+    packed_batches: u64,
+    packed_parts: u64,
 }
 
 impl Scenario {
@@ -158,6 +160,7 @@ impl Trial {
             21..23 if restores_copy => self.restore(HOME),
             23 if restores_origin && self.random.chance(30) => self.replace_origin(),
             24..32 if kind == Kind::Bucket => self.purge(),
+            32 => self.stores.toggle_compression(store),
             _ => self.publish(),
         }
         if restores_copy && restores_origin && self.has_no_contact() {
@@ -185,9 +188,9 @@ impl Trial {
     fn publish(&mut self) {
         self.published += 1;
         let number = self.published;
-        let padding = if self.random.chance(10) { self.random.below(14_000) } else { 0 };
+        let padding_bytes = if self.random.chance(10) { self.random.below(14_000) } else { 0 };
         let header = if self.scenario.kind == Kind::Bucket && self.random.chance(10) { "Nats-Rollup: sub" } else { "" };
-        let payload = format!("{number}{}", " ".repeat(padding));
+        let payload = format!("{number} {}", padding(number, padding_bytes));
         let token = self.stores.send(PLANT, &self.scenario.subject(number), header, &payload);
         self.unanswered.insert(token, number);
     }
@@ -275,6 +278,8 @@ impl Trial {
         figures.repeated += (copy.len() - numbers.len()) as u64;
         figures.missed += missed;
         figures.restarts += restarts;
+        figures.packed_batches += self.stores.packed[0];
+        figures.packed_parts += self.stores.packed[1];
     }
 }
 
@@ -307,5 +312,6 @@ fn copies_keep_their_guarantees_for_many_seeds() {
     }
     println!("seeds {seeds:?}: {figures:?}");
     assert!(replays.is_empty(), "replay:{replays}");
-    assert!(seeds.count() < 24 || (figures.copied > 0 && figures.missed > 0 && figures.restarts > 0));
+    let Figures { copied, missed, restarts, packed_batches, packed_parts, .. } = figures;
+    assert!(seeds.count() < 24 || ![copied, missed, restarts, packed_batches, packed_parts].contains(&0));
 }

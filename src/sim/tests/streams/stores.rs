@@ -32,6 +32,8 @@ pub(super) struct Stores {
     /// Packets by their arrival and number.
     packets: BTreeMap<(u64, u64), Packet>,
     sent: u64,
+    /// Number of packed batches of copies so far, and of their parts.
+    pub(super) packed: [u64; 2],
     /// Share of the packets that are lost, and of those that are late or repeated, in percent.
     faults: usize,
     is_cut: [bool; 3],
@@ -51,7 +53,16 @@ impl Stores {
             world.crash();
             world
         });
-        Self { worlds, random, millis: 0, packets: BTreeMap::new(), sent: 0, faults: 0, is_cut: [false; 3] }
+        Self {
+            worlds,
+            random,
+            millis: 0,
+            packets: BTreeMap::new(),
+            sent: 0,
+            packed: [0; 2],
+            faults: 0,
+            is_cut: [false; 3],
+        }
     }
 
     pub(super) fn set_faults(&mut self, percent: usize) {
@@ -63,7 +74,7 @@ impl Stores {
     pub(super) fn heal(&mut self) {
         self.set_faults(0);
         self.is_cut = [false; 3];
-        if self.worlds[HOME].quota != SMALL {
+        if self.worlds[HOME].quota.bytes != SMALL.bytes {
             self.toggle_full(HOME);
         }
     }
@@ -86,7 +97,14 @@ impl Stores {
     pub(super) fn toggle_full(&mut self, store: usize) {
         let world = &mut self.worlds[store];
         let used = world.home.totals().bytes;
-        world.quota = if world.quota == SMALL { Quota { bytes: used + 3000, ..SMALL } } else { SMALL };
+        world.quota.bytes = if world.quota.bytes == SMALL.bytes { used + 3000 } else { SMALL.bytes };
+        world.home.set(TENANT, world.quota, 1, &world.pool.open(TENANT), 0);
+    }
+
+    /// Switches the compression of one store, as if a new bundle had reached only that one.
+    pub(super) fn toggle_compression(&mut self, store: usize) {
+        let world = &mut self.worlds[store];
+        world.quota.compresses = !world.quota.compresses;
         world.home.set(TENANT, world.quota, 1, &world.pool.open(TENANT), 0);
     }
 
@@ -125,7 +143,11 @@ impl Stores {
         let found = gets.into_iter().filter_map(|(seq, token)| {
             let answer = self.worlds[store].take(token).unwrap().json();
             let payload = STANDARD.decode(answer["message"]["data"].as_str()?).unwrap();
-            Some((seq, std::str::from_utf8(&payload).unwrap().trim_end().parse().unwrap()))
+            let text = std::str::from_utf8(&payload).unwrap();
+            let (number, rest) = text.split_once(' ').unwrap();
+            let number = number.parse().unwrap();
+            assert!(rest == padding(number, rest.len()), "the payload of {seq} has changed");
+            Some((seq, number))
         });
         let messages: Vec<_> = found.collect();
         assert_eq!(state["messages"], messages.len());
@@ -167,6 +189,9 @@ impl Stores {
                 Target::Subject(_) | Target::Republished(_) | Target::Broker(_) | Target::Log(_) => continue,
             };
             assert!(answer.payload.len() <= SMALL.payload_bytes as usize);
+            if let [2, size, ..] = *answer.payload {
+                self.packed[usize::from(size != 0)] += 1;
+            }
             if self.is_cut[from] || self.is_cut[to] || self.random.chance(self.faults) {
                 continue;
             }
@@ -209,6 +234,13 @@ impl World {
             self.home.copied(tenant, origin.sites.own.as_ref(), &to.inbox, &answer.headers, answer.payload);
         }
     }
+}
+
+/// Returns the text after the number in a payload. That of an even number shrinks to almost nothing, and that of an odd one to half.
+pub(super) fn padding(number: u64, bytes: usize) -> String {
+    let mut random = Random::new(number);
+    let letters: &[u8] = if number.is_multiple_of(2) { b"x" } else { b"0123456789abcdef" };
+    (0..bytes).map(|_| char::from(*random.pick(letters).unwrap())).collect()
 }
 
 /// Returns the broker of a store. The clients have broker 0.

@@ -5,8 +5,10 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use glocal_core::limits::{
-    COPY_CONFIRMATION_MS, COPY_IDLE_MS, COPY_RUN_MS, COPY_WINDOW_BYTES_MAX, COPY_WINDOW_BYTES_MIN,
+    COPY_CONFIRMATION_MS, COPY_FAST_LINK_MS, COPY_IDLE_MS, COPY_PART_BYTES, COPY_RUN_MS, COPY_WINDOW_BYTES_MAX,
+    COPY_WINDOW_BYTES_MIN,
 };
 use glocal_core::time::Time;
 
@@ -14,8 +16,8 @@ use super::history::Continuation;
 use super::outlook::Kept;
 use super::recount::Recount;
 use super::rights::Creator;
-use crate::keeper::{Address, Answer, Rights};
-use crate::protocol::{Batch, Message, Position, Request};
+use crate::keeper::{Address, Answer, Quota, Rights};
+use crate::protocol::{Batch, Message, Packer, Position, Request};
 
 /// Part of a window that a batch takes besides its contents, in bytes. It bounds the number of batches under way.
 const BATCH_OVERHEAD_BYTES: usize = 512;
@@ -37,6 +39,7 @@ pub(in crate::keeper) struct Run {
     pub(super) kept: Option<Kept>,
     pub(super) draft: Draft,
     pub(super) window: Window,
+    pub(super) packer: Packer,
     /// Time at which the latest request gets a batch in any case, unless it has got one.
     pub(super) answers_at: Option<Time>,
     /// Earliest time for a batch that is not full.
@@ -101,6 +104,9 @@ pub(super) struct Window {
     size_bytes: usize,
     /// Limit that the copy has asked for.
     asked_bytes: usize,
+    /// Largest encoding that was confirmed in time lately, in bytes, and the time until which that counts.
+    carried_bytes: usize,
+    carried_until: Time,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -108,6 +114,8 @@ struct Sent {
     /// Mark of the position after the batch.
     mark: u64,
     bytes: usize,
+    /// Size on the link.
+    encoded_bytes: usize,
     at: Time,
 }
 
@@ -124,6 +132,7 @@ impl Run {
             kept: None,
             draft: Draft::default(),
             window: Window::new(request),
+            packer: Packer::default(),
             // The first batch shows the copy its lag, and that the origin is there.
             answers_at: Some(now),
             lingers_until: now,
@@ -159,15 +168,25 @@ impl Run {
     /// Returns a batch that follows no position, so that the copy asks again at once.
     pub(in crate::keeper) fn interruption(&self, payload_bytes: u32) -> impl Iterator<Item = Answer> + use<> {
         let batch = Batch { number: self.number, previous: 1, ..Batch::default() };
-        answers(&self.to, &batch, payload_bytes)
+        answers(&self.to, batch.encode(payload_bytes as usize))
+    }
+
+    /// Returns the payloads of the next batch. [`Window::send`] must have counted it before.
+    pub(super) fn encode(&mut self, batch: &Batch, quota: &Quota, now: Time) -> Vec<Bytes> {
+        let packs = quota.compresses && self.number & Request::TAKES_PACKED != 0;
+        let part_bytes = self.window.part_bytes(now).min(quota.payload_bytes as usize);
+        let parts = batch.encode_with(packs.then_some(&mut self.packer), part_bytes);
+        if let Some(sent) = self.window.under_way.back_mut().filter(|sent| sent.encoded_bytes == 0) {
+            sent.encoded_bytes = parts.iter().map(Bytes::len).sum();
+        }
+        parts
     }
 }
 
 /// Returns the messages that carry a batch.
-pub(super) fn answers(to: &Address, batch: &Batch, payload_bytes: u32) -> impl Iterator<Item = Answer> + use<> {
+pub(super) fn answers(to: &Address, parts: Vec<Bytes>) -> impl Iterator<Item = Answer> + use<> {
     let to = to.clone();
-    let parts = batch.encode(payload_bytes as usize).into_iter();
-    parts.map(move |part| Answer { is_delivery: true, ..Answer::plain(to.clone(), part) })
+    parts.into_iter().map(move |part| Answer { is_delivery: true, ..Answer::plain(to.clone(), part) })
 }
 
 impl Window {
@@ -178,6 +197,8 @@ impl Window {
             used_bytes: 0,
             size_bytes: COPY_WINDOW_BYTES_MIN,
             asked_bytes: asked_bytes(request),
+            carried_bytes: 0,
+            carried_until: Time::default(),
         }
     }
 
@@ -186,11 +207,17 @@ impl Window {
         self.used_bytes < self.size_bytes.min(self.asked_bytes)
     }
 
+    /// Returns the size of a part that arrives within a few seconds. On a fast link, batches need no parts, which would cost time.
+    fn part_bytes(&self, now: Time) -> usize {
+        let carried_bytes = if now < self.carried_until { self.carried_bytes } else { 0 };
+        (2 * carried_bytes).max(COPY_PART_BYTES)
+    }
+
     /// Counts a batch that has changed the position.
     pub(super) fn send(&mut self, mark: u64, contents_bytes: usize, now: Time) {
         let bytes = contents_bytes + BATCH_OVERHEAD_BYTES;
         self.used_bytes += bytes;
-        self.under_way.push_back(Sent { mark, bytes, at: now });
+        self.under_way.push_back(Sent { mark, bytes, encoded_bytes: 0, at: now });
     }
 
     /// Frees the batches up to a position. Returns false if no batch has this position.
@@ -200,7 +227,12 @@ impl Window {
         let is_tried = 2 * self.used_bytes >= self.size_bytes;
         for sent in self.under_way.drain(..=last) {
             self.used_bytes -= sent.bytes;
-            if now > sent.at.plus_millis(COPY_CONFIRMATION_MS) {
+            let is_late = now > sent.at.plus_millis(COPY_CONFIRMATION_MS);
+            if !is_late && (sent.encoded_bytes >= self.carried_bytes || now >= self.carried_until) {
+                self.carried_bytes = sent.encoded_bytes;
+                self.carried_until = now.plus_millis(COPY_FAST_LINK_MS);
+            }
+            if is_late {
                 self.size_bytes = self.size_bytes.saturating_sub(sent.bytes / 2).max(COPY_WINDOW_BYTES_MIN);
             } else if is_tried {
                 self.size_bytes = (self.size_bytes + sent.bytes).min(COPY_WINDOW_BYTES_MAX);

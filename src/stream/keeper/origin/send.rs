@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::{COPY_BATCH_BYTES, COPY_BATCH_ITEMS_MAX, COPY_LINGER_MS};
 use glocal_core::time::Time;
@@ -295,15 +296,20 @@ impl Keeper {
         let run = self.served_run(id)?;
         let (to, before) = (run.to.clone(), run.position.replace(batch.position.clone()));
         self.add_outlook(id, before.as_ref(), &mut batch)?;
-        self.answer_copy(&to, &batch);
+        let (quota, now) = (self.quota, self.now);
+        let run = self.served_run(id)?;
+        let parts = run.encode(&batch, &quota, now);
+        let cost = run.packer.take_cost();
+        self.cache.cost += cost;
+        self.answer_copy(&to, &batch, parts);
         Ok(())
     }
 
-    pub(super) fn answer_copy(&mut self, to: &Address, batch: &Batch) {
+    pub(super) fn answer_copy(&mut self, to: &Address, batch: &Batch, parts: Vec<Bytes>) {
         // The reads have paid for the messages.
         self.cache.cost += BATCH_COST;
         self.cache.visit(batch.outlook.as_ref().map_or(0, |outlook| outlook.lives.0.len()));
-        self.output.answers.extend(answers(to, batch, self.quota.payload_bytes));
+        self.output.answers.extend(answers(to, parts));
     }
 }
 

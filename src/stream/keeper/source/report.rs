@@ -220,6 +220,7 @@ impl Keeper {
         }
         match &source.fault {
             Some(fault) => (fault.state, Some(Cow::Borrowed(fault))),
+            None if source.run().is_some_and(|run| run.assembly.bytes() > 0) => (CopyState::Copying, None),
             None if source.run().is_none_or(|run| !run.has_followed) => (CopyState::Connecting, None),
             None if source.lag > 0 || source.held_bytes() > 0 => (CopyState::Copying, None),
             None if source.has_expired_early || source.has_surplus => (CopyState::Copying, None),

@@ -11,7 +11,8 @@ use glocal_core::limits::{
 use glocal_core::name::SiteName;
 use glocal_core::time::Time;
 
-use super::{Activity, Fault, Run, batch_bytes};
+use super::arrivals::Arrival;
+use super::{Activity, Fault, Run};
 use crate::config::Transform;
 use crate::keeper::advisory::reason_text;
 use crate::keeper::cache::READ_BYTES_PER_COST;
@@ -66,21 +67,25 @@ impl Keeper {
         run.has_news = true;
 
         // One batch always fits, however large it is.
-        let fits = held_bytes + payload.len() as u64 <= held_bytes_max || (is_only_holder && run.batches.is_empty());
+        let is_first = is_only_holder && run.is_drained();
+        let fits = |bytes: u64| is_first || held_bytes + bytes <= held_bytes_max;
         // A message with headers is a status of the mesh.
         let reply = if !headers.is_empty() {
             Reply::Refusal(ApiError::unavailable())
-        } else if fits {
+        } else if fits(payload.len() as u64) {
             run.assembly.take(&payload)
         } else {
             run.has_overflowed = true;
             Reply::Unreadable
         };
+        let is_part = matches!(reply, Reply::Part);
         match reply {
-            Reply::Batch(batch) if batch.number == number => {
-                run.batch_bytes += batch_bytes(&batch);
-                run.clock_ns = batch.outlook.as_ref().map(|outlook| outlook.clock_ns).or(run.clock_ns);
-                run.batches.push_back(batch);
+            Reply::Batch(batch) if batch.number == number => run.take_plain(batch),
+            Reply::Packed(_) if !run.takes_packed() => run.has_hole = true,
+            Reply::Packed(packed) if fits(packed.bytes()) => run.defer(Arrival::Packed(packed)),
+            Reply::Packed(_) => {
+                run.has_overflowed = true;
+                run.has_hole = true;
             }
             Reply::Batch(_) | Reply::Part => {}
             Reply::Unreadable => run.has_hole = true,
@@ -89,12 +94,14 @@ impl Keeper {
                 run.refusal = Some(error);
             }
         }
+        // On a thin link, the end of the batch may be minutes away.
+        source.fault.take_if(|fault| is_part && fault.state == CopyState::Unreachable);
         self.sources.recount(id);
         self.agenda.wake(Owner::Source(id), self.now);
     }
 
     /// Returns the memory for the answers of all origins, in bytes.
-    fn held_bytes_max(&self) -> u64 {
+    pub(super) fn held_bytes_max(&self) -> u64 {
         (self.memory_bytes_max / 4).min(COPY_HELD_BYTES_MAX)
     }
 
@@ -166,8 +173,10 @@ impl Keeper {
                 }
                 self.begin_run(id, is_full)?;
             }
+            Activity::Running(run) if !run.arrivals.is_empty() => self.take_arrival(id),
             Activity::Running(run) if !run.batches.is_empty() => return self.store_next(id),
             Activity::Running(run) if run.has_hole => self.end_run(id),
+            Activity::Running(run) if run.takes_packed() != self.quota.compresses => self.begin_run(id, false)?,
             Activity::Running(run) if run.repeats_at > self.now => return Ok(Progress::Done(Some(run.repeats_at))),
             Activity::Running(_) => self.repeat_request(id)?,
         }
@@ -199,7 +208,8 @@ impl Keeper {
             self.fail_source(id, Fault { state: CopyState::Missing, error });
             return Ok(());
         }
-        let number = self.next_request_number() | Request::TAKES_OUTLOOK;
+        let takes_packed = if self.quota.compresses { Request::TAKES_PACKED } else { 0 };
+        let number = self.next_request_number() | Request::TAKES_OUTLOOK | takes_packed;
         let repeats_at = self.now.plus_millis(2 * COPY_PAUSE_MS_MIN);
         let run = Run { number, began: self.now, repeats_at, began_full: is_full, ..Run::default() };
         self.sources.source_mut(id)?.activity = Activity::Running(Box::new(run));

@@ -100,7 +100,7 @@ impl Copier {
                 }
                 Reply::Refusal(error) => self.refusal = Some(error),
                 Reply::Part => {}
-                Reply::Unreadable => panic!("{answer:?}"),
+                Reply::Packed(_) | Reply::Unreadable => panic!("{answer:?}"),
             }
         }
         count

@@ -28,6 +28,8 @@ enum Event {
     },
     Cut(bool),
     Restart(usize),
+    /// A store gets another setting for compression.
+    Switch(usize),
     /// The origin starts more often than a position has lives, and stores a message each time.
     Restarts,
     Backup(usize),
@@ -51,6 +53,7 @@ fn event() -> impl Strategy<Value = Event> {
         2 => any::<bool>().prop_map(|is_small| Event::Quota { is_small }),
         2 => any::<bool>().prop_map(Event::Cut),
         2 => store().prop_map(Event::Restart),
+        1 => store().prop_map(Event::Switch),
         1 => Just(Event::Restarts),
         2 => store().prop_map(Event::Backup),
         2 => store().prop_map(Event::Restore),
@@ -105,6 +108,7 @@ impl World {
             Event::Quota { is_small } => self.quota = if is_small { SMALL_QUOTA } else { 1 << 20 },
             Event::Cut(is_cut) => stores.cut = is_cut.then_some(PLANT),
             Event::Restart(at) => stores.restart(at, None),
+            Event::Switch(at) => stores.homes[at].keeper.quota.compresses ^= true,
             Event::Restarts => (0..RESUMPTIONS_MAX + 2).for_each(|_| {
                 self.stores.restart(HOME, None);
                 self.put(0);

@@ -374,7 +374,7 @@ fn a_backlog_leaves_within_a_window_and_in_short_steps() {
     assert!(publish(&mut home, &"y".repeat(1 << 20)).is_empty());
     home.keeper.set_congested(BrokerIndex(3), false);
     let parts = home.pass(10);
-    assert!(parts.len() == 2 && parts.iter().all(|part| part.payload.len() <= 1 << 20) && copier.take(&parts) == 1);
+    assert!(parts.len() > 1 && parts.iter().all(|part| part.payload.len() <= 1 << 20) && copier.take(&parts) == 1);
 }
 
 #[test]

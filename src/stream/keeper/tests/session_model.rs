@@ -33,6 +33,8 @@ enum Event {
     /// Every so many messages between stores, one is lost.
     Lose(u64),
     Kill(usize),
+    /// A store gets another setting for compression.
+    Switch(usize),
     /// A later commit of a store fails, and is stored or not.
     Fail(usize, u32, bool),
     Pass(u64),
@@ -50,6 +52,7 @@ fn event() -> impl Strategy<Value = Event> {
         3 => prop::option::of(store()).prop_map(Event::Cut),
         1 => prop_oneof![Just(0), 3..9_u64].prop_map(Event::Lose),
         2 => store().prop_map(Event::Kill),
+        1 => store().prop_map(Event::Switch),
         3 => (store(), 0..4_u32, any::<bool>()).prop_map(|(at, later, is_stored)| Event::Fail(at, later, is_stored)),
         8 => (0..1500_u64).prop_map(Event::Pass),
     ]
@@ -108,7 +111,9 @@ impl Model {
         }
         let id = self.orders[store] % 2 + 1;
         let name = format!("orders.{store}");
-        let payload = self.orders[store].to_string();
+        // Leading zeros make every third order large enough to be packed.
+        let digits = if self.orders[store].is_multiple_of(3) { 400 } else { 1 };
+        let payload = format!("{:0digits$}", self.orders[store]);
         let answer = self
             .devices
             .send(number, Packet { name: &name, payload: &payload, qos: 2, is_retained: false, id: Some(id) });
@@ -135,6 +140,7 @@ impl Model {
             Event::Cut(store) => self.devices.cut(store),
             Event::Lose(every) => self.devices.stores.loses_every = every,
             Event::Kill(store) => self.devices.kill(store),
+            Event::Switch(store) => self.devices.stores.homes[store].keeper.quota.compresses ^= true,
             Event::Fail(store, later, is_stored) => {
                 self.devices.stores.homes[store].fails = Some(is_stored);
                 self.devices.stores.homes[store].good_commits = later;

@@ -71,6 +71,28 @@ impl Rights for Peer {
     }
 }
 
+/// Link with 48 kbit/s.
+#[derive(Default)]
+pub(super) struct ThinLink {
+    /// Messages with their receivers.
+    queue: VecDeque<(usize, Answer)>,
+    /// Number of bytes of the first message that have crossed.
+    crossed_bytes: usize,
+}
+
+impl ThinLink {
+    /// Lets 10 ms pass. Returns the message that arrives.
+    fn tick(&mut self) -> Option<(usize, Answer)> {
+        let (_, first) = self.queue.front()?;
+        self.crossed_bytes += 60;
+        if self.crossed_bytes < first.payload.len() {
+            return None;
+        }
+        self.crossed_bytes = 0;
+        self.queue.pop_front()
+    }
+}
+
 pub(super) struct Stores {
     pub(super) homes: [Home; 3],
     pub(super) peer: Arc<Peer>,
@@ -84,6 +106,10 @@ pub(super) struct Stores {
     pub(super) loses_every: u64,
     /// Number of messages between stores so far.
     pub(super) carried: u64,
+    /// Size of their payloads in bytes.
+    pub(super) carried_bytes: usize,
+    /// Link that the messages of the plant must pass.
+    pub(super) thin: Option<ThinLink>,
     /// Latest request of a copy.
     pub(super) request: Option<Answer>,
     /// Messages for clients and subscribers that no call has returned.
@@ -112,6 +138,8 @@ impl Stores {
             cut: None,
             loses_every: 0,
             carried: 0,
+            carried_bytes: 0,
+            thin: None,
             request: None,
             others: vec![],
         };
@@ -155,6 +183,11 @@ impl Stores {
                 self.request = Some(answer.clone());
             }
             self.carried += 1;
+            self.carried_bytes += answer.payload.len();
+            if let Some(thin) = self.thin.as_mut().filter(|_| from == PLANT) {
+                thin.queue.push_back((to, answer));
+                continue;
+            }
             let is_cut = from != to && self.cut.is_some_and(|cut| cut == from || cut == to);
             if !is_cut && !self.carried.is_multiple_of(self.loses_every) {
                 queue.extend(self.arrive(from, to, answer).into_iter().map(|answer| (to, answer)));
@@ -191,6 +224,10 @@ impl Stores {
             let answers = self.homes.each_mut().map(|home| home.pass(10));
             for (index, answers) in answers.into_iter().enumerate() {
                 self.carry(index, answers);
+            }
+            if let Some((to, answer)) = self.thin.as_mut().and_then(ThinLink::tick) {
+                let answers = self.arrive(PLANT, to, answer);
+                self.carry(to, answers);
             }
         }
     }

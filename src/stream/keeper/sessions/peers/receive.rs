@@ -13,18 +13,22 @@ use super::super::{Number, Sessions};
 use super::PEER_KEY;
 use super::wire::{Batch, Entry, Part, Request};
 use crate::keeper::{Answer, Keeper, MissingRows, Progress, Target};
+use crate::protocol::Packed;
 
 /// Run in which this store reads the queue of a peer.
 #[derive(Debug, Default)]
 pub(super) struct Receiving {
     run: u64,
+    /// True if the requests of this run allow packed batches.
+    takes_packed: bool,
     /// Position after the last batch that has arrived.
     expected: u64,
     /// Parts of the next batch, and their number.
     joined: Vec<u8>,
     parts: u64,
-    batches: VecDeque<Batch>,
-    /// Size of these batches and parts in bytes.
+    /// Each with its entries, while these are packed. A step of its own unpacks them, in the tenant's turn.
+    batches: VecDeque<(Batch, Option<Packed>)>,
+    /// Unpacked size of these batches, and size of the parts, in bytes.
     pub(super) bytes: u64,
     /// True if something was lost. The batches before it are still taken.
     has_gap: bool,
@@ -55,12 +59,33 @@ impl Receiving {
         self.parts = 0;
         let whole = Bytes::from(std::mem::take(&mut self.joined));
         let batch = Batch::decode(&whole).filter(|batch| batch.after == self.expected)?;
-        self.bytes -= (whole.len() - batch.entries.len()) as u64;
+        let packed =
+            if part.is_packed { Some(Packed::parse(&batch.entries).filter(|_| self.takes_packed)?) } else { None };
+        let entries_bytes = packed.as_ref().map_or(batch.entries.len() as u64, Packed::bytes);
+        let bytes = self.bytes - whole.len() as u64 + entries_bytes;
+        if bytes > bytes_max {
+            return None;
+        }
+        self.bytes = bytes;
         self.expected = batch.until;
         if !batch.entries.is_empty() {
-            self.batches.push_back(batch);
+            self.batches.push_back((batch, packed));
         }
         Some(())
+    }
+
+    /// Unpacks the first batch, and returns the cost. Returns `None` if it is not packed.
+    fn unpack_first(&mut self) -> Option<u64> {
+        let (batch, packed) = self.batches.front_mut()?;
+        let packed = packed.take()?;
+        if let Some(entries) = packed.unpack() {
+            batch.entries = entries;
+        } else {
+            // The position stays, so the next run brings the entries again.
+            self.batches.clear();
+            self.has_gap = true;
+        }
+        Some(packed.cost())
     }
 }
 
@@ -70,7 +95,8 @@ impl Sessions {
         let Some(peer) = self.peers.get_mut(&number).filter(|peer| !peer.has_ended) else { return };
         let run = (peer.receiving.run + 1).max(keeper.clock.ns / 1000);
         let expected = self.queues.get(number).map_or(0, |queue| queue.received);
-        peer.receiving = Receiving { run, expected, pause_ms: COPY_PAUSE_MS_MIN, ..Receiving::default() };
+        let takes_packed = keeper.quota.compresses;
+        peer.receiving = Receiving { run, takes_packed, expected, pause_ms: COPY_PAUSE_MS_MIN, ..Receiving::default() };
         self.inbound.remove(&number);
         self.ask_for_values(keeper, number);
         self.ask(keeper, number);
@@ -81,8 +107,13 @@ impl Sessions {
         let Some(peer) = self.peers.get_mut(&number) else { return };
         let position = self.queues.get(number).map_or(0, |queue| queue.received);
         let receiving = &mut peer.receiving;
-        let request =
-            Request { store: keeper.store_name(), run: receiving.run, position, needs_request: peer.sending.is_none() };
+        let request = Request {
+            store: keeper.store_name(),
+            run: receiving.run,
+            position,
+            needs_request: peer.sending.is_none(),
+            takes_packed: receiving.takes_packed,
+        };
         let target = Target::Store { site: peer.site.clone(), stream: RETAINED_STREAM.to_owned() };
         let answer = Answer { reply: PEER_KEY.to_owned(), ..Answer::new(target, request.encode()) };
         keeper.output.answers.push(answer);
@@ -126,11 +157,15 @@ impl Sessions {
         keeper: &mut Keeper,
         number: Number,
     ) -> Result<(), MissingRows> {
-        let Some(receiving) = self.peers.get(&number).map(|peer| &peer.receiving) else {
+        let Some(receiving) = self.peers.get_mut(&number).map(|peer| &mut peer.receiving) else {
             self.inbound.remove(&number);
             return Ok(());
         };
-        let Some(batch) = receiving.batches.front() else {
+        if let Some(cost) = receiving.unpack_first() {
+            keeper.cache.cost += cost;
+            return Ok(());
+        }
+        let Some((batch, _)) = receiving.batches.front() else {
             self.inbound.remove(&number);
             if receiving.has_gap {
                 self.begin_run(keeper, number);
@@ -147,7 +182,7 @@ impl Sessions {
         };
 
         let Some(receiving) = self.peers.get_mut(&number).map(|peer| &mut peer.receiving) else { return Ok(()) };
-        let Some(batch) = receiving.batches.front_mut() else { return Ok(()) };
+        let Some((batch, _)) = receiving.batches.front_mut() else { return Ok(()) };
         receiving.bytes -= (batch.entries.len() - rest.len()) as u64;
         batch.entries = rest;
         if !batch.entries.is_empty() {
@@ -156,11 +191,16 @@ impl Sessions {
         receiving.batches.pop_front();
         receiving.pause_ms = COPY_IDLE_MS;
         let owes_receipt = std::mem::take(&mut receiving.owes_receipt);
+        let is_switched = receiving.takes_packed != keeper.quota.compresses;
         self.queues.change(&mut keeper.cache, number).received = until;
         if owes_receipt {
             self.append_item(keeper, number, Item::Nothing);
         }
-        self.ask(keeper, number);
+        if is_switched {
+            self.begin_run(keeper, number);
+        } else {
+            self.ask(keeper, number);
+        }
         Ok(())
     }
 }

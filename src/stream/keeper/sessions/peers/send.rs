@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{
-    COPY_BATCH_BYTES, COPY_BATCH_ITEMS_MAX, COPY_LINGER_MS, COPY_WINDOW_BYTES_MAX, MQTT_PEER_DELAY_MS_MAX,
-    MQTT_PEER_LOSSY_MS_MAX, MQTT_PEER_PLAIN_MS_MAX, MQTT_PEER_WINDOW_BYTES_MIN,
+    COPY_BATCH_BYTES, COPY_BATCH_ITEMS_MAX, COPY_LINGER_MS, COPY_PART_BYTES, COPY_WINDOW_BYTES_MAX,
+    MQTT_PEER_DELAY_MS_MAX, MQTT_PEER_LOSSY_MS_MAX, MQTT_PEER_PLAIN_MS_MAX, MQTT_PEER_WINDOW_BYTES_MIN,
 };
 use glocal_core::name::SiteName;
 use glocal_core::time::Time;
@@ -17,6 +17,7 @@ use super::super::{Number, Sessions};
 use super::is_peer;
 use super::wire::{Batch, Entry, Request};
 use crate::keeper::{Address, Answer, Keeper, MissingRows, Operation, Progress, StepError, done};
+use crate::protocol::Packer;
 
 /// Batch that the peer has not confirmed.
 #[derive(Clone, Copy, Debug)]
@@ -55,6 +56,8 @@ pub(super) struct Sending {
     /// True if the peer waits for a batch, also for an empty one.
     owes_batch: bool,
     trend: Trend,
+    /// `None` unless the peer takes packed batches.
+    packer: Option<Packer>,
 }
 
 impl Trend {
@@ -88,6 +91,23 @@ impl Sending {
         } else if now >= self.shrinks_at {
             self.window = (self.window / 2).max(MQTT_PEER_WINDOW_BYTES_MIN);
             self.shrinks_at = now.plus_millis(took_ms);
+        }
+    }
+
+    fn transmit(&mut self, keeper: &mut Keeper, mut batch: Batch) {
+        keeper.cache.cost += batch.entries.len() as u64 / 8;
+        let mut is_packed = false;
+        if let Some(packer) = self.packer.as_mut().filter(|_| keeper.quota.compresses) {
+            if let Some(packed) = packer.pack(&batch.entries) {
+                batch.entries = packed.into();
+                is_packed = true;
+            }
+            keeper.cache.cost += packer.take_cost();
+        }
+        // The window is small on a thin link, where a large message must not travel in one piece.
+        let part_bytes = usize::try_from(self.window / 2).unwrap_or(usize::MAX).max(COPY_PART_BYTES);
+        for part in batch.split(self.run, is_packed, part_bytes.min(keeper.quota.payload_bytes as usize)) {
+            keeper.output.answers.push(Answer { is_delivery: true, ..Answer::plain(self.to.clone(), part) });
         }
     }
 
@@ -146,6 +166,7 @@ impl Sessions {
             lingers_until: now,
             owes_batch: true,
             trend: Trend { since: now, ..Trend::default() },
+            packer: request.takes_packed.then(Packer::default),
         });
         peer.needs_check = true;
         let is_receiving = peer.receiving.asks_at.is_some();
@@ -226,10 +247,7 @@ impl Sessions {
         sending.position = batch.until;
         sending.lingers_until = now.plus_millis(COPY_LINGER_MS);
         sending.unconfirmed.extend(until.map(|until| Unconfirmed { until, sent_at: now }));
-        keeper.cache.cost += batch.entries.len() as u64 / 8;
-        for part in batch.split(sending.run, keeper.quota.payload_bytes as usize) {
-            keeper.output.answers.push(Answer { is_delivery: true, ..Answer::plain(sending.to.clone(), part) });
-        }
+        sending.transmit(keeper, batch);
         Ok(Progress::More)
     }
 

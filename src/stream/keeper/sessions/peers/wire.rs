@@ -6,6 +6,9 @@ use crate::codec::{Read, Write as _};
 
 /// First byte of requests and parts. A later version of the protocol takes another one.
 const TAG: u8 = b'M';
+/// Flags of a part.
+const IS_LAST: u64 = 1;
+const IS_PACKED: u64 = 2;
 /// Room for the head of a part, in bytes.
 const PART_HEAD_BYTES: usize = 32;
 
@@ -24,6 +27,8 @@ pub(super) struct Request<'r> {
     pub(super) position: u64,
     /// True if the store that asks has no run for the opposite queue.
     pub(super) needs_request: bool,
+    /// True if the entries of a batch may be packed.
+    pub(super) takes_packed: bool,
 }
 
 /// Piece of a batch that fits into one message of the mesh.
@@ -32,6 +37,8 @@ pub(super) struct Part {
     pub(super) run: u64,
     pub(super) index: u64,
     pub(super) is_last: bool,
+    /// True if the entries of its batch are packed.
+    pub(super) is_packed: bool,
     pub(super) bytes: Bytes,
 }
 
@@ -40,7 +47,7 @@ pub(super) struct Part {
 pub(super) struct Batch {
     pub(super) after: u64,
     pub(super) until: u64,
-    /// See [`Entry`].
+    /// See [`Entry`], or their [packed](crate::protocol::Packed) form.
     pub(super) entries: Bytes,
 }
 
@@ -58,6 +65,7 @@ impl<'r> Request<'r> {
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = vec![TAG];
         out.bytes(self.store.as_bytes()).number(self.run).number(self.position).number(self.needs_request.into());
+        out.number(self.takes_packed.into());
         out
     }
 
@@ -68,6 +76,7 @@ impl<'r> Request<'r> {
             run: read.number()?,
             position: read.number()?,
             needs_request: read.number()? != 0,
+            takes_packed: read.number() == Some(1),
         })
     }
 }
@@ -77,22 +86,30 @@ impl Part {
         let mut read = Read(payload.strip_prefix(&[TAG])?);
         let run = read.number()?;
         let index = read.number()?;
-        let is_last = read.number()? != 0;
-        Some(Self { run, index, is_last, bytes: payload.slice_ref(read.0) })
+        let flags = read.number()?;
+        Some(Self {
+            run,
+            index,
+            is_last: flags & IS_LAST != 0,
+            is_packed: flags & IS_PACKED != 0,
+            bytes: payload.slice_ref(read.0),
+        })
     }
 }
 
 impl Batch {
     /// Returns the encoded parts, each of at most `payload_bytes`.
-    pub(super) fn split(&self, run: u64, payload_bytes: usize) -> Vec<Vec<u8>> {
+    pub(super) fn split(&self, run: u64, is_packed: bool, payload_bytes: usize) -> Vec<Vec<u8>> {
         let mut whole = Vec::with_capacity(20 + self.entries.len());
         whole.number(self.after).number(self.until).extend_from_slice(&self.entries);
         let pieces = whole.chunks(payload_bytes.saturating_sub(PART_HEAD_BYTES).max(1));
         let count = pieces.len() as u64;
+        let kind = if is_packed { IS_PACKED } else { 0 };
         let encode = |(index, piece): (u64, &[u8])| {
             let mut out = Vec::with_capacity(PART_HEAD_BYTES + piece.len());
             out.push(TAG);
-            out.number(run).number(index).number((index + 1 == count).into()).extend_from_slice(piece);
+            let flags = if index + 1 == count { kind | IS_LAST } else { kind };
+            out.number(run).number(index).number(flags).extend_from_slice(piece);
             out
         };
         (0..).zip(pieces).map(encode).collect()

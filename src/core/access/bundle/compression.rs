@@ -1,0 +1,22 @@
+//! The switch for compression between a tenant's stores.
+
+use super::extensions::COMPRESSION;
+use super::{Extension, Section};
+
+impl Section {
+    /// Returns true if the tenant's stores may compress what they send each other.
+    ///
+    /// Sizes then tell something about the contents, also to a relay. So the default is off for a sealed tenant.
+    #[must_use]
+    pub fn compresses(&self) -> bool {
+        self.extension(COMPRESSION).map_or(!self.is_sealed(), |bytes| bytes.first() == Some(&1))
+    }
+
+    /// Sets [`Self::compresses`]. `None` stands for the default, which needs no extension.
+    pub fn set_compression(&mut self, is_on: Option<bool>) {
+        self.extensions.retain(|extension| extension.kind != COMPRESSION);
+        let Some(is_on) = is_on else { return };
+        self.extensions.push(Extension { kind: COMPRESSION, critical: false, bytes: vec![is_on.into()] });
+        self.extensions.sort_by_key(|extension| extension.kind);
+    }
+}
