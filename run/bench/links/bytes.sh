@@ -69,7 +69,7 @@ RESULTS=$(mktemp -d "${TMPDIR:-/tmp}/glocal-links.XXXXXX")
 trap 'end_children $(jobs -p); rm -rf "$RESULTS"' EXIT
 trap 'exit 130' INT TERM
 
-declare -A GOAL=([idle]=3 [backlog]=30 [random]=1200 [thin]=1.2 [copy]=400 [mqtt]=500)
+declare -A GOAL=([idle]=3 [backlog]=30 [random]=1155 [thin]=1.2 [copy]=400 [mqtt]=500)
 
 # start_measurement LOAD BROKER
 start_measurement() {

@@ -13,6 +13,7 @@ import socket
 import ssl
 import time
 from collections.abc import Callable, Iterator
+from typing import Any
 
 import packets
 
@@ -70,13 +71,13 @@ class Nats:
                 break
         raise ConnectionError(f"the broker has ended the session: {words}")
 
-    def answer(self) -> dict:
-        answer = json.loads(self.lines.read(int(self.read(b"MSG")[-1]) + 2))
+    def answer(self) -> dict[str, Any]:
+        answer: dict[str, Any] = json.loads(self.lines.read(int(self.read(b"MSG")[-1]) + 2))
         if "error" in answer:
             raise ConnectionError(answer["error"])
         return answer
 
-    def request(self, subject: str, payload: bytes = b"") -> dict:
+    def request(self, subject: str, payload: bytes = b"") -> dict[str, Any]:
         self.send(subject, payload)
         return self.answer()
 
@@ -95,7 +96,7 @@ class Store:
     def create(self, name: str, **config: object) -> None:
         self.client.request(f"{self.api}.STREAM.CREATE.{name}", json.dumps({"name": name, **config}).encode())
 
-    def origin(self, name: str) -> dict:
+    def origin(self, name: str) -> dict[str, object]:
         return {"name": name, "external": {"api": self.api}}
 
     def await_messages(self, name: str, count: int) -> None:
@@ -145,7 +146,7 @@ def steady(options: argparse.Namespace, action: Callable[[], object]) -> float:
     each_second(SETTLE_S, action)
     before = link_bytes(options)
     each_second(options.seconds, action)
-    return (link_bytes(options) - before) / options.seconds
+    return (link_bytes(options) - before) / int(options.seconds)
 
 
 def noise(size: int) -> Iterator[tuple[str, bytes]]:
@@ -220,9 +221,13 @@ def copies(options: argparse.Namespace) -> float:
         home.await_messages("readings", count)
         site.await_messages("plans", count)
 
+    def ping() -> None:
+        home.client.ping()
+        site.client.ping()
+
     # Both publishers stay connected, and both copies must still work afterwards.
     cross(1)
-    figure = steady(options, lambda: (home.client.ping(), site.client.ping()))
+    figure = steady(options, ping)
     cross(2)
     return figure
 
