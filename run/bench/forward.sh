@@ -21,20 +21,20 @@ usage() {
     cat <<'END'
 usage: run/bench/forward.sh [--part NAME]… [--messages N]
 
-Needs 1 GiB in TMPDIR, and about 2 minutes.
+Needs 3 GiB in TMPDIR, and about 4 minutes.
 
   --part NAME     only these; by default all of:
                     rate    messages of 256 B per second on loopback, and the command's memory; first for a tenth of the messages,
                             to see if memory grows with them
                     delay   the time from a subscriber at the source to one at the receiver, at 100 messages per second
                     link    the share of 100 Mbit/s and 40 ms that a third as many messages of 1 KiB fill; needs root
-  --messages N    messages in the backlog; 500000
+  --messages N    messages in the backlog; 1500000. With fewer, the first tenth ends before the memory has settled
 
 MESH_BIN names another binary than the one that this script builds, and FORWARD_BIN one for the forward alone. KEEP=1 keeps the logs.
 END
 }
 
-PARTS=() MESSAGES=500000
+PARTS=() MESSAGES=1500000
 while [ $# -gt 0 ]; do
     case $1:${2:-} in
         --part:rate | --part:delay | --part:link) PARTS+=("$2") && shift ;;
