@@ -4,6 +4,7 @@
 
 # The roots' keys lie on no host.
 OLD_ROOT_KEY=$MESH_DIR/root.key NEW_ROOT_KEY=$MESH_DIR/root-2.key
+# shellcheck disable=SC2034 # the cases use it
 REKEY_ROOT=(fabric rekey --root --root-key "$OLD_ROOT_KEY" --new-root-key "$NEW_ROOT_KEY")
 
 take_root_key_away() { mv "$(state_of hq)/fabric/root/root.key" "$OLD_ROOT_KEY"; }

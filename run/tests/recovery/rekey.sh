@@ -6,6 +6,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/../../recovery-lib.sh"
 # shellcheck source=run/rekey-lib.sh
 source "$REPO/run/rekey-lib.sh"
 
+# shellcheck disable=SC2119 # it needs no options
 start_fabric
 add_host thief
 check "status warns of the root's key on the controller" eventually 20 warns hq 'root.key lies on a machine'

@@ -6,6 +6,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/../../recovery-lib.sh"
 # shellcheck source=run/rekey-lib.sh
 source "$REPO/run/rekey-lib.sh"
 
+# shellcheck disable=SC2119 # it needs no options
 start_fabric
 take_root_key_away
 must 'a backup' back_up hq
