@@ -182,7 +182,7 @@ declare -A NEEDS=(
     [http_test]='python curl jq' [released_names_test]='python openssl' [mqtt_test]='python node openssl mosquitto small_tls'
     [migrate_test]='python jq' [proxy_test]='python openssl jq' [atomic_test]=python [services_test]='python curl jq mosquitto'
     [interference_test]=python [mqtt_judge_test]='python node mosquitto' [recovery_test]='jq ip namespaces'
-    [forward_test]='python jq mosquitto'
+    [forward_test]='python jq mosquitto' [metered_test]=jq
 )
 
 # Scripts that repeat other tests; tests/README.md names these. 'run/long.sh' runs the scripts in its parts 'release' and 'clients'.

@@ -178,7 +178,8 @@ fn edge_row(edge: &EdgeSummary) -> Vec<String> {
 
 /// Returns the transport of an edge that is up. A broker of 0.5.0 names none, and has only UDP.
 pub(super) fn transport(bridge: &glocal_node::ops::protocol::edges::Bridge) -> String {
-    bridge.transport.as_deref().unwrap_or(if bridge.state == "up" { "udp" } else { "-" }).to_owned()
+    let transport = bridge.transport.as_deref().unwrap_or(if bridge.state == "up" { "udp" } else { "-" });
+    if bridge.metered { format!("{transport}, metered") } else { transport.to_owned() }
 }
 
 fn tenant_rows(tenant: &TenantStatus) -> Vec<Vec<String>> {

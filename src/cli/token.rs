@@ -33,6 +33,7 @@ Examples:
   glocal token create --agent 'acme/plant/press-*' --uses 200 --ttl 7d
   glocal token create --broker plant/b1 --host b1.example --tenants acme
   glocal token create --broker plant/b1 --host b1.example --mqtt-port 8883 --site    a factory that stores without its link
+  glocal token create --broker ship/b1 --site --metered            a site on a mobile or satellite link
   glocal token create --agent acme/plant/meter-7 --days 730        a device that cannot renew by itself
   glocal token list
   glocal token delete 3f9a1c07be42
@@ -77,7 +78,7 @@ enum Command {
 #[command(group = clap::ArgGroup::new("holder").required(true))]
 struct CreateArgs {
     /// Name of the agent. A final '*' becomes random letters.
-    #[arg(long, value_name = "TENANT/REGION/NAME", group = "holder", conflicts_with_all = ["hosts", "tenants", "via", "port", "nats_port", "nats_ws_port", "http_port", "mqtt_port", "single_port", "is_site", "site_name", "stream_bytes"])]
+    #[arg(long, value_name = "TENANT/REGION/NAME", group = "holder", conflicts_with_all = ["hosts", "tenants", "via", "metered", "port", "nats_port", "nats_ws_port", "http_port", "mqtt_port", "single_port", "is_site", "site_name", "stream_bytes"])]
     agent: Option<String>,
     /// Name of the broker. A new region is added.
     #[arg(long, value_name = "REGION/NAME", group = "holder", value_parser = node_name)]
@@ -106,6 +107,9 @@ pub(crate) struct BrokerArgs {
     /// Broker that the new one dials; the controller by default.
     #[arg(long, value_name = "REGION/NAME", value_parser = node_name)]
     via: Option<NodeId>,
+    /// Its link is paid by the byte: its edge is quiet while it is idle, and a steady flow of stored messages waits up to 4 s.
+    #[arg(long)]
+    metered: bool,
     #[command(flatten)]
     ports: PortArgs,
     #[command(flatten)]
@@ -269,6 +273,9 @@ fn create_for_broker(control: &Control, id: &NodeId, args: &BrokerArgs, uses: u3
             tenants.push(only.id.clone());
         }
         draft.add_broker(&broker, &tenants, args.via.as_ref())?;
+        if args.metered {
+            draft.meter_edges(id)?;
+        }
         args.as_site.add(control, draft, id, &tenants)
     })?;
     let no_token = || format!("{id} is in the plan, but no token was made");

@@ -223,6 +223,20 @@ impl Draft {
         Ok(())
     }
 
+    /// Makes the edges that a broker dials metered.
+    ///
+    /// # Errors
+    /// [`EditError`] if it dials none.
+    pub fn meter_edges(&mut self, broker: &NodeId) -> Result<(), EditError> {
+        let name = broker.to_string();
+        let mut dialled = tables(&mut self.document, "edge").filter(|table| has(table, "dial", &name)).peekable();
+        if dialled.peek().is_none() {
+            return Err(EditError(format!("{broker} dials no edge; set metered = true at its edge in the plan")));
+        }
+        dialled.for_each(|table| set_value(table, "metered", true));
+        Ok(())
+    }
+
     /// Adds a tenant, or further regions, brokers and administrators of one. The edges between its brokers carry it.
     ///
     /// # Errors

@@ -4,6 +4,7 @@
 
 mod credentials;
 mod health;
+mod rest;
 
 use std::cell::RefCell;
 use std::fmt;
@@ -267,6 +268,10 @@ fn own_chain(context: &Context) -> Option<Chain> {
 struct Fetched {
     tag: String,
     version: u64,
+    /// True if the controller has confirmed it in the last call, and knows that this broker rests.
+    may_rest: bool,
+    /// True if the last attempt to follow the fabric's new keys has failed.
+    lacks_rekey: bool,
 }
 
 async fn keep_fetching(context: &Context) {
@@ -281,6 +286,9 @@ async fn keep_fetching(context: &Context) {
             tokio::time::sleep(LOOK).await;
             let obstacle = follow_rekey(context).await.err();
             followed = if obstacle.is_none() { fetched.tag.clone() } else { String::new() };
+            // The controller must learn of the result, or the attempt must be repeated.
+            fetched.may_rest = false;
+            fetched.lacks_rekey = obstacle.is_some();
             let lasting = obstacle.filter(|error| matches!(error, EnrollError::Refused(_) | EnrollError::File { .. }));
             let warning = lasting.map(|error| format!("this broker cannot follow the fabric's new keys: {error}"));
             context.enrolment.set_warning("rekey", warning);
@@ -299,6 +307,9 @@ async fn keep_fetching(context: &Context) {
             .set_warning("fetch", failure.map(|error| format!("this broker misses changes of the fabric: {error}")));
         if !has_failed {
             pause = LOOK;
+            if fetched.may_rest {
+                rest::take(context, &fetched, &mut changes).await;
+            }
             continue;
         }
         // A new head or a new certificate is a reason to try again sooner.
@@ -323,16 +334,25 @@ async fn fetch(context: &Context, fetched: &mut Fetched) -> Result<(), EnrollErr
     let options = credentials::running(context)?;
     let controller = Controller::of(&options)?;
     ask_again(context, &controller).await?;
-    let Fetched { tag, version } = &*fetched;
+    fetched.may_rest = false;
+    let rests = rest::is_possible(context, fetched).await;
+    let Fetched { tag, version, .. } = &*fetched;
     let path = format!(
-        "{}?tag={tag}&version={version}&health=1&extensions={}&{}",
+        "{}?tag={tag}&version={version}&health=1{}&extensions={}&{}",
         api::NODE,
+        if rests { "&rests=1" } else { "" },
         join(KNOWN_EXTENSIONS.iter()).replace(' ', ""),
         roots_parameter(&options.root_certificates()?)
     );
-    let answer = controller.poll::<NodeFiles>(&path).await;
+    let answer = tokio::select! {
+        answer = controller.poll::<NodeFiles>(&path) => answer,
+        () = rest::until(context, fetched, true), if !rests => return Ok(()),
+    };
     health::note_answer(context, &answer);
-    let Some(files) = answer? else { return Ok(()) };
+    let Some(files) = answer? else {
+        fetched.may_rest = rests;
+        return Ok(());
+    };
 
     let config = context.config();
     let bytes = bundle_of(&files)?;
@@ -353,7 +373,7 @@ async fn fetch(context: &Context, fetched: &mut Fetched) -> Result<(), EnrollErr
             renew(context).await?;
         }
     }
-    *fetched = Fetched { tag: files.tag, version };
+    *fetched = Fetched { tag: files.tag, version, ..Fetched::default() };
     Ok(())
 }
 

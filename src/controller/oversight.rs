@@ -34,6 +34,8 @@ pub(crate) async fn watch_brokers(controller: Arc<Controller>) {
         if let Ok(planned) = controller.decide(|issuer| Ok(planned(issuer))).await {
             context.brokers.follow_plan(planned);
         }
+        let reached = context.control.reached().await;
+        context.brokers.note_reached(|node| reached.contains_key(node), context.clock.now());
         let before = std::mem::take(&mut silent);
         for status in context.brokers.list(context.clock.now()) {
             let was_silent = before.contains(&status.broker);

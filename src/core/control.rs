@@ -299,6 +299,7 @@ impl Control {
         state.reset(true);
         state.peer_incarnation = peer_incarnation;
         // With a connection for each tenant, lists arrive one by one or not at all. So each is awaited separately.
+        let is_metered = state.edge.is_metered();
         let is_dedicated = state.edge.is_dedicated();
         if is_dedicated {
             state.complete = true;
@@ -307,6 +308,7 @@ impl Control {
 
         // Drops changes for the previous bridge. They are part of the full lists.
         self.presence.interrupt(edge, None);
+        self.mesh.topology.set_metered(edge, is_metered);
         self.mesh.topology.edge_up(edge);
         self.reroute();
         self.presence.announce_exclusions(&self.mesh, edge);

@@ -2,5 +2,6 @@
 
 pub mod edge;
 pub mod interest;
+pub(crate) mod metered;
 pub mod routes;
 pub mod topology;

@@ -404,6 +404,9 @@ fn section(plan: &Plan, tenant: &TenantPlan, edges: Option<&Vec<&Label>>, keys: 
     section.set_excluded_brokers(&plan.excluded_brokers(tenant));
     section.edges = edges.into_iter().flatten().map(|name| (*name).clone()).collect();
     section.edges.sort_unstable();
+    let metered = plan.edges.iter().filter(|edge| edge.is_metered && section.edges.binary_search(&edge.name).is_ok());
+    let metered = metered.map(|edge| &edge.name).collect();
+    section.set_metered_edges(&metered);
     section.grants = of_tenant(id, &plan.grants);
     section.grants.sort_by(|x, y| x.name.cmp(&y.name));
     section.rules = of_tenant(id, &plan.rules);

@@ -127,6 +127,8 @@ fn extensions(lines: &mut Vec<String>, tenant: &str, before: &Section, after: &S
     map(lines, &format!("{tenant}: CA certificate of region"), &region_cas(before), &region_cas(after));
     let excluded = |section: &Section| Vec::from_iter(section.excluded_brokers());
     set(lines, &format!("{tenant}: not served by"), &excluded(before), &excluded(after));
+    let metered = |section: &Section| Vec::from_iter(section.metered_edges().map(str::to_owned));
+    set(lines, &format!("{tenant}: metered edge"), &metered(before), &metered(after));
     let unknown = |section: &Section| -> BTreeMap<String, String> {
         let unknown = section.extensions.iter().filter(|extension| !KNOWN_EXTENSIONS.contains(&extension.kind));
         let digest = |bytes| format!("SHA-256 {}", hex(&glocal_pki::sha256(bytes)));

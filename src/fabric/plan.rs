@@ -236,6 +236,8 @@ pub struct EdgePlan {
     pub patterns: Vec<String>,
     /// Tenants that may cross the edge, in the order of the plan.
     pub tenants: Vec<TenantId>,
+    /// True if its link is paid by the byte.
+    pub is_metered: bool,
 }
 
 /// A revocation of certificates of one tenant. For the operator, it applies to brokers.

@@ -32,7 +32,7 @@ use glocal_engine::bridge::handshake::{HandshakeError, check_hello, hello};
 use glocal_engine::bridge::lane_reader::{Carries, Incoming};
 use glocal_engine::driver::{Command, Outcome};
 use glocal_engine::shared::link::Link;
-use glocal_wire::control::{BridgeError, BridgeHello, FEATURE_DEDICATED, Ready};
+use glocal_wire::control::{BridgeError, BridgeHello, FEATURE_DEDICATED, FEATURE_METERED, Ready};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -68,6 +68,8 @@ struct Candidate {
 struct Dialled {
     edge: EdgeKey,
     number: u64,
+    /// True if the bundle called the edge metered.
+    asks_metered: bool,
 }
 
 impl Candidate {
@@ -158,6 +160,8 @@ struct Introduction {
     peer: BridgeHello,
     /// True if both ends have agreed that each tenant has a connection of its own.
     is_dedicated: bool,
+    /// True if the dialler has asked for a metered edge, and the accepter knows such edges.
+    is_metered: bool,
 }
 
 /// Exchanges hellos. The dialler sends first. On the accepting side, `accepted` contains the dialler's hello.
@@ -169,10 +173,10 @@ async fn exchange_hello(
     let shared = &context.shared;
     let peer_node = candidate.principal.node().ok_or_else(|| Ended::new(Failure::WrongName, "no node name"))?;
     let connection = &candidate.connection;
-    let (mut control, edge, peer) = if let Some(Dialled { edge, number }) = candidate.dialled {
+    let (mut control, edge, peer) = if let Some(Dialled { edge, number, asks_metered }) = candidate.dialled {
         let link = shared.link(edge).ok_or(HandshakeError::Edge)?;
         let mut control = ControlStream::open(connection).await?;
-        control.writer.send(&hello(shared, link.edge(), number).into()).await?;
+        control.writer.send(&with_timing(hello(shared, link.edge(), number), asks_metered).into()).await?;
         let peer = control.hello().await?;
         if check_hello(shared, &peer, peer_node)? != edge {
             return Err(HandshakeError::Edge.into());
@@ -190,12 +194,22 @@ async fn exchange_hello(
             }
         };
         let link = shared.link(edge).ok_or(HandshakeError::Edge)?;
-        control.writer.send(&hello(shared, link.edge(), peer.dial).into()).await?;
+        let own = with_timing(hello(shared, link.edge(), peer.dial), peer.features & FEATURE_METERED != 0);
+        control.writer.send(&own.into()).await?;
         (control, edge, peer)
     };
     control.hello_done();
     let is_dedicated = peer.features & FEATURE_DEDICATED != 0;
-    Ok(Introduction { edge, control, peer, is_dedicated })
+    let is_metered =
+        peer.features & FEATURE_METERED != 0 && candidate.dialled.is_none_or(|dialled| dialled.asks_metered);
+    Ok(Introduction { edge, control, peer, is_dedicated, is_metered })
+}
+
+const fn with_timing(mut hello: BridgeHello, is_metered: bool) -> BridgeHello {
+    if is_metered {
+        hello.features |= FEATURE_METERED;
+    }
+    hello
 }
 
 /// Makes this bridge the holder of its edge. Returns the token that ends it, and its number.
@@ -255,6 +269,7 @@ async fn serve_bridge(
     let Some(link) = context.shared.link(edge) else {
         return Ended::new(Failure::Handshake, "no such edge");
     };
+    link.edge().set_metered(introduction.is_metered);
     let exchanged = exchange_allowed(context, &link, &candidate.connection, &mut introduction.control);
     let exchanged = tokio::select! {
         biased;
@@ -357,9 +372,11 @@ async fn carry(
     let incoming = Arc::new(incoming);
     let usage = if candidate.dialled.is_some() { Usage::Server } else { Usage::Client };
     let queues = tenants.as_ref().map(|tenants| Arc::clone(tenants.queues()));
-    let mut follower = Follower::new(context, link, connection, allowance, tenants);
+    let asked_metered = candidate.dialled.map(|dialled| dialled.asks_metered);
+    let mut follower = Follower::new(context, link, connection, allowance, tenants, asked_metered);
+    let grace_ms = context.config().bridge_grace_ms;
     let (path, to_answer) =
-        Path::new(connection, features, link.edge().accepted().len(), context.config().bridge_grace_ms);
+        Path::new(connection, features, link.edge().accepted().len(), grace_ms, link.edge().is_metered());
     let path = Arc::new(path);
     let write = async {
         match &queues {

@@ -201,6 +201,13 @@ impl Home {
         }
     }
 
+    /// Says if the way to such a store begins with a metered edge. It has effect when the copies ask anew.
+    pub fn set_metered(&mut self, tenant: TenantKey, site: Option<&SiteName>, is_metered: bool) {
+        if let Some(member) = self.member(tenant) {
+            member.keeper.set_metered(site, is_metered);
+        }
+    }
+
     /// Takes an answer to a request for a [`crate::keeper::Target::Store`], with the key of that request. The caller must have
     /// checked that the store `from` has sent it. It needs no room: the keeper drops what it cannot hold, and asks again.
     pub fn copied(&mut self, tenant: TenantKey, from: Option<&SiteName>, key: &str, headers: &[u8], payload: Bytes) {

@@ -36,6 +36,10 @@
 //! `COPY_IDLE_MS`. That shows the copy that the origin lives, and if the batch before was lost. While nothing changes, the position stays
 //! equal, and neither end writes a row.
 //!
+//! **Metered edges.** A run with [`Request::METERED`] waits for `METERED_REST_MS` instead, while all its batches are confirmed and
+//! the copy has no lag. A repeated request still gets its batch within `COPY_IDLE_MS`. New messages for a source leave at most every
+//! `METERED_LINGER_MS`, unless they fill a batch. Those for a mirror never wait.
+//!
 //! **Interruptions.** A run begins with a batch at once, also an empty one. An origin that loses a run, as after a failed commit,
 //! sends a batch that follows no position.
 //!

@@ -49,6 +49,9 @@ pub const FEATURE_DEDICATED: u64 = 1;
 /// Bit of [`BridgeHello::features`]: the sender answers probes in data streams.
 pub const FEATURE_PATH_PROBE: u64 = 2;
 
+/// Bit of [`BridgeHello::features`]: the dialler asks for the timing of a metered edge, or the accepter agrees.
+pub const FEATURE_METERED: u64 = 4;
+
 macro_rules! control {
     ($($body:ident = $kind:literal;)*) => {
         /// Body of a control frame.

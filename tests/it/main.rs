@@ -49,6 +49,7 @@ mod mesh_incarnations;
 mod mesh_input;
 mod mesh_log;
 mod mesh_memory;
+mod mesh_metered;
 mod mesh_own_ca;
 mod mesh_quic;
 mod mesh_rates;

@@ -25,11 +25,12 @@ has_bridge() { on right edges --json | jq --exit-status '.edges[0].state == "up"
 
 start_glocal() {
     local token flags=()
+    [ "$LOAD" = mqtt ] || flags+=(--site)
     [[ $BROKER != metered* ]] || flags+=(--metered)
     # No broker then answers at the UDP port that the site knows.
     [[ $BROKER != *tunnel ]] || HOST_VARIABLES+=(GLOCAL_BRIDGE_PORT=0)
     start_broker left init --host "${LINK_HOST[left]}" --tenant acme --mqtt-port 8883
-    token=$(new_token left --broker plant/b1 --host "${HOST[right]}" --mqtt-port 8883 --site "${flags[@]}")
+    token=$(new_token left --broker plant/b1 --host "${HOST[right]}" --mqtt-port 8883 "${flags[@]}")
     start_broker right join "$token"
     token=$(new_token left --agent acme/plant/press)
     join_with "$token" right
@@ -72,7 +73,7 @@ SHAPE=()
 [ "$LOAD" != thin ] || SHAPE=(--rate 0.05 --buffer 2000)
 if [[ $BROKER == metered* ]]; then spoil_link cubic --nat 30 "${SHAPE[@]}"; else spoil_link cubic "${SHAPE[@]}"; fi
 case $BROKER:$LOAD in
-    peer:mqtt) start_mosquitto ;;
+    peer:mqtt*) start_mosquitto ;;
     peer:*) start_nats ;;
     *) start_glocal ;;
 esac >&2

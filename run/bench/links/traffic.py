@@ -164,6 +164,7 @@ def backlog(options: argparse.Namespace, home: Store, site: Store) -> float:
             site.client.send(f"readings.{sensor}", payload)
         for _ in range(100):
             site.client.answer()
+        home.client.ping()
     time.sleep(2)
     before = link_bytes(options)
     home.create("readings", sources=[site.origin("readings")])
@@ -188,7 +189,7 @@ def thin(options: argparse.Namespace, home: Store, site: Store) -> float:
     # A second transmission would follow the first one.
     time.sleep(5)
     ratio = (link_bytes(options) - before) / THIN_BYTES
-    if states - {"current"} != {"copying"}:
+    if states - {"current", "quiet"} != {"copying"}:
         raise ConnectionError(f"the copy has said {states}, and has needed {ratio:.2f} times its bytes")
     return ratio
 
@@ -211,7 +212,7 @@ def copies(options: argparse.Namespace) -> float:
     home.create("plans", subjects=["plans.>"])
     site.create("plans", mirror=home.origin("plans"))
     if options.load == "copy":
-        figure = steady(options, publish)
+        figure = steady(options, lambda: (publish(), home.client.ping()))
         home.await_messages("readings", SETTLE_S + options.seconds)
         return figure
 
@@ -251,14 +252,14 @@ def mqtt(options: argparse.Namespace) -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("load", choices=["idle", "backlog", "random", "thin", "copy", "mqtt"])
+    parser.add_argument("load", choices=["idle", "backlog", "random", "thin", "copy", "mqtt", "mqtt-site"])
     parser.add_argument("--seconds", type=int, required=True)
     parser.add_argument("--counters", type=pathlib.Path, required=True, help="/proc/PID/net/dev of the home")
     for side in ("home", "site"):
         parser.add_argument(f"--{side}", required=True, help="address of the broker")
         parser.add_argument(f"--{side}-keys", type=pathlib.Path, help="directory of a client's keys, for TLS")
     options = parser.parse_args()
-    print(f"{mqtt(options) if options.load == 'mqtt' else copies(options):.2f}")
+    print(f"{mqtt(options) if options.load.startswith('mqtt') else copies(options):.2f}")
 
 
 if __name__ == "__main__":

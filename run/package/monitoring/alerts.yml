@@ -285,7 +285,7 @@ groups:
           summary: "Copies of {{ $labels.tenant }} at {{ $labels.instance }} hear nothing from {{ $labels.origin }}"
           description: "They catch up by themselves when the origin is back. 'glocal edges' and 'glocal routes' show the path."
       - alert: GlocalCopyStopped
-        expr: glocal_stream_copies{state!~"connecting|copying|current|unreachable"} > 0
+        expr: glocal_stream_copies{state!~"connecting|copying|current|quiet|unreachable"} > 0
         for: 5m
         labels: { severity: warning }
         annotations:

@@ -122,6 +122,9 @@ fn tenant_lines(section: &Section, is_superuser: bool) -> Vec<String> {
     if !excluded.is_empty() {
         lines.push(format!("    not at  {}", join(excluded.iter())));
     }
+    if section.metered_edges().next().is_some() {
+        lines.push(format!("    metered {}", join(section.metered_edges())));
+    }
     for extension in section.extensions.iter().filter(|extension| !KNOWN_EXTENSIONS.contains(&extension.kind)) {
         lines.push(format!("    unknown extension {} of {} bytes", extension.kind, extension.bytes.len()));
     }
@@ -242,6 +245,7 @@ fn section_document(section: &Section) -> Value {
         "issuers": issuers,
         "own_cas": own_ca::certificates(section).iter().map(ca_document).collect::<Vec<_>>(),
         "extensions": extensions,
+        "metered_edges": Vec::from_iter(section.metered_edges()),
         "excluded_brokers": texts(&Vec::from_iter(section.excluded_brokers())),
         "compress": section.compresses(),
         "mqtt": section.mqtt().map(|terms| json!({

@@ -1,7 +1,7 @@
 //! The bundle and addresses of a broker, and the brokers of an agent.
 //!
 //! Brokers also pass bundles on, but a section crosses only the edges of its tenant. So each broker keeps one request open here,
-//! which is answered when its files change.
+//! which is answered when its files change. A broker with a metered edge asks for an answer at once, and then rests.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -44,6 +44,9 @@ pub(super) async fn node_files(call: Call) -> Result<Response, Refusal> {
     if call.parameter("version").is_some() {
         let context = &call.controller.context;
         context.brokers.note_call(&node, call.parameter("health").is_some(), context.clock.now());
+        if call.parameter("rests").is_some() {
+            context.brokers.note_rest(&node, context.clock.now());
+        }
     }
     let changed = tokio::select! {
         biased;
@@ -54,12 +57,11 @@ pub(super) async fn node_files(call: Call) -> Result<Response, Refusal> {
         }
         changed = tokio::time::timeout(Duration::from_secs(FETCH_WAIT_SECONDS), changed_files(&call, &node)) => changed,
     };
-    let Ok(files) = changed else {
+    let Some(files) = changed.unwrap_or(Ok(None))? else {
         let mut unchanged = Response::default();
         *unchanged.status_mut() = StatusCode::NO_CONTENT;
         return Ok(unchanged);
     };
-    let files = files?;
     // A request with a version comes from a broker that runs.
     let has_run = call.parameter("version").is_none() && may_have_run(&call, node.clone()).await?;
     Ok(json(&NodeFiles { has_run, ..files }))
@@ -73,7 +75,8 @@ async fn may_have_run(call: &Call, node: NodeId) -> Result<bool, Refusal> {
     asked.await
 }
 
-async fn changed_files(call: &Call, node: &NodeId) -> Result<NodeFiles, Refusal> {
+/// Waits for files with another tag. Returns `None` instead if the broker wants to rest.
+async fn changed_files(call: &Call, node: &NodeId) -> Result<Option<NodeFiles>, Refusal> {
     let controller = &call.controller;
     let mut changes = controller.context.changes.subscribe();
     tokio::time::sleep(PAUSE).await;
@@ -92,7 +95,10 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<NodeFiles, Refusal>
         if has_same_edges(&plan, &holding, node) {
             let files = files_of(&plan, &holding, node, named_controller(call).as_ref(), health_to)?;
             if call.parameter("tag") != Some(&files.tag) {
-                return Ok(files);
+                return Ok(Some(files));
+            }
+            if call.parameter("rests").is_some() {
+                return Ok(None);
             }
         }
         while Arc::ptr_eq(&plan, &controller.plan()) && Arc::ptr_eq(&holding, &controller.context.reloader.holding()) {

@@ -20,6 +20,7 @@ mod extensions;
 mod fleet;
 mod holding;
 mod home;
+mod metered;
 mod mqtt;
 mod older;
 mod region_cas;

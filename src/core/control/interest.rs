@@ -147,6 +147,11 @@ impl Followed {
         if self.in_reach { self.pulled.is_complete() } else { self.pulled.was_complete() }
     }
 
+    /// Notes that a request leaves for the origin. Each one replaces the lease.
+    fn note_request(&mut self, mesh: &Mesh, origin: BrokerIndex) {
+        self.pulled.set_long_lease(mesh.metered_edges(origin).any(|state| state.up));
+    }
+
     /// Replaces the lists that have ended in the table.
     fn replace_ended(&mut self, tables: &mut Tables, tenant: TenantKey, origin: BrokerIndex) {
         let ended = self.pulled.take_ended();
@@ -376,6 +381,9 @@ impl Interests {
             mesh.tables.count_drop(tenant, Class::Ctrl, Drop::Interest);
             return Err(RecordError::Full);
         }
+        if mesh.metered_edges(puller).next().is_some() {
+            state.streams.extend_lease(puller, mesh.now);
+        }
         self.busy.insert(tenant);
         Ok(())
     }
@@ -394,6 +402,9 @@ impl Interests {
         let taken = followed.pulled.take(update, mesh.now, INTEREST_FILTERS_MAX);
         let is_complete = followed.pulled.is_complete();
         let Taken { changes, list: number, answer, overfull, .. } = taken;
+        if answer.is_some() {
+            followed.note_request(mesh, origin);
+        }
         let changes_streams = changes.iter().any(Change::is_of_home);
         let by = Announcer::new(origin, may_be_site(mesh, tenant, origin));
         mesh.tables.change_remote(ListId { tenant, origin, number }, by, changes);
@@ -514,6 +525,7 @@ impl Interests {
             doubted |= was_complete && !followed.pulled.is_complete();
             followed.replace_ended(&mut mesh.tables, tenant, *origin);
             if let Some(pull) = pull {
+                followed.note_request(mesh, *origin);
                 self.routed.push(RoutedControl::pull(tenant, *origin, pull));
             }
         }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::tables::Tables;
 use crate::keys::TenantKey;
 use crate::mesh::edge::{Edge, EdgeKey, TenantSet};
+use crate::mesh::metered::LastDigest;
 use crate::mesh::routes::BrokerIndex;
 use crate::mesh::topology::Topology;
 use crate::name::Label;
@@ -29,6 +30,8 @@ pub(super) struct EdgeState {
     pub(super) awaited: BTreeSet<TenantKey>,
     /// True if the presence that the peer knew differed at the last comparison.
     pub(super) differs: bool,
+    /// Last digest of presence that the peer has got, if the bridge is metered.
+    pub(super) last_digest: LastDigest,
     /// Position among the edge's tenants at which the next exchange of their digests begins.
     pub(super) summed: usize,
     /// Tenants that the edge carried at the last comparison, and the sum of their shares in its digest.
@@ -46,6 +49,7 @@ impl EdgeState {
             complete: false,
             awaited: BTreeSet::new(),
             differs: false,
+            last_digest: LastDigest::default(),
             summed: 0,
             root: Default::default(),
         }
@@ -118,6 +122,12 @@ impl Mesh {
     /// Returns the state of an edge that is up.
     pub(super) fn live_mut(&mut self, edge: EdgeKey) -> Option<&mut EdgeState> {
         self.edges.get_mut(&edge).filter(|state| state.up)
+    }
+
+    /// Returns the metered edges to a broker. Only these tell that it knows the long intervals of their timing.
+    pub(super) fn metered_edges(&self, broker: BrokerIndex) -> impl Iterator<Item = &EdgeState> {
+        let name = self.topology.brokers().name(broker);
+        self.edges.values().filter(move |state| state.edge.is_metered() && Some(state.edge.peer()) == name)
     }
 
     /// Returns the tenants that an edge carries now.

@@ -20,6 +20,7 @@ mod compare;
 mod edge_exclusions;
 mod interest;
 mod limits;
+mod metered;
 mod missed;
 mod silence;
 

@@ -99,6 +99,7 @@ pub struct Edge {
     metric: AtomicU32,
     /// True if each tenant has a connection of its own.
     dedicated: AtomicBool,
+    metered: AtomicBool,
     effective: ArcSwap<TenantSet>,
     accepted: ArcSwap<TenantSet>,
     /// Number of changes of the two sets.
@@ -124,6 +125,7 @@ impl Edge {
             peer,
             metric: AtomicU32::new(0),
             dedicated: AtomicBool::new(false),
+            metered: AtomicBool::new(false),
             effective: ArcSwap::from_pointee(TenantSet::default()),
             accepted: ArcSwap::from_pointee(TenantSet::default()),
             version: AtomicU64::new(0),
@@ -170,6 +172,16 @@ impl Edge {
     /// Sets the result of [`Self::is_dedicated`].
     pub fn set_dedicated(&self, dedicated: bool) {
         self.dedicated.store(dedicated, Ordering::Release);
+    }
+
+    /// Returns true if both ends of the present or last bridge have agreed on the timing of a metered edge.
+    pub fn is_metered(&self) -> bool {
+        self.metered.load(Ordering::Acquire)
+    }
+
+    /// Sets the result of [`Self::is_metered`]. This happens before a new bridge is up at either end.
+    pub fn set_metered(&self, metered: bool) {
+        self.metered.store(metered, Ordering::Release);
     }
 
     /// Returns the largest payload that both ends accept, in bytes.

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use crate::access::bundle::Head;
 use crate::limits::LINK_COST_MAX;
 use crate::mesh::edge::EdgeKey;
+use crate::mesh::metered::LastDigest;
 use crate::mesh::routes::{BrokerIndex, Brokers};
 use crate::name::Label;
 use crate::time::{Time, UnixTime};
@@ -118,6 +119,8 @@ struct OwnEdge {
     metric: u32,
     /// True if the current or next bridge is in a tunnel.
     is_tunnelled: bool,
+    /// `Some` on a metered bridge.
+    last_digest: Option<LastDigest>,
     peer_metric: u32,
     /// Epoch that both ends have agreed on, while the bridge is up.
     epoch: Option<u64>,
@@ -309,6 +312,7 @@ impl Topology {
             end,
             metric,
             is_tunnelled: false,
+            last_digest: None,
             peer_metric: 0,
             epoch: None,
             first_epoch: None,
@@ -351,6 +355,7 @@ impl Topology {
             own.place = self.names.get(&own.name).copied().unwrap_or(places);
             // Indexes have changed. The comparison of digests finds the records that were not sent.
             own.dirty.clear();
+            own.last_digest.iter_mut().for_each(LastDigest::forget);
         }
         self.compared = None;
         self.changes.edges = true;

@@ -4,10 +4,13 @@
 //! keep-alives on an idle connection, so a count of received frames and the clock are enough. A data stream is dead if a
 //! probe in it has no answer for max(2 s, 10 × RTT, 100 µs × tenants), while other frames arrive. The operator can add a
 //! *grace* to all times.
+//!
+//! On a metered edge, keep-alives are rare. So silence counts only while a frame of this end awaits its acknowledgement, and only
+//! streams with new data get a probe.
 
 use glocal_core::limits::{
-    BRIDGE_STREAMS, DEAD_MS_MIN, DEAD_ROUND_TRIPS, KEEP_ALIVE_MS, LIVENESS_GAP_MS_MAX, PATH_DEAD_MS_MIN,
-    PATH_DEAD_TENANT_MICROS, PATH_PROBE_MS, SILENT_MS_MIN, SILENT_ROUND_TRIPS,
+    BRIDGE_STREAMS, DEAD_MS_MIN, DEAD_ROUND_TRIPS, KEEP_ALIVE_MS, LIVENESS_GAP_MS_MAX, METERED_PROBE_MS,
+    PATH_DEAD_MS_MIN, PATH_DEAD_TENANT_MICROS, PATH_PROBE_MS, SILENT_MS_MIN, SILENT_ROUND_TRIPS,
 };
 use glocal_core::time::Time;
 
@@ -32,19 +35,43 @@ pub struct Liveness {
     silent_micros: u64,
     checked: Time,
     grace_micros: u64,
+    /// `Some` on a metered edge.
+    sent: Option<Sent>,
+}
+
+/// Frames of this end that the peer must acknowledge.
+#[derive(Clone, Copy, Debug)]
+struct Sent {
+    frames: u64,
+    /// True if one has left since the last check that found a frame of the peer. If an earlier one is lost, QUIC repeats it.
+    is_unanswered: bool,
 }
 
 impl Liveness {
     /// Creates the state of a peer that has sent `received` frames until `now`.
     #[must_use]
     pub const fn new(received: u64, now: Time) -> Self {
-        Self { received, silent_micros: 0, checked: now, grace_micros: 0 }
+        Self { received, silent_micros: 0, checked: now, grace_micros: 0, sent: None }
     }
 
     /// Gives the peer more time.
     #[must_use]
     pub const fn with_grace(self, grace_ms: u64) -> Self {
         Self { grace_micros: grace_ms * 1000, ..self }
+    }
+
+    /// Counts silence only after a frame that the peer must acknowledge. This end has sent `frames` of them so far.
+    #[must_use]
+    pub const fn metered(self, frames: u64) -> Self {
+        Self { sent: Some(Sent { frames, is_unanswered: false }), ..self }
+    }
+
+    /// Notes the total number of frames that the peer must acknowledge. Must precede each [`Self::check`] on a metered edge.
+    pub const fn note_sent(&mut self, frames: u64) {
+        if let Some(sent) = &mut self.sent {
+            sent.is_unanswered |= frames != sent.frames;
+            sent.frames = frames;
+        }
     }
 
     /// Returns the time since the last call of [`Self::check`] in which no answer could be read, because this process did
@@ -60,7 +87,12 @@ impl Liveness {
     pub fn check(&mut self, received: u64, rtt_micros: u64, now: Time) -> Peer {
         let passed = now.micros_since(self.checked).min(LIVENESS_GAP_MS_MAX * 1000);
         self.checked = now;
-        self.silent_micros = if received == self.received { self.silent_micros + passed } else { 0 };
+        let is_heard = received != self.received;
+        if let Some(sent) = self.sent.as_mut().filter(|_| is_heard) {
+            sent.is_unanswered = false;
+        }
+        let is_awaited = !is_heard && self.sent.is_none_or(|sent| sent.is_unanswered);
+        self.silent_micros = if is_awaited { self.silent_micros + passed } else { 0 };
         self.received = received;
         let silent_micros = self.silent_micros.saturating_sub(self.grace_micros);
         let exceeds =
@@ -89,6 +121,7 @@ pub struct PathProbes {
     base: Totals,
     /// Least time that a probe may be unanswered.
     timeout_micros: u64,
+    is_metered: bool,
 }
 
 /// Byte counts of a bridge at one moment. Both only grow, so a later moment compares greater.
@@ -130,6 +163,7 @@ impl PathProbes {
             written: 0,
             base: Totals { written: 0, transmitted },
             timeout_micros,
+            is_metered: false,
         }
     }
 
@@ -137,6 +171,13 @@ impl PathProbes {
     #[must_use]
     pub const fn with_grace(mut self, grace_ms: u64) -> Self {
         self.timeout_micros += grace_ms * 1000;
+        self
+    }
+
+    /// Makes probes rare, and ends them while a stream is idle.
+    #[must_use]
+    pub const fn metered(mut self) -> Self {
+        self.is_metered = true;
         self
     }
 
@@ -179,7 +220,8 @@ impl PathProbes {
         let of = |stream: &&mut PathProbe| stream.asked.is_some_and(|asked| asked.id == id);
         let Some(stream) = self.streams.iter_mut().find(of) else { return };
         if let Some(asked) = stream.asked.take() {
-            stream.due = now.plus_millis(PATH_PROBE_MS);
+            stream.due = now.plus_millis(if self.is_metered { METERED_PROBE_MS } else { PATH_PROBE_MS });
+            stream.used &= !self.is_metered;
             self.base = self.base.max(asked.before);
         }
     }
@@ -280,6 +322,34 @@ mod tests {
         assert_eq!(liveness.pause_micros(ms(200)), 0);
         path.excuse(liveness.pause_micros(ms(3_000)));
         assert_eq!([3_000, 4_749, 4_750].map(|now| path.is_stuck(200, 0, ms(now))), [false, false, true]);
+    }
+
+    #[test]
+    fn on_a_metered_edge_only_an_unanswered_frame_begins_a_silence() {
+        let mut liveness = Liveness::new(7, Time(0)).metered(3);
+        let mut idle = |sent, received, from: u64| {
+            (from..from + 20_000).step_by(100).all(|ms| {
+                liveness.note_sent(sent);
+                liveness.check(received, 0, Time::from_millis(ms)) == Peer::Heard
+            })
+        };
+        assert!(idle(3, 7, 0));
+        assert!(idle(4, 8, 20_000), "the frame was answered");
+        liveness.note_sent(5);
+        assert_eq!(silent_and_dead_after(liveness, 0), [1_000, 5_000]);
+    }
+
+    #[test]
+    fn on_a_metered_edge_only_new_data_gets_a_probe() {
+        let ms = Time::from_millis;
+        let mut path = PathProbes::new(0, 1).metered();
+        path.wrote(0, 100);
+        assert_eq!(path.ask(200, ms(0)), [(0, 1)]);
+        path.on_answer(1, ms(0));
+        assert_eq!(path.ask(300, ms(METERED_PROBE_MS)), []);
+        path.wrote(0, 100);
+        assert_eq!(path.ask(500, ms(METERED_PROBE_MS - 1)), []);
+        assert_eq!(path.ask(500, ms(METERED_PROBE_MS)), [(0, 2)]);
     }
 
     #[test]

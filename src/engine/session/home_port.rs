@@ -93,6 +93,8 @@ pub enum Report {
     Lost(BrokerIndex),
     /// A store that was asked is out of reach (false), or must be asked again (true). `None` is the home.
     Reachable(Option<SiteName>, bool),
+    /// The way to such a store begins with a metered edge, or does not. [`Self::Reachable`] follows.
+    Metered(Option<SiteName>, bool),
 }
 
 /// Session of the home in one tenant, with the role INTERNAL.

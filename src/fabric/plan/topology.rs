@@ -220,6 +220,12 @@ pub(super) fn read_edges(root: &Reader<'_>, nodes: &[NodePlan], tenants: &[Tenan
             Vec::new()
         });
         let carried = matching(&patterns, tenants);
+        let is_metered = table.flag("metered").unwrap_or(false);
+        if is_metered && patterns.is_empty() {
+            table
+                .at
+                .report_key("metered", "needs a tenant on the edge, because the tenants' sections tell the brokers");
+        }
         let dial = dial?;
         let accept = accept?;
         if dial.id == accept.id {
@@ -246,6 +252,7 @@ pub(super) fn read_edges(root: &Reader<'_>, nodes: &[NodePlan], tenants: &[Tenan
             address,
             patterns: patterns.into_iter().map(|t| t.value).collect(),
             tenants: carried,
+            is_metered,
         })
     })
 }

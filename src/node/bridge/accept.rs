@@ -30,7 +30,7 @@ pub(crate) async fn serve(context: Context, endpoint: quinn::Endpoint, server: q
     let handshakes = Handshakes::new(context.clock);
     let next = || quic_port::accepted(&context, &endpoint, &handshakes, BRIDGE_HANDSHAKES_MAX, &context.stop);
     while let Some((incoming, place)) = next().await {
-        match tls::migrating(&server) {
+        match tls::migrating(&server, &incoming) {
             Ok(config) => drop(context.tasks.spawn(carry(context.clone(), incoming, config, place))),
             Err(error) => count_failure(&context, place.remote(), &error),
         }

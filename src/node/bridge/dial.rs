@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
 
-use glocal_core::limits::{DIAL_MS_MAX, REDIAL_MS_MAX};
+use glocal_core::limits::{DIAL_MS_MAX, METERED_UDP_TRIAL_MS, REDIAL_MS_MAX};
 use glocal_core::mesh::edge::EdgeKey;
 use glocal_core::time::Time;
 use glocal_engine::bridge::redial::Redial;
@@ -20,6 +20,7 @@ use crate::context::Context;
 use crate::context::accept::canonical;
 use crate::context::edge_status::{EdgeStatus, Failure};
 use crate::os::random::rand_u64;
+use crate::trust::tls::metered::{self, Way};
 
 /// Starts a dialler for each edge of the node, and for each edge that a reload adds.
 pub(crate) fn start_diallers(context: &Context) {
@@ -66,7 +67,7 @@ async fn keep_dialled(context: Context, edge: EdgeKey) {
             // The peer has dialled the bridge that holds the edge.
             redial.up();
         } else {
-            attempt(&Dial { context: &context, status, configured: &configured }, &mut redial).await;
+            attempt(&Dial::new(&context, status, &configured), &mut redial).await;
         }
         let pause = Duration::from_millis(redial.pause_ms(rand_u64()));
         tokio::select! {
@@ -130,8 +131,11 @@ async fn hold_tunnel(context: &Context, status: &EdgeStatus, candidate: Candidat
 
 async fn try_udp(context: &Context, status: &EdgeStatus, pause: Duration) -> Option<Candidate> {
     tokio::time::sleep(pause).await;
+    if status.edge().is_metered() {
+        tokio::time::sleep(Duration::from_millis(METERED_UDP_TRIAL_MS).saturating_sub(pause)).await;
+    }
     let configured = configured(context, status)?;
-    Dial { context, status, configured: &configured }.udp_again().await
+    Dial::new(context, status, &configured).udp_again().await
 }
 
 /// Runs a bridge over UDP until it ends, and notes how long it has lived.
@@ -178,11 +182,15 @@ async fn connect(
 /// Opens a connection over UDP. `advice` ends the text for a peer that does not answer.
 pub(super) async fn connect_udp(
     endpoint: &quinn::Endpoint,
-    config: quinn::ClientConfig,
+    mut config: quinn::ClientConfig,
     remote: SocketAddr,
     name: &str,
+    is_metered: bool,
     advice: &str,
 ) -> Result<quinn::Connection, Ended> {
+    if is_metered {
+        metered::ask(&mut config, Way::Udp).map_err(|error| Ended::new(Failure::Unreachable, error))?;
+    }
     connect(endpoint, config, remote, name).await.unwrap_or_else(|| {
         let text = format!(
             "no answer from UDP port {} of {}; check that the peer runs, that this is its bridge_port, and that firewalls let UDP pass{advice}",

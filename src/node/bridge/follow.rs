@@ -43,6 +43,8 @@ pub(super) struct Follower<'b> {
     pieces: Vec<Piece>,
     /// Version of this end's bundle for which the peer's claim of a newer one was accepted once.
     excused: Option<(u64, u64)>,
+    /// Timing for which this end has asked in its dial; `None` if the peer has dialled.
+    asked_metered: Option<bool>,
 }
 
 impl<'b> Follower<'b> {
@@ -52,6 +54,7 @@ impl<'b> Follower<'b> {
         connection: &'b quinn::Connection,
         allowance: Allowance,
         tenants: Option<TenantConnections>,
+        asked_metered: Option<bool>,
     ) -> Self {
         Self {
             context,
@@ -64,6 +67,7 @@ impl<'b> Follower<'b> {
             holding: Weak::new(),
             pieces: Vec::new(),
             excused: None,
+            asked_metered,
         }
     }
 
@@ -145,12 +149,24 @@ impl<'b> Follower<'b> {
             self.gossip.reconsider();
         }
         if is_reconfigured || self.holding.as_ptr() != Arc::as_ptr(&holding) {
+            self.check_timing(&holding)?;
             self.holding = Arc::downgrade(&holding);
             self.gossip.look(&holding, configured(context, self.link), now);
         } else {
             self.gossip.tick(&holding, now);
         }
         Ok(())
+    }
+
+    /// Ends the bridge if the bundle wants another timing than that of its dial. A connection cannot change its timers.
+    fn check_timing(&self, holding: &Holding) -> Result<(), Ended> {
+        match self.asked_metered {
+            Some(asked) if asked != holding.bundle().is_metered(self.link.edge().name()) => {
+                let change = if asked { "is no longer metered" } else { "has become metered" };
+                Err(Ended::new(Failure::Closed, format!("the edge {change}, and is dialled again")))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Handles a frame of the peer. Returns the frame if it is not about changes.

@@ -55,6 +55,7 @@ pub(super) struct Path {
     is_silent: watch::Sender<bool>,
     /// `bridge_grace_ms`.
     grace_ms: u64,
+    is_metered: bool,
 }
 
 impl Path {
@@ -64,13 +65,15 @@ impl Path {
         features: u64,
         tenants: usize,
         grace_ms: u64,
+        is_metered: bool,
     ) -> (Self, mpsc::Receiver<u64>) {
         let (answers, to_answer) = mpsc::channel(PATH_ANSWERS_MAX);
         let transmitted = connection.stats().udp_tx.bytes;
         let probes = PathProbes::new(transmitted, tenants).with_grace(grace_ms);
+        let probes = if is_metered { probes.metered() } else { probes };
         let probes = (features & FEATURE_PATH_PROBE != 0).then(|| Mutex::new(probes));
         let is_silent = watch::Sender::new(false);
-        (Self { connection: connection.clone(), probes, answers, is_silent, grace_ms }, to_answer)
+        (Self { connection: connection.clone(), probes, answers, is_silent, grace_ms, is_metered }, to_answer)
     }
 
     /// Returns when the peer is dead or half-dead. `update` applies the measurements of each check to the connection's state.
@@ -79,8 +82,11 @@ impl Path {
         let mut remote = self.connection.remote_address();
         let mut sent = 0;
         let mut arrived = 0;
-        let mut liveness =
-            Liveness::new(received(&self.connection.stats().frame_rx), clock.now()).with_grace(self.grace_ms);
+        let first = self.connection.stats();
+        let mut liveness = Liveness::new(received(&first.frame_rx), clock.now()).with_grace(self.grace_ms);
+        if self.is_metered {
+            liveness = liveness.metered(awaiting_acks(&first.frame_tx));
+        }
         let mut checks = tokio::time::interval(Duration::from_millis(LIVENESS_CHECK_MS));
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -97,6 +103,7 @@ impl Path {
             if let Some(probes) = &self.probes {
                 probes.lock().excuse(liveness.pause_micros(now));
             }
+            liveness.note_sent(awaiting_acks(&stats.frame_tx));
             let peer = liveness.check(received(&stats.frame_rx), rtt_micros, now);
             if peer == Peer::Dead {
                 return Ended::new(Failure::Silent, "the peer does not answer");
@@ -178,6 +185,11 @@ impl Path {
 /// Returns the number of frames that prove the peer alive: QUIC has authenticated them, and a keep-alive brings an ACK at least.
 const fn received(frames: &FrameStats) -> u64 {
     frames.acks + frames.ping + frames.stream
+}
+
+/// Returns the number of frames that the peer must acknowledge: data, keep-alives, and the probes that QUIC sends without an answer.
+const fn awaiting_acks(frames: &FrameStats) -> u64 {
+    frames.stream + frames.ping + frames.immediate_ack
 }
 
 fn micros(duration: Duration) -> u64 {

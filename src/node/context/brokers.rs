@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use glocal_core::limits::BROKER_SILENT_SECONDS;
+use glocal_core::limits::{BROKER_SILENT_SECONDS, METERED_CALL_SECONDS};
 use glocal_core::name::NodeId;
 use glocal_core::time::Time;
 use parking_lot::Mutex;
@@ -23,6 +23,8 @@ struct Known {
     planned: State,
     /// Start of its last call since the controller's start.
     called: Option<Time>,
+    /// Last time at which the mesh reached it, if it rests between its calls because it has a metered edge.
+    reached: Option<Time>,
     /// Its last report, with the time of arrival.
     health: Option<(Time, Health)>,
 }
@@ -87,7 +89,25 @@ impl Brokers {
         let mut all = self.0.lock();
         let known = all.entry(node.clone()).or_insert(Known::NEW);
         known.called = Some(now);
+        known.reached = None;
         known.health.take_if(|_| !sends_reports);
+    }
+
+    /// Notes that a broker rests after its present call.
+    pub fn note_rest(&self, node: &NodeId, now: Time) {
+        if let Some(known) = self.0.lock().get_mut(node) {
+            known.reached = Some(now);
+        }
+    }
+
+    /// Notes the brokers that the mesh reaches. For those that rest, this counts as a call until the next one is due.
+    pub fn note_reached(&self, is_reached: impl Fn(&NodeId) -> bool, now: Time) {
+        for (node, known) in self.0.lock().iter_mut() {
+            let rests = known.called.is_some_and(|called| now < called.plus_millis(METERED_CALL_SECONDS * 1000));
+            if let Some(reached) = known.reached.as_mut().filter(|_| rests && is_reached(node)) {
+                *reached = now;
+            }
+        }
     }
 
     /// Notes the report of a broker that the bundle admits.
@@ -103,13 +123,13 @@ impl Brokers {
 }
 
 impl Known {
-    const NEW: Self = Self { planned: State::Awaited, called: None, health: None };
+    const NEW: Self = Self { planned: State::Awaited, called: None, reached: None, health: None };
 
     fn status(&self, node: &NodeId, now: Time) -> BrokerStatus {
         let since = |time: Time| now.micros_since(time) / 1_000_000;
         let is_expected = self.called.is_some() || self.planned == State::Awaited;
         // The clock begins at the controller's start.
-        let is_late = since(self.called.unwrap_or_default()) >= BROKER_SILENT_SECONDS;
+        let is_late = since(self.reached.or(self.called).unwrap_or_default()) >= BROKER_SILENT_SECONDS;
         let health = self.health.as_ref().map(|(_, health)| health);
         let state = match health {
             _ if is_expected && is_late => State::Silent,
@@ -189,5 +209,25 @@ mod tests {
         follow([State::Awaited, State::NeverCalled, State::Revoked, State::Awaited]);
         brokers.note_call(&nodes[3], false, at(999));
         assert_eq!(states(999), ["silent", "never-called", "revoked", "no-report"]);
+    }
+
+    #[test]
+    fn a_broker_that_rests_is_silent_only_if_the_mesh_loses_it_or_its_next_call_is_missing() {
+        let node = NodeId::parse("ship/b1").unwrap();
+        let silent_after = |rests: bool, lost_at: u64| {
+            let brokers = Brokers::default();
+            brokers.note_call(&node, true, Time(0));
+            if rests {
+                brokers.note_rest(&node, Time(0));
+            }
+            (1..).find(|second| {
+                let now = Time::from_millis(second * 1000);
+                brokers.note_reached(|_| *second < lost_at, now);
+                brokers.list(now)[0].state == State::Silent
+            })
+        };
+        assert_eq!(silent_after(false, u64::MAX), Some(BROKER_SILENT_SECONDS));
+        assert_eq!(silent_after(true, 501), Some(500 + BROKER_SILENT_SECONDS));
+        assert_eq!(silent_after(true, u64::MAX), Some(METERED_CALL_SECONDS - 1 + BROKER_SILENT_SECONDS));
     }
 }

@@ -3,11 +3,12 @@
 //! Requests of sessions have the lowest priority. Tenants take turns ([`Turns`]), so a tenant with a flood of requests
 //! delays only its own sessions.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::CONTROL_QUEUE_MAX;
+use glocal_core::name::NodeId;
 use glocal_core::queue::session::Subscription;
 use glocal_core::quota::turns::{Turns, Usage};
 use glocal_engine::driver::{Command, Outcome};
@@ -60,6 +61,8 @@ pub(crate) enum Request {
     Inspect(oneshot::Sender<Inspection>),
     /// Only the edges of [`Inspection`], whose other parts cost time for each tenant.
     Edges(oneshot::Sender<Vec<KnownEdge>>),
+    /// The brokers that bridges lead to, with their incarnations.
+    Reached(oneshot::Sender<BTreeMap<NodeId, u64>>),
     /// The first subscriptions of each of these sessions.
     Subscriptions(Vec<u64>, oneshot::Sender<Vec<Vec<Arc<Subscription>>>>),
 }
@@ -122,6 +125,11 @@ impl ControlHandle {
     /// Returns the edges of the fabric.
     pub(crate) async fn edges(&self) -> Vec<KnownEdge> {
         self.ask(Request::Edges).await
+    }
+
+    /// Returns the brokers that bridges lead to, with their incarnations.
+    pub async fn reached(&self) -> BTreeMap<NodeId, u64> {
+        self.ask(Request::Reached).await
     }
 
     /// Returns the first subscriptions of each session.

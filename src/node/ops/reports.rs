@@ -52,6 +52,7 @@ fn bridge(context: &Context, status: &EdgeStatus) -> Bridge {
         refused: edge.refused.value(),
         dials: status.dials.value(),
         transport: state.transport.map(|transport| transport.code().to_owned()),
+        metered: state.up && edge.is_metered(),
     }
 }
 

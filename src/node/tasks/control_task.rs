@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{CONTROL_ROUND_MICROS, CONTROL_TURN_MICROS, USAGE_FILTERS_MAX};
+use glocal_core::name::NodeId;
 use glocal_core::time::Time;
 use glocal_engine::driver::{Command, Driver, FOLLOW_MS, Outcome};
 use tokio::time::MissedTickBehavior;
@@ -108,6 +109,7 @@ impl ControlTask {
             // The caller may be gone.
             Request::Inspect(done) => drop(done.send(inspect(&self.driver))),
             Request::Edges(done) => drop(done.send(edges(&self.driver))),
+            Request::Reached(done) => drop(done.send(reached(&self.driver).collect())),
             Request::Subscriptions(sessions, done) => {
                 let first = |id| self.driver.control().subscriptions_of(id).take(USAGE_FILTERS_MAX).cloned().collect();
                 drop(done.send(sessions.into_iter().map(first).collect()));
@@ -198,4 +200,10 @@ fn edges(driver: &Driver) -> Vec<KnownEdge> {
     let name = |broker| control.brokers().name(broker).map(ToString::to_string).unwrap_or_default();
     let edges = control.topology().edges();
     edges.map(|(edge, ends, cost)| KnownEdge { name: edge.to_string(), ends: ends.map(name), cost }).collect()
+}
+
+fn reached(driver: &Driver) -> impl Iterator<Item = (NodeId, u64)> {
+    let topology = driver.control().topology();
+    let describe = |broker| Some((topology.brokers().name(broker)?.clone(), topology.incarnation_of(broker)));
+    topology.reached().into_iter().filter_map(describe)
 }

@@ -7,6 +7,8 @@
 //! Clients over QUIC and diallers of bridges may change their address, as behind a NAT that has lost its mapping. Only a new packet
 //! under the connection's keys moves it, and QUIC validates the new path before it sends much there (RFC 9000, section 9).
 
+pub(crate) mod metered;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -153,8 +155,12 @@ pub(crate) fn bridge_server_config(
 }
 
 /// Returns the configuration of [`bridge_server_config`] for one connection, which follows its peer to a new address.
-pub(crate) fn migrating(shared: &quinn::ServerConfig) -> Result<Arc<quinn::ServerConfig>, TlsError> {
+pub(crate) fn migrating(
+    shared: &quinn::ServerConfig,
+    incoming: &quinn::Incoming,
+) -> Result<Arc<quinn::ServerConfig>, TlsError> {
     let mut transport = bridge_transport()?;
+    metered::answer(&mut transport, incoming)?;
     transport.congestion_controller_factory(Arc::new(PathControllers::default()));
     let mut config = shared.clone();
     config.transport_config(Arc::new(transport)).migration(true);
@@ -178,10 +184,10 @@ pub(crate) fn tunnel_client_config(
 }
 
 /// Configures a connection inside a tunnel: like a bridge, but with packets of a fixed size.
-pub(crate) fn tunnel_transport() -> Result<Arc<TransportConfig>, TlsError> {
+pub(crate) fn tunnel_transport() -> Result<TransportConfig, TlsError> {
     let mut transport = bridge_transport()?;
     transport.mtu_discovery_config(None).initial_mtu(TUNNEL_PACKET_BYTES_MAX).min_mtu(TUNNEL_PACKET_BYTES_MAX);
-    Ok(Arc::new(transport))
+    Ok(transport)
 }
 
 /// Configures the endpoint of bridges with its maximum datagram size.

@@ -198,7 +198,11 @@ impl Keeper {
 
         for consumer in self.catalog.consumers.values_mut() {
             // A copy asks again when it has a new route, or after a silence.
-            if consumer.run.take_if(|run| lost.contains(&run.to.origin) || gone.contains(&run.to)).is_some() {
+            if let Some(run) = consumer.run.take_if(|run| lost.contains(&run.to.origin) || gone.contains(&run.to)) {
+                if run.is_metered() {
+                    // That silence would be long.
+                    self.output.answers.extend(run.interruption(self.quota.payload_bytes));
+                }
                 // Its next step frees the charge for the run.
                 self.agenda.wake(Owner::Consumer(consumer.id), self.now);
             }

@@ -24,7 +24,7 @@ use glocal_core::time::Time;
 use super::room::Shape;
 use super::{Keeper, Sites, SourceId, StreamId};
 use crate::config::{Origin, Transform};
-use crate::protocol::{Assembly, Batch, Message, Mode};
+use crate::protocol::{Assembly, Batch, Message, Mode, Request};
 use crate::rows::SourceRow;
 
 mod arrivals;
@@ -105,6 +105,10 @@ pub(super) struct Run {
 }
 
 impl Run {
+    pub(super) const fn is_metered(&self) -> bool {
+        self.number & Request::METERED != 0
+    }
+
     /// Returns the number of messages that are not stored yet, as the latest batch with the lives of the first one knows it.
     fn lag(&self) -> u64 {
         let Some(first) = self.batches.front() else { return 0 };
@@ -210,6 +214,8 @@ pub(super) struct Sources {
     pub(super) busy: BTreeSet<SourceId>,
     /// Names of the stores to which no route leads.
     pub(super) unreachable: BTreeSet<String>,
+    /// Names of the stores whose routes begin with a metered edge.
+    pub(super) metered: BTreeSet<String>,
     /// Number of the latest run of any copy.
     pub(super) last_run: u64,
     pub(super) purges: purges::Purges,
@@ -253,7 +259,8 @@ impl Sources {
 
     /// Returns what outlives the state of a keeper: the routes, the numbers that were used, and the clients that wait.
     pub(super) fn after_reset(self) -> Self {
-        Self { unreachable: self.unreachable, last_run: self.last_run, purges: self.purges, ..Self::default() }
+        let Self { unreachable, metered, last_run, purges, .. } = self;
+        Self { unreachable, metered, last_run, purges, ..Self::default() }
     }
 }
 

@@ -34,6 +34,7 @@ mod hostile;
 mod limits;
 mod log_model;
 mod mappings;
+mod metered;
 mod migration;
 mod mirror_model;
 mod mirrors;

@@ -91,6 +91,9 @@ impl Request {
     /// Bit in the number of a run whose copy takes packed batches. An origin of release 0.6.0 takes it for a part of the number.
     pub const TAKES_PACKED: u64 = 1 << 59;
 
+    /// Bit in the number of a run over a metered edge. An origin that does not know it keeps the usual timing, which such a copy bears.
+    pub const METERED: u64 = 1 << 58;
+
     /// Returns the payload of the request.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {

@@ -20,6 +20,7 @@ const LIMITS: &[&str] = &[
     "src/core/limits/inquiry.rs",
     "src/core/limits/lanes.rs",
     "src/core/limits/memory.rs",
+    "src/core/limits/metered.rs",
     "src/core/limits/migration.rs",
     "src/core/limits/mqtt.rs",
     "src/core/limits/mqtt_store.rs",

@@ -48,9 +48,24 @@ pub(super) const REGION_CAS: u16 = 9;
 /// not know it never compresses.
 pub(super) const COMPRESSION: u16 = 10;
 
+/// Type of the extension with the tenant's [metered edges](Section::metered_edges). It is not critical: a broker that does not know it
+/// keeps the usual timing.
+pub(super) const METERED_EDGES: u16 = 11;
+
 /// Types of extensions that this release knows, in ascending order.
-pub const KNOWN_EXTENSIONS: &[u16] =
-    &[OWN_CAS, SEALED, CELL, EXCLUDED_BROKERS, SITES, SUCCESSORS, STORED_MQTT, FLEETS, REGION_CAS, COMPRESSION];
+pub const KNOWN_EXTENSIONS: &[u16] = &[
+    OWN_CAS,
+    SEALED,
+    CELL,
+    EXCLUDED_BROKERS,
+    SITES,
+    SUCCESSORS,
+    STORED_MQTT,
+    FLEETS,
+    REGION_CAS,
+    COMPRESSION,
+    METERED_EDGES,
+];
 
 /// Number of bytes at the start of a section's id that do not depend on its critical types.
 pub const LINEAGE_BYTES: usize = 8;

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
-use super::super::mesh::Mesh;
+use super::super::mesh::{EdgeState, Mesh};
 use super::{Presences, TenantPresence};
 use crate::keys::TenantKey;
 use crate::limits::{PRESENCE_COMPARE_MS, PRESENCE_SUMS_MAX};
@@ -109,7 +109,13 @@ impl Presences {
         let up: Vec<EdgeKey> = mesh.edges.iter().filter(|(_, state)| state.up).map(|(key, _)| *key).collect();
         for edge in up {
             let root = self.updated_root(mesh, edge);
-            mesh.topology.send_to_neighbour(edge, NeighbourMessage::Presence { root });
+            let now = mesh.now;
+            // A repair needs a second difference in a row.
+            let is_due =
+                |state: &mut EdgeState| !state.edge.is_metered() || state.last_digest.renew(root, now) || state.differs;
+            if mesh.live_mut(edge).is_some_and(is_due) {
+                mesh.topology.send_to_neighbour(edge, NeighbourMessage::Presence { root });
+            }
         }
     }
 
@@ -118,6 +124,9 @@ impl Presences {
     pub(in super::super) fn compared(&mut self, mesh: &mut Mesh, edge: EdgeKey, root: u64) {
         let differs = root != self.updated_root(mesh, edge);
         let Some(state) = mesh.live_mut(edge) else { return };
+        if differs {
+            state.last_digest.forget();
+        }
         let differs_again = differs && state.differs;
         if !differs_again {
             state.differs = differs;

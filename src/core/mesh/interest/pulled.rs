@@ -6,7 +6,7 @@ use super::stream::{Pull, Start, Update};
 use super::{Change, List, Sum};
 use crate::limits::{
     INTEREST_ACK_EVERY, INTEREST_ACK_MS, INTEREST_RENEW_MS, INTEREST_RESEND_MS, INTEREST_RETRY_MS,
-    INTEREST_RETRY_MS_MAX,
+    INTEREST_RETRY_MS_MAX, METERED_REST_MS,
 };
 use crate::quota::memory::Account;
 use crate::time::Time;
@@ -51,6 +51,8 @@ pub(crate) struct Pulled {
     retry_ms: u64,
     /// True if the origin has not answered the last renewal yet.
     renewing: bool,
+    /// True if the last request has got the long lease of a metered edge.
+    has_long_lease: bool,
 }
 
 impl Pulled {
@@ -179,13 +181,22 @@ impl Pulled {
         if self.acked < self.next && now >= self.since.plus_millis(INTEREST_ACK_MS) {
             return Some(self.answer());
         }
-        let renews = self.complete && !self.renewing && now >= self.since.plus_millis(INTEREST_RENEW_MS);
+        let renews = self.complete && !self.renewing && now >= self.since.plus_millis(self.renew_ms());
         if !renews {
             return None;
         }
         self.since = now;
         self.renewing = true;
         Some(self.answer())
+    }
+
+    /// Notes whether the request that was just made gets the long lease of a metered edge.
+    pub(crate) const fn set_long_lease(&mut self, has_long_lease: bool) {
+        self.has_long_lease = has_long_lease;
+    }
+
+    const fn renew_ms(&self) -> u64 {
+        if self.has_long_lease { METERED_REST_MS } else { INTEREST_RENEW_MS }
     }
 
     /// Returns the request that ends the stream.
@@ -229,7 +240,7 @@ impl Pulled {
 
     /// Returns the time of the next request or acknowledgement, or an earlier one.
     pub(crate) fn wakes_at(&self) -> Time {
-        if self.is_quiet() { self.since.plus_millis(INTEREST_RENEW_MS) } else { Time::IMMEDIATELY }
+        if self.is_quiet() { self.since.plus_millis(self.renew_ms()) } else { Time::IMMEDIATELY }
     }
 
     /// Returns the list.

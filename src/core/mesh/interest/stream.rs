@@ -11,7 +11,7 @@ use super::{Change, Interest, Local, Sum};
 use crate::limits::{
     INTEREST_LEASE_MS, INTEREST_LISTINGS_MAX, INTEREST_LOG_BYTES_MAX, INTEREST_LOG_MAX, INTEREST_RESEND_MS,
     INTEREST_RETRY_MS_MAX, INTEREST_UPDATE_BYTES_MAX, INTEREST_UPDATE_ENTRY_BYTES, INTEREST_UPDATES_AT_ONCE,
-    INTEREST_UPDATES_WINDOW,
+    INTEREST_UPDATES_WINDOW, METERED_LEASE_MS,
 };
 use crate::mesh::routes::BrokerIndex;
 use crate::time::Time;
@@ -180,6 +180,13 @@ impl Streams {
         true
     }
 
+    /// Gives a broker that has just made a request the long lease of a metered edge.
+    pub(crate) fn extend_lease(&mut self, puller: BrokerIndex, now: Time) {
+        if let Some(stream) = self.streams.get_mut(&puller) {
+            stream.lease = now.plus_millis(METERED_LEASE_MS);
+        }
+    }
+
     /// Notes a change of the list for all streams.
     pub(crate) fn changed(&mut self, change: Change) {
         if self.streams.is_empty() {
@@ -236,6 +243,8 @@ impl Streams {
             if stream.is_outstanding() && now >= stream.sent_at.plus_millis(stream.resend_ms) {
                 stream.resend_ms = (stream.resend_ms * 2).min(INTEREST_RETRY_MS_MAX);
                 stream.sent_at = now;
+                // A long lease is only for a broker that answers. One that has ended the stream in a cut would get lists in vain.
+                stream.lease = stream.lease.min(now.plus_millis(INTEREST_LEASE_MS));
                 stream.restart(head);
             }
         }

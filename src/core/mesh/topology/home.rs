@@ -88,11 +88,4 @@ impl Topology {
             own.dirty.extend(self.homes.keys().flat_map(|broker| [Item::Key(*broker), Item::Home(*broker)]));
         }
     }
-
-    /// Sends all home records again. A neighbour may have refused one while it had another bundle.
-    pub(super) fn repeat_homes(&mut self) {
-        for own in self.own_edges.values_mut().filter(|own| own.up) {
-            own.dirty.extend(self.homes.keys().copied().map(Item::Home));
-        }
-    }
 }

@@ -1,12 +1,16 @@
 //! Edges of this broker: agreement on an epoch with the peer, and announcements of the cost and of the end of a bridge.
 
+use std::collections::BTreeSet;
+
 use super::{
-    Consent, LinkError, LinkMessage, LinkRecord, LinkState, LinkStatement, NeighbourMessage, OwnEdge, Topology,
+    Consent, Item, LinkError, LinkMessage, LinkRecord, LinkState, LinkStatement, NeighbourMessage, OwnEdge, Topology,
 };
 use crate::limits::{
     LINK_COST_HOLD_MS, LINK_COST_MAX, LINK_COST_MICROS, LINK_DIGEST_MS, LINK_REVIEW_MS, LINK_RTTS, TUNNEL_METRIC,
 };
 use crate::mesh::edge::EdgeKey;
+use crate::mesh::metered::LastDigest;
+use crate::mesh::routes::{self, BrokerIndex, Link};
 use crate::time::Time;
 
 impl Topology {
@@ -15,6 +19,20 @@ impl Topology {
         if let Some(own) = self.own_edges.get_mut(&key) {
             own.is_tunnelled = is_tunnelled;
         }
+    }
+
+    /// Notes whether an edge's next bridge is metered.
+    pub(crate) fn set_metered(&mut self, key: EdgeKey, is_metered: bool) {
+        if let Some(own) = self.own_edges.get_mut(&key) {
+            own.last_digest = is_metered.then(LastDigest::default);
+        }
+    }
+
+    /// Returns the brokers that edges which are up join with this one, for whatever tenants.
+    #[must_use]
+    pub fn reached(&self) -> BTreeSet<BrokerIndex> {
+        let links = self.edges().filter_map(|(_, [a, b], cost)| Some(Link { a, b, cost: cost?, own: None }));
+        routes::reached(self.brokers.len(), self.own, &links.collect::<Vec<_>>())
     }
 
     /// Notes that a bridge came up on an edge of this broker.
@@ -80,12 +98,22 @@ impl Topology {
         }
         if self.compared.is_none_or(|last| now >= last.plus_millis(LINK_DIGEST_MS)) {
             self.compared = Some(now);
-            let digest = self.digest(false);
-            for own in self.own_edges.values_mut().filter(|own| own.up && own.dirty.is_empty()) {
+            self.compare(now);
+        }
+    }
+
+    /// Sends neighbours the digest, and all home records again. A neighbour may have refused one while it had another bundle.
+    fn compare(&mut self, now: Time) {
+        let digest = self.digest(false);
+        for own in self.own_edges.values_mut().filter(|own| own.up) {
+            if own.dirty.is_empty() {
+                if own.last_digest.as_mut().is_some_and(|last| !last.renew(digest.root, now)) {
+                    continue;
+                }
                 let message = NeighbourMessage::Digest { digest: digest.clone(), answer: false };
                 own.messages.push(LinkMessage::Neighbour(message));
             }
-            self.repeat_homes();
+            own.dirty.extend(self.homes.keys().copied().map(Item::Home));
         }
     }
 
@@ -110,6 +138,7 @@ impl Topology {
                 let differing = if digest.buckets.is_empty() { Vec::new() } else { self.differing(&digest) };
                 let Some(own) = self.own_edges.get_mut(&key) else { return Ok(()) };
                 own.dirty.extend(differing);
+                own.last_digest.iter_mut().for_each(LastDigest::forget);
                 let is_asking =
                     own.messages.iter().any(|w| matches!(w, LinkMessage::Neighbour(NeighbourMessage::Digest { .. })));
                 if !answer && !is_asking {

@@ -39,6 +39,8 @@ pub(super) struct Reach {
     incarnation: u64,
     term: u64,
     own_incarnation: u64,
+    /// Number of the first bridge on the way, if it is metered. An idle copy would otherwise miss a short cut, which ends its run.
+    metered_bridge: Option<u64>,
 }
 
 impl Port {
@@ -47,8 +49,9 @@ impl Port {
         let site = request.site.cloned();
         let reach = self.find_store(shared, request.site);
         // A copy takes a store for reachable until it is told otherwise.
-        if reach.is_none() || self.stores.get(&site).is_some_and(|known| *known != reach) {
-            self.reports.push(Report::Reachable(site.clone(), reach.is_some()));
+        let is_usual = reach.is_some_and(|reach| reach.metered_bridge.is_none());
+        if reach.is_none() || self.stores.get(&site).map_or(!is_usual, |known| *known != reach) {
+            self.report_reach(request.site, reach);
         }
         self.stores.insert(site, reach);
 
@@ -68,10 +71,17 @@ impl Port {
             let reach = self.find_store(shared, site.as_ref());
             if reach != *known {
                 *known = reach;
-                self.reports.push(Report::Reachable(site.clone(), reach.is_some()));
+                self.report_reach(site.as_ref(), reach);
             }
         }
         self.stores = stores;
+    }
+
+    fn report_reach(&mut self, site: Option<&SiteName>, reach: Option<Reach>) {
+        if let Some(reach) = reach {
+            self.reports.push(Report::Metered(site.cloned(), reach.metered_bridge.is_some()));
+        }
+        self.reports.push(Report::Reachable(site.cloned(), reach.is_some()));
     }
 
     /// Returns the store that has sent an answer, if this port has asked it. Counts any other answer as dropped.
@@ -92,13 +102,15 @@ impl Port {
         let own_incarnation = shared.incarnation();
         // This broker serves the tenant, even if the mesh does not know its term yet.
         if home.contains(&shared.node) {
-            return Some(Reach { broker: shared.own, incarnation: own_incarnation, term: 0, own_incarnation });
+            let incarnation = own_incarnation;
+            return Some(Reach { broker: shared.own, incarnation, term: 0, own_incarnation, metered_bridge: None });
         }
         let table = self.tenant.table();
         let routes = table.routes();
         let Seat { broker, term } = Seat::find(home, &shared.brokers(), routes)?;
-        routes.hop(broker)?;
-        Some(Reach { broker, incarnation: routes.incarnation(broker), term: term?, own_incarnation })
+        let edge = &routes.hop(broker)?.edge;
+        let metered_bridge = edge.is_metered().then(|| edge.bridge());
+        Some(Reach { broker, incarnation: routes.incarnation(broker), term: term?, own_incarnation, metered_bridge })
     }
 
     /// Collects the copy of a request. Returns a reason if the request is lost instead.

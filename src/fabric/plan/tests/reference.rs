@@ -140,6 +140,7 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["accept", BROKER, REQUIRED, "Broker that accepts the connection."],
         ["address", "`<host>:<port>`", "the accepting broker's `listen` or host, and its `bridge_port`", "The only address to dial; `tcp://<host>:<port>` for a tunnel. Without it, a broker that has joined also opens [tunnels](FIREWALLS.md) to a `single_port` or `enroll_port`."],
         ["tenants", "list of tenants", REQUIRED, "Tenants that may cross the edge. `*` at the end of an entry matches any text."],
+        ["metered", "boolean", "`false`", "If true, the link is paid by the byte, and the edge is [quiet while it is idle](METERED.md)."],
     ]),
     ("grant", "A right of one tenant on names of another.", &[
         ["name", "name", REQUIRED, "Name in logs."],
@@ -238,11 +239,11 @@ fn the_table_has_the_defaults_of_the_parser() {
     let with_site = format!(
         "{plan}\nhome = 'r/n'\n[[tenant.site]]\n#tenant.site.\nname = 's'\nbroker = 'r/s'\n\
          [[node]]\nname = 'r/s'\nrole = 'region'\nhosts = ['s.example']\n\
-         [[edge]]\nname = 'e'\ndial = 'r/n'\naccept = 'r/s'\ntenants = ['t']"
+         [[edge]]\n#edge.\nname = 'e'\ndial = 'r/n'\naccept = 'r/s'\ntenants = ['t']"
     );
     let parsed = |text: &str| format!("{:?}", Plan { omitted: Omitted::default(), ..Plan::parse(text, "p").unwrap() });
     for (table, _, keys) in TABLES {
-        let plan = if *table == "tenant.site" { &with_site } else { plan };
+        let plan = if ["tenant.site", "edge"].contains(table) { &with_site } else { plan };
         for [key, _, default, _] in keys.iter().filter(|key| key[2].starts_with('`')) {
             let explicit = plan.replace(&format!("#{table}."), &format!("{key} = {}", default.trim_matches('`')));
             assert_ne!(explicit, plan);

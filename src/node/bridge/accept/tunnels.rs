@@ -33,7 +33,7 @@ impl TunnelServer {
     pub(crate) fn new(context: &Context) -> Result<Self, TlsError> {
         let mut inner = tls::bridge_server_config(&context.trust, Arc::clone(&context.bridge_certificates))?;
         // Only the first connection is accepted. A further one waits with a bounded buffer, and the rest is refused.
-        inner.transport_config(tls::tunnel_transport()?).max_incoming(1);
+        inner.transport_config(Arc::new(tls::tunnel_transport()?)).max_incoming(1);
         Ok(Self { outer: tls::tunnel_server_config(&context.trust)?.into(), inner })
     }
 
@@ -85,9 +85,13 @@ impl TunnelServer {
             }
             return Err("too many tunnels".into());
         };
-        let tunnel = Tunnel::start(stream, ends, Some(self.inner), &context.tasks, counted)?;
+        let mut inner = self.inner;
+        let tunnel = Tunnel::start(stream, ends, Some(inner.clone()), &context.tasks, counted)?;
         let incoming = tunnel.endpoint().accept().await.ok_or("the tunnel has ended")?;
-        let connection = incoming.await?;
+        let mut transport = tls::tunnel_transport()?;
+        tls::metered::answer(&mut transport, &incoming)?;
+        inner.transport_config(Arc::new(transport));
+        let connection = incoming.accept_with(Arc::new(inner))?.await?;
         tunnel.established(&connection);
         Ok((tunnel, peer, connection))
     }

@@ -44,9 +44,15 @@ pub(super) struct Dial<'d> {
     pub(super) context: &'d Context,
     pub(super) status: &'d EdgeStatus,
     pub(super) configured: &'d EdgeConfig,
+    pub(super) is_metered: bool,
 }
 
-impl Dial<'_> {
+impl<'d> Dial<'d> {
+    pub(super) fn new(context: &'d Context, status: &'d EdgeStatus, configured: &'d EdgeConfig) -> Self {
+        let is_metered = context.trust().bundle().is_metered(status.edge().name());
+        Self { context, status, configured, is_metered }
+    }
+
     /// Returns the first connection. With a proxy or with `prefers_tunnel`, UDP is tried only when all tunnels have failed.
     pub(super) async fn any(&self, prefers_tunnel: bool) -> Result<Candidate, Failed> {
         let EdgeConfig { addresses, tunnels, .. } = self.configured;
@@ -97,7 +103,7 @@ impl Dial<'_> {
             return Err(Ended::new(Failure::Unreachable, why));
         }
         let advice = if self.configured.tunnels.is_empty() { NO_TUNNEL_ADDRESS } else { "" };
-        let connection = connect_udp(endpoint, config, remote, BRIDGE_SERVER_NAME, advice).await?;
+        let connection = connect_udp(endpoint, config, remote, BRIDGE_SERVER_NAME, self.is_metered, advice).await?;
         self.candidate(connection, Carrier::UDP)
     }
 
@@ -108,7 +114,8 @@ impl Dial<'_> {
 
     async fn tunnel(&self, address: &HostPort) -> Result<Candidate, Failed> {
         let config = self.begin()?;
-        let connected = tunnel::connect(self.context, &self.configured.peer, address, config, BRIDGE_SERVER_NAME).await;
+        let peer = &self.configured.peer;
+        let connected = tunnel::connect(self.context, peer, address, config, BRIDGE_SERVER_NAME, self.is_metered).await;
         let named = |ended: Ended| Ended::new(ended.failure, format!("tcp://{address}: {}", ended.detail));
         let (connection, carrier) = connected.map_err(named)?;
         Ok(self.candidate(connection, carrier)?)
@@ -125,7 +132,8 @@ impl Dial<'_> {
         let chain = PeerChain::of_quic(&connection);
         let identified = self.context.trust().identify_node(chain.certificates(), Usage::Server, unix_now());
         let principal = identified.map_err(|reason| Ended::new(failure_of(reason), reason.template()))?;
-        let dialled = Some(Dialled { edge: self.status.edge().key(), number: DIALS.fetch_add(1, Ordering::Relaxed) });
+        let number = DIALS.fetch_add(1, Ordering::Relaxed);
+        let dialled = Some(Dialled { edge: self.status.edge().key(), number, asks_metered: self.is_metered });
         Ok(Candidate { connection, carrier, principal: Arc::new(principal), chain, dialled })
     }
 }

@@ -17,6 +17,7 @@ use crate::context::Context;
 use crate::context::edge_status::{Failure, Transport};
 use crate::context::tunnels::Counted;
 use crate::net::tunnel::{Ends, Tunnel, prepare};
+use crate::trust::tls::metered::{self, Way};
 use crate::trust::tls::{self, ALPN_TUNNEL};
 
 /// Returns true if a tunnel to this address leads through the proxy.
@@ -31,8 +32,12 @@ pub(in super::super) async fn connect(
     address: &HostPort,
     mut inner: quinn::ClientConfig,
     name: &str,
+    is_metered: bool,
 ) -> Result<(quinn::Connection, Carrier), Ended> {
-    inner.transport_config(tls::tunnel_transport().map_err(|error| unreachable(&error))?);
+    inner.transport_config(Arc::new(tls::tunnel_transport().map_err(|error| unreachable(&error))?));
+    if is_metered {
+        metered::ask(&mut inner, Way::Tunnel).map_err(|error| unreachable(&error))?;
+    }
     let config = context.config();
     // QUIC begins only now, because its timers would count the time of the other handshakes.
     let (tunnel, ends) = Box::pin(open(context, &config, peer, address)).await?;

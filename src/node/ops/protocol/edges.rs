@@ -41,6 +41,9 @@ pub struct Bridge {
     /// `udp`, `tcp` or `tcp-proxy`; absent while the edge is down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transport: Option<String>,
+    /// True if the bridge is up with the timing of a metered edge; otherwise absent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub metered: bool,
 }
 
 /// One edge in detail.

@@ -136,7 +136,8 @@ fn dropping_queues(context: &Context, survey: &Survey, only: Option<&TenantId>) 
 
 fn waiting_copies(context: &Context, survey: Survey, only: Option<&TenantId>) -> Vec<WaitingCopy> {
     let tenants = context.shared.tenants();
-    let waiting = survey.copies.into_iter().filter(|(_, copy)| copy.state != CopyState::Current);
+    let waiting =
+        survey.copies.into_iter().filter(|(_, copy)| !matches!(copy.state, CopyState::Current | CopyState::Quiet));
     let shown = waiting.filter_map(|(key, copy)| {
         let tenant = tenants.by_key(key).filter(|tenant| only.is_none_or(|only| only == tenant.id()))?;
         Some(WaitingCopy {

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use glocal_core::limits::{
-    COPY_CONFIRMATION_MS, COPY_FAST_LINK_MS, COPY_IDLE_MS, COPY_PART_BYTES, COPY_RUN_MS, COPY_WINDOW_BYTES_MAX,
-    COPY_WINDOW_BYTES_MIN,
+    COPY_CONFIRMATION_MS, COPY_FAST_LINK_MS, COPY_IDLE_MS, COPY_LINGER_MS, COPY_PART_BYTES, COPY_RUN_MS,
+    COPY_WINDOW_BYTES_MAX, COPY_WINDOW_BYTES_MIN, METERED_LEASE_MS, METERED_LINGER_MS, METERED_REST_MS,
 };
 use glocal_core::time::Time;
 
@@ -16,14 +16,16 @@ use super::history::Continuation;
 use super::outlook::Kept;
 use super::recount::Recount;
 use super::rights::Creator;
+use crate::clock::earliest;
 use crate::keeper::{Address, Answer, Quota, Rights};
-use crate::protocol::{Batch, Message, Packer, Position, Request};
+use crate::protocol::{Batch, Message, Mode, Packer, Position, Request};
 
 /// Part of a window that a batch takes besides its contents, in bytes. It bounds the number of batches under way.
 const BATCH_OVERHEAD_BYTES: usize = 512;
 
 pub(in crate::keeper) struct Run {
     pub(super) number: u64,
+    mode: Mode,
     pub(in crate::keeper) to: Address,
     /// Agent of the latest request.
     pub(super) creator: Arc<Creator>,
@@ -123,6 +125,7 @@ impl Run {
     pub(super) fn new(request: &Request, to: Address, creator: Arc<Creator>, from: Continuation, now: Time) -> Self {
         Self {
             number: request.number,
+            mode: request.mode,
             to,
             creator,
             from: Some(from),
@@ -146,7 +149,8 @@ impl Run {
     pub(super) fn renew(&mut self, request: &Request, creator: &Arc<Creator>, now: Time) -> bool {
         let mark = Position::mark(request.position.as_ref());
         // The position of the first request may belong to a lost history, so it confirms nothing here.
-        if mark != self.window.confirmed {
+        let has_progress = mark != self.window.confirmed;
+        if has_progress {
             if !self.window.confirm(mark, now) {
                 return false;
             }
@@ -154,10 +158,32 @@ impl Run {
         }
         self.window.asked_bytes = asked_bytes(request);
         self.creator = Arc::clone(creator);
-        // All idle copies get their answers at the same moments, so that they share packets and wake each broker once.
-        self.answers_at.get_or_insert(Time::from_millis((now.as_millis() / COPY_IDLE_MS + 1) * COPY_IDLE_MS));
-        self.ends_at = now.plus_millis(COPY_RUN_MS);
+        // A copy repeats its request if it misses a batch.
+        let is_repeat = !has_progress && self.answers_at.is_some();
+        if self.is_metered() && !is_repeat && self.window.under_way.is_empty() {
+            self.answers_at = Some(next_multiple(now, METERED_REST_MS));
+            self.ends_at = now.plus_millis(METERED_LEASE_MS);
+        } else {
+            self.answers_at = earliest(self.answers_at, Some(next_multiple(now, COPY_IDLE_MS)));
+            self.ends_at = now.plus_millis(COPY_RUN_MS);
+        }
         true
+    }
+
+    /// Sets the times of the next batch, after the window has counted one.
+    pub(super) fn note_batch(&mut self, has_messages: bool, was_full: bool, now: Time) {
+        let gathers = self.is_metered() && self.mode == Mode::Source && !was_full;
+        let linger_ms = if gathers { METERED_LINGER_MS } else { COPY_LINGER_MS };
+        self.lingers_until = now.plus_millis(if has_messages { linger_ms } else { 0 });
+        self.answers_at = None;
+        if self.is_metered() && !self.window.under_way.is_empty() {
+            // A copy that rests would not miss this batch. The next one shows it the loss.
+            self.answers_at = Some(now.plus_millis(2 * COPY_IDLE_MS));
+        }
+    }
+
+    pub(in crate::keeper) const fn is_metered(&self) -> bool {
+        self.number & Request::METERED != 0
     }
 
     /// Returns the estimated memory of the run without its draft, in bytes.
@@ -241,6 +267,11 @@ impl Window {
         self.confirmed = mark;
         true
     }
+}
+
+/// All idle copies get their answers at the same moments, so that they share packets and wake each broker once.
+const fn next_multiple(now: Time, interval_ms: u64) -> Time {
+    Time::from_millis((now.as_millis() / interval_ms + 1) * interval_ms)
 }
 
 fn asked_bytes(request: &Request) -> usize {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::{COPY_BATCH_BYTES, COPY_BATCH_ITEMS_MAX, COPY_LINGER_MS};
+use glocal_core::limits::{COPY_BATCH_BYTES, COPY_BATCH_ITEMS_MAX};
 use glocal_core::time::Time;
 use serde_json::json;
 
@@ -46,7 +46,10 @@ impl Keeper {
         let is_congested = self.flow.is_congested(run.to.origin);
         done!(self.follow_confirmation(id, confirmed)?);
         if ends_at <= now {
-            self.catalog.consumer_mut(id)?.run = None;
+            // A copy that rests would not notice the end.
+            if let Some(run) = self.catalog.consumer_mut(id)?.run.take().filter(|run| run.is_metered()) {
+                self.output.answers.extend(run.interruption(self.quota.payload_bytes));
+            }
             return Ok(Progress::Done(None));
         }
         if is_congested {
@@ -203,7 +206,7 @@ impl Keeper {
 
         let now = self.now;
         let run = self.served_run(id)?;
-        let Draft { messages, deleted, bytes, .. } = std::mem::take(&mut run.draft);
+        let Draft { messages, deleted, bytes, is_full, .. } = std::mem::take(&mut run.draft);
         // Deletions that make room can lie beyond the position, where the mirror has nothing.
         let deleted = deleted.into_iter().map(|range| *range.start()..=position.through.min(*range.end()));
         let deleted: Vec<_> = deleted.filter(|range| !range.is_empty()).collect();
@@ -213,8 +216,7 @@ impl Keeper {
         if mark != previous {
             run.window.send(mark, bytes + size_of_val(deleted.as_slice()), now);
         }
-        run.answers_at = None;
-        run.lingers_until = now.plus_millis(if messages.is_empty() { 0 } else { COPY_LINGER_MS });
+        run.note_batch(!messages.is_empty(), is_full, now);
         let batch = Batch {
             number: run.number,
             previous,

@@ -216,10 +216,11 @@ impl Sessions {
     fn append_entry(&mut self, keeper: &mut Keeper, number: Number, item: Item, ns: u64) -> Option<(u64, u64)> {
         let peer = self.peers.get_mut(&number).filter(|peer| !peer.has_ended)?;
         let seen = self.queues.get(number).map_or(0, |queue| queue.received);
+        let is_message = matches!(item, Item::Message(..));
         let value = ForPeer { seen, item }.encode(ns);
         let bytes = value.len() as u64;
         if let Some(sending) = &mut peer.sending {
-            sending.note_appended(bytes, keeper.now);
+            sending.note_appended(bytes, is_message, keeper.now);
             self.ready.insert(number);
         }
         Some((self.queues.append(&mut keeper.cache, number, value, Amount::UNLIMITED), bytes))

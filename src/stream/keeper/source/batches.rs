@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::{COPY_BATCH_BYTES, COPY_FULL_MS, COPY_IDLE_MS, COPY_ROOM_MS};
+use glocal_core::limits::{COPY_BATCH_BYTES, COPY_FULL_MS, COPY_IDLE_MS, COPY_ROOM_MS, METERED_REST_MS};
 use glocal_core::name::RawName;
 use glocal_core::time::Time;
 use serde_json::json;
@@ -354,7 +354,8 @@ impl Keeper {
         run.done = 0;
         // The origin may have waited for this confirmation, so its silence until now says nothing.
         run.answered_at = Some(self.now);
-        run.repeats_at = self.now.plus_millis(2 * COPY_IDLE_MS);
+        let rest_ms = if run.is_metered() && batch.lag == 0 { METERED_REST_MS } else { 0 };
+        run.repeats_at = self.now.plus_millis(rest_ms + 2 * COPY_IDLE_MS);
         source.lag = batch.lag;
         source.has_surplus = batch.outlook.and_then(|outlook| outlook.holds).is_some_and(|holds| messages > holds);
         if source.row.position.as_ref() != Some(&batch.position) {

@@ -10,7 +10,8 @@ use glocal_core::site::api_prefix;
 use glocal_core::time::Time;
 use serde_json::{Value, json};
 
-use super::{Fault, Plan, Source};
+use super::requests::SILENCE_MS;
+use super::{Fault, Plan, Run, Source};
 use crate::config::External;
 use crate::keeper::answers::{error_json, merged};
 use crate::keeper::{Keeper, SourceId, StreamId};
@@ -21,6 +22,8 @@ use crate::protocol::{Mode, consumer_name};
 pub enum CopyState {
     /// It had all messages of its origin at the last contact.
     Current,
+    /// The same, but that contact is some time ago, because its edge is metered. A cut may not be known yet.
+    Quiet,
     /// It is catching up.
     Copying,
     /// It waits for the first answer.
@@ -41,8 +44,9 @@ pub enum CopyState {
 
 impl CopyState {
     /// Every state, in the order of [`CopySums::by_state`].
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Current,
+        Self::Quiet,
         Self::Copying,
         Self::Connecting,
         Self::Unreachable,
@@ -58,6 +62,7 @@ impl CopyState {
     pub const fn code(self) -> &'static str {
         match self {
             Self::Current => "current",
+            Self::Quiet => "quiet",
             Self::Copying => "copying",
             Self::Connecting => "connecting",
             Self::Unreachable => "unreachable",
@@ -72,7 +77,7 @@ impl CopyState {
     /// Returns true if nothing holds the copy up.
     #[must_use]
     pub const fn is_healthy(self) -> bool {
-        matches!(self, Self::Current | Self::Copying | Self::Connecting)
+        matches!(self, Self::Current | Self::Quiet | Self::Copying | Self::Connecting)
     }
 }
 
@@ -178,7 +183,7 @@ impl Keeper {
 
     fn copy_info(&self, id: SourceId, source: &Source, plan: &Plan) -> Value {
         let (origin, store) = (&plan.origin, source.store(&self.sites));
-        let (state, fault) = self.copy_state(source);
+        let (state, fault) = self.copy_state(source, self.now);
         let ns_since = |time| i64::try_from(self.now.micros_since(time).saturating_mul(1000)).unwrap_or(i64::MAX);
         // An idle copy writes nothing, so the time of its last contact ends with the process.
         let has_earlier_contact =
@@ -212,18 +217,20 @@ impl Keeper {
         merged(always, more)
     }
 
-    fn copy_state<'s>(&self, source: &'s Source) -> (CopyState, Option<Cow<'s, Fault>>) {
+    fn copy_state<'s>(&self, source: &'s Source, now: Time) -> (CopyState, Option<Cow<'s, Fault>>) {
         let store = source.store(&self.sites);
         if self.sources.unreachable.contains(store) && self.sites.has(store) {
             let error = ApiError::new(ErrorKind::Unavailable, format!("no route leads to '{store}'"));
             return (CopyState::Unreachable, Some(Cow::Owned(Fault { state: CopyState::Unreachable, error })));
         }
+        let is_long_ago = source.heard_at.is_some_and(|time| now >= time.plus_millis(SILENCE_MS));
         match &source.fault {
             Some(fault) => (fault.state, Some(Cow::Borrowed(fault))),
             None if source.run().is_some_and(|run| run.assembly.bytes() > 0) => (CopyState::Copying, None),
             None if source.run().is_none_or(|run| !run.has_followed) => (CopyState::Connecting, None),
             None if source.lag > 0 || source.held_bytes() > 0 => (CopyState::Copying, None),
             None if source.has_expired_early || source.has_surplus => (CopyState::Copying, None),
+            None if is_long_ago && source.run().is_some_and(Run::is_metered) => (CopyState::Quiet, None),
             None => (CopyState::Current, None),
         }
     }
@@ -236,7 +243,7 @@ impl Keeper {
             let Some((source, plan)) = shown(source) else { continue };
             // A template shows only that some sites are left out. It counts for the store that has this problem.
             let site = SiteName::parse_store(source.store(&self.sites)).unwrap_or_else(|_| self.sites.own.clone());
-            let (state, _) = self.copy_state(source);
+            let (state, _) = self.copy_state(source, now);
             let maybe_missed = self.maybe_missed(*id);
             survey.sums.entry(site.clone()).or_default().add(source, state, maybe_missed, now);
             found.push((Reverse((state, source.row.missed, maybe_missed, source.lag)), *id, source, plan, site));
@@ -244,7 +251,7 @@ impl Keeper {
         found.sort_by_key(|(urgency, ..)| *urgency);
         for (_, id, source, plan, site) in found.into_iter().take(max) {
             let Ok(stream) = self.catalog.stream(id.stream) else { continue };
-            let (state, fault) = self.copy_state(source);
+            let (state, fault) = self.copy_state(source, now);
             survey.copies.push(CopyReport {
                 stream: stream.row.config.name.clone(),
                 origin: plan.origin.name.clone(),

@@ -6,7 +6,8 @@
 use bytes::Bytes;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::{
-    COPY_BATCH_BYTES, COPY_HELD_BYTES_MAX, COPY_IDLE_MS, COPY_PAUSE_MS_MIN, COPY_ROOM_MS, STREAM_RETRY_MS,
+    COPY_BATCH_BYTES, COPY_HELD_BYTES_MAX, COPY_IDLE_MS, COPY_PAUSE_MS_MIN, COPY_ROOM_MS, METERED_REFUSAL_MS_MAX,
+    STREAM_RETRY_MS,
 };
 use glocal_core::name::SiteName;
 use glocal_core::time::Time;
@@ -21,7 +22,7 @@ use crate::keeper::{Answer, CopyState, Keeper, Owner, Progress, SourceId, StepEr
 use crate::protocol::{Assembly, Reply, Request, Start, Want};
 
 /// Time without a message after which an origin counts as unreachable, in milliseconds.
-const SILENCE_MS: u64 = 2 * COPY_IDLE_MS;
+pub(super) const SILENCE_MS: u64 = 2 * COPY_IDLE_MS;
 /// Number of fruitless runs in a row at which a copy counts as failed. A bad link causes a few; an origin that cannot commit, any number.
 const FRUITLESS_RUNS_TOLERATED: u32 = 8;
 
@@ -45,6 +46,20 @@ impl Keeper {
             }
             self.pause_source(id, Time::IMMEDIATELY);
         }
+    }
+
+    /// Notes if the route to a store begins with a metered edge. It has effect on the next run.
+    pub(crate) fn set_metered(&mut self, site: Option<&SiteName>, is_metered: bool) {
+        let store = SiteName::store_name(site);
+        if is_metered {
+            self.sources.metered.insert(store.to_owned());
+        } else {
+            self.sources.metered.remove(store);
+        }
+    }
+
+    pub(in crate::keeper) fn is_metered(&self, site: Option<&SiteName>) -> bool {
+        self.sources.metered.contains(SiteName::store_name(site))
     }
 
     /// Takes a message that the store `from` has sent to the reply key of a request. Only the latest request counts.
@@ -135,7 +150,11 @@ impl Keeper {
     pub(super) fn fail_source(&mut self, id: SourceId, fault: Fault) {
         let Ok(source) = self.sources.source_mut(id) else { return };
         // A store that is opening or being taken over is back in a moment.
-        let longest_ms = if fault.state == CopyState::Unreachable { STREAM_RETRY_MS } else { COPY_IDLE_MS };
+        let longest_ms = match fault.state {
+            CopyState::Unreachable => STREAM_RETRY_MS,
+            _ if source.run().is_some_and(Run::is_metered) => METERED_REFUSAL_MS_MAX,
+            _ => COPY_IDLE_MS,
+        };
         let pause_ms = (COPY_PAUSE_MS_MIN << source.refusals.min(8)).min(longest_ms);
         source.refusals = source.refusals.saturating_add(1);
         source.fault = Some(fault);
@@ -208,8 +227,9 @@ impl Keeper {
             self.fail_source(id, Fault { state: CopyState::Missing, error });
             return Ok(());
         }
+        let metered = if self.sources.metered.contains(source.store(&self.sites)) { Request::METERED } else { 0 };
         let takes_packed = if self.quota.compresses { Request::TAKES_PACKED } else { 0 };
-        let number = self.next_request_number() | Request::TAKES_OUTLOOK | takes_packed;
+        let number = self.next_request_number() | Request::TAKES_OUTLOOK | takes_packed | metered;
         let repeats_at = self.now.plus_millis(2 * COPY_PAUSE_MS_MIN);
         let run = Run { number, began: self.now, repeats_at, began_full: is_full, ..Run::default() };
         self.sources.source_mut(id)?.activity = Activity::Running(Box::new(run));

@@ -61,6 +61,7 @@ fn find_in_outlook(scene: &Scene<'_>, attention: &mut Attention) {
 /// Returns true if a copy has stopped, or has heard nothing for longer than a restart of its origin takes.
 fn is_held_up(copy: &CopyReport) -> bool {
     match copy.silent_ms {
+        _ if copy.state == CopyState::Quiet => false,
         Some(silent_ms) if copy.state.is_healthy() || copy.state == CopyState::Unreachable => silent_ms >= STALLED_MS,
         _ => !copy.state.is_healthy(),
     }
@@ -68,7 +69,7 @@ fn is_held_up(copy: &CopyReport) -> bool {
 
 fn held_up(owner: &Owner<'_>, copy: &CopyReport) -> Problem {
     let (what, advice) = match copy.state {
-        CopyState::Current | CopyState::Copying | CopyState::Connecting | CopyState::Unreachable => {
+        CopyState::Current | CopyState::Quiet | CopyState::Copying | CopyState::Connecting | CopyState::Unreachable => {
             ("is stalled", "It catches up by itself when the origin answers again. Look at the edges on the way.")
         }
         CopyState::Missing => ("finds no origin", "Create the origin, or remove the copy."),
@@ -115,6 +116,7 @@ mod tests {
         let cut = [Some(59_999), Some(60_000), None].map(|ms| is_held_up(&copy(CopyState::Unreachable, ms)));
         assert_eq!(cut, [false, true, true]);
         assert!(is_held_up(&copy(CopyState::Refused, Some(0))) && !is_held_up(&copy(CopyState::Connecting, None)));
+        assert!(!is_held_up(&copy(CopyState::Quiet, Some(500_000))));
         let owner = Owner { tenant: "acme", site: SiteName::parse("plant").ok() };
         let command = held_up(&owner, &copy(CopyState::Full, None)).command;
         assert_eq!(command, "glocal stream info --context CONTEXT --site plant -- '-x;$(id)'");

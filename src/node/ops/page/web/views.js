@@ -26,7 +26,7 @@ function badge(state) {
   /** @type {Record<string, string>} */
   const levels = { ok: "good", up: "good", paused: "neutral", unknown: "neutral", unused: "neutral", full: "warning", "giving-up": "warning" };
   /** @type {Record<string, string>} */
-  const ofCopies = { current: "good", copying: "good", connecting: "neutral", unreachable: "warning" };
+  const ofCopies = { current: "good", quiet: "good", copying: "good", connecting: "neutral", unreachable: "warning" };
   /** @type {Record<string, string>} */
   const ofDevices = { connected: "good", absent: "neutral" };
   /** @type {Record<string, string>} */

@@ -3,7 +3,9 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use glocal_core::limits::{COPY_IDLE_MS, COPY_PAUSE_MS_MIN, COPY_WINDOW_BYTES_MAX, MQTT_PEER_IDLE_MS_MAX};
+use glocal_core::limits::{
+    COPY_IDLE_MS, COPY_PAUSE_MS_MIN, COPY_WINDOW_BYTES_MAX, METERED_REST_MS, MQTT_PEER_IDLE_MS_MAX,
+};
 use glocal_core::mqtt::RETAINED_STREAM;
 use glocal_core::name::SiteName;
 use glocal_core::time::Time;
@@ -148,6 +150,12 @@ impl Sessions {
         receiving.pause_ms = receiving.pause_ms.max(COPY_IDLE_MS);
         if receiving.has_gap || !receiving.batches.is_empty() {
             self.inbound.insert(number);
+        } else if part.is_last && keeper.is_metered(from) {
+            // An empty batch shows that nothing was lost in either direction.
+            let asks_at = keeper.now.plus_millis(METERED_REST_MS);
+            receiving.asks_at = Some(asks_at);
+            receiving.pause_ms = COPY_IDLE_MS;
+            self.timers.wake(number, asks_at);
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{
-    COPY_BATCH_BYTES, COPY_BATCH_ITEMS_MAX, COPY_LINGER_MS, COPY_PART_BYTES, COPY_WINDOW_BYTES_MAX,
+    COPY_BATCH_BYTES, COPY_BATCH_ITEMS_MAX, COPY_LINGER_MS, COPY_PART_BYTES, COPY_WINDOW_BYTES_MAX, METERED_LINGER_MS,
     MQTT_PEER_DELAY_MS_MAX, MQTT_PEER_LOSSY_MS_MAX, MQTT_PEER_PLAIN_MS_MAX, MQTT_PEER_WINDOW_BYTES_MIN,
 };
 use glocal_core::name::SiteName;
@@ -53,6 +53,10 @@ pub(super) struct Sending {
     shrinks_at: Time,
     /// Time before which only a full batch leaves.
     lingers_until: Time,
+    /// Time for which a site on a metered edge gathers messages after a batch, in milliseconds; otherwise 0.
+    gather_ms: u64,
+    /// End of that time.
+    gathers_until: Time,
     /// True if the peer waits for a batch, also for an empty one.
     owes_batch: bool,
     trend: Trend,
@@ -69,7 +73,11 @@ impl Trend {
 }
 
 impl Sending {
-    pub(super) fn note_appended(&mut self, bytes: u64, now: Time) {
+    pub(super) fn note_appended(&mut self, bytes: u64, is_message: bool, now: Time) {
+        if !is_message {
+            // A new subscription waits for the answer to its filter.
+            self.gathers_until = now;
+        }
         self.trend.advance(now);
         self.trend.appended_bytes += bytes;
     }
@@ -118,7 +126,7 @@ impl Sending {
             Loss::Plain => MQTT_PEER_PLAIN_MS_MAX,
             Loss::Lossy => MQTT_PEER_LOSSY_MS_MAX,
         };
-        self.trend.is_growing && age_ms.min(now.micros_since(self.began) / 1000) > age_ms_max
+        self.trend.is_growing && age_ms.min(now.micros_since(self.began) / 1000) > age_ms_max + self.gather_ms
     }
 }
 
@@ -153,6 +161,8 @@ impl Sessions {
         }
 
         let now = keeper.now;
+        // Commands from the home to a site's devices never wait.
+        let gathers = keeper.site().is_some() && keeper.is_metered(None);
         peer.sending = Some(Sending {
             run: request.run,
             to: to.clone(),
@@ -164,6 +174,8 @@ impl Sessions {
             fastest_ms: u64::from(u32::MAX),
             shrinks_at: now,
             lingers_until: now,
+            gather_ms: if gathers { METERED_LINGER_MS } else { 0 },
+            gathers_until: now,
             owes_batch: true,
             trend: Trend { since: now, ..Trend::default() },
             packer: request.takes_packed.then(Packer::default),
@@ -217,8 +229,9 @@ impl Sessions {
         let batch_bytes = (sending.window / 2).min(COPY_BATCH_BYTES as u64);
         let room_bytes = sending.window.saturating_sub(queue.in_flight_bytes).min(batch_bytes);
         let waiting_bytes = queue.size.bytes.saturating_sub(queue.in_flight_bytes);
-        if !sending.owes_batch && now < sending.lingers_until && waiting_bytes < batch_bytes {
-            self.timers.wake(number, sending.lingers_until);
+        let lingers_until = sending.lingers_until.max(sending.gathers_until);
+        if !sending.owes_batch && now < lingers_until && waiting_bytes < batch_bytes {
+            self.timers.wake(number, lingers_until);
             return Ok(Progress::Done(()));
         }
 
@@ -246,6 +259,9 @@ impl Sessions {
             Batch { after: sending.position, until: until.unwrap_or(sending.position), entries: entries.into() };
         sending.position = batch.until;
         sending.lingers_until = now.plus_millis(COPY_LINGER_MS);
+        // The rest of a backlog follows at once.
+        let gathers = until.is_some() && waiting_bytes <= room_bytes;
+        sending.gathers_until = now.plus_millis(if gathers { sending.gather_ms } else { 0 });
         sending.unconfirmed.extend(until.map(|until| Unconfirmed { until, sent_at: now }));
         sending.transmit(keeper, batch);
         Ok(Progress::More)

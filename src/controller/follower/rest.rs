@@ -1,0 +1,40 @@
+//! Pauses between the calls of a broker with a metered edge.
+//!
+//! Each open request for the bundle costs a handshake, and a NAT forgets it. So such a broker *rests* while the mesh does the same
+//! work: bridges bring each new head, and show a controller that has restarted or is lost. The controller sees the broker there, too.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use glocal_core::limits::METERED_CALL_SECONDS;
+use glocal_node::context::Context;
+use tokio::sync::watch;
+
+use super::{Fetched, LOOK};
+
+/// Returns true if the broker has all that its controller has told it, and bridges lead to that same run of the controller.
+pub(super) async fn is_possible(context: &Context, fetched: &Fetched) -> bool {
+    let is_metered = context.edges.list().iter().any(|status| status.edge().is_up() && status.edge().is_metered());
+    let controller = context.enrolment.health_to.load(Ordering::Relaxed);
+    let is_current = !fetched.tag.is_empty() && fetched.version == context.trust().bundle().head().version;
+    if !is_metered || !is_current || fetched.lacks_rekey || controller == 0 {
+        return false;
+    }
+    context.control.reached().await.values().any(|incarnation| *incarnation == controller)
+}
+
+/// Waits until [`is_possible`] returns `wanted`.
+pub(super) async fn until(context: &Context, fetched: &Fetched, wanted: bool) {
+    while is_possible(context, fetched).await != wanted {
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+/// Waits for a reason to call: a change of bundle, certificate or configuration, a loss of the controller, or the end of the pause.
+pub(super) async fn take(context: &Context, fetched: &Fetched, changes: &mut watch::Receiver<u64>) {
+    tokio::select! {
+        _ = changes.changed() => {}
+        () = until(context, fetched, false) => {}
+        () = tokio::time::sleep(Duration::from_secs(METERED_CALL_SECONDS)) => {}
+    }
+}

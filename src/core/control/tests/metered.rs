@@ -1,0 +1,50 @@
+//! Metered edges: interest lasts without frequent renewals, and lost records are still repaired.
+
+use super::*;
+use crate::limits::{METERED_LEASE_MS, METERED_REST_MS, PRESENCE_COMPARE_MS};
+
+/// Returns the global broker and region-a on a metered edge, with a subscriber at the former.
+fn world() -> World {
+    let mut world = World::new();
+    world.edges.iter().flatten().for_each(|edge| edge.set_metered(true));
+    world.up(0);
+    world.subscriber(0, "tenantA", "x");
+    pass_seconds(&mut world, 30);
+    world
+}
+
+fn pass_seconds(world: &mut World, seconds: u64) {
+    (0..seconds).for_each(|_| world.pass(1_000));
+}
+
+#[test]
+fn an_idle_metered_edge_carries_nothing_and_new_interest_still_crosses_it() {
+    let mut world = world();
+    let routed = world.routed;
+    for _ in 0..METERED_REST_MS / 2_000 {
+        world.now = world.now.plus_millis(1_000);
+        for node in &mut world.nodes {
+            node.tick(world.now);
+            assert!(!node.topology().is_waiting(EdgeKey(0)));
+        }
+        world.run();
+    }
+    assert_eq!(world.routed, routed);
+    for subject in ["y", "z"] {
+        world.subscriber(0, "tenantA", subject);
+        assert_eq!(world.remote_targets(1, "tenantA", subject).len(), 1);
+        pass_seconds(&mut world, METERED_LEASE_MS / 1_000 + 60);
+    }
+}
+
+#[test]
+fn a_lost_record_is_repaired_without_a_rest() {
+    let mut world = world();
+    let session = world.session("tenantA", Role::Tenant);
+    world.try_subscribe(1, &session, 1, "y", None).unwrap();
+    world.nodes[1].commit();
+    world.nodes[1].routed();
+    assert!(world.remote_targets(0, "tenantA", "y").is_empty());
+    pass_seconds(&mut world, 4 * PRESENCE_COMPARE_MS / 1_000);
+    assert_eq!(world.remote_targets(0, "tenantA", "y").len(), 1);
+}

@@ -1,0 +1,24 @@
+//! Timing of metered edges, whose links are paid by the byte.
+
+/// Idle time after which the dialler sends a keep-alive, in milliseconds. Many NATs forget a port after 30 s, and a lost packet
+/// must be repeated before that.
+pub const METERED_KEEP_ALIVE_MS: u64 = 25_000;
+/// The same for the accepter. It is longer, so that only one end sends.
+pub const METERED_ACCEPTER_KEEP_ALIVE_MS: u64 = METERED_KEEP_ALIVE_MS + 2_000;
+/// Idle time-out of QUIC, in milliseconds. The broker's own check ends a dead bridge before, also with the greatest grace.
+pub const METERED_IDLE_MS_MAX: u64 = 90_000;
+/// Least time between two probes of a data stream, in milliseconds.
+pub const METERED_PROBE_MS: u64 = 60_000;
+/// Interval of the exchanges that only find lost state, in milliseconds: digests, renewals of interest, and those of idle copies.
+pub const METERED_REST_MS: u64 = 600_000;
+/// Time after which one end forgets the other's interest or copy without such an exchange, in milliseconds.
+pub const METERED_LEASE_MS: u64 = 3 * METERED_REST_MS;
+/// Least time between two batches of a source or of a site's MQTT messages that are not full, in milliseconds. A batch and its
+/// confirmation cost a kilobyte besides their messages.
+pub const METERED_LINGER_MS: u64 = 4_000;
+/// Longest pause of a copy that its origin refuses, in milliseconds.
+pub const METERED_REFUSAL_MS_MAX: u64 = 60_000;
+/// Longest time between two calls of a broker to its controller, in seconds. Each call costs a handshake of about 10 kB.
+pub const METERED_CALL_SECONDS: u64 = 1_200;
+/// Least time between two trials of UDP beside a tunnel, in milliseconds. Each one sends several full packets.
+pub const METERED_UDP_TRIAL_MS: u64 = 3_600_000;

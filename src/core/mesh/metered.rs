@@ -1,0 +1,38 @@
+//! Digests for the neighbour on a metered edge. It gets one only if it is new, or after [`METERED_REST_MS`].
+
+use crate::limits::METERED_REST_MS;
+use crate::time::Time;
+
+/// Last digest that a neighbour has got, with its time.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LastDigest(Option<(u64, Time)>);
+
+impl LastDigest {
+    /// Returns true if a digest is worth its bytes, and then notes it as sent.
+    pub(crate) fn renew(&mut self, root: u64, now: Time) -> bool {
+        let is_due = self.0.is_none_or(|(sent, at)| sent != root || now >= at.plus_millis(METERED_REST_MS));
+        if is_due {
+            self.0 = Some((root, now));
+        }
+        is_due
+    }
+
+    /// Makes the next digest due.
+    pub(crate) const fn forget(&mut self) {
+        self.0 = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_equal_digest_waits_and_a_new_one_does_not() {
+        let mut last = LastDigest::default();
+        let rounds = [(1, 0), (1, METERED_REST_MS - 1), (1, METERED_REST_MS), (2, METERED_REST_MS)];
+        assert_eq!(rounds.map(|(root, ms)| last.renew(root, Time::from_millis(ms))), [true, false, true, true]);
+        last.forget();
+        assert!(last.renew(2, Time::from_millis(METERED_REST_MS)));
+    }
+}

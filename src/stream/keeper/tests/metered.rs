@@ -1,0 +1,103 @@
+//! Copies and peer sessions over a metered edge.
+
+use glocal_core::limits::{METERED_LEASE_MS, METERED_LINGER_MS, METERED_REST_MS};
+
+use super::devices::Devices;
+use super::stores::{HOME, MILL, PLANT, Stores, origin, site};
+use super::*;
+
+fn meter(stores: &mut Stores) {
+    for (at, other) in [(HOME, PLANT), (PLANT, HOME), (HOME, MILL), (MILL, HOME)] {
+        stores.homes[at].keeper.set_metered(site(other).as_ref(), true);
+        stores.homes[at].keeper.set_reachable(site(other).as_ref(), true);
+    }
+}
+
+/// Returns stores with the source `R` at the home and the mirror `P` at the plant, which have been idle for a minute.
+fn stores() -> Stores {
+    let mut stores = Stores::new(false);
+    meter(&mut stores);
+    stores.create(PLANT, "R", json!({ "subjects": ["r.>"] }));
+    stores.create(HOME, "R", json!({ "sources": [origin("R", "plant")] }));
+    stores.create(HOME, "P", json!({ "subjects": ["p.>"] }));
+    stores.create(PLANT, "P", json!({ "mirror": origin("P", "home") }));
+    stores.pass(60_000);
+    stores
+}
+
+#[test]
+fn idle_copies_rest_and_say_so_and_a_new_message_leaves_at_once() {
+    let mut stores = stores();
+    let carried = stores.carried;
+    stores.pass(METERED_LEASE_MS + 60_000);
+    assert_eq!(stores.carried - carried, 4 * METERED_LEASE_MS / METERED_REST_MS, "a batch and a request for each");
+    assert_eq!([stores.shown(HOME, "R", "state"), stores.shown(PLANT, "P", "state")], ["quiet"; 2]);
+    stores.publish(PLANT, "r.a", "1");
+    stores.publish(HOME, "p.a", "2");
+    stores.pass(20);
+    assert_eq!([stores.words(HOME, "R"), stores.words(PLANT, "P")], ["1", "2"]);
+    assert_eq!(stores.shown(PLANT, "P", "state"), "current");
+}
+
+#[test]
+fn a_source_gathers_messages_and_a_mirror_does_not() {
+    let mut stores = stores();
+    for word in ["1", "2", "3"] {
+        stores.publish(PLANT, "r.a", word);
+        stores.publish(HOME, "p.a", word);
+        stores.pass(100);
+    }
+    assert_eq!([stores.words(HOME, "R"), stores.words(PLANT, "P")], ["1", "1 2 3"]);
+    stores.pass(METERED_LINGER_MS);
+    assert_eq!(stores.words(HOME, "R"), "1 2 3");
+}
+
+#[test]
+fn a_mirror_that_rests_learns_of_a_lost_batch_and_of_a_lost_run() {
+    let mut stores = stores();
+    stores.cut = Some(PLANT);
+    stores.publish(HOME, "p.a", "1");
+    stores.pass(100);
+    assert_eq!(stores.shown(PLANT, "P", "state"), "quiet");
+    stores.cut = None;
+    stores.pass(11_000);
+    assert_eq!(stores.words(PLANT, "P"), "1");
+
+    stores.homes[HOME].keeper.lose_origin(BrokerIndex(5));
+    stores.publish(HOME, "p.a", "2");
+    stores.pass(1_000);
+    assert_eq!(stores.words(PLANT, "P"), "1 2");
+}
+
+#[test]
+fn a_copy_that_has_missed_the_end_of_a_rest_gets_an_answer_soon() {
+    let mut stores = stores();
+    stores.cut = Some(PLANT);
+    stores.pass(METERED_REST_MS);
+    assert_eq!(stores.shown(PLANT, "P", "state"), "unreachable");
+    stores.cut = None;
+    stores.pass(26_000);
+    assert!(["current", "quiet"].contains(&stores.shown(PLANT, "P", "state").as_str().unwrap()));
+}
+
+#[test]
+fn peer_sessions_rest_and_only_the_site_gathers_messages() {
+    let mut devices = Devices::new(false, MqttTerms::default());
+    meter(&mut devices.stores);
+    devices.pass(1_000);
+    let office = devices.add_subscriber("office", HOME, "up.>", 1);
+    let press = devices.add_subscriber("press", PLANT, "down.>", 1);
+    devices.pass(60_000);
+    let carried = devices.stores.carried;
+    devices.pass(METERED_REST_MS / 2);
+    assert_eq!(devices.stores.carried, carried);
+
+    for word in ["1", "2", "3"] {
+        devices.publish(press, "up.a", word);
+        devices.publish(office, "down.a", word);
+        devices.pass(100);
+    }
+    assert_eq!([devices.words(office), devices.words(press)], ["1", "1 2 3"]);
+    devices.pass(METERED_LINGER_MS);
+    assert_eq!(devices.words(office), "1 2 3");
+}
