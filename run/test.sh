@@ -181,7 +181,7 @@ declare -A NEEDS=(
     [security_foundation_test]='openssl jq' [sealed_messages_test]=jq [buckets_test]=python [sealed_test]='python jq mosquitto'
     [http_test]='python curl jq' [released_names_test]='python openssl' [mqtt_test]='python node openssl mosquitto small_tls'
     [migrate_test]='python jq' [proxy_test]='python openssl jq' [atomic_test]=python [services_test]='python curl jq mosquitto'
-    [interference_test]=python [mqtt_judge_test]='python node mosquitto' [recovery_test]='jq ip namespaces'
+    [interference_test]=python [mqtt_judge_test]='python node mosquitto' [recovery_test]='jq ip namespaces mosquitto'
     [forward_test]='python jq mosquitto' [metered_test]=jq
 )
 
