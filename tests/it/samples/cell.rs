@@ -14,7 +14,7 @@ const STATE: &str = "nodes/east-broker/state";
 
 /// The broker verifies the server's certificate at the sample's time, so `openssl` gets that clock, too.
 const RESTORE: &str = r#"
-    openssl() { faketime -f "$OFFSET" openssl "$@"; }
+    openssl() { "$REPO/run/faketime.sh" -f "$OFFSET" openssl "$@"; }
     postgres_create "$DB" 'fsync = off'
     gzip --decompress <"$DUMP" | postgres_psql "$DB" glocal >/dev/null
     postgres_url "$DB""#;
