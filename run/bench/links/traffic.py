@@ -212,7 +212,7 @@ def copies(options: argparse.Namespace) -> float:
     home.create("plans", subjects=["plans.>"])
     site.create("plans", mirror=home.origin("plans"))
     if options.load == "copy":
-        figure = steady(options, lambda: (publish(), home.client.ping()))
+        figure = steady(options, publish_and_ping)
         home.await_messages("readings", SETTLE_S + options.seconds)
         return figure
 
