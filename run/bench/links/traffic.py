@@ -208,6 +208,10 @@ def copies(options: argparse.Namespace) -> float:
         sensor, payload = next(source)
         site.client.request(f"readings.{sensor}", payload)
 
+    def publish_and_ping() -> None:
+        publish()
+        home.client.ping()
+
     home.create("readings", sources=[site.origin("readings")])
     home.create("plans", subjects=["plans.>"])
     site.create("plans", mirror=home.origin("plans"))
