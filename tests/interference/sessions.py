@@ -315,6 +315,8 @@ class Mqtt:
 
     NO_SUBSCRIBERS, FAILED = 0x10, 0x80
     FENCE = "fence/retained"
+    # Rules may narrow a filter to so many parts that the home answers in several pages. Each fence comes behind one more of them.
+    FENCES = 16
 
     def __init__(self, agent, store, label):
         self.socket = connect(agent, settings(BROKERS[store])["mqtt_port"], PATIENCE_S)
@@ -349,14 +351,17 @@ class Mqtt:
         return self.exchange(packets.publish(5, sent), packets.PUBACK)
 
     def read_retained(self, pattern):
-        """Returns the answer to a subscription, and its retained messages. Those of a later subscription come behind them."""
+        """Returns the answer to a subscription, and its retained messages."""
         marked = self.publish(Message(self.FENCE, "fence"), retain=True)
         if marked.headers["Code"] != "0":
             return [marked]
         topics = [topic_of(pattern), self.FENCE]
-        answer, _ = (self.exchange(packets.subscribe(5, topic), packets.SUBACK) for topic in topics)
-        while not any(message.topic == self.FENCE for message in self.messages):
-            self.read()
+        answer = self.exchange(packets.subscribe(5, topics[0]), packets.SUBACK)
+        for _ in range(self.FENCES):
+            self.messages = [message for message in self.messages if message.topic != self.FENCE]
+            self.exchange(packets.subscribe(5, self.FENCE), packets.SUBACK)
+            while not any(message.topic == self.FENCE for message in self.messages):
+                self.read()
         for topic in topics:
             self.exchange(packets.unsubscribe(5, topic), packets.UNSUBACK)
         found, self.messages = [message for message in self.messages if message.topic != self.FENCE], []
