@@ -128,6 +128,7 @@ judge() {
     goal "$name.lost" "$6" most 0
     [ "$MODE" != stay ] || return 0
     if [ "$name" = fast.tunnel ] && other=$(flood_of fast udp); then goal "$name.of_udp" "$(calculate "$3 / $other")" least 0.8; fi
+    [ "$name" != 600ms-1%.bulk ] || goal "$name.of_link" "$(calculate "$3 / $MBIT")" least 0.7
     [[ $2 == udp && $1 == *ms* ]] || return 0
     goal "$name.of_link" "$(calculate "$3 / $MBIT")" least "$(calculate "$LOSS <= 1 ? 0.7 : 0.5")"
     [ "$LOSS" != 0 ] || goal "$name.p99_growth_ms" "$(calculate "$5 - $4")" most "$((RTT_MS / 2))"

@@ -128,7 +128,7 @@ impl Begun {
         match self {
             Self::Empty => {}
             Self::File(path) => {
-                glocal_files::rename(&path, &path.with_extension(DONE)).map_err(FileError::at(&path))?
+                glocal_files::rename(&path, &path.with_extension(DONE)).map_err(FileError::at(&path))?;
             }
             Self::Lines { by, items } => drop(record::log(&by, now(), &items)),
         }

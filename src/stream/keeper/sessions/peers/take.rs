@@ -51,7 +51,7 @@ impl Sessions {
             Item::ValuesBegin(filter) if is_site => self.begin_snapshot(keeper, number, filter),
             Item::ValuesEnd(filter) if is_site => done!(self.end_snapshot(keeper, number, &filter)?),
             Item::Restored(lost_ms) if is_site => {
-                self.return_values(keeper, number, lost_ms.saturating_add(entry.age_ms))
+                self.return_values(keeper, number, lost_ms.saturating_add(entry.age_ms));
             }
             Item::Nothing | Item::ValuesBegin(_) | Item::ValuesEnd(_) | Item::Restored(_) => {}
         }
