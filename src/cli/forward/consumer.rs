@@ -132,7 +132,7 @@ impl Wanted {
         if self.is_named {
             return Ok(());
         }
-        // A forward needs no right to list the consumers.
+        // Rules may forbid this list. The forward must work anyway, so the check is then left out.
         let others = streams.list_consumers(&self.stream).await.unwrap_or_default();
         let is_twin =
             |other: &&ConsumerInfo| other.name != self.name && self.difference(&other.config, stream, to).is_none();

@@ -52,7 +52,7 @@ pub(super) struct Queue {
     pub(super) received: u64,
     /// For a peer: time of the last entry that was taken from the opposite queue.
     pub(super) heard_ns: u64,
-    /// For a peer: `next` as the rows had it at the first start since the peer's last request, or 0.
+    /// For a peer: `next` before a start has advanced it. Further starts keep it, and the peer's first request resets it to 0.
     pub(super) next_at_start: u64,
 
     /// Sequence from which the present receiver has got nothing. This field and the following ones are not stored.

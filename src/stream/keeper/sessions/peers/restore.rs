@@ -1,10 +1,10 @@
 //! Retained values after one end of a peer session has come back from a backup.
 //!
-//! The restored store notices that itself: its peer asks from a position that its rows have never reached. Each batch with a retained
-//! value is answered with an entry, so this holds whichever way the value went.
+//! A store knows that it was restored when its peer confirms entries that it has no record of sending. A store that only receives
+//! values can know it, too, because it answers each batch that has one with an entry of its own.
 //!
-//! A site returns the values that a restored home has lost, as writes of its own. The home takes each unless it has a newer one. In
-//! both cases, the site then asks for all values of its filters.
+//! A site sends a restored home the values that it has lost. The home takes each unless it has a newer one. Whichever end was
+//! restored, the site then asks for all values of its filters.
 
 use glocal_core::name::RawFilter;
 
