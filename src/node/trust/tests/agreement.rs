@@ -39,6 +39,8 @@ impl Judges {
 fn a_broker_and_the_tool_agree_on_every_chain() {
     let fabric = Fabric::with_root(&valid(authority_params("demo root"), -60, 43_200));
     let foreign = Fabric::new();
+    let expired = issue(&valid(agent("acme", "region-a", "x"), -60, -1), &fabric.region_a).chain;
+    // The leaf has ended a second before its own reading of the clock, so this reading must be the later one.
     let now = unix_now();
     let honest = fabric.agent("acme", "region-a", "x");
     let revoked = fabric.agent("acme", "region-a", "y");
@@ -66,7 +68,7 @@ fn a_broker_and_the_tool_agree_on_every_chain() {
         ("5 certificates", padded(5), now, Some(Deny::Limit)),
         ("8 certificates", padded(8), now, Some(Deny::Limit)),
         ("a server's usage", of(&server), now, Some(Deny::CertUsage)),
-        ("an expired leaf", of(&valid(agent("acme", "region-a", "x"), -60, -1)), now, Some(Deny::CertExpired)),
+        ("an expired leaf", expired, now, Some(Deny::CertExpired)),
         ("a foreign root", foreign.agent("acme", "region-a", "x").chain, now, Some(Deny::CertUntrusted)),
         ("revoked", revoked.chain.clone(), now, Some(Deny::CertRevoked)),
         ("the root before the CA", vec![leaf.clone(), root, ca.clone()], now, None),
