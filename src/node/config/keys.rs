@@ -236,7 +236,7 @@ pub const KEYS: &[Key] = &[
     ),
     Key::port(
         Listener::Single,
-        "TCP port, usually 443, that serves [tunnels](BRIDGES.md#tunnels) of other brokers, native sessions and, on the \
+        "TCP port, usually 443, that serves [tunnels](FIREWALLS.md) of other brokers, native sessions and, on the \
          controller, enrolment. 0 lets the system choose.",
     )
     .absent("only a controller takes tunnels, on `enroll_port`"),
@@ -494,7 +494,7 @@ pub(super) const EDGE_KEYS: &[Key] = &[
         "addresses",
         Kind::Addresses,
         Presence::Default(""),
-        "Addresses of the peer: `host:port` for its `bridge_port`, and `tcp://host:port` for a [tunnel](BRIDGES.md#tunnels) \
+        "Addresses of the peer: `host:port` for its `bridge_port`, and `tcp://host:port` for a [tunnel](FIREWALLS.md) \
          to its `single_port`. The broker tries those of one kind in turn, each with a head start of 250 ms. Leave the \
          list empty if only the peer dials.",
     ),
