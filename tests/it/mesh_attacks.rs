@@ -13,7 +13,7 @@ use crate::fixtures::{label, tenant};
 use crate::support::fabric::{Credential, Fabric, Shape};
 use crate::support::node::{Local, Mesh, Mode, Process, REGION_A, ask, http};
 use crate::support::peer::{NATIVE, Peer, tls_of};
-use crate::support::{arrived, message, soon};
+use crate::support::{arrived, eventually_blocking, message, soon};
 
 async fn peer(fabric: &Fabric, node: &Local, agent: &str) -> Peer {
     let tls = tls_of(fabric, Some(&fabric.agent(agent)), NATIVE);
@@ -527,9 +527,10 @@ fn attack_27_names_cannot_forge_or_flood_the_log() {
         second.send(glocal_wire::control::Hello { client: name, ..crate::support::peer::hello() }).await.unwrap();
         let _ = second.control().await;
     });
-    let log = node.log();
+    // Another thread writes the log, and this line is the last.
+    let told = || Some(node.log()).filter(|log| log.contains("forged: session of superuser"));
+    let log = eventually_blocking("the escaped name in the log", told);
     assert!(log.lines().all(|line| line.starts_with("20") && !line.starts_with("2026-01-01")), "{log}");
-    assert!(log.contains("forged: session of superuser"), "it is told, escaped");
     assert!(log.chars().all(|c| c == '\n' || !c.is_control() && c != '\u{202e}' && c != '\u{2028}'), "{log:?}");
     let denials: Vec<_> = log.lines().filter(|line| line.contains("DENY")).collect();
     assert!(denials.iter().all(|line| line.len() < 1000), "{denials:?}");

@@ -288,7 +288,7 @@ fn edges_that_the_bundle_does_not_have_are_named_and_keep_no_broker_from_startin
         assert!(said.lines().any(|line| line == format!("warning: {warning}")), "{said}");
         let broker = Process::start(&fabric, REGION_A);
         assert_eq!(broker.edge_state(edge), "not-in-bundle");
-        assert!(broker.log().contains(&warning), "{}", broker.log());
+        eventually_blocking(&warning, || broker.log().contains(&warning).then_some(()));
     }
 }
 

@@ -92,10 +92,13 @@ async fn attack_9_odd_certificates_are_refused_or_identified_correctly() {
         };
         let found = present(&fabric, &node, &format!("{oddity:?}"), &forged).await;
         assert_eq!(found, expected, "{oddity:?}");
+        // The peer may learn of a refusal before the broker has counted it.
+        let refusals = if expected.is_some() { 1 } else { 3 };
+        node.counts("glocal_handshakes_refused_total", &[], before + refusals).await;
         let label = format!("reason=\"{reason}\"");
         assert!(node.metric("glocal_handshakes_refused_total", &[&label]).await > 0, "{oddity:?}: {reason} is counted");
         let all = node.metric("glocal_handshakes_refused_total", &[]).await;
-        assert_eq!(all - before, if expected.is_some() { 1 } else { 3 }, "{oddity:?}");
+        assert_eq!(all - before, refusals, "{oddity:?}");
         before = all;
     }
 }

@@ -202,7 +202,7 @@ async fn without_its_file_a_site_takes_every_subject_for_stored() {
     std::fs::write(pair.fabric.node_dir(REGION_A).join("state/stream-subjects"), "tenantA:").unwrap();
     pair.site = Process::start_with(&pair.fabric, REGION_A, &PORTS, &[]);
     assert!(pair.fails("pub alarms.x hot --ack").await.err.contains("may have missed its stream"));
-    assert!(pair.site.log().contains("stream-subjects is damaged"));
+    eventually("the warning", async || pair.site.log().contains("stream-subjects is damaged").then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

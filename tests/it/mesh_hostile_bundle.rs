@@ -78,6 +78,7 @@ async fn older_forged_and_equivocating_heads_are_refused_by_name_and_change_noth
     let (other, other_digest) = head_of(&twin);
     tell(&hostile, STEP, other_digest, other).await;
     refused(&global, "equivocation").await;
+    global.counts("glocal_bundle_alarms_total", &[], 1).await;
     assert_eq!(global.metric("glocal_bundle_alarms_total", &[]).await, 1);
     assert_eq!(bundle(), (1, STEP));
     assert!(global.edge(EDGE).edge().is_up(), "a rumour is no fault");

@@ -233,8 +233,9 @@ async fn a_proxy_is_corrected_by_reloads_and_its_password_is_shown_nowhere() {
     site.ask("reload").unwrap();
     shows("transport", "tcp-proxy").await;
     assert_eq!(site.status().unwrap()["edges"][0]["transport"], "tcp-proxy");
+    eventually("the bridge in the log", async || site.log().contains("tcp-proxy").then_some(())).await;
     let log = site.log();
-    assert!(log.contains("tcp-proxy") && !log.contains("canary") && !log.contains("YW5uOmNhbmFyeQ"), "{log}");
+    assert!(!log.contains("canary") && !log.contains("YW5uOmNhbmFyeQ"), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -198,7 +198,10 @@ fn by_default_only_agents_of_the_own_tenant_under_the_root_are_senders() {
     assert!(Recipient::read(&broker.chain_source()).unwrap_err().to_string().contains("of a broker"));
     let disguised = Party::of(&pki, pki.leaf_for(&names("acme", "b1"), key_of(&broker)));
     Arc::get_mut(&mut lock(&disguised.sealer.chain)).unwrap().certificates = broker.chain;
-    assert_sender_refused(anna.open(&disguised.seal(&[&anna])), "of a broker");
+    // In any other second, the sealer would read its own certificate again.
+    let read_at = UnixTime(disguised.sealer.read_at.load(Ordering::Relaxed));
+    let sealed = disguised.sealer.seal_at(SUBJECT, PAYLOAD, &[anna.recipient()], read_at).unwrap();
+    assert_sender_refused(anna.open(&sealed), "of a broker");
 }
 
 #[test]
