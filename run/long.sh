@@ -132,7 +132,7 @@ tests_with_bounds() {
 }
 
 # Scripts that measure neither time nor memory. They run beside the soak test, which takes two minutes on any machine.
-BESIDE_SOAK=(run/tests/{cross_global,edge_tenants,federation_ring,isolation_matrix,lifetimes}_test.sh
+BESIDE_SOAK=(run/tests/{cross_global,federation_ring,isolation_matrix,lifetimes}_test.sh
     run/tests/tenant_{isolation_mesh,namespacing}_test.sh)
 SOAK=run/tests/streams_soak.sh
 
@@ -160,7 +160,7 @@ part_release() {
         release_scripts || failed=1
         mapfile -t filters < <(tests_with_bounds)
         # These bounds are those of the unoptimised build.
-        (unset MESH_BIN && NEXTEST_PROFILE=bounds run_tests 2 "${filters[@]}") || failed=1
+        (unset MESH_BIN && NEXTEST_PROFILE=bounds run_tests 2 'all()' "${filters[@]}") || failed=1
     else
         failed=1
     fi
@@ -337,9 +337,9 @@ part_modes() {
 part_tunnels() {
     local script failed=0
     prepare prlimit kill openssl python curl jq || return 1
-    MESH_TRANSPORT=tcp cargo test --test it -- mesh_edges mesh_dedicated mesh_hostile mesh_half_dead mesh_memory \
-        mesh_delivery mesh_cases mesh_reload mesh_stolen_key mesh_versions || failed=1
-    for script in edge_tenants dedicated_bridge sealed federation_ring federation_failover insider; do
+    MESH_TRANSPORT=tcp GLOCAL_GUARDS_BUILD=1 cargo test --test it -- mesh_edges mesh_dedicated mesh_hostile mesh_half_dead mesh_memory \
+        mesh_delivery mesh_cases mesh_reload mesh_stolen_key mesh_versions _alone_stops_ || failed=1
+    for script in dedicated_bridge sealed federation_ring federation_failover insider; do
         MESH_TRANSPORT=tcp "run/tests/${script}_test.sh" || failed=1
     done
     return "$failed"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Helpers of run/test.sh and run/long.sh: jobs that run beside each other, their times, and the tests of the workspace. Sourced after
-# lib.sh, never run.
+# Helpers of .ci/run, run/test.sh and run/long.sh: jobs that run beside each other, their times, and the tests of the workspace.
+# Sourced after lib.sh, never run.
 
 export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-never}
 unset GLOCAL_GUARDS_BUILD GLOCAL_GUARDS_OFF
@@ -25,17 +25,37 @@ FAILED_JOBS=()
 # Lines of the report.
 TIMES=()
 
-trap 'end_children "${!JOB_NAMES[@]}"; rm -rf "$JOBS_DIR"' EXIT
+end_jobs() {
+    end_children "${!JOB_NAMES[@]}"
+    rm -rf "$JOBS_DIR"
+}
+trap end_jobs EXIT
 
 # note_time NAME SECONDS [REMARK]
 note_time() { TIMES+=("$(printf '%-52s %4d s%s' "$1" "$2" "${3:+  $3}")"); }
 
+# start_group COMMAND…: starts it in the background, in a process group of its own. $! is the id of both.
+start_group() {
+    set -m
+    "$@" </dev/null &
+    set +m
+}
+
+group_is_empty() { ! kill -0 -- "-$1"; }
+
+# end_group ID: ends the first process, which may clean up, and then whatever it has left behind.
+end_group() {
+    end_children "$1"
+    kill -- "-$1" 2>/dev/null || return 0
+    poll_for "$STOP_GRACE_S" group_is_empty "$1" || kill -KILL -- "-$1" 2>/dev/null || true
+}
+
 # run_job COMMAND…: the subshell of one job. It writes the exit code and the seconds to a file that has its process id as the name.
 run_job() {
     local began=$SECONDS status=0 base=$JOBS_DIR/$BASHPID
-    "$@" >"$base.log" 2>&1 </dev/null &
+    start_group "$@" >"$base.log" 2>&1
     # shellcheck disable=SC2064 # the process id is meant as it is now
-    trap "end_children $!; exit 1" TERM
+    trap "trap '' HUP INT TERM; end_group $!; exit 1" HUP INT TERM
     wait "$!" || status=$?
     say "$status $((SECONDS - began))" >"$base.result"
 }
@@ -81,16 +101,19 @@ finish_jobs() {
     return 1
 }
 
-# Builds the tests, target/debug/glocal and the examples that scripts run, with the guards that tests may switch off. The lints compile
+# Builds the tests, target/debug/glocal and the examples that scripts run, with the guards that tests may switch off. Clippy compiles
 # the other examples.
 build_tests() { GLOCAL_GUARDS_BUILD=1 cargo build --profile test --workspace --locked --quiet --tests --example hop --example agent; }
 
-# run_tests THREADS [FILTER | --skip FILTER]…: tests are not retried, because one that fails now and then has found something.
+has_nextest() { cargo nextest --version >/dev/null 2>&1; }
+
+# run_tests THREADS FILTERSET [FILTER | --skip FILTER]…: only nextest knows filtersets, so without it the set must be 'all()'.
+# Tests are not retried, because one that fails now and then has found something.
 run_tests() {
-    local threads=$1
-    shift
-    if cargo nextest --version >/dev/null 2>&1; then
-        GLOCAL_GUARDS_BUILD=1 cargo nextest run --workspace --locked --tests --test-threads "$threads" -- "$@"
+    local threads=$1 filterset=$2
+    shift 2
+    if has_nextest; then
+        GLOCAL_GUARDS_BUILD=1 cargo nextest run --workspace --locked --tests --test-threads "$threads" --filterset "$filterset" -- "$@"
     else
         say 'note: cargo-nextest is not installed; cargo test takes longer'
         GLOCAL_GUARDS_BUILD=1 cargo test --workspace --locked --lib --bins --tests -- --test-threads "$threads" "$@"

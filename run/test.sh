@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The tests for every commit: form, lints, the workspace's tests, the documents' commands, the mesh scripts.
+# The tests for every commit: the workspace's tests, the documents' commands, and the scripts. The linters are in .ci/run.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -9,16 +9,16 @@ usage: run/test.sh [--quick] [--complete]
 
 Runs these steps, and stops after the first that fails:
   machine      finds the programs that the tests need; as root on Debian, installs the missing ones
-  format       cargo fmt --check
   build        one unoptimised build for all tests and scripts, with the guards that tests may switch off
-  beside       ran during the builds: shellcheck, ruff, mypy, eslint, tsc, and the downloads of NATS clients
-  tests        every test of the workspace
-  scripts      run/tests/*.sh with meshes of real processes, four or five at a time. These wait much, so the next two run beside them:
-  lints        cargo clippy, also without 'glocal bench'; warnings are errors
-  doc-tests    the examples in the documentation
+  downloads    the clients of NATS, MQTT and HTTP, which were fetched during the build
+  tests        the tests of the workspace. With cargo-nextest, those that only compute run in the background, until the last step ends
+  scripts      run/tests/*.sh with real brokers, four or five at a time, and beside them the examples in the documentation
 
-  --quick      leaves out the scripts, and runs the lints before the build
-  --complete   fails at once if the machine lacks something. Without it, the tests that need it are left out and listed.
+  --quick      leaves out the scripts
+  --complete   leaves nothing out: also runs the sweeps and the second suites that this script lists, and fails at once if the machine
+               lacks something. Without it, the tests that need what is missing are left out and listed.
+
+.ci/run runs --complete and the linters.
 
 Each run has the same random cases; TEST_SEED=N chooses others.
 No step has a bound on latency, speed, memory or instructions. 'run/long.sh release' checks these, and 'run/long.sh clients' tests the clients
@@ -56,6 +56,8 @@ step() {
     local name=$1 began=$SECONDS
     shift
     printf '\n== %s\n' "$name"
+    # .ci/run follows the steps in this file.
+    [ -z "${STEP_FILE:-}" ] || say "$name" >>"$STEP_FILE"
     if ! "$@"; then
         note_time "$name" "$((SECONDS - began))" FAILED
         report
@@ -96,7 +98,7 @@ start_if_possible() {
 }
 
 machine() {
-    local essential=(cargo rustfmt clippy cc make flock prlimit kill openssl) others=(git shellcheck systemd-analyze python node postgres pgbouncer curl jq faketime mosquitto small_tls)
+    local essential=(cargo cc make flock prlimit kill openssl) others=(git systemd-analyze python node postgres pgbouncer curl jq faketime mosquitto small_tls)
     $QUICK || others+=(node_20 nats_server promtool chromium ip namespaces tun tinyproxy)
     set_up_machine "${essential[@]}" "${others[@]}"
     require "${essential[@]}"
@@ -109,12 +111,9 @@ machine() {
     fi
 }
 
-start_linters_and_downloads() {
-    # None of them may wait for a free place, because the builds would wait, too.
+start_downloads() {
+    # None of them may wait for a free place, because the build would wait, too.
     local JOBS_MAX=9
-    start_if_possible 'git shellcheck' tests/lint/run.sh shell
-    start_if_possible 'git python' tests/lint/run.sh python
-    start_if_possible 'git node' tests/lint/run.sh javascript
     is_missing python || start_job tests/clients/install.sh python
     $QUICK || is_missing python || start_job tests/clients/install.sh http
     if $QUICK || is_missing python || is_missing node; then return 0; fi
@@ -124,38 +123,42 @@ start_linters_and_downloads() {
     is_missing node_20 || start_job tests/clients/browser/install.sh --no-chromium
 }
 
-# The subshell gives the workspace's crates a profile that differs from that of the tests. With the same profile, each would make the
-# other's build out of date, because only the tests have guards. Checks write no debug information, so this costs nothing.
-lints() (
-    export CARGO_PROFILE_DEV_DEBUG=line-directives-only
-    # With an example, dependencies have the same features in both commands, and only the top crate is checked again.
-    cargo clippy --workspace --all-targets --locked --quiet -- -D warnings &&
-        cargo clippy --workspace --bin glocal --example agent --no-default-features --locked --quiet -- -D warnings
-)
-
 doc_tests() { GLOCAL_GUARDS_BUILD=1 cargo test --workspace --locked --doc --quiet; }
 
-# One job, because each would wait for the other's lock of the build directory. It uses the time in which tests wait.
-lints_and_doc_tests() {
-    local status=0
-    renice -n 10 -p "$BASHPID" >/dev/null
-    # The tests need that lock for a moment at their start. If they miss it, they only begin later.
-    sleep 15
-    doc_tests || status=1
-    lints || status=1
-    return "$status"
+# These take 4 to 14 s of a core each, because they sweep a range or fill up a limit. Only --complete runs them. Their features also
+# have shorter tests.
+SWEEPS=(
+    backlogged_tenants_share_by_weight a_lane_that_announced_too_much_forgets_and_goes_on
+    shrinking_the_database_survives_a_power_cut_and_a_failed_sync every_allowed_message_size_reaches_every_subscriber_once
+    a_node_numbers_a_bounded_number_of_tenants one_publish_crosses_each_edge_of_a_hundred_brokers_once
+    promises_hold_for_as_many_more
+)
+# The tests of these crates have no sockets and no short deadlines, so they pass at a low priority.
+COMPUTING='package(glocal-core) | package(glocal-wire) | package(glocal-engine) | package(glocal-stream) | package(glocal-sim)'
+# These check nothing but a bound, so 'run/long.sh release' runs them.
+SKIPPED=(--skip _by_measurement)
+
+# They use the time in which the other tests and the scripts wait.
+computing_tests() {
+    renice -n 5 -p "$BASHPID" >/dev/null
+    run_tests "$(nproc)" "$COMPUTING" "${SKIPPED[@]}"
 }
 
 tests() {
-    # These check nothing but a bound, so 'run/long.sh release' runs them.
-    local skipped=(--skip _by_measurement)
-    can_run 'the commands and charts in the documents' python curl jq mosquitto || skipped+=(--skip documents_show_the_real_output --skip charts_show_their_figures)
-    can_run "systemd's check of the service" systemd-analyze || skipped+=(--skip systemd_accepts_the_unit)
-    can_run 'the store of a cell' postgres || skipped+=(--skip on_postgres)
-    can_run 'brokers on the files of a release' faketime || skipped+=(--skip at_the_time_of_the_sample)
-    can_run 'a cell behind a pooler' pgbouncer || skipped+=(--skip behind_pgbouncer)
+    local filterset='all()' name
+    $COMPLETE || for name in "${SWEEPS[@]}"; do SKIPPED+=(--skip "$name"); done
+    can_run 'the commands and charts in the documents' python curl jq mosquitto || SKIPPED+=(--skip documents_show_the_real_output --skip charts_show_their_figures)
+    can_run "systemd's check of the service" systemd-analyze || SKIPPED+=(--skip systemd_accepts_the_unit)
+    can_run 'the store of a cell' postgres || SKIPPED+=(--skip on_postgres)
+    can_run 'brokers on the files of a release' faketime || SKIPPED+=(--skip at_the_time_of_the_sample)
+    can_run 'a cell behind a pooler' pgbouncer || SKIPPED+=(--skip behind_pgbouncer)
+    start_job doc_tests
+    if has_nextest; then
+        start_job computing_tests
+        filterset="not ($COMPUTING)"
+    fi
     # Most tests with brokers wait more than they compute.
-    run_tests "$(($(nproc) + 3))" "${skipped[@]}"
+    run_tests "$(($(nproc) + 3))" "$filterset" "${SKIPPED[@]}"
 }
 
 # Options and needs of the scripts that have any.
@@ -185,15 +188,22 @@ declare -A NEEDS=(
     [forward_test]='python jq mosquitto' [metered_test]=jq
 )
 
-# Scripts that repeat other tests; tests/README.md names these. 'run/long.sh' runs the scripts in its parts 'release' and 'clients'.
-REPEATS=(isolation_matrix_test federation_ring_test dedicated_bridge_test edge_tenants_test nats_matrix_test nats_programs_test
+# Scripts that take cases of other tests further. Only 'run/long.sh' runs them, in its parts 'release' and 'clients'.
+LONG_ONLY=(isolation_matrix_test federation_ring_test dedicated_bridge_test nats_matrix_test nats_programs_test
     memory_limit_test lifetimes_test streams_soak cross_global_test migration_test)
+# Second suites of a feature. Only --complete runs them.
+SECOND_SUITES=(
+    enrolment_test    # beside join_test, and the module 'joining' of tests/it
+    nats_streams_test # beside streams_differential_test, nats_workers_test and examples_test
+    mqtt_judge_test   # beside mqtt_test
+)
 # The longest scripts start first, so that the run does not end with one of them alone.
 LONGEST=(enrolment_test http_test nats_streams_test page_test insider_test join_test nats_clients_test migrate_test cell_test sites_test)
 
 # start_script NAME
 start_script() {
     local options
+    $COMPLETE || [[ " ${SECOND_SUITES[*]} " != *" $1 "* ]] || return 0
     read -ra options <<<"${OPTIONS[$1]:-}"
     start_if_possible "${NEEDS[$1]:-}" "run/tests/$1.sh" "${options[@]}"
 }
@@ -205,22 +215,20 @@ scripts() {
     for name in "${LONGEST[@]}"; do start_script "$name"; done
     for script in run/tests/*.sh; do
         name=$(basename "$script" .sh)
-        [[ " ${LONGEST[*]} ${REPEATS[*]} " == *" $name "* ]] || start_script "$name"
+        [[ " ${LONGEST[*]} ${LONG_ONLY[*]} " == *" $name "* ]] || start_script "$name"
     done
     start_if_possible 'python jq ip namespaces tun' run/bench/links.sh --short
     finish_jobs
 }
 
 step machine machine
-step format cargo fmt --all --check
-start_linters_and_downloads
-if $QUICK; then step lints lints; fi
+start_downloads
 step build build_tests
-step beside finish_jobs
-$QUICK || start_job lints_and_doc_tests
+step downloads finish_jobs
 step tests tests
-if $QUICK; then step doc-tests doc_tests; else step scripts scripts; fi
+if $QUICK; then step background finish_jobs; else step scripts scripts; fi
 report
+$COMPLETE || printf '\n--complete also runs %d sweeps and %d second suites.\n' "${#SWEEPS[@]}" "${#SECOND_SUITES[@]}"
 if [ ${#LEFT_OUT[@]} -eq 0 ]; then
     printf '\nsteps: %d passed, 0 failed\n' "$STEPS"
 else
