@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use glocal_node::config::{self, ClientAuth, Config, Loaded, Note, Place, Problem};
+use glocal_node::config::{self, ClientAuth, Config, Loaded, Location, Note, Problem};
 use glocal_node::start::{Findings, check_files};
 use serde_json::{Value, json};
 
@@ -92,7 +92,9 @@ impl Report {
         let mut found = check_files(&loaded.config);
         if found.lacks_files {
             let advice = "'glocal fabric apply' makes the missing files; --settings-only checks without them";
-            found.notes.push(Note { warning: false, what: Problem::new(Place::file(&loaded.config.file), "", advice) });
+            found
+                .notes
+                .push(Note { warning: false, what: Problem::new(Location::file(&loaded.config.file), "", advice) });
         }
         Self { is_runnable: found.errors.is_empty(), ..Self::of(loaded, found) }
     }

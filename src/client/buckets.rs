@@ -11,8 +11,8 @@ mod markers;
 mod mirror;
 mod names;
 mod objects;
-mod patience;
 mod reader;
+mod retry;
 
 use glocal_core::jetstream::ErrorKind;
 use serde_json::{Value, json};
@@ -22,8 +22,8 @@ pub use error::BucketError;
 pub use key_value::{Change, Condition, Entry, KeyValue, Watch, Watched};
 pub use names::Names;
 pub use objects::{Download, ObjectInfo, ObjectLink, ObjectMeta, ObjectStore, Part, Upload};
-use patience::Patience;
 pub use reader::WatchFrom;
+use retry::RetryBudget;
 
 use crate::error::{RequestError, StreamError};
 use crate::message::Publish;
@@ -144,11 +144,11 @@ impl Bucket {
 
     /// Sends a request that is safe to repeat, and waits for the end of an outage.
     async fn api_patiently(&self, request: &str, body: Value) -> Result<Value, BucketError> {
-        let mut patience = Patience::of(&self.streams);
+        let mut budget = RetryBudget::of(&self.streams);
         loop {
             match self.api(request, body.clone()).await {
                 Ok(answer) => return Ok(answer),
-                Err(error) => patience.outlast(error).await?,
+                Err(error) => budget.outlast(error).await?,
             }
         }
     }

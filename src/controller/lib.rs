@@ -13,8 +13,8 @@
 //! | `issuer` | decisions about tokens, enrolments, renewals, and lookups and lists of agents |
 //! | `server` | HTTP on `enroll_port` |
 //! | `keys` | warnings about the root and an open rekey |
-//! | `upkeep` | the controller's own certificate and bundle, and its warnings |
-//! | `oversight` | the controller's list of brokers, and its log of local commands |
+//! | `maintenance` | the controller's own certificate and bundle, and its warnings |
+//! | `monitoring` | the controller's list of brokers, and its log of local commands |
 //! | `follower` | a broker's calls to its controller |
 
 pub mod directory;
@@ -22,12 +22,12 @@ pub mod edit;
 pub mod follower;
 pub mod issuer;
 mod keys;
+mod maintenance;
+mod monitoring;
 pub mod names;
-mod oversight;
 mod server;
 #[cfg(test)]
 mod tests;
-mod upkeep;
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ use glocal_node::config::Config;
 use glocal_node::context::Context;
 
 pub use directory::{Directory, settings_of};
-pub use upkeep::single_port_warning;
+pub use maintenance::single_port_warning;
 
 /// Reason why a broker cannot start its part of enrolment.
 #[derive(Debug, thiserror::Error)]
@@ -69,7 +69,7 @@ pub enum StartError {
 /// [`StartError`].
 pub async fn catch_up(config: &Config, wait: &RefCell<follower::Wait>) -> Result<bool, StartError> {
     match Directory::of(config) {
-        Some(directory) => upkeep::catch_up(&directory, config),
+        Some(directory) => maintenance::catch_up(&directory, config),
         None => {
             let has_changed = follower::catch_up(config, wait).await?;
             follower::ask_for_earlier_run(config, wait).await;
@@ -103,8 +103,8 @@ pub fn start(context: &Context) -> Result<(), StartError> {
     context.enrolment.set_settling(true);
     let address = settings.listen;
     server::start(Arc::clone(&controller), address).map_err(|source| StartError::Listen { address, source })?;
-    context.tasks.spawn(oversight::watch_brokers(Arc::clone(&controller)));
-    context.tasks.spawn(oversight::log_changes(Arc::clone(&controller)));
-    context.tasks.spawn(upkeep::run(controller));
+    context.tasks.spawn(monitoring::watch_brokers(Arc::clone(&controller)));
+    context.tasks.spawn(monitoring::log_changes(Arc::clone(&controller)));
+    context.tasks.spawn(maintenance::run(controller));
     Ok(())
 }

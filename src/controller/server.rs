@@ -29,7 +29,7 @@ use glocal_enroll::api;
 use glocal_fabric::Plan;
 use glocal_fabric::apply::APPLIED_PLAN;
 use glocal_node::context::{Context, single_port};
-use glocal_node::net::handshakes::{Handshakes, Place};
+use glocal_node::net::handshakes::{HandshakeSlot, Handshakes};
 use glocal_node::net::{check_plain_head, sockets};
 use glocal_node::trust::{tls, unix_now};
 use hyper::body::Incoming;
@@ -208,7 +208,7 @@ async fn serve(controller: Arc<Controller>, listener: TcpListener, tls: TlsAccep
     }
 }
 
-async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcceptor, place: Box<Place>) {
+async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcceptor, place: Box<HandshakeSlot>) {
     let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
     let handshake = async {
         stream.set_nodelay(true)?;

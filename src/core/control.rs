@@ -511,7 +511,7 @@ impl Control {
     /// Advances the clock and does all work that is due.
     pub fn tick(&mut self, now: Time) {
         self.at(now);
-        self.presence.announce_deserted(&self.mesh);
+        self.presence.announce_unsubscribed(&self.mesh);
         let rerouted = self.routing.stop_missing(&mut self.mesh);
         self.rerouted(rerouted);
         self.presence.compare(&mut self.mesh);

@@ -18,7 +18,7 @@
 //! | [`seal`] | keys and replay windows of a sealed tenant |
 //! | [`queue`] | lanes of sessions and edges, and their schedulers |
 //! | [`mesh`] | edges, topology, routes, and the interest of other brokers |
-//! | [`seat`] | the broker that gets the messages for a tenant's home |
+//! | [`home_broker`] | the broker that gets the messages for a tenant's home |
 //! | [`delivery`] | acknowledgements between brokers, reply routes, and loss reports |
 //! | [`table`] | routing table of one tenant |
 //! | [`tenant`] | all state of one tenant |
@@ -36,6 +36,7 @@ pub mod guard;
 pub mod hash;
 pub mod headers;
 pub mod home;
+pub mod home_broker;
 pub mod inquiry;
 pub mod jetstream;
 pub mod keys;
@@ -48,7 +49,6 @@ pub mod policy;
 pub mod queue;
 pub mod quota;
 pub mod seal;
-pub mod seat;
 pub mod sender;
 pub mod site;
 pub mod table;

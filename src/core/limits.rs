@@ -133,7 +133,7 @@ pub const EDGE_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Bytes that one class of a session's egress may queue before the rule of its class applies.
 pub const SESSION_LANE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Least that each tenant may queue in one class for a session that observes all tenants, in bytes: a batch of small messages.
-pub const GUEST_LANE_BYTES_MIN: usize = 64 * 1024;
+pub const OBSERVED_LANE_BYTES_MIN: usize = 64 * 1024;
 /// Default memory for queues and unacknowledged messages, in bytes. It applies where the size of the machine's memory is unknown.
 pub const MEMORY_BYTES_DEFAULT: usize = 1024 * 1024 * 1024;
 /// Lowest configurable memory of a node, or of one tenant on it, in bytes: a few full lanes.

@@ -4,7 +4,7 @@
 //! and is replaced as a whole when the bundle changes. A tenant keeps its number and its handle until the node ends. The number
 //! of a removed tenant is not used again.
 //!
-//! A tenant has a second handle for granted messages ([`Tenant::granted`]). Both share the same [`State`].
+//! A tenant has a second handle for granted messages ([`Tenant::granted`]). Both share the same [`TenantState`].
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -34,7 +34,7 @@ use crate::time::{Time, UnixTime};
 #[derive(Debug)]
 pub struct Tenant {
     key: TenantKey,
-    state: Arc<State>,
+    state: Arc<TenantState>,
     loss_reports: LossReports,
     /// Created with the first granted message, since few tenants have any.
     granted: OnceLock<Arc<Self>>,
@@ -42,7 +42,7 @@ pub struct Tenant {
 
 /// State that both handles of a tenant share.
 #[derive(Debug)]
-pub struct State {
+pub struct TenantState {
     id: TenantId,
     section: ArcSwap<Section>,
     seal: Seal,
@@ -101,7 +101,7 @@ impl Tenant {
         let memory = pool.open(key);
         memory.set_own(section.memory_bytes);
         let replies = ReplyRoutes::charged_to(Arc::clone(&memory));
-        let state = State {
+        let state = TenantState {
             id: section.tenant.clone(),
             ingress: Arc::new(Ingress::new(section.limits)),
             commands: TenantCommands::default(),
@@ -122,7 +122,7 @@ impl Tenant {
         Self::of(key, Arc::new(state))
     }
 
-    fn of(key: TenantKey, state: Arc<State>) -> Self {
+    fn of(key: TenantKey, state: Arc<TenantState>) -> Self {
         Self { key, state, loss_reports: LossReports::default(), granted: OnceLock::new() }
     }
 
@@ -156,14 +156,14 @@ impl Tenant {
 }
 
 impl Deref for Tenant {
-    type Target = State;
+    type Target = TenantState;
 
-    fn deref(&self) -> &State {
+    fn deref(&self) -> &TenantState {
         &self.state
     }
 }
 
-impl State {
+impl TenantState {
     /// The tenant's id.
     pub const fn id(&self) -> &TenantId {
         &self.id

@@ -13,7 +13,7 @@ pub mod link_state;
 pub mod numbers;
 pub(crate) mod pullers;
 pub(crate) mod repeats;
-pub mod roster;
+pub mod session_registry;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ use crate::shared::inquiries::Inquiries;
 use crate::shared::link::Link;
 use crate::shared::numbers::Numbers;
 use crate::shared::repeats::Repeats;
-use crate::shared::roster::Roster;
+use crate::shared::session_registry::SessionRegistry;
 
 /// Shared state of one node.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ pub struct Shared {
     /// Messages that wait for acknowledgements or for their turn.
     pub reliable: Reliable,
     /// Sessions of clients, for reports.
-    pub roster: Roster,
+    pub session_registry: SessionRegistry,
     /// Requests to other tenants that wait for their answers.
     pub(crate) calls: Calls,
     /// MQTT sessions.
@@ -110,7 +110,7 @@ impl Shared {
             log_allow: AtomicBool::new(log_allow),
             delivered: DeliveredSenders::default(),
             numbers: Numbers::default(),
-            roster: Roster::default(),
+            session_registry: SessionRegistry::default(),
             calls: Calls::default(),
             devices: Devices::default(),
             repeats: Repeats::default(),

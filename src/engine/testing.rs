@@ -91,7 +91,7 @@ pub(crate) fn link_key(number: usize) -> LinkMessage {
 
 pub(crate) struct Node {
     pub(crate) shared: Arc<Shared>,
-    pub(crate) berths: Arc<crate::session::mqtt::Berths>,
+    pub(crate) parked_sessions: Arc<crate::session::mqtt::ParkedSessions>,
     pub(crate) driver: Driver,
     /// Numbers of this node's edges, in the order of their keys.
     pub(crate) edges: Vec<usize>,
@@ -137,7 +137,7 @@ impl Node {
         Self {
             driver: Driver::new(control, Arc::clone(&shared)),
             shared,
-            berths: Arc::default(),
+            parked_sessions: Arc::default(),
             edges: numbers,
             now: NOW,
             flushes_max: usize::MAX,

@@ -271,7 +271,7 @@ impl Plan {
     /// # Errors
     /// [`ConfigErrors`] with all mistakes, each with its line and key.
     pub fn parse(text: &str, file: &str) -> Result<Self, ConfigErrors> {
-        parse::parse(text, Path::new(file), rules::Source::New)
+        parse::parse(text, Path::new(file), rules::PlanOrigin::New)
     }
 
     /// Parses a plan that has been applied, perhaps by an earlier release. Placeholders without effect are only warnings in it.
@@ -279,7 +279,7 @@ impl Plan {
     /// # Errors
     /// As [`Self::parse`].
     pub fn parse_applied(text: &str, file: &str) -> Result<Self, ConfigErrors> {
-        parse::parse(text, Path::new(file), rules::Source::Applied)
+        parse::parse(text, Path::new(file), rules::PlanOrigin::Applied)
     }
 
     /// Returns true if the plan has a rule for a fleet of this tenant.

@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
 use crate::answer::{self, Outcome};
-use crate::conditions::{Conditions, State};
+use crate::conditions::{Conditions, ResourceState};
 use crate::failure::Failure;
 use crate::inflow::{Gate, GateInUse};
 use crate::memory::Memory;
@@ -125,8 +125,8 @@ impl Call {
             return Ok(());
         }
         match lookup.await.map_err(Into::into) {
-            Ok(_) => self.conditions.require(State::Untagged),
-            Err(Failure { code: 404, .. }) => self.conditions.require(State::Absent),
+            Ok(_) => self.conditions.require(ResourceState::Untagged),
+            Err(Failure { code: 404, .. }) => self.conditions.require(ResourceState::Absent),
             Err(failure) => Err(failure),
         }
     }

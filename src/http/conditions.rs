@@ -28,7 +28,7 @@ pub(crate) struct Conditions {
 
 /// State of a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum State<'t> {
+pub(crate) enum ResourceState<'t> {
     Absent,
     Untagged,
     /// It has this tag, without the quotes.
@@ -57,17 +57,17 @@ impl Conditions {
     }
 
     /// Returns true if a resource in this state may be changed.
-    pub(crate) fn hold(&self, state: State<'_>) -> bool {
+    pub(crate) fn hold(&self, state: ResourceState<'_>) -> bool {
         self.is_expected(state) && !self.is_known(state)
     }
 
     /// Refuses a change of a resource in this state, unless the conditions hold.
-    pub(crate) fn require(&self, state: State<'_>) -> Result<(), Failure> {
+    pub(crate) fn require(&self, state: ResourceState<'_>) -> Result<(), Failure> {
         if self.hold(state) { Ok(()) } else { Err(self.failure(state)) }
     }
 
     /// Returns true if a read needs the representation, and false if the client has it.
-    pub(crate) fn is_modified(&self, state: State<'_>) -> Result<bool, Failure> {
+    pub(crate) fn is_modified(&self, state: ResourceState<'_>) -> Result<bool, Failure> {
         if self.is_expected(state) { Ok(!self.is_known(state)) } else { Err(self.failure(state)) }
     }
 
@@ -92,20 +92,20 @@ impl Conditions {
         Some(text)
     }
 
-    fn is_expected(&self, state: State<'_>) -> bool {
+    fn is_expected(&self, state: ResourceState<'_>) -> bool {
         self.matching.as_ref().is_none_or(|tags| tags.include(state, |tag| !tag.is_weak))
     }
 
-    fn is_known(&self, state: State<'_>) -> bool {
+    fn is_known(&self, state: ResourceState<'_>) -> bool {
         self.none_matching.as_ref().is_some_and(|tags| tags.include(state, |_| true))
     }
 
-    fn failure(&self, state: State<'_>) -> Failure {
+    fn failure(&self, state: ResourceState<'_>) -> Failure {
         let reason = match state {
             _ if self.is_expected(state) => "'If-None-Match' does not hold: the resource exists",
-            State::Absent => "'If-Match' does not hold: the resource does not exist",
-            State::Tagged(_) => "'If-Match' does not hold: the resource has another 'ETag'",
-            State::Untagged => return HeadError::Untagged.into(),
+            ResourceState::Absent => "'If-Match' does not hold: the resource does not exist",
+            ResourceState::Tagged(_) => "'If-Match' does not hold: the resource has another 'ETag'",
+            ResourceState::Untagged => return HeadError::Untagged.into(),
         };
         Failure::new(412, format!("{reason}; nothing has changed"))
     }
@@ -134,10 +134,10 @@ impl Tags {
         }
     }
 
-    fn include(&self, state: State<'_>, counts: impl Fn(&Tag) -> bool) -> bool {
+    fn include(&self, state: ResourceState<'_>, counts: impl Fn(&Tag) -> bool) -> bool {
         match (self, state) {
-            (Self::Any, state) => state != State::Absent,
-            (Self::List(tags), State::Tagged(text)) => tags.iter().any(|tag| tag.names(text) && counts(tag)),
+            (Self::Any, state) => state != ResourceState::Absent,
+            (Self::List(tags), ResourceState::Tagged(text)) => tags.iter().any(|tag| tag.names(text) && counts(tag)),
             (Self::List(_), _) => false,
         }
     }
@@ -176,12 +176,12 @@ mod tests {
             ("If-None-Match", "\"1\", W/\"7\"", [true, true, false]),
             ("If-None-Match", "\"1\"", [true, true, true]),
         ] {
-            let held =
-                [State::Absent, State::Untagged, State::Tagged("7")].map(|state| of(&[(name, value)]).hold(state));
+            let held = [ResourceState::Absent, ResourceState::Untagged, ResourceState::Tagged("7")]
+                .map(|state| of(&[(name, value)]).hold(state));
             assert_eq!(held, expected, "{name}: {value}");
         }
         let both = of(&[("If-Match", "\"1\""), ("If-None-Match", "\"7\"")]);
-        assert_eq!(both.is_modified(State::Tagged("7")).unwrap_err().code, 412);
+        assert_eq!(both.is_modified(ResourceState::Tagged("7")).unwrap_err().code, 412);
         for value in ["", "*, \"1\""] {
             assert!(Conditions::of(&headers(&[("If-Match", value)])).is_err(), "{value}");
         }
@@ -191,11 +191,11 @@ mod tests {
     fn the_tag_of_a_key_names_no_other_value_with_its_revision() {
         let old = key_tag(7, b"old", None);
         let expecting = of(&[("If-Match", &old)]);
-        assert!(expecting.hold(State::Tagged(&old)));
+        assert!(expecting.hold(ResourceState::Tagged(&old)));
         for new in [key_tag(7, b"new", None), key_tag(7, b"old", Some("gzip"))] {
-            assert!(!expecting.hold(State::Tagged(&new)));
-            assert!(of(&[("If-None-Match", &old)]).is_modified(State::Tagged(&new)).unwrap());
-            assert!(of(&[("If-Match", "\"1\", \"7\"")]).hold(State::Tagged(&new)));
+            assert!(!expecting.hold(ResourceState::Tagged(&new)));
+            assert!(of(&[("If-None-Match", &old)]).is_modified(ResourceState::Tagged(&new)).unwrap());
+            assert!(of(&[("If-Match", "\"1\", \"7\"")]).hold(ResourceState::Tagged(&new)));
         }
         assert_eq!((expecting.of_key(), expecting.of_unreadable_key()), (None, Some(Condition::Revision(7))));
     }

@@ -12,7 +12,7 @@ use hyper::{Method, Request, StatusCode};
 
 use crate::answer::{self, Answer, Outcome};
 use crate::call::{Call, Link};
-use crate::conditions::{Conditions, State};
+use crate::conditions::{Conditions, ResourceState};
 use crate::digest::Digests;
 use crate::failure::Failure;
 use crate::memory::{BODY_COPIES, JSON_VALUE_BYTES, reserve};
@@ -114,10 +114,10 @@ async fn handle(route: &Route, call: Call) -> Outcome {
         return (route.handler)(call).await;
     }
     if route.method != "GET" {
-        call.conditions.require(State::Untagged)?;
+        call.conditions.require(ResourceState::Untagged)?;
         return (route.handler)(call).await;
     }
-    let is_modified = call.conditions.is_modified(State::Untagged);
+    let is_modified = call.conditions.is_modified(ResourceState::Untagged);
     // If the body is not needed, the handler only finds out whether the resource exists.
     let is_head = call.is_head || is_modified != Ok(true);
     let answer = (route.handler)(Call { is_head, ..call }).await?;

@@ -24,7 +24,7 @@ use crate::latency::Latency;
 
 /// Broker, and the identity to connect with.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct Endpoint {
     /// Name for error messages.
     pub name: String,
     /// Addresses and certificates.
@@ -51,7 +51,7 @@ impl Wants {
     }
 }
 
-impl Place {
+impl Endpoint {
     /// Returns the options of the client library.
     fn options(&self, wants: Wants) -> ConnectOptions {
         let mut options = self.options.clone();

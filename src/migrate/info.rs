@@ -21,7 +21,7 @@ pub(crate) struct Stream {
     pub(crate) config: Map<String, Value>,
     /// Time of its creation, which tells it from an earlier stream with its name.
     pub(crate) created: String,
-    pub(crate) state: State,
+    pub(crate) state: StreamState,
     #[serde(default)]
     domain: String,
     cluster: Option<Cluster>,
@@ -80,7 +80,7 @@ impl Stream {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub(crate) struct State {
+pub(crate) struct StreamState {
     pub(crate) messages: u64,
     pub(crate) bytes: u64,
     pub(crate) first_seq: u64,
@@ -88,7 +88,7 @@ pub(crate) struct State {
     pub(crate) last_ts: String,
 }
 
-impl State {
+impl StreamState {
     /// Returns the sequences from the first message to the last one. Without messages, it is the empty range behind the last one.
     pub(crate) const fn sequences(&self) -> RangeInclusive<u64> {
         let first = if self.messages == 0 { self.last_seq.saturating_add(1) } else { self.first_seq };
@@ -101,7 +101,7 @@ impl State {
     }
 }
 
-impl fmt::Display for State {
+impl fmt::Display for StreamState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} messages from {} to {}", self.messages, self.first_seq, self.last_seq)
     }
@@ -113,8 +113,8 @@ pub(crate) struct Consumer {
     pub(crate) name: String,
     pub(crate) config: Map<String, Value>,
     created: String,
-    delivered: Place,
-    ack_floor: Place,
+    delivered: SequencePair,
+    ack_floor: SequencePair,
     pub(crate) num_ack_pending: u64,
     pub(crate) num_pending: u64,
     #[serde(default)]
@@ -144,7 +144,7 @@ pub(crate) enum Purpose {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-pub(crate) struct Place {
+pub(crate) struct SequencePair {
     consumer_seq: u64,
     stream_seq: u64,
 }
@@ -191,7 +191,7 @@ impl Consumer {
     }
 
     /// Returns all that changes when a worker gets or finishes a message.
-    pub(crate) fn progress(&self) -> (&str, u64, Place) {
+    pub(crate) fn progress(&self) -> (&str, u64, SequencePair) {
         (&self.name, self.delivered.consumer_seq, self.ack_floor)
     }
 

@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use crate::MigrateError;
 use crate::account::Account;
-use crate::info::{Consumer, State, Stream};
+use crate::info::{Consumer, Stream, StreamState};
 use crate::reader::{Reader, Wanted};
 use crate::schedules::Schedules;
 use crate::server::Server;
@@ -264,7 +264,7 @@ impl Migration {
     /// Makes passes until the copy has the server's messages, except those in `cancelled`. Returns the server's stream at that
     /// moment without these, or `None` if it keeps changing.
     async fn equalize(&mut self, name: &str, cancelled: &[u64]) -> Result<Option<Stream>, MigrateError> {
-        let mut before: Option<State> = None;
+        let mut before: Option<StreamState> = None;
         for pass in 1..=LAST_PASSES {
             let stream = self.account.stream(name).await?;
             let last_before = self.target.begin(&stream).await?.state.last_seq;
@@ -307,7 +307,12 @@ impl Migration {
     }
 
     /// Deletes cancelled schedules, and returns the new state of the closed stream. Only a deletion cancels a schedule in the tenant.
-    async fn delete_cancelled(&self, stream: &Stream, here: State, cancelled: &[u64]) -> Result<State, MigrateError> {
+    async fn delete_cancelled(
+        &self,
+        stream: &Stream,
+        here: StreamState,
+        cancelled: &[u64],
+    ) -> Result<StreamState, MigrateError> {
         if cancelled.is_empty() {
             return Ok(here);
         }
@@ -320,7 +325,7 @@ impl Migration {
 
     /// Deletes the messages before the server's first one, and copies the new ones. Returns the state of the closed stream, or
     /// `None` if it is open.
-    async fn copy(&mut self, stream: &Stream) -> Result<Option<State>, MigrateError> {
+    async fn copy(&mut self, stream: &Stream) -> Result<Option<StreamState>, MigrateError> {
         let copied = self.target.begin(stream).await?;
         let (here, there) = (copied.state, &stream.state);
         if copied.migration.opened_at.is_some() {
@@ -357,7 +362,7 @@ impl Migration {
     }
 
     /// Deletes the messages that the server no longer has, until at most `wanted` are left.
-    async fn delete_surplus(&mut self, stream: &Stream, here: State, wanted: u64) -> Result<(), MigrateError> {
+    async fn delete_surplus(&mut self, stream: &Stream, here: StreamState, wanted: u64) -> Result<(), MigrateError> {
         let mut event = Event { stream: stream.name(), is_comparing: true, done: 0, total: stream.state.messages };
         let mut sender = self.target.sender(stream.name(), here.last_seq);
         let mut next = *here.sequences().start();
@@ -411,8 +416,8 @@ impl Migration {
 }
 
 impl Moved {
-    const fn of(stream: String, state: &State) -> Self {
-        let State { messages, first_seq, last_seq, .. } = *state;
+    const fn of(stream: String, state: &StreamState) -> Self {
+        let StreamState { messages, first_seq, last_seq, .. } = *state;
         Self {
             stream,
             was_open: false,
@@ -427,7 +432,7 @@ impl Moved {
 }
 
 /// Returns the server's stream with the messages of its copy.
-fn with_contents(mut stream: Stream, here: &State) -> Stream {
+fn with_contents(mut stream: Stream, here: &StreamState) -> Stream {
     if here.messages != stream.state.messages {
         stream.state.messages = here.messages;
         stream.state.first_seq = here.first_seq;
@@ -439,7 +444,7 @@ const fn length(sequences: &RangeInclusive<u64>) -> u64 {
     sequences.end().saturating_add(1).saturating_sub(*sequences.start())
 }
 
-fn differs(stream: &Stream, here: &State) -> MigrateError {
+fn differs(stream: &Stream, here: &StreamState) -> MigrateError {
     MigrateError::Differs { stream: stream.name().to_owned(), there: stream.state.to_string(), here: here.to_string() }
 }
 

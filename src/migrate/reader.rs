@@ -25,7 +25,7 @@ pub(crate) enum Wanted {
 }
 
 #[derive(Debug)]
-enum Source {
+enum Method {
     Nothing,
     Pulls(Pulls),
     Gets(Gets),
@@ -36,7 +36,7 @@ pub(crate) struct Reader<'s> {
     stream: &'s Stream,
     /// Sequences that are left.
     unread: RangeInclusive<u64>,
-    source: Source,
+    source: Method,
 }
 
 impl<'s> Reader<'s> {
@@ -48,13 +48,13 @@ impl<'s> Reader<'s> {
         wanted: Wanted,
     ) -> Result<Self, MigrateError> {
         if unread.is_empty() {
-            return Ok(Self { stream, unread, source: Source::Nothing });
+            return Ok(Self { stream, unread, source: Method::Nothing });
         }
         for way in ways(stream, unread.end() - unread.start(), account.message_bytes_max()) {
             let source = match way {
-                Way::Gets(kind) => Source::Gets(Gets::new(kind)),
+                Way::Gets(kind) => Method::Gets(Gets::new(kind)),
                 Way::Consumer => match Pulls::open(account, stream, *unread.start(), wanted).await {
-                    Ok(pulls) => Source::Pulls(pulls),
+                    Ok(pulls) => Method::Pulls(pulls),
                     // A limit or a permission forbids the consumer.
                     Err(error @ MigrateError::Api { .. }) if !error.is_outage() => continue,
                     Err(MigrateError::Api { .. }) if stream.link_bytes_max.is_none() => continue,
@@ -70,8 +70,8 @@ impl<'s> Reader<'s> {
     /// Returns the next messages, with rising sequences. An empty list is the end.
     pub(crate) async fn next(&mut self, account: &mut Account) -> Result<Vec<Message>, MigrateError> {
         let read = match &mut self.source {
-            Source::Pulls(pulls) if !self.unread.is_empty() => pulls.next(account, self.stream, &self.unread).await,
-            Source::Gets(gets) if !self.unread.is_empty() => gets.next(account, self.stream, &self.unread).await,
+            Method::Pulls(pulls) if !self.unread.is_empty() => pulls.next(account, self.stream, &self.unread).await,
+            Method::Gets(gets) if !self.unread.is_empty() => gets.next(account, self.stream, &self.unread).await,
             _ => return Ok(Vec::new()),
         };
         if matches!(read, Err(MigrateError::Connection(_))) {
@@ -92,8 +92,8 @@ impl<'s> Reader<'s> {
     /// Deletes the reader's own consumer.
     pub(crate) async fn close(self, account: &mut Account) -> Result<(), MigrateError> {
         match self.source {
-            Source::Pulls(pulls) => pulls.close(account, self.stream).await,
-            Source::Nothing | Source::Gets(_) => Ok(()),
+            Method::Pulls(pulls) => pulls.close(account, self.stream).await,
+            Method::Nothing | Method::Gets(_) => Ok(()),
         }
     }
 }

@@ -1,12 +1,12 @@
 //! Names and counts the state of streams, messages and consumers that does not move as it is.
 
-mod tally;
+mod consumer_counts;
 
 use std::time::SystemTime;
 
 use serde::Serialize;
 
-use self::tally::Tally;
+use self::consumer_counts::ConsumerCounts;
 use crate::info::{Consumer, Purpose, Stream, time_ns};
 use crate::schedules::Schedules;
 use crate::{MigrateError, Migration, Plan, Stage};
@@ -67,17 +67,17 @@ impl Migration {
 
     async fn survey_stream(&mut self, stream: &Stream) -> Result<Vec<Note>, MigrateError> {
         let consumers = self.account.all_consumers(stream).await?;
-        let mut tally = Tally::new(stream, &consumers);
+        let mut counts = ConsumerCounts::new(stream, &consumers);
         let mut schedules = stream.has("allow_msg_schedules").then(|| Schedules::new(stream));
-        let unread = if schedules.is_some() { stream.state.sequences() } else { tally.sequences() };
+        let unread = if schedules.is_some() { stream.state.sequences() } else { counts.sequences() };
         self.scan(stream, unread, |message| {
-            tally.add(message);
+            counts.add(message);
             schedules.as_mut().map_or(Ok(()), |schedules| schedules.add(message))
         })
         .await?;
 
         let now_ns = SystemTime::UNIX_EPOCH.elapsed().ok().and_then(|time| time.as_nanos().try_into().ok());
-        let mut notes = tally.notes();
+        let mut notes = counts.notes();
         notes.extend(stream_notes(stream, &consumers, schedules.as_ref(), now_ns.unwrap_or_default()));
         notes.retain(|note| note.count > 0);
         Ok(notes)

@@ -7,22 +7,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use glocal_client::{Client, Publish, Storing, StreamError, Streams};
 use glocal_core::limits::{
-    HEADERS_BYTES_MAX, MIGRATION_PARCEL_BYTES, MIGRATION_PARCEL_ITEMS_MAX, MIGRATION_PARCELS_IN_FLIGHT_MAX,
+    HEADERS_BYTES_MAX, MIGRATION_BATCH_BYTES, MIGRATION_BATCH_ITEMS_MAX, MIGRATION_BATCHES_IN_FLIGHT_MAX,
 };
 use glocal_core::name::RawName;
 use glocal_core::text::printable;
-use glocal_stream::protocol::{Message, Parcel};
+use glocal_stream::protocol::{Message, MigrationBatch};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::MigrateError;
-use crate::info::{Consumer, State, Stream};
+use crate::info::{Consumer, Stream, StreamState};
 
 /// Stream in the tenant.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Copied {
-    pub(crate) state: State,
+    pub(crate) state: StreamState,
     pub(crate) migration: Marks,
 }
 
@@ -125,7 +125,7 @@ fn failure(about: &str, source: StreamError) -> MigrateError {
     MigrateError::Store { about: printable(about.as_bytes()), source: Box::new(source) }
 }
 
-/// Sends parcels, some of them ahead of the answers.
+/// Sends batches, some of them ahead of the answers.
 pub(crate) struct Sender<'t> {
     target: &'t Target,
     stream: &'t str,
@@ -136,28 +136,28 @@ pub(crate) struct Sender<'t> {
 
 impl Sender<'_> {
     pub(crate) async fn store(&mut self, messages: Vec<Message>) -> Result<(), MigrateError> {
-        let mut parcel = Parcel::default();
+        let mut batch = MigrationBatch::default();
         let mut bytes = 0;
         for mut message in messages {
             self.check(&message)?;
-            let is_full = bytes + message.bytes() > self.room() || parcel.messages.len() == MIGRATION_PARCEL_ITEMS_MAX;
-            if is_full && !parcel.messages.is_empty() {
-                self.send_parcel(std::mem::take(&mut parcel)).await?;
+            let is_full = bytes + message.bytes() > self.room() || batch.messages.len() == MIGRATION_BATCH_ITEMS_MAX;
+            if is_full && !batch.messages.is_empty() {
+                self.send_batch(std::mem::take(&mut batch)).await?;
                 bytes = 0;
             }
             if message.bytes() > self.room() {
-                parcel.held = Parcel::checksum(&message.payload);
+                batch.held = MigrationBatch::checksum(&message.payload);
                 self.send("HOLD", std::mem::take(&mut message.payload)).await?;
             }
             bytes += message.bytes();
-            parcel.messages.push(message);
+            batch.messages.push(message);
         }
-        if parcel.messages.is_empty() { Ok(()) } else { self.send_parcel(parcel).await }
+        if batch.messages.is_empty() { Ok(()) } else { self.send_batch(batch).await }
     }
 
     pub(crate) async fn delete(&mut self, ranges: &[RangeInclusive<u64>]) -> Result<(), MigrateError> {
-        for ranges in ranges.chunks((self.room() / Parcel::RANGE_BYTES).clamp(1, MIGRATION_PARCEL_ITEMS_MAX)) {
-            self.send_parcel(Parcel { deleted: ranges.to_vec(), ..Parcel::default() }).await?;
+        for ranges in ranges.chunks((self.room() / MigrationBatch::RANGE_BYTES).clamp(1, MIGRATION_BATCH_ITEMS_MAX)) {
+            self.send_batch(MigrationBatch { deleted: ranges.to_vec(), ..MigrationBatch::default() }).await?;
         }
         Ok(())
     }
@@ -168,11 +168,11 @@ impl Sender<'_> {
     }
 
     fn room(&self) -> usize {
-        let request_bytes = self.target.payload_bytes_max.min(MIGRATION_PARCEL_BYTES);
-        request_bytes.saturating_sub(Parcel::EMPTY_BYTES)
+        let request_bytes = self.target.payload_bytes_max.min(MIGRATION_BATCH_BYTES);
+        request_bytes.saturating_sub(MigrationBatch::EMPTY_BYTES)
     }
 
-    /// Refuses a message that no parcel can carry.
+    /// Refuses a message that no batch can carry.
     fn check(&self, message: &Message) -> Result<(), MigrateError> {
         let bytes = message.headers.len() + message.payload.len();
         let flaw = match RawName::parse(message.subject.as_bytes()) {
@@ -188,14 +188,14 @@ impl Sender<'_> {
         Err(MigrateError::Message { stream: printable(self.stream.as_bytes()), seq: message.seq, flaw })
     }
 
-    async fn send_parcel(&mut self, parcel: Parcel) -> Result<(), MigrateError> {
-        let parcel = Parcel { after: self.last, ..parcel };
-        self.last = parcel.messages.last().map_or(self.last, |message| message.seq);
-        self.send("STORE", parcel.encode()).await
+    async fn send_batch(&mut self, batch: MigrationBatch) -> Result<(), MigrateError> {
+        let batch = MigrationBatch { after: self.last, ..batch };
+        self.last = batch.messages.last().map_or(self.last, |message| message.seq);
+        self.send("STORE", batch.encode()).await
     }
 
     async fn send(&mut self, action: &str, body: Bytes) -> Result<(), MigrateError> {
-        self.await_answers(MIGRATION_PARCELS_IN_FLIGHT_MAX - 1).await?;
+        self.await_answers(MIGRATION_BATCHES_IN_FLIGHT_MAX - 1).await?;
         let streams = &self.target.streams;
         let publish = Publish::new(streams.api_subject(&format!("MIGRATE.{action}.{}", self.stream)), body);
         let storing = self.target.anywhere.send(publish).await.map_err(|source| self.failure(source))?;

@@ -38,7 +38,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
 use crate::context::attach::DialId;
-use crate::context::edge_status::{EdgeStatus, Failure, Holder, State};
+use crate::context::edge_status::{ConnectionState, EdgeStatus, Failure, Holder};
 use crate::trust::{PeerChain, Usage};
 
 pub(crate) use accept::{TunnelServer, serve};
@@ -299,7 +299,13 @@ async fn serve_bridge(
             let since = context.clock.now();
             let dialled = candidate.dialled.is_some();
             let transport = candidate.carrier.transport;
-            status.up(State { since, dialled, remote: remote.clone(), transport: Some(transport), ..State::default() });
+            status.up(ConnectionState {
+                since,
+                dialled,
+                remote: remote.clone(),
+                transport: Some(transport),
+                ..ConnectionState::default()
+            });
             tracing::info!(edge = %link.edge().name(), peer = %link.edge().peer(), %remote, tenants = allowed,
                 transport = transport.code(), "bridge up: {} <-> {}", context.shared.node, link.edge().peer());
             let agreed =

@@ -36,7 +36,7 @@ use glocal_core::quota::rate::RateBounds;
 pub use docs::markdown;
 pub use fetched::{ADDRESSES, RENEWED_CERTIFICATE, TUNNELS};
 pub use glob::{TenantGlob, TenantSet};
-pub use glocal_settings::{ConfigErrors, Place, Problem};
+pub use glocal_settings::{ConfigErrors, Location, Problem};
 pub use keys::{KEYS, OTHER_VARIABLES};
 pub use named::{Named, named};
 pub use schema::{Key, Kind, Presence};
@@ -332,7 +332,7 @@ impl Config {
         overrides: &[(String, String)],
         env: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Loaded, ConfigErrors> {
-        let whole = |message: String| ConfigErrors::one(Problem::new(Place::file(file), "", message));
+        let whole = |message: String| ConfigErrors::one(Problem::new(Location::file(file), "", message));
         let bytes = read_bounded(file).map_err(|error| whole(format!("cannot be read: {error}")))?;
         let text = glocal_settings::decode(&bytes, file)?;
         let mut loaded = compile(&text, file, overrides, env)?;
@@ -413,7 +413,7 @@ fn named_toml(file: &Path, errors: ConfigErrors) -> ConfigErrors {
     }
     let hint = "is read as TOML; the name of a file with Cresco's key=value lines must end in .ini or .properties";
     let mut problems = errors.problems().to_vec();
-    problems.push(Problem::new(Place::file(file), "", hint));
+    problems.push(Problem::new(Location::file(file), "", hint));
     ConfigErrors::sorted(problems)
 }
 

@@ -33,7 +33,7 @@ use crate::os::state::StateLock;
 use crate::reload;
 use crate::start::{Listening, Prepared, StartError};
 use crate::tasks::stream_subjects::{SubjectsFile, Unwritten};
-use crate::tasks::{control_task, incarnation, log_summary, reliable_task, voices};
+use crate::tasks::{advisories, control_task, incarnation, log_summary, reliable_task};
 use crate::trust::ServerCertificates;
 
 /// Maximum time that tasks have to end after the stop signal.
@@ -133,7 +133,7 @@ impl Node {
         ports.serve(&context)?;
         start_maintenance(&context);
         context.tasks.spawn(admin::serve(context.clone(), socket));
-        context.tasks.spawn(inquiry::desk::serve(context.clone()));
+        context.tasks.spawn(inquiry::responder::serve(context.clone()));
         Ok(Self { broken, context, listening, _traces: traces, _lock: lock, _bridge_runtime: bridge_runtime })
     }
 
@@ -203,7 +203,7 @@ async fn start_owners(
 fn start_maintenance(context: &Context) {
     bridge::start_diallers(context);
     context.tasks.spawn(reliable_task::run(context.clone()));
-    context.tasks.spawn(voices::run(context.clone()));
+    context.tasks.spawn(advisories::run(context.clone()));
     context.tasks.spawn(reload::watch(context.clone()));
     context.tasks.spawn(log_summary::run(context.clone()));
     context.tasks.spawn(log_summary::write_withheld(context.clone()));

@@ -32,14 +32,14 @@ use glocal_engine::session::machine::{CloseReason, Machine};
 use glocal_engine::session::written::Account;
 use tokio::sync::watch;
 
-use crate::context::effects::{self, Source};
+use crate::context::effects::{self, Caller};
 use crate::context::{Context, turns};
-use crate::net::handshakes::Place;
+use crate::net::handshakes::HandshakeSlot;
 use crate::net::read_ahead::Transport;
 use crate::trust::PeerChain;
 
 use presence::{Listing, Presence};
-use pump::{Doing, Event, Pump};
+use pump::{Activity, Event, Pump};
 use read_buffer::ReadBuffer;
 
 /// Maximum time to close a session that was refused.
@@ -74,7 +74,7 @@ pub(crate) fn run<S, M>(
     stream: S,
     machine: M,
     chain: PeerChain,
-    place: Box<Place>,
+    place: Box<HandshakeSlot>,
     began: Time,
     transport_bytes: usize,
 ) -> impl Future<Output = ()> + Send
@@ -86,7 +86,7 @@ where
     carry(session, place, began, SESSION_RESERVED_BYTES + transport_bytes)
 }
 
-async fn carry<S, M>(mut session: Box<Session<S, M>>, place: Box<Place>, began: Time, bytes: usize)
+async fn carry<S, M>(mut session: Box<Session<S, M>>, place: Box<HandshakeSlot>, began: Time, bytes: usize)
 where
     S: Transport,
     M: Machine,
@@ -202,7 +202,7 @@ where
     }
 
     /// Tells a client why it gets no session. Before that, `learn` shows the client's first bytes to the machine.
-    async fn refuse(&mut self, place: &Place, reason: Deny, learn: fn(&mut M, &[u8])) {
+    async fn refuse(&mut self, place: &HandshakeSlot, reason: Deny, learn: fn(&mut M, &[u8])) {
         self.context.counters.connections_refused.add(1);
         let end = End::Ours(reason);
         // The session holds a file descriptor until it is closed, so it still counts as a handshake.
@@ -244,10 +244,10 @@ where
                 armed = due;
                 timer.as_mut().reset(self.context.clock.instant(due));
             }
-            let doing = match self.waits {
-                Some(_) => Doing::Waiting,
-                None if self.effects.more => Doing::Working,
-                None => Doing::Reading,
+            let activity = match self.waits {
+                Some(_) => Activity::Waiting,
+                None if self.effects.more => Activity::Working,
+                None => Activity::Reading,
             };
 
             let event = tokio::select! {
@@ -257,7 +257,7 @@ where
                     changed.set(next_change(changes));
                     Ok(Event::Changed)
                 }
-                event = self.pump.next(handle.as_deref(), &mut self.buffer, doing, self.context.clock) => event,
+                event = self.pump.next(handle.as_deref(), &mut self.buffer, activity, self.context.clock) => event,
             };
             let now = self.context.clock.now();
             let ended = match event {
@@ -428,7 +428,7 @@ where
 
     async fn carry_out(&mut self, now: Time) {
         let Self { pump, machine, effects, context, remote, .. } = self;
-        let source = Source { principal: machine.principal(), session: machine.id(), remote: *remote };
+        let source = Caller { principal: machine.principal(), session: machine.id(), remote: *remote };
         let handle = machine.handle();
         effects::carry_out(context, &source, effects, now, |replies| reply(handle, pump, replies)).await;
         if !pump.is_large() && !effects.more {

@@ -27,7 +27,7 @@ use glocal_engine::driver::Driver;
 use glocal_engine::shared::Shared;
 use glocal_engine::shared::link::Link;
 
-use crate::config::{ClientAuth, Config, EdgeConfig, EdgeMode, Note, Place, Problem};
+use crate::config::{ClientAuth, Config, EdgeConfig, EdgeMode, Location, Note, Problem};
 use crate::context::reloader::{Files, Reloader};
 use crate::os::clock::Clock;
 use crate::os::live::Live;
@@ -200,7 +200,7 @@ fn key_remark(config: &Config) -> Option<Note> {
         "{} is open to everybody (mode {mode:04o}); run chmod 600 on it, or chmod 640 if the broker reads it through a group",
         file.display()
     );
-    Some(Note { warning: true, what: Problem::new(Place::file(&config.file), "node_key_file", message) })
+    Some(Note { warning: true, what: Problem::new(Location::file(&config.file), "node_key_file", message) })
 }
 
 /// Checks that each configured certificate for a tenant's connection belongs to this node and to that tenant. The bundle

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::units::UnitError;
-use crate::{Findings, Place, Problem, Raw, RawValue, join};
+use crate::{Findings, Location, Problem, Raw, RawValue, join};
 
 /// A value with its position. Mistakes are reported at this position.
 #[derive(Clone, Debug)]
@@ -14,7 +14,7 @@ pub struct At<'a, T = ()> {
     /// Path of the key, such as `edges[0].peer`.
     pub(crate) path: String,
     /// Variable or override that has the value; `None` for the file.
-    pub(crate) source: Option<&'a Place>,
+    pub(crate) source: Option<&'a Location>,
     pub(crate) findings: &'a Findings<'a>,
 }
 
@@ -48,8 +48,8 @@ impl<'a, T> At<'a, T> {
     }
 
     /// Returns the line of the file, the variable or the override.
-    pub fn place(&self) -> Place {
-        self.source.cloned().unwrap_or_else(|| Place::line(self.findings.file(), self.line))
+    pub fn place(&self) -> Location {
+        self.source.cloned().unwrap_or_else(|| Location::line(self.findings.file(), self.line))
     }
 
     /// Returns the path of the key, such as `edges[0].peer`. It is empty for the file itself.

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use glocal_core::text;
 
-use crate::{ConfigErrors, Place, Problem, Raw, RawValue, has_pairs, join, parse};
+use crate::{ConfigErrors, Location, Problem, Raw, RawValue, has_pairs, join, parse};
 
 /// Decodes a file of settings: UTF-8, UTF-16 or Latin-1, with any line ends.
 ///
@@ -15,7 +15,7 @@ use crate::{ConfigErrors, Place, Problem, Raw, RawValue, has_pairs, join, parse}
 /// An error with the line and the encoding.
 pub fn decode(bytes: &[u8], file: &Path) -> Result<String, ConfigErrors> {
     let decoded = text::decode(bytes)
-        .map_err(|error| ConfigErrors::one(Problem::new(Place::line(file, error.line()), "", error.to_string())))?;
+        .map_err(|error| ConfigErrors::one(Problem::new(Location::line(file, error.line()), "", error.to_string())))?;
     if !decoded.has_latin1 || has_pairs(file) {
         return Ok(decoded.text);
     }
@@ -32,7 +32,7 @@ fn report_marked(raw: &Raw, path: &str, file: &Path, problems: &mut Vec<Problem>
     match &raw.value {
         RawValue::Text(text) if text.contains(char::REPLACEMENT_CHARACTER) => {
             let message = "has a letter in Latin-1 or a similar encoding, which is ambiguous; save the file as UTF-8";
-            problems.push(Problem::new(Place::line(file, raw.line), path, message));
+            problems.push(Problem::new(Location::line(file, raw.line), path, message));
         }
         RawValue::List(items) => {
             for (index, item) in items.iter().enumerate() {

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use glocal_core::format::{self, FIRST};
 
-use crate::{ConfigErrors, Entry, Place, Problem};
+use crate::{ConfigErrors, Entry, Location, Problem};
 
 const KEY: &str = "format";
 /// Highest version of configurations, plans and contexts that this release reads.
@@ -19,7 +19,7 @@ pub(crate) fn take(entries: &mut Vec<Entry>, file: &Path, problems: &mut Vec<Pro
     let raw = entries.remove(index).raw;
     let Some(version) = raw.value.integer(&(FIRST..=u64::MAX)) else {
         let message = format!("expected a version such as {KNOWN}, found {}", raw.value.describe(false));
-        problems.push(Problem::new(Place::line(file, raw.line), KEY, message));
+        problems.push(Problem::new(Location::line(file, raw.line), KEY, message));
         return Ok(());
     };
     format::check(version, KNOWN).map_err(|newer| ConfigErrors::one(Problem::newer_format(file, newer)))

@@ -24,7 +24,7 @@ pub use at::{At, Wrong};
 pub use encoding::decode;
 pub use findings::Findings;
 pub use pairs::{has_pairs, parse_pairs};
-pub use problem::{ConfigErrors, Place, Problem};
+pub use problem::{ConfigErrors, Location, Problem};
 pub use reader::Reader;
 pub use suggest::suggest;
 use units::UnitError;
@@ -165,7 +165,7 @@ pub fn parse(text: &str, file: &Path) -> Result<Parsed, ConfigErrors> {
     let known_duplicate = DeTable::parse("a = 0\na = 0").err();
     for error in errors {
         let span = error.span().unwrap_or(0..0);
-        let place = Place::line(file, lines.line(span.start));
+        let place = Location::line(file, lines.line(span.start));
         let is_duplicate = known_duplicate.as_ref().is_some_and(|known| known.message() == error.message());
         if is_duplicate && let Some(problem) = mixed_forms(text, &lines, &positions, span.start, &place) {
             // The parser adds the keys of this table to another one, so all further errors would mislead.
@@ -204,7 +204,13 @@ fn pasted(line: &str) -> Option<&'static str> {
 type Positions = Vec<(usize, String, String)>;
 
 /// Describes a duplicate key. It repeats the nearest earlier key with the same name.
-fn duplicate(text: &str, lines: &Lines, positions: &Positions, span: std::ops::Range<usize>, place: Place) -> Problem {
+fn duplicate(
+    text: &str,
+    lines: &Lines,
+    positions: &Positions,
+    span: std::ops::Range<usize>,
+    place: Location,
+) -> Problem {
     let name = text.get(span.clone()).unwrap_or("").trim_matches(['"', '\'']);
     let first = positions.iter().filter(|(at, key, _)| *at < span.start && key == name).max_by_key(|(at, ..)| *at);
     let after_key = text.get(span.end..).unwrap_or("");
@@ -225,7 +231,7 @@ fn duplicate(text: &str, lines: &Lines, positions: &Positions, span: std::ops::R
 }
 
 /// Describes a header `[[key]]` at `offset`, if an earlier line has given the same key as `key = […]` or `[key]`.
-fn mixed_forms(text: &str, lines: &Lines, positions: &Positions, offset: usize, place: &Place) -> Option<Problem> {
+fn mixed_forms(text: &str, lines: &Lines, positions: &Positions, offset: usize, place: &Location) -> Option<Problem> {
     let line_at = |offset| lines.text_at(text, offset).trim_start();
     let (header, _) = line_at(offset).strip_prefix("[[")?.split_once("]]")?;
     let names: Vec<&str> = header.split('.').map(|name| name.trim().trim_matches(['"', '\''])).collect();

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use crate::{ConfigErrors, Entry, Parsed, Place, Problem, Raw, RawValue, shown};
+use crate::{ConfigErrors, Entry, Location, Parsed, Problem, Raw, RawValue, shown};
 
 /// Section whose keys are settings of the node, in any letter case. Keys before the first section belong to it, too.
 const SECTION: &str = "general";
@@ -51,7 +51,7 @@ pub fn parse_pairs(text: &str, file: &Path, is_ignored: impl Fn(&str) -> bool) -
     let mut is_read = true;
     for Line { number, text, is_ambiguous } in logical_lines(text, dialect) {
         let mut report = |key: &str, message: &str| {
-            parsed.problems.push(Problem::new(Place::line(file, number), shown(key), message));
+            parsed.problems.push(Problem::new(Location::line(file, number), shown(key), message));
         };
         let is_whole_pem = dialect == Dialect::Properties && text.contains("-----END ");
         if text.contains("-----BEGIN ") && !is_whole_pem {

@@ -7,7 +7,7 @@ use glocal_core::format::{NewerFormat, UPGRADE_HINT};
 
 /// Source of a value. Errors are sorted by it: lines of the file, the environment, the overrides.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place {
+pub enum Location {
     /// A line of the file. Line 0 means the whole file.
     File {
         /// Path of the file, as the user gave it.
@@ -21,7 +21,7 @@ pub enum Place {
     Override(String),
 }
 
-impl Place {
+impl Location {
     /// Place for the whole file.
     #[must_use]
     pub fn file(file: &Path) -> Self {
@@ -43,7 +43,7 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::File { file, line: 0 } => write!(f, "{}", file.display()),
@@ -58,7 +58,7 @@ impl fmt::Display for Place {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Problem {
     /// Source of the value.
-    pub place: Place,
+    pub place: Location,
     /// Path of the key, such as `edges[0].peer`; empty for the whole file.
     pub path: String,
     /// Text of the message, without secrets.
@@ -71,7 +71,7 @@ pub struct Problem {
 impl Problem {
     /// Creates a message.
     #[must_use]
-    pub fn new(place: Place, path: impl Into<String>, message: impl Into<String>) -> Self {
+    pub fn new(place: Location, path: impl Into<String>, message: impl Into<String>) -> Self {
         Self { place, path: path.into(), message: message.into(), is_newer_format: false, is_unsupported: false }
     }
 
@@ -88,13 +88,13 @@ impl Problem {
 
     /// Creates the refusal of a file that a later release wrote.
     pub(crate) fn newer_format(file: &Path, newer: NewerFormat) -> Self {
-        Self { is_newer_format: true, ..Self::new(Place::file(file), "", format!("{newer}; {UPGRADE_HINT}")) }
+        Self { is_newer_format: true, ..Self::new(Location::file(file), "", format!("{newer}; {UPGRADE_HINT}")) }
     }
 }
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let is_named = matches!(&self.place, Place::Override(name) if *name == self.path);
+        let is_named = matches!(&self.place, Location::Override(name) if *name == self.path);
         if self.is_newer_format {
             write!(f, "{} {}", self.place, self.message)
         } else if self.path.is_empty() || is_named {

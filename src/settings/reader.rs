@@ -9,7 +9,7 @@ use std::time::Duration;
 use glocal_core::time::UnixTime;
 
 use crate::units::{parse_duration_in, parse_size, parse_size_per_second, parse_time};
-use crate::{At, Entry, Findings, Place, Raw, RawValue, Wrong, join, shown, suggest};
+use crate::{At, Entry, Findings, Location, Raw, RawValue, Wrong, join, shown, suggest};
 
 /// Largest number of keys that the message about an unknown key lists.
 const LISTED_KEYS_MAX: usize = 40;
@@ -34,7 +34,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the reader of one key from a variable or an override.
-    pub fn outside(entry: &'a Entry, source: &'a Place, findings: &'a Findings<'a>) -> Self {
+    pub fn outside(entry: &'a Entry, source: &'a Location, findings: &'a Findings<'a>) -> Self {
         let mut reader = Self::root(std::slice::from_ref(entry), findings);
         reader.at.source = Some(source);
         reader

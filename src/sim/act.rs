@@ -48,7 +48,7 @@ impl World {
             }
             97 => {
                 let edge = self.random.below(self.bridges.len());
-                self.lighten(edge);
+                self.restore_edge(edge);
             }
             98 => self.finish_one(),
             99 if self.plan.liars && self.random.chance(40) => return self.lie(),
@@ -334,13 +334,13 @@ impl World {
         }
         let Some(planned) = self.plan.edges.get(edge).cloned() else { return };
         let runs = |node: &usize| {
-            self.brokers.get(*node).is_some_and(Option::is_some) && !self.weather.is_frozen(*node, self.now)
+            self.brokers.get(*node).is_some_and(Option::is_some) && !self.active_faults.is_frozen(*node, self.now)
         };
-        let alive = planned.ends.iter().all(runs) && !(0..2).any(|side| self.weather.is_dark(edge, side));
+        let alive = planned.ends.iter().all(runs) && !(0..2).any(|side| self.active_faults.is_dark(edge, side));
         if !alive {
             return;
         }
-        self.bury(edge);
+        self.remove_bridge(edge);
         let number = self.next_bridge;
         self.next_bridge += 1;
         let mut up = || self.now.plus_millis(self.random.between(1, 40) as u64);

@@ -41,7 +41,7 @@ const STEPS: usize = 400;
 
 /// Statistics of one seed.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Tale {
+pub struct Statistics {
     /// Signed bundles.
     pub signed: u64,
     /// Sections that crossed an edge.
@@ -98,14 +98,14 @@ struct World {
     /// Seconds by which the brokers' calendars have jumped ahead; `None` if they never jump in this simulation.
     jumped: Option<i64>,
     outdated: steady::Outdated,
-    tale: Tale,
+    statistics: Statistics,
 }
 
 /// Runs one seed.
 ///
 /// # Errors
 /// Returns the first violated invariant.
-pub fn run(seed: u64) -> Result<Tale, Violation> {
+pub fn run(seed: u64) -> Result<Statistics, Violation> {
     let mut world = World::draw(seed).ok_or_else(|| Violation("the world of bundles cannot be drawn".to_owned()))?;
     for _ in 0..STEPS {
         world.act()?;
@@ -127,7 +127,7 @@ pub fn run(seed: u64) -> Result<Tale, Violation> {
     }
     world.rest(100)?;
     world.check(true)?;
-    Ok(world.tale)
+    Ok(world.statistics)
 }
 
 fn digest(bytes: &[u8]) -> [u8; 32] {
@@ -180,7 +180,7 @@ impl World {
             newest: Self::head(&nodes, &ends, 0, &[])?,
             jumped: random.chance(25).then_some(0),
             outdated: steady::Outdated::default(),
-            tale: Tale::default(),
+            statistics: Statistics::default(),
             random,
             tenants,
             nodes,
@@ -351,7 +351,7 @@ impl World {
 
     /// Sends a false frame from a malicious peer.
     fn lie(&mut self) -> Result<(), Violation> {
-        self.tale.lies += 1;
+        self.statistics.lies += 1;
         let number = self.random.below(self.edges.len());
         let side = self.random.below(2);
         let all: Vec<_> = self.pieces.values().cloned().collect();
@@ -428,7 +428,7 @@ impl World {
             if let Control::BundlePart(part) = &control
                 && let Some(piece) = self.pieces.get(&part.digest).filter(|_| part.total > 0)
             {
-                self.tale.sections += u64::from(part.offset == 0);
+                self.statistics.sections += u64::from(part.offset == 0);
                 let number = self.tenants.iter().position(|tenant| *tenant == piece.section.tenant).unwrap_or(0);
                 let named = self.named.get(&number).is_some_and(|edges| edges.contains(&edge.name));
                 ensure!(named, "a section of {} crosses {}, which no version names", piece.section.tenant, edge.name);
@@ -530,7 +530,7 @@ impl World {
         for (_, sent, tenant) in due {
             if end.accepts.contains(tenant) {
                 ensure!(own.contains(&tenant), "edge {number} takes {tenant:?} against its own bundle");
-                self.tale.tokens += 1;
+                self.statistics.tokens += 1;
                 continue;
             }
             // The only valid reason is that the allowed set shrank before the sender could know.

@@ -67,7 +67,7 @@ impl World {
                 self.now = self.now.max(next);
             }
         }
-        let what = self.unrest().unwrap_or_else(|| "brokers want what others have not told".to_owned());
+        let what = self.first_busy_part().unwrap_or_else(|| "brokers want what others have not told".to_owned());
         let kept = |(node, broker): (usize, &Option<Broker>)| {
             let text = broker.as_ref().filter(|b| !b.shared.reliable.is_idle())?.shared.reliable.to_string();
             Some(format!("; node {node} keeps messages: {text}"))
@@ -77,11 +77,11 @@ impl World {
     }
 
     fn is_idle(&self) -> bool {
-        self.unrest().is_none()
+        self.first_busy_part().is_none()
     }
 
     /// Returns a description of the first part that is not at rest.
-    fn unrest(&self) -> Option<String> {
+    fn first_busy_part(&self) -> Option<String> {
         for (node, broker) in self.brokers.iter().enumerate() {
             let Some(broker) = broker else { return Some(format!("node {node} is dead")) };
             let links = broker.shared.links();
@@ -222,7 +222,7 @@ impl World {
                 continue;
             }
             filters.extend(announced.iter().map(|(_, s)| s.filter.as_str()));
-            remote += announced.iter().filter_map(|(_, s)| wish(s)).collect::<BTreeSet<_>>().len();
+            remote += announced.iter().filter_map(|(_, s)| interest_of(s)).collect::<BTreeSet<_>>().len();
         }
         let known = control.present(held.key());
         ensure!(known == present, "{place}: {known:?} are known to be present, {present:?} are");
@@ -347,7 +347,7 @@ fn ended_with_bridges(link: &Link, tenant: TenantKey, class: Class) -> u64 {
 }
 
 /// Returns a subscription in the form that other brokers receive.
-fn wish(sub: &Subscription) -> Option<Interest> {
+fn interest_of(sub: &Subscription) -> Option<Interest> {
     Some(Interest {
         filter: RawFilter::parse(sub.filter.as_bytes()).ok()?,
         classes: sub.class.map_or(ClassSet::ALL, ClassSet::one),

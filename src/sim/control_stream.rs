@@ -20,7 +20,7 @@ impl World {
             return;
         }
         self.next_tick = self.now.plus_millis(TICK_MS);
-        let runs = |node: &usize| !self.weather.is_frozen(*node, self.now);
+        let runs = |node: &usize| !self.active_faults.is_frozen(*node, self.now);
         let running: Vec<usize> = (0..self.brokers.len()).filter(runs).collect();
         for node in running {
             if let Some(broker) = self.brokers.get_mut(node).and_then(Option::as_mut) {

@@ -49,7 +49,7 @@ impl World {
     pub(crate) fn fail_over(&mut self) -> Result<Option<u64>, Violation> {
         let Some(case) = (0..DRAWS).find_map(|_| self.draw_case()) else { return Ok(None) };
         let Some((publisher, subscriber)) = self.introduce(case)? else { return Ok(None) };
-        self.weather.pace_micros = EVERY_MICROS;
+        self.active_faults.pace_micros = EVERY_MICROS;
         let begun = self.now;
         self.strike(case.fault);
         self.log_event(|| format!("failover: {case:?}"));
@@ -142,7 +142,7 @@ impl World {
     fn strike(&mut self, fault: Fault) {
         match fault {
             Fault::Cut(edge) => self.cut(edge),
-            Fault::Silence(edge, sides) => self.darken(edge, sides),
+            Fault::Silence(edge, sides) => self.silence_edge(edge, sides),
             Fault::Death(node) => self.kill(node),
             Fault::Standstill(node) => self.freeze(node, self.now.plus_millis(2 * FAR_FAILOVER_MS)),
         }

@@ -21,7 +21,7 @@ const PACES_MICROS: [usize; 3] = [PACE_MICROS, 12_000, 50_000];
 
 /// Current faults.
 #[derive(Debug)]
-pub(crate) struct Weather {
+pub(crate) struct ActiveFaults {
     /// For each edge, true if nothing arrives at its first and at its second end.
     dark: Vec<[bool; 2]>,
     /// For each broker, the time until which it is frozen.
@@ -30,7 +30,7 @@ pub(crate) struct Weather {
     pub(crate) pace_micros: usize,
 }
 
-impl Weather {
+impl ActiveFaults {
     /// Returns a state without faults.
     pub(crate) fn fair(plan: &Plan) -> Self {
         let frozen = vec![Time(0); plan.nodes.len()];
@@ -55,9 +55,9 @@ impl World {
         let node = self.random.below(self.brokers.len());
         match self.random.below(8) {
             0..3 => self.cut(edge),
-            3 => self.darken(edge, [true, true]),
-            4 => self.darken(edge, [true, false]),
-            5 => self.darken(edge, [false, true]),
+            3 => self.silence_edge(edge, [true, true]),
+            4 => self.silence_edge(edge, [true, false]),
+            5 => self.silence_edge(edge, [false, true]),
             6 => self.partition(),
             _ => {
                 let until = self.now.plus_millis(self.random.between(50, 3_000) as u64);
@@ -68,14 +68,14 @@ impl World {
 
     /// Draws a new maximum time per round.
     pub(crate) fn draw_pace(&mut self) {
-        self.weather.pace_micros = self.random.pick(&PACES_MICROS).copied().unwrap_or(PACE_MICROS);
+        self.active_faults.pace_micros = self.random.pick(&PACES_MICROS).copied().unwrap_or(PACE_MICROS);
     }
 
     /// Makes an edge silent: nothing arrives at these ends any more.
-    pub(crate) fn darken(&mut self, edge: usize, sides: [bool; 2]) {
+    pub(crate) fn silence_edge(&mut self, edge: usize, sides: [bool; 2]) {
         self.faulted = true;
         self.stats.silences += 1;
-        if let Some(dark) = self.weather.dark.get_mut(edge) {
+        if let Some(dark) = self.active_faults.dark.get_mut(edge) {
             *dark = sides;
         }
         self.log_event(|| format!("edge {edge} falls silent towards its ends: {sides:?}"));
@@ -90,22 +90,22 @@ impl World {
             (of(&a) != of(&b)).then_some(edge)
         };
         let edges: Vec<usize> = self.plan.edges.iter().enumerate().filter_map(across).collect();
-        edges.into_iter().for_each(|edge| self.darken(edge, [true, true]));
+        edges.into_iter().for_each(|edge| self.silence_edge(edge, [true, true]));
     }
 
     /// Freezes a broker until a given time.
     pub(crate) fn freeze(&mut self, node: usize, until: Time) {
         self.faulted = true;
         self.stats.silences += 1;
-        if let Some(frozen) = self.weather.frozen.get_mut(node) {
+        if let Some(frozen) = self.active_faults.frozen.get_mut(node) {
             *frozen = until;
         }
         self.log_event(|| format!("node {node} stands still until {:.3} ms", until.0 as f64 / 1000.0));
     }
 
     /// Ends the silence of an edge.
-    pub(crate) fn lighten(&mut self, edge: usize) {
-        let Some(dark) = self.weather.dark.get_mut(edge) else { return };
+    pub(crate) fn restore_edge(&mut self, edge: usize) {
+        let Some(dark) = self.active_faults.dark.get_mut(edge) else { return };
         if std::mem::take(dark) == [false; 2] {
             return;
         }
@@ -119,13 +119,13 @@ impl World {
 
     /// Repairs all silent edges and frozen brokers.
     pub(crate) fn heal(&mut self) {
-        (0..self.bridges.len()).for_each(|edge| self.lighten(edge));
-        self.weather = Weather::fair(&self.plan);
+        (0..self.bridges.len()).for_each(|edge| self.restore_edge(edge));
+        self.active_faults = ActiveFaults::fair(&self.plan);
     }
 
     /// Closes a bridge at one end, which considers its peer dead.
     pub(crate) fn give_up(&mut self, edge: usize, side: usize) {
-        let hears = !self.weather.is_dark(edge, 1 - side);
+        let hears = !self.active_faults.is_dark(edge, 1 - side);
         let soon = self.now.plus_millis(self.random.between(1, 50) as u64);
         let now = self.now;
         let Some(bridge) = self.bridges.get_mut(edge).and_then(Option::as_mut) else { return };

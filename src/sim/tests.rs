@@ -75,15 +75,15 @@ fn promises_hold_for_as_many_more() {
 
 #[test]
 fn bundles_change_under_delays_and_lies_for_many_seeds() {
-    let mut total = crate::bundles::Tale::default();
+    let mut total = crate::bundles::Statistics::default();
     let count = 2 * seeds();
     for seed in shifted(0..count) {
         match crate::bundles::run(seed) {
-            Ok(tale) => {
-                total.signed += tale.signed;
-                total.sections += tale.sections;
-                total.tokens += tale.tokens;
-                total.lies += tale.lies;
+            Ok(statistics) => {
+                total.signed += statistics.signed;
+                total.sections += statistics.sections;
+                total.tokens += statistics.tokens;
+                total.lies += statistics.lies;
             }
             Err(violation) => panic!("seed {seed} of bundles: {violation}"),
         }

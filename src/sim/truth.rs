@@ -19,14 +19,14 @@ impl World {
         let latest = self.now.plus_millis(TRUTH_MS);
         loop {
             self.drain()?;
-            let Some(untruth) = self.untruth() else { return Ok(()) };
-            ensure!(self.now < latest, "after {TRUTH_MS} ms of peace, {untruth}");
+            let Some(wrong) = self.first_wrong_state() else { return Ok(()) };
+            ensure!(self.now < latest, "after {TRUTH_MS} ms of peace, {wrong}");
             self.sleep(self.next_tick);
         }
     }
 
     /// Returns a description of the first wrong edge state or incarnation at any broker.
-    fn untruth(&self) -> Option<String> {
+    fn first_wrong_state(&self) -> Option<String> {
         for (node, broker) in self.brokers.iter().enumerate() {
             let control = broker.as_ref()?.driver.control();
             let states = control.topology().edges().map(|(name, _, cost)| (name, cost));

@@ -22,7 +22,7 @@ use crate::bridge::{Bridge, Stage};
 use crate::broker::{Broker, Todo, incoming};
 use crate::calls::Calls;
 use crate::client::{Client, Got, Publish};
-use crate::fault::Weather;
+use crate::fault::ActiveFaults;
 use crate::oracle::{Delivered, Entered, Message, MessageId, Oracle, Violation, ensure};
 use crate::plan::Plan;
 use crate::random::{Random, Trace};
@@ -63,7 +63,7 @@ pub(crate) struct World {
     /// Recorded link state for malicious peers to replay.
     pub(crate) recorded: Vec<LinkMessage>,
     /// Current faults.
-    pub(crate) weather: Weather,
+    pub(crate) active_faults: ActiveFaults,
     /// True if there was any fault.
     pub(crate) faulted: bool,
     /// True if new clients ask for notices about publishes that miss a broker.
@@ -101,7 +101,7 @@ impl World {
             lost: Counts::new(),
             received: Counts::new(),
             recorded: Vec::new(),
-            weather: Weather::fair(&plan),
+            active_faults: ActiveFaults::fair(&plan),
             faulted: false,
             hears_of_cuts: false,
             stats: Stats::default(),
@@ -146,16 +146,16 @@ impl World {
 
     /// Advances all parts by a small step. With `hurry`, each part does all its pending work, otherwise a random amount.
     pub(crate) fn pump(&mut self, hurry: bool) -> Result<(), Violation> {
-        self.now = self.now.plus_micros(self.random.below(self.weather.pace_micros) as u64);
+        self.now = self.now.plus_micros(self.random.below(self.active_faults.pace_micros) as u64);
         self.tick();
         for number in self.clients.keys().copied().collect::<Vec<_>>() {
             let node = self.clients.get(&number).map_or(0, |client| client.node);
-            if (hurry || self.random.chance(60)) && !self.weather.is_frozen(node, self.now) {
+            if (hurry || self.random.chance(60)) && !self.active_faults.is_frozen(node, self.now) {
                 self.move_client(number, hurry)?;
             }
         }
         for node in 0..self.brokers.len() {
-            if (hurry || self.random.chance(60)) && !self.weather.is_frozen(node, self.now) {
+            if (hurry || self.random.chance(60)) && !self.active_faults.is_frozen(node, self.now) {
                 let most = if hurry { usize::MAX } else { self.random.between(1, 6) };
                 self.drive(node, most)?;
                 self.retransmit(node);
@@ -411,27 +411,27 @@ impl World {
     fn move_bridge(&mut self, edge: usize, hurry: bool) -> Result<(), Violation> {
         for side in 0..2 {
             let node = self.plan.edges.get(edge).and_then(|e| e.ends.get(side)).copied().unwrap_or(0);
-            if self.weather.is_frozen(node, self.now) {
+            if self.active_faults.is_frozen(node, self.now) {
                 continue;
             }
             self.advance_end(edge, side)?;
             self.watch(edge, side);
             self.write(edge, side, hurry)?;
             self.write_control(edge, side);
-            if !self.weather.is_dark(edge, side) {
+            if !self.active_faults.is_dark(edge, side) {
                 self.read(edge, side, hurry)?;
                 self.read_control(edge, side)?;
             }
         }
         let over = |bridge: &Bridge| bridge.ends.iter().all(|end| end.stage == Stage::Over);
         if self.bridges.get(edge).and_then(Option::as_ref).is_some_and(over) {
-            self.bury(edge);
+            self.remove_bridge(edge);
         }
         Ok(())
     }
 
     /// Removes a bridge and counts the messages that it lost.
-    pub(crate) fn bury(&mut self, edge: usize) {
+    pub(crate) fn remove_bridge(&mut self, edge: usize) {
         if let Some(bridge) = self.bridges.get_mut(edge).and_then(Option::take) {
             for (key, count) in bridge.lost() {
                 *self.lost.entry(key).or_default() += count;
@@ -442,7 +442,7 @@ impl World {
     /// Advances the state of one end if a timer is due.
     fn advance_end(&mut self, edge: usize, side: usize) -> Result<(), Violation> {
         let now = self.now;
-        let dark = self.weather.is_dark(edge, side);
+        let dark = self.active_faults.is_dark(edge, side);
         let Some(planned) = self.plan.edges.get(edge) else { return Ok(()) };
         let [a, b] = planned.ends;
         let [node, peer] = if side == 0 { [a, b] } else { [b, a] };

@@ -45,7 +45,7 @@ pub(crate) struct Archive<'a, F> {
 
 /// Store that takes an export.
 #[derive(Clone, Copy, Debug)]
-pub struct Place<'a> {
+pub struct ImportTarget<'a> {
     /// Name of its site, or `home`.
     pub store: &'a str,
     /// Its generation in the bundle.
@@ -54,7 +54,7 @@ pub struct Place<'a> {
     pub takes_other_store: bool,
 }
 
-impl Place<'_> {
+impl ImportTarget<'_> {
     /// Returns the home of a generation, which takes only exports of a home.
     #[must_use]
     pub const fn home(generation: u32) -> Self {
@@ -125,8 +125,13 @@ impl<'a, F: Write> Archive<'a, F> {
 
 impl<'a, F: Read> Archive<'a, F> {
     /// Opens an export of this tenant, of this generation or an earlier one. Each store counts its own generations.
-    pub(crate) fn open(mut file: F, key: &'a Keys, tenant: &TenantId, place: Place<'_>) -> Result<Self, StoreError> {
-        let Place { store, generation, takes_other_store } = place;
+    pub(crate) fn open(
+        mut file: F,
+        key: &'a Keys,
+        tenant: &TenantId,
+        place: ImportTarget<'_>,
+    ) -> Result<Self, StoreError> {
+        let ImportTarget { store, generation, takes_other_store } = place;
         let magic = read_array(&mut file)?;
         format::check_magic(&magic, MAGIC_PREFIX, VERSION)
             .map_err(|newer| refused(&format!("{newer}; {UPGRADE_HINT}")))?;

@@ -11,11 +11,11 @@
 //!
 //! **After any failed write,** the state in memory counts for nothing, and the store is [opened](opening) again from its files.
 
-mod belonging;
 mod checkpoint;
 mod commit;
 mod compaction;
 mod opening;
+mod stamp_check;
 mod tables;
 mod values;
 
@@ -36,15 +36,15 @@ use self::checkpoint::Checkpoint;
 use self::compaction::Compactor;
 pub(crate) use self::values::Batch;
 use crate::StoreError;
-use crate::copies::Copies;
 use crate::disk::{self, Disk, DiskUse};
 use crate::edit::Edits;
-use crate::fences::Fences;
 use crate::lag::Lag;
 use crate::ledger::{self, Ledger};
 use crate::limits::Limits;
 use crate::log::Log;
 use crate::ordered::Signals;
+use crate::page_copies::PageCopies;
+use crate::quarantine::Quarantine;
 use crate::segment::Appender;
 use crate::snapshot::{Snapshot, View, damaged};
 use crate::stamp::Stamper;
@@ -147,8 +147,8 @@ pub(crate) struct Embedded {
     view: Mutex<View>,
     /// Reason why the store must be opened before its next use.
     failure: Mutex<Option<StoreError>>,
-    pub(crate) copies: Arc<Copies>,
-    fences: Mutex<Fences>,
+    pub(crate) copies: Arc<PageCopies>,
+    quarantine: Mutex<Quarantine>,
     compactor: Mutex<Compactor>,
     /// Segments that were missing or cut off at the last opening or checkpoint, with the bytes that rows need of them.
     incomplete: Mutex<Vec<(u64, u64)>>,
@@ -165,7 +165,7 @@ impl Embedded {
         let disk = Disk::new(state_dir);
         Self {
             path: disk.database(),
-            copies: Arc::new(Copies::of(&disk.database())),
+            copies: Arc::new(PageCopies::of(&disk.database())),
             disk,
             limits: Limits::DEFAULT,
             cache_bytes: STORE_CACHE_BYTES,
@@ -174,7 +174,7 @@ impl Embedded {
             files: Mutex::default(),
             view: Mutex::default(),
             failure: Mutex::new(Some(StoreError::NotOpen)),
-            fences: Mutex::default(),
+            quarantine: Mutex::default(),
             compactor: Mutex::default(),
             incomplete: Mutex::default(),
             unknown: Mutex::default(),
@@ -238,7 +238,7 @@ impl Embedded {
 
     /// Returns an error if a space may not write these rows: they belong on a damaged page, and too many wait for it already.
     pub(crate) fn admit(&self, space: u64, rows: &[Row]) -> Result<(), StoreError> {
-        if self.fences.lock().refuses(space, rows) { Err(self.damaged_page()) } else { Ok(()) }
+        if self.quarantine.lock().refuses(space, rows) { Err(self.damaged_page()) } else { Ok(()) }
     }
 
     /// Verifies all shared pages, and restores the damaged ones from their copies. It waits for the running checkpoint.

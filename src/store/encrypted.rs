@@ -6,9 +6,9 @@
 
 mod backup;
 mod check;
-mod chores;
 mod commit;
 mod handover;
+mod maintenance;
 mod orphans;
 mod rotation;
 mod transfer;
@@ -27,7 +27,7 @@ use parking_lot::{FairMutex, FairMutexGuard, Mutex};
 
 pub use self::backup::{Standing, verify_export};
 pub use self::check::Inspection;
-use self::chores::Chore;
+use self::maintenance::MaintenanceJob;
 use self::orphans::ORPHANS_HINT;
 use self::rotation::Rotation;
 use self::transfer::Backlog;
@@ -101,7 +101,7 @@ impl Tenants {
 struct Writer {
     /// Highest space in use. Space 0 never has rows.
     last_space: u64,
-    chores: VecDeque<Chore>,
+    maintenance: VecDeque<MaintenanceJob>,
     /// Tenants whose rotation has kept the old keys, with the number of rows that it could not read.
     stalled: HashMap<TenantId, u64>,
     /// Spaces that running imports fill. No head names them yet.
@@ -273,7 +273,7 @@ impl EncryptedStore {
     fn list(&self, writer: &mut Writer) -> Result<(), StoreError> {
         let snapshot = self.tables.snapshot()?;
         let mut named = writer.imports.clone();
-        writer.chores.clear();
+        writer.maintenance.clear();
         writer.stalled.clear();
         let entries = snapshot.entries()?;
         if !self.orphans_in(writer, &snapshot, &entries)?.is_empty() {
@@ -284,7 +284,7 @@ impl EncryptedStore {
             let Some(head) = entry.sound() else { continue };
             named.insert(head.space);
             if head.is_rotating {
-                writer.chores.push_back(Chore::Rotate(Rotation::new(tenant)));
+                writer.maintenance.push_back(MaintenanceJob::Rotate(Rotation::new(tenant)));
             }
         }
 
@@ -292,7 +292,7 @@ impl EncryptedStore {
         for space in &garbage {
             // The space of a running import is listed as garbage, too.
             if !named.contains(space) {
-                writer.chores.push_back(Chore::Sweep(*space));
+                writer.maintenance.push_back(MaintenanceJob::Sweep(*space));
             }
         }
 

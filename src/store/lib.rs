@@ -12,7 +12,7 @@
 //! | `edit`, `memtable`, `memtables`, `log`, `lag` | changes since the last checkpoint: in memory, on the disk, and whether they pile up |
 //! | `segment`, `ledger` | files with large values, and the count of their live bytes |
 //! | `address`, `page`, `tree` | keys and pages of redb's file, and walks through them |
-//! | `verified`, `copies`, `fences`, `bookkeeping` | damage in redb: checksums, copies of shared pages, changes that a page cannot take, and redb's own tables |
+//! | `verified`, `page_copies`, `quarantine`, `bookkeeping` | damage in redb: checksums, copies of shared pages, changes that a page cannot take, and redb's own tables |
 //! | `heads`, `recent_heads`, `version`, `stamp` | the owners of rows, the version of the file, and the proof that the files belong together |
 //! | `disk`, `ordered` | files, free space, the reserve, and the order of writes |
 
@@ -20,13 +20,11 @@ mod address;
 mod archive;
 mod backend;
 mod bookkeeping;
-mod copies;
 mod disk;
 mod edit;
 mod embedded;
 mod encrypted;
 mod error;
-mod fences;
 #[cfg(any(test, feature = "fuzz"))]
 #[path = "../../tests/fuzz/checks/store.rs"]
 #[allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "these checks are tests")]
@@ -43,7 +41,9 @@ mod memtable;
 mod memtables;
 mod ordered;
 mod page;
+mod page_copies;
 mod postgres;
+mod quarantine;
 mod recent_heads;
 mod role;
 mod segment;
@@ -55,7 +55,7 @@ mod tree;
 mod verified;
 mod version;
 
-pub use archive::Place;
+pub use archive::ImportTarget;
 pub use disk::{DiskUse, is_no_space, with_reserve};
 pub use embedded::NO_STORE_FILE;
 pub use encrypted::{EncryptedStore, Import, Inspection, Standing, verify_export};

@@ -8,7 +8,7 @@ pub(crate) const BLOCK_BYTES: usize = 4096;
 pub(crate) const MEMTABLE_MS_MAX: u64 = 30_000;
 /// Multiple of a full memtable from which the commits of a cell wait for the running checkpoint. The home slows large writers before that.
 pub(crate) const MEMTABLE_OVERFILL: u64 = 2;
-/// The same for the rows of an embedded store, whose log limits the bytes. A commit counts as one memtable at most. The home's brake
+/// The same for the rows of an embedded store, whose log limits the bytes. A commit counts as one memtable at most. The home's throttle
 /// lets about half as much pass, and the pages that the checkpoint copies fit the reserve.
 pub(crate) const LOGGED_MEMTABLES_MAX: u64 = 6;
 /// Size of the rows above which a start does not compact the database, in bytes: all tenants would wait for it.
@@ -21,16 +21,16 @@ pub(crate) const COMPACTION_READS_MAX: usize = 8;
 pub(crate) const FREED_BYTES_MAX: u64 = 1024 * 1024;
 /// Amount by which the thread of checkpoints has a lower priority than the others. It then gets a quarter of a shared core.
 pub(crate) const CHECKPOINT_NICENESS: i32 = 5;
-/// Number of damaged pages from which each further one fences a whole space. Each checkpoint reads their margins.
-pub(crate) const FENCES_MAX: usize = 1024;
+/// Number of damaged pages from which each further one quarantines a whole space. Each checkpoint reads their margins.
+pub(crate) const QUARANTINED_PAGES_MAX: usize = 1024;
 /// Number of leaves on each side of a damaged page whose rows are not deleted, at first.
 pub(crate) const MARGIN_LEAVES_MIN: usize = 2;
 /// Largest number of such leaves. It exceeds the children of a branch, because a deletion can merge branches, too.
 pub(crate) const MARGIN_LEAVES_MAX: usize = 128;
 /// Size by which the file of copies may exceed twice its pages in use, in bytes. It is then written anew.
 pub(crate) const DEAD_COPIES_BYTES_MAX: u64 = 1024 * 1024;
-/// Maximum number of doubts about missing rows that one step of a rotation settles. Each costs a read, for which commits wait.
-pub(crate) const DOUBTS_STEP_MAX: usize = 8;
+/// Maximum number of discrepancies about missing rows that one step of a rotation settles. Each costs a read, for which commits wait.
+pub(crate) const DISCREPANCIES_STEP_MAX: usize = 8;
 
 /// Sizes that tests make small.
 #[derive(Clone, Copy, Debug)]
@@ -41,7 +41,7 @@ pub(crate) struct Limits {
     pub(crate) memtable_bytes: u64,
     /// Weight of the memtable that causes a checkpoint, in rows.
     pub(crate) memtable_rows: u64,
-    /// Size of one tenant's held changes from which it may write no more rows behind a fence, in bytes. Each checkpoint stores them.
+    /// Size of one tenant's held changes from which it may write no more rows to quarantined pages, in bytes. Each checkpoint stores them.
     pub(crate) held_bytes: usize,
     /// Size from which the value of a message goes to a segment, in bytes. The database reuses the pages of smaller ones.
     pub(crate) large_value_bytes: usize,

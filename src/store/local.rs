@@ -1,4 +1,4 @@
-//! Threads of a store: two for commits, one for checkpoints, one for chores, two for the lease and for vacuums in a cell, and a few of the runtime's blocking threads for reads.
+//! Threads of a store: two for commits, one for checkpoints, one for maintenance, two for the lease and for vacuums in a cell, and a few of the runtime's blocking threads for reads.
 
 use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
@@ -39,8 +39,8 @@ pub struct Local {
 #[derive(Debug)]
 struct Threads {
     queues: [SyncSender<Commit>; 2],
-    /// A message ends the pause of the chores. They end when this is dropped.
-    chores: SyncSender<()>,
+    /// A message ends the pause of the maintenance thread, which ends when this is dropped.
+    maintenance: SyncSender<()>,
     handles: Vec<JoinHandle<()>>,
 }
 
@@ -226,7 +226,7 @@ impl Local {
         &self,
         work: impl FnOnce(&EncryptedStore) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        // The work may leave chores, which need their thread.
+        // The work may leave maintenance jobs, which need their thread.
         self.queues()?;
         let encrypted = Arc::clone(&self.encrypted);
         tokio::task::spawn_blocking(move || work(&encrypted)).await.map_err(StoreError::thread)?
@@ -259,22 +259,22 @@ impl Local {
     fn start_threads(&self) -> Result<Threads, StoreError> {
         let (sparse_queue, sparse) = sync_channel(1);
         let (backlog_queue, backlogs) = sync_channel(1);
-        let (chores, end) = sync_channel(1);
+        let (maintenance, end) = sync_channel(1);
         let (announcer, checkpoints) = sync_channel(1);
-        let [after_sparse, after_backlog, after_chore] = std::array::from_fn(|_| announcer.clone());
+        let [after_sparse, after_backlog, after_maintenance] = std::array::from_fn(|_| announcer.clone());
         let priority_error = Arc::clone(&self.priority_error);
         let mut handles = vec![
             self.spawn("store", move |store| serve(store, &sparse, &after_sparse))?,
             self.spawn("store-backlog", move |store| serve(store, &backlogs, &after_backlog))?,
-            self.spawn("store-chores", move |store| tend(store, &end, &after_chore))?,
+            self.spawn("store-chores", move |store| tend(store, &end, &after_maintenance))?,
             self.spawn("store-move", move |store| move_frozen(store, &checkpoints, &priority_error))?,
         ];
         if self.encrypted.tables.cell().is_some() {
-            let chores = chores.clone();
-            handles.push(self.spawn("store-lease", move |store| hold(store, &chores))?);
+            let maintenance = maintenance.clone();
+            handles.push(self.spawn("store-lease", move |store| hold(store, &maintenance))?);
             handles.push(self.spawn("store-vacuum", vacuum)?);
         }
-        Ok(Threads { queues: [sparse_queue, backlog_queue], chores, handles })
+        Ok(Threads { queues: [sparse_queue, backlog_queue], maintenance, handles })
     }
 
     fn spawn(
@@ -318,13 +318,13 @@ impl Store for Local {
 
 impl Drop for Local {
     fn drop(&mut self) {
-        if let Some(Ok(Threads { queues, chores, handles })) = self.threads.take() {
+        if let Some(Ok(Threads { queues, maintenance, handles })) = self.threads.take() {
             if let Some(cell) = self.encrypted.tables.cell() {
                 cell.stop();
             }
             // The other threads end when their channels are closed.
             drop(queues);
-            drop(chores);
+            drop(maintenance);
             for handle in handles {
                 let _ = handle.join();
             }
@@ -357,7 +357,7 @@ fn announce_checkpoint(encrypted: &EncryptedStore, checkpoints: &SyncSender<()>)
     }
 }
 
-/// Runs checkpoints until the threads of commits and chores have ended.
+/// Runs checkpoints until the threads of commits and maintenance have ended.
 fn move_frozen(encrypted: &EncryptedStore, announcements: &Receiver<()>, priority_error: &OnceLock<std::io::Error>) {
     // Only on Linux does this concern the thread alone.
     #[cfg(target_os = "linux")]
@@ -371,10 +371,10 @@ fn move_frozen(encrypted: &EncryptedStore, announcements: &Receiver<()>, priorit
     }
 }
 
-/// Keeps the lease until the store is dropped. After a takeover, the thread of the chores opens the store.
-fn hold(encrypted: &EncryptedStore, chores: &SyncSender<()>) {
+/// Keeps the lease until the store is dropped. After a takeover, the maintenance thread opens the store.
+fn hold(encrypted: &EncryptedStore, maintenance: &SyncSender<()>) {
     if let Some(cell) = encrypted.tables.cell() {
-        cell.hold(|| _ = chores.try_send(()));
+        cell.hold(|| _ = maintenance.try_send(()));
     }
 }
 
@@ -385,7 +385,7 @@ fn vacuum(encrypted: &EncryptedStore) {
     }
 }
 
-/// Runs chores until the store is dropped. They take at most a quarter of the time, however busy the home is.
+/// Runs maintenance jobs until the store is dropped. They take at most a quarter of the time, however busy the home is.
 fn tend(encrypted: &EncryptedStore, end: &Receiver<()>, checkpoints: &SyncSender<()>) {
     let rest = Duration::from_millis(STORE_RETRY_MS);
     let mut pause = Duration::ZERO;

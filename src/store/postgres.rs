@@ -3,7 +3,7 @@
 //! One broker of the cell is active, and the others stand by: see [`lease`]. A commit is one statement, which adds a row to the log.
 //! Readers merge the [memtable](crate::memtable) with the table of rows, and a [checkpoint] moves it there. `schema.sql` has the layout.
 //!
-//! **Each statement has a [`Fence`].** The database refuses it in another term, or if it has lost commits. It stores each number once,
+//! **Each statement has a [`FencingToken`].** The database refuses it in another term, or if it has lost commits. It stores each number once,
 //! so a commit without an answer is simply sent again. If its outcome stays unknown, the state in memory counts for nothing. Opening
 //! then uses up the number, so that the commit cannot arrive later, and loads the store again.
 
@@ -14,9 +14,9 @@ mod connection;
 mod failure;
 mod holder;
 pub(crate) mod lease;
-mod place;
 mod pool;
 mod reading;
+mod schema;
 mod setup;
 mod statement;
 mod vacuum;
@@ -39,8 +39,8 @@ use self::catalog::Catalog;
 use self::checkpoint::Move;
 use self::failure::{Failure, column, number};
 pub use self::holder::CellStatus;
-use self::lease::{Fence, Lease};
-use self::pool::{Parameters, Patience, Pool};
+use self::lease::{FencingToken, Lease};
+use self::pool::{Parameters, Pool, RetryPolicy};
 use self::reading::Bounds;
 pub(crate) use self::reading::Snapshot;
 pub use self::setup::Setup;
@@ -79,7 +79,7 @@ pub(crate) struct Postgres {
     /// A checkpoint holds this lock from its start to its end, and so does an opening.
     moving: Mutex<()>,
     /// This lock is never held during a statement.
-    state: Mutex<State>,
+    state: Mutex<CellState>,
     changed: Condvar,
     role: watch::Sender<Role>,
     /// End of the lease by [`now`], or 0 unless this broker is active.
@@ -88,7 +88,7 @@ pub(crate) struct Postgres {
 }
 
 #[derive(Debug)]
-struct State {
+struct CellState {
     lease: Lease,
     /// `None` if the store must be opened.
     view: Option<View>,
@@ -109,7 +109,7 @@ struct State {
 /// State of the store after one commit.
 #[derive(Clone, Debug)]
 pub(crate) struct View {
-    fence: Fence,
+    token: FencingToken,
     pub(crate) catalog: Catalog,
     memtable: Memtables,
     moving: Move,
@@ -161,7 +161,7 @@ enum Length {
 
 impl Postgres {
     pub(crate) fn new(database: Database, broker: String, key_file: PathBuf, role: watch::Sender<Role>) -> Self {
-        let state = State {
+        let state = CellState {
             lease: Lease::new(),
             view: None,
             opened_term: 0,
@@ -199,7 +199,7 @@ impl Postgres {
         let state = self.state.lock();
         match &state.view {
             Some(view) => Ok(Snapshot { store: self, view: view.clone() }),
-            None if state.lease.fence().is_some() => Err(StoreError::NotOpen),
+            None if state.lease.fencing_token().is_some() => Err(StoreError::NotOpen),
             None => Err(StoreError::Standby(state.active.clone())),
         }
     }
@@ -207,13 +207,13 @@ impl Postgres {
     /// Loads the catalog and the log. Returns true if another broker may have used the store since it was last open.
     pub(crate) fn open(&self) -> Result<bool, StoreError> {
         let _moving = self.moving.lock();
-        let fence = self.fence()?;
-        let loaded = self.load(fence);
+        let token = self.fencing_token()?;
+        let loaded = self.load(token);
         self.update(|state| {
-            if state.lease.fence().is_none_or(|held| held.term != fence.term) {
+            if state.lease.fencing_token().is_none_or(|held| held.term != token.term) {
                 return Err(StoreError::Standby(state.active.clone()));
             }
-            let is_new = state.opened_term != fence.term;
+            let is_new = state.opened_term != token.term;
             state.load_problem = loaded.as_ref().err().map(StoreError::report);
             if let Some(problem) = &state.load_problem
                 && is_new
@@ -222,7 +222,7 @@ impl Postgres {
                 state.lease.leave();
             }
             state.view = Some(loaded?);
-            state.opened_term = fence.term;
+            state.opened_term = token.term;
             Ok(is_new)
         })
     }
@@ -232,16 +232,16 @@ impl Postgres {
         self.update(|state| state.served_term = state.opened_term);
     }
 
-    pub(crate) fn fence(&self) -> Result<Fence, StoreError> {
+    pub(crate) fn fencing_token(&self) -> Result<FencingToken, StoreError> {
         let state = self.state.lock();
-        state.lease.fence().ok_or_else(|| StoreError::Standby(state.active.clone()))
+        state.lease.fencing_token().ok_or_else(|| StoreError::Standby(state.active.clone()))
     }
 
-    fn load(&self, fence: Fence) -> Result<View, StoreError> {
-        let fence = self.submit(fence, COMMIT, &[(&None::<&[u8]>, Type::BYTEA)], Length::Short)?;
-        let patience = Patience { retries: Duration::ZERO, waits: &|age| self.waits(fence, Length::Short, age) };
-        let owner = OwnerRow::parse(&self.pool.call(LOOK, &[], &patience)?)?;
-        let (memtable, logged) = self.replay(fence)?;
+    fn load(&self, token: FencingToken) -> Result<View, StoreError> {
+        let token = self.submit(token, COMMIT, &[(&None::<&[u8]>, Type::BYTEA)], Length::Short)?;
+        let policy = RetryPolicy { retries: Duration::ZERO, waits: &|age| self.waits(token, Length::Short, age) };
+        let owner = OwnerRow::parse(&self.pool.call(LOOK, &[], &policy)?)?;
+        let (memtable, logged) = self.replay(token)?;
         if logged.rows != owner.log_rows {
             return Err(damaged_log());
         }
@@ -250,21 +250,21 @@ impl Postgres {
         let mut next = Some(Vec::new());
         while let Some(start) = next {
             let page =
-                self.read_page(fence, &[Bounds { start, end: catalog::END.into(), is_backward: false }], usize::MAX)?;
+                self.read_page(token, &[Bounds { start, end: catalog::END.into(), is_backward: false }], usize::MAX)?;
             for (_, key, value) in &page.rows {
                 catalog.load(key, value);
             }
             next = page.rows.last().filter(|_| page.is_cut).map(|(_, key, _)| catalog::after(key));
         }
         let all = Bounds { start: catalog::END.into(), end: u64::MAX.to_be_bytes().into(), is_backward: true };
-        let last = self.read_page(fence, &[all], 1)?;
+        let last = self.read_page(token, &[all], 1)?;
         let last_space = last.rows.first().and_then(|(_, key, _)| key.first_chunk().copied()).map(u64::from_be_bytes);
         Ok(View {
-            fence,
+            token,
             catalog,
             last_space: last_space.into_iter().chain(memtable.spaces()).max().unwrap_or(0),
             memtable: Memtables::of(memtable),
-            moving: self.prepare_moves(&patience),
+            moving: self.prepare_moves(&policy),
             logged,
             master_id: owner.master_id.into(),
             readers: Arc::default(),
@@ -272,8 +272,8 @@ impl Postgres {
         })
     }
 
-    fn replay(&self, fence: Fence) -> Result<(Memtable, Logged), StoreError> {
-        let entries = self.call(fence, REPLAY, &[], Length::Long);
+    fn replay(&self, token: FencingToken) -> Result<(Memtable, Logged), StoreError> {
+        let entries = self.call(token, REPLAY, &[], Length::Long);
         let mut memtable = Memtable::default();
         let mut logged = Logged::default();
         for entry in entries.map_err(|failure| self.error(failure))? {
@@ -289,7 +289,7 @@ impl Postgres {
         let view = self.snapshot()?.view;
         let kinds = edit::kinds(&changes.edits);
         if kinds > view.kinds {
-            self.raise_version(view.fence, kinds)?;
+            self.raise_version(view.token, kinds)?;
         }
         let is_plain = changes.heads.is_empty() && changes.mark.is_none() && changes.master_id.is_none();
         if is_plain && self.has_room(&view, &changes.edits) {
@@ -317,14 +317,14 @@ impl Postgres {
     }
 
     fn log(&self, view: View, edits: Edits) -> Result<(), StoreError> {
-        let View { fence, moving, .. } = view;
-        let entry = encode_entry(fence.number, &edits);
-        let fence = match moving {
+        let View { token, moving, .. } = view;
+        let entry = encode_entry(token.number, &edits);
+        let token = match moving {
             Move::Done(end) => {
                 let values: &Parameters<'_> = &[(&entry, Type::BYTEA), (&end.cast_signed(), Type::INT8)];
-                self.submit(fence, COMMIT_AFTER, values, Length::Short)?
+                self.submit(token, COMMIT_AFTER, values, Length::Short)?
             }
-            _ => self.submit(fence, COMMIT, &[(&entry, Type::BYTEA)], Length::Short)?,
+            _ => self.submit(token, COMMIT, &[(&entry, Type::BYTEA)], Length::Short)?,
         };
         drop(view.memtable);
 
@@ -332,7 +332,7 @@ impl Postgres {
         self.note_written(&mut state, Group::Log, entry.len() + 2 * TUPLE_BYTES);
         // Only the writer opens the store, so the view is still the same one, or none.
         let Some(view) = &mut state.view else { return Ok(()) };
-        view.fence = fence;
+        view.token = token;
         view.logged.add(entry.len());
         view.memtable.apply(edits);
         let moved = matches!(moving, Move::Done(_)).then(|| {
@@ -346,16 +346,16 @@ impl Postgres {
     }
 
     /// Gives the database the version for new kinds of rows. In another term this changes nothing, and the next commit fails.
-    fn raise_version(&self, fence: Fence, kinds: Kinds) -> Result<(), StoreError> {
+    fn raise_version(&self, token: FencingToken, kinds: Kinds) -> Result<(), StoreError> {
         let version = version_for(kinds);
-        let waits = |age| self.waits(fence, Length::Short, age);
-        let patience = Patience { retries: Duration::ZERO, waits: &waits };
-        let raised = self.pool.schema(&patience).and_then(|schema| {
+        let waits = |age| self.waits(token, Length::Short, age);
+        let policy = RetryPolicy { retries: Duration::ZERO, waits: &waits };
+        let raised = self.pool.schema(&policy).and_then(|schema| {
             let sql = format!(
                 "UPDATE {schema}.glocal_owner SET version = GREATEST(version, {version}) WHERE term = {}",
-                fence.term
+                token.term
             );
-            self.pool.script(&sql, &patience)
+            self.pool.script(&sql, &policy)
         });
         raised.map_err(|failure| self.error(failure))?;
         if let Some(view) = &mut self.state.lock().view {
@@ -364,12 +364,18 @@ impl Postgres {
         Ok(())
     }
 
-    /// Runs a statement that stores the commit with the number of `fence`. Returns the position after it.
-    fn submit(&self, fence: Fence, call: Call, values: &Parameters<'_>, length: Length) -> Result<Fence, StoreError> {
+    /// Runs a statement that stores the commit with the number of `token`. Returns the position after it.
+    fn submit(
+        &self,
+        token: FencingToken,
+        call: Call,
+        values: &Parameters<'_>,
+        length: Length,
+    ) -> Result<FencingToken, StoreError> {
         let sent = now();
-        match self.call(fence, call, values, length) {
+        match self.call(token, call, values, length) {
             Ok(_) => {
-                let next = Fence { number: fence.number + 1, ..fence };
+                let next = FencingToken { number: token.number + 1, ..token };
                 let mut state = self.state.lock();
                 state.confirm(next, sent);
                 // The lease's thread is not woken: it would have nothing to do.
@@ -388,31 +394,31 @@ impl Postgres {
         }
     }
 
-    /// Runs a statement whose first two values are those of a fence.
+    /// Runs a statement whose first two values are those of a fencing token.
     fn call(
         &self,
-        fence: Fence,
+        token: FencingToken,
         call: Call,
         values: &Parameters<'_>,
         length: Length,
     ) -> Result<Vec<tokio_postgres::Row>, Failure> {
-        let [term, number] = [fence.term, fence.number].map(u64::cast_signed);
+        let [term, number] = [token.term, token.number].map(u64::cast_signed);
         let first: &Parameters<'_> = &[(&term, Type::INT8), (&number, Type::INT8)];
-        let waits = |age| self.waits(fence, length, age);
-        let patience =
-            Patience { retries: Duration::from_millis(self.retries_ms.load(Ordering::Relaxed)), waits: &waits };
-        self.pool.call(call, &[first, values].concat(), &patience).inspect_err(|failure| {
+        let waits = |age| self.waits(token, length, age);
+        let policy =
+            RetryPolicy { retries: Duration::from_millis(self.retries_ms.load(Ordering::Relaxed)), waits: &waits };
+        self.pool.call(call, &[first, values].concat(), &policy).inspect_err(|failure| {
             self.count(failure);
             if failure.is_deposed() {
-                self.update(|state| state.depose(fence.term));
+                self.update(|state| state.depose(token.term));
             }
         })
     }
 
     /// Returns true if a statement of this age is still worth waiting for.
-    fn waits(&self, fence: Fence, length: Length, age: Duration) -> bool {
+    fn waits(&self, token: FencingToken, length: Length, age: Duration) -> bool {
         let state = self.state.lock();
-        let is_held = state.lease.fence().is_some_and(|held| held.term == fence.term) && !state.is_stopped;
+        let is_held = state.lease.fencing_token().is_some_and(|held| held.term == token.term) && !state.is_stopped;
         let is_long = length == Length::Long && now() < state.lease.ends_at();
         is_held && age < Duration::from_millis(if is_long { STATEMENT_MS_MAX } else { SILENCE_MS_MAX })
     }
@@ -424,11 +430,11 @@ impl Postgres {
     }
 
     fn error(&self, failure: Failure) -> StoreError {
-        self.fence().err().unwrap_or_else(|| failure.into())
+        self.fencing_token().err().unwrap_or_else(|| failure.into())
     }
 
     /// Changes the state, and tells all who depend on it.
-    fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    fn update<T>(&self, change: impl FnOnce(&mut CellState) -> T) -> T {
         let mut state = self.state.lock();
         let result = change(&mut state);
         self.publish(&mut state);
@@ -437,9 +443,9 @@ impl Postgres {
     }
 
     /// Makes view, role and end of the lease agree with the lease.
-    fn publish(&self, state: &mut State) {
-        let term = state.lease.fence().map(|fence| fence.term);
-        state.view.take_if(|view| Some(view.fence.term) != term);
+    fn publish(&self, state: &mut CellState) {
+        let term = state.lease.fencing_token().map(|token| token.term);
+        state.view.take_if(|view| Some(view.token.term) != term);
         if state.view.is_none() {
             self.lag.set(false, false);
         }

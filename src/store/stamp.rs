@@ -78,7 +78,7 @@ pub(crate) enum Recorded {
 
 /// Reason why a file does not belong to a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Misfit {
+pub(crate) enum Mismatch {
     Foreign,
     /// The file is newer than the database.
     Newer,
@@ -87,7 +87,7 @@ pub(crate) enum Misfit {
     Forked,
 }
 
-impl Misfit {
+impl Mismatch {
     /// Returns the rest of a sentence about the file.
     pub(crate) const fn text(self) -> &'static str {
         match self {
@@ -123,20 +123,20 @@ impl Recorded {
         Ok(if lineage.checksum() == checksum { Self::Sound(lineage) } else { Self::Damaged })
     }
 
-    pub(crate) const fn check_segment(self, stamp: Stamp) -> Result<(), Misfit> {
+    pub(crate) const fn check_segment(self, stamp: Stamp) -> Result<(), Mismatch> {
         match self {
-            Self::Absent => Err(Misfit::Newer),
-            Self::Sound(lineage) if stamp.store != lineage.store => Err(Misfit::Foreign),
-            Self::Sound(lineage) if stamp.count > lineage.count => Err(Misfit::Newer),
+            Self::Absent => Err(Mismatch::Newer),
+            Self::Sound(lineage) if stamp.store != lineage.store => Err(Mismatch::Foreign),
+            Self::Sound(lineage) if stamp.count > lineage.count => Err(Mismatch::Newer),
             Self::Sound(_) | Self::Damaged => Ok(()),
         }
     }
 
-    pub(crate) fn check_log(self, stamp: Stamp) -> Result<(), Misfit> {
+    pub(crate) fn check_log(self, stamp: Stamp) -> Result<(), Mismatch> {
         self.check_segment(stamp)?;
         match self {
-            Self::Sound(lineage) if stamp.count < lineage.log_count => Err(Misfit::Older),
-            Self::Sound(lineage) if lineage.run != 0 && stamp.run != lineage.run => Err(Misfit::Forked),
+            Self::Sound(lineage) if stamp.count < lineage.log_count => Err(Mismatch::Older),
+            Self::Sound(lineage) if lineage.run != 0 && stamp.run != lineage.run => Err(Mismatch::Forked),
             _ => Ok(()),
         }
     }

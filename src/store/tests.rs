@@ -5,7 +5,6 @@ mod cluster;
 mod commands;
 mod conformance;
 mod damage;
-mod fences;
 mod keys;
 mod lease;
 mod log;
@@ -17,6 +16,7 @@ mod neighbours;
 mod pages;
 mod postgres;
 mod power;
+mod quarantine;
 mod recorder;
 mod segments;
 mod served;
@@ -39,12 +39,12 @@ use crate::backend::Backend;
 use crate::embedded::Embedded;
 use crate::limits::Limits;
 use crate::segment::{self, Pointer};
-use crate::{EncryptedStore, Import, Place};
+use crate::{EncryptedStore, Import, ImportTarget};
 
 /// Rows of one tenant.
 type Model = BTreeMap<Key, Bytes>;
 
-const REPLACE: Import = Import { place: Place::home(1), replaces: true, key: None };
+const REPLACE: Import = Import { place: ImportTarget::home(1), replaces: true, key: None };
 
 /// Limits with which a few commits fill the log, a segment, and the allowance for dead bytes.
 const SMALL: Limits = Limits {
@@ -108,7 +108,7 @@ impl EncryptedStore {
     }
 }
 
-/// Store without threads in a temporary directory. Chores run only when the test asks for them.
+/// Store without threads in a temporary directory. Maintenance jobs run only when the test asks for them.
 struct Site {
     store: EncryptedStore,
     dir: TempDir,
@@ -228,7 +228,7 @@ impl Site {
         out
     }
 
-    /// Finishes all chores. Returns the number of spaces with rows.
+    /// Finishes all maintenance jobs. Returns the number of spaces with rows.
     fn settle(&self) -> usize {
         let _ = self.store.files().checkpoint();
         while self.store.tend() {

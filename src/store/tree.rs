@@ -1,7 +1,7 @@
 //! Walks through the pages of one checkpoint, without redb and its cache.
 //!
 //! redb can only fail at a damaged page. A walk passes it, and learns from its parent exactly which addresses it has held. Reads,
-//! [fences](crate::fences) and [copies](crate::copies) build on that.
+//! the [quarantine](crate::quarantine) and the [copies of pages](crate::page_copies) build on that.
 
 use std::io::{self, ErrorKind};
 use std::ops::Range;
@@ -11,8 +11,8 @@ use redb::BackendError;
 
 use crate::address::{self, Address};
 use crate::bookkeeping::read_header;
-use crate::copies::Content;
 use crate::page::{Header, Link, Page, Table};
+use crate::page_copies::Content;
 use crate::verified::{Origin, Verified};
 
 /// Tables after one checkpoint. A transaction of redb, or the lock of the database, must keep their pages from being reused.

@@ -6,7 +6,7 @@
 //! redb reaches each page through its parent, so this module notes the checksums of the children of each page that it lets through.
 //! A page that redb writes has a checksum of its own instead: its parent need not be complete yet.
 //!
-//! redb never gets a damaged page, so no checkpoint can give one a new checksum. It gets the page's [copy](crate::copies), or the read
+//! redb never gets a damaged page, so no checkpoint can give one a new checksum. It gets the page's [copy](crate::page_copies), or the read
 //! unwinds. An error would make redb refuse all further work.
 
 use std::collections::BTreeMap;
@@ -19,9 +19,9 @@ use redb::{BackendError, StorageBackend};
 use twox_hash::XxHash3_128;
 
 use crate::bookkeeping::read_header;
-use crate::copies::Copies;
 use crate::disk::Backend;
 use crate::page::{Header, Link, PAGE_BYTES, Page, Shape, Table};
+use crate::page_copies::PageCopies;
 
 /// Number of pages whose checksums take memory together.
 const CHUNK_PAGES: u64 = 1024;
@@ -33,7 +33,7 @@ pub(crate) struct Verified(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     file: Backend,
-    copies: Arc<Copies>,
+    copies: Arc<PageCopies>,
     /// Header at the opening. `None` if redb verifies the file by itself.
     header: Option<Header>,
     checksums: Mutex<Checksums>,
@@ -66,7 +66,7 @@ pub(crate) enum Origin {
 }
 
 impl Verified {
-    pub(crate) fn new(file: Backend, copies: Arc<Copies>) -> Result<Self, BackendError> {
+    pub(crate) fn new(file: Backend, copies: Arc<PageCopies>) -> Result<Self, BackendError> {
         let header = if file.len()? < PAGE_BYTES { None } else { Some(read_header(&file)?) };
         let header = header.filter(|header| header.tables().is_some());
         let mut checksums = Checksums::default();
@@ -81,7 +81,7 @@ impl Verified {
         self.0.header.is_some()
     }
 
-    pub(crate) fn copies(&self) -> &Copies {
+    pub(crate) fn copies(&self) -> &PageCopies {
         &self.0.copies
     }
 

@@ -24,10 +24,10 @@ use glocal_core::format::{self, UPGRADE_HINT};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableError, WriteTransaction};
 
 use crate::StoreError;
-use crate::copies::Copies;
 use crate::disk::{Backend, DataFile};
 use crate::edit::Kinds;
 use crate::heads::HeadsMut;
+use crate::page_copies::PageCopies;
 use crate::snapshot::{ROWS, spaces};
 use crate::tree::Tree;
 use crate::verified::Verified;
@@ -117,7 +117,7 @@ pub(crate) fn of_database(database: &impl ReadableDatabase) -> Result<u64, redb:
 }
 
 /// Returns the version of a file without writing to it. Returns `None` if that is impossible, as after a crash.
-pub(crate) fn of_file(path: &Path, copies: &Arc<Copies>) -> Option<u64> {
+pub(crate) fn of_file(path: &Path, copies: &Arc<PageCopies>) -> Option<u64> {
     let file = Verified::new(Backend::new(DataFile::read_only(path).ok()?).ok()?, Arc::clone(copies)).ok()?;
     // A read of a damaged page unwinds.
     let version = catch_unwind(AssertUnwindSafe(|| {

@@ -1,7 +1,7 @@
 //! Verification of stored rows, for an operator's check of a whole store.
 
-mod census;
 mod outline;
+mod row_counter;
 mod salvage;
 
 use std::collections::BTreeMap;
@@ -10,8 +10,8 @@ use bytes::Bytes;
 use glocal_core::time::Time;
 use serde::Serialize;
 
-pub use self::census::{Census, Doubt, Gap};
 pub use self::outline::Outline;
+pub use self::row_counter::{Discrepancy, Gap, RowCounter};
 pub use self::salvage::Salvage;
 use crate::clock::Clock;
 use crate::key::{Key, Kind};
@@ -42,13 +42,13 @@ pub struct Finding {
 #[derive(Debug, Default)]
 pub struct Checker {
     names: BTreeMap<u32, String>,
-    census: Census,
+    row_counter: RowCounter,
 }
 
 impl Checker {
     /// Returns a finding if a row is damaged. `value` is `None` if it does not decrypt.
     pub fn check(&mut self, key: Key, value: Option<&Bytes>) -> Option<Finding> {
-        self.census.note(key, value);
+        self.row_counter.note(key, value);
         let is_sound = value.is_some_and(|value| self.decodes(key, value));
         (!is_sound).then(|| self.finding(key))
     }
@@ -61,8 +61,8 @@ impl Checker {
     }
 
     /// Returns the signs of missing rows, after the last row.
-    pub fn doubts(&mut self) -> Vec<Doubt> {
-        std::mem::take(&mut self.census).doubts()
+    pub fn discrepancies(&mut self) -> Vec<Discrepancy> {
+        std::mem::take(&mut self.row_counter).discrepancies()
     }
 
     /// Returns the finding for missing rows.

@@ -35,19 +35,19 @@ use crate::keeper::{Address, Answer, Keeper, Operation, Quota, Rights, Sites, St
 pub use crate::keeper::{Lost, Totals};
 use crate::store::{CommitError, KeyRange, OwnError, ReadError, Row, Rows, Term, report};
 
-mod brake;
 mod cycle;
 mod member;
 mod pace;
 mod survey;
+mod throttle;
 mod unsent;
 
-use brake::Brake;
 pub use cycle::Track;
 use cycle::{Cycle, Tracks, Unconfirmed};
 use member::{Access, Member};
 use pace::CommitPace;
 pub use survey::Survey;
+use throttle::Throttle;
 
 /// Time for which a sparse commit beside a backlog keeps the cycles and turns of backlogs short, in milliseconds.
 const SHARING_MS: u64 = 1000;
@@ -113,7 +113,7 @@ pub struct Home {
     asked: BTreeSet<TenantKey>,
     tracks: Tracks,
     pace: CommitPace,
-    brake: Brake,
+    throttle: Throttle,
     /// Time until which the cycles of backlogs are [short](Cycle::is_short).
     shared_until: Time,
     /// Time of the last call of [`Self::poll`]. Operations that are offered have arrived after it, or little before.
@@ -142,7 +142,7 @@ impl Default for Home {
             asked: BTreeSet::new(),
             tracks: Tracks::default(),
             pace: CommitPace::default(),
-            brake: Brake::default(),
+            throttle: Throttle::default(),
             shared_until: Time::default(),
             polled_at: Time::default(),
             is_full: false,
@@ -246,9 +246,9 @@ impl Home {
     /// Says if the store's checkpoints lag behind its commits. Then the tenants that write much wait, and the others continue.
     pub fn set_behind(&mut self, is_behind: bool) {
         if is_behind {
-            self.brake.apply();
+            self.throttle.apply();
         } else {
-            self.woken.extend(self.brake.release());
+            self.woken.extend(self.throttle.release());
         }
     }
 
@@ -517,7 +517,7 @@ impl Home {
         let member = self.members.get_mut(&tenant)?;
         member.keeper.is_full = self.is_full;
         let Access::Owned(term) = member.access else { return None };
-        if self.brake.holds(tenant) {
+        if self.throttle.holds(tenant) {
             return None;
         }
         let cycle = &mut self.tracks.of_mut(track).next;
@@ -587,7 +587,7 @@ impl Home {
                 self.asked.insert(tenant);
                 self.actions.push(Action::Own(tenant));
             }
-            Access::Owned(_) if !member.has_turn && !self.brake.holds(tenant) && !member.is_held() => {
+            Access::Owned(_) if !member.has_turn && !self.throttle.holds(tenant) && !member.is_held() => {
                 match member.wakes_at() {
                     Some(time) if time <= now => {
                         member.has_turn = true;
@@ -596,7 +596,7 @@ impl Home {
                     later => next = later,
                 }
             }
-            // The turn, the end of the brake or of the hold, or the result from the store leads to the next visit.
+            // The turn, the end of throttling or of the hold, or the result from the store leads to the next visit.
             Access::Owned(_) | Access::Asked | Access::Reading(..) => {}
         }
         let stalls_at = member.stalls_at(now).filter(|time| *time > now);
@@ -604,10 +604,10 @@ impl Home {
         self.timers.set(tenant, next);
     }
 
-    /// Returns the time at which the next commit of a track begins. Returns `None` while it must wait for one or for the brake, and if nothing has changed.
+    /// Returns the time at which the next commit of a track begins. Returns `None` while it must wait for one or for the throttle, and if nothing has changed.
     fn commit_at(&self, track: Track) -> Option<Time> {
         let next = &self.tracks.of(track).next;
-        let due = next.due.filter(|_| self.tracks.is_free(track) && !self.brake.stops(track))?;
+        let due = next.due.filter(|_| self.tracks.is_free(track) && !self.throttle.stops(track))?;
         Some(if next.is_full() { Time::IMMEDIATELY } else { due.max(self.pace.next()) })
     }
 
@@ -632,7 +632,7 @@ impl Home {
             let changed_at = member.changed_at.take().unwrap_or(now);
             commits.running.insert(tenant, Unconfirmed { operations, answers, is_awaited, changed_at });
             let changes = Changes { tenant, term, deleted, written };
-            self.brake.charge(track, &changes);
+            self.throttle.charge(track, &changes);
             commit.push(changes);
         }
         if commit.is_empty() {

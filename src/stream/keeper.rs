@@ -269,7 +269,7 @@ pub(crate) struct Keeper {
     atomic_batches: AtomicBatches,
     fast_batches: FastBatches,
     advisories: Advisories,
-    /// Payload of the next message of a migration, see [`crate::protocol::Parcel::held`].
+    /// Payload of the next message of a migration, see [`crate::protocol::MigrationBatch::held`].
     held_payload: Bytes,
     /// Time in the tenant's row as the store is known to have it, see `resumption`.
     stored_ns: u64,

@@ -1,4 +1,4 @@
-//! Estimate of the work that changes cause in a checkpoint. The home's brake and the store's memtable must agree on it.
+//! Estimate of the work that changes cause in a checkpoint. The home's throttle and the store's memtable must agree on it.
 
 use std::ops::{AddAssign, SubAssign};
 

@@ -100,9 +100,9 @@ use bytes::Bytes;
 use crate::codec::{Read, Write};
 
 mod batch;
+mod migration;
 mod outlook;
 mod packed;
-mod parcel;
 mod parts;
 mod position;
 mod request;
@@ -110,14 +110,14 @@ mod request;
 mod tests;
 
 pub use batch::{Batch, Message, Restart};
+pub use migration::MigrationBatch;
 pub(crate) use outlook::Outlook;
 pub use packed::Packed;
 pub(crate) use packed::Packer;
-pub use parcel::Parcel;
 pub(crate) use parts::refusal;
 pub use parts::{Assembly, Reply};
 pub use position::Position;
-pub(crate) use position::{Erased, Horizon, Life, Lives, Report, Tally};
+pub(crate) use position::{Erased, Horizon, Life, Lives, MatchCount, Report};
 pub use request::{Mode, Request, Start, Want};
 
 /// First byte of requests, parts of batches, and stored positions. No JSON begins with it.

@@ -201,10 +201,11 @@ pub(crate) struct CopyRow {
     pub(crate) created_ns: u64,
     pub(crate) mode: Mode,
     /// Number that tells the consumer's count of messages from earlier ones.
-    pub(crate) tally: u64,
+    #[serde(rename = "tally")]
+    pub(crate) count_id: u64,
     /// True if the copy had passed messages before that count began.
-    #[serde(default)]
-    pub(crate) is_tally_late: bool,
+    #[serde(default, rename = "is_tally_late")]
+    pub(crate) is_count_late: bool,
     /// Life of the origin in which the last batch was made.
     pub(crate) served: u64,
     /// Earlier lives in which the copy may stand. The first one is forgotten first.

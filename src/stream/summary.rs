@@ -32,7 +32,7 @@ const WHOLE: usize = usize::MAX;
 
 /// Different subjects of a span, from which its summary is made.
 #[derive(Debug)]
-pub(crate) struct Census<'e> {
+pub(crate) struct SpanSubjects<'e> {
     subjects: Vec<Subject<'e>>,
     latest_ns: u64,
 }
@@ -47,18 +47,18 @@ struct Subject<'e> {
 /// Subjects by the pattern of their group.
 type Groups<'c> = BTreeMap<Vec<u8>, Vec<&'c Subject<'c>>>;
 
-impl<'e> Census<'e> {
+impl<'e> SpanSubjects<'e> {
     /// Counts the messages of each subject. Returns `None` if the subjects are too large for a summary.
     pub(crate) fn of(entries: &[&'e Entry]) -> Option<Self> {
-        let counts = tally(entries.iter().map(|entry| (entry.subject.as_bytes(), 1)));
+        let counts = sum_by_token(entries.iter().map(|entry| (entry.subject.as_bytes(), 1)));
         let bytes: usize = counts.iter().map(|(text, _)| text.len()).sum();
         if bytes > SUMMARY_SUBJECTS_BYTES_MAX {
             return None;
         }
         let subject = |(text, messages)| Subject { text, tokens: tokens(text).collect(), messages };
         let subjects = counts.into_iter().map(subject).collect();
-        let census = Self { subjects, latest_ns: entries.iter().map(|entry| entry.ns).max()? };
-        (census.token_count() <= SUMMARY_TOKENS_MAX).then_some(census)
+        let span_subjects = Self { subjects, latest_ns: entries.iter().map(|entry| entry.ns).max()? };
+        (span_subjects.token_count() <= SUMMARY_TOKENS_MAX).then_some(span_subjects)
     }
 
     /// Returns the number of tokens in all different subjects, to which the work of [`Self::encode`] is proportional.
@@ -147,7 +147,7 @@ fn tokens(text: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Sorts texts, and adds up the counts of equal ones.
-fn tally<'t>(counts: impl Iterator<Item = (&'t [u8], u64)>) -> Vec<(&'t [u8], u64)> {
+fn sum_by_token<'t>(counts: impl Iterator<Item = (&'t [u8], u64)>) -> Vec<(&'t [u8], u64)> {
     let mut counts: Vec<_> = counts.collect();
     counts.sort_unstable_by_key(|(text, _)| *text);
     counts.dedup_by(|(text, count), (kept, sum)| {
@@ -162,7 +162,7 @@ fn tally<'t>(counts: impl Iterator<Item = (&'t [u8], u64)>) -> Vec<(&'t [u8], u6
 
 /// Returns the different tokens at a position, in order, each with its number of messages.
 fn tokens_at<'c>(subjects: impl IntoIterator<Item = &'c Subject<'c>>, position: usize) -> Vec<(&'c [u8], u64)> {
-    tally(subjects.into_iter().filter_map(|subject| Some((*subject.tokens.get(position)?, subject.messages))))
+    sum_by_token(subjects.into_iter().filter_map(|subject| Some((*subject.tokens.get(position)?, subject.messages))))
 }
 
 /// Encodes the tokens at a position with front coding: each leaves out the beginning that it shares with the one before.

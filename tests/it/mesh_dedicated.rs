@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use glocal_client::Publish;
 use glocal_core::name::Class;
 use glocal_fabric::pki::LeafKind;
-use glocal_node::context::edge_status::{Failure, State};
+use glocal_node::context::edge_status::{ConnectionState, Failure};
 
 use crate::support::fabric::{Fabric, Shape};
 use crate::support::node::{GLOBAL, Local, REGION_A};
@@ -19,7 +19,7 @@ fn fabric() -> Fabric {
     Fabric::shaped(&Shape { edge_tenants: ["\"tenantA\", \"tenantB\"", "\"*\""], ..Shape::default() })
 }
 
-fn states(node: &Local) -> Vec<(String, State)> {
+fn states(node: &Local) -> Vec<(String, ConnectionState)> {
     let tenants = node.0.context().shared.tenants();
     let known = node.edge(EDGE).tenants().into_iter();
     known.map(|(key, state)| (tenants.by_key(key).unwrap().id().to_string(), state)).collect()

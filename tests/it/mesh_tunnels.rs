@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use glocal_node::context::edge_status::{Failure, State, Transport};
+use glocal_node::context::edge_status::{ConnectionState, Failure, Transport};
 use rustls_pki_types::PrivateKeyDer;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -29,7 +29,7 @@ async fn transport(node: &Local, edge: &str) -> Transport {
     eventually("a bridge", async || node.edge(edge).state().transport).await
 }
 
-async fn failure(node: &Local) -> State {
+async fn failure(node: &Local) -> ConnectionState {
     eventually("a failure", async || Some(node.edge(EDGE).state()).filter(|state| state.failure.is_some())).await
 }
 

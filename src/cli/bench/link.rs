@@ -1,7 +1,7 @@
 //! Connection flags of `glocal bench`.
 
 use glocal_client::ConnectOptions;
-use glocal_load::mesh::Place;
+use glocal_load::mesh::Endpoint;
 
 use crate::cli::connect::{ConnectArgs, saved_options};
 use crate::cli::context::Store;
@@ -29,22 +29,22 @@ pub(crate) struct LinkArgs {
 
 impl LinkArgs {
     /// Returns the broker and the identity of the connection flags, the environment or the current context.
-    pub(crate) fn place(&self) -> anyhow::Result<Place> {
+    pub(crate) fn place(&self) -> anyhow::Result<Endpoint> {
         Ok(self.at("the connection flags".to_owned(), self.connect.options()?))
     }
 
     /// Returns the broker and the identity of a saved context.
-    pub(crate) fn saved(&self, name: &str) -> anyhow::Result<Place> {
+    pub(crate) fn saved(&self, name: &str) -> anyhow::Result<Endpoint> {
         let saved = Store::open()?.load(name)?;
         Ok(self.at(format!("context '{name}'"), saved_options(name, saved)?))
     }
 
     /// Returns the broker and the identity of a saved context if one is named, else those of the flags.
-    pub(crate) fn saved_or_place(&self, name: Option<&str>) -> anyhow::Result<Place> {
+    pub(crate) fn saved_or_place(&self, name: Option<&str>) -> anyhow::Result<Endpoint> {
         name.map_or_else(|| self.place(), |name| self.saved(name))
     }
 
-    fn at(&self, name: String, options: ConnectOptions) -> Place {
-        Place { name, options, is_nats: self.protocol == Protocol::Nats }
+    fn at(&self, name: String, options: ConnectOptions) -> Endpoint {
+        Endpoint { name, options, is_nats: self.protocol == Protocol::Nats }
     }
 }

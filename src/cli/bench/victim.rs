@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use glocal_core::name::Class;
 use glocal_load::latency::Latency;
 use glocal_load::mesh::flood::{Flood, Flooded, Shape};
-use glocal_load::mesh::{Counts, FIRST, Link, Place, Wants, fits, run_number, same_tenant, silent};
+use glocal_load::mesh::{Counts, Endpoint, FIRST, Link, Wants, fits, run_number, same_tenant, silent};
 use glocal_load::victim::{Arrivals, Phase, Trickle, Victim};
 use serde_json::{Map, Value, json};
 use tokio::runtime::Runtime;
@@ -146,7 +146,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     code
 }
 
-async fn connect_floods(args: &Args, floods: &[(Place, Place)], run: u64) -> anyhow::Result<Vec<Flood>> {
+async fn connect_floods(args: &Args, floods: &[(Endpoint, Endpoint)], run: u64) -> anyhow::Result<Vec<Flood>> {
     let shape = shape(args);
     let mut connected = Vec::new();
     for (number, (from, to)) in floods.iter().enumerate() {
@@ -182,7 +182,7 @@ struct Ends {
 }
 
 impl Ends {
-    fn connect(args: &Args, from: &Place, to: &Place) -> anyhow::Result<Self> {
+    fn connect(args: &Args, from: &Endpoint, to: &Endpoint) -> anyhow::Result<Self> {
         let publishing = runtime("victim-out", 1)?;
         let listening = runtime("victim-in", 1)?;
         let wants = Wants::once(args.victim_class);

@@ -1,6 +1,6 @@
 //! The part of `glocal status` about backups, and at a controller about the other brokers.
 
-use glocal_node::context::brokers::{BrokerStatus, State};
+use glocal_node::context::brokers::{BrokerState, BrokerStatus};
 use glocal_node::os::last_backup::LastBackup;
 
 use super::outlook::span;
@@ -19,11 +19,11 @@ pub(super) fn backup_line(backup: &LastBackup) -> String {
 pub(super) fn lines(of: &BrokerStatus) -> Vec<String> {
     let broker = &of.broker;
     let mut lines = Vec::new();
-    if of.state == State::Silent {
+    if of.state == BrokerState::Silent {
         let since = of.last_call_s.map_or_else(|| "since its start".to_owned(), |s| format!("for {}", span(s)));
         lines.push(format!("{broker} is silent: it has not called this controller {since}; run 'glocal status' there"));
     }
-    let verb = if of.state == State::Silent { "has last reported" } else { "reports" };
+    let verb = if of.state == BrokerState::Silent { "has last reported" } else { "reports" };
     let shown = of.problems.iter().take(PROBLEMS_SHOWN);
     let more = of.problem_count() - shown.len() as u64;
     lines.extend(shown.map(|problem| format!("{broker} {verb}: {}", problem.text)));

@@ -12,7 +12,7 @@ use glocal_core::limits::{BUCKET_BATCH_MAX, HEADERS_BYTES_MAX};
 use glocal_core::name::{RawFilter, RawName};
 use serde_json::json;
 
-use super::names::{Names, Source};
+use super::names::{NameSource, Names};
 use super::reader::{Reader, Selection, Step, WatchFrom};
 use super::{Bucket, BucketConfig, BucketError, BucketInfo, with_header};
 use crate::error::{RequestError, StreamError};
@@ -299,7 +299,7 @@ impl KeyValue {
     /// [`BucketError::Invalid`] for a malformed filter.
     pub fn names(&self, filter: &str) -> Result<Names, BucketError> {
         let selection = Selection { headers_only: true, ..self.selection(filter, WatchFrom::Latest)? };
-        let source = Source::Keys { prefix: self.prefix.clone() };
+        let source = NameSource::Keys { prefix: self.prefix.clone() };
         Ok(Names { reader: Reader::of_list(&self.bucket, selection), source })
     }
 

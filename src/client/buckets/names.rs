@@ -7,11 +7,11 @@ use super::{BucketError, Change, Entry, ObjectInfo};
 #[derive(Debug)]
 pub struct Names {
     pub(super) reader: Reader,
-    pub(super) source: Source,
+    pub(super) source: NameSource,
 }
 
 #[derive(Debug)]
-pub(super) enum Source {
+pub(super) enum NameSource {
     /// Beginning of the subjects of keys.
     Keys {
         prefix: String,
@@ -29,11 +29,11 @@ impl Names {
     pub async fn next(&mut self) -> Result<Option<String>, BucketError> {
         while let Some(message) = self.reader.next_stored().await? {
             let name = match &self.source {
-                Source::Keys { prefix } => {
+                NameSource::Keys { prefix } => {
                     let entry = Entry::new(message, prefix);
                     (entry.change == Change::Put).then_some(entry.key)
                 }
-                Source::Objects { bucket } => match ObjectInfo::read(bucket, &message) {
+                NameSource::Objects { bucket } => match ObjectInfo::read(bucket, &message) {
                     Ok(object) => object.map(|object| object.meta.name),
                     // Its owner needs the name to delete it.
                     Err(BucketError::Damaged { name, .. }) => Some(name),

@@ -25,7 +25,7 @@ pub use info::{ObjectInfo, ObjectLink, ObjectMeta};
 pub use part::Part;
 pub use upload::Upload;
 
-use super::names::{Names, Source};
+use super::names::{NameSource, Names};
 use super::reader::{Reader, Selection, WatchFrom};
 use super::{Bucket, BucketError, BucketInfo, with_header};
 use crate::message::Publish;
@@ -177,7 +177,7 @@ impl ObjectStore {
     /// Lists the names of all objects and links one by one, unsorted.
     #[must_use]
     pub fn names(&self) -> Names {
-        Names { reader: self.description_reader(), source: Source::Objects { bucket: self.bucket.name.clone() } }
+        Names { reader: self.description_reader(), source: NameSource::Objects { bucket: self.bucket.name.clone() } }
     }
 
     /// Deletes an object, or a link without its target. This also works in a full bucket.

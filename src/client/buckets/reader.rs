@@ -12,7 +12,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::life::{Life, Point};
-use super::patience::without_deadline;
+use super::retry::without_deadline;
 use super::{Bucket, BucketError};
 use crate::error::{RequestError, StreamError};
 use crate::request::token;

@@ -7,7 +7,7 @@ use glocal_enroll::{Chain, Secret};
 use glocal_fabric::diff::short;
 use glocal_fabric::pki::{self, PkiError, PublicKey};
 
-use super::tokens::State;
+use super::tokens::TokenState;
 use super::{Issuer, Refusal, key_id};
 use crate::directory::tokens::{self, Record, Terms, Use};
 use crate::names::{Holder, holder_of};
@@ -146,10 +146,10 @@ impl Issuer<'_> {
 
     fn require_open(&self, record: &Record, count: usize) -> Result<(), Refusal> {
         let text = match self.state(record, count, &self.directory.removed()?)? {
-            State::Open => return Ok(()),
-            State::Used => used_up(record)?,
-            State::Expired => format!("the token expired at {}", UnixTime(record.terms.expires)),
-            State::Revoked => "the token has ended with a revocation; ask for a new one".to_owned(),
+            TokenState::Open => return Ok(()),
+            TokenState::Used => used_up(record)?,
+            TokenState::Expired => format!("the token expired at {}", UnixTime(record.terms.expires)),
+            TokenState::Revoked => "the token has ended with a revocation; ask for a new one".to_owned(),
         };
         Err(Refusal::Forbidden(text))
     }

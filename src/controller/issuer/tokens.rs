@@ -22,7 +22,7 @@ use crate::names::{Holder, holder_of};
 
 /// State of a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum TokenState {
     Open,
     Used,
     Expired,
@@ -105,7 +105,7 @@ impl Issuer<'_> {
         let removed = self.directory.removed()?;
         let mut names = Vec::new();
         for record in self.records(Some(tenant), &removed)?.into_iter().filter(|record| record.terms.uses == 1) {
-            if self.state(&record, record.count()?, &removed)? == State::Open {
+            if self.state(&record, record.count()?, &removed)? == TokenState::Open {
                 names.push(record.terms.purpose.name);
             }
         }
@@ -149,16 +149,16 @@ impl Issuer<'_> {
     }
 
     /// Returns the state of a token that has `count` uses.
-    pub(super) fn state(&self, record: &Record, count: usize, removed: &Removed) -> Result<State, Refusal> {
+    pub(super) fn state(&self, record: &Record, count: usize, removed: &Removed) -> Result<TokenState, Refusal> {
         let terms = &record.terms;
         Ok(if count >= terms.uses as usize {
-            State::Used
+            TokenState::Used
         } else if self.now.0 >= terms.expires {
-            State::Expired
+            TokenState::Expired
         } else if record.is_marked_ended() || terms.is_removed(removed) || self.is_revoked(terms)? {
-            State::Revoked
+            TokenState::Revoked
         } else {
-            State::Open
+            TokenState::Open
         })
     }
 
@@ -250,10 +250,10 @@ impl Issuer<'_> {
 
     pub(super) fn info(&self, record: &Record, removed: &Removed) -> Result<TokenInfo, Refusal> {
         let state = match self.state(record, record.count()?, removed)? {
-            State::Open => "open",
-            State::Used => "used",
-            State::Expired => "expired",
-            State::Revoked => "revoked",
+            TokenState::Open => "open",
+            TokenState::Used => "used",
+            TokenState::Expired => "expired",
+            TokenState::Revoked => "revoked",
         };
         Ok(TokenInfo {
             id: record.id().to_owned(),

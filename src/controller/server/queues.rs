@@ -62,11 +62,11 @@ struct Line {
 #[derive(Debug)]
 pub(super) struct Turn {
     _first: OwnedMutexGuard<()>,
-    _place: Place,
+    _place: QueueGuard,
 }
 
 #[derive(Debug)]
-struct Place {
+struct QueueGuard {
     queues: Queues,
     queue: Queue,
 }
@@ -75,7 +75,7 @@ impl Queues {
     /// Waits for the first place in a queue. A full queue refuses at once.
     pub(super) async fn turn(&self, queue: Queue) -> Result<Turn, Refusal> {
         let first = self.enter(&queue)?;
-        let place = Place { queues: self.clone(), queue };
+        let place = QueueGuard { queues: self.clone(), queue };
         Ok(Turn { _first: first.lock_owned().await, _place: place })
     }
 
@@ -90,7 +90,7 @@ impl Queues {
     }
 }
 
-impl Drop for Place {
+impl Drop for QueueGuard {
     fn drop(&mut self) {
         let mut lines = self.queues.0.lock();
         let Some(line) = lines.get_mut(&self.queue) else { return };

@@ -1,9 +1,9 @@
 //! Brokers that store a tenant's streams, as the control half sees them.
 
 use super::mesh::Mesh;
+use crate::home_broker::HomeBroker;
 use crate::keys::TenantKey;
 use crate::mesh::routes::BrokerIndex;
-use crate::seat::Seat;
 
 /// Returns the brokers of a tenant's home, without this one.
 pub(super) fn remote_homes(mesh: &Mesh, tenant: TenantKey) -> Vec<BrokerIndex> {
@@ -30,25 +30,26 @@ pub(super) fn may_be_site(mesh: &Mesh, tenant: TenantKey, broker: BrokerIndex) -
     mesh.topology.brokers().name(broker).is_some_and(|name| !terms.home.contains(name))
 }
 
-/// Returns the seat of a tenant's home by the newest routes.
-pub(super) fn seat(mesh: &Mesh, tenant: TenantKey) -> Option<Seat> {
+/// Returns the broker that serves a tenant's home by the newest routes.
+pub(super) fn find_home_broker(mesh: &Mesh, tenant: TenantKey) -> Option<HomeBroker> {
     let section = mesh.tables.tenants.by_key(tenant)?.section();
-    Seat::find(&section.streams.as_ref()?.home, mesh.topology.brokers(), &mesh.tables.routes(tenant))
+    HomeBroker::find(&section.streams.as_ref()?.home, mesh.topology.brokers(), &mesh.tables.routes(tenant))
 }
 
 /// Returns true if a broker of a tenant's cell is reachable, but none is active. Any name may then belong to a stream.
-pub(super) fn awaits_takeover(mesh: &Mesh, tenant: TenantKey, seat: Option<Seat>) -> bool {
+pub(super) fn awaits_takeover(mesh: &Mesh, tenant: TenantKey, home_broker: Option<HomeBroker>) -> bool {
     let is_reached = |broker| broker == mesh.topology.own() || mesh.tables.routes(tenant).hop(broker).is_some();
-    seat.is_some_and(|seat| seat.is_vacant() && is_reached(seat.broker))
+    home_broker.is_some_and(|home_broker| home_broker.is_standby() && is_reached(home_broker.broker))
 }
 
 /// Returns the broker that stores the tenant's streams now, if that is another one and in reach.
 pub(super) fn active_remote_home(mesh: &Mesh, tenant: TenantKey) -> Option<BrokerIndex> {
-    let seat = seat(mesh, tenant).filter(|seat| !seat.is_vacant())?;
-    mesh.tables.routes(tenant).hop(seat.broker).map(|_| seat.broker)
+    let home_broker = find_home_broker(mesh, tenant).filter(|home_broker| !home_broker.is_standby())?;
+    mesh.tables.routes(tenant).hop(home_broker.broker).map(|_| home_broker.broker)
 }
 
 /// Returns true if an edge that is down separates this broker from the tenant's home.
 pub(super) fn is_cut_from_home(mesh: &Mesh, tenant: TenantKey) -> bool {
-    seat(mesh, tenant).is_some_and(|seat| mesh.tables.routes(tenant).cuts().edge(seat.broker).is_some())
+    find_home_broker(mesh, tenant)
+        .is_some_and(|home_broker| mesh.tables.routes(tenant).cuts().edge(home_broker.broker).is_some())
 }

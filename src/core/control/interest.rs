@@ -16,12 +16,13 @@ use std::sync::Arc;
 
 use super::RecordError;
 use super::deliver_subjects::Announcer;
-use super::homes::{awaits_takeover, is_cut_from_home, may_be_site, remote_homes, remote_sites, seat};
+use super::homes::{awaits_takeover, find_home_broker, is_cut_from_home, may_be_site, remote_homes, remote_sites};
 use super::mesh::Mesh;
 use super::presence::{Moved, Presences};
 use super::stream_subjects::StreamSubjects;
 use super::tables::{ListId, Tables};
 use crate::count::Drop;
+use crate::home_broker::HomeBroker;
 use crate::keys::TenantKey;
 use crate::limits::{INTEREST_FILTERS_MAX, INTEREST_PULLERS_MAX, PUBLISH_WAIT_MS, PUBLISHER_IDLE_MS};
 use crate::mesh::interest::pulled::{Pulled, Taken};
@@ -29,7 +30,6 @@ use crate::mesh::interest::stream::{Pull, Streams, Update};
 use crate::mesh::interest::{Change, Interest, Local};
 use crate::mesh::routes::BrokerIndex;
 use crate::name::Class;
-use crate::seat::Seat;
 use crate::time::{Time, Timers};
 
 mod survey;
@@ -96,8 +96,8 @@ struct Following {
     /// Time of the last reason to follow: the end of a publisher, a presence record of the home, or the return of an origin.
     idle: Time,
     origins: BTreeMap<BrokerIndex, Followed>,
-    /// Seat of the home at the last refresh.
-    seat: Option<Seat>,
+    /// Broker of the home at the last refresh.
+    home_broker: Option<HomeBroker>,
 }
 
 impl Following {
@@ -108,15 +108,15 @@ impl Following {
             publishers: BTreeSet::new(),
             idle: now,
             origins: BTreeMap::new(),
-            seat: None,
+            home_broker: None,
         }
     }
 
-    /// Notes the seat of the home, and doubts the list of a broker that has begun a term there.
-    fn follow_seat(&mut self, seat: Option<Seat>) {
-        let before = std::mem::replace(&mut self.seat, seat);
-        if let Some(Seat { broker, term: Some(1..) }) = seat
-            && before != seat
+    /// Notes the broker of the home, and doubts the list of a broker that has begun a term there.
+    fn follow_home_broker(&mut self, home_broker: Option<HomeBroker>) {
+        let before = std::mem::replace(&mut self.home_broker, home_broker);
+        if let Some(HomeBroker { broker, term: Some(1..) }) = home_broker
+            && before != home_broker
             && let Some(followed) = self.origins.get_mut(&broker)
         {
             followed.pulled.doubt();
@@ -429,7 +429,7 @@ impl Interests {
         // Messages for observing brokers are always filtered by their known interest.
         let mut unsynced = presences.present(tenant);
         let homes = remote_homes(mesh, tenant);
-        let seat = seat(mesh, tenant);
+        let home_broker = find_home_broker(mesh, tenant);
         // A home without streams is not present, so its tenant's subscribers cost it nothing.
         let may_listen = self.tenants.get(&tenant).is_some_and(|state| state.candidates > 0);
         let sites = if may_listen { remote_sites(mesh, tenant) } else { Vec::new() };
@@ -444,7 +444,7 @@ impl Interests {
             let routes = mesh.tables.routes(tenant);
             let absent_homes = homes.iter().copied().filter(|home| !present_stores.contains(home));
             let absent_homes: Vec<_> = absent_homes.filter(|home| routes.hop(*home).is_some()).collect();
-            following.follow_seat(seat);
+            following.follow_home_broker(home_broker);
             let present: BTreeSet<BrokerIndex> = if following.is_whole {
                 // The home is followed even without subscriptions, so that it knows which brokers must learn of the first stream.
                 unsynced.extend(absent_homes);
@@ -478,7 +478,8 @@ impl Interests {
             self.visits.wake(tenant, Time::IMMEDIATELY);
             unsynced.retain(|origin| following.origins.get(origin).is_none_or(|followed| !followed.is_known()));
         }
-        let in_sync = self.is_view_complete(mesh, tenant) && mesh.is_started() && !awaits_takeover(mesh, tenant, seat);
+        let in_sync =
+            self.is_view_complete(mesh, tenant) && mesh.is_started() && !awaits_takeover(mesh, tenant, home_broker);
         mesh.tables.set_sync(tenant, unsynced, in_sync);
     }
 
@@ -554,11 +555,11 @@ impl Interests {
             }
             let ended = state.following.take_if(|following| following.ends_at().is_some_and(|end| now >= end));
             self.visits.set(tenant, state.wakes_at());
-            let Some(Following { origins, seat, .. }) = ended else { continue };
+            let Some(Following { origins, home_broker, .. }) = ended else { continue };
             let routes = mesh.tables.routes(tenant);
             if state.needs_home(mesh, tenant) || origins.keys().any(|origin| routes.is_remembered(*origin)) {
                 // The refresh ends all lists but those of the home and of brokers that are cut off.
-                state.following = Some(Following { origins, seat, ..Following::of_home(now) });
+                state.following = Some(Following { origins, home_broker, ..Following::of_home(now) });
             } else {
                 for (origin, mut followed) in origins {
                     followed.end(&mut mesh.tables, tenant, origin, &mut self.routed);

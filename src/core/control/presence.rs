@@ -127,7 +127,7 @@ impl Presences {
 
     /// Announces tenants that have had no subscriber for [`PRESENCE_END_MS`]. So a subscriber that soon returns causes no
     /// messages.
-    pub(super) fn announce_deserted(&mut self, mesh: &Mesh) {
+    pub(super) fn announce_unsubscribed(&mut self, mesh: &Mesh) {
         while let Some(tenant) = self.deserted.pop(mesh.now) {
             if self.tenants.get(&tenant).is_some_and(|state| state.holders == 0 && state.is_announced) {
                 self.announce(mesh, tenant, false);

@@ -1,11 +1,11 @@
 //! Limits of `glocal migrate` and `glocal proxy`.
 
 /// Size of the messages in one request of a migration, in bytes: small enough not to delay the tenant's other requests.
-pub const MIGRATION_PARCEL_BYTES: usize = 256 * 1024;
+pub const MIGRATION_BATCH_BYTES: usize = 256 * 1024;
 /// Maximum number of messages, and of ranges to delete, in one such request. It bounds the memory of the decoded request.
-pub const MIGRATION_PARCEL_ITEMS_MAX: usize = 1024;
+pub const MIGRATION_BATCH_ITEMS_MAX: usize = 1024;
 /// Maximum number of such requests without an answer: enough to fill the time of a commit.
-pub const MIGRATION_PARCELS_IN_FLIGHT_MAX: usize = 8;
+pub const MIGRATION_BATCHES_IN_FLIGHT_MAX: usize = 8;
 /// Longest text that identifies the stream on the other server, in bytes: it is a time.
 pub const MIGRATION_ORIGIN_BYTES_MAX: usize = 128;
 /// Maximum number of messages that a migration asks the other server for at once: enough to hide its round trip.

@@ -190,8 +190,8 @@ impl Local {
     /// Returns the entries after `last`, or all, in order and with their members.
     pub(crate) fn after(&self, last: Option<&Interest>) -> impl Iterator<Item = (&Interest, Members)> {
         let start = last.map_or(Bound::Unbounded, Bound::Excluded);
-        let wishes = self.counts.range::<Interest, _>((start, Bound::Unbounded));
-        wishes.map(|(interest, count)| (interest, members(interest, *count)))
+        let entries = self.counts.range::<Interest, _>((start, Bound::Unbounded));
+        entries.map(|(interest, count)| (interest, members(interest, *count)))
     }
 }
 
@@ -205,7 +205,7 @@ pub(crate) struct List {
     /// Number of the list among those of its origin.
     number: u8,
     sum: Sum,
-    wishes: BTreeMap<Interest, Members>,
+    entries: BTreeMap<Interest, Members>,
     /// Filters of the entries that are for a home.
     of_home: BTreeSet<(HomeGroup, RawFilter)>,
     held_bytes: usize,
@@ -231,7 +231,7 @@ impl List {
         let digest = interest.digest();
         let bytes = interest.held_bytes();
         self.of_home.extend(interest.of_home());
-        let before = self.wishes.insert(interest, members);
+        let before = self.entries.insert(interest, members);
         if before.is_none() {
             self.sum.add(digest);
             self.held_bytes += bytes;
@@ -247,7 +247,7 @@ impl List {
 
     /// Removes an entry. Returns its members, if it existed.
     pub(crate) fn remove(&mut self, interest: &Interest) -> Option<Members> {
-        let members = self.wishes.remove(interest)?;
+        let members = self.entries.remove(interest)?;
         if let Some(of_home) = interest.of_home() {
             self.of_home.remove(&of_home);
         }
@@ -267,7 +267,7 @@ impl List {
 
     /// Removes and returns an entry of a list that has ended.
     pub(crate) fn pop(&mut self) -> Option<(Interest, Members)> {
-        self.wishes.pop_first()
+        self.entries.pop_first()
     }
 
     /// Returns the number of the list among those of its origin.
@@ -282,12 +282,12 @@ impl List {
 
     /// Returns the number of entries.
     pub(crate) fn len(&self) -> usize {
-        self.wishes.len()
+        self.entries.len()
     }
 
     /// Returns true if there are no entries.
     pub(crate) fn is_empty(&self) -> bool {
-        self.wishes.is_empty()
+        self.entries.is_empty()
     }
 }
 

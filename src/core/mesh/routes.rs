@@ -291,9 +291,9 @@ pub struct Link {
 }
 
 /// Edges at each broker.
-struct Around<'l>(Vec<Vec<(BrokerIndex, &'l Link)>>);
+struct Adjacency<'l>(Vec<Vec<(BrokerIndex, &'l Link)>>);
 
-impl<'l> Around<'l> {
+impl<'l> Adjacency<'l> {
     fn new(brokers: usize, links: &'l [Link]) -> Self {
         let mut neighbours = vec![Vec::new(); brokers];
         for link in links {
@@ -331,9 +331,9 @@ struct Path {
 /// of equal cost, the one whose first edge has the lesser name wins.
 #[must_use]
 pub fn compute(brokers: usize, own: BrokerIndex, links: &[Link]) -> Vec<Option<Hop>> {
-    let around = Around::new(brokers, links);
+    let adjacency = Adjacency::new(brokers, links);
     let mut exits = Vec::new();
-    for (to, link) in around.of(own) {
+    for (to, link) in adjacency.of(own) {
         if let Some(edge) = &link.own {
             exits.push(Exit { to: *to, cost: link.cost, edge });
         }
@@ -353,7 +353,7 @@ pub fn compute(brokers: usize, own: BrokerIndex, links: &[Link]) -> Vec<Option<H
             continue;
         }
         *slot = Some(Hop { edge: Arc::clone(exit.edge), cost: path.cost });
-        for (next, link) in around.of(path.to) {
+        for (next, link) in adjacency.of(path.to) {
             if *next != own {
                 paths.push(Reverse(Path { cost: path.cost.saturating_add(link.cost), exit: path.exit, to: *next }));
             }
@@ -365,12 +365,12 @@ pub fn compute(brokers: usize, own: BrokerIndex, links: &[Link]) -> Vec<Option<H
 /// Computes the possible origins of the messages that arrive over each of this node's edges, if they may use `links`.
 #[must_use]
 pub fn behind(brokers: usize, own: BrokerIndex, links: &[Link]) -> Behind {
-    let around = Around::new(brokers, links);
+    let adjacency = Adjacency::new(brokers, links);
     let mut behind = Behind::default();
-    for (peer, link) in around.of(own) {
+    for (peer, link) in adjacency.of(own) {
         if let Some(edge) = &link.own {
-            behind.from.insert(edge.key(), reach(*peer, Some(own), &around));
-            behind.without.insert(edge.key(), reach(own, Some(*peer), &around));
+            behind.from.insert(edge.key(), reach(*peer, Some(own), &adjacency));
+            behind.without.insert(edge.key(), reach(own, Some(*peer), &adjacency));
         }
     }
     behind
@@ -378,12 +378,12 @@ pub fn behind(brokers: usize, own: BrokerIndex, links: &[Link]) -> Behind {
 
 /// Returns true if `links` have a path between two brokers.
 pub(crate) fn joins(brokers: usize, [from, to]: [BrokerIndex; 2], links: &[Link]) -> bool {
-    reach(from, None, &Around::new(brokers, links)).get(to.0 as usize) == Some(&true)
+    reach(from, None, &Adjacency::new(brokers, links)).get(to.0 as usize) == Some(&true)
 }
 
 /// Returns the brokers that `links` join with `from`, including itself.
 pub(crate) fn reached(brokers: usize, from: BrokerIndex, links: &[Link]) -> BTreeSet<BrokerIndex> {
-    let seen = reach(from, None, &Around::new(brokers, links));
+    let seen = reach(from, None, &Adjacency::new(brokers, links));
     (0..).map(BrokerIndex).zip(seen).filter_map(|(broker, is_seen)| is_seen.then_some(broker)).collect()
 }
 
@@ -393,15 +393,15 @@ fn contains(sets: &BTreeMap<EdgeKey, Vec<bool>>, edge: EdgeKey, broker: BrokerIn
 }
 
 /// Returns the brokers that `from` can reach without passing `without`, including itself.
-fn reach(from: BrokerIndex, without: Option<BrokerIndex>, around: &Around<'_>) -> Vec<bool> {
-    let mut seen = vec![false; around.0.len()];
+fn reach(from: BrokerIndex, without: Option<BrokerIndex>, adjacency: &Adjacency<'_>) -> Vec<bool> {
+    let mut seen = vec![false; adjacency.0.len()];
     let mut stack = vec![from];
     while let Some(broker) = stack.pop() {
         match seen.get_mut(broker.0 as usize) {
             Some(mark) if !*mark && Some(broker) != without => *mark = true,
             _ => continue,
         }
-        stack.extend(around.of(broker).iter().map(|(to, _)| *to));
+        stack.extend(adjacency.of(broker).iter().map(|(to, _)| *to));
     }
     seen
 }

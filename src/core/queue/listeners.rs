@@ -28,7 +28,7 @@ pub enum Notice {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct State {
+struct ListenerState {
     subscriptions: usize,
     /// True if the home may know the listener.
     is_known: bool,
@@ -37,16 +37,16 @@ struct State {
 /// Listeners of one session. Each has a subscription, or had one when the home was last told.
 #[derive(Debug, Default)]
 pub struct SessionListeners {
-    states: BTreeMap<Listener, State>,
+    states: BTreeMap<Listener, ListenerState>,
     /// Listeners about which the home must be told.
-    untold: BTreeSet<Listener>,
+    unannounced: BTreeSet<Listener>,
 }
 
 impl SessionListeners {
     /// Adds a subscription to a deliver subject.
     pub(crate) fn add(&mut self, listener: Listener) {
         self.states.entry(listener.clone()).or_default().subscriptions += 1;
-        self.untold.insert(listener);
+        self.unannounced.insert(listener);
     }
 
     /// Removes a subscription that was added.
@@ -57,10 +57,10 @@ impl SessionListeners {
             return;
         }
         if state.is_known {
-            self.untold.insert(listener);
+            self.unannounced.insert(listener);
         } else {
             self.states.remove(&listener);
-            self.untold.remove(&listener);
+            self.unannounced.remove(&listener);
         }
     }
 
@@ -78,18 +78,18 @@ impl SessionListeners {
 
     /// Makes [`Self::take_notice`] return each listener once more.
     pub fn repeat(&mut self) {
-        self.untold = self.states.keys().cloned().collect();
+        self.unannounced = self.states.keys().cloned().collect();
     }
 
     /// Returns true if [`Self::take_notice`] has a message.
     #[must_use]
     pub fn has_notice(&self) -> bool {
-        !self.untold.is_empty()
+        !self.unannounced.is_empty()
     }
 
     /// Returns the next message for the home.
     pub fn take_notice(&mut self) -> Option<Notice> {
-        let listener = self.untold.pop_first()?;
+        let listener = self.unannounced.pop_first()?;
         match self.states.get_mut(&listener) {
             Some(state) if state.subscriptions > 0 => {
                 state.is_known = true;
@@ -106,6 +106,6 @@ impl SessionListeners {
     pub fn put_back(&mut self, notice: Notice) {
         let (Notice::Listen(listener) | Notice::Leave(listener)) = notice;
         self.states.entry(listener.clone()).or_default().is_known = true;
-        self.untold.insert(listener);
+        self.unannounced.insert(listener);
     }
 }

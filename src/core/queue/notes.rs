@@ -38,8 +38,8 @@ pub enum Note {
         /// Size of the payload.
         bytes: usize,
     },
-    /// A session of the same agent at another broker has written to this session's name.
-    Rival {
+    /// A session of the same agent at another broker has sent a claim of this client id, or confirms the takeover.
+    Takeover {
         /// Broker of that session.
         broker: BrokerIndex,
         /// Payload.
@@ -71,7 +71,7 @@ impl Notes {
         let payload_bytes = match &note {
             Note::Discarded { key, .. } => key.len(),
             Note::Answer { key, payload } => key.len() + payload.len(),
-            Note::Rival { payload, .. } => payload.len(),
+            Note::Takeover { payload, .. } => payload.len(),
             _ => 0,
         };
         if self.bytes < SESSION_NOTES_BYTES_MAX || payload_bytes == 0 {

@@ -9,14 +9,14 @@
 //! bounded in memory; work-conserving; the cost of a slice does not depend on the number of tenants, and an idle tenant
 //! costs nothing. The schedulers never read a clock, and never parse or copy a frame.
 
+mod backpressure;
 mod classes;
-mod fattest;
 mod flight;
-mod guests;
 mod hdwrr;
 mod lane;
+mod longest;
+mod observed;
 mod pace;
-mod patience;
 mod session;
 mod window;
 

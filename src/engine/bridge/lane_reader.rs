@@ -46,7 +46,7 @@ mod sealed;
 use behind::Behind;
 pub use forgotten::Forgotten;
 pub use incoming::{Carries, Incoming};
-use prepared::Ways;
+use prepared::RouteCache;
 use relay::Owed;
 
 /// Reason to close a bridge.
@@ -163,7 +163,7 @@ struct Lane {
     senders: BTreeMap<u32, RemoteSender>,
     /// Cached local subscribers by name.
     cache: MatchCache<Match>,
-    ways: Ways,
+    route_cache: RouteCache,
     behind: Behind,
     /// True if the cache needs another turn to free dropped entries.
     drops: bool,
@@ -333,7 +333,7 @@ impl LaneReader {
                 brokers: BTreeMap::new(),
                 senders: BTreeMap::new(),
                 cache: MatchCache::new(account.clone(), Arc::clone(&self.lists), None),
-                ways: Ways::new(account),
+                route_cache: RouteCache::new(account),
                 behind: Behind::default(),
                 drops: false,
                 owed: None,

@@ -79,7 +79,7 @@ impl Batch {
 
     /// Announces the size of the next input in bytes. Most of the output is for one target, so its chunk is allocated
     /// with enough capacity at once.
-    pub(crate) fn foresee(&mut self, bytes: usize) {
+    pub(crate) fn reserve_for_input(&mut self, bytes: usize) {
         self.expected = (bytes + bytes / 2).min(CHUNK_BYTES_MAX);
     }
 

@@ -1,4 +1,4 @@
-//! Messages that a broker sends for an MQTT session: requests to the home, and words to the session's rivals at other brokers.
+//! Messages that a broker sends for an MQTT session: requests to the home, and takeovers of sessions at other brokers.
 //!
 //! They have the session as their true sender, and reach no subscriber. The client chooses neither their names nor their targets,
 //! so it needs no right for them. The home checks its rights on the retained messages themselves.
@@ -8,12 +8,12 @@
 use std::sync::Arc;
 
 use glocal_core::home::HomeGroup;
+use glocal_core::home_broker::HomeBroker;
 use glocal_core::limits::{WORK_DECISION, WORK_FOUND, WORK_KEPT};
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mqtt::session_group;
 use glocal_core::name::{Class, Destination, QueueGroup, RawName};
 use glocal_core::queue::session::{SessionHandle, Subscription};
-use glocal_core::seat::Seat;
 use glocal_core::table::{Member, choose};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
@@ -50,9 +50,11 @@ impl<'d> Device<'d> {
         let Self { shared, tenant, session, .. } = self;
         let table = tenant.table();
         let section = tenant.section();
-        let seat =
-            section.streams.as_ref().and_then(|terms| Seat::find(&terms.home, &shared.brokers(), table.routes()));
-        let (Some(Seat { broker, .. }), Ok(name)) = (seat, RawName::parse(name.as_bytes())) else { return Ok(false) };
+        let home_broker =
+            section.streams.as_ref().and_then(|terms| HomeBroker::find(&terms.home, &shared.brokers(), table.routes()));
+        let (Some(HomeBroker { broker, .. }), Ok(name)) = (home_broker, RawName::parse(name.as_bytes())) else {
+            return Ok(false);
+        };
         let message =
             Message { reply: reply.as_bytes(), reply_token: Some(session.id()), ..self.message(name, payload) };
         if broker == shared.own {
@@ -67,25 +69,25 @@ impl<'d> Device<'d> {
     }
 
     /// Returns the other brokers in reach at which a session has subscribed to a session's name.
-    pub(crate) fn rivals(self, name: RawName<'_>) -> Vec<BrokerIndex> {
+    pub(crate) fn brokers_with_session(self, name: RawName<'_>) -> Vec<BrokerIndex> {
         let found = self.tenant.table().find(Class::Ctrl, name, &self.tenant.section());
         found.group(session_group()).iter().flat_map(|group| &group.remotes).map(|remote| remote.broker).collect()
     }
 
-    /// Sends a word to the session with this name at another broker. Returns false if there is no route or no room.
+    /// Sends a takeover message to the session with this name at another broker. Returns false if there is no route or no room.
     pub(crate) fn tell(
         self,
         broker: BrokerIndex,
         name: RawName<'_>,
-        word: &[u8],
+        payload: &[u8],
         now: Time,
         batch: &mut Batch,
     ) -> bool {
         let table = self.tenant.table();
-        let rival = TargetBroker::member(broker, session_group());
-        let message = self.message(name, word);
+        let target = TargetBroker::member(broker, session_group());
+        let message = self.message(name, payload);
         table.routes().hop(broker).is_some()
-            && publish_to_broker(self.shared, self.session, table.routes(), rival, &message, now, batch).is_ok()
+            && publish_to_broker(self.shared, self.session, table.routes(), target, &message, now, batch).is_ok()
     }
 
     /// Gives a message of a shared subscription to another member. Returns false if there is none. Unless the session ends, only

@@ -16,13 +16,13 @@ use glocal_core::access::bundle::Home;
 use glocal_core::call::is_answer;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::home::{HomeGroup, is_for_home, may_be_stored};
+use glocal_core::home_broker::HomeBroker;
 use glocal_core::inquiry::{addressee, is_inquiry};
 use glocal_core::limits::WORK_TABLE_NODE;
 use glocal_core::mesh::routes::{BrokerIndex, Routes};
 use glocal_core::name::{ADVISORY_TOKEN, Class, RawName};
 use glocal_core::queue::pulls::SessionPulls;
 use glocal_core::queue::session::SessionHandle;
-use glocal_core::seat::Seat;
 use glocal_core::site::Addressed;
 use glocal_core::table::{FarStreams, Match, Withholding};
 use glocal_core::tenant::Tenant;
@@ -80,8 +80,9 @@ impl HomeCopy {
     /// Returns true if an edge that is down separates this broker from the tenant's home.
     pub(crate) fn is_cut_off(shared: &Shared, tenant: &Tenant, routes: &Routes) -> bool {
         let section = tenant.section();
-        let seat = section.streams.as_ref().and_then(|terms| Seat::find(&terms.home, &shared.brokers(), routes));
-        seat.is_some_and(|seat| routes.cuts().edge(seat.broker).is_some())
+        let home_broker =
+            section.streams.as_ref().and_then(|terms| HomeBroker::find(&terms.home, &shared.brokers(), routes));
+        home_broker.is_some_and(|home_broker| routes.cuts().edge(home_broker.broker).is_some())
     }
 
     /// Returns the copy for a name that is published at this broker and has the subscribers `found`. Returns `None` if no store
@@ -117,7 +118,7 @@ impl HomeCopy {
     #[inline]
     pub(crate) fn from_anywhere(shared: &Shared, tenant: &Tenant, name: RawName<'_>, found: &Match) -> Option<Self> {
         let is_request = is_for_home(name.as_str());
-        // A table is never in sync while a broker could refuse for a vacant seat.
+        // A table is never in sync while a broker of the cell could refuse as a standby.
         let is_unwanted = found.homes.is_empty() && found.in_sync && !found.is_stored_far && !found.may_be_stored_far();
         if !is_request && (is_unwanted || !may_be_stored(name)) {
             return None;
@@ -131,8 +132,8 @@ impl HomeCopy {
             return Self::for_named_store(shared, &section, addressed, &found.routes);
         }
         let home = &section.streams.as_ref()?.home;
-        let seat = Seat::find(home, &shared.brokers(), &found.routes)?;
-        let broker = seat.broker;
+        let home_broker = HomeBroker::find(home, &shared.brokers(), &found.routes)?;
+        let broker = home_broker.broker;
         let is_in_reach = broker == shared.own || found.routes.hop(broker).is_some();
         if is_request {
             return Some(Self { is_away: !is_in_reach, ..Self::new(broker, HomeGroup::Serves, Class::Ctrl) });
@@ -145,19 +146,19 @@ impl HomeCopy {
             let copy = Self { is_away: true, is_presumed, ..Self::new(broker, HomeGroup::Serves, Class::Bulk) };
             return (is_known || is_presumed).then_some(copy);
         }
-        let group = if seat.is_vacant() {
+        let group = if home_broker.is_standby() {
             group_for_refusal(shared, home, found)
         } else {
             let of_home = found.homes.iter().filter(|(at, _)| at.unwrap_or(shared.own) == broker);
             of_home.map(|(_, group)| *group).min()?
         };
         let is_away = match group {
-            HomeGroup::Serves => seat.is_vacant(),
+            HomeGroup::Serves => home_broker.is_standby(),
             // The home cannot read its streams, as before the import of a move. One of them has stored this name.
             HomeGroup::Unknown => found.is_stored_far,
         };
         let is_unlisted = found.far_streams != FarStreams::Unknown && !found.is_stored_far;
-        let is_guess = is_unlisted && !seat.is_vacant() && tenant.table().unsynced().contains(&broker);
+        let is_guess = is_unlisted && !home_broker.is_standby() && tenant.table().unsynced().contains(&broker);
         Some(Self { is_away, is_guess, ..Self::new(broker, group, Class::Bulk) })
     }
 }
@@ -180,8 +181,8 @@ fn group_for_refusal(shared: &Shared, cell: &Home, found: &Match) -> HomeGroup {
 fn class_for_refusal(shared: &Shared, message: &Message<'_>, found: &Match) -> Option<Class> {
     let section = message.tenant.section();
     let cell = section.streams.as_ref().map(|terms| &terms.home).filter(|home| home.is_cell())?;
-    let seat = Seat::find(cell, &shared.brokers(), &found.routes)?;
-    let is_active = seat.broker == shared.own && !seat.is_vacant();
+    let home_broker = HomeBroker::find(cell, &shared.brokers(), &found.routes)?;
+    let is_active = home_broker.broker == shared.own && !home_broker.is_standby();
     let name = message.destination.raw();
     let is_for_streams = is_for_home(name.as_str()) || may_be_stored(name);
     (is_for_streams && !is_active && cell.contains(&shared.node)).then(|| message.destination.class())
@@ -219,7 +220,7 @@ pub(crate) fn accept(
 /// [`Full`].
 pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: &mut Batch) -> Result<bool, Full> {
     if let Some(key) = message.destination.raw().as_str().strip_prefix(glocal_core::site::COPY_INBOX_PREFIX) {
-        return shared.reliable.home.push_copied(shared, message, key).map(|()| true);
+        return shared.reliable.home.push_stream_copy(shared, message, key).map(|()| true);
     }
     if is_answer(message.destination.raw().as_str()) {
         // A loss is counted there.

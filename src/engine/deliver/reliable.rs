@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use glocal_core::delivery::reliable::incoming::Acknowledgement;
-use glocal_core::delivery::reliable::outgoing::{Finished, Way};
+use glocal_core::delivery::reliable::outgoing::{Finished, FirstHop};
 use glocal_core::keys::TenantKey;
 use glocal_core::mesh::routes::{BrokerIndex, Routes};
 use glocal_core::time::Time;
@@ -45,7 +45,7 @@ pub fn flush(batch: &mut Batch, shared: &Shared, now: Time) {
 
 /// Flushes a batch that has become large. Otherwise a burst of small messages to many subscriptions could take
 /// unlimited memory.
-pub(crate) fn relieve(batch: &mut Batch, shared: &Shared, now: Time) {
+pub(crate) fn flush_if_large(batch: &mut Batch, shared: &Shared, now: Time) {
     if batch.is_heavy() {
         flush(batch, shared, now);
     }
@@ -53,7 +53,7 @@ pub(crate) fn relieve(batch: &mut Batch, shared: &Shared, now: Time) {
 
 /// Flushes a large batch between two copies of a message. Returns false if the turn is over.
 pub(crate) fn goes_on(batch: &mut Batch, shared: &Shared, now: Time) -> bool {
-    relieve(batch, shared, now);
+    flush_if_large(batch, shared, now);
     !batch.work.is_spent()
 }
 
@@ -157,10 +157,10 @@ fn refuse(shared: &Shared, refused: Refused, now: Time) {
 }
 
 /// Returns the first hop towards a broker, if its edge carries the tenant now.
-pub(crate) fn way(shared: &Shared, routes: &Routes, tenant: TenantKey, broker: BrokerIndex) -> Option<Way> {
+pub(crate) fn way(shared: &Shared, routes: &Routes, tenant: TenantKey, broker: BrokerIndex) -> Option<FirstHop> {
     let edge = &routes.hop(broker)?.edge;
     let link = shared.link(edge.key())?;
-    link.edge().may_send(tenant).then(|| Way { edge: edge.key(), bridge: edge.bridge() })
+    link.edge().may_send(tenant).then(|| FirstHop { edge: edge.key(), bridge: edge.bridge() })
 }
 
 /// Acknowledges completed publishes to their sessions.

@@ -16,6 +16,7 @@ use glocal_core::access::bundle::Bundle;
 use glocal_core::access::identity::{Principal, Role};
 use glocal_core::deny::Deny;
 use glocal_core::home::{HomeGroup, is_request};
+use glocal_core::home_broker::HomeBroker;
 use glocal_core::inquiry::is_inquiry;
 use glocal_core::limits::TRACE_LISTED_MAX;
 use glocal_core::mesh::routes::BrokerIndex;
@@ -23,7 +24,6 @@ use glocal_core::mqtt::stored::Interest;
 use glocal_core::name::{Class, Destination, NodeId, RawName};
 use glocal_core::policy::{Rule, Write};
 use glocal_core::queue::session::Subscription;
-use glocal_core::seat::Seat;
 use glocal_core::table::Match;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::{Time, UnixTime};
@@ -199,7 +199,7 @@ impl Tracer<'_> {
         let is_asked = probe.agent.is_some() && probe.targets.is_none();
         let Some(publisher) = self.publisher(probe).ok().filter(|_| is_asked) else { return };
         let Some((region, agent)) = publisher.named() else { return };
-        if self.shared.roster.has_session(self.tenant.key(), |other| other.named() == publisher.named()) {
+        if self.shared.session_registry.has_session(self.tenant.key(), |other| other.named() == publisher.named()) {
             return;
         }
         step.lacks_publisher = true;
@@ -305,7 +305,7 @@ impl Tracer<'_> {
         let obstacle = match copy.taker {
             Taker::Undecided => "this site has not read its streams yet, so the publisher waits",
             Taker::Lost => "this broker has lost its streams, so the publish fails until its operator has settled that",
-            Taker::Home if self.is_vacant(found) => {
+            Taker::Home if self.is_standby(found) => {
                 "no broker of the tenant's cell is active, so no stream can store it"
             }
             Taker::Home | Taker::NamedSite | Taker::OwnSite => return Some(copy),
@@ -320,11 +320,13 @@ impl Tracer<'_> {
     }
 
     /// Returns true if the tenant's home is a cell without an active broker.
-    fn is_vacant(&self, found: &Match) -> bool {
+    fn is_standby(&self, found: &Match) -> bool {
         let section = self.tenant.section();
-        let seat =
-            section.streams.as_ref().and_then(|terms| Seat::find(&terms.home, &self.shared.brokers(), &found.routes));
-        seat.is_some_and(|seat| seat.is_vacant())
+        let home_broker = section
+            .streams
+            .as_ref()
+            .and_then(|terms| HomeBroker::find(&terms.home, &self.shared.brokers(), &found.routes));
+        home_broker.is_some_and(|home_broker| home_broker.is_standby())
     }
 
     /// Returns the other brokers that may get a copy. Those with members of a queue group all count.

@@ -17,9 +17,9 @@ use serde::{Deserialize, Serialize};
 
 use super::agent_name;
 use crate::shared::Shared;
-pub use crate::shared::devices::split_seat_key;
-pub use crate::shared::roster::{Counts, Figures};
-use crate::shared::roster::{Line, Sample};
+pub use crate::shared::devices::split_session_key;
+pub use crate::shared::session_registry::{Counts, Figures};
+use crate::shared::session_registry::{Line, Sample};
 
 /// Order of a list. The largest value comes first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -233,7 +233,7 @@ impl Report {
 
         let sum = |(_, line): (_, &Line)| Row { figures: line.figures, ..Row::of(shared, &line.principal) };
         let session = |(tenant, line): (_, &Line)| {
-            let (handle, since) = shared.roster.find(tenant, line.session)?;
+            let (handle, since) = shared.session_registry.find(tenant, line.session)?;
             Some(Row { figures: line.figures, ..Row::of_session(shared, &handle, since, now) })
         };
         Self {

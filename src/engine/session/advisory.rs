@@ -1,7 +1,7 @@
 //! Messages that the node itself publishes in a tenant: advisories about the tenant's sessions
 //! (`T.<tenant>.ctrl.advisory.<event>[.<region>.<agent>]`), and the advisories and republished messages of its streams.
 //!
-//! One such message can have as many copies as the tenant has subscriptions. So its author only queues it. A [`Voice`] publishes
+//! One such message can have as many copies as the tenant has subscriptions. So its author only queues it. An [`AdvisoryPublisher`] publishes
 //! the queue in order and in the tenant's own turns, as a client would: through the same policy and routing, with pauses in the
 //! middle of a large fan-out, and waiting for room. The queues are charged to the tenant's memory.
 //!
@@ -29,10 +29,10 @@ use crate::session::client::Effects;
 use crate::session::event::Event;
 use crate::shared::Shared;
 
-mod voice;
+mod publisher;
 
-use voice::Unsaid;
-pub use voice::Voice;
+pub use publisher::AdvisoryPublisher;
+use publisher::Queued;
 
 /// Queues of all tenants.
 #[derive(Debug)]
@@ -41,14 +41,14 @@ pub struct Advisor {
     queues: Inbox<Queues>,
 }
 
-/// Result of a turn of a [`Voice`].
+/// Result of a turn of an [`AdvisoryPublisher`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
     /// Work is left for another turn.
     Turn,
-    /// A receiver has no room. The next turn is due at this time, or when the voice's session is woken.
+    /// A receiver has no room. The next turn is due at this time, or when the publisher's session is woken.
     Wait(Time),
-    /// The queue is empty. The caller must pass the voice to [`Advisor::rest`].
+    /// The queue is empty. The caller must pass the publisher to [`Advisor::rest`].
     Rest,
 }
 
@@ -62,8 +62,8 @@ enum Topic {
 #[derive(Debug, Default)]
 struct Queues {
     all: HashMap<(TenantKey, Topic), Box<Queue>>,
-    /// Voices that have got messages since the last poll.
-    woken: Vec<Voice>,
+    /// Publishers that have got messages since the last poll.
+    woken: Vec<AdvisoryPublisher>,
 }
 
 impl Lanes for Queues {
@@ -74,12 +74,12 @@ impl Lanes for Queues {
 
 #[derive(Debug)]
 struct Queue {
-    messages: VecDeque<Unsaid>,
-    /// Size of these messages and of the voice's current one, in bytes.
+    messages: VecDeque<Queued>,
+    /// Size of these messages and of the publisher's current one, in bytes.
     bytes: usize,
     charge: Charge,
-    /// `None` while the voice has turns.
-    voice: Option<Voice>,
+    /// `None` while the publisher has turns.
+    publisher: Option<AdvisoryPublisher>,
     /// Rate of advisories about sessions.
     limiter: LineLimit,
     /// Number of those that had no room since the last one.
@@ -120,20 +120,20 @@ impl Advisor {
         let admitted = self.queues.with(|queues| self.queue(queues, &tenant, Topic::Sessions, now).admit(now));
         let Some(left_out) = admitted else { return };
         let payload = payload(&self.shared, principal, session, event, left_out).to_string().into();
-        let advisory = Unsaid { name: name(principal, event), class: Class::Ctrl, headers: Bytes::new(), payload };
+        let advisory = Queued { name: name(principal, event), class: Class::Ctrl, headers: Bytes::new(), payload };
         self.push(&tenant, Topic::Sessions, advisory, now);
     }
 
     /// Queues an advisory of a tenant's home.
     pub fn publish(&self, tenant: &Arc<Tenant>, name: String, payload: Bytes, now: Time) {
-        self.push(tenant, Topic::Streams, Unsaid { name, class: Class::Ctrl, headers: Bytes::new(), payload }, now);
+        self.push(tenant, Topic::Streams, Queued { name, class: Class::Ctrl, headers: Bytes::new(), payload }, now);
     }
 
     /// Queues a message that a stream has stored, for the class `bulk`.
     pub fn republish(&self, tenant: &Arc<Tenant>, name: &str, headers: Bytes, payload: Bytes, now: Time) {
         // A raw name could be one that tenants share.
         let name = format!("T.{}.bulk.{name}", tenant.id());
-        self.push(tenant, Topic::Streams, Unsaid { name, class: Class::Bulk, headers, payload }, now);
+        self.push(tenant, Topic::Streams, Queued { name, class: Class::Bulk, headers, payload }, now);
     }
 
     /// Returns the size of the messages of a tenant's streams that are not published yet, in bytes.
@@ -142,37 +142,37 @@ impl Advisor {
         self.queues.with(|queues| queues.all.get(&(tenant, Topic::Streams)).map_or(0, |queue| queue.bytes))
     }
 
-    /// Waits for voices that have got messages. The caller must give each of them [turns](Self::turn).
-    pub fn poll_woken(&self, cx: &Context<'_>) -> Poll<Vec<Voice>> {
+    /// Waits for publishers that have got messages. The caller must give each of them [turns](Self::turn).
+    pub fn poll_woken(&self, cx: &Context<'_>) -> Poll<Vec<AdvisoryPublisher>> {
         self.queues.poll_drain(cx, |queues| Some(std::mem::take(&mut queues.woken))).map(Option::unwrap_or_default)
     }
 
     /// Publishes messages for one turn. The caller must flush `effects`, and apply their commands.
-    pub fn turn(&self, voice: &mut Voice, now: Time, effects: &mut Effects) -> Next {
+    pub fn turn(&self, publisher: &mut AdvisoryPublisher, now: Time, effects: &mut Effects) -> Next {
         effects.begin(0);
-        let next = voice.owed.take().unwrap_or_else(|| self.speak(voice, now, effects));
-        // A voice that waits or rests must not keep a list of subscribers that is not charged.
-        if voice.client.settle(&mut effects.batch.work) {
-            voice.owed = Some(next);
+        let next = publisher.owed.take().unwrap_or_else(|| self.publish_queue(publisher, now, effects));
+        // A publisher that waits or rests must not keep a list of subscribers that is not charged.
+        if publisher.client.settle(&mut effects.batch.work) {
+            publisher.owed = Some(next);
             return Next::Turn;
         }
         next
     }
 
-    /// Takes a voice back. It is woken again at once if a message has come since its last turn.
-    pub fn rest(&self, voice: Voice) {
-        self.queues.push_batch(|queues| match queues.all.get_mut(&(voice.tenant().key(), voice.topic)) {
-            Some(queue) if queue.messages.is_empty() => queue.voice = Some(voice),
-            _ => queues.woken.push(voice),
+    /// Takes a publisher back. It is woken again at once if a message has come since its last turn.
+    pub fn rest(&self, publisher: AdvisoryPublisher) {
+        self.queues.push_batch(|queues| match queues.all.get_mut(&(publisher.tenant().key(), publisher.topic)) {
+            Some(queue) if queue.messages.is_empty() => queue.publisher = Some(publisher),
+            _ => queues.woken.push(publisher),
         });
     }
 
-    fn push(&self, tenant: &Arc<Tenant>, topic: Topic, message: Unsaid, now: Time) {
+    fn push(&self, tenant: &Arc<Tenant>, topic: Topic, message: Queued, now: Time) {
         self.queues.push_batch(|queues| {
             let queue = self.queue(queues, tenant, topic, now);
             queue.set_bytes(queue.bytes + message.bytes());
             queue.messages.push_back(message);
-            let resting = queue.voice.take();
+            let resting = queue.publisher.take();
             queues.woken.extend(resting);
         });
     }
@@ -183,31 +183,32 @@ impl Advisor {
                 messages: VecDeque::new(),
                 bytes: 0,
                 charge: Charge::new(Arc::clone(tenant.memory())),
-                voice: Some(Voice::open(&self.shared, tenant, topic, now)),
+                publisher: Some(AdvisoryPublisher::open(&self.shared, tenant, topic, now)),
                 limiter: LineLimit::new(ADVISORIES_PER_SECOND),
                 unqueued: 0,
             })
         })
     }
 
-    fn speak(&self, voice: &mut Voice, now: Time, effects: &mut Effects) -> Next {
-        let mut next = voice.current.take().or_else(|| self.take(voice, 0));
+    fn publish_queue(&self, publisher: &mut AdvisoryPublisher, now: Time, effects: &mut Effects) -> Next {
+        let mut next = publisher.current.take().or_else(|| self.take(publisher, 0));
         while let Some(message) = next {
-            let said = if effects.ends_turn() { Err(Next::Turn) } else { voice.say(&message, now, effects) };
-            if let Err(pause) = said {
-                voice.current = Some(message);
+            let published =
+                if effects.ends_turn() { Err(Next::Turn) } else { publisher.try_publish(&message, now, effects) };
+            if let Err(pause) = published {
+                publisher.current = Some(message);
                 return pause;
             }
-            next = self.take(voice, message.bytes());
+            next = self.take(publisher, message.bytes());
         }
         Next::Rest
     }
 
-    /// Frees the charge for a voice's last message, and takes its next one.
-    fn take(&self, voice: &Voice, said_bytes: usize) -> Option<Unsaid> {
+    /// Frees the charge for a publisher's last message, and takes its next one.
+    fn take(&self, publisher: &AdvisoryPublisher, published_bytes: usize) -> Option<Queued> {
         self.queues.with(|queues| {
-            let queue = queues.all.get_mut(&(voice.tenant().key(), voice.topic))?;
-            queue.set_bytes(queue.bytes - said_bytes);
+            let queue = queues.all.get_mut(&(publisher.tenant().key(), publisher.topic))?;
+            queue.set_bytes(queue.bytes - published_bytes);
             queue.messages.trim();
             queue.messages.pop_front()
         })

@@ -48,16 +48,16 @@ mod cache;
 mod calls;
 mod device;
 mod identity;
+mod pending_notices;
 mod pulls;
 mod quota;
-mod untold;
 
 use accepted::Accepted;
 use cache::{Resolution, Unresolved};
 use calls::Caller;
 pub(crate) use identity::Identity;
+use pending_notices::PendingNotices;
 use quota::PublishQuota;
-use untold::Untold;
 
 /// Results of a session machine, which its caller must carry out.
 #[derive(Debug, Default)]
@@ -93,7 +93,7 @@ impl Effects {
         self.needs = 0;
         self.more = false;
         self.batch.work.begin();
-        self.batch.foresee(bytes);
+        self.batch.reserve_for_input(bytes);
     }
 
     /// Flushes the batch, see [`reliable::flush`].
@@ -226,7 +226,7 @@ pub(crate) struct Client {
     /// Made for the session's first pull or listener.
     puller: Option<Box<Puller>>,
     /// Made for the first publish without a number that misses a broker.
-    untold: Option<Box<Untold>>,
+    pending_notices: Option<Box<PendingNotices>>,
     /// Made for the first request under a grant.
     caller: Option<Box<Caller>>,
     /// True once the puller knows that the session has ended.
@@ -266,7 +266,7 @@ impl Client {
             announced: HashSet::new(),
             announced_last: None,
             puller: None,
-            untold: None,
+            pending_notices: None,
             caller: None,
             is_closed: false,
         }
@@ -378,7 +378,7 @@ impl Client {
         if !effects.batch.finished.is_empty() {
             effects.end_finished();
         }
-        reliable::relieve(&mut effects.batch, shared, now);
+        reliable::flush_if_large(&mut effects.batch, shared, now);
         true
     }
 
@@ -445,8 +445,8 @@ impl Client {
 
     /// Appends all waiting notices about publishes that have missed a broker.
     pub(crate) fn tell_missed(&mut self, effects: &mut Effects) {
-        if let Some(untold) = &mut self.untold {
-            untold.write(&mut effects.replies);
+        if let Some(pending_notices) = &mut self.pending_notices {
+            pending_notices.write(&mut effects.replies);
         }
     }
 
@@ -595,13 +595,13 @@ impl Client {
         self.accepted.add(tenant, class, outgoing.payload.len(), reached.wanted);
         resolution.note_withheld(now);
         if let Some(missed) = reached.missed {
-            let untold = self.untold.get_or_insert_default();
-            untold.add(missed, || missed.notice(shared, &resolution.found.routes, 0));
-            untold.write_due(now, &mut effects.replies);
+            let pending_notices = self.pending_notices.get_or_insert_default();
+            pending_notices.add(missed, || missed.notice(shared, &resolution.found.routes, 0));
+            pending_notices.write_due(now, &mut effects.replies);
         }
         effects.end_finished();
         let published = published(outgoing, resolution, reached, &begun);
-        reliable::relieve(&mut effects.batch, shared, now);
+        reliable::flush_if_large(&mut effects.batch, shared, now);
         Ok(published)
     }
 }

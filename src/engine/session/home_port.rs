@@ -40,10 +40,10 @@ use crate::message::{Full, Message};
 use crate::shared::Shared;
 use crate::shared::caller::Caller;
 
-mod copies;
 mod sessions;
+mod stream_copies;
 
-pub use copies::CopyRequest;
+pub use stream_copies::StreamCopyRequest;
 
 /// Message for one requester, as a port sends it. It is the form in which a home's answers and those to inquiries enter the mesh.
 #[derive(Clone, Debug)]
@@ -128,7 +128,7 @@ pub struct Port {
     /// Those of them that are behind a silent edge.
     silent: BTreeSet<BrokerIndex>,
     /// Stores that copies have asked, each with its connection while there is one.
-    stores: BTreeMap<Option<SiteName>, Option<copies::Reach>>,
+    stores: BTreeMap<Option<SiteName>, Option<stream_copies::Reach>>,
     reports: Vec<Report>,
 }
 
@@ -430,7 +430,7 @@ impl Port {
             shown: Some(shown),
             ..pattern
         };
-        reliable::relieve(batch, shared, now);
+        reliable::flush_if_large(batch, shared, now);
         if to.origin == shared.own {
             let is_delivered = deliver(shared, &message, now, batch)?;
             batch.work.add_bytes(payload.len());

@@ -11,8 +11,8 @@
 //!
 //! | file | job |
 //! | --- | --- |
-//! | `state`, `peer`, `end` | state of a session; wishes of its client; reasons for an end |
-//! | `connect`, `rival` | `CONNECT`, and the takeover at this and at other brokers |
+//! | `state`, `peer`, `end` | state of a session; options of `CONNECT`; reasons for an end |
+//! | `connect`, `takeover` | `CONNECT`, and the takeover at this and at other brokers |
 //! | `input`, `subscribe` | the other packets |
 //! | `message`, `publish`, `answers`, `verdict` | a publish, and its acknowledgement |
 //! | `repeats`, `share` | publishes that a client sends again; shared subscriptions |
@@ -42,7 +42,6 @@ use crate::shared::Shared;
 mod answers;
 mod attachment;
 mod away;
-mod berths;
 mod connect;
 mod end;
 mod input;
@@ -52,22 +51,23 @@ mod notes;
 mod outbox;
 mod output;
 mod overlap;
+mod parked;
 mod peer;
 mod publish;
 mod reading;
 mod register;
 mod repeats;
-mod rival;
 mod share;
 mod state;
 mod store;
 mod subscribe;
+mod takeover;
 mod verdict;
 
-pub use berths::Berths;
-pub use end::{MqttEnd, Parting, Refusal};
+pub use end::{DisconnectKind, MqttEnd, Refusal};
+pub use parked::ParkedSessions;
 
-use berths::Berth;
+use parked::ParkedState;
 use peer::Peer;
 use state::{Phase, State};
 
@@ -82,9 +82,9 @@ pub struct MqttSession {
     handle: Option<Arc<SessionHandle>>,
     /// The session while it has this connection, and again when it has ended.
     state: Option<Box<State>>,
-    berth: Arc<Berth>,
-    berth_number: u64,
-    berths: Arc<Berths>,
+    parked_state: Arc<ParkedState>,
+    parked_index: u64,
+    parked_sessions: Arc<ParkedSessions>,
     has_parted: bool,
 }
 
@@ -93,22 +93,22 @@ impl MqttSession {
     #[must_use]
     pub fn new(
         shared: Arc<Shared>,
-        berths: Arc<Berths>,
+        parked_sessions: Arc<ParkedSessions>,
         principal: Arc<Principal>,
         random: u64,
         remote: Option<SocketAddr>,
     ) -> Self {
-        let berth = Arc::default();
-        let berth_number = berths.add(Arc::clone(&berth));
+        let parked_state = Arc::default();
+        let parked_index = parked_sessions.add(Arc::clone(&parked_state));
         Self {
             identity: Identity::new(shared, principal, remote),
             random,
             peer: Peer::unknown(Version::V3),
             handle: None,
             state: None,
-            berth,
-            berth_number,
-            berths,
+            parked_state,
+            parked_index,
+            parked_sessions,
             has_parted: false,
         }
     }
@@ -137,12 +137,12 @@ impl MqttSession {
             return self.state.as_ref().map_or(Poll::Pending, |state| state.poll_work(cx, has_room));
         }
         // Under the lock, so that the waker of this task cannot replace that of a connection which has taken the session.
-        self.berth.lock().as_ref().map_or(Poll::Ready(()), |state| state.poll_work(cx, false))
+        self.parked_state.lock().as_ref().map_or(Poll::Ready(()), |state| state.poll_work(cx, false))
     }
 
     /// Returns the time at which [`Self::work`] must be called even without an event.
     pub fn wakes_at(&self) -> Option<Time> {
-        if self.has_parted { self.berth.lock().as_ref()?.wakes_at() } else { self.state.as_ref()?.wakes_at() }
+        if self.has_parted { self.parked_state.lock().as_ref()?.wakes_at() } else { self.state.as_ref()?.wakes_at() }
     }
 
     /// Does one turn of work: appends acknowledgements, and about `room_bytes` of messages, to the replies.
@@ -154,32 +154,32 @@ impl MqttSession {
         if !self.has_parted {
             return self.state.as_mut().map_or(Ok(()), |state| state.work(room_bytes, now, effects));
         }
-        let mut berth = self.berth.lock();
-        if let Some(ended) = berth.take_if(|state| state.work_away(now, effects)) {
+        let mut parked_state = self.parked_state.lock();
+        if let Some(ended) = parked_state.take_if(|state| state.work_away(now, effects)) {
             self.state = Some(ended);
         }
         Ok(())
     }
 
     /// Tells the machine that its connection has ended. A later call can end a parked session.
-    pub fn part(&mut self, parting: Parting, now: Time) {
-        let mut berth = self.berth.lock();
+    pub fn part(&mut self, disconnect_kind: DisconnectKind, now: Time) {
+        let mut parked_state = self.parked_state.lock();
         if !std::mem::replace(&mut self.has_parted, true) {
-            *berth = self.state.take();
+            *parked_state = self.state.take();
         }
-        if let Some(state) = berth.as_mut() {
-            state.part(parting, now);
+        if let Some(state) = parked_state.as_mut() {
+            state.part(disconnect_kind, now);
         }
     }
 
     /// Returns true if the session waits for its client to return.
     pub fn is_parked(&self) -> bool {
-        self.berth.lock().as_ref().is_some_and(|state| state.is_kept())
+        self.parked_state.lock().as_ref().is_some_and(|state| state.is_kept())
     }
 
     /// Returns true if nothing is left to do after [`Self::part`]: the session has ended, or another connection has it.
     pub fn is_over(&self) -> bool {
-        self.has_parted && self.berth.lock().is_none()
+        self.has_parted && self.parked_state.lock().is_none()
     }
 
     fn take(&mut self, buffer: &[u8], now: Time, effects: &mut Effects) -> Result<usize, MqttEnd> {
@@ -266,11 +266,11 @@ impl Machine for MqttSession {
 }
 
 impl Drop for MqttSession {
-    /// Frees the berth, and the seat of a parked session whose task has failed.
+    /// Removes the entry in [`ParkedSessions`], and frees the client id of a parked session whose task has failed.
     fn drop(&mut self) {
-        let parked = self.berth.lock().take();
+        let parked = self.parked_state.lock().take();
         drop(parked);
-        self.berths.remove(self.berth_number);
+        self.parked_sessions.remove(self.parked_index);
     }
 }
 

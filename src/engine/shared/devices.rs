@@ -1,7 +1,7 @@
-//! MQTT sessions of this broker, connected or parked.
+//! Table of client ids: the MQTT sessions of this broker, connected or parked.
 //!
-//! A session has a *seat*, under its tenant, agent and client id. So no agent can take over the session of another one. A new
-//! connection that finds the seat taken claims it, and looks again until the session is parked or has ended.
+//! A session's key consists of its tenant, agent and client id. So no agent can take over the session of another one. A new
+//! connection that finds its key in use claims it, and looks again until the session is parked or has ended.
 
 use std::sync::Arc;
 
@@ -23,11 +23,11 @@ use parking_lot::Mutex;
 use super::commits::Commits;
 use crate::message::asked::Asked;
 
-/// Key of a seat.
+/// Tenant, agent and client id of a session.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct SeatKey(Arc<str>);
+pub(crate) struct SessionKey(Arc<str>);
 
-impl SeatKey {
+impl SessionKey {
     /// Returns the key of a client id. A certificate without region and agent is an agent of its own.
     pub(crate) fn new(principal: &Principal, client_id: &str) -> Self {
         let tenant = principal.tenant();
@@ -43,14 +43,14 @@ impl SeatKey {
     }
 }
 
-/// Returns the agent and the client id in the text of a [`SeatKey`]. A certificate without region and agent has no name.
+/// Returns the agent and the client id in the text of a [`SessionKey`]. A certificate without region and agent has no name.
 #[must_use]
-pub fn split_seat_key(key: &str) -> (Option<&str>, &str) {
+pub fn split_session_key(key: &str) -> (Option<&str>, &str) {
     let (owner, client_id) = key.split_once(' ').unwrap_or((key, ""));
     (owner.split_once('/').map(|(_, agent)| agent).filter(|agent| agent.contains('/')), client_id)
 }
 
-/// Wish of a new connection for a seat that is taken.
+/// Request of a new connection for a client id that is in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Claim {
     /// It wants to go on with the session.
@@ -59,7 +59,7 @@ pub(crate) enum Claim {
     Clean,
 }
 
-/// Table of the seats.
+/// Table of client ids.
 #[derive(Debug, Default)]
 pub(crate) struct Devices {
     table: Mutex<Table>,
@@ -68,7 +68,7 @@ pub(crate) struct Devices {
 
 #[derive(Debug, Default)]
 struct Table {
-    seats: HashMap<SeatKey, Seat>,
+    entries: HashMap<SessionKey, Entry>,
     /// Sessions by their numbers, for the answers of stores.
     sessions: HashMap<u64, Arc<SessionHandle>>,
     /// Tenants whose home knows no retained messages, each with the time at which it is asked again.
@@ -76,57 +76,57 @@ struct Table {
 }
 
 #[derive(Debug)]
-struct Seat {
+struct Entry {
     session: Arc<SessionHandle>,
-    /// Number of the place in which the session is parked.
-    berth: u64,
+    /// Index under which the state of the session is parked.
+    parked_index: u64,
     claim: Option<Claim>,
 }
 
 impl Devices {
-    /// Gives a free seat to `session`.
+    /// Registers `session` under a free key.
     ///
     /// # Errors
-    /// The berth of the session that has the seat. That session is told of the claim.
+    /// The `parked_index` of the session that has the key. That session is told of the claim.
     pub(crate) fn enter(
         &self,
-        key: &SeatKey,
+        key: &SessionKey,
         claim: Claim,
         session: &Arc<SessionHandle>,
-        berth: u64,
+        parked_index: u64,
     ) -> Result<(), u64> {
         let mut table = self.table.lock();
-        if let Some(seat) = table.seats.get_mut(key) {
-            if seat.claim < Some(claim) {
-                seat.claim = Some(claim);
-                seat.session.note(Note::Claimed);
+        if let Some(entry) = table.entries.get_mut(key) {
+            if entry.claim < Some(claim) {
+                entry.claim = Some(claim);
+                entry.session.note(Note::Claimed);
             }
-            return Err(seat.berth);
+            return Err(entry.parked_index);
         }
         table.sessions.insert(session.id(), Arc::clone(session));
-        table.seats.insert(key.clone(), Seat { session: Arc::clone(session), berth, claim: None });
+        table.entries.insert(key.clone(), Entry { session: Arc::clone(session), parked_index, claim: None });
         Ok(())
     }
 
-    /// Returns the claim on a seat. A note may be older than the connection that has resumed the session, so only this counts.
-    pub(crate) fn claim(&self, key: &SeatKey) -> Option<Claim> {
-        self.table.lock().seats.get(key)?.claim
+    /// Returns the claim on a key. A note may be older than the connection that has resumed the session, so only this counts.
+    pub(crate) fn claim(&self, key: &SessionKey) -> Option<Claim> {
+        self.table.lock().entries.get(key)?.claim
     }
 
-    /// Records that a connection has resumed the session of a seat, and will park it in `berth`.
-    pub(crate) fn resume(&self, key: &SeatKey, berth: u64) {
-        if let Some(seat) = self.table.lock().seats.get_mut(key) {
-            seat.berth = berth;
-            seat.claim = None;
+    /// Records that a connection has resumed a session, and will park it under `parked_index`.
+    pub(crate) fn resume(&self, key: &SessionKey, parked_index: u64) {
+        if let Some(entry) = self.table.lock().entries.get_mut(key) {
+            entry.parked_index = parked_index;
+            entry.claim = None;
         }
     }
 
-    /// Frees a seat.
-    pub(crate) fn leave(&self, key: &SeatKey) {
+    /// Frees a key.
+    pub(crate) fn leave(&self, key: &SessionKey) {
         let mut table = self.table.lock();
-        let Some(seat) = table.seats.remove(key) else { return };
-        table.sessions.remove(&seat.session.id());
-        table.seats.trim();
+        let Some(entry) = table.entries.remove(key) else { return };
+        table.sessions.remove(&entry.session.id());
+        table.entries.trim();
         table.sessions.trim();
     }
 

@@ -39,7 +39,7 @@ use crate::shared::pullers::Pullers;
 
 mod waiting;
 
-pub(crate) use waiting::{Joint, Waiting};
+pub(crate) use waiting::{CompositeAck, Waiting};
 
 /// Stored message. One from a session here is kept until its targets have it, and one from another broker until its
 /// turn.

@@ -66,7 +66,7 @@ pub struct Request {
 
 /// Answer of a store to the request of a copy.
 #[derive(Debug)]
-pub struct Copied {
+pub struct StreamCopyAnswer {
     /// Tenant.
     pub tenant: TenantKey,
     /// Key of the request.
@@ -83,7 +83,7 @@ pub struct Copied {
     pub(crate) token: u64,
 }
 
-impl Copied {
+impl StreamCopyAnswer {
     fn bytes(&self) -> usize {
         self.key.len() + self.headers.len() + self.payload.len() + HOME_MESSAGE_OVERHEAD_BYTES
     }
@@ -97,7 +97,7 @@ pub struct News {
     /// True if routes have changed.
     pub is_rerouted: bool,
     /// The first answers for each tenant's copies, in their order. They pass the queues of publishers, and take no room there.
-    pub copied: Vec<Copied>,
+    pub copied: Vec<StreamCopyAnswer>,
 }
 
 /// Arrivals of one tenant.
@@ -124,7 +124,7 @@ struct Tenants {
     queues: HashMap<TenantKey, Queue>,
     news: News,
     /// Answers for copies, of the tenants that have some.
-    copied: BTreeMap<TenantKey, CopiedQueue>,
+    copied: BTreeMap<TenantKey, StreamCopyQueue>,
     /// Latest session with which each tenant's site on this broker has subscribed to the subjects of its streams.
     ports: HashMap<TenantKey, u64>,
 }
@@ -136,15 +136,15 @@ impl Lanes for Tenants {
 }
 
 #[derive(Debug)]
-struct CopiedQueue {
-    answers: VecDeque<Copied>,
+struct StreamCopyQueue {
+    answers: VecDeque<StreamCopyAnswer>,
     bytes: usize,
     charge: Charge,
 }
 
-impl CopiedQueue {
+impl StreamCopyQueue {
     /// Moves as many answers to `taken` as [`Queues::take`] takes arrivals of both classes.
-    fn take(&mut self, taken: &mut Vec<Copied>) {
+    fn take(&mut self, taken: &mut Vec<StreamCopyAnswer>) {
         let rest = self.bytes.saturating_sub(2 * HOME_TAKEN_BYTES_MAX);
         while self.bytes > rest
             && let Some(answer) = self.answers.pop_front()
@@ -362,7 +362,7 @@ impl Queues {
     ///
     /// # Errors
     /// [`Full`]. The mesh then keeps the answer, and its origin waits.
-    pub(crate) fn push_copied(&self, shared: &Shared, message: &Message<'_>, key: &str) -> Result<(), Full> {
+    pub(crate) fn push_stream_copy(&self, shared: &Shared, message: &Message<'_>, key: &str) -> Result<(), Full> {
         let Message { tenant, destination, headers, payload, sender, reply_token, .. } = *message;
         let caller = Caller { sender: Arc::clone(sender), tenant: Arc::clone(tenant) };
         if caller.check_store(shared).is_err() {
@@ -370,7 +370,7 @@ impl Queues {
             message.counters().dropped(DropReason::Gone, 1);
             return Ok(());
         }
-        let answer = Copied {
+        let answer = StreamCopyAnswer {
             tenant: tenant.key(),
             key: key.into(),
             headers: Bytes::copy_from_slice(headers),
@@ -381,7 +381,8 @@ impl Queues {
         };
         let added = self.0.push_batch(|Tenants { copied, .. }| {
             let memory = tenant.memory();
-            let first = || CopiedQueue { answers: VecDeque::new(), bytes: 0, charge: Charge::new(Arc::clone(memory)) };
+            let first =
+                || StreamCopyQueue { answers: VecDeque::new(), bytes: 0, charge: Charge::new(Arc::clone(memory)) };
             let queue = copied.entry(tenant.key()).or_insert_with(first);
             if queue.bytes > 0 && queue.bytes + answer.bytes() > HOME_QUEUE_BYTES_MAX.min(memory.room()) {
                 return Err(Full);

@@ -14,7 +14,7 @@ use glocal_core::time::Time;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 
-use super::devices::SeatKey;
+use super::devices::SessionKey;
 
 /// Memory of one client with its key, in bytes.
 const CLIENT_BYTES: usize = 768;
@@ -43,7 +43,7 @@ pub(crate) type PublishKey = (u16, u64);
 
 /// Clients by their tenant, and by their agent and the client id that they have sent.
 #[derive(Debug, Default)]
-pub(crate) struct Repeats(Mutex<HashMap<TenantKey, HashMap<SeatKey, Client>>>);
+pub(crate) struct Repeats(Mutex<HashMap<TenantKey, HashMap<SessionKey, Client>>>);
 
 #[derive(Debug)]
 struct Client {
@@ -60,7 +60,7 @@ impl Client {
 
 impl Repeats {
     /// Returns true if publishes of a client are known. Forgets the tenant's clients that have not returned in time.
-    pub(crate) fn knows(&self, tenant: &Tenant, key: &SeatKey, now: Time) -> bool {
+    pub(crate) fn knows(&self, tenant: &Tenant, key: &SessionKey, now: Time) -> bool {
         let mut tenants = self.0.lock();
         let Some(clients) = tenants.get_mut(&tenant.key()) else { return false };
         clients.retain(|_, client| now < client.until);
@@ -72,7 +72,7 @@ impl Repeats {
     }
 
     /// Removes a publish, and returns its parts that are done.
-    pub(crate) fn take(&self, tenant: &Tenant, key: &SeatKey, publish: PublishKey, now: Time) -> Option<Done> {
+    pub(crate) fn take(&self, tenant: &Tenant, key: &SessionKey, publish: PublishKey, now: Time) -> Option<Done> {
         let mut tenants = self.0.lock();
         let clients = tenants.get_mut(&tenant.key())?;
         let client = clients.get_mut(key).filter(|client| now < client.until)?;
@@ -84,7 +84,7 @@ impl Repeats {
     }
 
     /// Adds the publishes of a session that ends, as far as there is room, and renews the client's earlier ones.
-    pub(crate) fn leave(&self, tenant: &Tenant, key: &SeatKey, publishes: Vec<(PublishKey, Done)>, now: Time) {
+    pub(crate) fn leave(&self, tenant: &Tenant, key: &SessionKey, publishes: Vec<(PublishKey, Done)>, now: Time) {
         let mut tenants = self.0.lock();
         let clients = tenants.entry(tenant.key()).or_default();
         let known = clients.remove(key);

@@ -16,7 +16,7 @@ use glocal_core::name::{Class, Label, NodeId, TenantId};
 use glocal_core::quota::rate::RateLimits;
 use glocal_core::text::parse_hex;
 use glocal_settings::units::MILLISECOND;
-use glocal_settings::{At, ConfigErrors, Findings, Parsed, Place, Problem, Reader};
+use glocal_settings::{At, ConfigErrors, Findings, Location, Parsed, Problem, Reader};
 
 use super::away::{Lifetimes, read_lifetimes};
 use super::ca::{check_own_cas, read_ca};
@@ -26,7 +26,7 @@ use super::mqtt::read_mqtt;
 use super::names::{ReadName as _, label_name, namespace_name, node_name, tenant_name};
 use super::omitted::Omitted;
 use super::reach::warn_of_loopback;
-use super::rules::{Source, read_granted, read_rules};
+use super::rules::{PlanOrigin, read_granted, read_rules};
 use super::sealed::{check_sealed, read_sealed_at};
 use super::served::read_served;
 use super::sites::{check_sites, read_sites};
@@ -43,7 +43,7 @@ pub(super) const OFF: &str = "off";
 /// Declared tenants by id.
 type Tenants<'p> = BTreeMap<&'p TenantId, &'p TenantPlan>;
 
-pub(super) fn parse(text: &str, file: &Path, source: Source) -> Result<Plan, ConfigErrors> {
+pub(super) fn parse(text: &str, file: &Path, source: PlanOrigin) -> Result<Plan, ConfigErrors> {
     parse_with(text, file, |root| read_root(root, source))
 }
 
@@ -55,7 +55,7 @@ pub(super) fn parse_with<T>(
 ) -> Result<T, ConfigErrors> {
     if text.len() > PLAN_BYTES_MAX {
         let message = format!("the file is larger than {PLAN_BYTES_MAX} bytes");
-        return Err(ConfigErrors::one(Problem::new(Place::line(file, 1), "", message)));
+        return Err(ConfigErrors::one(Problem::new(Location::line(file, 1), "", message)));
     }
     let Parsed { entries, problems } = glocal_settings::parse(text, file)?;
     let findings = Findings::new(file, problems);
@@ -67,7 +67,7 @@ pub(super) fn parse_with<T>(
 }
 
 /// Reads the whole plan. May return a plan even if problems were reported.
-fn read_root(root: &Reader<'_>, source: Source) -> Option<Plan> {
+fn read_root(root: &Reader<'_>, source: PlanOrigin) -> Option<Plan> {
     let fabric = label(root, "fabric", true);
     let operator = tenant(root, "operator");
     let names = each(root, "region", NODES_MAX, |table| table.required("name")?.declaration(label_name));
@@ -350,7 +350,7 @@ fn read_agents(root: &Reader<'_>, regions: &[Label], known: &Tenants<'_>) -> Vec
     })
 }
 
-fn read_grants(root: &Reader<'_>, known: &Tenants<'_>, source: Source) -> Vec<(TenantId, Grant)> {
+fn read_grants(root: &Reader<'_>, known: &Tenants<'_>, source: PlanOrigin) -> Vec<(TenantId, Grant)> {
     let mut seen = BTreeSet::new();
     each(root, "grant", TENANTS_MAX, |table| {
         let to = tenant(table, "to");
@@ -371,7 +371,7 @@ pub(super) fn read_grant(
     table: &Reader<'_>,
     receiver: Option<TenantId>,
     seen: &mut BTreeSet<Label>,
-    source: Source,
+    source: PlanOrigin,
 ) -> Option<Grant> {
     let name = label(table, "name", true);
     let accesses = [
@@ -401,7 +401,7 @@ fn read_tenant_rules(
     root: &Reader<'_>,
     regions: &[Label],
     known: &Tenants<'_>,
-    source: Source,
+    source: PlanOrigin,
 ) -> Vec<(TenantId, AgentRule)> {
     let tables = each(root, "rule", TENANTS_MAX, |table| {
         let owner = tenant(table, "tenant").and_then(|t| known_tenant(&t, known));

@@ -13,7 +13,7 @@ use glocal_core::text::{hex, parse_hex};
 use glocal_settings::{ConfigErrors, Problem};
 
 use super::parse::{each, label, parse_with, read_grant, tenant};
-use super::rules::{Source, read_rules};
+use super::rules::{PlanOrigin, read_rules};
 use crate::inspect::date;
 use crate::node_config::quoted;
 
@@ -27,13 +27,13 @@ pub fn parse_part(text: &str, file: &str) -> Result<(Option<SectionDigest>, Tena
         let mut names = BTreeSet::new();
         let rules = each(root, "rule", TENANTS_MAX, |table| {
             let region = label(table, "region", false).map(|region| region.value);
-            read_rules(table, region.as_ref(), Source::New)
+            read_rules(table, region.as_ref(), PlanOrigin::New)
         });
         let part = TenantPart {
             owner_only_replies: root.flag("owner_only_replies").unwrap_or(false),
             rules: rules.into_iter().flatten().collect(),
             grants: each(root, "grant", TENANTS_MAX, |table| {
-                read_grant(table, tenant(table, "to").map(|to| to.value), &mut names, Source::New)
+                read_grant(table, tenant(table, "to").map(|to| to.value), &mut names, PlanOrigin::New)
             }),
             revocations: each(root, "revocation", TENANTS_MAX, |table| {
                 let region = label(table, "region", true);

@@ -13,14 +13,14 @@ const FOREIGN_PLACEHOLDERS: [&str; 4] = ["%u", "%c", "%25u", "%25c"];
 
 /// Origin of the text of a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Source {
+pub(super) enum PlanOrigin {
     /// Somebody wants to apply it.
     New,
     /// It is in force. Release 0.6.0 has applied placeholders without effect, and they must not stop a controller.
     Applied,
 }
 
-impl Source {
+impl PlanOrigin {
     fn object(self, at: &At<'_, Vec<RawFilter>>, error: PlaceholderError) {
         match self {
             Self::New => at.report(error.to_string()),
@@ -30,7 +30,7 @@ impl Source {
 }
 
 /// Reads a rule for agents of this region, or of all regions. A topic that ends with `/#` gives two rules.
-pub(super) fn read_rules(table: &Reader<'_>, region: Option<&Label>, source: Source) -> Option<Vec<AgentRule>> {
+pub(super) fn read_rules(table: &Reader<'_>, region: Option<&Label>, source: PlanOrigin) -> Option<Vec<AgentRule>> {
     let agents = table.string("agent").filter(|text| text.value != "*");
     let is_prefix = agents.as_ref().is_some_and(|text| text.value.ends_with('*'));
     let stem = agents.map(|text| text.with(text.value.strip_suffix('*').unwrap_or(&text.value).to_owned()));
@@ -56,7 +56,7 @@ pub(super) fn read_rules(table: &Reader<'_>, region: Option<&Label>, source: Sou
 }
 
 /// Reads the names of a grant. It has one filter, so the topic `a/#` gives only the names below `a`.
-pub(super) fn read_granted(table: &Reader<'_>, source: Source) -> Option<RawFilter> {
+pub(super) fn read_granted(table: &Reader<'_>, source: PlanOrigin) -> Option<RawFilter> {
     let filters = read_filters(table)?;
     let filter = filters.value.last()?;
     if let Err(error) = PlaceholderError::check_grant(filter) {

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::stored::{Plan, Stored, tagged};
 use crate::answer::{self, BYTES, Outcome};
 use crate::call::Call;
-use crate::conditions::{State, key_tag};
+use crate::conditions::{ResourceState, key_tag};
 use crate::failure::Failure;
 use crate::headers;
 use crate::shapes::Revision;
@@ -88,7 +88,7 @@ async fn change<F: Future<Output = Result<u64, BucketError>>>(
             }
             current => current?.unzip(),
         };
-        call.conditions.require(tag.as_deref().map_or(State::Absent, State::Tagged))?;
+        call.conditions.require(tag.as_deref().map_or(ResourceState::Absent, ResourceState::Tagged))?;
         match attempt(revision.map_or(Condition::Absent, Condition::Revision)).await {
             Err(BucketError::Conflict(_)) if began.elapsed() < call.timeout => {}
             Err(BucketError::Conflict(_)) => {

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::stored::{Plan, Stored, tagged};
 use crate::answer::{self, BYTES, Outcome};
 use crate::call::Call;
-use crate::conditions::{Conditions, State};
+use crate::conditions::{Conditions, ResourceState};
 use crate::failure::Failure;
 use crate::headers;
 use crate::memory::reserve;
@@ -102,8 +102,8 @@ pub(crate) async fn get_object(mut call: Call) -> Outcome {
     reserve(&mut call.reserved, usize::try_from(stored.size).unwrap_or(usize::MAX).min(pull_bytes))?;
 
     let source = match range.clone().filter(|range| *range != (0..stored.size)) {
-        Some(range) => Source::Part(Box::new(download.into_part(range))),
-        None => Source::Whole { download: Box::new(download), left_bytes: stored.size },
+        Some(range) => ObjectReader::Part(Box::new(download.into_part(range))),
+        None => ObjectReader::Whole { download: Box::new(download), left_bytes: stored.size },
     };
     let mut sending = Sending { source, _reserved: call.reserved };
     // An error before the first chunk can still become a status.
@@ -121,11 +121,11 @@ fn describe(object: &ObjectInfo) -> Stored {
 
 /// Object on its way to the client.
 struct Sending {
-    source: Source,
+    source: ObjectReader,
     _reserved: Reserved,
 }
 
-enum Source {
+enum ObjectReader {
     Whole { download: Box<Download>, left_bytes: u64 },
     Part(Box<Part>),
 }
@@ -133,8 +133,8 @@ enum Source {
 impl Sending {
     async fn next(&mut self) -> Result<Option<Bytes>, BucketError> {
         let (download, left_bytes) = match &mut self.source {
-            Source::Whole { download, left_bytes } => (download, left_bytes),
-            Source::Part(part) => return part.next().await,
+            ObjectReader::Whole { download, left_bytes } => (download, left_bytes),
+            ObjectReader::Part(part) => return part.next().await,
         };
         let Some(chunk) = download.next().await? else { return Ok(None) };
         *left_bytes = left_bytes.saturating_sub(chunk.len() as u64);
@@ -153,7 +153,7 @@ pub(crate) async fn delete_object(call: Call) -> Outcome {
     let is_expected = move |old: Option<&ObjectInfo>| match old {
         Some(_) => holds(&conditions, old),
         // The object exists, with a malformed description.
-        None => conditions.hold(State::Untagged),
+        None => conditions.hold(ResourceState::Untagged),
     };
     to_the_end(async move { Ok(bucket.delete_if(&name, is_expected).await?) }).await?;
     call.json(&json!({ "success": true }))
@@ -162,9 +162,9 @@ pub(crate) async fn delete_object(call: Call) -> Outcome {
 /// Returns true if an object may be changed. A link has no tag of its own.
 fn holds(conditions: &Conditions, object: Option<&ObjectInfo>) -> bool {
     match object {
-        None => conditions.hold(State::Absent),
-        Some(object) if object.sha256.is_none() => conditions.hold(State::Untagged),
-        Some(object) => conditions.hold(State::Tagged(&StoredObject::from(object).sha256)),
+        None => conditions.hold(ResourceState::Absent),
+        Some(object) if object.sha256.is_none() => conditions.hold(ResourceState::Untagged),
+        Some(object) => conditions.hold(ResourceState::Tagged(&StoredObject::from(object).sha256)),
     }
 }
 

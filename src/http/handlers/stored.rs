@@ -7,7 +7,7 @@ use hyper::header::{ACCEPT_RANGES, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RAN
 
 use crate::answer::{self, Answer, BYTES};
 use crate::call::Call;
-use crate::conditions::State;
+use crate::conditions::ResourceState;
 use crate::failure::Failure;
 use crate::range::{self, Wanted};
 
@@ -28,7 +28,7 @@ pub(super) enum Plan {
 
 impl Stored {
     pub(super) fn plan(&self, call: &Call) -> Result<Plan, Failure> {
-        if !call.conditions.is_modified(State::Tagged(&self.tag))? {
+        if !call.conditions.is_modified(ResourceState::Tagged(&self.tag))? {
             return Ok(Plan::Ready(tagged(answer::empty(StatusCode::NOT_MODIFIED), &self.tag)));
         }
         if call.is_head {

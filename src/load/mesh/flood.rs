@@ -13,7 +13,7 @@ use glocal_core::name::Class;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-use super::{Counts, Feed, Link, Place, Wants, first, fits, same_tenant};
+use super::{Counts, Endpoint, Feed, Link, Wants, first, fits, same_tenant};
 use crate::spread::per_second;
 
 /// Number of publishes of an acknowledged class that may always be in flight.
@@ -83,7 +83,7 @@ pub struct Reading {
 
 impl Flood {
     /// Connects both ends and waits until a message crosses from one to the other.
-    pub async fn connect(from: &Place, to: &Place, subject: String, shape: Shape) -> anyhow::Result<Self> {
+    pub async fn connect(from: &Endpoint, to: &Endpoint, subject: String, shape: Shape) -> anyhow::Result<Self> {
         let window = (BENCH_WINDOW_BYTES / shape.size.max(1)).clamp(WINDOW_MIN, CLIENT_IN_FLIGHT_DEFAULT);
         let wants = Wants { class: shape.class, reconnect: true, window };
         let subscriber = to.connect(wants).await.with_context(|| format!("the flood's subscriber, {}", to.name))?;

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use glocal_core::name::Class;
 use tokio::task::JoinSet;
 
-use super::{Link, Outcomes, Place, Wants, watching};
+use super::{Endpoint, Link, Outcomes, Wants, watching};
 use crate::Progress;
 use crate::cpu::{Cpu, resident_bytes};
 
@@ -17,7 +17,12 @@ const AT_ONCE: usize = 64;
 const SETTLE: Duration = Duration::from_millis(500);
 
 /// Opens `count` connections, `concurrency` at a time. Closes each after the welcome. Returns how long each took.
-pub async fn dial_all(place: &Place, count: u64, concurrency: u16, progress: Progress<'_>) -> anyhow::Result<Outcomes> {
+pub async fn dial_all(
+    place: &Endpoint,
+    count: u64,
+    concurrency: u16,
+    progress: Progress<'_>,
+) -> anyhow::Result<Outcomes> {
     let mut outcomes = Outcomes::default();
     // Closing is not measured and does not delay the next connection.
     let closing = |link: Link| tokio::spawn(async move { link.close().await });
@@ -31,7 +36,7 @@ pub async fn dial_all(place: &Place, count: u64, concurrency: u16, progress: Pro
 
 /// Opens `count` connections, `at_once` at a time. Passes each to `take`, with the time from the first packet to the welcome.
 async fn connect_all(
-    place: &Place,
+    place: &Endpoint,
     (count, at_once): (u64, usize),
     text: &str,
     progress: Progress<'_>,
@@ -76,7 +81,7 @@ pub struct Idle {
 impl Idle {
     /// Opens sessions and holds them for a time; `pid` is the broker's process on this machine.
     pub async fn measure(
-        place: &Place,
+        place: &Endpoint,
         sessions: u32,
         hold: Duration,
         pid: Option<u32>,

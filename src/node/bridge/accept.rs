@@ -20,7 +20,7 @@ use crate::context::Context;
 use crate::context::accept::canonical;
 use crate::context::edge_status::Failure;
 use crate::context::quic_port;
-use crate::net::handshakes::{Handshakes, Place};
+use crate::net::handshakes::{HandshakeSlot, Handshakes};
 use crate::net::quic_driver::Driver;
 use crate::trust::{PeerChain, Usage, tls, unix_now};
 
@@ -37,7 +37,12 @@ pub(crate) async fn serve(context: Context, endpoint: quinn::Endpoint, server: q
     }
 }
 
-async fn carry(context: Context, incoming: quinn::Incoming, config: Arc<quinn::ServerConfig>, place: Box<Place>) {
+async fn carry(
+    context: Context,
+    incoming: quinn::Incoming,
+    config: Arc<quinn::ServerConfig>,
+    place: Box<HandshakeSlot>,
+) {
     let driver = Driver::new();
     let Some((connection, chain, principal)) = shake_hands(&context, &driver, incoming, config, &place).await else {
         return quic_port::free_refused(driver, place).await;
@@ -53,7 +58,7 @@ async fn shake_hands(
     driver: &Driver,
     incoming: quinn::Incoming,
     config: Arc<quinn::ServerConfig>,
-    place: &Place,
+    place: &HandshakeSlot,
 ) -> Option<(quinn::Connection, PeerChain, Principal)> {
     let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
     let failed = |why: &dyn std::fmt::Display| {
@@ -99,7 +104,7 @@ async fn take(
     carrier: Carrier,
     chain: PeerChain,
     principal: Principal,
-    place: Box<Place>,
+    place: Box<HandshakeSlot>,
 ) {
     let remote = place.remote();
     let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);

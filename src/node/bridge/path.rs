@@ -26,7 +26,7 @@ use tokio::time::MissedTickBehavior;
 
 use super::ended::Ended;
 use crate::context::Context;
-use crate::context::edge_status::{EdgeStatus, Failure, State};
+use crate::context::edge_status::{ConnectionState, EdgeStatus, Failure};
 use crate::os::clock::Clock;
 
 /// Result of one check of a connection.
@@ -38,7 +38,7 @@ pub(super) struct Measured {
 }
 
 impl Measured {
-    pub(super) fn apply(self, state: &mut State) {
+    pub(super) fn apply(self, state: &mut ConnectionState) {
         state.rtt_micros = self.rtt_micros;
         if let Some(remote) = self.moved_to {
             state.remote = remote.to_string();

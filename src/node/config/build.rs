@@ -16,8 +16,8 @@ use super::glob::TenantSet;
 use super::table::Table;
 use super::value::EdgeAddress;
 use super::{
-    BundleSigning, ClientAuth, Config, ConfigErrors, ControllerConfig, EdgeConfig, EdgeMode, Loaded, LogFormat,
-    NodeRole, Note, Place, Problem, SOCKET, StreamStore, TenantCertificate,
+    BundleSigning, ClientAuth, Config, ConfigErrors, ControllerConfig, EdgeConfig, EdgeMode, Loaded, Location,
+    LogFormat, NodeRole, Note, Problem, SOCKET, StreamStore, TenantCertificate,
 };
 
 /// Cresco's default for `global_controller_port`.
@@ -51,7 +51,7 @@ pub(super) fn build(table: &Table, findings: &Findings<'_>, notes: Vec<Note>) ->
     match assemble(file, table, role, clients, uplink, proxy, edges) {
         Some(config) => Ok(Loaded { config, notes }),
         // This is unreachable, because every missing or bad value was reported. If there is a bug, refuse the configuration.
-        None => Err(ConfigErrors::one(Problem::new(Place::file(file), "", "cannot be assembled"))),
+        None => Err(ConfigErrors::one(Problem::new(Location::file(file), "", "cannot be assembled"))),
     }
 }
 
@@ -63,8 +63,8 @@ struct Rules<'a> {
 
 impl Rules<'_> {
     /// Returns the source of a key, or the line in which its table begins.
-    fn place(&self, table: &Table, key: &str) -> Place {
-        table.given(key).cloned().unwrap_or_else(|| Place::line(self.findings.file(), table.line))
+    fn place(&self, table: &Table, key: &str) -> Location {
+        table.given(key).cloned().unwrap_or_else(|| Location::line(self.findings.file(), table.line))
     }
 
     fn report(&mut self, key: &str, message: impl Into<String>) {

@@ -324,7 +324,12 @@ pub const KEYS: &[Key] = &[
         Presence::Absent("required with `stream_store_client_certificate`"),
         "PEM file of the private key of that certificate. It must not be open to everybody.",
     ),
-    Key::new("fabric_root", Kind::Path, Presence::Default("root.pem"), "PEM file of the trusted root certificates. Only those that the bundle lists count."),
+    Key::new(
+        "fabric_root",
+        Kind::Path,
+        Presence::Default("root.pem"),
+        "PEM file of the trusted root certificates. Only those that the bundle lists count.",
+    ),
     Key::new(
         "bundle",
         Kind::Path,

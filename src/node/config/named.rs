@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::schema::Kind;
 use super::table::{Table, Value};
-use super::{ConfigErrors, Place, SecretSource};
+use super::{ConfigErrors, Location, SecretSource};
 
 /// Paths of a configuration, and its keys that are not in its file.
 #[derive(Clone, Debug, Default)]
@@ -48,7 +48,7 @@ impl Named {
                         }
                     }
                 }
-                _ if matches!(slot.place, Some(Place::Override(_) | Place::Variable(_))) => {
+                _ if matches!(slot.place, Some(Location::Override(_) | Location::Variable(_))) => {
                     self.outside.push((*key).to_owned());
                 }
                 _ => {}

@@ -9,7 +9,7 @@ use glocal_core::access::sink::Sink;
 use glocal_core::name::{Label, NodeId, OwnedName, TenantId};
 use glocal_store::DatabaseUrl;
 
-use super::Place;
+use super::Location;
 use super::glob::TenantGlob;
 use super::schema::Kind;
 use super::value::{EdgeAddress, SecretSource};
@@ -31,7 +31,7 @@ pub(super) struct Slot {
     pub(super) kind: &'static Kind,
     pub(super) value: Option<Value>,
     /// Source of the value; `None` for a default.
-    pub(super) place: Option<Place>,
+    pub(super) place: Option<Location>,
 }
 
 impl Table {
@@ -55,7 +55,7 @@ impl Table {
     }
 
     /// Returns the source of a key, even if its value is bad.
-    pub(super) fn given(&self, key: &str) -> Option<&Place> {
+    pub(super) fn given(&self, key: &str) -> Option<&Location> {
         self.slot(key)?.place.as_ref()
     }
 

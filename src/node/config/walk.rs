@@ -10,7 +10,7 @@ use super::keys::{KEYS, OTHER_VARIABLES};
 use super::kubernetes::is_service_variable;
 use super::schema::{Key, Kind, Presence};
 use super::table::{Slot, Table, Value};
-use super::{Note, Place, Problem};
+use super::{Location, Note, Problem};
 
 /// Prefix of Glocal's environment variables.
 pub(super) const GLOCAL_PREFIX: &str = "GLOCAL_";
@@ -18,7 +18,7 @@ pub(super) const GLOCAL_PREFIX: &str = "GLOCAL_";
 pub(super) const CRESCO_PREFIX: &str = "CRESCO_";
 
 /// Keys from the overrides, or from the variables with one prefix, each with its source.
-type Outside = Vec<(Entry, Place)>;
+type Outside = Vec<(Entry, Location)>;
 
 /// Checks all sources against the table of keys.
 pub(super) fn walk<'f>(
@@ -49,7 +49,7 @@ impl Walker<'_> {
     fn overrides(&self, overrides: &[(String, String)]) -> Outside {
         let mut layer = Outside::new();
         for (name, text) in overrides {
-            self.add(&mut layer, Place::Override(name.clone()), name, text, "is given twice");
+            self.add(&mut layer, Location::Override(name.clone()), name, text, "is given twice");
         }
         layer
     }
@@ -63,7 +63,7 @@ impl Walker<'_> {
                 continue;
             }
             let name = name.to_ascii_lowercase();
-            let source = Place::Variable(variable.clone());
+            let source = Location::Variable(variable.clone());
             if prefix == CRESCO_PREFIX && !has_key(KEYS, &name) && ignored(&name).is_none() {
                 let near = suggest(&name, KEYS.iter().map(|key| key.name));
                 let hint = near.map(|near| format!("; did you mean {near}?")).unwrap_or_default();
@@ -76,7 +76,7 @@ impl Walker<'_> {
     }
 
     /// Adds a key to a layer, or reports `twice` if the layer has it.
-    fn add(&self, layer: &mut Outside, source: Place, name: &str, text: &str, twice: &str) {
+    fn add(&self, layer: &mut Outside, source: Location, name: &str, text: &str, twice: &str) {
         if layer.iter().any(|(earlier, _)| earlier.key == name) {
             return self.findings.report(Problem::new(source, name, twice));
         }

@@ -20,7 +20,7 @@ pub struct Brokers(Mutex<BTreeMap<NodeId, Known>>);
 #[derive(Debug)]
 struct Known {
     /// State by the directory alone.
-    planned: State,
+    planned: BrokerState,
     /// Start of its last call since the controller's start.
     called: Option<Time>,
     /// Last time at which the mesh reached it, if it rests between its calls because it has a metered edge.
@@ -32,7 +32,7 @@ struct Known {
 /// State of a broker at its controller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum State {
+pub enum BrokerState {
     /// It calls, and reports no problem.
     Ok,
     /// It calls, and reports problems.
@@ -60,7 +60,7 @@ pub struct BrokerStatus {
     /// Its name.
     pub broker: String,
     /// Its state.
-    pub state: State,
+    pub state: BrokerState,
     /// Seconds since the start of its last call; `null` without one since the controller's start.
     pub last_call_s: Option<u64>,
     /// Numbers of its release; `null` without a report.
@@ -74,12 +74,12 @@ pub struct BrokerStatus {
 }
 
 impl Brokers {
-    /// Replaces the list of brokers. Each has its state by the directory: [`State::Awaited`] if it has ever called.
-    pub fn follow_plan(&self, planned: Vec<(NodeId, State)>) {
+    /// Replaces the list of brokers. Each has its state by the directory: [`BrokerState::Awaited`] if it has ever called.
+    pub fn follow_plan(&self, planned: Vec<(NodeId, BrokerState)>) {
         let mut all = self.0.lock();
         let mut before = std::mem::take(&mut *all);
         for (node, planned) in planned {
-            let earlier = before.remove(&node).filter(|_| planned != State::Revoked);
+            let earlier = before.remove(&node).filter(|_| planned != BrokerState::Revoked);
             all.insert(node, Known { planned, ..earlier.unwrap_or(Known::NEW) });
         }
     }
@@ -123,19 +123,19 @@ impl Brokers {
 }
 
 impl Known {
-    const NEW: Self = Self { planned: State::Awaited, called: None, reached: None, health: None };
+    const NEW: Self = Self { planned: BrokerState::Awaited, called: None, reached: None, health: None };
 
     fn status(&self, node: &NodeId, now: Time) -> BrokerStatus {
         let since = |time: Time| now.micros_since(time) / 1_000_000;
-        let is_expected = self.called.is_some() || self.planned == State::Awaited;
+        let is_expected = self.called.is_some() || self.planned == BrokerState::Awaited;
         // The clock begins at the controller's start.
         let is_late = since(self.reached.or(self.called).unwrap_or_default()) >= BROKER_SILENT_SECONDS;
         let health = self.health.as_ref().map(|(_, health)| health);
         let state = match health {
-            _ if is_expected && is_late => State::Silent,
-            Some(health) if health.problems.is_empty() => State::Ok,
-            Some(_) => State::Problems,
-            None if self.called.is_some() => State::NoReport,
+            _ if is_expected && is_late => BrokerState::Silent,
+            Some(health) if health.problems.is_empty() => BrokerState::Ok,
+            Some(_) => BrokerState::Problems,
+            None if self.called.is_some() => BrokerState::NoReport,
             None => self.planned,
         };
         let backup_age = |(at, health): &(Time, Health)| Some(health.backup_age_s?.saturating_add(since(*at)));
@@ -151,7 +151,7 @@ impl Known {
     }
 }
 
-impl State {
+impl BrokerState {
     /// Returns its word in JSON and in tables.
     #[must_use]
     pub const fn code(self) -> &'static str {
@@ -195,9 +195,9 @@ mod tests {
     fn only_a_broker_that_has_called_before_becomes_silent() {
         let nodes = ["a/1", "a/2", "a/3", "a/4"].map(|name| NodeId::parse(name).unwrap());
         let brokers = Brokers::default();
-        let follow = |states: [State; 4]| brokers.follow_plan(nodes.iter().cloned().zip(states).collect());
+        let follow = |states: [BrokerState; 4]| brokers.follow_plan(nodes.iter().cloned().zip(states).collect());
         let states = |seconds| brokers.list(at(seconds)).iter().map(|one| one.state.code()).collect::<Vec<_>>();
-        follow([State::Awaited, State::NeverCalled, State::NotJoined, State::Awaited]);
+        follow([BrokerState::Awaited, BrokerState::NeverCalled, BrokerState::NotJoined, BrokerState::Awaited]);
         brokers.note_call(&nodes[2], false, at(50));
         brokers.note_call(&nodes[3], true, at(50));
         brokers.note_health(nodes[3].clone(), Health { backup_age_s: Some(7), ..Health::default() }, at(50));
@@ -206,7 +206,7 @@ mod tests {
         assert_eq!(states(BROKER_SILENT_SECONDS + 50), ["silent", "never-called", "silent", "silent"]);
         assert_eq!(brokers.list(at(60))[3].backup_age_s, Some(17));
 
-        follow([State::Awaited, State::NeverCalled, State::Revoked, State::Awaited]);
+        follow([BrokerState::Awaited, BrokerState::NeverCalled, BrokerState::Revoked, BrokerState::Awaited]);
         brokers.note_call(&nodes[3], false, at(999));
         assert_eq!(states(999), ["silent", "never-called", "revoked", "no-report"]);
     }
@@ -223,7 +223,7 @@ mod tests {
             (1..).find(|second| {
                 let now = Time::from_millis(second * 1000);
                 brokers.note_reached(|_| *second < lost_at, now);
-                brokers.list(now)[0].state == State::Silent
+                brokers.list(now)[0].state == BrokerState::Silent
             })
         };
         assert_eq!(silent_after(false, u64::MAX), Some(BROKER_SILENT_SECONDS));

@@ -66,7 +66,7 @@ reasons! {
 
 /// State of an edge, or of one tenant's connection on a dedicated edge.
 #[derive(Clone, Debug, Default)]
-pub struct State {
+pub struct ConnectionState {
     /// True if the bridge or the connection is up.
     pub up: bool,
     /// True if the bridge is up, but its peer does not answer at the moment.
@@ -91,7 +91,7 @@ pub struct State {
     pub ups: u64,
 }
 
-impl State {
+impl ConnectionState {
     /// Returns the code for scripts: `up`, `connecting`, or the code of the failure.
     pub fn code(&self) -> &'static str {
         if self.up { "up" } else { self.failure.map_or("connecting", |failure| failure.code()) }
@@ -138,7 +138,7 @@ pub struct Holder {
 #[derive(Debug)]
 pub struct EdgeStatus {
     edge: Arc<Edge>,
-    state: Mutex<State>,
+    state: Mutex<ConnectionState>,
     /// Bridge that holds the edge.
     pub holder: Mutex<Option<Holder>>,
     /// Lock that a bridge of this edge holds until it has ended. The next bridge waits for it.
@@ -162,7 +162,7 @@ pub struct EdgeStatus {
     failures: [Counter; Failure::ALL.len()],
     numbers: Counter,
     /// Tenants' connections of a dedicated edge while its bridge is up.
-    tenants: Mutex<BTreeMap<TenantKey, State>>,
+    tenants: Mutex<BTreeMap<TenantKey, ConnectionState>>,
     /// Tenants' connections that came up.
     pub tenant_ups: Counter,
     /// Tenants' connections that ended or did not come up.
@@ -178,13 +178,15 @@ impl EdgeStatus {
     }
 
     /// Returns the current state.
-    pub fn state(&self) -> State {
-        let mut state = State { up: self.edge.is_up(), ..self.state.lock().clone() };
+    pub fn state(&self) -> ConnectionState {
+        let mut state = ConnectionState { up: self.edge.is_up(), ..self.state.lock().clone() };
         if !state.up {
             state.transport = None;
         }
         match self.blocked.lock().clone() {
-            Some(detail) if state.lacks_packets() => State { failure: Some(Failure::Unreachable), detail, ..state },
+            Some(detail) if state.lacks_packets() => {
+                ConnectionState { failure: Some(Failure::Unreachable), detail, ..state }
+            }
             _ => state,
         }
     }
@@ -198,7 +200,7 @@ impl EdgeStatus {
     }
 
     /// Records that a bridge is up.
-    pub fn up(&self, state: State) {
+    pub fn up(&self, state: ConnectionState) {
         self.ups.add(1);
         *self.state.lock() = state;
     }
@@ -212,7 +214,7 @@ impl EdgeStatus {
     }
 
     /// Changes the state of the live bridge.
-    pub(crate) fn update(&self, change: impl FnOnce(&mut State)) {
+    pub(crate) fn update(&self, change: impl FnOnce(&mut ConnectionState)) {
         change(&mut self.state.lock());
     }
 
@@ -231,12 +233,12 @@ impl EdgeStatus {
     }
 
     /// Returns the tenants' connections, if the bridge of a dedicated edge is up.
-    pub fn tenants(&self) -> BTreeMap<TenantKey, State> {
+    pub fn tenants(&self) -> BTreeMap<TenantKey, ConnectionState> {
         self.tenants.lock().clone()
     }
 
     /// Changes the state of one tenant's connection.
-    pub(crate) fn tenant<R>(&self, tenant: TenantKey, change: impl FnOnce(&mut State) -> R) -> R {
+    pub(crate) fn tenant<R>(&self, tenant: TenantKey, change: impl FnOnce(&mut ConnectionState) -> R) -> R {
         change(self.tenants.lock().entry(tenant).or_default())
     }
 

@@ -12,7 +12,7 @@ use glocal_engine::session::native::take_replies;
 use crate::context::Context;
 
 /// The client that caused the effects.
-pub(crate) struct Source<'s> {
+pub(crate) struct Caller<'s> {
     pub(crate) principal: &'s Arc<Principal>,
     /// The number of its session.
     pub(crate) session: u64,
@@ -23,12 +23,12 @@ pub(crate) struct Source<'s> {
 /// to `reply`. Returns when the commands have taken effect.
 pub(crate) async fn carry_out(
     context: &Context,
-    source: &Source<'_>,
+    source: &Caller<'_>,
     effects: &mut Effects,
     now: Time,
     reply: impl FnOnce(Bytes) + Send,
 ) {
-    let Source { principal, session, remote } = source;
+    let Caller { principal, session, remote } = source;
     effects.flush(&context.shared, now);
     for line in effects.denials.drain(..) {
         tracing::warn!(session, %remote, "{line}");

@@ -1,7 +1,7 @@
 //! Clients whose certificates end soon.
 //!
 //! The certificate of the connection counts, so a program that has not loaded its renewed file is among them. The open connections
-//! are in the roster. Many devices connect only for a moment, so the broker also remembers the clients of the last day.
+//! are in the session registry. Many devices connect only for a moment, so the broker also remembers the clients of the last day.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -76,7 +76,7 @@ impl Ending {
         now: Time,
         date: UnixTime,
     ) -> Vec<EndingCertificates> {
-        let mut keys = BTreeSet::from_iter(shared.roster.tenants(one));
+        let mut keys = BTreeSet::from_iter(shared.session_registry.tenants(one));
         if one.is_none() {
             keys.extend(self.0.lock().keys());
         }
@@ -86,7 +86,7 @@ impl Ending {
     }
 
     fn report(&self, shared: &Shared, key: TenantKey, now: Time, date: UnixTime) -> Option<EndingCertificates> {
-        let connected = shared.roster.connected(key, |principal| principal.ending(date).is_some());
+        let connected = shared.session_registry.connected(key, |principal| principal.ending(date).is_some());
         let mut ends = self.remembered(key, now, date);
         for principal in &connected {
             let name = principal.named().map_or_else(|| principal.uid(), |(region, agent)| format!("{region}/{agent}"));

@@ -11,7 +11,7 @@ use glocal_core::keys::TenantKey;
 use glocal_core::limits::MQTT_PARKED_RESERVED_BYTES;
 use glocal_core::quota::memory::Reserved;
 use glocal_core::tenant::Tenant;
-use glocal_engine::session::mqtt::Berths;
+use glocal_engine::session::mqtt::ParkedSessions;
 use parking_lot::Mutex;
 
 type Counts = Arc<Mutex<BTreeMap<TenantKey, usize>>>;
@@ -21,7 +21,7 @@ type Counts = Arc<Mutex<BTreeMap<TenantKey, usize>>>;
 pub struct Parking {
     counts: Counts,
     /// States of the sessions, for the connections that resume them.
-    pub(crate) berths: Arc<Berths>,
+    pub(crate) parked_sessions: Arc<ParkedSessions>,
     /// Sessions that have ended with their connection, because their tenant had no place left.
     pub refused: Counter,
 }

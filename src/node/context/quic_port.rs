@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Context;
 use super::accept::canonical;
-use crate::net::handshakes::{Handshakes, Place};
+use crate::net::handshakes::{HandshakeSlot, Handshakes};
 use crate::net::quic_driver::Driver;
 
 /// Returns the next connection, with one of at most `places_max` places. Returns `None` when `until` is cancelled.
@@ -17,7 +17,7 @@ pub(crate) async fn accepted(
     handshakes: &Handshakes,
     places_max: usize,
     until: &CancellationToken,
-) -> Option<(quinn::Incoming, Box<Place>)> {
+) -> Option<(quinn::Incoming, Box<HandshakeSlot>)> {
     let handshakes = handshakes.charged_to(context.shared.tenants().memory(), QUIC_HANDSHAKE_BYTES);
     loop {
         let incoming = until.run_until_cancelled(endpoint.accept()).await??;
@@ -39,6 +39,6 @@ pub(crate) async fn accepted(
 
 /// Frees a connection whose handshake has failed. The connection first keeps its place for a moment, and repeats the reason of
 /// the refusal. Otherwise late packets would get a stateless reset, which can hide this reason from the peer.
-pub(crate) async fn free_refused(driver: Driver, place: Box<Place>) {
+pub(crate) async fn free_refused(driver: Driver, place: Box<HandshakeSlot>) {
     let _ = place.step(Duration::from_millis(QUIC_REFUSAL_MS), driver.ended()).await;
 }

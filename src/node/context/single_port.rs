@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Context;
 use super::accept::accepted;
-use crate::net::handshakes::{Handshakes, Place};
+use crate::net::handshakes::{HandshakeSlot, Handshakes};
 use crate::net::hello;
 use crate::trust::tls::{ALPN_HTTP, ALPN_NATIVE, ALPN_NATS, ALPN_TUNNEL};
 
@@ -68,7 +68,7 @@ pub async fn serve(context: Context, listener: TcpListener) {
     }
 }
 
-async fn sort(context: Context, stream: TcpStream, place: Box<Place>) {
+async fn sort(context: Context, stream: TcpStream, place: Box<HandshakeSlot>) {
     let arrivals = &*context.arrivals;
     let is_controller = context.config().controller.is_some();
     let queue_of = |protocol: &[u8]| match protocol {

@@ -169,7 +169,7 @@ impl Connection {
         });
         if looks {
             // The runtime drops the waker after it has polled its sockets. This frees the place.
-            let place = Waker::from(Arc::new(Place(self.turns.clone())));
+            let place = Waker::from(Arc::new(TurnGuard(self.turns.clone())));
             let _ = pin!(tokio::task::yield_now()).poll(&mut Context::from_waker(&place));
         }
     }
@@ -197,13 +197,13 @@ impl Wake for Connection {
 }
 
 /// Place that is freed when this is dropped.
-struct Place(Turns);
+struct TurnGuard(Turns);
 
-impl Wake for Place {
+impl Wake for TurnGuard {
     fn wake(self: Arc<Self>) {}
 }
 
-impl Drop for Place {
+impl Drop for TurnGuard {
     fn drop(&mut self) {
         self.0.change(Order::release);
     }

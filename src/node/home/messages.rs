@@ -11,9 +11,9 @@ use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mqtt::message::Message;
 use glocal_core::name::{RawFilter, RawName};
 use glocal_core::time::UnixTime;
-use glocal_engine::session::home_port::{CopyRequest, Port, Report, Response};
+use glocal_engine::session::home_port::{Port, Report, Response, StreamCopyRequest};
 use glocal_engine::shared::caller::Caller;
-use glocal_engine::shared::home_queues::{Arrival, Copied, News, Request, Taken};
+use glocal_engine::shared::home_queues::{Arrival, News, Request, StreamCopyAnswer, Taken};
 use glocal_stream::keeper::{Answer, Author, Operation, Rights, Target};
 
 use super::Task;
@@ -33,7 +33,7 @@ impl Task {
             self.follow_routes();
         }
         for answer in news.copied {
-            self.take_copied(answer);
+            self.take_stream_copy(answer);
         }
     }
 
@@ -49,7 +49,7 @@ impl Task {
     }
 
     /// Gives a copy the answer of its origin. The home needs no room for it, because its requests limit the answers.
-    fn take_copied(&mut self, answer: Copied) {
+    fn take_stream_copy(&mut self, answer: StreamCopyAnswer) {
         let shared = &self.context.shared;
         if let Some(served) = self.served.get(&answer.tenant) {
             if let Some(site) = served.port.store_of(shared, &answer) {
@@ -151,7 +151,8 @@ impl Task {
                     }
                 }
                 Answer { target: Target::Store { site, stream }, reply, payload, .. } => {
-                    let request = CopyRequest { site: site.as_ref(), stream: &stream, key: &reply, payload: &payload };
+                    let request =
+                        StreamCopyRequest { site: site.as_ref(), stream: &stream, key: &reply, payload: &payload };
                     served.port.ask(shared, request, now, &mut self.batch);
                     self.routed.insert(tenant);
                 }

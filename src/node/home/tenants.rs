@@ -26,7 +26,7 @@ pub(super) struct Served {
     /// Name of this store; `None` for the home.
     pub(super) site: Option<SiteName>,
     generation: u32,
-    /// Value of [`glocal_core::tenant::State::returns`] when the port was opened.
+    /// Value of [`glocal_core::tenant::TenantState::returns`] when the port was opened.
     returns: u32,
     /// True once the subjects of the tenant's streams were read.
     knows_subjects: bool,

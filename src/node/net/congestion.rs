@@ -1,6 +1,6 @@
 //! Connects a bridge's [`SendWindow`] to QUIC. The window is the congestion controller, and it limits the writes.
 //!
-//! quinn owns the controller, so the controller and the writing task share their account in [`Below`].
+//! quinn owns the controller, so the controller and the writing task share their account in [`SharedWindow`].
 
 use std::any::Any;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -26,29 +26,29 @@ pub(crate) struct Controllers;
 impl ControllerFactory for Controllers {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
         let window = SendWindow::new(u64::from(current_mtu));
-        let below = Arc::new(Below::new(&window));
-        Box::new(Measuring::new(window, below, now))
+        let shared = Arc::new(SharedWindow::new(&window));
+        Box::new(Measuring::new(window, shared, now))
     }
 }
 
 /// Creates the congestion controllers of one connection, whose peer may change its address. quinn gives each new path its own
 /// controller. They share one account, so the connection's [`Window`] follows the path in use.
 #[derive(Debug, Default)]
-pub(crate) struct PathControllers(OnceLock<Arc<Below>>);
+pub(crate) struct PathControllers(OnceLock<Arc<SharedWindow>>);
 
 impl ControllerFactory for PathControllers {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
         let window = SendWindow::new(u64::from(current_mtu));
-        let below = self.0.get_or_init(|| Arc::new(Below::new(&window)));
+        let shared = self.0.get_or_init(|| Arc::new(SharedWindow::new(&window)));
         // Nothing is in flight on the new path, and its capacity is unknown.
-        below.adopt(&window, 0);
-        Box::new(Measuring::new(window, Arc::clone(below), now))
+        shared.adopt(&window, 0);
+        Box::new(Measuring::new(window, Arc::clone(shared), now))
     }
 }
 
 /// Values that the controller of a connection shares with the task that writes to it.
 #[derive(Debug)]
-struct Below {
+struct SharedWindow {
     flight: Mutex<Flight>,
     /// Wakes the writing task when `flight` has room again.
     room: Notify,
@@ -64,7 +64,7 @@ struct Below {
     was_idle: AtomicBool,
 }
 
-impl Below {
+impl SharedWindow {
     fn new(window: &SendWindow) -> Self {
         Self {
             flight: Mutex::new(Flight::new(window)),
@@ -107,11 +107,11 @@ struct Measuring {
     /// Bytes in the acknowledgements that are being processed. `rtt_micros` is their shortest round trip.
     delivered: u64,
     rtt_micros: u64,
-    below: Arc<Below>,
+    shared: Arc<SharedWindow>,
 }
 
 impl Measuring {
-    fn new(window: SendWindow, below: Arc<Below>, now: Instant) -> Self {
+    fn new(window: SendWindow, shared: Arc<SharedWindow>, now: Instant) -> Self {
         let first_window_bytes = Flight::new(&window).congestion_window();
         Self {
             window,
@@ -120,7 +120,7 @@ impl Measuring {
             since: now,
             delivered: 0,
             rtt_micros: u64::MAX,
-            below,
+            shared,
         }
     }
 }
@@ -130,7 +130,7 @@ impl Controller for Measuring {
         self.delivered += bytes;
         let rtt_micros = micros(now, sent);
         self.rtt_micros = self.rtt_micros.min(rtt_micros);
-        if let Some(is_lossy) = self.below.tunnel_is_lossy.get() {
+        if let Some(is_lossy) = self.shared.tunnel_is_lossy.get() {
             self.window.on_tunnelled(rtt_micros);
             is_lossy.store(self.window.is_in_lossy_tunnel(), Ordering::Relaxed);
         }
@@ -138,23 +138,23 @@ impl Controller for Measuring {
 
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, _largest: Option<u64>) {
         if self.delivered > 0 {
-            let was_idle = self.below.was_idle.swap(self.below.is_idle.load(Ordering::Relaxed), Ordering::Relaxed);
+            let was_idle = self.shared.was_idle.swap(self.shared.is_idle.load(Ordering::Relaxed), Ordering::Relaxed);
             let delivered = Delivered {
                 bytes: std::mem::take(&mut self.delivered),
                 rtt_micros: std::mem::replace(&mut self.rtt_micros, u64::MAX),
                 // The control stream alone may fill the window, such as with a large bundle.
                 limited: was_idle && app_limited,
             };
-            let configured = self.below.configured.load(Ordering::Relaxed);
+            let configured = self.shared.configured.load(Ordering::Relaxed);
             self.window.set_rate((configured > 0).then_some(configured));
             self.window.on_delivered(delivered, Time(micros(now, self.since)));
         }
-        let flight = self.below.adopt(&self.window, in_flight);
+        let flight = self.shared.adopt(&self.window, in_flight);
         self.congestion_window_bytes = flight.congestion_window();
     }
 
     fn on_sent(&mut self, _now: Instant, bytes: u64, _last_packet_number: u64) {
-        self.below.change(|flight| flight.on_sent(bytes));
+        self.shared.change(|flight| flight.on_sent(bytes));
     }
 
     fn on_congestion_event(&mut self, _now: Instant, _sent: Instant, _is_persistent: bool, lost_bytes: u64) {
@@ -198,13 +198,13 @@ pub(crate) enum WriteError {
 
 /// Send window of one connection, as its writing task sees it.
 #[derive(Debug)]
-pub(crate) struct Window(Arc<Below>);
+pub(crate) struct Window(Arc<SharedWindow>);
 
 impl Window {
     /// Returns the window of a connection, or `None` if the connection's controller is not one of this file.
     pub(crate) fn of(connection: &quinn::Connection) -> Option<Self> {
         let controller = connection.congestion_state().into_any().downcast::<Measuring>().ok()?;
-        Some(Self(controller.below))
+        Some(Self(controller.shared))
     }
 
     /// Writes the parts to a stream, as fast as the window has room.
@@ -293,8 +293,8 @@ mod tests {
         let now = Instant::now();
         let built = Arc::new(Controllers).build(now, 1_200).into_any().downcast::<Measuring>();
         let mut controller = built.unwrap_or_else(|_| panic!("another controller"));
-        let was_idle = |controller: &Measuring| controller.below.was_idle.load(Ordering::Relaxed);
-        Window(Arc::clone(&controller.below)).mark_idle(false);
+        let was_idle = |controller: &Measuring| controller.shared.was_idle.load(Ordering::Relaxed);
+        Window(Arc::clone(&controller.shared)).mark_idle(false);
         controller.on_end_acks(now, 0, false, None);
         assert!(was_idle(&controller), "nothing was delivered that it could be told with");
         controller.delivered = 1_200;

@@ -69,7 +69,7 @@ impl Handshakes {
     /// `None`. Waits while too many closed handshakes have not ended yet.
     ///
     /// The place is boxed because several futures pass it on.
-    pub async fn enter(&self, remote: SocketAddr, max: usize) -> Option<Box<Place>> {
+    pub async fn enter(&self, remote: SocketAddr, max: usize) -> Option<Box<HandshakeSlot>> {
         loop {
             match self.try_enter(remote, max) {
                 Ok(place) => return Some(place),
@@ -79,7 +79,7 @@ impl Handshakes {
         }
     }
 
-    fn try_enter(&self, remote: SocketAddr, max: usize) -> Result<Box<Place>, NoPlace> {
+    fn try_enter(&self, remote: SocketAddr, max: usize) -> Result<Box<HandshakeSlot>, NoPlace> {
         let max = self.places(max);
         let now = self.clock.now();
         let peer = Arc::new(Peer::new(now));
@@ -90,13 +90,13 @@ impl Handshakes {
         }
         let span = tracing::error_span!("connection", %remote);
         let memory = self.memory.as_ref().map(|(memory, bytes)| memory.set_aside(*bytes));
-        Ok(Box::new(Place { handshakes: self.clone(), ticket, peer, remote, span, _memory: memory }))
+        Ok(Box::new(HandshakeSlot { handshakes: self.clone(), ticket, peer, remote, span, _memory: memory }))
     }
 }
 
 /// Place of one handshake. Dropping it frees the place.
 #[derive(Debug)]
-pub struct Place {
+pub struct HandshakeSlot {
     handshakes: Handshakes,
     ticket: Ticket,
     peer: Arc<Peer>,
@@ -106,14 +106,14 @@ pub struct Place {
     _memory: Option<Aside>,
 }
 
-impl Drop for Place {
+impl Drop for HandshakeSlot {
     fn drop(&mut self) {
         self.handshakes.pool.lock().leave(self.ticket);
         self.handshakes.ended.notify_one();
     }
 }
 
-impl Place {
+impl HandshakeSlot {
     /// Returns the address of the peer.
     pub const fn remote(&self) -> SocketAddr {
         self.remote
@@ -189,7 +189,7 @@ impl Wake for Peer {
 }
 
 struct Step<'p, F> {
-    place: &'p Place,
+    place: &'p HandshakeSlot,
     step: Pin<&'p mut F>,
 }
 
@@ -226,7 +226,7 @@ mod tests {
     const PATIENCE: Duration = Duration::from_secs(10);
 
     /// Takes the only place for a connection from `10.0.0.<host>`.
-    async fn enter(handshakes: &Handshakes, host: u8) -> Option<Box<Place>> {
+    async fn enter(handshakes: &Handshakes, host: u8) -> Option<Box<HandshakeSlot>> {
         handshakes.enter(([10, 0, 0, host], 1).into(), 1).await
     }
 

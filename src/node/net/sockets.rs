@@ -99,7 +99,7 @@ fn bind_one(address: SocketAddr, kind: Type) -> io::Result<Socket> {
 }
 
 /// Returns a message if a socket bound to `own` cannot send to `remote` because of their IP families.
-pub(crate) fn misfit(own: IpAddr, remote: IpAddr) -> Option<String> {
+pub(crate) fn family_mismatch(own: IpAddr, remote: IpAddr) -> Option<String> {
     let (allowed, needed) = match (own.to_canonical(), remote.to_canonical()) {
         (IpAddr::V4(_), IpAddr::V6(_)) => ("IPv4", "IPv6"),
         (IpAddr::V6(own), IpAddr::V4(_)) if !own.is_unspecified() => ("IPv6", "IPv4"),
@@ -135,14 +135,14 @@ mod tests {
 
     #[test]
     fn families_that_do_not_fit_are_named() {
-        let misfit = |own: &str, remote: &str| misfit(own.parse().unwrap(), remote.parse().unwrap());
+        let family_mismatch = |own: &str, remote: &str| family_mismatch(own.parse().unwrap(), remote.parse().unwrap());
         assert_eq!(
-            misfit("0.0.0.0", "::1").unwrap(),
+            family_mismatch("0.0.0.0", "::1").unwrap(),
             "::1 is an IPv6 address, and listen_address = \"0.0.0.0\" allows IPv4 only: \"::\" allows both"
         );
-        assert!(misfit("::1", "127.0.0.1").unwrap().contains("allows IPv6 only"));
+        assert!(family_mismatch("::1", "127.0.0.1").unwrap().contains("allows IPv6 only"));
         for (own, remote) in [("::", "127.0.0.1"), ("::", "::1"), ("0.0.0.0", "::ffff:10.0.0.1"), ("::1", "::2")] {
-            assert_eq!(misfit(own, remote), None);
+            assert_eq!(family_mismatch(own, remote), None);
         }
     }
 }

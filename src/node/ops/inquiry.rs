@@ -3,7 +3,7 @@
 //! Work that grows with the number of sessions or filters runs outside the threads of sessions. All tenants together get one thread
 //! for it, in turns, and each pays for its time with its share of the processor.
 
-pub(crate) mod desk;
+pub(crate) mod responder;
 pub(crate) mod stored;
 
 use std::collections::BTreeSet;
@@ -19,7 +19,7 @@ use glocal_engine::inquiry::reach::{Edges, Reach};
 use glocal_engine::inquiry::trace::{Probe, Step, Tracer};
 use glocal_engine::inquiry::usage::{Query, Report, Row, run_mark, shown_filter};
 use glocal_engine::inquiry::{Asker, OwnSite, Question};
-use glocal_engine::shared::roster::{Roster, Samples};
+use glocal_engine::shared::session_registry::{Samples, SessionRegistry};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::context::Context;
@@ -61,7 +61,7 @@ fn own_site(context: &Context, tenant: &Tenant) -> OwnSite {
 /// # Errors
 /// A text for the operator.
 pub(crate) async fn usage(context: &Context, query: Query) -> Result<Report, String> {
-    Job::free(context).report(|roster, now| roster.sample(None, now), query).await
+    Job::free(context).report(|session_registry, now| session_registry.sample(None, now), query).await
 }
 
 /// Works as [`usage`], for the agents of all tenants for which `keep` returns true.
@@ -70,7 +70,9 @@ pub(crate) async fn usage_of(
     keep: impl Fn(&Principal) -> bool + Clone + Send + 'static,
     query: Query,
 ) -> Result<Report, String> {
-    Job::free(context).report(move |roster, now| roster.sample(None, now).of_agents(&keep), query).await
+    Job::free(context)
+        .report(move |session_registry, now| session_registry.sample(None, now).of_agents(&keep), query)
+        .await
 }
 
 /// Returns this broker's step of a message, for the operator.
@@ -94,10 +96,10 @@ fn disconnect(
             "session {session} is of another run of the broker; 'glocal sessions' lists those of this run"
         ));
     }
-    let roster = &context.shared.roster;
-    let tenants = roster.tenants(tenant.map(|tenant| tenant.key()));
+    let session_registry = &context.shared.session_registry;
+    let tenants = session_registry.tenants(tenant.map(|tenant| tenant.key()));
     // The answer is the same for a session of another tenant.
-    let found = tenants.into_iter().find_map(|tenant| roster.find(tenant, session));
+    let found = tenants.into_iter().find_map(|tenant| session_registry.find(tenant, session));
     let among = tenant.map(|tenant| format!(" of '{}'", tenant.id())).unwrap_or_default();
     let (handle, since) = found.ok_or_else(|| format!("there is no session {session}{among}"))?;
     if !handle.is_disconnected() {
@@ -121,7 +123,7 @@ impl<'j> Job<'j> {
 
     async fn usage(&self, tenant: Option<&Arc<Tenant>>, query: Query) -> Result<Report, String> {
         let one = tenant.map(|tenant| tenant.key());
-        let mut report = self.report(move |roster, now| roster.sample(one, now), query).await?;
+        let mut report = self.report(move |session_registry, now| session_registry.sample(one, now), query).await?;
         self.add_stored(&mut report, one, query).await;
         Ok(report)
     }
@@ -129,12 +131,12 @@ impl<'j> Job<'j> {
     /// Returns the report about the samples that `take` returns.
     async fn report(
         &self,
-        take: impl Fn(&Roster, Time) -> Samples + Clone + Send + 'static,
+        take: impl Fn(&SessionRegistry, Time) -> Samples + Clone + Send + 'static,
         query: Query,
     ) -> Result<Report, String> {
         let sample = move |context: &Context| {
             let now = context.clock.now();
-            let samples = take(&context.shared.roster, now);
+            let samples = take(&context.shared.session_registry, now);
             (Report::of(&context.shared, &samples.ready, query, now), samples.complete_at)
         };
         let (mut report, complete_at) = self.run(sample.clone()).await?;

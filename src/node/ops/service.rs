@@ -49,7 +49,7 @@ impl ServiceManager {
     }
 
     /// Sends a state until the manager has taken it. Its queue may be full while many services start or stop.
-    async fn insist(&self, state: &str) {
+    async fn send_until_taken(&self, state: &str) {
         let mut pause = Duration::from_millis(100);
         while !self.notify(state) {
             tokio::time::sleep(pause).await;
@@ -68,13 +68,14 @@ impl ServiceManager {
     /// Reports that the node stops, and asks for enough time for a grace period of `lame_duck`. The manager keeps its own
     /// time-out if that is longer.
     pub async fn stopping(&self, lame_duck: Duration) {
-        self.insist("STOPPING=1").await;
-        self.insist(&format!("EXTEND_TIMEOUT_USEC={}", lame_duck.saturating_add(STOP_MARGIN).as_micros())).await;
+        self.send_until_taken("STOPPING=1").await;
+        self.send_until_taken(&format!("EXTEND_TIMEOUT_USEC={}", lame_duck.saturating_add(STOP_MARGIN).as_micros()))
+            .await;
     }
 
     /// Reports that the node is ready. Then serves a watchdog with this time limit, if any, until the node ends.
     pub async fn serve(&self, context: &Context, watchdog: Option<Duration>) {
-        self.insist("READY=1").await;
+        self.send_until_taken("READY=1").await;
         let Some(limit) = watchdog else { return };
         while context.control.answers().await && context.bridge_threads.spawn(async {}).await.is_ok() {
             self.notify("WATCHDOG=1");

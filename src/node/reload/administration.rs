@@ -1,12 +1,12 @@
 //! Changes of sections by the tenants' own administrators. The re-signer verifies and signs them.
 //!
-//! Each tenant with administrators has a [`desk`], which receives their requests over the mesh. Changes wait here. Once a second,
+//! Each tenant with administrators has a [`responder`], which receives their requests over the mesh. Changes wait here. Once a second,
 //! [`Reloader::administer`] checks them against the sections in force, and signs all of them as one new bundle. So tenants cannot
 //! make the fabric spread more than one bundle in [`TENANT_CHANGES_MS_MIN`], however many they are.
 
-mod desk;
 mod differences;
 pub(super) mod request;
+mod responder;
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use crate::context::{Context, record};
 use crate::trust::unix_now;
 
 impl Administration {
-    fn open_desks(&self, context: &Context) {
+    fn start_responders(&self, context: &Context) {
         let bundle = Arc::clone(context.trust().bundle());
         let mut served = self.served.lock();
         if served.bundle.as_ptr() != Arc::as_ptr(&bundle) {
@@ -33,8 +33,8 @@ impl Administration {
             *served = Served { bundle: Arc::downgrade(&bundle), tenants };
         }
         for tenant in &served.tenants {
-            if self.desks.lock().insert(tenant.clone()) {
-                context.tasks.spawn(context.turns.run(desk::serve(context.clone(), tenant.clone())));
+            if self.responders.lock().insert(tenant.clone()) {
+                context.tasks.spawn(context.turns.run(responder::serve(context.clone(), tenant.clone())));
             }
         }
     }
@@ -50,7 +50,7 @@ fn serves(bundle: &Bundle, context: &Context, tenant: &TenantId) -> bool {
 }
 
 impl Reloader {
-    /// Opens the missing desks, and signs the changes that wait.
+    /// Starts the missing responders, and signs the changes that wait.
     pub(crate) async fn administer(&self, context: &Context) {
         let Some(resigner) = self.resigner() else { return };
         let now = context.clock.now();
@@ -58,7 +58,7 @@ impl Reloader {
             return;
         }
         let own = &resigner.administration;
-        own.open_desks(context);
+        own.start_responders(context);
         if now < *own.not_before.lock() {
             return;
         }
@@ -75,7 +75,7 @@ impl Reloader {
         let mut changes = Vec::new();
         let mut allowed = Vec::new();
         for Waiting { administrator, change, done } in waiting {
-            // The desk and the controller's port can each bring a change of the same section. Only one can replace it.
+            // The responder and the controller's port can each bring a change of the same section. Only one can replace it.
             if changes.iter().any(|(base, _)| *base == change.base) {
                 drop(done.send(Err(TenantRefusal::Outdated.to_string())));
                 continue;

@@ -18,14 +18,14 @@ use glocal_core::limits::{SESSION_PING_MS, SESSION_RESERVED_BYTES, SLOW_CONSUMER
 use glocal_core::time::Time;
 use glocal_engine::session::event::Event as Advisory;
 use glocal_engine::session::machine::Machine as _;
-use glocal_engine::session::mqtt::{MqttEnd, MqttSession, Parting};
+use glocal_engine::session::mqtt::{DisconnectKind, MqttEnd, MqttSession};
 
-use self::remainder::{Listed, Remainder, Stay};
+use self::remainder::{Listed, Remainder, Reservation};
 use super::presence::Presence;
-use super::pump::{Doing, Event};
+use super::pump::{Activity, Event};
 use super::{End, Session, next_change};
 use crate::context::{Context, turns};
-use crate::net::handshakes::Place;
+use crate::net::handshakes::HandshakeSlot;
 use crate::net::read_ahead::Transport;
 use crate::trust::PeerChain;
 
@@ -35,14 +35,14 @@ pub(super) fn run<S: Transport>(
     stream: S,
     machine: MqttSession,
     chain: PeerChain,
-    place: Box<Place>,
+    place: Box<HandshakeSlot>,
 ) -> impl Future<Output = ()> + Send {
     let began = context.clock.now();
     let session = Session::new(context, stream, machine, chain, place.remote(), began);
     carry(Device { session, began, listed: None, owes_since: None, writes: 0 }, place)
 }
 
-async fn carry<S: Transport>(mut device: Device<S>, place: Box<Place>) {
+async fn carry<S: Transport>(mut device: Device<S>, place: Box<HandshakeSlot>) {
     let presence = match device.session.admit(SESSION_RESERVED_BYTES) {
         Ok(presence) => presence,
         Err(reason) => return Box::pin(device.session.refuse(&place, reason, MqttSession::learn_level)).await,
@@ -128,12 +128,12 @@ impl<S: Transport> Device<S> {
     /// Polls both directions each time, so that a client that sends without a pause still gets its messages.
     fn poll_round(&mut self, cx: &mut TaskContext<'_>) -> Poll<Round> {
         let Session { pump, buffer, machine, effects, waits, context, .. } = &mut *self.session;
-        let doing = match waits {
-            Some(_) => Doing::Waiting,
-            None if effects.more => Doing::Working,
-            None => Doing::Reading,
+        let activity = match waits {
+            Some(_) => Activity::Waiting,
+            None if effects.more => Activity::Working,
+            None => Activity::Reading,
         };
-        let event = pump.poll_next(cx, None, buffer, doing, context.clock);
+        let event = pump.poll_next(cx, None, buffer, activity, context.clock);
         let has_work = machine.poll_work(cx, !pump.is_blocked()).is_ready();
         match event {
             Poll::Ready(event) => Poll::Ready((Some(event), has_work)),
@@ -254,9 +254,9 @@ impl<S: Transport> Device<S> {
             context.advisor.report(machine.principal(), machine.id(), &event, clock.now());
         }
         let presence = Arc::new(presence);
-        let stay = Stay::Connection(Arc::clone(&presence));
-        let mut remainder = Box::new(Remainder { machine, effects, chain, remote, stay, listed, context });
-        remainder.begin(parting(end));
+        let reservation = Reservation::Connection(Arc::clone(&presence));
+        let mut remainder = Box::new(Remainder { machine, effects, chain, remote, reservation, listed, context });
+        remainder.begin(disconnect_kind(end));
         let close = Box::pin(async move {
             pump.finish(None, last, clock).await;
             drop((pump, presence));
@@ -265,12 +265,14 @@ impl<S: Transport> Device<S> {
     }
 }
 
-const fn parting(end: &End<MqttEnd>) -> Parting {
+const fn disconnect_kind(end: &End<MqttEnd>) -> DisconnectKind {
     match end {
-        End::Ours(Deny::ShuttingDown) => Parting::Shutdown,
-        End::Ours(Deny::Memory | Deny::Disconnected) => Parting::Lost,
+        End::Ours(Deny::ShuttingDown) => DisconnectKind::Shutdown,
+        End::Ours(Deny::Memory | Deny::Disconnected) => DisconnectKind::Lost,
         // The bundle no longer admits the client.
-        End::Ours(_) => Parting::Banned,
-        End::Closed | End::Io(_) | End::Protocol(_) | End::NoHello(_) | End::Silent | End::NotReading => Parting::Lost,
+        End::Ours(_) => DisconnectKind::Banned,
+        End::Closed | End::Io(_) | End::Protocol(_) | End::NoHello(_) | End::Silent | End::NotReading => {
+            DisconnectKind::Lost
+        }
     }
 }

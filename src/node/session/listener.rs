@@ -26,7 +26,7 @@ use tokio_rustls::TlsAcceptor;
 use crate::context::Context;
 use crate::context::accept::accepted;
 use crate::context::quic_port;
-use crate::net::handshakes::{Handshakes, Place, Unfinished};
+use crate::net::handshakes::{HandshakeSlot, Handshakes, Unfinished};
 use crate::net::quic_driver::Driver;
 use crate::net::read_ahead::ReadAhead;
 use crate::os::random::rand_u64;
@@ -45,13 +45,13 @@ const MQTT_CONNECT: u8 = 0x10;
 const LAST_FRAMES: Duration = Duration::from_millis(100);
 
 /// Origin of TCP connections.
-enum Source {
+enum ConnectionSource {
     Port(TcpListener),
     /// The ports that choose by ALPN.
     Arrivals,
 }
 
-impl Source {
+impl ConnectionSource {
     async fn next(&self, context: &Context) -> Option<(TcpStream, std::net::SocketAddr)> {
         match self {
             Self::Port(listener) => accepted(context, listener, &context.lame_duck).await,
@@ -61,9 +61,9 @@ impl Source {
 }
 
 /// Accepts connections until the shutdown begins. Runs `handshake` for each connection that gets a place, in a task of its own.
-async fn accept<H, F>(context: Context, source: Source, handshakes: Handshakes, handshake: H)
+async fn accept<H, F>(context: Context, source: ConnectionSource, handshakes: Handshakes, handshake: H)
 where
-    H: Fn(Context, TcpStream, Box<Place>) -> F,
+    H: Fn(Context, TcpStream, Box<HandshakeSlot>) -> F,
     F: Future<Output = ()> + Send + 'static,
 {
     let handshakes = handshakes.charged_to(context.shared.tenants().memory(), TCP_HANDSHAKE_BYTES);
@@ -84,10 +84,10 @@ where
 /// Server side of one TLS connection over TCP. It is boxed because it is moved several times.
 type TlsStream = Box<tokio_rustls::server::TlsStream<ReadAhead<TcpStream>>>;
 
-/// Returns the result of [`Place::step`]. Counts a failure and returns `None`.
+/// Returns the result of [`HandshakeSlot::step`]. Counts a failure and returns `None`.
 fn completed<T, E: std::fmt::Display>(
     context: &Context,
-    place: &Place,
+    place: &HandshakeSlot,
     step: Result<Result<T, E>, Unfinished>,
 ) -> Option<T> {
     let failure = match step {
@@ -101,12 +101,12 @@ fn completed<T, E: std::fmt::Display>(
 }
 
 /// Returns the principal of a new client. Counts and logs a refusal.
-fn identify(context: &Context, place: &Place, chain: &PeerChain) -> Result<Arc<Principal>, Deny> {
+fn identify(context: &Context, place: &HandshakeSlot, chain: &PeerChain) -> Result<Arc<Principal>, Deny> {
     let identified = context.trust().identify_client(chain.certificates(), unix_now());
     identified.map(Arc::new).inspect_err(|reason| refused(context, place, *reason))
 }
 
-fn refused(context: &Context, place: &Place, reason: Deny) {
+fn refused(context: &Context, place: &HandshakeSlot, reason: Deny) {
     context.counters.handshakes_failed.add(1);
     if context.logs_unknown_peer() {
         tracing::warn!(remote = %place.remote(), reason = reason.code(), "connection refused: {}", reason.template());
@@ -119,7 +119,7 @@ async fn tls_handshake(
     context: &Context,
     acceptor: &TlsAcceptor,
     stream: TcpStream,
-    place: &Place,
+    place: &HandshakeSlot,
     timeout: Duration,
     alpn: Option<&[u8]>,
 ) -> Option<(TlsStream, PeerChain, Arc<Principal>)> {
@@ -184,11 +184,11 @@ pub(crate) async fn serve_tcp(
 ) {
     let acceptor = TlsAcceptor::from(tls);
     let handshake = |context, stream, place| handshake_tcp(context, acceptor.clone(), stream, place);
-    let of_port = accept(context.clone(), Source::Port(listener), handshakes.clone(), handshake);
-    tokio::join!(of_port, accept(context, Source::Arrivals, handshakes, handshake));
+    let of_port = accept(context.clone(), ConnectionSource::Port(listener), handshakes.clone(), handshake);
+    tokio::join!(of_port, accept(context, ConnectionSource::Arrivals, handshakes, handshake));
 }
 
-async fn handshake_tcp(context: Context, acceptor: TlsAcceptor, stream: TcpStream, place: Box<Place>) {
+async fn handshake_tcp(context: Context, acceptor: TlsAcceptor, stream: TcpStream, place: Box<HandshakeSlot>) {
     let began = context.clock.now();
     let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
     let client = tls_handshake(&context, &acceptor, stream, &place, timeout, Some(ALPN_NATIVE)).await;
@@ -202,7 +202,7 @@ async fn handshake_tcp(context: Context, acceptor: TlsAcceptor, stream: TcpStrea
 }
 
 /// Creates the machine of a native session.
-fn native(context: &Context, principal: Arc<Principal>, place: &Place) -> NativeSession {
+fn native(context: &Context, principal: Arc<Principal>, place: &HandshakeSlot) -> NativeSession {
     NativeSession::new(Arc::clone(&context.shared), principal, rand_u64(), Some(place.remote()))
 }
 
@@ -215,7 +215,7 @@ pub(crate) async fn serve_quic(context: Context, endpoint: quinn::Endpoint, hand
 }
 
 /// Runs a session over QUIC. Its connection is freed at the end, so a closed session costs nothing.
-async fn session_quic(context: Context, incoming: quinn::Incoming, place: Box<Place>) {
+async fn session_quic(context: Context, incoming: quinn::Incoming, place: Box<HandshakeSlot>) {
     let began = context.clock.now();
     let driver = Driver::new();
     let Some(client) = quic_handshake(&context, &driver, incoming, &place).await else {
@@ -242,7 +242,7 @@ async fn quic_handshake(
     context: &Context,
     driver: &Driver,
     incoming: quinn::Incoming,
-    place: &Place,
+    place: &HandshakeSlot,
 ) -> Option<QuicClient> {
     let opened = async {
         let connection = driver.accept(incoming, None).await?;

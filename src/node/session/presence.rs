@@ -66,7 +66,7 @@ pub(super) fn list(context: &Context, handle: &Arc<SessionHandle>, bytes: usize)
     turns::meter(handle.meter());
     handle.meter().reserve(bytes);
     if let Some(tenant) = context.shared.tenants().ever(handle.principal().tenant().as_str()) {
-        context.shared.roster.enter(tenant.key(), handle, context.clock.now());
+        context.shared.session_registry.enter(tenant.key(), handle, context.clock.now());
     }
 }
 
@@ -85,7 +85,7 @@ impl Listing {
 
 impl Drop for Listing {
     fn drop(&mut self) {
-        self.context.shared.roster.leave(self.tenant, self.session, self.context.clock.now());
+        self.context.shared.session_registry.leave(self.tenant, self.session, self.context.clock.now());
         if std::thread::panicking() {
             let control = self.context.control.clone();
             let Self { tenant, session, .. } = *self;

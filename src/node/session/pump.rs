@@ -69,7 +69,7 @@ pub(super) enum Event {
 
 /// Activity of a session beside writing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Doing {
+pub(super) enum Activity {
     /// The session reads input.
     Reading,
     /// The session does not read, because an operation waits for room.
@@ -242,10 +242,10 @@ impl<S: Transport> Pump<S> {
         &mut self,
         handle: Option<&SessionHandle>,
         buffer: &mut ReadBuffer,
-        doing: Doing,
+        activity: Activity,
         clock: Clock,
     ) -> io::Result<Event> {
-        poll_fn(|cx| self.poll_next(cx, handle, buffer, doing, clock)).await
+        poll_fn(|cx| self.poll_next(cx, handle, buffer, activity, clock)).await
     }
 
     /// Polls for the event of [`Self::next`].
@@ -254,7 +254,7 @@ impl<S: Transport> Pump<S> {
         cx: &mut TaskContext<'_>,
         handle: Option<&SessionHandle>,
         buffer: &mut ReadBuffer,
-        doing: Doing,
+        activity: Activity,
         clock: Clock,
     ) -> Poll<io::Result<Event>> {
         match self.poll_write(cx, handle, buffer, clock) {
@@ -274,16 +274,16 @@ impl<S: Transport> Pump<S> {
         }
 
         let owes_answers = |handle: &SessionHandle| handle.inbox().with(|lanes| lanes.owes_answers(clock.now()));
-        let read = match doing {
+        let read = match activity {
             // The task wakes when the client has read some of these answers.
-            Doing::Reading | Doing::Working
+            Activity::Reading | Activity::Working
                 if self.blocked && (self.owes_packets() || handle.is_some_and(owes_answers)) =>
             {
                 self.wait(buffer)
             }
-            Doing::Reading => self.poll_read(cx, buffer),
-            Doing::Waiting => self.wait(buffer),
-            Doing::Working => return Poll::Ready(Ok(Event::More)),
+            Activity::Reading => self.poll_read(cx, buffer),
+            Activity::Waiting => self.wait(buffer),
+            Activity::Working => return Poll::Ready(Ok(Event::More)),
         };
         match read {
             Poll::Ready(_) => self.polling.on_read(clock),

@@ -13,7 +13,7 @@ use super::{
     StartError, check_shared, check_tenant_leaves, first_trust, identity, key_remark, remarks, roots, signer,
     with_known_edges,
 };
-use crate::config::{Config, Note, Place, Problem};
+use crate::config::{Config, Location, Note, Problem};
 use crate::context::streams;
 use crate::os::state;
 use crate::trust::unix_now;
@@ -59,7 +59,7 @@ pub fn check_files(config: &Config) -> Findings {
             && let Some(trust) = kept(&mut errors, first_trust(config, roots, bundle, identity, now))
             && let Some(text) = trust.identity_remark(now)
         {
-            let what = Problem::new(Place::file(&config.file), "node_certificate", text);
+            let what = Problem::new(Location::file(&config.file), "node_certificate", text);
             notes.push(Note { warning: true, what });
         }
     }
@@ -73,14 +73,14 @@ pub fn check_files(config: &Config) -> Findings {
     let further = if lacks_files { further_missing(config, &errors) } else { Vec::new() };
     let mut errors: Vec<_> = errors.iter().map(|error| error.problem(config)).chain(further).collect();
     if let Some(Err(error)) = config.proxy.as_ref().map(Proxy::check) {
-        errors.push(Problem::new(Place::file(&config.file), "proxy_password_file", error.to_string()));
+        errors.push(Problem::new(Location::file(&config.file), "proxy_password_file", error.to_string()));
     }
     if let Some(database) = streams::database(config) {
         errors.extend(check_cell(config, &database));
     } else if has_state_dir {
         for (key, checked) in [("stream_key_file", check_stream_key(config)), ("state_dir", check_store(config))] {
             let Err(text) = checked else { continue };
-            let what = Problem::new(Place::file(&config.file), key, text);
+            let what = Problem::new(Location::file(&config.file), key, text);
             if is_store { errors.push(what) } else { notes.push(Note { warning: true, what }) }
         }
     }
@@ -96,7 +96,7 @@ fn further_missing(config: &Config, known: &[StartError]) -> Vec<Problem> {
     for (key, file) in config.files() {
         let name = file.display().to_string();
         if !file.exists() && !known.iter().any(|error| error.input_file() == Some(name.as_str())) {
-            further.push(Problem::new(Place::file(&config.file), key, format!("there is no file {name}")));
+            further.push(Problem::new(Location::file(&config.file), key, format!("there is no file {name}")));
         }
     }
     further
@@ -113,7 +113,7 @@ fn cell_remark(config: &Config, bundle: &Bundle) -> Option<Note> {
         let reason = streams::store_mismatch(&section.store_at(&config.node)?, has_database)?;
         Some(format!("streams of '{}': {reason}", section.tenant))
     })?;
-    Some(Note { warning: true, what: Problem::new(Place::file(&config.file), "stream_store", text) })
+    Some(Note { warning: true, what: Problem::new(Location::file(&config.file), "stream_store", text) })
 }
 
 /// Checks that the directory can be made or written, and that the broker understands its files.
@@ -144,7 +144,7 @@ fn check_cell(config: &Config, database: &Database) -> Vec<Problem> {
     ];
     let of_tls = config.stream_store.as_ref().and_then(|store| streams::database_tls(store).err());
     let found = of_tls.into_iter().chain(found.into_iter().filter_map(|(key, text)| Some((key, text?))));
-    found.map(|(key, text)| Problem::new(Place::file(&config.file), key, text)).collect()
+    found.map(|(key, text)| Problem::new(Location::file(&config.file), key, text)).collect()
 }
 
 fn check_stream_key(config: &Config) -> Result<(), String> {

@@ -4,7 +4,7 @@ use glocal_core::access::bundle::{Bundle, EdgeEntry};
 use glocal_core::limits::{EDGE_BYTES_DEFAULT, EDGE_LANE_BYTES_MAX};
 use glocal_core::name::{Label, NodeId};
 
-use crate::config::{Config, EdgeConfig, EdgeMode, Note, Place, Problem, TenantSet};
+use crate::config::{Config, EdgeConfig, EdgeMode, Location, Note, Problem, TenantSet};
 
 /// Completes the edges of the configuration from the bundle. Moves edges that the bundle does not contain for this node
 /// to [`Config::unknown_edges`], until the bundle contains them or the configuration removes them.
@@ -53,7 +53,7 @@ fn edge_of_bundle(name: Label, peer: NodeId) -> EdgeConfig {
 /// Returns remarks about the edges of a completed configuration.
 pub(crate) fn remarks(config: &Config) -> Vec<Note> {
     let note = |warning, line, key: &str, message| {
-        let what = Problem::new(Place::line(&config.file, line), key, message);
+        let what = Problem::new(Location::line(&config.file, line), key, message);
         Note { warning, what }
     };
     let unknown = config.unknown_edges.iter().map(|edge| {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use glocal_core::access::bundle::BundleError;
 
-use crate::config::{Config, Place, Problem};
+use crate::config::{Config, Location, Problem};
 use crate::net::sockets;
 use crate::os::state::StateError;
 use crate::trust::{self, BundleFileError, CredentialError, TrustError};
@@ -118,7 +118,7 @@ impl StartError {
         let (key, detail) = self.parts();
         let texts: Vec<_> = detail.into_iter().chain(self.causes().map(ToString::to_string)).collect();
         let line = if let Self::TenantLeaf { line, .. } = self { *line } else { 0 };
-        let problem = Problem::new(Place::line(&config.file, line), key, texts.join(": "));
+        let problem = Problem::new(Location::line(&config.file, line), key, texts.join(": "));
         match self {
             Self::Bundle { source: BundleFileError::Contents(BundleError::OpaqueTenantIds), .. } => {
                 problem.unsupported()

@@ -75,7 +75,7 @@ impl World {
         }
         self.newest = Self::head(&self.nodes, ends, self.newest.head.version + 1, &pieces)?;
         self.heads.insert(self.newest.digest, self.newest.clone());
-        self.tale.signed += 1;
+        self.statistics.signed += 1;
         Some(())
     }
 }

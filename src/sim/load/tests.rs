@@ -143,7 +143,7 @@ fn inputs_of_a_home_have_a_text_form_and_reach_every_kind_of_turn() {
     for kind in [Kind::Steps, Kind::Rows, Kind::Stored, Kind::Copied, Kind::Reopen, Kind::Subjects] {
         assert!(kinds.iter().any(|(of, _)| *of == kind), "{kind:?}");
     }
-    for kind in [Kind::Answers, Kind::Voice] {
+    for kind in [Kind::Answers, Kind::Advisories] {
         assert!(kinds.iter().any(|(of, units)| *of == kind && *units > 0), "{kind:?}");
     }
 }

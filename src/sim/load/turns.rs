@@ -59,8 +59,8 @@ pub enum Kind {
     Subjects,
     /// Home's port sends answers.
     Answers,
-    /// Voice publishes advisories and republished messages.
-    Voice,
+    /// The broker publishes advisories and republished messages.
+    Advisories,
 }
 
 /// Callback that runs a turn. The turn returns its counted units of work, or zero if its work is not counted.

@@ -38,7 +38,7 @@ enum Fault {
 
 /// Numbers of requests in all seeds.
 #[derive(Debug, Default)]
-struct Tale {
+struct Statistics {
     takeovers: usize,
     stored: usize,
     refused: usize,
@@ -168,7 +168,7 @@ impl Cell {
         let fault = *self.world.random.pick(&[Fault::Death, Fault::Standstill, Fault::Handover]).unwrap();
         let clients = self.connect(successor, victim)?;
 
-        self.world.weather.pace_micros = 20_000;
+        self.world.active_faults.pace_micros = 20_000;
         let began = self.world.now;
         self.strike(victim, fault);
         let mut sent: Vec<(Time, String)> = Vec::new();
@@ -208,24 +208,24 @@ pub(super) fn reached(plan: &Plan, from: usize, without: Option<usize>) -> BTree
     ways.iter().enumerate().filter(|(node, way)| way.is_some() || *node == from).map(|(node, _)| node).collect()
 }
 
-fn run(seed: u64, tale: &mut Tale) -> Result<(), Violation> {
+fn run(seed: u64, statistics: &mut Statistics) -> Result<(), Violation> {
     let Some(mut cell) = Cell::new(seed)? else { return Ok(()) };
     cell.rest()?;
     for _ in 0..2 {
         cell.fail_over()?;
-        tale.takeovers += 1;
+        statistics.takeovers += 1;
     }
-    tale.stored += cell.arrived.values().filter(|is_stored| **is_stored).count();
-    tale.refused += cell.arrived.values().filter(|is_stored| !**is_stored).count();
+    statistics.stored += cell.arrived.values().filter(|is_stored| **is_stored).count();
+    statistics.refused += cell.arrived.values().filter(|is_stored| !**is_stored).count();
     Ok(())
 }
 
 #[test]
 fn a_cell_stores_again_within_five_seconds_and_never_lacks_responders() {
-    let mut tale = Tale::default();
+    let mut statistics = Statistics::default();
     for seed in super::shifted(0..super::seeds() / 3) {
-        run(seed, &mut tale).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
+        run(seed, &mut statistics).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
     }
-    println!("{tale:?}");
-    assert!(tale.takeovers > 0 && tale.stored > 0 && tale.refused > 0);
+    println!("{statistics:?}");
+    assert!(statistics.takeovers > 0 && statistics.stored > 0 && statistics.refused > 0);
 }

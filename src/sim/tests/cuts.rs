@@ -129,7 +129,7 @@ impl Books {
         for edge in 0..self.world.plan.edges.len() {
             let [a, b] = self.world.plan.edges[edge].ends;
             if self.apart.contains(&a) != self.apart.contains(&b) {
-                self.world.darken(edge, [true, true]);
+                self.world.silence_edge(edge, [true, true]);
             }
         }
     }
@@ -188,7 +188,7 @@ fn run(seed: u64) -> Result<u64, Violation> {
     books.store();
     ensure!(books.close(false)? == 0 && books.counted() == 0, "a copy is lost before the cut");
 
-    books.world.weather.pace_micros = 150_000;
+    books.world.active_faults.pace_micros = 150_000;
     let began = books.world.now;
     books.cut();
     books.pass(began.plus_millis(UNSETTLED_MS), &early)?;

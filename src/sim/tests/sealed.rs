@@ -90,7 +90,7 @@ impl Frame {
 
 /// What happened in all seeds.
 #[derive(Debug, Default)]
-struct Tale {
+struct Statistics {
     frames: usize,
     rotations: usize,
     crashes: u64,
@@ -225,52 +225,52 @@ impl Sealed {
         copies.filter_map(|sealing| self.leaves.unwrap(name, id, &sealing)).collect()
     }
 
-    fn check_frames(&self, tale: &mut Tale) -> Result<(), Violation> {
+    fn check_frames(&self, statistics: &mut Statistics) -> Result<(), Violation> {
         let frames = self.frames.lock().unwrap();
         let nonces: BTreeSet<_> = frames.iter().map(|f| (f.version, f.tenant, f.salt, &f.info, f.counter)).collect();
         ensure!(nonces.len() == frames.len(), "a nonce was used twice with one key");
-        tale.frames += frames.len();
+        statistics.frames += frames.len();
 
         for &(node, since) in &self.removed {
             let loot: Vec<_> = (0..self.world.plan.root()).map(|tenant| self.loot(node, tenant)).collect();
             for frame in &*frames {
                 let opens = loot[frame.tenant].iter().any(|secret| frame.opens_with(&**secret));
                 ensure!(opens == (frame.version < since), "node {node}, removed in {since}, opens {frame:?}: {opens}");
-                tale.hidden += usize::from(!opens);
+                statistics.hidden += usize::from(!opens);
             }
         }
         Ok(())
     }
 }
 
-fn run(seed: u64, tale: &mut Tale) -> Result<(), Violation> {
+fn run(seed: u64, statistics: &mut Statistics) -> Result<(), Violation> {
     let mut sealed = Sealed::new(seed)?;
     sealed.rest()?;
     for _ in 0..2 {
         sealed.world.draw_pace();
         (0..200).try_for_each(|_| sealed.step())?;
-        tale.kept += sealed.rest()?;
+        statistics.kept += sealed.rest()?;
     }
 
-    tale.rotations += sealed.bundles.len() - 1;
-    tale.crashes += sealed.world.stats.crashes;
+    statistics.rotations += sealed.bundles.len() - 1;
+    statistics.crashes += sealed.world.stats.crashes;
     for tenant in sealed.world.counters.iter().flat_map(|tenants| tenants.iter()) {
         let drops = |reason, class| tenant.counters().class(class).drops(reason);
-        tale.without_key += drops(DropReason::NoKey, Class::Ctrl) + drops(DropReason::NoKey, Class::Bulk);
+        statistics.without_key += drops(DropReason::NoKey, Class::Ctrl) + drops(DropReason::NoKey, Class::Bulk);
         for reason in [DropReason::BadSeal, DropReason::Unsealed, DropReason::Replayed] {
             ensure!(Class::ALL.iter().all(|class| drops(reason, *class) == 0), "an honest frame is {reason:?}");
         }
     }
-    sealed.check_frames(tale)
+    sealed.check_frames(statistics)
 }
 
 #[test]
 fn rotations_and_restarts_lose_nothing_repeat_no_nonce_and_lock_removed_members_out() {
-    let mut tale = Tale::default();
+    let mut statistics = Statistics::default();
     for seed in super::shifted(0..super::seeds() / 2) {
-        run(seed, &mut tale).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
+        run(seed, &mut statistics).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
     }
-    println!("{tale:?}");
-    let Tale { frames, rotations, crashes, kept, without_key, hidden } = tale;
+    println!("{statistics:?}");
+    let Statistics { frames, rotations, crashes, kept, without_key, hidden } = statistics;
     assert!(frames > 0 && rotations > 0 && crashes > 0 && kept > 0 && without_key > 0 && hidden > 0);
 }

@@ -14,13 +14,13 @@ use bytes::Bytes;
 use glocal_stream::store::{KeyRange, Row};
 use redb::{Database, WriteTransaction};
 
-use super::tables::{Stored, Tally, write_heads, write_rows};
+use super::tables::{SizeChange, Stored, write_heads, write_rows};
 use super::{Changes, Embedded, Files, Logged};
 use crate::address::addresses;
 use crate::edit::{self, Edits};
-use crate::fences::{Zones, lost_near};
 use crate::ledger::Counts;
 use crate::memtable::Memtable;
+use crate::quarantine::{Zones, lost_near};
 use crate::snapshot::Tables;
 use crate::version::{FORMAT, Layout};
 use crate::{StoreError, keys, recent_heads, segment};
@@ -31,7 +31,7 @@ pub(super) enum Checkpoint {
     Idle,
     /// It has not begun, or is running.
     Due(Frozen),
-    /// The store must be opened again. The next commit does that, so that it need not fail if a fence is enough.
+    /// The store must be opened again. The next commit does that, so that it need not fail if a quarantine is enough.
     Failed(StoreError),
 }
 
@@ -125,12 +125,16 @@ impl Embedded {
         frozen.grown.extend(spill.as_ref().map(|batch| batch.segment));
         let held = self.hold(&mut edits)?;
 
-        let (transaction, tally) = self.begin(database, &heads, &edits)?;
+        let (transaction, size_change) = self.begin(database, &heads, &edits)?;
         let (counts, lineage, sizes, layout) = self.with_files(|files| {
-            (files.ledger.count(&tally.segments), files.stamper.count_checkpoint(), files.sizes, files.layout)
+            (files.ledger.count(&size_change.segments), files.stamper.count_checkpoint(), files.sizes, files.layout)
         })?;
-        let stored =
-            Stored { ids: [frozen.id; 2], next_segment: counts.next_segment, sizes: tally.applied_to(sizes), held };
+        let stored = Stored {
+            ids: [frozen.id; 2],
+            next_segment: counts.next_segment,
+            sizes: size_change.applied_to(sizes),
+            held,
+        };
         let transaction = self.attempt_write(|| {
             if layout != frozen.layout {
                 transaction.open_table(FORMAT)?.insert((), frozen.layout.version())?;
@@ -149,16 +153,16 @@ impl Embedded {
         settled.map_err(StoreError::unknown_outcome)
     }
 
-    /// Takes the changes behind fences out of `edits`, and returns them.
+    /// Takes the changes of quarantined pages out of `edits`, and returns them.
     fn hold(&self, edits: &mut Edits) -> Result<Edits, StoreError> {
         let mut zones = Zones::default();
-        // Commits look at the fences, so the pages are read without their lock.
-        let plan = self.fences.lock().plan();
+        // Commits look at the quarantine, so the pages are read without its lock.
+        let plan = self.quarantine.lock().plan();
         if !plan.0.is_empty() {
             let tree = self.last_tree()?;
             zones = self.attempt(|| Ok(Zones::read(&tree, plan)?))?;
         }
-        Ok(detached(self.fences.lock().hold(edits, &zones, self.limits.held_bytes)))
+        Ok(detached(self.quarantine.lock().hold(edits, &zones, self.limits.held_bytes)))
     }
 
     /// Begins the transaction, and writes the heads and the rows.
@@ -167,19 +171,19 @@ impl Embedded {
         database: &Database,
         heads: &[Row],
         edits: &Edits,
-    ) -> Result<(WriteTransaction, Tally), StoreError> {
-        let may_append = self.fences.lock().is_empty();
+    ) -> Result<(WriteTransaction, SizeChange), StoreError> {
+        let may_append = self.quarantine.lock().is_empty();
         let mut culprit = None;
         let begun = self.attempt_write(|| {
             let mut transaction = database.begin_write()?;
             // Without this, a start after a crash reads the whole file. It also gives the commit two phases.
             transaction.set_quick_repair(true);
             write_heads(&transaction, heads)?;
-            let tally = write_rows(&transaction, edits, may_append, &mut culprit)?;
-            Ok((transaction, tally))
+            let size_change = write_rows(&transaction, edits, may_append, &mut culprit)?;
+            Ok((transaction, size_change))
         });
         if let (Err(StoreError::Corrupted(_)), Some((space, keys))) = (&begun, culprit) {
-            self.fence(space, keys)?;
+            self.quarantine_pages(space, keys)?;
         }
         begun
     }
@@ -210,8 +214,8 @@ impl Embedded {
         frozen.grown.iter().try_for_each(|number| segment::restamp(&self.disk, *number, stamp))
     }
 
-    /// Adds fences for the damaged pages at which a change of these keys has failed.
-    fn fence(&self, space: u64, keys: KeyRange) -> Result<(), StoreError> {
+    /// Quarantines the damaged pages at which a change of these keys has failed.
+    fn quarantine_pages(&self, space: u64, keys: KeyRange) -> Result<(), StoreError> {
         let tree = self.last_tree()?;
         let lost = self.attempt(|| Ok(lost_near(&tree, &addresses(space, keys))?))?;
         tracing::warn!(
@@ -219,7 +223,7 @@ impl Embedded {
             self.damaged_page(),
             keys.start
         );
-        self.fences.lock().add(space, lost);
+        self.quarantine.lock().add(space, lost);
         Ok(())
     }
 }

@@ -85,8 +85,8 @@ impl Embedded {
             let Err(error) = self.try_commit(&mut changes) else { return Ok(()) };
             // An I/O error of the database has left its own reason already.
             self.failure.lock().get_or_insert_with(|| StoreError::EarlierFailure(Box::new(error.clone())));
-            let has_new_fence = self.fences.lock().take_news();
-            if !has_new_fence || self.open().is_err() {
+            let has_quarantined = self.quarantine.lock().take_news();
+            if !has_quarantined || self.open().is_err() {
                 self.measure();
                 return Err(error);
             }

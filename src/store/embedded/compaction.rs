@@ -18,7 +18,7 @@ use crate::{StoreError, disk};
 
 #[derive(Debug, Default)]
 pub(super) struct Compactor {
-    doomed: Option<Doomed>,
+    unreferenced: Option<Unreferenced>,
     pass: Option<Pass>,
     survivors: Option<Appender>,
     /// Segments that were read to their end. Another pass would find nothing more.
@@ -27,7 +27,7 @@ pub(super) struct Compactor {
 
 /// Segments to which no row points.
 #[derive(Debug)]
-struct Doomed {
+struct Unreferenced {
     numbers: Vec<u64>,
     /// Shared with each snapshot that can still have pointers to them.
     readers: Arc<()>,
@@ -46,7 +46,7 @@ impl Embedded {
         let compactor = &mut *self.compactor.lock();
         let guard = writer()?;
         if let Some(files) = &mut *self.files.lock() {
-            self.doom(compactor, files);
+            self.retire_segments(compactor, files);
             self.choose(compactor, files);
         }
         drop(guard);
@@ -57,9 +57,9 @@ impl Embedded {
         Ok(true)
     }
 
-    fn doom(&self, compactor: &mut Compactor, files: &mut Files) {
+    fn retire_segments(&self, compactor: &mut Compactor, files: &mut Files) {
         // One group at a time, so that no reader is older than the group's counter of readers.
-        if compactor.doomed.is_some() {
+        if compactor.unreferenced.is_some() {
             return;
         }
         let is_worth = |number: u64, segment: Segment| {
@@ -75,7 +75,7 @@ impl Embedded {
         for number in &numbers {
             close(compactor, files, *number);
         }
-        compactor.doomed = Some(Doomed { numbers, readers: std::mem::take(&mut self.view.lock().readers) });
+        compactor.unreferenced = Some(Unreferenced { numbers, readers: std::mem::take(&mut self.view.lock().readers) });
     }
 
     fn choose(&self, compactor: &mut Compactor, files: &mut Files) {
@@ -98,23 +98,25 @@ impl Embedded {
         }
     }
 
-    /// Deletes the doomed segments if their last reader has ended. Returns true if it did.
+    /// Deletes the unreferenced segments if their last reader has ended. Returns true if it did.
     fn delete<G>(
         &self,
         compactor: &mut Compactor,
         writer: impl Fn() -> Result<G, StoreError>,
     ) -> Result<bool, StoreError> {
-        let Some(doomed) = compactor.doomed.take_if(|doomed| Arc::strong_count(&doomed.readers) == 1) else {
+        let Some(unreferenced) =
+            compactor.unreferenced.take_if(|unreferenced| Arc::strong_count(&unreferenced.readers) == 1)
+        else {
             return Ok(false);
         };
         // The files go before their counts, because a file without a count is kept for ever.
-        if let Err(error) = self.disk.remove_segments(&doomed.numbers) {
+        if let Err(error) = self.disk.remove_segments(&unreferenced.numbers) {
             let error = StoreError::file(&self.disk.values(), error);
             tracing::warn!("empty segments cannot be deleted: {}", error.report());
             return Err(error);
         }
         let _guard = writer()?;
-        for number in doomed.numbers {
+        for number in unreferenced.numbers {
             compactor.passed.remove(&number);
             self.with_files(|files| files.ledger.forget(number))?;
         }
@@ -178,7 +180,7 @@ impl Embedded {
     fn may_move(&self, snapshot: &Snapshot<'_>, Entry { space, row, pointer }: &Entry) -> bool {
         let stored = snapshot.stored_value(*space, row.key).ok().flatten();
         stored.and_then(|value| Pointer::of_row(*space, row.key, &value)) == Some(*pointer)
-            && !self.fences.lock().contains(*space, row.key)
+            && !self.quarantine.lock().contains(*space, row.key)
     }
 
     /// Appends entries to the survivors, and gives their rows the new pointers. Returns the number and length of that segment.

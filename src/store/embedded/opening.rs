@@ -23,7 +23,7 @@ use crate::memtable::Memtable;
 use crate::memtables::Memtables;
 use crate::ordered::Ordered;
 use crate::page::{Header, PAGE_BYTES};
-use crate::stamp::{Misfit, Recorded};
+use crate::stamp::{Mismatch, Recorded};
 use crate::tree::Tree;
 use crate::verified::Verified;
 use crate::version::Layout;
@@ -38,8 +38,8 @@ impl Embedded {
         self.failure.lock().get_or_insert(StoreError::NotOpen);
         let opened = loop {
             let opened = self.try_open();
-            let has_new_fence = self.fences.lock().take_news();
-            if opened.is_ok() || !has_new_fence {
+            let has_quarantined = self.quarantine.lock().take_news();
+            if opened.is_ok() || !has_quarantined {
                 break opened;
             }
         };
@@ -133,7 +133,7 @@ impl Embedded {
         let changes = [stored.held, replayed].concat();
         let strays = found.strays(stored.next_segment, &changes);
         if let Some(stray) = strays.first().filter(|_| was_closed && recorded == Recorded::Absent) {
-            return Err(self.stray_segment(*stray, Misfit::Newer));
+            return Err(self.stray_segment(*stray, Mismatch::Newer));
         }
 
         let ledger = self.attempt(|| Ledger::read(&database.begin_read()?, stored.next_segment, &lengths));

@@ -21,7 +21,7 @@ type Rows<'t> = Table<'t, &'static Address, &'static [u8]>;
 
 /// Id of the log's generation twice, and the number of the next segment. With one copy, a flipped bit would hide the whole log.
 const LAST: TableDefinition<(), (u64, u64, u64)> = TableDefinition::new("checkpoint");
-/// Checksum and encoding of the [held changes](crate::fences), if there are any.
+/// Checksum and encoding of the [held changes](crate::quarantine), if there are any.
 const HELD: TableDefinition<(), (u64, &[u8])> = TableDefinition::new("held");
 
 /// State that the last checkpoint has stored beside the rows.
@@ -86,15 +86,15 @@ pub(super) fn write_rows(
     edits: &[(u64, Edit)],
     may_append: bool,
     culprit: &mut Option<(u64, KeyRange)>,
-) -> Result<Tally, redb::Error> {
+) -> Result<SizeChange, redb::Error> {
     let mut rows = transaction.open_table(ROWS)?;
-    let mut tally = Tally::default();
+    let mut size_change = SizeChange::default();
     for (space, edit) in edits {
         for range in &edit.deleted {
             *culprit = Some((*space, *range));
-            let doomed = addresses(*space, *range);
-            rows.retain_in(&doomed.start..&doomed.end, |address, value| {
-                tally.remove(address, value);
+            let deleted = addresses(*space, *range);
+            rows.retain_in(&deleted.start..&deleted.end, |address, value| {
+                size_change.remove(address, value);
                 false
             })?;
         }
@@ -102,21 +102,21 @@ pub(super) fn write_rows(
             let mut rest = run;
             if let Some(first) = run.first().filter(|_| may_append && run.len() >= APPENDED_ROWS_MIN) {
                 *culprit = Some((*space, KeyRange::new(first.key, first.key.next())));
-                rest = append(&mut rows, *space, run, &mut tally)?;
+                rest = append(&mut rows, *space, run, &mut size_change)?;
             }
             for row in rest {
                 *culprit = Some((*space, KeyRange::new(row.key, row.key.next())));
                 let address = address(*space, row.key);
-                tally.add(&address, &row.value);
+                size_change.add(&address, &row.value);
                 if let Some(old) = rows.insert(&address, &*row.value)? {
-                    tally.remove(&address, old.value());
+                    size_change.remove(&address, old.value());
                 }
             }
         }
     }
     drop(rows);
     *culprit = None;
-    Ok(tally)
+    Ok(size_change)
 }
 
 /// Inserts the first rows of an ascending run that fit between two stored rows, as new messages do. Returns the other rows.
@@ -126,7 +126,7 @@ fn append<'r>(
     rows: &mut Rows<'_>,
     space: u64,
     mut run: &'r [Row],
-    tally: &mut Tally,
+    size_change: &mut SizeChange,
 ) -> Result<&'r [Row], redb::Error> {
     let Some(first) = run.first() else { return Ok(run) };
     let mut cursor = rows.lower_bound_mut(Bound::Included(&address(space, first.key)))?;
@@ -136,7 +136,7 @@ fn append<'r>(
             Err(CursorError::UnorderedKey) => break,
             inserted => inserted?,
         }
-        tally.add(&address, &row.value);
+        size_change.add(&address, &row.value);
         run = rest;
     }
     cursor.close()?;
@@ -145,13 +145,13 @@ fn append<'r>(
 
 /// Count of the rows that enter and leave the table.
 #[derive(Debug, Default)]
-pub(super) struct Tally {
+pub(super) struct SizeChange {
     pub(super) segments: Growth,
     added: u64,
     removed: u64,
 }
 
-impl Tally {
+impl SizeChange {
     fn add(&mut self, address: &Address, value: &[u8]) {
         self.added += (ADDRESS_BYTES + value.len()) as u64;
         if let Some(pointer) = Pointer::decode(address, value) {

@@ -7,7 +7,7 @@ use glocal_stream::check::Outline;
 
 use super::transfer::check_outline;
 use super::{EncryptedStore, Import};
-use crate::archive::{Archive, Place};
+use crate::archive::{Archive, ImportTarget};
 use crate::heads::Entry;
 use crate::{Keys, StoreError};
 
@@ -27,7 +27,7 @@ pub struct Standing {
 /// # Errors
 /// The export is incomplete or damaged, or belongs to another tenant or key.
 pub fn verify_export(tenant: &TenantId, key: &Keys, input: &mut dyn Read) -> Result<(), StoreError> {
-    let mut archive = Archive::open(input, key, tenant, Place::of_backup(0))?;
+    let mut archive = Archive::open(input, key, tenant, ImportTarget::of_backup(0))?;
     let mut outline = Outline::default();
     while let Some(edit) = archive.read()? {
         outline.apply(&edit.deleted, &edit.written);
@@ -63,7 +63,7 @@ impl EncryptedStore {
         if self.snapshot()?.head(tenant)?.is_some_and(|head| head.has_rows()) {
             return Ok(());
         }
-        let place = Place::of_backup(standing.generation);
+        let place = ImportTarget::of_backup(standing.generation);
         self.import(tenant, Import { place, replaces: true, key: Some(key) }, input)
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use glocal_core::limits::{DAMAGED_ROWS_MAX, STORE_STEP_BYTES};
 use glocal_core::name::TenantId;
-use glocal_stream::check::{Census, Checker, Doubt, Finding, Gap};
+use glocal_stream::check::{Checker, Discrepancy, Finding, Gap, RowCounter};
 use glocal_stream::key::Kind;
 use glocal_stream::store::{KeyRange, Rows};
 
@@ -157,21 +157,21 @@ impl EncryptedStore {
         checker: &mut Checker,
         inspection: &mut Inspection,
     ) -> Result<(), StoreError> {
-        let settle = |snapshot: Snapshot<'_>, doubt: &Doubt| {
+        let settle = |snapshot: Snapshot<'_>, discrepancy: &Discrepancy| {
             let Some(head) = snapshot.head(tenant)?.filter(|head| head.space == space) else { return Ok(Vec::new()) };
             Space { tenant, head: &head, keys: &self.master.open(tenant, &head)? }
-                .settle(&snapshot.without_cache(), doubt)
+                .settle(&snapshot.without_cache(), discrepancy)
         };
-        let confirm = |doubt: &Doubt| {
-            if settle(self.snapshot()?, doubt)?.is_empty() {
+        let confirm = |discrepancy: &Discrepancy| {
+            if settle(self.snapshot()?, discrepancy)?.is_empty() {
                 return Ok(Vec::new());
             }
             // In a cell, only the writer sees all rows at one moment.
             let _writer = self.writer()?;
-            settle(self.tables.snapshot()?, doubt)
+            settle(self.tables.snapshot()?, discrepancy)
         };
-        for doubt in checker.doubts() {
-            match confirm(&doubt) {
+        for discrepancy in checker.discrepancies() {
+            match confirm(&discrepancy) {
                 Ok(gaps) => gaps.into_iter().for_each(|gap| inspection.note(tenant.as_str(), checker.name(gap))),
                 Err(StoreError::Corrupted(_)) => inspection.note_part(tenant.as_str(), "page"),
                 Err(error) => return Err(error),
@@ -229,20 +229,20 @@ impl Space<'_> {
         }
     }
 
-    /// Reads the rows that decide a doubt, and returns the missing ones.
-    pub(super) fn settle(&self, snapshot: &Snapshot<'_>, doubt: &Doubt) -> Result<Vec<Gap>, StoreError> {
-        let mut ranges = doubt.ranges();
+    /// Reads the rows that decide a discrepancy, and returns the missing ones.
+    pub(super) fn settle(&self, snapshot: &Snapshot<'_>, discrepancy: &Discrepancy) -> Result<Vec<Gap>, StoreError> {
+        let mut ranges = discrepancy.ranges();
         let mut found = BTreeMap::new();
         while !ranges.is_empty() {
             let (Rows { rows, rest }, lost) = self.step(snapshot, &ranges, STORE_STEP_BYTES)?;
             // The messages of a damaged page are named one by one. Its other rows count as unreadable.
             found.extend(lost.filter(|lost| lost.start.kind != Kind::Message).map(|lost| (lost.start, None)));
             for row in rows {
-                let opened = Census::reads(row.key.kind).then(|| open_row(self.keys, self.tenant, &row).ok());
+                let opened = RowCounter::reads(row.key.kind).then(|| open_row(self.keys, self.tenant, &row).ok());
                 found.insert(row.key, opened.flatten().map(|row| row.value));
             }
             ranges = rest;
         }
-        Ok(doubt.settle(&found))
+        Ok(discrepancy.settle(&found))
     }
 }

@@ -19,7 +19,7 @@ type Sealed = (TenantHead, Edit);
 
 /// Tenants that get their first rows in one commit.
 #[derive(Debug, Default)]
-struct Newcomers {
+struct NewTenants {
     heads: HashMap<TenantId, TenantHead>,
     /// Result of reading the key file. The commit reads it once, and only if it has such a tenant.
     master: Option<Result<Arc<Keys>, StoreError>>,
@@ -66,7 +66,7 @@ impl EncryptedStore {
         prepared: Vec<Sealed>,
     ) -> Result<(), CommitError> {
         let snapshot = self.tables.snapshot()?;
-        let mut newcomers = Newcomers::default();
+        let mut new_tenants = NewTenants::default();
         let mut edits = Vec::new();
         let mut deposed = Vec::new();
         let mut prepared = prepared.into_iter();
@@ -86,7 +86,7 @@ impl EncryptedStore {
                 deposed.push(tenant.clone());
                 continue;
             }
-            let head = self.head_for_commit(writer, &mut newcomers, tenant, stored, state.generation);
+            let head = self.head_for_commit(writer, &mut new_tenants, tenant, stored, state.generation);
             match head.and_then(|head| self.edit_of(&head, change, sealed)) {
                 Ok(edit) => edits.push(edit),
                 // The next call of `own` tells the reason.
@@ -100,7 +100,7 @@ impl EncryptedStore {
             return Err(CommitError::Deposed(deposed));
         }
         let spaces: Vec<_> = edits.iter().map(|(space, _)| *space).collect();
-        self.tables.write(&Vec::from_iter(newcomers.heads), edits)?;
+        self.tables.write(&Vec::from_iter(new_tenants.heads), edits)?;
         for (space, change) in spaces.iter().zip(changes) {
             if let Some(backlog) = writer.exports.get_mut(space) {
                 backlog.push(change);
@@ -113,19 +113,19 @@ impl EncryptedStore {
     fn head_for_commit(
         &self,
         writer: &mut Writer,
-        newcomers: &mut Newcomers,
+        new_tenants: &mut NewTenants,
         tenant: &TenantId,
         stored: Option<TenantHead>,
         generation: u32,
     ) -> Result<TenantHead, StoreError> {
         // A commit may name a tenant twice, and must not give it two spaces.
-        let known = newcomers.heads.get(tenant).cloned().or(stored);
+        let known = new_tenants.heads.get(tenant).cloned().or(stored);
         if let Some(head) = admit(tenant, known, generation)? {
             return Ok(head);
         }
-        let master = newcomers.master.get_or_insert_with(|| self.master.durable(&self.tables)).clone()?;
+        let master = new_tenants.master.get_or_insert_with(|| self.master.durable(&self.tables)).clone()?;
         let head = writer.new_head(tenant, generation, &master)?;
-        newcomers.heads.insert(tenant.clone(), head.clone());
+        new_tenants.heads.insert(tenant.clone(), head.clone());
         Ok(head)
     }
 

@@ -17,7 +17,7 @@ impl EncryptedStore {
     pub fn hand_over(&self) -> Result<String, StoreError> {
         let no_cell = || StoreError::Command("this broker belongs to no cell: it has no stream_store".to_owned());
         let cell = self.tables.cell().ok_or_else(no_cell)?;
-        cell.fence()?;
+        cell.fencing_token()?;
         self.between_commits(|| cell.leave());
         cell.await_successor()
     }
@@ -50,7 +50,7 @@ impl EncryptedStore {
     }
 
     pub(super) fn stands_by(&self) -> bool {
-        self.tables.cell().is_some_and(|cell| cell.fence().is_err())
+        self.tables.cell().is_some_and(|cell| cell.fencing_token().is_err())
     }
 
     /// Ends all terms and imports after a takeover. Another broker may have changed any row, and swept or reused any space.

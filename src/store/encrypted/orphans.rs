@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use glocal_core::name::TenantId;
 use glocal_stream::store::KeyRange;
 
-use super::{Chore, EncryptedStore, Writer};
+use super::{EncryptedStore, MaintenanceJob, Writer};
 use crate::StoreError;
 use crate::backend::Snapshot;
 use crate::heads::Entry;
@@ -28,7 +28,7 @@ impl EncryptedStore {
         let orphans = self.orphans(&writer)?;
         for space in &orphans {
             self.tables.write_marked(*space, Vec::new(), true)?;
-            writer.chores.push_back(Chore::Sweep(*space));
+            writer.maintenance.push_back(MaintenanceJob::Sweep(*space));
         }
         self.has_orphans.store(false, Ordering::Relaxed);
         Ok(orphans.len())

@@ -5,14 +5,14 @@
 
 use glocal_core::limits::STORE_STEP_BYTES;
 use glocal_core::name::TenantId;
-use glocal_stream::check::{Census, Doubt};
+use glocal_stream::check::{Discrepancy, RowCounter};
 use glocal_stream::store::{KeyRange, Row, Rows};
 
 use super::check::Space;
 use super::{EncryptedStore, Writer, open_row, seal_rows, with_keys};
 use crate::StoreError;
 use crate::edit::Edit;
-use crate::limits::DOUBTS_STEP_MAX;
+use crate::limits::DISCREPANCIES_STEP_MAX;
 
 /// Progress of a rotation.
 #[derive(Debug)]
@@ -20,15 +20,21 @@ pub(super) struct Rotation {
     pub(super) tenant: TenantId,
     /// Rows that may still have an old key.
     rest: Option<KeyRange>,
-    census: Census,
-    doubts: Vec<Doubt>,
+    row_counter: RowCounter,
+    discrepancies: Vec<Discrepancy>,
     /// Number of rows that may need an old key, and are unreadable or missing.
     unread: u64,
 }
 
 impl Rotation {
     pub(super) fn new(tenant: TenantId) -> Box<Self> {
-        Box::new(Self { tenant, rest: Some(KeyRange::ALL), census: Census::default(), doubts: Vec::new(), unread: 0 })
+        Box::new(Self {
+            tenant,
+            rest: Some(KeyRange::ALL),
+            row_counter: RowCounter::default(),
+            discrepancies: Vec::new(),
+            unread: 0,
+        })
     }
 }
 
@@ -49,12 +55,13 @@ impl EncryptedStore {
             self.reseal(&space, range, rotation)?;
             return Ok(true);
         }
-        for _ in 0..DOUBTS_STEP_MAX {
-            let Some(doubt) = rotation.doubts.last() else { break };
-            rotation.unread += space.settle(&self.tables.snapshot()?, doubt)?.iter().map(|gap| gap.rows()).sum::<u64>();
-            rotation.doubts.pop();
+        for _ in 0..DISCREPANCIES_STEP_MAX {
+            let Some(discrepancy) = rotation.discrepancies.last() else { break };
+            rotation.unread +=
+                space.settle(&self.tables.snapshot()?, discrepancy)?.iter().map(|gap| gap.rows()).sum::<u64>();
+            rotation.discrepancies.pop();
         }
-        if !rotation.doubts.is_empty() {
+        if !rotation.discrepancies.is_empty() {
             return Ok(true);
         }
 
@@ -78,7 +85,7 @@ impl EncryptedStore {
         let mut seen = Vec::new();
         for row in &rows {
             let is_old = !row.value.starts_with(&keys.label());
-            let is_needed = is_old || Census::reads(row.key.kind);
+            let is_needed = is_old || RowCounter::reads(row.key.kind);
             let value = is_needed.then(|| open_row(keys, tenant, row).ok()).flatten().map(|row| row.value);
             match &value {
                 Some(value) if is_old => plain.push(Row { key: row.key, value: value.clone() }),
@@ -95,11 +102,11 @@ impl EncryptedStore {
 
         rotation.unread += unread;
         for (key, value) in seen {
-            rotation.census.note(key, value.as_ref());
+            rotation.row_counter.note(key, value.as_ref());
         }
         rotation.rest = rest.first().copied();
         if rotation.rest.is_none() {
-            rotation.doubts = std::mem::take(&mut rotation.census).doubts();
+            rotation.discrepancies = std::mem::take(&mut rotation.row_counter).discrepancies();
         }
         Ok(())
     }

@@ -14,8 +14,8 @@ use glocal_stream::check::{Checker, Outline, Salvage, UNREADABLE};
 use glocal_stream::store::{KeyRange, Row, Rows, TenantChanges};
 
 use super::check::Space;
-use super::{Chore, EncryptedStore, Inspection, Writer, admit, open_row, seal_rows, with_keys};
-use crate::archive::{Archive, FORMER_STORE, Place};
+use super::{EncryptedStore, Inspection, MaintenanceJob, Writer, admit, open_row, seal_rows, with_keys};
+use crate::archive::{Archive, FORMER_STORE, ImportTarget};
 use crate::backend::Snapshot;
 use crate::edit::Edit;
 use crate::heads::{Entry, TenantHead};
@@ -25,7 +25,7 @@ use crate::{Keys, StoreError};
 #[derive(Clone, Copy, Debug)]
 pub struct Import<'a> {
     /// Store of the tenant at this broker.
-    pub place: Place<'a>,
+    pub place: ImportTarget<'a>,
     /// True if stored rows of the tenant may be replaced.
     pub replaces: bool,
     /// Key of the export, or `None` for the master key.
@@ -244,7 +244,7 @@ impl EncryptedStore {
             Ok(replaced) => *replaced,
             Err(_) => space,
         };
-        writer.chores.push_back(Chore::Sweep(garbage));
+        writer.maintenance.push_back(MaintenanceJob::Sweep(garbage));
         self.conclude(writer);
         result.map(drop)
     }

@@ -1,7 +1,7 @@
 //! Checkpoints of a cell.
 //!
 //! A *move* stores the frozen memtable beside the commits, with the functions of `moving.sql`. It takes no number, so a database that
-//! has lost it would pass every [`Fence`]. Therefore readers keep the frozen memtable until the next commit has found the move stored.
+//! has lost it would pass every [`FencingToken`]. Therefore readers keep the frozen memtable until the next commit has found the move stored.
 //!
 //! A commit is a checkpoint itself only if it changes the catalog or the master key, or if the memtables have no room for it.
 
@@ -13,8 +13,8 @@ use tokio_postgres::types::Type;
 
 use super::catalog::Batch;
 use super::failure::column;
-use super::lease::Fence;
-use super::pool::{Parameters, Patience};
+use super::lease::FencingToken;
+use super::pool::{Parameters, RetryPolicy};
 use super::statement::{self, Call};
 use super::vacuum::Group;
 use super::{Changes, Length, Logged, Postgres, View};
@@ -43,8 +43,8 @@ pub(super) enum Move {
 
 impl Postgres {
     /// Creates the functions for moves if they are missing. Returns the first state.
-    pub(super) fn prepare_moves(&self, patience: &Patience<'_>) -> Move {
-        let Err(error) = self.create_functions(patience) else { return Move::Idle };
+    pub(super) fn prepare_moves(&self, policy: &RetryPolicy<'_>) -> Move {
+        let Err(error) = self.create_functions(policy) else { return Move::Idle };
         let reason = error.report();
         tracing::warn!(
             "cell: commits will wait for checkpoints, because the function glocal_move cannot be created: {reason}"
@@ -52,13 +52,13 @@ impl Postgres {
         Move::Unavailable
     }
 
-    fn create_functions(&self, patience: &Patience<'_>) -> Result<(), StoreError> {
-        let schema = self.pool.schema(patience)?;
-        let found = self.pool.query(HAS_FUNCTIONS, &[(&schema, Type::TEXT)], patience)?;
+    fn create_functions(&self, policy: &RetryPolicy<'_>) -> Result<(), StoreError> {
+        let schema = self.pool.schema(policy)?;
+        let found = self.pool.query(HAS_FUNCTIONS, &[(&schema, Type::TEXT)], policy)?;
         if !found.first().map_or(Ok(false), |row| column(row, 0))? {
             let functions = FUNCTIONS.replace("CREATE FUNCTION ", &format!("CREATE FUNCTION {schema}."));
             let path = statement::search_path(&schema);
-            self.pool.script(&format!("SET LOCAL search_path = {path}; {functions}"), patience)?;
+            self.pool.script(&format!("SET LOCAL search_path = {path}; {functions}"), policy)?;
         }
         Ok(())
     }
@@ -71,7 +71,7 @@ impl Postgres {
         if view.moving == Move::Idle && (is_full || self.is_old(view)) {
             view.memtable.freeze();
             view.logged = Logged::default();
-            view.moving = Move::Due(view.fence.number);
+            view.moving = Move::Due(view.token.number);
             self.lag.set(true, false);
         } else {
             self.lag.set(matches!(view.moving, Move::Due(_)), is_full);
@@ -98,13 +98,13 @@ impl Postgres {
     /// Runs the move that is due, if there is one.
     pub(crate) fn move_frozen(&self) {
         let _moving = self.moving.lock();
-        let Ok(View { fence, moving: Move::Due(end), memtable, .. }) = self.snapshot().map(|snapshot| snapshot.view)
+        let Ok(View { token, moving: Move::Due(end), memtable, .. }) = self.snapshot().map(|snapshot| snapshot.view)
         else {
             return;
         };
         let batch = Batch::of(memtable.into_frozen().to_edits());
-        let fence = Fence { number: end, ..fence };
-        let moved = self.with_rows(&batch, |rows| self.call(fence, MOVE, rows, Length::Long));
+        let token = FencingToken { number: end, ..token };
+        let moved = self.with_rows(&batch, |rows| self.call(token, MOVE, rows, Length::Long));
         if let Err(failure) = &moved {
             tracing::warn!("cell: a checkpoint has failed: {}", failure.text);
         }
@@ -132,9 +132,9 @@ impl Postgres {
         }
 
         let master_id = &view.master_id[..];
-        view.fence = self.with_rows(&batch, |rows| {
+        view.token = self.with_rows(&batch, |rows| {
             let first: &Parameters<'_> = &[(&master_id, Type::BYTEA)];
-            self.submit(view.fence, CHECKPOINT, &[first, rows].concat(), Length::Long)
+            self.submit(view.token, CHECKPOINT, &[first, rows].concat(), Length::Long)
         })?;
         if view.moving != Move::Unavailable {
             view.moving = Move::Idle;

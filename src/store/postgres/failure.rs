@@ -40,7 +40,7 @@ impl Failure {
     }
 
     /// Returns true if the same statement may succeed on another connection.
-    pub(super) fn is_passing(&self) -> bool {
+    pub(super) fn is_transient(&self) -> bool {
         let Some(code) = &self.code else { return true };
         // These are the classes of connections, conflicts, and interventions of an operator.
         ["08", "40", "57"].iter().any(|class| code.code().starts_with(class))

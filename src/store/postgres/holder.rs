@@ -11,12 +11,12 @@ use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
 use super::failure::{Failure, number};
-use super::lease::{Claim, Fence, Step};
-use super::pool::{Parameters, Patience, Pool};
+use super::lease::{Claim, FencingToken, Step};
+use super::pool::{Parameters, Pool, RetryPolicy};
 use super::setup::{LOOK, OwnerRow, cell_keys};
 use super::statement::Call;
 use super::vacuum::Group;
-use super::{Postgres, State, now};
+use super::{CellState, Postgres, now};
 use crate::limits::{HANDOVER_MS_MAX, RELEASE_MS_MAX, SILENCE_MS_MAX, TUPLE_BYTES};
 use crate::{Role, StoreError};
 
@@ -79,7 +79,7 @@ impl Postgres {
         let deadline = Instant::now() + Duration::from_millis(HANDOVER_MS_MAX);
         let mut state = self.state.lock();
         loop {
-            if state.lease.fence().is_some() {
+            if state.lease.fencing_token().is_some() {
                 let reason = "no standby took over, so this broker is active again; see 'glocal status' of the others";
                 return Err(StoreError::Command(reason.to_owned()));
             }
@@ -124,7 +124,7 @@ impl Postgres {
                 Step::Wait(_) => continue,
                 Step::Look => self.look(&pool),
                 Step::Take(claim) => self.take(&pool, claim).map(|()| on_taken()),
-                Step::Renew(fence) => self.renew(&pool, fence),
+                Step::Renew(token) => self.renew(&pool, token),
                 Step::Release(term) => self.release(&pool, term),
             };
             if let Err(error) = result {
@@ -152,7 +152,7 @@ impl Postgres {
 
     fn ask(&self, pool: &Pool, call: Call, values: &Parameters<'_>) -> Result<Vec<Row>, Failure> {
         let waits = |age| age < Duration::from_millis(SILENCE_MS_MAX) && !self.state.lock().is_stopped;
-        let result = pool.call(call, values, &Patience { retries: Duration::ZERO, waits: &waits });
+        let result = pool.call(call, values, &RetryPolicy { retries: Duration::ZERO, waits: &waits });
         result.inspect_err(|failure| self.count(failure))
     }
 
@@ -186,7 +186,7 @@ impl Postgres {
         let sent = now();
         let rows = self.ask(pool, TAKE, values)?;
         let taken = match rows.first() {
-            Some(row) => Some(Fence { term: number(row, 0)?, number: number(row, 1)? }),
+            Some(row) => Some(FencingToken { term: number(row, 0)?, number: number(row, 1)? }),
             None => None,
         };
         self.update(|state| {
@@ -196,15 +196,15 @@ impl Postgres {
         Ok(())
     }
 
-    fn renew(&self, pool: &Pool, fence: Fence) -> Result<(), StoreError> {
-        let [term, number] = [fence.term, fence.number].map(u64::cast_signed);
+    fn renew(&self, pool: &Pool, token: FencingToken) -> Result<(), StoreError> {
+        let [term, number] = [token.term, token.number].map(u64::cast_signed);
         let sent = now();
         match self.ask(pool, RENEW, &[(&term, Type::INT8), (&number, Type::INT8)]) {
             Ok(_) => self.update(|state| {
-                state.confirm(fence, sent);
+                state.confirm(token, sent);
                 self.note_written(state, Group::Log, TUPLE_BYTES);
             }),
-            Err(failure) if failure.is_deposed() => self.update(|state| state.depose(fence.term)),
+            Err(failure) if failure.is_deposed() => self.update(|state| state.depose(token.term)),
             Err(failure) => return Err(failure.into()),
         }
         Ok(())
@@ -220,14 +220,14 @@ impl Postgres {
     }
 }
 
-impl State {
-    pub(super) fn confirm(&mut self, fence: Fence, sent: Time) {
-        self.lease.on_written(fence, sent);
+impl CellState {
+    pub(super) fn confirm(&mut self, token: FencingToken, sent: Time) {
+        self.lease.on_written(token, sent);
         self.note(None);
     }
 
     pub(super) fn depose(&mut self, term: u64) {
-        if self.lease.fence().is_some_and(|fence| fence.term == term) {
+        if self.lease.fencing_token().is_some_and(|token| token.term == term) {
             tracing::warn!(term, "cell: another broker has taken over, or the database has lost commits");
         }
         self.lease.on_deposed(term);

@@ -23,9 +23,9 @@ pub(crate) struct Owner {
     pub(crate) is_spare: bool,
 }
 
-/// Position of the active broker. The database accepts a write only with both values.
+/// Term and commit number of the active broker. The database accepts a write only with both values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Fence {
+pub(crate) struct FencingToken {
     pub(crate) term: u64,
     /// Number of the next commit. A database with a lower one has lost commits.
     pub(crate) number: u64,
@@ -47,19 +47,19 @@ pub(crate) enum Step {
     Look,
     /// Begin a term, if the row is unchanged.
     Take(Claim),
-    Renew(Fence),
+    Renew(FencingToken),
     /// End this term, and mark the row as free.
     Release(u64),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum LeaseState {
     /// Standby. It has the last row, and the time since which all looks have found it.
     Watching(Option<(Owner, Time)>),
     /// Standby that may take this row, which it has seen since this time.
     Taking(Owner, Time),
     /// Owner, with the time at which it sent its last successful write.
-    Holding(Fence, Time),
+    Holding(FencingToken, Time),
     /// Former owner of this term.
     Leaving(u64),
 }
@@ -67,7 +67,7 @@ enum State {
 /// State of one broker.
 #[derive(Clone, Debug)]
 pub(crate) struct Lease {
-    state: State,
+    state: LeaseState,
     /// Time before which no statement is sent.
     rests_until: Time,
     /// Highest term that this broker has seen. A restored database may not know it.
@@ -81,7 +81,7 @@ pub(crate) struct Lease {
 impl Lease {
     pub(crate) const fn new() -> Self {
         Self {
-            state: State::Watching(None),
+            state: LeaseState::Watching(None),
             rests_until: Time(0),
             highest_term: 0,
             left_term: None,
@@ -91,18 +91,18 @@ impl Lease {
     }
 
     /// Returns the position of this broker, if it is the owner as far as it knows.
-    pub(crate) const fn fence(&self) -> Option<Fence> {
-        if let State::Holding(fence, _) = self.state { Some(fence) } else { None }
+    pub(crate) const fn fencing_token(&self) -> Option<FencingToken> {
+        if let LeaseState::Holding(token, _) = self.state { Some(token) } else { None }
     }
 
     /// Returns the time at which the last successful write becomes too old.
     pub(crate) fn ends_at(&self) -> Time {
-        if let State::Holding(_, sent) = self.state { sent.plus_millis(LEASE_MS) } else { Time(0) }
+        if let LeaseState::Holding(_, sent) = self.state { sent.plus_millis(LEASE_MS) } else { Time(0) }
     }
 
     /// Returns the term in which this broker may answer clients until [`Self::ends_at`].
     pub(crate) fn answering_term(&self) -> Option<u64> {
-        self.fence().filter(|_| !self.is_spare).map(|fence| fence.term)
+        self.fencing_token().filter(|_| !self.is_spare).map(|token| token.term)
     }
 
     pub(crate) const fn is_spare(&self) -> bool {
@@ -110,73 +110,73 @@ impl Lease {
     }
 
     pub(crate) const fn is_leaving(&self) -> bool {
-        matches!(self.state, State::Leaving(_))
+        matches!(self.state, LeaseState::Leaving(_))
     }
 
     pub(crate) fn step(&self, now: Time) -> Step {
         match self.state {
-            State::Leaving(term) => Step::Release(term),
+            LeaseState::Leaving(term) => Step::Release(term),
             _ if now < self.rests_until => Step::Wait(self.rests_until),
-            State::Watching(_) => Step::Look,
-            State::Taking(seen, _) => {
+            LeaseState::Watching(_) => Step::Look,
+            LeaseState::Taking(seen, _) => {
                 Step::Take(Claim { seen, term_min: self.highest_term + 1, is_spare: self.is_spare })
             }
-            State::Holding(_, sent) if now < sent.plus_millis(RENEW_MS) => Step::Wait(sent.plus_millis(RENEW_MS)),
-            State::Holding(fence, _) => Step::Renew(fence),
+            LeaseState::Holding(_, sent) if now < sent.plus_millis(RENEW_MS) => Step::Wait(sent.plus_millis(RENEW_MS)),
+            LeaseState::Holding(token, _) => Step::Renew(token),
         }
     }
 
     /// Takes the result of [`Step::Look`]. `is_able` is false if this broker could not serve the store.
     pub(crate) fn on_seen(&mut self, owner: Owner, is_able: bool, now: Time) {
-        let State::Watching(last) = self.state else { return };
+        let LeaseState::Watching(last) = self.state else { return };
         self.highest_term = self.highest_term.max(owner.term);
         let since = last.filter(|(last, _)| *last == owner).map_or(now, |(_, since)| since);
         let is_offered = if owner.is_free { self.left_term != Some(owner.term) } else { owner.is_spare };
         let due_at = if is_offered && !self.is_spare { now } else { since.plus_millis(TAKEOVER_MS) };
         let may_take = is_able && !self.is_retired;
         if may_take && due_at <= now {
-            self.state = State::Taking(owner, since);
+            self.state = LeaseState::Taking(owner, since);
         } else {
-            self.state = State::Watching(Some((owner, since)));
+            self.state = LeaseState::Watching(Some((owner, since)));
             let next_look = now.plus_millis(LOOK_MS);
             self.rests_until = if may_take { next_look.min(due_at) } else { next_look };
         }
     }
 
     /// Takes the result of [`Step::Take`], which is `None` if the row had changed.
-    pub(crate) fn on_taken(&mut self, claim: Claim, taken: Option<Fence>, sent: Time) {
-        let Some(fence) = taken else {
-            self.state = State::Watching(None);
+    pub(crate) fn on_taken(&mut self, claim: Claim, taken: Option<FencingToken>, sent: Time) {
+        let Some(token) = taken else {
+            self.state = LeaseState::Watching(None);
             return;
         };
-        self.highest_term = self.highest_term.max(fence.term);
-        self.state = State::Holding(fence, sent);
+        self.highest_term = self.highest_term.max(token.term);
+        self.state = LeaseState::Holding(token, sent);
         if self.is_retired || claim.is_spare != self.is_spare {
             self.leave();
         }
     }
 
-    /// Takes the success of a renewal or commit. `fence` is the position after it.
-    pub(crate) fn on_written(&mut self, fence: Fence, sent: Time) {
-        if let State::Holding(held, last_sent) = &mut self.state
-            && held.term == fence.term
+    /// Takes the success of a renewal or commit. `token` is the position after it.
+    pub(crate) fn on_written(&mut self, token: FencingToken, sent: Time) {
+        if let LeaseState::Holding(held, last_sent) = &mut self.state
+            && held.term == token.term
         {
             // A renewal and a commit can overtake each other.
-            held.number = held.number.max(fence.number);
+            held.number = held.number.max(token.number);
             *last_sent = sent.max(*last_sent);
         }
     }
 
     /// Takes the answer that the database has another term, or has lost commits of this one.
     pub(crate) fn on_deposed(&mut self, term: u64) {
-        if self.fence().is_some_and(|fence| fence.term == term) {
-            self.state = State::Watching(None);
+        if self.fencing_token().is_some_and(|token| token.term == term) {
+            self.state = LeaseState::Watching(None);
         }
     }
 
     /// Takes the end of [`Step::Release`]. After a failure, the other brokers wait as for a dead one.
     pub(crate) const fn on_released(&mut self) {
-        self.state = State::Watching(None);
+        self.state = LeaseState::Watching(None);
     }
 
     /// Takes the failure of any other step. It may have had its effect.
@@ -184,16 +184,16 @@ impl Lease {
         self.rests_until = now.plus_millis(LOOK_MS);
         match self.state {
             // After an outage of the database, the active broker gets time to connect again.
-            State::Watching(_) => self.state = State::Watching(None),
-            State::Taking(owner, since) => self.state = State::Watching(Some((owner, since))),
-            State::Holding(..) | State::Leaving(_) => {}
+            LeaseState::Watching(_) => self.state = LeaseState::Watching(None),
+            LeaseState::Taking(owner, since) => self.state = LeaseState::Watching(Some((owner, since))),
+            LeaseState::Holding(..) | LeaseState::Leaving(_) => {}
         }
     }
 
     /// Ends the lease at once, and offers the store to the other brokers.
     pub(crate) const fn leave(&mut self) {
-        if let Some(Fence { term, .. }) = self.fence() {
-            self.state = State::Leaving(term);
+        if let Some(FencingToken { term, .. }) = self.fencing_token() {
+            self.state = LeaseState::Leaving(term);
             self.left_term = Some(term + 1);
         }
     }

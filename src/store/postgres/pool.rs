@@ -14,7 +14,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use super::address::{Database, show_host};
 use super::connection::{Connection, Login, look_up};
 use super::failure::Failure;
-use super::place::{self, Place};
+use super::schema::{self, Schema};
 use super::statement::{self, Call};
 use crate::StoreError;
 use crate::limits::{IDLE_CONNECTIONS_MAX, PLACE_MS_MAX, STATEMENT_PAUSE_MS};
@@ -23,14 +23,14 @@ use crate::limits::{IDLE_CONNECTIONS_MAX, PLACE_MS_MAX, STATEMENT_PAUSE_MS};
 pub(super) type Parameters<'a> = [(&'a (dyn ToSql + Sync), Type)];
 
 /// Limits of one call.
-pub(super) struct Patience<'a> {
+pub(super) struct RetryPolicy<'a> {
     /// Time in which failed attempts are repeated.
     pub(super) retries: Duration,
     /// Gets the age of a statement, and returns false to give it up. Between statements and while connecting, it gets 0.
     pub(super) waits: &'a dyn Fn(Duration) -> bool,
 }
 
-impl Patience<'_> {
+impl RetryPolicy<'_> {
     fn is_wanted(&self) -> bool {
         (self.waits)(Duration::ZERO)
     }
@@ -78,12 +78,12 @@ impl Pool {
         &self,
         call: Call,
         arguments: &Parameters<'_>,
-        patience: &Patience<'_>,
+        policy: &RetryPolicy<'_>,
     ) -> Result<Vec<Row>, Failure> {
-        let schema = self.schema(patience)?;
+        let schema = self.schema(policy)?;
         let path = statement::search_path(&schema);
         let last: &Parameters<'_> = &[(&path, Type::TEXT)];
-        let result = self.query(&call.text(&schema, arguments.len()), &[arguments, last].concat(), patience);
+        let result = self.query(&call.text(&schema, arguments.len()), &[arguments, last].concat(), policy);
         if result.as_ref().is_err_and(Failure::is_misplaced) {
             self.known.lock().found_at = None;
         }
@@ -95,24 +95,24 @@ impl Pool {
         &self,
         sql: &str,
         values: &Parameters<'_>,
-        patience: &Patience<'_>,
+        policy: &RetryPolicy<'_>,
     ) -> Result<Vec<Row>, Failure> {
-        self.run(patience, async |client| client.query_typed(sql, values).await)
+        self.run(policy, async |client| client.query_typed(sql, values).await)
     }
 
     /// Runs several statements as one transaction, with the role's `search_path`.
-    pub(super) fn script(&self, sql: &str, patience: &Patience<'_>) -> Result<(), Failure> {
+    pub(super) fn script(&self, sql: &str, policy: &RetryPolicy<'_>) -> Result<(), Failure> {
         let pinned = format!("SELECT {}; {sql}", statement::PINS);
-        self.run(patience, async |client| client.batch_execute(&pinned).await)
+        self.run(policy, async |client| client.batch_execute(&pinned).await)
     }
 
     /// Returns all schemas with the tables of a cell.
-    pub(super) fn places(&self, patience: &Patience<'_>) -> Result<Vec<Place>, StoreError> {
-        self.query(place::FIND, &[], patience)?.iter().map(Place::parse).collect()
+    pub(super) fn places(&self, policy: &RetryPolicy<'_>) -> Result<Vec<Schema>, StoreError> {
+        self.query(schema::FIND, &[], policy)?.iter().map(Schema::parse).collect()
     }
 
     /// Returns the quoted schema of this broker's tables.
-    pub(super) fn schema(&self, patience: &Patience<'_>) -> Result<String, Failure> {
+    pub(super) fn schema(&self, policy: &RetryPolicy<'_>) -> Result<String, Failure> {
         let known = self.known.lock();
         let is_fresh = known.found_at.is_some_and(|time| time.elapsed() < Duration::from_millis(PLACE_MS_MAX));
         let last = known.schema.clone();
@@ -121,7 +121,7 @@ impl Pool {
             return Ok(schema.clone());
         }
 
-        let found = self.places(patience).and_then(|all| Ok(place::choose(&all, last.as_deref())?.schema.clone()));
+        let found = self.places(policy).and_then(|all| Ok(schema::choose(&all, last.as_deref())?.schema.clone()));
         let schema = found.map_err(|error| Failure::unsent(error.report()))?;
         let mut known = self.known.lock();
         known.schema = Some(schema.clone());
@@ -131,7 +131,7 @@ impl Pool {
 
     fn run<T>(
         &self,
-        patience: &Patience<'_>,
+        policy: &RetryPolicy<'_>,
         work: impl AsyncFn(&Client) -> Result<T, tokio_postgres::Error>,
     ) -> Result<T, Failure> {
         let began = Instant::now();
@@ -139,9 +139,9 @@ impl Pool {
         loop {
             let idle = self.idle.lock().pop();
             let was_idle = idle.is_some();
-            let failure = match idle.map_or_else(|| self.connect(patience), Ok) {
+            let failure = match idle.map_or_else(|| self.connect(policy), Ok) {
                 Ok(connection) => {
-                    let result = connection.run(work(&connection.client), patience.waits);
+                    let result = connection.run(work(&connection.client), policy.waits);
                     self.give_back(connection, result.as_ref().err());
                     match result {
                         Ok(value) => return Ok(value),
@@ -153,8 +153,8 @@ impl Pool {
             is_in_doubt |= failure.is_in_doubt;
             // The server may have closed an idle connection long ago, so its failure says nothing.
             let is_stale = was_idle && failure.is_in_doubt;
-            let has_time = is_stale || began.elapsed() < patience.retries;
-            if !failure.is_passing() || !has_time || !patience.is_wanted() {
+            let has_time = is_stale || began.elapsed() < policy.retries;
+            if !failure.is_transient() || !has_time || !policy.is_wanted() {
                 return Err(Failure { is_in_doubt, ..failure });
             }
             if !is_stale {
@@ -176,9 +176,9 @@ impl Pool {
     }
 
     /// Connects to the first address that accepts writes. It begins with the one that did so last.
-    fn connect(&self, patience: &Patience<'_>) -> Result<Connection, Failure> {
+    fn connect(&self, policy: &RetryPolicy<'_>) -> Result<Connection, Failure> {
         let login = self.login()?;
-        let is_wanted = || patience.is_wanted();
+        let is_wanted = || policy.is_wanted();
         let hosts = &self.database.url.hosts;
         let first = self.known.lock().host;
         let mut reasons = Vec::new();

@@ -11,7 +11,7 @@ use glocal_stream::store::{KeyRange, Row, Rows};
 use tokio_postgres::types::Type;
 
 use super::failure::{column, number};
-use super::lease::Fence;
+use super::lease::FencingToken;
 use super::statement::Call;
 use super::{Length, Postgres, View};
 use crate::StoreError;
@@ -94,7 +94,7 @@ impl Snapshot<'_> {
         };
         while !gaps.is_empty() {
             let asked: Vec<_> = gaps.iter().take(PAGE_RANGES_MAX).map(bounds).collect();
-            let page = self.store.read_page(self.view.fence, &asked, 1)?;
+            let page = self.store.read_page(self.view.token, &asked, 1)?;
             let Some((part, key, _)) = page.rows.first() else {
                 gaps.drain(..asked.len());
                 continue;
@@ -136,7 +136,7 @@ impl Snapshot<'_> {
             return Ok(parts);
         }
 
-        let page = self.store.read_page(self.view.fence, &asked, bytes_max)?;
+        let page = self.store.read_page(self.view.token, &asked, bytes_max)?;
         let damaged = || StoreError::Corrupted("a key in the table glocal_rows is damaged".to_owned());
         let mut last = None;
         for (part, key, value) in page.rows {
@@ -163,7 +163,12 @@ impl Snapshot<'_> {
 
 impl Postgres {
     /// Reads rows of the table until they have `bytes_max` bytes, and at least one if there is one.
-    pub(super) fn read_page(&self, fence: Fence, ranges: &[Bounds], bytes_max: usize) -> Result<Page, StoreError> {
+    pub(super) fn read_page(
+        &self,
+        token: FencingToken,
+        ranges: &[Bounds],
+        bytes_max: usize,
+    ) -> Result<Page, StoreError> {
         let starts: Vec<_> = ranges.iter().map(|range| range.start.as_slice()).collect();
         let ends: Vec<_> = ranges.iter().map(|range| range.end.as_slice()).collect();
         let backward: Vec<_> = ranges.iter().map(|range| range.is_backward).collect();
@@ -179,7 +184,7 @@ impl Postgres {
 
         let mut rows = Vec::new();
         let mut bytes = 0;
-        for row in self.call(fence, READ, &values, Length::Long).map_err(|failure| self.error(failure))? {
+        for row in self.call(token, READ, &values, Length::Long).map_err(|failure| self.error(failure))? {
             let value = Bytes::copy_from_slice(column(&row, 2)?);
             bytes += value.len();
             rows.push((usize::try_from(number(&row, 0)?).unwrap_or(usize::MAX), column(&row, 1)?, value));

@@ -8,8 +8,8 @@ use glocal_core::text::hex;
 use super::address::Database;
 use super::failure::{column, number};
 use super::lease::Owner;
-use super::place::{self, Place};
-use super::pool::{Patience, Pool};
+use super::pool::{Pool, RetryPolicy};
+use super::schema::{self, Schema};
 use super::statement::Call;
 use crate::edit::Kinds;
 use crate::limits::STATEMENT_MS_MAX;
@@ -104,38 +104,38 @@ impl Database {
     /// The database cannot be reached or used, or it belongs to another master key, or it has tables outside the role's `search_path`.
     pub fn init(&self, key_file: &Path) -> Result<Setup, StoreError> {
         let pool = Pool::new(self.clone());
-        let patience = Patience { retries: Duration::ZERO, waits: &|age| age.as_millis() < STATEMENT_MS_MAX.into() };
-        let mut setup = inspect_server(&pool, &patience)?;
-        let places = pool.places(&patience)?;
+        let policy = RetryPolicy { retries: Duration::ZERO, waits: &|age| age.as_millis() < STATEMENT_MS_MAX.into() };
+        let mut setup = inspect_server(&pool, &policy)?;
+        let places = pool.places(&policy)?;
         if places.is_empty() {
             // A missing right must leave no key behind.
-            pool.script(&format!("BEGIN; {SCHEMA} ROLLBACK"), &patience)?;
+            pool.script(&format!("BEGIN; {SCHEMA} ROLLBACK"), &policy)?;
             setup.has_created_key = Keys::read(key_file)?.is_none();
             if setup.has_created_key {
                 Keys::create(key_file)?;
             }
             let keys = Keys::read(key_file)?.ok_or_else(|| StoreError::key(key_file, "has disappeared"))?;
-            pool.script(&format!("{SCHEMA} {}", first_owner(&keys)), &patience)?;
+            pool.script(&format!("{SCHEMA} {}", first_owner(&keys)), &policy)?;
             setup.has_created_tables = true;
-        } else if let Place { is_visible: false, schema, .. } = place::choose(&places, None)? {
+        } else if let Schema { is_visible: false, schema, .. } = schema::choose(&places, None)? {
             // Brokers of 0.5.0 would not find the tables, and its `init` would create a second set.
             return Err(StoreError::Postgres(format!(
                 "the tables of a cell exist in the schema {schema}, which the role's search_path lacks; nothing was \
                  created; run ALTER ROLE … SET search_path = {schema}, or give a new cell a database of its own"
             )));
         }
-        let rows = pool.call(LOOK, &[], &patience)?;
+        let rows = pool.call(LOOK, &[], &policy)?;
         cell_keys(key_file, &OwnerRow::parse(&rows)?.master_id)?;
         Ok(setup)
     }
 }
 
-fn inspect_server(pool: &Pool, patience: &Patience<'_>) -> Result<Setup, StoreError> {
+fn inspect_server(pool: &Pool, policy: &RetryPolicy<'_>) -> Result<Setup, StoreError> {
     let sql = "SELECT current_setting('server_version_num')::integer, current_setting('server_version'), \
                current_setting('synchronous_commit'), current_setting('fsync'), current_setting('synchronous_standby_names'), \
                current_setting('full_page_writes'), current_setting('statement_timeout'), \
                current_setting('default_transaction_isolation')";
-    let rows = pool.query(sql, &[], patience)?;
+    let rows = pool.query(sql, &[], policy)?;
     let row = rows.first().ok_or_else(|| StoreError::Postgres("the server does not tell its version".to_owned()))?;
     let server_version: String = column(row, 1)?;
     if column::<i32>(row, 0)? < SERVER_VERSION_MIN {

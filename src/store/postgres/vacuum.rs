@@ -9,9 +9,9 @@ use std::time::Duration;
 use tokio_postgres::types::Type;
 
 use super::failure::number;
-use super::lease::Fence;
-use super::pool::{Patience, Pool};
-use super::{Length, Postgres, State};
+use super::lease::FencingToken;
+use super::pool::{Pool, RetryPolicy};
+use super::{CellState, Length, Postgres};
 use crate::StoreError;
 use crate::limits::VACUUM_BYTES_MIN;
 
@@ -65,7 +65,7 @@ impl Churn {
 
 impl Postgres {
     /// Counts bytes that were written to the tables of a group.
-    pub(super) fn note_written(&self, state: &mut State, group: Group, bytes: usize) {
+    pub(super) fn note_written(&self, state: &mut CellState, group: Group, bytes: usize) {
         let growth = state.churn.of(group);
         let was_due = growth.is_due();
         growth.written_bytes += bytes as u64;
@@ -85,8 +85,8 @@ impl Postgres {
     pub(crate) fn keep_small(&self) {
         let pool = self.pool.sibling();
         let mut has_failed = false;
-        while let Some((group, fence)) = self.next_vacuum() {
-            let result = self.vacuum(&pool, group, fence);
+        while let Some((group, token)) = self.next_vacuum() {
+            let result = self.vacuum(&pool, group, token);
             if let Err(error) = &result
                 && !has_failed
             {
@@ -97,7 +97,7 @@ impl Postgres {
     }
 
     /// Waits until a vacuum is due. Returns `None` after the stop.
-    fn next_vacuum(&self) -> Option<(Group, Fence)> {
+    fn next_vacuum(&self) -> Option<(Group, FencingToken)> {
         let mut state = self.state.lock();
         while !state.is_stopped {
             let mut due = vec![Group::Log, Group::Rows];
@@ -108,7 +108,7 @@ impl Postgres {
             {
                 state.churn.is_running = most.is_some();
             }
-            if let Some(next) = most.zip(state.lease.fence()) {
+            if let Some(next) = most.zip(state.lease.fencing_token()) {
                 return Some(next);
             }
             self.changed.wait(&mut state);
@@ -116,14 +116,14 @@ impl Postgres {
         None
     }
 
-    fn vacuum(&self, pool: &Pool, group: Group, fence: Fence) -> Result<(), StoreError> {
+    fn vacuum(&self, pool: &Pool, group: Group, token: FencingToken) -> Result<(), StoreError> {
         let written_bytes = std::mem::take(&mut self.state.lock().churn.of(group).written_bytes);
-        let patience = Patience { retries: Duration::ZERO, waits: &|age| self.waits(fence, Length::Long, age) };
-        let schema = pool.schema(&patience)?;
+        let policy = RetryPolicy { retries: Duration::ZERO, waits: &|age| self.waits(token, Length::Long, age) };
+        let schema = pool.schema(&policy)?;
         let tables: Vec<_> = group.tables().iter().map(|table| format!("{schema}.{table}")).collect();
         let sql = "SELECT pg_catalog.sum(pg_catalog.pg_total_relation_size(name::pg_catalog.regclass))::bigint \
                    FROM pg_catalog.unnest($1) AS name";
-        let sizes = pool.query(sql, &[(&tables, Type::TEXT_ARRAY)], &patience)?;
+        let sizes = pool.query(sql, &[(&tables, Type::TEXT_ARRAY)], &policy)?;
         let table_bytes = sizes.first().map_or(Ok(0), |row| number(row, 0))?;
 
         let mut state = self.state.lock();
@@ -135,7 +135,7 @@ impl Postgres {
             return Ok(());
         }
         drop(state);
-        pool.query(&format!("VACUUM (SKIP_LOCKED) {}", tables.join(", ")), &[], &patience)?;
+        pool.query(&format!("VACUUM (SKIP_LOCKED) {}", tables.join(", ")), &[], &policy)?;
         Ok(())
     }
 }

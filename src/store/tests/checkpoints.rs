@@ -20,7 +20,7 @@ fn frozen() -> Site {
 }
 
 #[test]
-fn commits_reads_and_chores_continue_while_a_checkpoint_waits_for_the_disk() {
+fn commits_reads_and_maintenance_continue_while_a_checkpoint_waits_for_the_disk() {
     let site = frozen();
     let lag = site.store.tables.lag();
     let (rows, killed) = site.during_checkpoint(|| {

@@ -6,7 +6,7 @@ use glocal_core::limits::EXPORT_BACKLOG_BYTES_MAX;
 use glocal_stream::store::{KeyRange, TenantChanges, Term};
 
 use super::{REPLACE, Random, Site, apply, key, refused, row, tenant, writes};
-use crate::{Import, Keys, Place};
+use crate::{Import, ImportTarget, Keys};
 
 /// Output that calls a function before each write.
 struct Watched<F>(Vec<u8>, F);
@@ -151,8 +151,8 @@ fn only_one_home_serves_each_generation() {
     old.store.export(&a, Some(&key), &mut file).unwrap();
     old.store.erase(&a, Some(1)).unwrap();
     refused(old.store.own(&a), "closed for a move");
-    let import = Import { place: Place::home(2), replaces: false, key: Some(&key) };
-    refused(old.store.import(&a, Import { place: Place::home(1), ..import }, &mut &file[..]), "has closed");
+    let import = Import { place: ImportTarget::home(2), replaces: false, key: Some(&key) };
+    refused(old.store.import(&a, Import { place: ImportTarget::home(1), ..import }, &mut &file[..]), "has closed");
 
     new.store.set_generation(&a, 2);
     refused(new.store.own(&a), "glocal stream import");

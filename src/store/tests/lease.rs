@@ -4,21 +4,21 @@ use glocal_core::time::Time;
 
 use super::Random;
 use crate::limits::{LOOK_MS, TAKEOVER_MS};
-use crate::postgres::lease::{Fence, Lease, Owner, Step};
+use crate::postgres::lease::{FencingToken, Lease, Owner, Step};
 
 const TICK_MS: u64 = 10;
 
 #[derive(Clone, Copy, Debug)]
 enum Request {
     Step(Step),
-    Commit(Fence),
+    Commit(FencingToken),
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Answer {
     Seen(Owner),
-    Taken(Option<Fence>),
-    Written(Fence),
+    Taken(Option<FencingToken>),
+    Written(FencingToken),
     Deposed(u64),
     Released,
 }
@@ -65,7 +65,7 @@ impl Broker {
                 self.lease.on_taken(claim, taken, call.sent);
             }
             (_, Some(Answer::Seen(owner))) => self.lease.on_seen(owner, true, now),
-            (_, Some(Answer::Written(fence))) => self.lease.on_written(fence, call.sent),
+            (_, Some(Answer::Written(token))) => self.lease.on_written(token, call.sent),
             (_, Some(Answer::Deposed(term))) => self.lease.on_deposed(term),
             (Request::Step(_), _) => self.lease.on_failure(now),
             (Request::Commit(_), _) => {}
@@ -95,24 +95,24 @@ impl World {
     /// Does what `schema.sql` does.
     fn execute(&mut self, request: Request) -> Answer {
         let Owner { term, beat, .. } = self.owner;
-        let is_held = |fence: Fence| fence.term == term && fence.number <= self.number;
+        let is_held = |token: FencingToken| token.term == term && token.number <= self.number;
         let (owner, answer) = match request {
             Request::Step(Step::Look | Step::Wait(_)) => return Answer::Seen(self.owner),
             Request::Step(Step::Take(claim)) if (claim.seen.term, claim.seen.beat) == (term, beat) => {
                 let owner = Owner { term: claim.term_min, beat, is_free: false, is_spare: claim.is_spare };
-                (owner, Answer::Taken(Some(Fence { term: owner.term, number: self.number })))
+                (owner, Answer::Taken(Some(FencingToken { term: owner.term, number: self.number })))
             }
             Request::Step(Step::Take(_)) => return Answer::Taken(None),
             Request::Step(Step::Release(ended)) if ended == term => {
                 (Owner { term: term + 1, is_free: true, ..self.owner }, Answer::Released)
             }
             Request::Step(Step::Release(_)) => return Answer::Released,
-            Request::Step(Step::Renew(fence)) if is_held(fence) => (self.owner, Answer::Written(fence)),
-            Request::Commit(fence) if is_held(fence) => {
-                self.number = self.number.max(fence.number + 1);
-                (self.owner, Answer::Written(Fence { number: fence.number + 1, ..fence }))
+            Request::Step(Step::Renew(token)) if is_held(token) => (self.owner, Answer::Written(token)),
+            Request::Commit(token) if is_held(token) => {
+                self.number = self.number.max(token.number + 1);
+                (self.owner, Answer::Written(FencingToken { number: token.number + 1, ..token }))
             }
-            Request::Step(Step::Renew(fence)) | Request::Commit(fence) => return Answer::Deposed(fence.term),
+            Request::Step(Step::Renew(token)) | Request::Commit(token) => return Answer::Deposed(token.term),
         };
         assert!(owner.term >= term);
         self.owner = Owner { beat: beat + 1, ..owner };
@@ -177,10 +177,10 @@ impl World {
             broker.finish(call, answer, ms);
         }
         let sent = broker.now(ms);
-        let request = match (thread, broker.lease.step(sent), broker.lease.fence()) {
+        let request = match (thread, broker.lease.step(sent), broker.lease.fencing_token()) {
             (0, Step::Wait(_), _) => return,
             (0, step, _) => Request::Step(step),
-            (_, _, Some(fence)) if id.is_multiple_of(60) => Request::Commit(fence),
+            (_, _, Some(token)) if id.is_multiple_of(60) => Request::Commit(token),
             _ => return,
         };
         broker.calls[thread] = Some(Call { id, request, sent, gives_up_at: ms + 3000, answer: None });

@@ -250,7 +250,7 @@ impl Trial {
     fn move_frozen(&mut self, site: &Site, state: &State) {
         let fault = self.random.pick::<fn(u64) -> Fault>(&[Fault::Sync, Fault::Full]);
         if with_fault(site, fault, self.random.below(10), || site.store.tables.move_frozen()) {
-            // The chores notice a failure, and the next use opens the store again.
+            // Maintenance notices a failure, and the next use opens the store again.
             site.store.tend();
         }
         assert!(TENANTS.map(|name| site.rows(name)) == *state);

@@ -1,4 +1,4 @@
-//! Work on its way into the store.
+//! Group commit: collects the changes of many tenants for one write to the store.
 //!
 //! A home has two *tracks*, each with one running commit and one cycle that collects the next. A tenant with little work takes the
 //! sparse track, as a new flow does in fq_codel (RFC 8290). So it does not wait while the store encrypts and writes a flood.

@@ -20,7 +20,7 @@ use crate::rows::{Open, Phase};
 
 /// Body of an acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Word<'b> {
+enum AckKind<'b> {
     Done,
     /// Done, with the request of a pull.
     Next(&'b [u8]),
@@ -50,10 +50,10 @@ struct Nak {
     delay: u64,
 }
 
-impl<'b> Word<'b> {
+impl<'b> AckKind<'b> {
     fn parse(body: &'b [u8]) -> Option<Self> {
         let body = body.trim_ascii();
-        let after = |word: &str| body.strip_prefix(word.as_bytes()).map(<[u8]>::trim_ascii);
+        let after = |ack_kind: &str| body.strip_prefix(ack_kind.as_bytes()).map(<[u8]>::trim_ascii);
         if let Some(request) = after("+NXT") {
             return Some(Self::Next(request));
         }
@@ -95,7 +95,7 @@ impl Keeper {
 
         let mut is_valid = false;
         if let Some(delivery) = delivery
-            && let Some(word) = Word::parse(&operation.payload)
+            && let Some(ack_kind) = AckKind::parse(&operation.payload)
         {
             // Delivery numbers can be guessed.
             self.check_reader(delivery.consumer, operation)?;
@@ -104,13 +104,13 @@ impl Keeper {
             let is_fenced = asks_for_fence || consumer.row.config.is_fenced();
             is_valid = match delivery.latest {
                 Some(open) => {
-                    done!(self.answer_latest(delivery, open, word, is_fenced)?);
+                    done!(self.answer_latest(delivery, open, ack_kind, is_fenced)?);
                     true
                 }
-                None => done!(self.answer_earlier(delivery, word, is_fenced)?),
+                None => done!(self.answer_earlier(delivery, ack_kind, is_fenced)?),
             };
             // The reply subject now belongs to the pull, so it gets no confirmation.
-            if is_valid && let Word::Next(request) = word {
+            if is_valid && let AckKind::Next(request) = ack_kind {
                 self.pull(delivery.consumer, operation, request)?;
                 return Ok(Progress::Done(()));
             }
@@ -155,13 +155,13 @@ impl Keeper {
         &mut self,
         delivery: Delivery,
         open: Open,
-        word: Word<'_>,
+        ack_kind: AckKind<'_>,
         is_fenced: bool,
     ) -> Result<Progress, StepError> {
         let Delivery { consumer: id, seq, number, .. } = delivery;
         let consumer = self.catalog.consumer(id)?;
-        match word {
-            Word::Done | Word::Next(_) => {
+        match ack_kind {
+            AckKind::Done | AckKind::Next(_) => {
                 done!(self.succeed(delivery, is_fenced)?);
                 // The lease was over already, so the workers are behind, see `Consumer::grace_end`.
                 if !is_fenced && !matches!(open.phase, Phase::Leased(_)) {
@@ -169,18 +169,18 @@ impl Keeper {
                 }
             }
             // Only a redrive revives a message that was given up.
-            Word::InProgress | Word::Retry { .. } if !open.phase.is_active() => {}
-            Word::InProgress => {
+            AckKind::InProgress | AckKind::Retry { .. } if !open.phase.is_active() => {}
+            AckKind::InProgress => {
                 let phase = Phase::Leased(consumer.lease_end(open.deliveries, self.now));
                 self.set_open(id, seq, Some(Open { phase, ..open }))?;
             }
-            Word::Retry { delay_ns } => {
+            AckKind::Retry { delay_ns } => {
                 let due = self.now.plus_micros(delay_ns / 1000);
                 let phase = if delay_ns == 0 { Phase::Due } else { Phase::Delayed(due) };
                 self.retry(id, seq, Open { phase, ..open })?;
                 self.advise(Event::Retried, id, seq, open)?;
             }
-            Word::Terminate { reason } => {
+            AckKind::Terminate { reason } => {
                 if consumer.row.config.dead_letter().is_some() {
                     let reason = if reason.is_empty() { b"terminated" } else { reason };
                     self.give_up(id, seq, open, reason)?;
@@ -198,7 +198,7 @@ impl Keeper {
     fn answer_earlier(
         &mut self,
         delivery: Delivery,
-        word: Word<'_>,
+        ack_kind: AckKind<'_>,
         is_fenced: bool,
     ) -> Result<Progress<bool>, StepError> {
         let Delivery { consumer: id, seq, number, .. } = delivery;
@@ -210,7 +210,7 @@ impl Keeper {
             .is_some_and(|finished| finished.consumer == id && (is_fenced || finished.until > self.now));
         if is_repeated || !consumer.acknowledges() {
             // A fenced worker must not hear that it still has a finished message.
-            let finishes = word.is_success() || matches!(word, Word::Terminate { .. });
+            let finishes = ack_kind.is_success() || matches!(ack_kind, AckKind::Terminate { .. });
             return Ok(Progress::Done(!is_fenced || finishes));
         }
 
@@ -218,7 +218,7 @@ impl Keeper {
         if is_fenced || !was_issued {
             return Ok(Progress::Done(false));
         }
-        if word.is_success() && number > consumer.late_floor && seq <= consumer.position.delivered {
+        if ack_kind.is_success() && number > consumer.late_floor && seq <= consumer.position.delivered {
             done!(self.succeed(delivery, false)?);
             self.catalog.consumer_mut(id)?.late_at = Some(self.now);
             return Ok(Progress::Done(true));

@@ -10,7 +10,7 @@ use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{COMMIT_QUANTUM_BYTES, CONFIG_FILTERS_MAX, DIRECT_GET_BYTES_MAX, DIRECT_GET_MESSAGES_MAX};
 use glocal_core::name::RawFilter;
 
-use super::get::{Place, Which, time_ns};
+use super::get::{BatchPosition, GetRequest, time_ns};
 use super::latest::{Latest, are_literal};
 use super::messages::READ_AHEAD;
 use super::search::optional_filter;
@@ -64,7 +64,7 @@ impl Keeper {
     pub(super) fn get_batch(
         &mut self,
         name: &str,
-        which: &Which,
+        which: &GetRequest,
         to: Address,
         operation: &Operation,
     ) -> Result<Progress, StepError> {
@@ -100,7 +100,7 @@ impl Keeper {
     fn begin_batch(
         &mut self,
         stream: StreamId,
-        which: &Which,
+        which: &GetRequest,
         rights: &dyn Rights,
     ) -> Result<Progress<Batch>, StepError> {
         let is_ambiguous = !which.last_by_subj.is_empty()
@@ -174,7 +174,7 @@ impl Keeper {
     fn collect_latest(
         &mut self,
         batch: &mut Batch,
-        which: &Which,
+        which: &GetRequest,
         rights: &dyn Rights,
     ) -> Result<Progress<Outcome>, StepError> {
         let Some(sequences) = done!(self.find_latest(batch)?) else {
@@ -262,8 +262,15 @@ impl Keeper {
     }
 
     /// Sends the messages of a batch, and the status that ends it.
-    fn send_batch(&mut self, name: &str, which: &Which, to: Address, batch: Batch, later: u64) -> Result<(), ApiError> {
-        let mut place = Place { pending: later + batch.messages.len() as u64, previous: 0 };
+    fn send_batch(
+        &mut self,
+        name: &str,
+        which: &GetRequest,
+        to: Address,
+        batch: Batch,
+        later: u64,
+    ) -> Result<(), ApiError> {
+        let mut place = BatchPosition { pending: later + batch.messages.len() as u64, previous: 0 };
         let mut answers = Vec::new();
         for (seq, message) in batch.messages {
             place.pending -= 1;

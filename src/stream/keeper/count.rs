@@ -7,7 +7,7 @@ use glocal_core::name::RawFilter;
 
 use super::catalog::matches;
 use super::spans::Spans;
-use super::walk::{Met, Walk};
+use super::walk::{Matched, Walk};
 use super::{Cache, Keeper, Progress, StepError, StreamId, done};
 use crate::config::literal;
 use crate::rows::{Entry, Pending};
@@ -52,13 +52,13 @@ impl Count {
         let Self { filters, next, matching, first, .. } = self;
         Walk::new(spans, filters, last).counting().run(cache, next, |met| {
             match met {
-                Met::Message(entry) => {
+                Matched::Message(entry) => {
                     first.get_or_insert(entry.seq);
                     *matching += 1;
                 }
                 // One scan finds the first match, so that the consumer need not search for it again.
-                Met::Span(_) if first.is_none() => return false,
-                Met::Span(count) => *matching += count,
+                Matched::Span(_) if first.is_none() => return false,
+                Matched::Span(count) => *matching += count,
             }
             true
         })
@@ -69,8 +69,8 @@ impl Count {
         let Self { filters, from, matching, .. } = self;
         Walk::new(spans, filters, end.saturating_sub(1)).counting().run(cache, from, |met| {
             let count = match met {
-                Met::Message(_) => 1,
-                Met::Span(count) => count,
+                Matched::Message(_) => 1,
+                Matched::Span(count) => count,
             };
             let is_surplus = matching.saturating_sub(keep) >= count;
             if is_surplus {

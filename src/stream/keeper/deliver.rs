@@ -16,7 +16,7 @@ use crate::rows::{Open, Phase};
 
 /// Reason why a consumer delivers nothing now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standstill {
+enum IdleReason {
     /// It has no pull, has no message that it may deliver, or is paused.
     Idle,
     /// It has a message, but each pull waits for credit or for a congested broker.
@@ -60,20 +60,20 @@ impl Keeper {
         }
         done!(self.choose_again(id)?);
         self.catalog.recount(id);
-        let standstill = if resumes_at.is_some() { Standstill::Idle } else { done!(self.feed(id)?) };
+        let idle_reason = if resumes_at.is_some() { IdleReason::Idle } else { done!(self.feed(id)?) };
 
         let has_memory = self.has_memory();
         let consumer = self.catalog.consumer_mut(id)?;
-        match standstill {
+        match idle_reason {
             // Pulls with `no_wait` stay, because "no messages" would be wrong.
-            Standstill::Blocked => {
+            IdleReason::Blocked => {
                 self.agenda.blocked.insert(id);
             }
-            Standstill::Paced => {
+            IdleReason::Paced => {
                 let visited = consumer.pulls.limit_no_wait(now.plus_millis(PACED_PULL_MS_MAX));
                 self.cache.visit(visited);
             }
-            Standstill::Idle => {
+            IdleReason::Idle => {
                 let visited = consumer.pulls.end_no_wait(&mut self.output);
                 self.cache.visit(visited);
             }
@@ -106,7 +106,7 @@ impl Keeper {
             Some(&(end, _)) => Some(end),
             None => None,
         };
-        let repeats_at = paid_at.or((standstill == Standstill::Paced).then_some(consumer.repeats_at));
+        let repeats_at = paid_at.or((idle_reason == IdleReason::Paced).then_some(consumer.repeats_at));
         let pulls = &consumer.pulls;
         let pin_end = consumer.pin.as_ref().map(|pin| pin.until);
         let times = [
@@ -144,9 +144,9 @@ impl Keeper {
     }
 
     /// Serves the waiting pulls, with one message in each step.
-    fn feed(&mut self, id: ConsumerId) -> Result<Progress<Standstill>, StepError> {
+    fn feed(&mut self, id: ConsumerId) -> Result<Progress<IdleReason>, StepError> {
         if self.catalog.consumer(id)?.pulls.queue.is_empty() {
-            return Ok(Progress::Done(Standstill::Idle));
+            return Ok(Progress::Done(IdleReason::Idle));
         }
         match self.serve_next(id) {
             // Only the first pull ends. The next one may have other rights.
@@ -159,15 +159,15 @@ impl Keeper {
     }
 
     /// Gives the next message to the first pull that may get one.
-    fn serve_next(&mut self, id: ConsumerId) -> Result<Progress<Standstill>, StepError> {
-        let Some(candidate) = done!(self.next_message(id)?) else { return Ok(Progress::Done(Standstill::Idle)) };
+    fn serve_next(&mut self, id: ConsumerId) -> Result<Progress<IdleReason>, StepError> {
+        let Some(candidate) = done!(self.next_message(id)?) else { return Ok(Progress::Done(IdleReason::Idle)) };
         let Some(candidate) = done!(self.within_rates(id, candidate)?) else {
-            return Ok(Progress::Done(Standstill::Paced));
+            return Ok(Progress::Done(IdleReason::Paced));
         };
         done!(self.expire_before_delivery(id.stream, candidate.seq)?);
         let consumer = self.catalog.consumer_mut(id)?;
         if consumer.is_stalled(&self.flow) {
-            return Ok(Progress::Done(Standstill::Blocked));
+            return Ok(Progress::Done(IdleReason::Blocked));
         }
         let choice = consumer.choose_pull(&self.flow);
         let pulls = &mut consumer.pulls.queue;
@@ -189,8 +189,8 @@ impl Keeper {
             Choice::Reject(index) => {
                 self.output.answers.extend(pulls.remove(index).map(|pull| pull.end(StatusLine::WrongPin)));
             }
-            Choice::Blocked => return Ok(Progress::Done(Standstill::Blocked)),
-            Choice::Nobody => return Ok(Progress::Done(Standstill::Idle)),
+            Choice::Blocked => return Ok(Progress::Done(IdleReason::Blocked)),
+            Choice::Nobody => return Ok(Progress::Done(IdleReason::Idle)),
         }
         Ok(Progress::More)
     }

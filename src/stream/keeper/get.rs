@@ -18,7 +18,7 @@ use crate::rows::Stored;
 /// Choice of messages.
 #[derive(Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-pub(super) struct Which {
+pub(super) struct GetRequest {
     pub(super) seq: u64,
     pub(super) last_by_subj: String,
     pub(super) next_by_subj: String,
@@ -38,14 +38,14 @@ pub(super) struct Which {
 
 /// Place of a message in a batch.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct BatchPosition {
     /// Number of later messages that match.
     pub(super) pending: u64,
     /// Sequence of the message before it in the batch, or 0.
     pub(super) previous: u64,
 }
 
-impl Which {
+impl GetRequest {
     const fn is_batch(&self) -> bool {
         self.batch != 0 || !self.multi_last.is_empty()
     }
@@ -58,7 +58,7 @@ impl Which {
 
 impl Keeper {
     pub(super) fn get_message(&mut self, name: &str, operation: &Operation) -> Result<Progress<Value>, StepError> {
-        let which: Which = read_json(&operation.payload)?;
+        let which: GetRequest = read_json(&operation.payload)?;
         let (seq, mut message) = done!(self.choose(name, &which, operation)?);
         let mut bytes_left = None;
         if let Some(from) = which.glocal_from_byte {
@@ -78,7 +78,7 @@ impl Keeper {
     /// Answers with the stored message itself. `request` is the name of the stream, and perhaps a subject after it.
     pub(super) fn get_directly(&mut self, request: &str, operation: &Operation) -> Result<Progress, StepError> {
         let Some(to) = operation.reply.clone() else { return Ok(Progress::Done(())) };
-        let mut which: Which = read_json(&operation.payload)?;
+        let mut which: GetRequest = read_json(&operation.payload)?;
         let mut name = request;
         if let Some((stream, subject)) = request.split_once('.') {
             // A permission for this request covers one subject, so the body must not ask for other messages.
@@ -108,11 +108,11 @@ impl Keeper {
     pub(super) fn direct_answer(
         &self,
         name: &str,
-        which: &Which,
+        which: &GetRequest,
         to: Address,
         seq: u64,
         message: Stored,
-        place: Option<Place>,
+        place: Option<BatchPosition>,
     ) -> Result<Answer, ApiError> {
         let seq = seq.to_string();
         let time = text_of(message.ns);
@@ -140,7 +140,7 @@ impl Keeper {
     fn choose(
         &mut self,
         name: &str,
-        which: &Which,
+        which: &GetRequest,
         operation: &Operation,
     ) -> Result<Progress<(u64, Stored)>, StepError> {
         let stream = self.catalog.stream_id(name)?;

@@ -13,7 +13,7 @@ use super::catalog::Hash;
 use super::consumer::Consumer;
 use super::spans::Spans;
 use super::subjects::{subject_key, subject_row};
-use super::walk::{Met, Walk};
+use super::walk::{Matched, Walk};
 use super::{Cache, Catalog, ConsumerId, Keeper, Progress, StepError, StreamId, done};
 use crate::config::{DeliverPolicy, literal};
 use crate::rows::Entry;
@@ -79,7 +79,7 @@ impl Latest {
         let mut cursor = self.next;
         let mut met_count = 0;
         let result = walk.run(cache, &mut cursor, |met| {
-            let Met::Message(entry) = met else { return false };
+            let Matched::Message(entry) = met else { return false };
             if !is_long || filters.binary_search_by_key(&&*entry.subject, RawFilter::as_str).is_ok() {
                 self.choose(catalog.hash(&*entry.subject), entry.seq);
             }

@@ -8,12 +8,12 @@
 //! | --- | --- |
 //! | `CHECK` | none; it lists the settings that would be refused or changed |
 //! | `BEGIN` | creates the closed stream, or gives it a new configuration. It deletes the consumers of an earlier attempt |
-//! | `STORE`, `HOLD` | see [`crate::protocol::Parcel`] |
+//! | `STORE`, `HOLD` | see [`crate::protocol::MigrationBatch`] |
 //! | `CONSUMER` | creates a consumer at a given place |
 //! | `OPEN` | opens the stream |
 
+mod batches;
 mod check;
-mod parcels;
 
 use bytes::Bytes;
 use glocal_core::jetstream::{ApiError, ErrorKind};
@@ -22,7 +22,7 @@ use glocal_core::name::RawFilter;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-pub(super) use self::parcels::Unpacking;
+pub(super) use self::batches::Unpacking;
 use super::advisory::Action;
 use super::answers::merged;
 use super::catalog::config_bytes;

@@ -91,7 +91,7 @@ impl Keeper {
     ///
     /// The sequences come again, and the old rows go only step by step. So a new stream with the same name takes the place of the
     /// mirror. Durable consumers begin again with it. All others are deleted, which tells watchers that their values are void.
-    pub(super) fn begin_again(&mut self, id: SourceId) -> Result<SourceId, StepError> {
+    pub(super) fn reset_mirror(&mut self, id: SourceId) -> Result<SourceId, StepError> {
         let stream = StreamId(self.catalog.next_number()?);
         let consumers = self.renew_consumers(id.stream, stream)?;
         let old = self.catalog.stream(id.stream)?;
@@ -115,7 +115,7 @@ impl Keeper {
         source.row.position = None;
         self.sources.all.insert(id, source);
         self.cache.touch(id.key());
-        // Each beginning leaves a stream to sweep, so an origin must not cause them as fast as it can answer.
+        // Limit the rate of resets: each one leaves a deleted stream for the garbage collector.
         self.pause_source(id, self.now.plus_millis(COPY_PAUSE_MS_MIN));
         Ok(id)
     }
@@ -208,7 +208,7 @@ impl Stream {
 }
 
 impl Consumer {
-    /// Returns true if the consumer stays when its mirror begins again. Another copy must notice that, so its consumer goes.
+    /// Returns true if the consumer stays when its mirror is reset. Another copy must notice that, so its consumer goes.
     fn outlives_history(&self) -> bool {
         self.row.config.is_durable() && !self.is_transient && self.row.copy.is_none()
     }

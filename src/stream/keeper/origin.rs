@@ -271,7 +271,10 @@ impl Keeper {
         if old.is_none() && self.catalog.consumers.len() >= self.quota.consumers as usize {
             return Err(ApiError::too_many_consumers().into());
         }
-        done!(self.check_siblings(stream, old, asked.filters).map_err(|error| self.name_rival(asked, old, error))?);
+        done!(
+            self.check_siblings(stream, old, asked.filters)
+                .map_err(|error| self.explain_consumer_conflict(asked, old, error))?
+        );
         let config = asked.config()?;
         // A full disk is no reason to refuse: the copy may be the only way to empty it.
         self.check_memory(config_bytes(&config))?;
@@ -294,7 +297,7 @@ impl Keeper {
     }
 
     /// Adds the cause and the remedy to the refusal of a work queue whose jobs have another consumer.
-    fn name_rival(&self, asked: &Asked<'_>, own: Option<ConsumerId>, error: StepError) -> StepError {
+    fn explain_consumer_conflict(&self, asked: &Asked<'_>, own: Option<ConsumerId>, error: StepError) -> StepError {
         let StepError::Refused(refusal) = &error else { return error };
         let is_taken = refusal.is(ErrorKind::QueueNotUnique) || refusal.is(ErrorKind::QueueFilterNotUnique);
         let mut others = self.catalog.consumers_of(asked.stream).filter(|other| is_taken && Some(other.id) != own);
@@ -309,17 +312,17 @@ impl Keeper {
 
     fn insert_copy(&mut self, id: ConsumerId, asked: &Asked<'_>, config: ConsumerConfig, looked: u64, new: Pending) {
         let Request { store, stream, created_ns, mode, .. } = asked.request;
-        let tally = self.fresh_id(id, 0);
+        let count_id = self.fresh_id(id, 0);
         let copy = CopyRow {
             store: store.clone(),
             stream: stream.clone(),
             created_ns: *created_ns,
             mode: *mode,
-            tally,
-            is_tally_late: asked.request.position.is_some(),
+            count_id,
+            is_count_late: asked.request.position.is_some(),
             served: 0,
             lives: Vec::new(),
-            deletions: Deletions { confirmed: tally, ..Deletions::default() },
+            deletions: Deletions { confirmed: count_id, ..Deletions::default() },
         };
         let row = ConsumerRow { config, created_ns: self.clock.ns, copy: Some(Box::new(copy)), letters_by: None };
         let mut consumer = Consumer::new(id, row, asked.filters.to_vec(), self.now);

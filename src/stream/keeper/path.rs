@@ -24,7 +24,7 @@ pub(super) struct Path(Vec<String>);
 
 /// Decision of a stream about a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Passage {
+pub(super) enum PathVerdict {
     Open,
     Loop,
     TooLong,
@@ -42,13 +42,13 @@ impl Path {
         self
     }
 
-    pub(super) fn passage(&self, own: &str) -> Passage {
+    pub(super) fn passage(&self, own: &str) -> PathVerdict {
         if self.0.iter().any(|passed| passed == own) {
-            Passage::Loop
+            PathVerdict::Loop
         } else if self.0.len() > COPY_PATH_MAX {
-            Passage::TooLong
+            PathVerdict::TooLong
         } else {
-            Passage::Open
+            PathVerdict::Open
         }
     }
 

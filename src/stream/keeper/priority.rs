@@ -19,7 +19,7 @@ pub(super) const PIN_HEADER: &str = "Nats-Pin-Id";
 
 /// Claims of a pull. Each priority policy looks at some of them.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Standing {
+pub(super) struct PullPriority {
     pub(super) min_pending: u64,
     pub(super) min_ack_pending: u64,
     pub(super) priority: u64,
@@ -74,7 +74,7 @@ impl Consumer {
         }
     }
 
-    fn overflows(&self, Standing { min_pending, min_ack_pending, .. }: Standing) -> bool {
+    fn overflows(&self, PullPriority { min_pending, min_ack_pending, .. }: PullPriority) -> bool {
         let is_unconditional = min_pending == 0 && min_ack_pending == 0;
         is_unconditional
             || (1..=self.pending()).contains(&min_pending)
@@ -82,7 +82,7 @@ impl Consumer {
     }
 
     /// Extends the pin for a new pull of its worker. Returns false if the pull names another pin.
-    pub(super) fn renew_pin(&mut self, standing: Standing, now: Time) -> bool {
+    pub(super) fn renew_pin(&mut self, standing: PullPriority, now: Time) -> bool {
         let until = self.pin_end(now);
         let Some((pin, named)) = self.pin.as_mut().zip(standing.pin) else { return true };
         if pin.id == named {

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use super::api::check_api_level;
 use super::budget::{Amount, Budget, Work};
 use super::headers::raw_value;
-use super::priority::Standing;
+use super::priority::PullPriority;
 use super::push::Signals;
 use super::reach::check_filters_in;
 use super::{Address, Answer, ConsumerId, Keeper, Operation, Output, Owner, Rights, StepError};
@@ -60,7 +60,7 @@ pub(super) struct Pull {
     pub(super) bytes: Option<u64>,
     /// Size of the deliveries that its session may have under way, see [`super::flow`].
     pub(super) window_bytes: Option<u64>,
-    pub(super) standing: Standing,
+    pub(super) standing: PullPriority,
     expires: Option<Time>,
     no_wait: bool,
     is_served: bool,
@@ -240,9 +240,9 @@ impl Request {
         }
     }
 
-    fn standing(&self) -> Standing {
+    fn standing(&self) -> PullPriority {
         let number = |value: i64| u64::try_from(value).unwrap_or(0);
-        Standing {
+        PullPriority {
             min_pending: number(self.min_pending),
             min_ack_pending: number(self.min_ack_pending),
             priority: number(self.priority),
@@ -345,7 +345,7 @@ impl Pull {
             messages: u64::MAX,
             bytes: None,
             window_bytes,
-            standing: Standing::default(),
+            standing: PullPriority::default(),
             expires: None,
             no_wait: false,
             is_served: false,

@@ -16,7 +16,7 @@ use super::answers::rewrite;
 use super::directives::{Directives, Header};
 use super::expiry::Ttl;
 use super::gate::{Locked, Stop};
-use super::path::{Passage, Path};
+use super::path::{Path, PathVerdict};
 use super::room::Allowance;
 use super::{Keeper, Operation, Owner, Progress, StepError, StreamId, done};
 use crate::clock::text_of;
@@ -102,9 +102,9 @@ impl Keeper {
         let mut message = self.message(id, seq, 1)?;
         let own = self.full_name(id)?;
         let path = Path::of(message.headers());
-        let has_passed = path.passage(&own) != Passage::Open;
+        let has_passed = path.passage(&own) != PathVerdict::Open;
         let path = path.through(&[], own);
-        if has_passed || path.passage("") != Passage::Open {
+        if has_passed || path.passage("") != PathVerdict::Open {
             return Err(ApiError::copy_loop().into());
         }
 
@@ -165,7 +165,7 @@ impl Keeper {
         directives: &Directives<'_>,
         operation: &Operation,
     ) -> Result<Progress, StepError> {
-        if Path::of(&operation.headers).passage(&self.full_name(stream)?) != Passage::Open {
+        if Path::of(&operation.headers).passage(&self.full_name(stream)?) != PathVerdict::Open {
             return Err(ApiError::copy_loop().into());
         }
         done!(self.settle_for_room(stream)?);

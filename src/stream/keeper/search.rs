@@ -6,7 +6,7 @@ use std::sync::Arc;
 use glocal_core::jetstream::ApiError;
 use glocal_core::name::RawFilter;
 
-use super::walk::{Met, Walk};
+use super::walk::{Matched, Walk};
 use super::{Cache, Keeper, Progress, Rights, StepError, StreamId, done};
 use crate::rows::{Entry, INDEX_BLOCK};
 
@@ -136,7 +136,7 @@ impl Search {
         mut visit: impl FnMut(&mut Self, &Entry) -> bool,
     ) -> Result<Progress, StepError> {
         let mut next = self.next;
-        let progress = walk.run(cache, &mut next, |met| matches!(met, Met::Message(entry) if visit(self, entry)));
+        let progress = walk.run(cache, &mut next, |met| matches!(met, Matched::Message(entry) if visit(self, entry)));
         self.next = next;
         progress
     }

@@ -22,7 +22,7 @@
 //! | `clients`, `subscriptions`, `deliver` | sessions of clients |
 //! | `publish`, `fan_out`, `scan` | a new message; its way into the queues; retained messages for a new filter |
 //! | `peers` | sessions of other stores |
-//! | `chores` | work without a request |
+//! | `maintenance` | work without a request |
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -33,13 +33,13 @@ use glocal_core::time::{Time, Timers};
 
 use super::{Keeper, MissingRows, Operation, Progress, StepError, done};
 
-mod chores;
 mod clients;
 mod deliver;
 mod entry;
 mod fan_out;
 mod filters;
 mod host;
+mod maintenance;
 mod peers;
 mod publish;
 mod queues;
@@ -49,10 +49,10 @@ mod scan;
 mod subscriptions;
 mod table;
 
-use chores::Chores;
 use clients::Client;
 use fan_out::FanOut;
 use filters::Filters;
+use maintenance::Maintenance;
 use peers::Peer;
 pub(super) use peers::is_peer_request;
 use queues::Queues;
@@ -90,7 +90,7 @@ pub(super) struct Sessions {
     /// Peers with entries that this store has not taken yet.
     inbound: BTreeSet<Number>,
     timers: Timers<Number>,
-    chores: Chores,
+    maintenance: Maintenance,
     /// Estimated memory of sessions, filters and pending values, in bytes.
     memory_bytes: u64,
 }
@@ -115,7 +115,7 @@ impl Sessions {
             ready: BTreeSet::new(),
             inbound: BTreeSet::new(),
             timers: Timers::default(),
-            chores: Chores::default(),
+            maintenance: Maintenance::default(),
             memory_bytes: 0,
         }
     }
@@ -187,7 +187,7 @@ impl Sessions {
     }
 
     /// Returns the notices for the broker when the keeper forgets its state.
-    fn farewells(&self) -> impl Iterator<Item = Notice> {
+    fn closing_notices(&self) -> impl Iterator<Item = Notice> {
         self.attached.keys().map(|attachment| Notice::Event(*attachment, Event::Detached))
     }
 }

@@ -15,7 +15,7 @@ use super::{Cache, Keeper, StepError, StreamId};
 use crate::config::Retention;
 use crate::key::{Key, Kind};
 use crate::rows::{Entry, Summarized};
-use crate::summary::{self, Census, SPAN, Summary};
+use crate::summary::{self, SPAN, SpanSubjects, Summary};
 
 /// Fewest messages in a span with a summary.
 const SPAN_MESSAGES_MIN: usize = 64;
@@ -70,9 +70,9 @@ impl Spans {
             }
         }
 
-        let census = if entries.len() < SPAN_MESSAGES_MIN { None } else { Census::of(&entries) };
-        let visited = entries.len() + TOKEN_VISITS * census.as_ref().map_or(0, Census::token_count);
-        let value = census.map(|census| census.encode(self.hasher));
+        let span_subjects = if entries.len() < SPAN_MESSAGES_MIN { None } else { SpanSubjects::of(&entries) };
+        let visited = entries.len() + TOKEN_VISITS * span_subjects.as_ref().map_or(0, SpanSubjects::token_count);
+        let value = span_subjects.map(|span_subjects| span_subjects.encode(self.hasher));
         cache.visit(visited);
         let Some(value) = value else { return Ok(false) };
         cache.put(self.key(span), Some(value));

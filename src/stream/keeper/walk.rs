@@ -19,7 +19,7 @@ const SEARCHED_BYTES_PER_VISIT: usize = 64;
 
 /// Matches that a walk shows to its visitor. The visitor returns true to pass them.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Met<'e> {
+pub(super) enum Matched<'e> {
     /// One message. If the visitor does not pass it, the walk ends with its cursor there.
     Message(&'e Entry),
     /// Number of all matches in a span. If the visitor does not pass them, the walk shows them one by one.
@@ -34,7 +34,7 @@ pub(super) struct Walk<'f> {
     last: u64,
     /// Earlier messages do not match.
     from_ns: u64,
-    /// True if the visitor wants [`Met::Span`].
+    /// True if the visitor wants [`Matched::Span`].
     counts: bool,
 }
 
@@ -66,7 +66,7 @@ impl<'f> Walk<'f> {
     pub(super) fn find(&self, cache: &mut Cache, cursor: &mut u64) -> Result<Progress<Option<Entry>>, StepError> {
         let mut found = None;
         let progress = self.run(cache, cursor, |met| {
-            if let Met::Message(entry) = met {
+            if let Matched::Message(entry) = met {
                 found = Some(entry.clone());
             }
             false
@@ -79,7 +79,7 @@ impl<'f> Walk<'f> {
         &self,
         cache: &mut Cache,
         cursor: &mut u64,
-        mut passes: impl FnMut(Met<'_>) -> bool,
+        mut passes: impl FnMut(Matched<'_>) -> bool,
     ) -> Result<Progress, StepError> {
         let began = *cursor;
         let cost_before = cache.cost;
@@ -107,7 +107,12 @@ impl<'f> Walk<'f> {
         Ok(Progress::Done(()))
     }
 
-    fn plan(&self, cache: &mut Cache, from: u64, passes: &mut impl FnMut(Met<'_>) -> bool) -> Result<Move, StepError> {
+    fn plan(
+        &self,
+        cache: &mut Cache,
+        from: u64,
+        passes: &mut impl FnMut(Matched<'_>) -> bool,
+    ) -> Result<Move, StepError> {
         // The index may still have purged entries before the first sequence.
         if from < self.spans.first {
             return Ok(Move::To(self.spans.first));
@@ -137,7 +142,7 @@ impl<'f> Walk<'f> {
         cache.visit(1 + visited);
 
         let is_exact = self.counts && self.spans.is_counted(span) && span_last <= self.last;
-        let is_passed = count.is_some_and(|count| count == 0 || (is_exact && passes(Met::Span(count))));
+        let is_passed = count.is_some_and(|count| count == 0 || (is_exact && passes(Matched::Span(count))));
         Ok(if is_passed { Move::To(span_last + 1) } else { Move::Scan(span_last) })
     }
 
@@ -157,7 +162,7 @@ impl<'f> Walk<'f> {
         cache: &mut Cache,
         from: u64,
         until: u64,
-        passes: &mut impl FnMut(Met<'_>) -> bool,
+        passes: &mut impl FnMut(Matched<'_>) -> bool,
     ) -> Result<ControlFlow<u64, u64>, StepError> {
         let until = until.min(self.last);
         let entries = cache.entries(self.spans.stream, from, until)?;
@@ -165,7 +170,7 @@ impl<'f> Walk<'f> {
         let mut compared = 0;
         for entry in entries.iter().take_while(|entry| entry.seq <= until) {
             compared += 1;
-            if entry.ns >= self.from_ns && matches(self.filters, &entry.subject) && !passes(Met::Message(entry)) {
+            if entry.ns >= self.from_ns && matches(self.filters, &entry.subject) && !passes(Matched::Message(entry)) {
                 next = Break(entry.seq);
                 break;
             }

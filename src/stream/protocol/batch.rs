@@ -104,7 +104,7 @@ impl Batch {
         let mut position = self.position.clone();
         if rest > 0 {
             position.through = through;
-            position.tally.messages = position.tally.messages.saturating_sub(rest);
+            position.match_count.messages = position.match_count.messages.saturating_sub(rest);
             position.lives.iter_mut().for_each(|life| life.end = life.end.min(through));
         }
         Some(position)

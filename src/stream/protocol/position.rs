@@ -17,7 +17,7 @@ pub struct Position {
     pub(crate) stream: u64,
     /// Latest lives of the stream, oldest first, each up to the last sequence that the copy has of it.
     pub(crate) lives: Vec<Life>,
-    pub(crate) tally: Tally,
+    pub(crate) match_count: MatchCount,
     pub(crate) report: Report,
     /// Number of the origin's deletions so far, for the mirror of a bucket. The position has passed over their messages.
     /// Other copies with filters have their [`Horizon`] in these two numbers, which release 0.6.0 keeps and ignores.
@@ -37,7 +37,7 @@ pub(crate) struct Lives(pub(crate) Vec<Life>);
 
 /// Number of matching messages that a copy has got or missed, as one consumer counts them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Tally {
+pub(crate) struct MatchCount {
     /// Number that tells the count from those of earlier consumers.
     pub(crate) id: u64,
     pub(crate) messages: u64,
@@ -56,7 +56,7 @@ pub(crate) struct Erased {
 pub(crate) struct Horizon {
     /// Last sequence of the stream.
     pub(crate) last: u64,
-    /// Value of the [`Tally`] once the copy has got or missed all messages up to it.
+    /// Value of the [`MatchCount`] once the copy has got or missed all messages up to it.
     pub(crate) matched: u64,
 }
 
@@ -103,7 +103,7 @@ impl Position {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![VERSION];
-        out.number(self.through).number(self.stream).number(self.tally.id).number(self.tally.messages);
+        out.number(self.through).number(self.stream).number(self.match_count.id).number(self.match_count.messages);
         out.number(self.report.id).number(self.report.is_partial.into());
         out.number(self.erased.since_ns).number(self.erased.count).number(self.lives.len() as u64);
         for life in &self.lives {
@@ -120,11 +120,11 @@ impl Position {
         let is_small = |number: &u64| *number < 1 << 62;
         let through = read.number().filter(is_small)?;
         let stream = read.number()?;
-        let tally = Tally { id: read.number()?, messages: read.number().filter(is_small)? };
+        let match_count = MatchCount { id: read.number()?, messages: read.number().filter(is_small)? };
         let report = Report { id: read.number()?, is_partial: read.number()? != 0 };
         let erased = Erased { since_ns: read.number()?, count: read.number()? };
         let lives = list(&mut read, RESUMPTIONS_MAX, |read| Some(Life { id: read.number()?, end: read.number()? }))?;
-        read.is_over().then_some(Self { through, stream, lives, tally, report, erased })
+        read.is_over().then_some(Self { through, stream, lives, match_count, report, erased })
     }
 
     /// Returns the number by which a batch names the position before it.

@@ -6,7 +6,7 @@ use super::*;
 
 fn position() -> Position {
     let lives = vec![Life { id: u64::MAX, end: 3 }, Life { id: 7, end: 9 }];
-    Position { through: 9, stream: 1, lives, tally: Tally { id: 2, messages: 8 }, ..Position::default() }
+    Position { through: 9, stream: 1, lives, match_count: MatchCount { id: 2, messages: 8 }, ..Position::default() }
 }
 
 fn request() -> Request {

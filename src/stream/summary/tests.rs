@@ -12,7 +12,7 @@ fn hasher() -> SipHasher13 {
 fn summarize(subjects: &[String]) -> Option<Vec<u8>> {
     let entry = |subject: &String| Entry { subject: subject.as_str().into(), ns: 7, ..Entry::default() };
     let entries: Vec<_> = subjects.iter().map(entry).collect();
-    Some(Census::of(&entries.iter().collect::<Vec<_>>())?.encode(hasher()))
+    Some(SpanSubjects::of(&entries.iter().collect::<Vec<_>>())?.encode(hasher()))
 }
 
 fn span(subject: impl Fn(u64) -> String) -> Vec<u8> {

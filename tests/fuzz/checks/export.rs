@@ -7,7 +7,7 @@ use glocal_core::name::TenantId;
 use glocal_stream::check::{Checker, Outline};
 
 use super::{Model, apply, home, parts};
-use crate::archive::{Archive, Place};
+use crate::archive::{Archive, ImportTarget};
 use crate::edit::{Edit, Kinds};
 use crate::{Keys, StoreError};
 
@@ -53,7 +53,7 @@ fn write(edits: &[Edit], key: &Keys) -> Vec<u8> {
 }
 
 fn read(file: &[u8], key: &Keys) -> Result<Vec<Edit>, StoreError> {
-    let mut archive = Archive::open(file, key, &tenant(), Place::home(1))?;
+    let mut archive = Archive::open(file, key, &tenant(), ImportTarget::home(1))?;
     std::iter::from_fn(|| archive.read().transpose()).collect()
 }
 
@@ -63,10 +63,10 @@ fn check_rows(rows: &Model) {
     for (key, value) in rows {
         checker.check(*key, Some(value));
     }
-    for doubt in checker.doubts() {
-        let ranges = doubt.ranges();
+    for discrepancy in checker.discrepancies() {
+        let ranges = discrepancy.ranges();
         let wanted = rows.iter().filter(|(key, _)| ranges.iter().any(|range| range.contains(key)));
-        for gap in doubt.settle(&wanted.map(|(key, value)| (*key, Some(value.clone()))).collect()) {
+        for gap in discrepancy.settle(&wanted.map(|(key, value)| (*key, Some(value.clone()))).collect()) {
             checker.name(gap);
         }
     }

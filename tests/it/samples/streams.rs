@@ -12,7 +12,7 @@ use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{RawFilter, RawName, TenantId};
 use glocal_core::quota::memory::{MemoryBounds, Pool};
 use glocal_core::time::Time;
-use glocal_store::{Import, Keys, Local, Place};
+use glocal_store::{Import, ImportTarget, Keys, Local};
 use glocal_stream::Now;
 use glocal_stream::home::{Action, Changes, Home};
 use glocal_stream::keeper::{Address, Answer, Operation, Quota, Rights, Target};
@@ -75,7 +75,7 @@ impl Site {
         let imported = site.store.run(move |store| {
             store.import(
                 &tenant("acme"),
-                Import { place: Place::home(1), replaces: false, key: key.as_ref() },
+                Import { place: ImportTarget::home(1), replaces: false, key: key.as_ref() },
                 &mut export,
             )
         });

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::ObjectStore;
 use crate::buckets::BucketError;
-use crate::buckets::patience::{Patience, without_deadline};
+use crate::buckets::retry::{RetryBudget, without_deadline};
 use crate::error::{RequestError, StreamError};
 use crate::message::Publish;
 use crate::request::token;
@@ -102,11 +102,11 @@ impl Chunks {
 
     /// Sends all chunks, and waits until at most `left` are unconfirmed.
     async fn settle(&mut self, left: usize) -> Result<(), BucketError> {
-        let mut patience = Patience::of(&self.store.bucket.streams);
+        let mut budget = RetryBudget::of(&self.store.bucket.streams);
         while let Err(error) = self.advance(left).await {
             self.is_in_doubt = true;
             self.was_in_doubt = true;
-            patience.outlast(error).await?;
+            budget.outlast(error).await?;
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use glocal_core::limits::OBJECT_CHUNK_BYTES;
 use super::chunks::Chunks;
 use super::{ObjectInfo, ObjectMeta, ObjectStore};
 use crate::buckets::BucketError;
-use crate::buckets::patience::Patience;
+use crate::buckets::retry::RetryBudget;
 
 /// Writer of one object; see [`ObjectStore::upload`]. Readers get the old object until [`Upload::finish`].
 ///
@@ -162,16 +162,16 @@ impl Upload {
         info: &ObjectInfo,
         holds: &impl Fn(Option<&ObjectInfo>) -> bool,
     ) -> Result<Option<String>, BucketError> {
-        let mut patience = Patience::of(&self.store.bucket.streams);
+        let mut budget = RetryBudget::of(&self.store.bucket.streams);
         let mut unanswered = None;
         loop {
             let error = match self.attempt(info, holds, &mut unanswered).await {
                 Ok(old_id) => return Ok(old_id),
                 // Another client was faster, or an unanswered attempt has arrived. The next attempt finds out.
-                Err(BucketError::Changed(_)) if patience.check().is_ok() => continue,
+                Err(BucketError::Changed(_)) if budget.check().is_ok() => continue,
                 Err(error) => error,
             };
-            match patience.outlast(error).await {
+            match budget.outlast(error).await {
                 Ok(()) => {}
                 Err(error) if unanswered.is_some() => return Err(error),
                 Err(error) => return Err(not_stored(error)),

@@ -24,7 +24,7 @@ mod returned;
 mod target;
 mod transfer;
 
-use target::{Copied, DoneCopy, Target};
+use target::{DoneCopy, Target, UnackedCopy};
 
 /// Queue groups with a member at one target.
 pub type Groups = SmallVec<[QueueGroup; 1]>;
@@ -32,7 +32,7 @@ pub type Groups = SmallVec<[QueueGroup; 1]>;
 /// First hop towards a target. A new bridge of the same edge counts as a new path, since the copies on the old one are
 /// lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Way {
+pub struct FirstHop {
     /// The edge.
     pub edge: EdgeKey,
     /// Number of the bridge of that edge.
@@ -53,7 +53,7 @@ pub struct Wanted {
     /// Incarnation of the broker, or zero if it is unknown.
     pub incarnation: u64,
     /// Path to the broker, or `None` if there is none.
-    pub way: Option<Way>,
+    pub way: Option<FirstHop>,
 }
 
 /// Additional fields of one copy.
@@ -393,7 +393,7 @@ impl<M: Clone, R> Outgoing<M, R> {
     }
 
     /// Returns the copies to send now, and those that are given up. `way` returns the first hop towards a broker.
-    pub fn due(&mut self, now: Time, budget: &Budget, way: impl Fn(BrokerIndex) -> Option<Way>) -> Due<M> {
+    pub fn due(&mut self, now: Time, budget: &Budget, way: impl Fn(BrokerIndex) -> Option<FirstHop>) -> Due<M> {
         let mut due = Due { sendings: Vec::new(), orphans: self.refuse_blocked(now, budget) };
         let mut lost = Vec::new();
         for (broker, target) in &mut self.targets {

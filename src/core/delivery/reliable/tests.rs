@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 
 use super::Budget;
 use super::incoming::{Deliverer, Incoming, Position, Verdict};
-use super::outgoing::{AckError, Finished, Outgoing, Receipt, ReceivedAck, Sending, Step, Wanted, Way};
+use super::outgoing::{AckError, Finished, FirstHop, Outgoing, Receipt, ReceivedAck, Sending, Step, Wanted};
 use crate::limits::{
     MEMORY_STEP_BYTES, RELIABLE_BACKOFF_MS_MAX, RELIABLE_EARLY_BYTES_MAX, RELIABLE_EARLY_MESSAGES_MAX,
     RELIABLE_FLOWS_MAX, RELIABLE_GIVE_UP_MS, RELIABLE_IDLE_MS, RELIABLE_KEPT_BYTES_MAX, RELIABLE_NODE_BYTES_MAX,
@@ -36,8 +36,8 @@ fn budget_of(bytes: usize) -> Budget {
     Budget::new([Arc::new(Account::new(pool))])
 }
 
-fn way(bridge: u64) -> Option<Way> {
-    Some(Way { edge: EdgeKey(0), bridge })
+fn way(bridge: u64) -> Option<FirstHop> {
+    Some(FirstHop { edge: EdgeKey(0), bridge })
 }
 
 fn wanted(broker: u32, bridge: u64) -> Wanted {

@@ -156,8 +156,8 @@ impl Pair {
         assert!(taken.changes.len() <= 2 * told, "a message is as much work as its own changes, not as the whole list");
         for Change { add, interest, members } in taken.changes {
             let list = self.held.entry(taken.list).or_default();
-            let wish = (interest, members);
-            assert!(if add { list.insert(wish) } else { list.remove(&wish) }, "every change is one");
+            let entry = (interest, members);
+            assert!(if add { list.insert(entry) } else { list.remove(&entry) }, "every change is one");
         }
         self.pulls.extend(taken.answer);
         for mut ended in self.pulled.take_ended() {
@@ -169,7 +169,7 @@ impl Pair {
     /// Returns the filters that are in use.
     fn in_use(&self) -> Vec<&str> {
         let list = self.held.get(&self.pulled.list().number());
-        list.into_iter().flatten().map(|(wish, _)| wish.filter.as_str()).collect()
+        list.into_iter().flatten().map(|(interest, _)| interest.filter.as_str()).collect()
     }
 
     fn deliver(&mut self) {
@@ -197,8 +197,9 @@ impl Pair {
 
     fn check(&self) {
         assert!(self.pulled.is_complete(), "the list is complete");
-        let truth: BTreeSet<_> = self.local.after(None).map(|(wish, members)| (wish.clone(), members)).collect();
-        assert!(self.pulled.list().wishes.keys().eq(truth.iter().map(|(wish, _)| wish)));
+        let truth: BTreeSet<_> =
+            self.local.after(None).map(|(interest, members)| (interest.clone(), members)).collect();
+        assert!(self.pulled.list().entries.keys().eq(truth.iter().map(|(interest, _)| interest)));
         let held = self.held.values().filter(|list| !list.is_empty());
         assert!(held.eq([&truth].into_iter().filter(|list| !list.is_empty())), "and the table holds it alone");
         assert_eq!(self.in_use().len(), truth.len());

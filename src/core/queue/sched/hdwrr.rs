@@ -33,10 +33,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hashbrown::{HashMap, HashSet};
 
+use super::backpressure::Backpressure;
 use super::classes::{ClassConfig, ClassQueue, Pressure, quantum};
 use super::lane::Lost;
 use super::pace::Pace;
-use super::patience::Patience;
 use super::{DropReason, Drops, Pushed, QueuedFrame};
 use crate::keys::TenantKey;
 use crate::limits::{
@@ -142,7 +142,7 @@ struct Flow {
     share: Option<Share>,
     /// True if the tenant has lost its place because it took no turns.
     is_off: bool,
-    patience: Patience,
+    backpressure: Backpressure,
 }
 
 impl Flow {
@@ -219,7 +219,7 @@ impl Hdwrr {
         if class == Class::Live {
             let before = flow.lanes.lane(class).held();
             let max = self.config.classes.lane_max(class);
-            flow.patience.pushed(before, frame.held(), max, now);
+            flow.backpressure.pushed(before, frame.held(), max, now);
         }
         let pushed = flow.lanes.push(&self.config.classes, class, frame, pressure, now);
         let rests = flow.rests.is_some();
@@ -275,7 +275,7 @@ impl Hdwrr {
             if slice.is_some_and(|slice| slice.class == Class::Live) {
                 let held = flow.lanes.lane(Class::Live).held();
                 let max = self.config.classes.lane_max(Class::Live);
-                flow.patience.read(held, max, now);
+                flow.backpressure.read(held, max, now);
             }
             if flow.is_capped
                 && let Some(slice) = slice
@@ -410,7 +410,7 @@ impl Hdwrr {
     /// Returns true while publishers of a tenant must wait for its `live` lane here.
     #[must_use]
     pub fn slows_publishers(&self, tenant: TenantKey, now: Time) -> bool {
-        self.flows.get(&tenant).is_some_and(|flow| flow.patience.is_asked(now))
+        self.flows.get(&tenant).is_some_and(|flow| flow.backpressure.is_asked(now))
     }
 
     /// Returns the time at which the first frame in a lane was queued. It may be partly sent.
@@ -448,7 +448,7 @@ impl Hdwrr {
     fn make_room(&mut self, held: usize, own_tenant: TenantKey, own_class: Class, drops: &mut Drops) -> Lost {
         let mut own_lost = Lost::default();
         while self.excess(held) > 0
-            && let Some(tenant) = self.sums.fattest.top()
+            && let Some(tenant) = self.sums.longest.top()
             && let Some(flow) = self.flows.get_mut(&tenant)
             && let Some((class, lost)) = flow.lanes.drop_for_other_tenant()
         {
@@ -563,7 +563,7 @@ impl Hdwrr {
         assert_eq!(self.flows.len(), self.new.len() + self.old.len() + off);
         assert!(self.new.iter().chain(&self.old).all(|tenant| self.flows.contains_key(tenant)));
         assert_eq!(self.part_sum, self.flows.values().map(|flow| u64::from(flow.part)).sum::<u64>());
-        assert_eq!(self.sums.fattest.len(), self.flows.values().filter(|flow| flow.rank > 0).count());
+        assert_eq!(self.sums.longest.len(), self.flows.values().filter(|flow| flow.rank > 0).count());
         assert!(self.sums.active > 0 || self.flows.values().all(|flow| !flow.takes_turns()));
         let resting = self.flows.iter().filter_map(|(tenant, flow)| Some((flow.rests?, *tenant)));
         assert_eq!(self.resting, resting.collect());

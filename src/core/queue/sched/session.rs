@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::backpressure::Backpressure;
 use super::classes::{ClassQueue, ClassSlice, Pressure};
-use super::guests::{Guests, turn_bytes};
 use super::lane::Lost;
-use super::patience::Patience;
+use super::observed::{ObservedLanes, turn_bytes};
 use super::{Backlog, ClassConfig, DropReason, Drops, Output, Pushed, QueuedFrame, Taken};
 use crate::keys::TenantKey;
 use crate::limits::{
@@ -42,8 +42,8 @@ pub struct SessionLanes {
     classes: ClassQueue,
     config: ClassConfig,
     /// Lanes of other tenants, which the session observes.
-    guests: Guests,
-    patience: Patience,
+    observed: ObservedLanes,
+    backpressure: Backpressure,
     /// Charge to the session's tenant. Lanes without a tenant charge nothing.
     charge: Option<Charge>,
     /// Bytes that the session may hold before its lanes count as full, as of the last check. Each lane has its own limit, too.
@@ -79,8 +79,8 @@ impl SessionLanes {
             own: None,
             classes: ClassQueue::default(),
             config: ClassConfig { split_frames: false, ..config },
-            guests: Guests::default(),
-            patience: Patience::default(),
+            observed: ObservedLanes::default(),
+            backpressure: Backpressure::default(),
             charge: None,
             room: usize::MAX,
             is_tight: false,
@@ -155,8 +155,8 @@ impl SessionLanes {
         if self.held() <= keep {
             return;
         }
-        self.guests.shed(keep.saturating_sub(self.control_held + self.classes.held()), drops);
-        self.classes.shed(keep.saturating_sub(self.control_held + self.guests.held()), None, drops);
+        self.observed.shed(keep.saturating_sub(self.control_held + self.classes.held()), drops);
+        self.classes.shed(keep.saturating_sub(self.control_held + self.observed.held()), None, drops);
         if self.promised_held() + self.control_held > 0 && self.held() > keep {
             self.full_since.get_or_insert(now);
         }
@@ -170,7 +170,7 @@ impl SessionLanes {
 
     /// Returns the bytes of all queued frames, with their bookkeeping.
     fn held(&self) -> usize {
-        self.classes.held() + self.guests.held() + self.control_held
+        self.classes.held() + self.observed.held() + self.control_held
     }
 
     /// Returns the part of [`Self::held`] in reliable lanes, which is never dropped.
@@ -248,7 +248,7 @@ impl SessionLanes {
         let frame = if frame.admitted && self.is_stuck(now) { frame.admitted(false) } else { frame };
         if class == Class::Live {
             let max = self.live_max();
-            self.patience.pushed(self.classes.lane(class).held(), frame.held(), max, now);
+            self.backpressure.pushed(self.classes.lane(class).held(), frame.held(), max, now);
         }
         let may_be_short = self.room != usize::MAX && !frame.admitted;
         // An answer in a lane has as much room as other answers.
@@ -270,13 +270,13 @@ impl SessionLanes {
         // Room is never reserved for observers.
         let frame = frame.admitted(false);
         self.is_short = self.room != usize::MAX && self.held() + frame.held() > self.room;
-        self.guests.push(&self.config, tenant, class, frame, self.is_short, now)
+        self.observed.push(&self.config, tenant, class, frame, self.is_short, now)
     }
 
     /// Returns true while publishers of the session's own tenant must wait for its `live` lane.
     #[must_use]
     pub fn slows_publishers(&self, now: Time) -> bool {
-        self.patience.is_asked(now)
+        self.backpressure.is_asked(now)
     }
 
     /// Returns the bytes that the `live` lane may hold.
@@ -338,7 +338,7 @@ impl SessionLanes {
         let mut filled = 0;
         while filled < max_bytes && out.len() < max_parts {
             let left = max_bytes - filled;
-            let is_between_frames = !self.is_mid_frame() && !self.guests.is_mid_frame();
+            let is_between_frames = !self.is_mid_frame() && !self.observed.is_mid_frame();
             if is_between_frames && !self.control.is_empty() {
                 let bytes = self.take_control(left, out);
                 self.full_since = None;
@@ -353,7 +353,7 @@ impl SessionLanes {
             self.sent_bytes += slice.bytes as u64;
             match slice.class {
                 _ if tenant.is_some() => {}
-                Class::Live => self.patience.read(self.classes.lane(Class::Live).held(), self.live_max(), now),
+                Class::Live => self.backpressure.read(self.classes.lane(Class::Live).held(), self.live_max(), now),
                 Class::Tele => {}
                 Class::Ctrl | Class::Bulk => self.full_since = None,
             }
@@ -373,17 +373,17 @@ impl SessionLanes {
         out: &mut Vec<Bytes>,
         drops: &mut Drops,
     ) -> Option<(Option<TenantKey>, ClassSlice)> {
-        while !self.guests.is_empty() {
-            let turn = if self.is_mid_frame() { None } else { self.guests.next(self.classes.is_empty()) };
+        while !self.observed.is_empty() {
+            let turn = if self.is_mid_frame() { None } else { self.observed.next(self.classes.is_empty()) };
             let Some(tenant) = turn else {
                 let turn_bytes = turn_bytes(self.classes.unfinished_bytes());
                 let slice = self.classes.pop_slice(&self.config, max_bytes.min(turn_bytes), None, now, out, drops);
                 // All its frames may have expired.
                 let Some(slice) = slice else { continue };
-                self.guests.served_own(slice.bytes);
+                self.observed.served_own(slice.bytes);
                 return Some((None, slice));
             };
-            if let Some(slice) = self.guests.pop_slice(&self.config, tenant, max_bytes, now, out, drops) {
+            if let Some(slice) = self.observed.pop_slice(&self.config, tenant, max_bytes, now, out, drops) {
                 return Some((Some(tenant), slice));
             }
         }
@@ -402,7 +402,7 @@ impl SessionLanes {
         self.sent_messages += u64::from(frame.frames);
         self.sent_bytes += frame.len() as u64;
         match class {
-            Class::Live => self.patience.read(self.classes.lane(Class::Live).held(), self.live_max(), now),
+            Class::Live => self.backpressure.read(self.classes.lane(Class::Live).held(), self.live_max(), now),
             Class::Tele => {}
             Class::Ctrl | Class::Bulk => self.full_since = None,
         }
@@ -412,7 +412,7 @@ impl SessionLanes {
     /// Returns the bytes that remain of the frame in which the last write ended; zero between frames.
     pub fn unfinished_bytes(&self) -> usize {
         let control = self.control.front().filter(|_| self.control_split).map_or(0, Bytes::len);
-        control + self.classes.unfinished_bytes() + self.guests.unfinished_bytes()
+        control + self.classes.unfinished_bytes() + self.observed.unfinished_bytes()
     }
 
     /// Returns true if the last slice of the session's own tenant ended inside a frame. Only its rest may follow.
@@ -429,7 +429,7 @@ impl SessionLanes {
     pub fn clear_classes(&mut self, drops: &mut Drops) {
         drops.append(&mut self.displaced);
         self.classes.clear(None, drops);
-        self.guests.clear(drops);
+        self.observed.clear(drops);
         self.charge_memory();
     }
 
@@ -452,7 +452,7 @@ impl SessionLanes {
 
 impl Lanes for SessionLanes {
     fn is_empty(&self) -> bool {
-        self.control.is_empty() && self.classes.is_empty() && self.guests.is_empty()
+        self.control.is_empty() && self.classes.is_empty() && self.observed.is_empty()
     }
 }
 

@@ -11,7 +11,7 @@
 //! - **Congestion** is a long queue, heavy loss, or a router's mark. The rate falls to that of the round.
 //! - **A queue that stays** belongs to other flows, or the path's delay has grown or varies much. It then counts as a part of the path,
 //!   and the window returns. So the bridge yields to TCP, but does not starve.
-//! - **Losses below a tunnel** show only as [`HoldUps`]. TCP then controls congestion alone, and the window only bounds
+//! - **Losses below a tunnel** show only as [`Stalls`]. TCP then controls congestion alone, and the window only bounds
 //!   the bytes that wait in it.
 //! - **Idle time.** A round with idle time says nothing about the path, so it counts only if it is faster than the
 //!   known rate.
@@ -28,16 +28,16 @@ use crate::limits::{
 use crate::time::Time;
 
 mod headroom;
-mod hold_ups;
 mod least_rtt;
 mod peaks;
 mod round;
+mod stalls;
 
 use headroom::Headroom;
-use hold_ups::HoldUps;
 use least_rtt::LeastRtt;
 use peaks::{Greatest, NeededBurst};
 use round::Round;
+use stalls::Stalls;
 
 /// Time that bytes may queue on the path, in microseconds.
 const QUEUE_MICROS: u64 = 500;
@@ -50,7 +50,7 @@ const REMEMBERED_ROUND_TRIPS: u64 = 5;
 /// Number of rounds without a quarter more after which the path counts as filled.
 const FULL_ROUNDS: u8 = 3;
 /// Number of rounds for which the window shrinks before a long queue must have become shorter.
-const RETREAT_ROUNDS: u8 = 3;
+const BACKOFF_ROUNDS: u8 = 3;
 
 /// Acknowledgements that were processed together.
 #[derive(Clone, Copy, Debug)]
@@ -77,8 +77,8 @@ pub struct SendWindow {
     rtt: Option<LeastRtt>,
     round: Option<Round>,
     headroom: Headroom,
-    hold_ups: HoldUps,
-    retreat: Option<Retreat>,
+    stalls: Stalls,
+    backoff: Option<Backoff>,
     /// Usual delay beyond the least round trip that a smaller window does not shorten, in microseconds.
     foreign_micros: u64,
     /// Greatest rate since the last round without a queue or with congestion.
@@ -95,7 +95,7 @@ pub struct SendWindow {
 
 /// Rounds in a row with a long queue: the window before them, and their longest round trip.
 #[derive(Clone, Copy, Debug)]
-struct Retreat {
+struct Backoff {
     bytes: u64,
     rtt_micros: u64,
     rounds: u8,
@@ -167,7 +167,7 @@ impl SendWindow {
 
     /// Returns true if the packets pass a tunnel whose link loses many of them.
     pub const fn is_in_lossy_tunnel(&self) -> bool {
-        self.hold_ups.is_lossy()
+        self.stalls.is_lossy()
     }
 
     /// Applies acknowledgements.
@@ -204,25 +204,25 @@ impl SendWindow {
         let path_micros = self.path_micros();
         if !round.is_limited {
             self.headroom.measure_jitter(round, path_micros);
-            self.hold_ups.add(round.spread_micros(), path_micros - self.foreign_micros);
+            self.stalls.add(round.spread_micros(), path_micros - self.foreign_micros);
         }
         if self.is_in_lossy_tunnel() {
             return self.follow_tunnel(round, now);
         }
         if round.is_overrun(self.packet_bytes) {
             self.headroom.on_overrun(path_micros);
-            self.retreat = None;
+            self.backoff = None;
             return self.slow_down(rate, now);
         }
         if !round.is_limited && self.is_long_queue(round.least_rtt_micros) {
             self.headroom.give_up();
             self.slow_down(rate, now);
-            return self.judge_retreat(round, now);
+            return self.judge_backoff(round, now);
         }
         if !round.is_limited && (self.is_starved_by_jitter(round) || self.is_worn_down(round)) {
-            self.judge_retreat(round, now);
+            self.judge_backoff(round, now);
         } else {
-            self.retreat = None;
+            self.backoff = None;
         }
         if round.is_limited && rate <= self.rate.value() {
             return;
@@ -265,20 +265,20 @@ impl SendWindow {
         self.full_rounds = FULL_ROUNDS;
     }
 
-    /// Ends a retreat that has not shortened the queue. That queue then counts as a part of the path.
-    fn judge_retreat(&mut self, round: &Round, now: Time) {
+    /// Ends a backoff that has not shortened the queue. That queue then counts as a part of the path.
+    fn judge_backoff(&mut self, round: &Round, now: Time) {
         let rtt_micros = round.mean_rtt_micros().max(1);
-        let retreat = self.retreat.get_or_insert(Retreat { bytes: self.bytes, rtt_micros, rounds: 0 });
-        retreat.rounds += 1;
-        retreat.rtt_micros = retreat.rtt_micros.max(rtt_micros);
-        let Some(retreat) = self.retreat.take_if(|retreat| retreat.rounds > RETREAT_ROUNDS) else { return };
-        if rtt_micros < retreat.rtt_micros / 8 * 7 {
+        let backoff = self.backoff.get_or_insert(Backoff { bytes: self.bytes, rtt_micros, rounds: 0 });
+        backoff.rounds += 1;
+        backoff.rtt_micros = backoff.rtt_micros.max(rtt_micros);
+        let Some(backoff) = self.backoff.take_if(|backoff| backoff.rounds > BACKOFF_ROUNDS) else { return };
+        if rtt_micros < backoff.rtt_micros / 8 * 7 {
             return;
         }
         self.foreign_micros = self.mean_delay_micros(round);
         self.unqueued_rate = 0;
         // The queue of TCP grows until it loses a packet, so only a window that also grows keeps its share.
-        let bytes = retreat.bytes.saturating_add(retreat.bytes / 4);
+        let bytes = backoff.bytes.saturating_add(backoff.bytes / 4);
         self.rate.replace(bytes.saturating_mul(1_000_000) / rtt_micros, now);
     }
 

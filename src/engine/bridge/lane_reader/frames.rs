@@ -75,7 +75,7 @@ impl Lane {
     /// Drops cached entries that are not charged, and notes if that needs another turn.
     #[inline]
     pub(super) fn settle_caches(&mut self, work: &mut Work) {
-        self.drops = self.ways.forget_unpaid(work);
+        self.drops = self.route_cache.forget_unpaid(work);
         // A frame that has begun still needs its search or its subscribers.
         if self.owed.is_none() {
             self.cache.abandon();
@@ -119,7 +119,7 @@ impl Lane {
                 let broker = RemoteBroker { index, incarnation: body.incarnation };
                 if self.brokers.insert(body.handle, broker).is_some() {
                     // Cached routes may depend on the earlier meaning of the handle.
-                    self.ways.clear();
+                    self.route_cache.clear();
                 }
             }
             // Subscribers would refuse frames with names outside the grammar.
@@ -127,13 +127,13 @@ impl Lane {
             Control::AnnounceSender(info) => {
                 Self::room(self.senders.len(), LANE_HANDLES_MAX)?;
                 if self.senders.insert(info.handle, RemoteSender { active: None, info, last_seq: 0 }).is_some() {
-                    self.ways.clear();
+                    self.route_cache.clear();
                 }
             }
             Control::ForgetHandles(_) => {
                 self.brokers.clear();
                 arrivals.forgotten.take(&mut self.senders);
-                self.ways.clear();
+                self.route_cache.clear();
             }
             // A broker's records belong to the tenant itself.
             Control::Presence(_) | Control::EdgeExclusion(_) | Control::PresenceSum(_) | Control::PresenceEnd(_)

@@ -15,7 +15,7 @@ use glocal_wire::data::{DataFrame, PlainRelay};
 use glocal_wire::frame::FrameLimits;
 use smallvec::SmallVec;
 
-use super::relay::{Addressed, Source};
+use super::relay::{Addressed, FrameSender};
 use super::{Incoming, Lane, Turn};
 use crate::deliver::batch::Prepared;
 use crate::deliver::reliable;
@@ -25,7 +25,7 @@ use crate::message::{Body, Message, Plain};
 
 /// Cached route of all plain frames with the same extensions and name.
 #[derive(Debug)]
-pub(super) struct Way {
+pub(super) struct CachedRoute {
     name: OwnedName,
     hops: u8,
     sender: Arc<Sender>,
@@ -50,10 +50,10 @@ struct Versions {
     edge: u64,
 }
 
-impl Value for Way {}
+impl Value for CachedRoute {}
 
 /// Cached routes of a lane. The key is the part that all frames of a route have in common.
-pub(super) type Ways = Cache<Way>;
+pub(super) type RouteCache = Cache<CachedRoute>;
 
 fn decided_in(incoming: &Incoming, tenant: &Tenant) -> Versions {
     Versions {
@@ -71,12 +71,12 @@ impl Lane {
         let shared = &incoming.shared;
         let batch = &mut turn.arrivals.batch;
         let relay = PlainRelay::split(bytes, &FrameLimits::open(shared.max_payload_bytes))?;
-        let place = self.ways.place((relay.fixed, relay.middle))?;
-        let way = self.ways.get(place)?;
-        let holds = way.decided_in == decided_in(incoming, tenant) && way.prepared.is_current(way.incarnation);
-        let known = self.senders.get_mut(&way.handle).filter(|known| relay.seq > known.last_seq)?;
+        let place = self.route_cache.place((relay.fixed, relay.middle))?;
+        let route = self.route_cache.get(place)?;
+        let holds = route.decided_in == decided_in(incoming, tenant) && route.prepared.is_current(route.incarnation);
+        let known = self.senders.get_mut(&route.handle).filter(|known| relay.seq > known.last_seq)?;
         // Some MQTT sessions ignore a marked message.
-        let is_marked = !relay.headers.is_empty() && way.here.is_some() && mark_of(relay.headers).is_some();
+        let is_marked = !relay.headers.is_empty() && route.here.is_some() && mark_of(relay.headers).is_some();
         if !holds || !Prepared::takes(relay.payload) || is_marked {
             return None;
         }
@@ -85,7 +85,7 @@ impl Lane {
         *turn.number = turn.number.wrapping_add(1);
         let counters = tenant.counters().class(self.class);
         counters.relayed_in.add(1);
-        if let Some((delivered, received)) = &way.here {
+        if let Some((delivered, received)) = &route.here {
             if !delivered.note(self.class, relay.seq) {
                 // A later message of the sender has arrived over another edge.
                 counters.dropped(DropReason::Late, 1);
@@ -97,27 +97,27 @@ impl Lane {
         let PlainRelay { seq, headers, payload, .. } = relay;
         let plain = Plain { tenant, class: self.class, seq, body: Body { headers, payload, nats_tail: b"" } };
         let whole = || {
-            let destination = Destination::of(tenant.id(), self.class, way.name.name());
-            let pattern = Message::pattern(tenant, destination, &way.sender, way.incarnation);
-            Message { headers, payload, seq, hops: way.hops, ..pattern }
+            let destination = Destination::of(tenant.id(), self.class, route.name.name());
+            let pattern = Message::pattern(tenant, destination, &route.sender, route.incarnation);
+            Message { headers, payload, seq, hops: route.hops, ..pattern }
         };
-        batch.send(&way.prepared, &plain, whole);
-        if !way.withheld.is_empty() {
-            tenant.note_withheld(way.name.name(), &way.withheld, now);
+        batch.send(&route.prepared, &plain, whole);
+        if !route.withheld.is_empty() {
+            tenant.note_withheld(route.name.name(), &route.withheld, now);
         }
-        reliable::relieve(batch, shared, now);
+        reliable::flush_if_large(batch, shared, now);
         Some(relay.frame_bytes)
     }
 
     /// Caches the route of a frame if all later frames with the same extensions and name take the same one.
-    pub(super) fn note_way(
+    pub(super) fn cache_route(
         &mut self,
         incoming: &Incoming,
         bytes: &[u8],
         frame: &DataFrame<'_>,
         message: &Message<'_>,
         targets: &[Addressed],
-        source: &Source,
+        source: &FrameSender,
     ) {
         let is_common = !message.redelivered && !message.groups_only && message.reply_token.is_none();
         if !is_common || self.class.is_reliable() || !Prepared::takes(message.payload) {
@@ -142,7 +142,7 @@ impl Lane {
             None => Box::default(),
         };
         let bytes = prepared.bytes() + size_of_val(&*withheld);
-        let way = Way {
+        let route = CachedRoute {
             name: OwnedName::from(message.destination.raw()),
             hops: message.hops,
             sender: Arc::clone(&source.sender),
@@ -153,7 +153,7 @@ impl Lane {
             withheld,
             decided_in,
         };
-        self.ways.put((relay.fixed, relay.middle), way, bytes);
+        self.route_cache.put((relay.fixed, relay.middle), route, bytes);
     }
 
     /// Prepares the copies for local sessions and for other brokers. Returns `None` if there are queue groups.

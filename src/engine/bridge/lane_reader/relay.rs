@@ -27,7 +27,7 @@ use crate::message::{Message, TargetGroups};
 use crate::shared::flows::LocalDelivery;
 
 /// Sender of a frame, and the state of its sequence.
-pub(super) struct Source {
+pub(super) struct FrameSender {
     pub(super) sender: Arc<Sender>,
     incarnation: u64,
     last_seq: u64,
@@ -120,7 +120,7 @@ impl Lane {
 
         turn.arrivals.batch.begin();
         self.deliver(&bytes, &groups, &message, number, local, turn);
-        reliable::relieve(&mut turn.arrivals.batch, &incoming.shared, now);
+        reliable::flush_if_large(&mut turn.arrivals.batch, &incoming.shared, now);
         Ok(())
     }
 
@@ -174,9 +174,9 @@ impl Lane {
         let Some(source) = self.source(incoming, tenant, frame) else {
             counters.dropped(DropReason::BadTarget, 1);
             let origin = fields.origin;
-            return if self.has_circled(incoming, tenant, origin, frame.hops) { Ok(()) } else { incoming.refuse() };
+            return if self.has_looped(incoming, tenant, origin, frame.hops) { Ok(()) } else { incoming.refuse() };
         };
-        let Source { sender, incarnation, last_seq, .. } = &source;
+        let FrameSender { sender, incarnation, last_seq, .. } = &source;
         // Redelivered messages may arrive after later ones.
         if !self.class.is_reliable() && seq < *last_seq && !fields.redelivered {
             counters.dropped(DropReason::Late, 1);
@@ -189,9 +189,9 @@ impl Lane {
             known.last_seq = known.last_seq.max(seq);
         }
         if self.owed.is_none() {
-            self.note_way(incoming, bytes, frame, &message, &targets, &source);
+            self.cache_route(incoming, bytes, frame, &message, &targets, &source);
         }
-        reliable::relieve(&mut turn.arrivals.batch, &incoming.shared, now);
+        reliable::flush_if_large(&mut turn.arrivals.batch, &incoming.shared, now);
         Ok(())
     }
 
@@ -205,7 +205,7 @@ impl Lane {
 
     /// Returns the sender of a frame. Returns `None` if a handle is unknown, if the origin cannot be behind this edge,
     /// or if the frame names an incarnation of the origin that was not announced yet.
-    fn source(&mut self, incoming: &Incoming, tenant: &Tenant, frame: &DataFrame<'_>) -> Option<Source> {
+    fn source(&mut self, incoming: &Incoming, tenant: &Tenant, frame: &DataFrame<'_>) -> Option<FrameSender> {
         let fields = frame.ext.fields();
         let RemoteBroker { index: origin, incarnation: announced } = *self.brokers.get(&fields.origin?)?;
         if !tenant.table().routes().is_behind(incoming.edge.key(), origin) {
@@ -227,7 +227,7 @@ impl Lane {
         if active.sender.origin() != origin {
             return None;
         }
-        Some(Source {
+        Some(FrameSender {
             sender: Arc::clone(&active.sender),
             incarnation,
             last_seq: known.last_seq,
@@ -243,7 +243,7 @@ impl Lane {
         bytes: &Bytes,
         frame: &DataFrame<'_>,
         message: &Message<'_>,
-        source: &Source,
+        source: &FrameSender,
         turn: &mut Turn<'_>,
     ) -> Result<SmallVec<[Addressed; 2]>, BridgeFault> {
         let incoming = turn.incoming;
@@ -280,7 +280,7 @@ impl Lane {
         bytes: &Bytes,
         here: &Addressed,
         message: &Message<'_>,
-        source: &Source,
+        source: &FrameSender,
         turn: &mut Turn<'_>,
     ) -> Result<(), BridgeFault> {
         let Turn { incoming, now, number: &mut number, deliverer, .. } = *turn;

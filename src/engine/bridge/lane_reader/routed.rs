@@ -23,8 +23,8 @@ impl Lane {
         let is_possible = |origin| origin != shared.own && routes.is_behind(incoming.edge.key(), origin);
         let Some(ends) = self.ends(&routed).filter(|ends| is_possible(ends.origin)) else {
             counters.dropped(DropReason::BadTarget, 1);
-            let has_circled = self.has_circled(incoming, tenant, Some(routed.origin), routed.hops);
-            return if has_circled { Ok(()) } else { incoming.refuse() };
+            let has_looped = self.has_looped(incoming, tenant, Some(routed.origin), routed.hops);
+            return if has_looped { Ok(()) } else { incoming.refuse() };
         };
         let Ends { target, origin, incarnation } = ends;
 
@@ -79,7 +79,7 @@ impl Lane {
     /// Returns true if a frame may have passed this broker before. While brokers disagree about which edges are up,
     /// routes can form a loop, and the peer is not to blame for it. A frame that the peer itself published has only one
     /// hop.
-    pub(super) fn has_circled(&self, incoming: &Incoming, tenant: &Tenant, origin: Option<u32>, hops: u8) -> bool {
+    pub(super) fn has_looped(&self, incoming: &Incoming, tenant: &Tenant, origin: Option<u32>, hops: u8) -> bool {
         let origin = origin.and_then(|handle| self.broker(handle));
         let is_behind = |origin| tenant.table().routes().is_behind(incoming.edge.key(), origin);
         hops > 1 && origin.is_some_and(|origin| !is_behind(origin))

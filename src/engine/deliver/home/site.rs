@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use glocal_core::access::bundle::{Section, Store};
 use glocal_core::home::{API_PREFIX, HomeGroup, PULL_PREFIX, may_be_stored};
+use glocal_core::home_broker::HomeBroker;
 use glocal_core::mesh::routes::Routes;
 use glocal_core::name::{ADVISORY_TOKEN, Class, Destination, RawName, SiteName};
 use glocal_core::queue::session::SessionHandle;
-use glocal_core::seat::Seat;
 use glocal_core::site::{Addressed, is_of_bucket};
 use glocal_core::table::Match;
 use glocal_core::tenant::Tenant;
@@ -48,7 +48,7 @@ impl HomeCopy {
         routes: &Routes,
     ) -> Option<Self> {
         let store = section.store_named(name.store).or_else(|| refuser(shared, section, name))?;
-        let broker = Seat::find(&store.terms.home, &shared.brokers(), routes)?.broker;
+        let broker = HomeBroker::find(&store.terms.home, &shared.brokers(), routes)?.broker;
         let class = if name.is_publish() { Class::Bulk } else { Class::Ctrl };
         let is_away = broker != shared.own && routes.hop(broker).is_none();
         let taker = if store.site.is_some() { Taker::NamedSite } else { Taker::Home };

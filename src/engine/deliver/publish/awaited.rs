@@ -17,7 +17,7 @@ use crate::deliver::batch::Batch;
 use crate::deliver::reliable;
 use crate::message::Message;
 use crate::message::queued::Queued;
-use crate::shared::flows::{Flow, Joint, Requester, Waiting};
+use crate::shared::flows::{CompositeAck, Flow, Requester, Waiting};
 
 /// Acknowledgement and replies of one publish.
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ pub(super) struct Awaited {
     /// Receipts in `ctrl` and in `bulk`.
     receipts: [Option<OpenReceipt>; 2],
     /// Sum of the receipts, if the acknowledgement waits for more than the class of the publish.
-    joint: Option<Arc<Joint>>,
+    composite: Option<Arc<CompositeAck>>,
     /// State of the request, if the message is one.
     requester: Option<Requester>,
 }
@@ -86,14 +86,14 @@ impl Awaited {
 
     /// Makes the acknowledgement wait for copies in any class. Must be called before the first receipt is opened.
     pub(super) fn span_classes(&mut self, queued: Queued) {
-        self.joint.get_or_insert_with(|| Arc::new(Joint::new(queued)));
+        self.composite.get_or_insert_with(|| Arc::new(CompositeAck::new(queued)));
     }
 
     /// Returns a further part of the acknowledgement, after [`Self::span_classes`].
     pub(super) fn add_part(&self, publisher: &Publisher<'_>) -> Option<Waiting> {
         let number = publisher.number?;
-        let joint = Some(Joint::add_part(self.joint.as_ref()?));
-        Some(Waiting { session: Arc::clone(publisher.session), number, reported_targets: None, joint })
+        let composite = Some(CompositeAck::add_part(self.composite.as_ref()?));
+        Some(Waiting { session: Arc::clone(publisher.session), number, reported_targets: None, composite })
     }
 
     /// Returns the receipt of the message in the class of `flow`. Opens it if the client wants an acknowledgement.
@@ -107,8 +107,8 @@ impl Awaited {
 
         // Under a grant, the sender must not learn how many subscribers the other tenant has.
         let reported_targets = publisher.is_granted.then_some(1);
-        let joint = self.joint.as_ref().map(Joint::add_part);
-        let waiting = Waiting { session: Arc::clone(publisher.session), number, reported_targets, joint };
+        let composite = self.composite.as_ref().map(CompositeAck::add_part);
+        let waiting = Waiting { session: Arc::clone(publisher.session), number, reported_targets, composite };
         let receipt = flow.outgoing.lock().receipt(waiting, 0);
         *slot = Some(OpenReceipt { flow: Arc::clone(flow), receipt });
         receipt
@@ -130,6 +130,6 @@ impl Awaited {
         for open in self.receipts.iter_mut().flatten() {
             is_acknowledged = open.close(std::mem::take(&mut sessions));
         }
-        self.joint.as_ref().map_or(is_acknowledged, |joint| joint.finish_part(sessions).is_some())
+        self.composite.as_ref().map_or(is_acknowledged, |composite| composite.finish_part(sessions).is_some())
     }
 }

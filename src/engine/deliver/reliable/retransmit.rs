@@ -7,7 +7,9 @@
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::delivery::reliable::outgoing::{AckError, Groups, Orphan, Receipt, ReceivedAck, Sending, Wanted, Way};
+use glocal_core::delivery::reliable::outgoing::{
+    AckError, FirstHop, Groups, Orphan, Receipt, ReceivedAck, Sending, Wanted,
+};
 use glocal_core::home::{self, HomeGroup};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{QUALIFIED_BYTES_MAX, TURN_WORK, WORK_DECISION, WORK_FOUND, WORK_PUBLISH, WORK_TABLE_NODE};
@@ -19,7 +21,7 @@ use glocal_core::time::Time;
 use glocal_wire::control::{Ack, Control, Delivered, Memberless, NoResponders, clip};
 use smallvec::SmallVec;
 
-use super::{acknowledge_publishes, refuse, relieve, way};
+use super::{acknowledge_publishes, flush_if_large, refuse, way};
 use crate::deliver::batch::{Batch, Refused};
 use crate::deliver::forward::relay_to;
 use crate::deliver::unreached::Missed;
@@ -50,7 +52,7 @@ pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) -> bool {
                 flow.wake();
             }
         }
-        relieve(batch, shared, now);
+        flush_if_large(batch, shared, now);
         if flows.is_idle() {
             // `rest` keeps flows to which anybody else has a reference.
             drop(flows);
@@ -63,14 +65,14 @@ pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) -> bool {
 /// Acknowledges the publishes that a session store has committed, and that have waited too long for other brokers. Each gets a warning.
 fn end_late_publishes(shared: &Shared, now: Time) {
     while let Some((waiting, tenant)) = shared.devices.commits.take_late(now) {
-        let Some(joint) = &waiting.joint else { continue };
-        let Some(targets) = joint.end_early() else { continue };
+        let Some(composite) = &waiting.composite else { continue };
+        let Some(targets) = composite.end_early() else { continue };
         let windows = shared.reliable.windows(tenant, now);
         let slowest = windows.iter().max_by_key(|(_, window)| window.oldest_micros);
         if let Some((_, window)) = slowest.filter(|_| waiting.session.hears_of_cuts())
             && let Some(tenant) = shared.tenants().by_key(tenant)
         {
-            let missed = Missed::given_up(window.target, false).queued(joint.queued());
+            let missed = Missed::given_up(window.target, false).queued(composite.queued());
             encoder::answer(&waiting.session, &missed.notice(shared, tenant.table().routes(), waiting.number).into());
         }
         encoder::answer(&waiting.session, &Ack { seq: waiting.number, targets }.into());
@@ -106,7 +108,7 @@ impl Retransmitter<'_> {
             return;
         }
         // Time at which the next frame in the flow's lane was queued.
-        let lane_since = |way: Way| {
+        let lane_since = |way: FirstHop| {
             let link = shared.link(way.edge)?;
             link.inbox().with(|lanes| lanes.sched().lane_since(tenant.key(), flow.class))
         };
@@ -269,10 +271,11 @@ impl Retransmitter<'_> {
         let outgoing = flow.outgoing.lock();
         let Some(waiting) = outgoing.waiter(receipt).filter(|waiting| waiting.session.hears_of_cuts()) else { return };
         let is_granted = waiting.reported_targets.is_some();
-        if (is_granted && !missed.is_stream) || waiting.joint.as_ref().is_some_and(|joint| joint.is_over()) {
+        if (is_granted && !missed.is_stream) || waiting.composite.as_ref().is_some_and(|composite| composite.is_over())
+        {
             return;
         }
-        let queued = waiting.joint.as_ref().map(|joint| joint.queued()).unwrap_or_default();
+        let queued = waiting.composite.as_ref().map(|composite| composite.queued()).unwrap_or_default();
         let missed = if is_granted { missed.anonymous() } else { missed.queued(queued) };
         let notice = missed.notice(self.shared, self.tenant.table().routes(), waiting.number);
         let session = Arc::clone(&waiting.session);

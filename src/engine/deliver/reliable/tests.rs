@@ -49,7 +49,7 @@ const A_TO_G: usize = 1;
 const G_TO_B: usize = 2;
 
 /// One direction of a bridge.
-struct Way {
+struct Direction {
     edge: usize,
     from: usize,
     to: usize,
@@ -59,7 +59,7 @@ struct Way {
 
 struct Line {
     nodes: Vec<Node>,
-    ways: Vec<Way>,
+    ways: Vec<Direction>,
     now: Time,
     /// True if all written data is lost.
     cut: bool,
@@ -76,7 +76,7 @@ impl Line {
         for (edge, (_, a, b)) in EDGES.iter().enumerate() {
             for (from, to) in [(*a, *b), (*b, *a)] {
                 let readers = line.readers(edge, to);
-                line.ways.push(Way { edge, from, to, writer: LaneWriter::default(), readers });
+                line.ways.push(Direction { edge, from, to, writer: LaneWriter::default(), readers });
             }
         }
         line.carry();

@@ -6,9 +6,9 @@ use crate::testing::{Client, NOW, Node, subscribe};
 
 /// Opens a session while somebody watches all tenants.
 fn join(node: &mut Node, tenant: &str, agent: &str) -> Client {
-    let _ = node.shared.roster.sample(None, NOW);
+    let _ = node.shared.session_registry.sample(None, NOW);
     let client = node.client(tenant, agent);
-    node.shared.roster.enter(node.tenant(tenant).key(), client.session.handle().unwrap(), NOW);
+    node.shared.session_registry.enter(node.tenant(tenant).key(), client.session.handle().unwrap(), NOW);
     client
 }
 
@@ -20,7 +20,7 @@ fn send(node: &mut Node, client: &mut Client, name: &str, count: usize) {
 
 fn report(node: &Node, tenant: Option<&str>, query: Query, millis: u64) -> Report {
     let now = NOW.plus_millis(millis);
-    let samples = node.shared.roster.sample(tenant.map(|id| node.tenant(id).key()), now);
+    let samples = node.shared.session_registry.sample(tenant.map(|id| node.tenant(id).key()), now);
     assert_eq!(samples.complete_at, None);
     Report::of(&node.shared, &samples.ready, query, now)
 }
@@ -36,7 +36,7 @@ fn the_current_rate_decides_and_not_the_total() {
     let mut flooder = join(&mut node, "tenantA", "flooder");
     send(&mut node, &mut earlier, "a", 50);
 
-    let first = node.shared.roster.sample(None, NOW.plus_millis(USAGE_STALE_MS));
+    let first = node.shared.session_registry.sample(None, NOW.plus_millis(USAGE_STALE_MS));
     assert!(first.ready.is_empty(), "one reading has no rates");
     assert_eq!(first.complete_at, Some(NOW.plus_millis(USAGE_STALE_MS + USAGE_READING_MS)));
     send(&mut node, &mut flooder, "a", 20);
@@ -50,7 +50,7 @@ fn the_current_rate_decides_and_not_the_total() {
 fn askers_share_a_sample() {
     let mut node = Node::new(1);
     let _alice = join(&mut node, "tenantA", "alice");
-    let sample = |millis| node.shared.roster.sample(None, NOW.plus_millis(millis)).ready.remove(0);
+    let sample = |millis| node.shared.session_registry.sample(None, NOW.plus_millis(millis)).ready.remove(0);
     let first = sample(USAGE_READING_MS);
     assert!(Arc::ptr_eq(&first, &sample(2 * USAGE_READING_MS - 1)));
     assert!(!Arc::ptr_eq(&first, &sample(2 * USAGE_READING_MS)));
@@ -101,16 +101,16 @@ fn short_sessions_count_for_their_agent_and_an_idle_tenant_has_no_entry() {
     for _ in 0..=USAGE_ENDED_MAX {
         let mut client = join(&mut node, "tenantA", "brief");
         send(&mut node, &mut client, "a", 1);
-        node.shared.roster.leave(key, client.session.id(), NOW);
+        node.shared.session_registry.leave(key, client.session.id(), NOW);
     }
     let first = report(&node, None, Query::default(), 1_000);
     assert_eq!((rates(&first.agents), first.sessions.len()), (vec![("region-a/brief", USAGE_ENDED_MAX as u64)], 0));
     assert_eq!(report(&node, None, Query::default(), 2_000), Report::default());
-    assert_eq!(node.shared.roster.tenants(None), []);
+    assert_eq!(node.shared.session_registry.tenants(None), []);
 
     let unwatched = NOW.plus_millis(2_000 + USAGE_STALE_MS);
     let client = node.client("tenantA", "brief");
-    node.shared.roster.enter(key, client.session.handle().unwrap(), unwatched);
-    node.shared.roster.leave(key, client.session.id(), unwatched);
-    assert_eq!(node.shared.roster.tenants(None), [], "nothing is kept while nobody asks");
+    node.shared.session_registry.enter(key, client.session.handle().unwrap(), unwatched);
+    node.shared.session_registry.leave(key, client.session.id(), unwatched);
+    assert_eq!(node.shared.session_registry.tenants(None), [], "nothing is kept while nobody asks");
 }

@@ -29,7 +29,7 @@ impl Encoder for Mqtt {
     fn encode(&self, delivery: &Delivery<'_, '_>, chunk: &mut BytesMut, scratch: &mut Scratch) -> Option<Encoded> {
         let mut ids = Ids::new();
         let Some(record) = record(delivery, &mut ids) else {
-            note_rival(delivery);
+            note_takeover(delivery);
             return Some((0, None));
         };
         if record.payload.len() < SHARED_PAYLOAD_BYTES_MIN {
@@ -112,13 +112,14 @@ fn record<'r>(delivery: &Delivery<'r, 'r>, ids: &'r mut Ids) -> Option<Record<'r
 }
 
 /// Passes a message for the session's own name to its machine, if the true sender is the same agent.
-fn note_rival(delivery: &Delivery<'_, '_>) {
+fn note_takeover(delivery: &Delivery<'_, '_>) {
     let Delivery { session, subs, message, .. } = *delivery;
     if !subs.iter().any(|sub| sub.tag().is_empty()) || message.payload.len() > 2 * MQTT_CLIENT_ID_BYTES_MAX {
         return;
     }
     let own = session.principal();
     if message.sender.principal().is_ok_and(|sender| sender.tenant() == own.tenant() && sender.named() == own.named()) {
-        session.note(Note::Rival { broker: message.sender.origin(), payload: Bytes::copy_from_slice(message.payload) });
+        session
+            .note(Note::Takeover { broker: message.sender.origin(), payload: Bytes::copy_from_slice(message.payload) });
     }
 }

@@ -9,22 +9,22 @@ use crate::driver::Command;
 use crate::testing::{Client, Got, NOW, Node, messages, principal, subscribe};
 
 impl Advisor {
-    /// Returns the voices that have got messages.
-    pub(crate) fn woken(&self) -> Vec<Voice> {
+    /// Returns the publishers that have got messages.
+    pub(crate) fn woken(&self) -> Vec<AdvisoryPublisher> {
         self.queues.with(|queues| std::mem::take(&mut queues.woken))
     }
 
     /// Publishes all messages, which must find room. Returns the commands for the control half.
     pub(crate) fn say_all(&self, now: Time) -> Vec<Command> {
         let mut effects = Effects::default();
-        for mut voice in self.woken() {
+        for mut publisher in self.woken() {
             let mut next = Next::Turn;
             while next == Next::Turn {
-                next = self.turn(&mut voice, now, &mut effects);
+                next = self.turn(&mut publisher, now, &mut effects);
                 effects.flush(&self.shared, now);
             }
             assert_eq!(next, Next::Rest);
-            self.rest(voice);
+            self.rest(publisher);
         }
         effects.commands
     }
@@ -121,12 +121,12 @@ fn a_large_fan_out_costs_its_author_nothing_and_takes_many_short_turns_in_order(
         (0..3).for_each(|number| say(&advisor, &node.tenant("tenantA"), number));
         assert!(bob.read().is_empty());
 
-        let mut voice = advisor.woken().pop().unwrap();
+        let mut publisher = advisor.woken().pop().unwrap();
         let mut effects = Effects::default();
         let mut next = Next::Turn;
         let mut copies = Vec::new();
         while next != Next::Rest {
-            next = advisor.turn(&mut voice, NOW, &mut effects);
+            next = advisor.turn(&mut publisher, NOW, &mut effects);
             let units = effects.batch.work.units();
             assert!(units <= TURN_WORK + u32::try_from(DELIVERY_SUBS_MAX).unwrap() * WORK_SESSION_COPY, "{units}");
             effects.flush(&node.shared, NOW);
@@ -151,11 +151,11 @@ fn republished_messages_wait_for_a_slow_subscriber_and_are_charged_meanwhile() {
     (0..MESSAGES).for_each(|_| advisor.republish(&tenant, "x", Bytes::new(), payload.clone(), NOW));
     assert!(advisor.unsent_bytes(tenant.key()).min(tenant.memory().used()) > MESSAGES * payload.len());
 
-    let mut voice = advisor.woken().pop().unwrap();
+    let mut publisher = advisor.woken().pop().unwrap();
     let mut effects = Effects::default();
     let mut reads = Vec::new();
     loop {
-        let next = advisor.turn(&mut voice, NOW, &mut effects);
+        let next = advisor.turn(&mut publisher, NOW, &mut effects);
         effects.flush(&node.shared, NOW);
         if next != Next::Turn {
             reads.push(alice.read().len());
@@ -170,7 +170,7 @@ fn republished_messages_wait_for_a_slow_subscriber_and_are_charged_meanwhile() {
 
     // This message comes between the last turn and the rest.
     advisor.republish(&tenant, "x", Bytes::new(), payload, NOW);
-    advisor.rest(voice);
+    advisor.rest(publisher);
     advisor.say_all(NOW);
     assert_eq!(alice.read().len(), 1);
 }

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use glocal_core::home_broker::HomeBroker;
 use glocal_core::limits::{MQTT_FOLLOWERS_MAX, MQTT_STORE_ANSWER_MS_MAX};
 use glocal_core::mqtt::stored::{Attachment, Request, StoreState, Subscription};
-use glocal_core::seat::Seat;
 use glocal_core::time::Time;
 
 use crate::message::asked::Asked;
@@ -33,7 +33,7 @@ pub(super) struct Attached {
 
 /// Messages of a session that clean sessions get from the store. Later ones must not overtake them on the direct way.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Detour {
+pub(super) struct ViaStore {
     /// Number of those that the store has not answered.
     unanswered: u32,
     /// Number of those since the last retained one.
@@ -60,7 +60,7 @@ pub(super) struct Stored {
     pub(super) has_will: bool,
     /// Subscriptions of a resumed session that are not in the routing table yet.
     pub(super) unrestored: Vec<Subscription>,
-    pub(super) detour: Detour,
+    pub(super) via_store: ViaStore,
     /// Number that tells the connection from others of its client.
     pub(super) connection: u32,
     pub(super) connected_at: Time,
@@ -69,7 +69,7 @@ pub(super) struct Stored {
     /// True if it has a will or has retained a message. Its messages with QoS 0 then keep their order with these.
     pub(super) is_ordered: bool,
     /// At a standby of a cell: the active broker when the connection began.
-    pub(super) active: Option<Seat>,
+    pub(super) active: Option<HomeBroker>,
 }
 
 impl Attached {
@@ -120,7 +120,7 @@ impl Drop for Attached {
     }
 }
 
-impl Detour {
+impl ViaStore {
     /// Returns the time until which messages are under way, if there are any.
     pub(super) fn ends_at(&self) -> Option<Time> {
         (self.unanswered > 0).then_some(self.until)
@@ -151,6 +151,6 @@ impl Detour {
 impl Stored {
     pub(super) fn wakes_at(&self) -> Option<Time> {
         let attached = self.attached.as_ref().map_or(self.retries_at, |attached| attached.gives_up_at());
-        attached.into_iter().chain(self.detour.ends_at()).min()
+        attached.into_iter().chain(self.via_store.ends_at()).min()
     }
 }

@@ -9,7 +9,7 @@ use glocal_core::queue::sched::Drops;
 use glocal_core::time::Time;
 use glocal_wire::mqtt::Qos;
 
-use super::end::Parting;
+use super::end::DisconnectKind;
 use super::outbox::Outbox;
 use super::output::{next_lane, records};
 use super::publish::Attempt;
@@ -19,7 +19,7 @@ use crate::message::record::Record;
 use crate::session::client::Effects;
 
 impl State {
-    pub(super) fn part(&mut self, parting: Parting, now: Time) {
+    pub(super) fn part(&mut self, disconnect_kind: DisconnectKind, now: Time) {
         let since = if let Phase::Away { since, .. } = self.phase { Some(since) } else { None };
         if since.is_none() {
             self.handle().set_parked(true);
@@ -32,12 +32,12 @@ impl State {
             self.paid_filters = 0;
             self.looks_at = None;
         }
-        if parting == Parting::Banned && self.will.take().is_some() {
+        if disconnect_kind == DisconnectKind::Banned && self.will.take().is_some() {
             self.abandon_publish();
         }
         // A client that was never accepted would not know that its session is new.
         let is_unknown = matches!(&self.phase, Phase::Greeting(greeting) if !greeting.is_present);
-        self.is_discarded |= parting != Parting::Lost || is_unknown;
+        self.is_discarded |= disconnect_kind != DisconnectKind::Lost || is_unknown;
         self.phase = Phase::Away { since: since.unwrap_or(now), retries_at: Some(Time::IMMEDIATELY) };
     }
 
@@ -80,16 +80,16 @@ impl State {
         let retries_at = if !has_handed_on || self.has_queued_shares() { Some(Time::IMMEDIATELY) } else { retries_at };
         self.end_stored_will(now);
         // The next connection of the client must not overtake a message that is on its way through the session store.
-        let retries_at = retries_at.or_else(|| self.store.detour.ends_at().filter(|_| is_due(self)));
+        let retries_at = retries_at.or_else(|| self.store.via_store.ends_at().filter(|_| is_due(self)));
         // Nor may it begin while the session is handed over to that store.
         let retries_at = retries_at.or_else(|| self.store.attached.as_ref()?.gives_up_at());
         self.phase = Phase::Away { since, retries_at };
         let has_ended = retries_at.is_none() && is_due(self);
         if has_ended {
             self.leave_repeats(now);
-            self.bid_farewell(now, effects);
+            self.confirm_takeover(now, effects);
         }
-        // The will must be in all lanes before another connection can have the seat.
+        // The will must be in all lanes before another connection can have the client id.
         effects.flush(&self.identity.shared, now);
         if has_ended {
             self.finish(effects);
@@ -162,7 +162,7 @@ impl State {
             self.count_lost(held.arrival.class, DropReason::Gone, 1);
         }
         self.outbox = Outbox::default();
-        self.seat = None;
+        self.registration = None;
         effects.commands.push(Command::CloseSession { session: self.identity.id });
     }
 }

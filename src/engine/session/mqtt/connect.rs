@@ -1,4 +1,4 @@
-//! `CONNECT`: its checks, the seat of the session, and `CONNACK`.
+//! `CONNECT`: its checks, the registration of the client id, and `CONNACK`.
 
 use std::sync::Arc;
 
@@ -18,9 +18,9 @@ use super::MqttSession;
 use super::end::{MqttEnd, code_of};
 use super::message::{Untranslated, Will};
 use super::peer::Peer;
-use super::state::{Greeting, Phase, Rivals, Seat, State};
+use super::state::{Greeting, Phase, Registration, State, Takeover};
 use crate::session::client::{Client, Effects};
-use crate::shared::devices::{Claim, SeatKey};
+use crate::shared::devices::{Claim, SessionKey};
 
 impl MqttSession {
     /// Processes the `CONNECT` at the front of `buffer`. Returns its length, or 0 if it must be passed again.
@@ -63,7 +63,7 @@ impl MqttSession {
 
         let assigned = connect.client_id.is_empty().then(|| format!("auto-{:016x}", self.random));
         let client_id = assigned.as_deref().unwrap_or(connect.client_id);
-        let Some((mut state, is_present)) = self.take_seat(client_id, connect.is_clean, tenant, now) else {
+        let Some((mut state, is_present)) = self.register_client_id(client_id, connect.is_clean, tenant, now) else {
             effects.wait(Some(now.plus_millis(MQTT_TAKEOVER_LOOK_MS)));
             return Ok(false);
         };
@@ -71,12 +71,13 @@ impl MqttSession {
         state.expect_repeats(connect, now);
         // In MQTT 3.1.1, the client never learns an id that the broker has chosen, so it cannot return with it.
         let can_return = assigned.is_none() || connect.version == Version::V5;
-        let listens = if can_return && !is_present { state.listen_for_rivals(effects) } else { Ok(()) };
-        let rivals = if assigned.is_none() && state.look_for_rivals(effects) { Rivals::Unasked } else { Rivals::Gone };
+        let listens = if can_return && !is_present { state.subscribe_to_takeovers(effects) } else { Ok(()) };
+        let takeover =
+            if assigned.is_none() && state.prepare_takeover(effects) { Takeover::Unasked } else { Takeover::Done };
         let properties = self.announcements(connect, assigned.as_deref(), retains);
         let begun = state.begin_connection(self.random, will.is_some(), now);
         let opens_clean = Some(connect.is_clean);
-        state.phase = Phase::Greeting(Box::new(Greeting { is_present, properties, will, rivals, opens_clean }));
+        state.phase = Phase::Greeting(Box::new(Greeting { is_present, properties, will, takeover, opens_clean }));
         state.is_discarded = listens.is_err();
         state.handle().set_parked(false);
         self.handle = Some(Arc::clone(state.handle()));
@@ -97,7 +98,7 @@ impl MqttSession {
         };
         let table = tenant.table();
         let routes = table.routes();
-        let home = glocal_core::seat::Seat::find(&terms.home, &shared.brokers(), routes);
+        let home = glocal_core::home_broker::HomeBroker::find(&terms.home, &shared.brokers(), routes);
         home.is_some_and(|home| routes.hop(home.broker).is_none() && routes.cuts().edge(home.broker).is_none())
     }
 
@@ -127,7 +128,7 @@ impl MqttSession {
 
     /// Returns a new session, or the parked one and true. Returns `None` while the session with this client id is neither over nor
     /// ready to be resumed. So its will always precedes the messages of this connection.
-    fn take_seat(
+    fn register_client_id(
         &mut self,
         client_id: &str,
         is_clean: bool,
@@ -135,19 +136,19 @@ impl MqttSession {
         now: Time,
     ) -> Option<(Box<State>, bool)> {
         let shared = Arc::clone(&self.identity.shared);
-        let key = SeatKey::new(&self.identity.principal, client_id);
+        let key = SessionKey::new(&self.identity.principal, client_id);
         let client = Client::open(&self.identity, tenant, Dialect::Mqtt, Class::Live, true, now);
         client.handle().tell_of_cuts();
         client.handle().set_client_id(client_id);
         let claim = if is_clean { Claim::Clean } else { Claim::Resume };
-        let Err(number) = shared.devices.enter(&key, claim, client.handle(), self.berth_number) else {
-            let state = State::new(self.identity.clone(), client, client_id, Seat { shared, key }, self.peer);
+        let Err(number) = shared.devices.enter(&key, claim, client.handle(), self.parked_index) else {
+            let state = State::new(self.identity.clone(), client, client_id, Registration { shared, key }, self.peer);
             return Some((Box::new(state), false));
         };
 
-        let berth = self.berths.get(number)?;
-        let mut state = berth.lock().take_if(|state| !is_clean && state.may_resume(now))?;
-        shared.devices.resume(&key, self.berth_number);
+        let parked_state = self.parked_sessions.get(number)?;
+        let mut state = parked_state.lock().take_if(|state| !is_clean && state.may_resume(now))?;
+        shared.devices.resume(&key, self.parked_index);
         // The old machine learns that it is over.
         state.handle().inbox().wake();
         state.client.resume(&mut self.identity);

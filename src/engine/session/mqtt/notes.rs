@@ -54,7 +54,7 @@ impl State {
                     Some(Asked::Page(number)) => self.on_page(number, &payload, now),
                     Some(Asked::Queued(number)) => self.on_queued(number, &payload),
                     Some(Asked::Ordered(number)) => {
-                        self.store.detour.note_answer();
+                        self.store.via_store.note_answer();
                         self.on_queued(number, &payload);
                     }
                     Some(Asked::Open(attempt)) => {
@@ -70,19 +70,19 @@ impl State {
                     }
                 }
                 Note::Store(attempt, event) => self.on_store_event(attempt, event, now, effects),
-                Note::Rival { broker, payload } => self.on_rival(broker, &payload),
+                Note::Takeover { broker, payload } => self.on_takeover(broker, &payload),
                 Note::Claimed => self.follow_claim(),
             }
         }
     }
 
-    /// Ends the connection if a new one has claimed its seat. One that waits for a session store gets its `CONNACK` first. Otherwise
-    /// rivals could push each other out for ever.
+    /// Ends the connection if a new one has claimed its client id. One that waits for a session store gets its `CONNACK` first. Otherwise
+    /// two clients with one id could push each other out for ever.
     fn follow_claim(&mut self) {
         if matches!(self.phase, Phase::Greeting(_)) && self.store.attached.is_some() {
             return;
         }
-        match self.seat.as_ref().and_then(|seat| seat.shared.devices.claim(&seat.key)) {
+        match self.registration.as_ref().and_then(|registration| registration.shared.devices.claim(&registration.key)) {
             Some(Claim::Clean) => self.discard(MqttEnd::TakenOver),
             Some(Claim::Resume) => self.end = Some(MqttEnd::TakenOver),
             None => {}

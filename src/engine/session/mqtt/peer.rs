@@ -1,4 +1,4 @@
-//! Wishes of a client, from its `CONNECT`.
+//! Options of a client's `CONNECT`.
 
 use glocal_core::limits::{MQTT_PARKED_SECONDS_MAX, MQTT_UNANSWERED_MAX};
 use glocal_wire::mqtt::{Connect, PropertyWriter, Version, encode, id};
@@ -22,7 +22,7 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    /// Returns a client without wishes.
+    /// Returns the default options.
     pub(super) const fn unknown(version: Version) -> Self {
         Self {
             version,
@@ -37,7 +37,7 @@ impl Peer {
         }
     }
 
-    /// Reads the wishes of a client. A session store has its own limit for the life of a session.
+    /// Reads the options of a `CONNECT`. A session store has its own limit for the life of a session.
     pub(super) fn of(connect: &Connect<'_>, stored_seconds_max: Option<u32>) -> Self {
         let expiry_seconds_max = stored_seconds_max.unwrap_or(MQTT_PARKED_SECONDS_MAX);
         let number = |id| connect.properties.number(id);

@@ -56,7 +56,7 @@ impl State {
 
     /// Returns true if the current message of QoS 0 needs no place among the earlier ones in a session store.
     fn may_pass_store(&mut self) -> bool {
-        let is_free = self.store.published >= MQTT_GREETINGS_MAX && self.store.detour.ends_at().is_none();
+        let is_free = self.store.published >= MQTT_GREETINGS_MAX && self.store.via_store.ends_at().is_none();
         self.store.state == StoreState::Off || (is_free && self.client.is_unqueued(&self.name))
     }
 
@@ -179,8 +179,8 @@ impl State {
         let key = (state != StoreState::Off).then(|| self.key());
         let mqtt = key.as_ref().map(|key| self.facts(key, state, message, number, now));
         let is_stored_retained = mqtt.is_some_and(|mqtt| mqtt.writer.is_some());
-        if self.store.detour.is_full() && !is_stored_retained {
-            return Attempt::Waits(self.store.detour.ends_at());
+        if self.store.via_store.is_full() && !is_stored_retained {
+            return Attempt::Waits(self.store.via_store.ends_at());
         }
         let outgoing = Outgoing { done, mqtt: mqtt.as_ref(), ..message.outgoing(number) };
         // The home gets its copy first. So a subscription that misses the live message finds the retained one.
@@ -203,7 +203,7 @@ impl State {
             self.store.published = self.store.published.saturating_add(1);
             self.store.is_ordered |= message.retain;
             if published.queued.is_some_and(|queued| queued.here == Takers::All) {
-                self.store.detour.add(is_stored_retained, now);
+                self.store.via_store.add(is_stored_retained, now);
             }
         }
         attempt
@@ -221,7 +221,7 @@ impl State {
         // While the store is opening, the publish waits.
         let is_working = state != StoreState::Degraded;
         let writer = (message.retain && is_working && !is_reserved(message.name)).then(|| self.writer(now));
-        let is_for_all = writer.is_some() || (is_working && self.store.detour.ends_at().is_some());
+        let is_for_all = writer.is_some() || (is_working && self.store.via_store.ends_at().is_some());
         let has_id = message.qos == Qos::Two && self.store.is_persistent;
         MqttFacts {
             key,

@@ -8,7 +8,7 @@ use glocal_wire::mqtt::{Connect, Publish, Version};
 
 use super::answers::Sent;
 use super::state::{Returning, State};
-use crate::shared::devices::SeatKey;
+use crate::shared::devices::SessionKey;
 
 /// Number of bytes at each end of a payload that its fingerprint covers.
 const END_BYTES: usize = 256;
@@ -17,8 +17,12 @@ impl State {
     /// Looks for the publishes that an earlier session of the client has left.
     pub(super) fn expect_repeats(&mut self, connect: &Connect<'_>, now: Time) {
         self.returning = (connect.version == Version::V3).then(|| {
-            let own = self.seat.as_ref().filter(|_| !connect.client_id.is_empty()).map(|seat| seat.key.clone());
-            let key = own.unwrap_or_else(|| SeatKey::new(&self.identity.principal, ""));
+            let own = self
+                .registration
+                .as_ref()
+                .filter(|_| !connect.client_id.is_empty())
+                .map(|registration| registration.key.clone());
+            let key = own.unwrap_or_else(|| SessionKey::new(&self.identity.principal, ""));
             Returning { is_known: self.identity.shared.repeats.knows(self.client.tenant(), &key, now), key }
         });
     }

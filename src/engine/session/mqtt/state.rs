@@ -24,7 +24,7 @@ use crate::message::record::Tag;
 use crate::message::sender::Sender;
 use crate::session::client::{Client, Identity};
 use crate::shared::Shared;
-use crate::shared::devices::SeatKey;
+use crate::shared::devices::SessionKey;
 
 #[derive(Debug)]
 pub(super) struct State {
@@ -34,7 +34,7 @@ pub(super) struct State {
     /// Agent and client id, as a session store has them.
     pub(super) key: Arc<str>,
     /// `None` when the session has ended.
-    pub(super) seat: Option<Seat>,
+    pub(super) registration: Option<Registration>,
     pub(super) peer: Peer,
     pub(super) phase: Phase,
     /// Reason to end the connection at the next opportunity.
@@ -97,28 +97,28 @@ pub(super) struct Greeting {
     pub(super) is_present: bool,
     pub(super) properties: PropertyWriter,
     pub(super) will: Option<Box<Will>>,
-    pub(super) rivals: Rivals,
+    pub(super) takeover: Takeover,
     /// The flag Clean Start, until the session store has been told.
     pub(super) opens_clean: Option<bool>,
 }
 
-/// Older sessions of the same client at other brokers.
+/// Progress of the takeover of the client's older sessions at other brokers.
 #[derive(Debug)]
-pub(super) enum Rivals {
+pub(super) enum Takeover {
     Unasked,
     /// These brokers have not answered yet.
     Asked {
         brokers: Vec<BrokerIndex>,
         until: Time,
     },
-    Gone,
+    Done,
 }
 
 /// Client that may repeat the publishes of an earlier session.
 #[derive(Debug)]
 pub(super) struct Returning {
     /// Its agent, and the client id that it has sent, which may be empty.
-    pub(super) key: SeatKey,
+    pub(super) key: SessionKey,
     /// True if the broker knew such publishes when the client connected.
     pub(super) is_known: bool,
 }
@@ -156,28 +156,34 @@ pub(super) struct Deferred {
     pub(super) has_values: bool,
 }
 
-/// Seat of a session. It is free again when this is dropped.
+/// Guard of a session's entry in the table of client ids. Dropping it frees the id.
 #[derive(Debug)]
-pub(super) struct Seat {
+pub(super) struct Registration {
     pub(super) shared: Arc<Shared>,
-    pub(super) key: SeatKey,
+    pub(super) key: SessionKey,
 }
 
-impl Drop for Seat {
+impl Drop for Registration {
     fn drop(&mut self) {
         self.shared.devices.leave(&self.key);
     }
 }
 
 impl State {
-    pub(super) fn new(identity: Identity, client: Client, client_id: &str, seat: Seat, peer: Peer) -> Self {
+    pub(super) fn new(
+        identity: Identity,
+        client: Client,
+        client_id: &str,
+        registration: Registration,
+        peer: Peer,
+    ) -> Self {
         Self {
             charge: Charge::new(Arc::clone(client.tenant().memory())),
             identity,
             client,
             client_id: client_id.into(),
-            key: seat.key.text(),
-            seat: Some(seat),
+            key: registration.key.text(),
+            registration: Some(registration),
             peer,
             phase: Phase::Connected,
             end: None,

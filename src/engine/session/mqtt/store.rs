@@ -8,11 +8,11 @@
 use std::sync::Arc;
 
 use glocal_core::access::identity::{Credential, Role};
+use glocal_core::home_broker::HomeBroker;
 use glocal_core::limits::{MQTT_PARKED_SECONDS_MAX, MQTT_REPEAT_MS_MAX, MQTT_STORE_RETRY_MS, WORK_SESSION_COPY};
 use glocal_core::mqtt::message::Message;
 use glocal_core::mqtt::stored::{Attachment, Delivery, Event, Open, Opened, Request, StoreState, Takers};
 use glocal_core::name::Class;
-use glocal_core::seat::Seat;
 use glocal_core::sender;
 use glocal_core::time::{Time, UnixTime};
 use glocal_wire::mqtt::{Code, Qos, Step, encode, names};
@@ -34,11 +34,11 @@ impl State {
     /// The tenant's sessions are in a cell without an active broker. Nothing that the client sends could be queued.
     pub(super) fn begin_connection(&mut self, random: u64, has_will: bool, now: Time) -> Result<(), MqttEnd> {
         let state = self.client.tenant().session_store();
-        let Stored { attempt, detour, is_persistent, .. } = self.store;
+        let Stored { attempt, via_store, is_persistent, .. } = self.store;
         self.store = Stored {
             state,
             attempt,
-            detour,
+            via_store,
             is_persistent: is_persistent && state != StoreState::Off,
             connection: u32::try_from(random >> 32).unwrap_or(0),
             connected_at: now,
@@ -50,20 +50,20 @@ impl State {
             self.handle().set_taker(Takers::None);
         }
         self.store.active = self.active_elsewhere();
-        if self.store.active.is_some_and(Seat::is_vacant) {
+        if self.store.active.is_some_and(HomeBroker::is_standby) {
             return Err(MqttEnd::refused(Code::ServerUnavailable, NO_ACTIVE_BROKER));
         }
         Ok(())
     }
 
-    /// Returns the seat of the tenant's cell, if that stores the sessions and this broker stands by.
-    fn active_elsewhere(&self) -> Option<Seat> {
+    /// Returns the broker that serves the tenant's cell, if the cell stores the sessions and this broker stands by.
+    fn active_elsewhere(&self) -> Option<HomeBroker> {
         let shared = &self.identity.shared;
         let tenant = self.client.tenant();
         let section = tenant.section();
         let cell = section.streams.as_ref().map(|terms| &terms.home).filter(|home| home.is_cell())?;
         let stands_by = self.store.state == StoreState::Off && section.mqtt().is_some() && cell.contains(&shared.node);
-        Seat::find(cell, &shared.brokers(), tenant.table().routes()).filter(|_| stands_by)
+        HomeBroker::find(cell, &shared.brokers(), tenant.table().routes()).filter(|_| stands_by)
     }
 
     /// Opens the stored session of a new connection. Returns false until its subscriptions are in force.
@@ -132,7 +132,7 @@ impl State {
 
     /// Follows the store's state and the time.
     pub(super) fn tend_store(&mut self, now: Time, effects: &mut Effects) {
-        self.store.detour.expire(now);
+        self.store.via_store.expire(now);
         self.tend_overlap(now);
         let state = self.client.tenant().session_store();
         if let Phase::Away { since, .. } = self.phase {
@@ -146,7 +146,7 @@ impl State {
             let active = self.active_elsewhere();
             // The broker that was active may have lost messages that this one has not acknowledged yet.
             let has_moved = self.store.active.is_some() && self.store.active != active;
-            if has_moved || active.is_some_and(Seat::is_vacant) {
+            if has_moved || active.is_some_and(HomeBroker::is_standby) {
                 self.answers.refuse_all(&Refusal { code: Code::Unspecified, text: NO_ACTIVE_BROKER.to_owned() });
                 self.end.get_or_insert(MqttEnd::refused(Code::ServerUnavailable, NO_ACTIVE_BROKER));
             }

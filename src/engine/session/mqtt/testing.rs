@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use glocal_core::access::identity::Role;
 use glocal_wire::mqtt::{Qos, Version, encode};
 
-use super::{MqttEnd, MqttSession, Parting};
+use super::{DisconnectKind, MqttEnd, MqttSession};
 use crate::session::client::Effects;
 use crate::session::machine::Machine as _;
 use crate::testing::{Node, principal};
@@ -44,7 +44,13 @@ impl Device {
     pub(crate) fn open(node: &mut Node, hello: Hello<'_>) -> Self {
         let principal = principal(hello.tenant, hello.agent, Role::Tenant);
         let mut device = Self {
-            session: MqttSession::new(Arc::clone(&node.shared), Arc::clone(&node.berths), principal, 0xabcd, None),
+            session: MqttSession::new(
+                Arc::clone(&node.shared),
+                Arc::clone(&node.parked_sessions),
+                principal,
+                0xabcd,
+                None,
+            ),
             end: None,
             version: if hello.level == 5 { Version::V5 } else { Version::V3 },
             effects: Effects::default(),
@@ -136,9 +142,9 @@ impl Device {
     }
 
     /// Ends the connection without a word.
-    pub(crate) fn part(&mut self, node: &mut Node, parting: Parting) {
+    pub(crate) fn part(&mut self, node: &mut Node, disconnect_kind: DisconnectKind) {
         self.end.get_or_insert(MqttEnd::Disconnected);
-        self.session.part(parting, node.now);
+        self.session.part(disconnect_kind, node.now);
         self.run(node);
     }
 
@@ -163,7 +169,7 @@ impl Device {
             self.carry_out(node);
             if let Err(end) = result {
                 self.session.write_error(&end, &mut self.output);
-                self.session.part(Parting::Lost, now);
+                self.session.part(DisconnectKind::Lost, now);
                 self.end = Some(end);
             }
         }

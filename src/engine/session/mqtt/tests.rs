@@ -11,7 +11,7 @@ use glocal_core::limits::{
 use glocal_core::name::Class;
 
 use super::testing::{Device, Hello, V3, V5};
-use super::{MqttEnd, Parting};
+use super::{DisconnectKind, MqttEnd};
 use crate::fixtures::filter;
 use crate::testing::{Got, Node, messages, publish, subscribe};
 
@@ -120,7 +120,7 @@ fn a_bridge_gets_no_echo_and_a_shared_subscription_each_message_once() {
 fn a_parked_member_gets_messages_only_while_no_other_is_connected() {
     let node = &mut node();
     let mut parked = Device::with(node, KEPT, &[("$share/g/a", 1)]);
-    parked.part(node, Parting::Lost);
+    parked.part(node, DisconnectKind::Lost);
     let mut connected = Device::with(node, Hello { id: "connected", ..V5 }, &[("$share/g/a", 1)]);
     let mut writer = Device::with(node, Hello { id: "writer", ..V5 }, &[]);
     for id in 1..=4 {
@@ -267,7 +267,7 @@ fn a_will_is_published_once_unless_it_is_withdrawn_or_forbidden() {
     let mut watcher = Device::with(node, Hello { agent: "bob", ..V3 }, &[("#", 0)]);
     let hello = Hello { will: Some(("will", b"")), ..V3 };
     Device::with(node, hello, &[]).send(node, b"\xe0\0");
-    Device::with(node, hello, &[]).part(node, Parting::Banned);
+    Device::with(node, hello, &[]).part(node, DisconnectKind::Banned);
     assert_eq!(watcher.read(node), NONE, "another agent has the same client id, and stays");
 
     let mut old = Device::with(node, hello, &[]);
@@ -278,7 +278,7 @@ fn a_will_is_published_once_unless_it_is_withdrawn_or_forbidden() {
     assert_eq!(watcher.read(node), ["will=gone", "first=1"]);
 
     add_rule(node, true, true, "will");
-    new.part(node, Parting::Lost);
+    new.part(node, DisconnectKind::Lost);
     assert_eq!((watcher.read(node), new.session.is_over()), (vec![], true));
 }
 
@@ -288,10 +288,10 @@ fn a_delayed_will_waits_for_its_client_and_a_session_expires() {
     let mut watcher = Device::with(node, V3, &[("#", 0)]);
     let hello = Hello { is_clean: false, properties: b"\x11\0\0\0\x09", will: Some(("will", b"\x18\0\0\0\x05")), ..V5 };
     let mut first = Device::with(node, hello, &[]);
-    first.part(node, Parting::Lost);
+    first.part(node, DisconnectKind::Lost);
     let mut second = Device::open(node, hello);
     assert_eq!((second.read(node), first.session.is_over()), (vec!["CONNACK 01 00".to_owned()], true));
-    second.part(node, Parting::Lost);
+    second.part(node, DisconnectKind::Lost);
     for (millis, wills, is_over) in [(4_999, 0, false), (1, 1, false), (3_999, 0, false), (1, 0, true)] {
         node.now = node.now.plus_millis(millis);
         second.run(node);
@@ -313,7 +313,7 @@ fn a_parked_session_repeats_what_was_unanswered_and_then_what_it_may_still_read(
         [old.send(node, b"\x50\x02\0\x02"), old.publish(node, "b=once", 2, 7)].concat(),
         ["PUBREL #2", "PUBREC #7"]
     );
-    old.part(node, Parting::Lost);
+    old.part(node, DisconnectKind::Lost);
     for (message, qos) in [("a/4=", 0), ("a/5=", 1), ("a/secret=", 1)] {
         writer.publish(node, message, qos, 5);
     }
@@ -336,7 +336,7 @@ fn a_full_parked_session_slows_nobody_and_leaves_no_memory_behind() {
     let mut writer = Device::with(node, V5, &[]);
     let memory = Arc::clone(node.tenant("tenantA").memory());
     let mut parked = Device::with(node, KEPT, &[("a", 1)]);
-    parked.part(node, Parting::Lost);
+    parked.part(node, DisconnectKind::Lost);
     for _ in 0..MQTT_PARKED_MESSAGES_MAX + 3 {
         assert_eq!(writer.publish(node, "a=1", 1, 1), ["PUBACK #1"]);
         parked.run(node);
@@ -347,8 +347,8 @@ fn a_full_parked_session_slows_nobody_and_leaves_no_memory_behind() {
     parked.run(node);
     assert_eq!(clean.read(node), ["CONNACK 00 00"]);
     assert_eq!(drops(node, Class::Ctrl, DropReason::Gone), MQTT_PARKED_MESSAGES_MAX as u64);
-    clean.part(node, Parting::Lost);
-    writer.part(node, Parting::Lost);
+    clean.part(node, DisconnectKind::Lost);
+    writer.part(node, DisconnectKind::Lost);
     drop((clean, writer, parked));
     assert_eq!((memory.used(), memory.reserved()), (0, 0));
 }

@@ -1,10 +1,10 @@
 //! Connections of a session to the stores at which it pulls or listens: the home, and sites. Each has its own window and credit.
 
 use glocal_core::home::{CREDIT_SUBJECT, HomeGroup};
+use glocal_core::home_broker::HomeBroker;
 use glocal_core::limits::{WORK_KEPT, WORK_TABLE_NODE};
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, RawName, SiteName};
-use glocal_core::seat::Seat;
 use glocal_core::site::site_form;
 use glocal_core::time::Time;
 
@@ -75,7 +75,7 @@ impl Puller {
         let routes = table.routes();
         let section = self.tenant.section();
         let store = section.store_named(SiteName::store_name(site))?;
-        let Seat { broker, term } = Seat::find(&store.terms.home, &self.shared.brokers(), routes)?;
+        let HomeBroker { broker, term } = HomeBroker::find(&store.terms.home, &self.shared.brokers(), routes)?;
         let term = term?;
         let is_reached = broker == self.shared.own || routes.hop(broker).is_some();
         let own_incarnation = self.shared.incarnation();

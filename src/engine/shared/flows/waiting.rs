@@ -16,21 +16,21 @@ pub(crate) struct Waiting {
     /// Number of targets in the acknowledgement, if the session must not learn the real one.
     pub(crate) reported_targets: Option<u32>,
     /// Set if the publish also waits for copies in another class, or for a session store.
-    pub(crate) joint: Option<Arc<Joint>>,
+    pub(crate) composite: Option<Arc<CompositeAck>>,
 }
 
 impl Waiting {
     /// Notes that all copies in one class are done, and have reached `targets`. Returns the number for the acknowledgement if it
     /// is due.
     pub(crate) fn finish(&self, targets: u32) -> Option<u32> {
-        let targets = self.joint.as_ref().map_or(Some(targets), |joint| joint.finish_part(targets))?;
+        let targets = self.composite.as_ref().map_or(Some(targets), |composite| composite.finish_part(targets))?;
         Some(self.reported_targets.unwrap_or(targets))
     }
 }
 
 /// Acknowledgement that consists of several parts. The first part is the publish itself, until all its copies are queued.
 #[derive(Debug)]
-pub(crate) struct Joint(Mutex<Parts>);
+pub(crate) struct CompositeAck(Mutex<Parts>);
 
 #[derive(Debug)]
 struct Parts {
@@ -42,7 +42,7 @@ struct Parts {
     queued: Queued,
 }
 
-impl Joint {
+impl CompositeAck {
     pub(crate) const fn new(queued: Queued) -> Self {
         Self(Mutex::new(Parts { open: 1, targets: 0, is_over: false, queued }))
     }
@@ -52,9 +52,9 @@ impl Joint {
     }
 
     /// Adds a part, and returns a handle for its owner.
-    pub(crate) fn add_part(joint: &Arc<Self>) -> Arc<Self> {
-        joint.0.lock().open += 1;
-        Arc::clone(joint)
+    pub(crate) fn add_part(composite: &Arc<Self>) -> Arc<Self> {
+        composite.0.lock().open += 1;
+        Arc::clone(composite)
     }
 
     /// Ends a part that has reached `targets`. Returns the sum of all parts after the last one. A session store counts if nothing

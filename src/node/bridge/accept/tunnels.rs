@@ -15,7 +15,7 @@ use super::{count_failure, identify, refuse_certificate, take};
 use crate::context::Context;
 use crate::context::edge_status::Transport;
 use crate::context::tunnels::Counted;
-use crate::net::handshakes::{Handshakes, Place};
+use crate::net::handshakes::{HandshakeSlot, Handshakes};
 use crate::net::tunnel::{self, Tunnel};
 use crate::trust::tls::{self, ALPN_TUNNEL, TlsError};
 use crate::trust::{Usage, unix_now};
@@ -53,7 +53,7 @@ impl TunnelServer {
         }
     }
 
-    async fn carry(self, context: Context, stream: TcpStream, place: Box<Place>) {
+    async fn carry(self, context: Context, stream: TcpStream, place: Box<HandshakeSlot>) {
         let failed = |why: &dyn Display| count_failure(&context, place.remote(), why);
         let opened = place.step(Duration::from_millis(HANDSHAKE_MS_MAX), Box::pin(self.open(&context, stream))).await;
         let (tunnel, peer, connection) = match opened {

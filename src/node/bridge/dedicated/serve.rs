@@ -20,7 +20,7 @@ use super::super::writer::without_window;
 use crate::context::Context;
 use crate::context::attach::queues::{Batch, TenantQueues};
 use crate::context::attach::{Admission, AttachPoint, AttachRefusal, Event};
-use crate::context::edge_status::{EdgeStatus, Failure, State};
+use crate::context::edge_status::{ConnectionState, EdgeStatus, Failure};
 use crate::net::congestion::Window;
 use crate::trust::{PeerChain, Usage, unix_now};
 
@@ -145,7 +145,8 @@ fn open(bridge: &Bridge, attached: &Attached, admission: &Admission) -> mpsc::Re
     tracing::info!(%edge, %peer, tenant = %id, %remote, under_tenant, "connection of a tenant up");
     status.tenant_ups.add(1);
     status.tenant(*tenant, |state| {
-        *state = State { up: true, since, remote, under_tenant, ups: state.ups + 1, ..State::default() };
+        *state =
+            ConnectionState { up: true, since, remote, under_tenant, ups: state.ups + 1, ..ConnectionState::default() };
     });
     point.queues.open(link, *tenant, admission.cancel.clone())
 }

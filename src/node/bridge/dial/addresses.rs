@@ -16,7 +16,7 @@ use super::{connect_udp, tunnel};
 use crate::config::EdgeConfig;
 use crate::context::Context;
 use crate::context::edge_status::{EdgeStatus, Failure};
-use crate::net::sockets::misfit;
+use crate::net::sockets::family_mismatch;
 use crate::trust::tls::{BRIDGE_SERVER_NAME, bridge_client_config};
 use crate::trust::{PeerChain, Usage, unix_now};
 
@@ -99,7 +99,7 @@ impl<'d> Dial<'d> {
     async fn ip(&self, remote: SocketAddr) -> Result<Candidate, Ended> {
         let config = self.begin()?;
         let endpoint = &self.context.bridges;
-        if let Some(why) = endpoint.local_addr().ok().and_then(|own| misfit(own.ip(), remote.ip())) {
+        if let Some(why) = endpoint.local_addr().ok().and_then(|own| family_mismatch(own.ip(), remote.ip())) {
             return Err(Ended::new(Failure::Unreachable, why));
         }
         let advice = if self.configured.tunnels.is_empty() { NO_TUNNEL_ADDRESS } else { "" };

@@ -143,10 +143,10 @@ impl Resigner {
     }
 }
 
-/// Changes that wait for the next bundle, and the open desks.
+/// Changes that wait for the next bundle, and the running responders.
 #[derive(Debug, Default)]
 pub(crate) struct Administration {
-    pub(crate) desks: Mutex<BTreeSet<TenantId>>,
+    pub(crate) responders: Mutex<BTreeSet<TenantId>>,
     pub(crate) served: Mutex<Served>,
     pub(crate) waiting: Mutex<Vec<Waiting>>,
     /// Changes that each tenant may still make, in seconds of `TENANT_CHANGE_SECONDS`.
@@ -155,7 +155,7 @@ pub(crate) struct Administration {
     pub(crate) not_before: Mutex<Time>,
 }
 
-/// Cache of the tenants that need a desk. Most of 100,000 tenants need none.
+/// Cache of the tenants that need a responder. Most of 100,000 tenants need none.
 #[derive(Debug, Default)]
 pub(crate) struct Served {
     /// Bundle that was searched.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use glocal_core::limits::EXPORT_STALL_MS_MAX;
 use glocal_core::name::{SiteName, TenantId};
-use glocal_store::{EncryptedStore, Import, Inspection, Keys, Place, StoreError};
+use glocal_store::{EncryptedStore, Import, ImportTarget, Inspection, Keys, StoreError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::sync::Mutex;
@@ -113,7 +113,7 @@ async fn run(context: &Context, command: Command, mut socket: Socket, by: &str) 
             let generation = generation.ok_or_else(|| refused(elsewhere))?;
             let replaces = action == Action::Replace;
             let import = move |store: &EncryptedStore, tenant: &TenantId| {
-                let place = Place { store: &name, generation, takes_other_store: other_store };
+                let place = ImportTarget { store: &name, generation, takes_other_store: other_store };
                 store.import(tenant, Import { place, replaces, key: key.as_ref() }, &mut socket)
             };
             subject.depose(import).await?;

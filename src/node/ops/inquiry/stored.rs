@@ -3,7 +3,7 @@
 use glocal_core::keys::TenantKey;
 use glocal_core::mqtt::stored::StoreState;
 use glocal_core::name::SiteName;
-use glocal_engine::inquiry::usage::{Query, Report, Stored, split_seat_key};
+use glocal_engine::inquiry::usage::{Query, Report, Stored, split_session_key};
 use glocal_stream::keeper::{Receiver, SessionReport};
 
 use super::Job;
@@ -41,7 +41,7 @@ pub(crate) fn row(tenant: &str, session: &SessionReport) -> Stored {
         Stored { tenant: tenant.to_owned(), connected, absent_s, backlog, backlog_bytes, dropped, ..Stored::default() };
     match &session.receiver {
         Receiver::Client(key) => {
-            let (agent, client_id) = split_seat_key(key);
+            let (agent, client_id) = split_session_key(key);
             Stored { agent: agent.map(str::to_owned), client_id: Some(client_id.to_owned()), ..row }
         }
         Receiver::Store(site) => Stored { peer: Some(SiteName::store_name(site.as_ref()).to_owned()), ..row },

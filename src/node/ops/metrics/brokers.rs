@@ -6,7 +6,7 @@ use std::fmt;
 use prometheus_client::encoding::DescriptorEncoder;
 
 use super::{NodeCollector, Samples, gauges, one};
-use crate::context::brokers::{BrokerStatus, State};
+use crate::context::brokers::{BrokerState, BrokerStatus};
 use crate::os::last_backup::LastBackup;
 use crate::trust::unix_now;
 
@@ -20,7 +20,7 @@ impl NodeCollector {
         let each = |read: fn(&BrokerStatus) -> Option<u64>| -> Samples {
             brokers.iter().filter_map(|of| Some((vec![("broker", of.broker.clone())], read(of)?))).collect()
         };
-        let silent = each(|of| Some(u64::from(of.state == State::Silent)));
+        let silent = each(|of| Some(u64::from(of.state == BrokerState::Silent)));
         gauges(e, "broker_silent", "1 if a broker has stopped calling this controller", silent)?;
         let release = each(|of| Some(of.release?.into_iter().fold(0, |sum, number| sum * 1000 + u64::from(number))));
         gauges(e, "broker_release", "Release of a broker, with three digits for its minor and patch number", release)?;

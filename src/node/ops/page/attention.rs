@@ -54,7 +54,7 @@ pub(super) struct Attention {
 }
 
 /// Inputs of the search for problems.
-struct Scene<'s> {
+struct Inputs<'s> {
     context: &'s Context,
     tenants: &'s Tenants,
     samples: &'s Samples,
@@ -69,15 +69,16 @@ impl Attention {
         let state_dir = context.config().state_dir.clone();
         let state_dir = std::fs::canonicalize(&state_dir).unwrap_or(state_dir);
         let directory = shell_word(state_dir.as_os_str().as_encoded_bytes());
-        let scene = Scene { context, tenants: &context.shared.tenants(), samples, now: context.clock.now(), directory };
+        let inputs =
+            Inputs { context, tenants: &context.shared.tenants(), samples, now: context.clock.now(), directory };
 
         let mut attention = Self::default();
-        trust::find(&scene, &mut attention);
-        fabric::find(&scene, reached, &mut attention);
-        brokers::find(&scene, &mut attention);
-        storage::find(&scene, &mut attention);
-        sites::find(&scene, &mut attention);
-        traffic::find(&scene, &mut attention);
+        trust::find(&inputs, &mut attention);
+        fabric::find(&inputs, reached, &mut attention);
+        brokers::find(&inputs, &mut attention);
+        storage::find(&inputs, &mut attention);
+        sites::find(&inputs, &mut attention);
+        traffic::find(&inputs, &mut attention);
         attention.problems.sort_by_key(|problem| problem.level);
         attention
     }
@@ -122,7 +123,7 @@ impl Problem {
     }
 }
 
-impl Scene<'_> {
+impl Inputs<'_> {
     /// Returns a command that asks this broker.
     fn command(&self, words: &str) -> String {
         format!("glocal {words} --dir {}", self.directory)

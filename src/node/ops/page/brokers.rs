@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::table::{self, Cell, Column, Query};
 use crate::context::Context;
-use crate::context::brokers::{BrokerStatus, State};
+use crate::context::brokers::{BrokerState, BrokerStatus};
 
 /// Returns the table.
 pub(super) fn table(context: &Context, query: &Query) -> Result<Value, String> {
@@ -23,5 +23,5 @@ pub(super) fn table(context: &Context, query: &Query) -> Result<Value, String> {
 
 fn urgency(row: &BrokerStatus) -> u64 {
     let worst = row.problems.first().map_or(0, |problem| 1 + u64::from(problem.critical));
-    if row.state == State::Silent { 3 } else { worst }
+    if row.state == BrokerState::Silent { 3 } else { worst }
 }

@@ -13,7 +13,7 @@ use super::table::{self, Cell, Column, Query};
 use super::tenants::{Rate, Traffics, name};
 use crate::context::Context;
 use crate::context::control_queue::KnownEdge;
-use crate::context::edge_status::{State, Transport};
+use crate::context::edge_status::{ConnectionState, Transport};
 use crate::ops::reports::planned;
 
 /// Number of tenants that a row names.
@@ -29,14 +29,14 @@ pub(super) type OwnEdges = BTreeMap<String, OwnEdge>;
 pub(super) struct OwnEdge {
     name: Label,
     pub(super) peer: String,
-    pub(super) state: State,
+    pub(super) state: ConnectionState,
     pub(super) sent: Rate,
     received: Rate,
     queued_bytes: usize,
     /// Tenant with the most queued bytes, if the edge is full.
     pub(super) filled_by: Option<TenantKey>,
     /// Tenants of a dedicated edge whose connections have failed.
-    pub(super) failed: Vec<(TenantKey, State)>,
+    pub(super) failed: Vec<(TenantKey, ConnectionState)>,
     tenants: Arc<TenantSet>,
 }
 

@@ -11,7 +11,7 @@ use glocal_core::time::Time;
 
 /// Kind of events that should not happen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Source {
+pub(super) enum IncidentKind {
     Dropped(Class, DropReason),
     Denied(Deny),
     Certificate(Deny),
@@ -46,11 +46,11 @@ struct Incident {
 
 /// Latest incident of each counter that is not zero. These are as many as the series of the same counters in `/metrics`.
 #[derive(Debug, Default)]
-pub(super) struct Incidents(BTreeMap<(Source, Option<TenantKey>), Incident>);
+pub(super) struct Incidents(BTreeMap<(IncidentKind, Option<TenantKey>), Incident>);
 
 impl Incidents {
     /// Notes the value of a counter.
-    pub(super) fn note(&mut self, source: Source, tenant: Option<TenantKey>, counted: u64, now: Time) {
+    pub(super) fn note(&mut self, source: IncidentKind, tenant: Option<TenantKey>, counted: u64, now: Time) {
         if counted == 0 {
             return;
         }
@@ -62,7 +62,7 @@ impl Incidents {
     }
 
     /// Returns the sources with recent events. One cause often hits many tenants, so they are summed up.
-    pub(super) fn recent(&self, now: Time) -> BTreeMap<Source, Summary> {
+    pub(super) fn recent(&self, now: Time) -> BTreeMap<IncidentKind, Summary> {
         let mut summaries = BTreeMap::<_, Summary>::new();
         for ((source, tenant), incident) in self.0.iter().filter(|(_, incident)| incident.is_recent(now)) {
             let summary = summaries.entry(*source).or_default();
@@ -93,7 +93,7 @@ mod tests {
         let mut incidents = Incidents::default();
         let mut events = |counted, millis| {
             let now = Time::from_millis(millis);
-            incidents.note(Source::Connections, None, counted, now);
+            incidents.note(IncidentKind::Connections, None, counted, now);
             incidents.recent(now).values().map(|summary| summary.events).collect::<Vec<_>>()
         };
         assert!(events(0, 0).is_empty());
@@ -107,7 +107,7 @@ mod tests {
     #[test]
     fn tenants_with_one_cause_are_one_problem_that_names_the_worst() {
         let mut incidents = Incidents::default();
-        let source = Source::Dropped(Class::Live, DropReason::NoRoute);
+        let source = IncidentKind::Dropped(Class::Live, DropReason::NoRoute);
         for (tenant, counted) in [(0, 2), (1, 9), (2, 4)] {
             incidents.note(source, Some(TenantKey(tenant)), counted, Time(tenant.into()));
         }

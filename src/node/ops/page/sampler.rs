@@ -12,7 +12,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::chart::Chart;
 use super::edges::{self, OwnEdges};
-use super::incidents::{Incidents, Source};
+use super::incidents::{IncidentKind, Incidents};
 use super::tenants::{self, Traffics, name};
 use crate::context::Context;
 use crate::context::control_queue::KnownEdge;
@@ -131,13 +131,13 @@ impl Samples {
     fn note_counters(&mut self, context: &Context, now: Time) {
         let trust = context.trust();
         for reason in Deny::ALL {
-            self.incidents.note(Source::Certificate(*reason), None, trust.refusals().count(*reason), now);
+            self.incidents.note(IncidentKind::Certificate(*reason), None, trust.refusals().count(*reason), now);
         }
-        self.incidents.note(Source::Connections, None, context.counters.connections_refused.value(), now);
-        self.incidents.note(Source::BridgeFaults, None, context.counters.bridge_faults.value(), now);
-        self.incidents.note(Source::FailedCommits, None, context.streams.failed_commits.value(), now);
-        self.incidents.note(Source::LostPublishes, None, self.survey.lost, now);
-        self.incidents.note(Source::DamagedRows, None, self.survey.damaged, now);
+        self.incidents.note(IncidentKind::Connections, None, context.counters.connections_refused.value(), now);
+        self.incidents.note(IncidentKind::BridgeFaults, None, context.counters.bridge_faults.value(), now);
+        self.incidents.note(IncidentKind::FailedCommits, None, context.streams.failed_commits.value(), now);
+        self.incidents.note(IncidentKind::LostPublishes, None, self.survey.lost, now);
+        self.incidents.note(IncidentKind::DamagedRows, None, self.survey.damaged, now);
     }
 
     fn draw(&mut self, tenants: &Tenants, sessions: usize, now: Time) {

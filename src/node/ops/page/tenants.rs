@@ -12,7 +12,7 @@ use glocal_stream::home::Survey;
 use glocal_stream::keeper::Storage;
 use serde_json::Value;
 
-use super::incidents::{Incidents, Source};
+use super::incidents::{IncidentKind, Incidents};
 use super::table::{self, Cell, Column, Query};
 
 /// Traffic of the tenants that ever had any.
@@ -71,7 +71,7 @@ pub(super) fn sample(tenant: &Tenant, traffics: &mut Traffics, incidents: &mut I
             dropped += count;
             // Each subscriber that leaves a busy subject causes these.
             if reason != DropReason::Gone {
-                incidents.note(Source::Dropped(class, reason), Some(key), count, now);
+                incidents.note(IncidentKind::Dropped(class, reason), Some(key), count, now);
             }
         }
     }
@@ -80,7 +80,7 @@ pub(super) fn sample(tenant: &Tenant, traffics: &mut Traffics, incidents: &mut I
         refused += count;
         // These are drops, too.
         if reason != Deny::Rate {
-            incidents.note(Source::Denied(reason), Some(key), count, now);
+            incidents.note(IncidentKind::Denied(reason), Some(key), count, now);
         }
     }
     if published + relayed_in + delivered + dropped + refused == 0 {

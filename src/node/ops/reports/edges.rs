@@ -12,7 +12,7 @@ use glocal_engine::shared::link::Link;
 use super::{bridge, names, permitted};
 use crate::context::Context;
 use crate::context::control_queue::KnownEdge;
-use crate::context::edge_status::{EdgeStatus, State};
+use crate::context::edge_status::{ConnectionState, EdgeStatus};
 use crate::ops::protocol::edges::{Allowed, Connection, Edge, Edges, Lane, Loss, Window};
 
 pub(in crate::ops) async fn edges(context: &Context, permit: &Permit<Administer<'_>>) -> Edges {
@@ -69,7 +69,7 @@ fn connections(context: &Context, status: &EdgeStatus, tenants: &[Arc<Tenant>]) 
     let now = context.clock.now();
     let mut found: Vec<_> = tenants.iter().filter_map(|t| Some((t.id(), states.get(&t.key())?))).collect();
     found.sort_by_key(|(tenant, _)| tenant.as_str());
-    let connection = |(tenant, state): (&TenantId, &State)| Connection {
+    let connection = |(tenant, state): (&TenantId, &ConnectionState)| Connection {
         tenant: tenant.to_string(),
         state: state.code().to_owned(),
         detail: state.detail.clone(),

@@ -14,9 +14,9 @@ use glocal_core::quota::work::Work;
 use glocal_core::time::Time;
 use glocal_engine::session::client::Effects;
 use glocal_engine::session::machine::Machine as _;
-use glocal_engine::session::mqtt::{MqttSession, Parting};
+use glocal_engine::session::mqtt::{DisconnectKind, MqttSession};
 
-use crate::context::effects::{self, Source};
+use crate::context::effects::{self, Caller};
 use crate::context::parking::Ticket;
 use crate::context::{Context, turns};
 use crate::session::presence::{self, Listing, Presence};
@@ -49,7 +49,7 @@ impl Drop for Listed {
 }
 
 /// The place that pays for a remainder. So a tenant has a limited number of them, also while their wills wait for its rate.
-pub(super) enum Stay {
+pub(super) enum Reservation {
     Connection(Arc<Presence>),
     Parked { _ticket: Ticket },
 }
@@ -61,19 +61,19 @@ pub(super) struct Remainder {
     pub(super) chain: PeerChain,
     /// Address of the last connection, for the log.
     pub(super) remote: SocketAddr,
-    pub(super) stay: Stay,
+    pub(super) reservation: Reservation,
     pub(super) listed: Option<Listed>,
     pub(super) context: Context,
 }
 
 impl Remainder {
     /// Tells the machine that its connection has ended.
-    pub(super) fn begin(&mut self, parting: Parting) {
+    pub(super) fn begin(&mut self, disconnect_kind: DisconnectKind) {
         // After the next step, a new connection may have set its own address.
         if let Some(listed) = &self.listed {
             listed.handle.reconnect_from(None);
         }
-        self.machine.part(parting, self.context.clock.now());
+        self.machine.part(disconnect_kind, self.context.clock.now());
     }
 
     /// Runs until the session has ended or has passed to a new connection.
@@ -115,25 +115,25 @@ impl Remainder {
     fn look(&mut self, now: Time) -> Time {
         let latest = now.plus_millis(u64::from(MQTT_PARKED_SECONDS_MAX) * 1_000);
         if standing::check(&self.context, &self.chain, self.machine.principal()).is_err() {
-            self.machine.part(Parting::Banned, now);
+            self.machine.part(DisconnectKind::Banned, now);
             return latest;
         }
         if self.context.lame_duck.is_cancelled() {
-            self.machine.part(Parting::Shutdown, now);
+            self.machine.part(DisconnectKind::Shutdown, now);
         }
         latest.min(standing::ends_at(&self.context, self.machine.principal(), now))
     }
 
     /// Gives a persistent session a place among the parked ones. Without one, the session ends.
     fn park(&mut self, now: Time) {
-        let Stay::Connection(presence) = &self.stay else { return };
+        let Reservation::Connection(presence) = &self.reservation else { return };
         let Some(handle) = self.machine.handle().filter(|_| self.machine.is_parked()) else { return };
         let Some(ticket) = self.context.parking.enter(&presence.tenant) else {
             if self.context.logs_connection(self.machine.principal()) {
                 tracing::warn!(session = self.machine.id(), remote = %self.remote, tenant = %presence.tenant.id(),
                     "session not parked: the tenant has too many parked sessions; raise its sessions_max or memory");
             }
-            return self.machine.part(Parting::Shutdown, now);
+            return self.machine.part(DisconnectKind::Shutdown, now);
         };
         // A client may have resumed the session, and have left before it was accepted.
         let list = || {
@@ -141,13 +141,13 @@ impl Remainder {
             Listed::new(&self.context, presence.tenant.key(), handle, 0)
         };
         self.listed.get_or_insert_with(list).resize(MQTT_PARKED_RESERVED_BYTES);
-        self.stay = Stay::Parked { _ticket: ticket };
+        self.reservation = Reservation::Parked { _ticket: ticket };
     }
 
     async fn work(&mut self, now: Time) {
         // No connection is left that an error could end, or that could take a packet.
         let _ = self.machine.work(0, now, &mut self.effects);
-        let source = Source { principal: self.machine.principal(), session: self.machine.id(), remote: self.remote };
+        let source = Caller { principal: self.machine.principal(), session: self.machine.id(), remote: self.remote };
         effects::carry_out(&self.context, &source, &mut self.effects, now, drop).await;
         self.effects.batch.rest();
     }

@@ -21,7 +21,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::{accept, native, tls_handshake};
 use crate::context::Context;
-use crate::net::handshakes::{Handshakes, Place};
+use crate::net::handshakes::{HandshakeSlot, Handshakes};
 use crate::net::read_ahead::Transport;
 use crate::session;
 use crate::trust::tls::{ALPN_HTTP, TlsError, http_server_config};
@@ -31,14 +31,14 @@ pub(crate) fn start(context: &Context, listener: TcpListener, handshakes: &Hands
     let acceptor = TlsAcceptor::from(http_server_config(&context.trust)?);
     context.tasks.spawn(accept(
         context.clone(),
-        super::Source::Port(listener),
+        super::ConnectionSource::Port(listener),
         handshakes.clone(),
         move |context, stream, place| handshake(context, acceptor.clone(), stream, place),
     ));
     Ok(())
 }
 
-async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, place: Box<Place>) {
+async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, place: Box<HandshakeSlot>) {
     let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
     let client = tls_handshake(&context, &acceptor, stream, &place, timeout, Some(ALPN_HTTP)).await;
     let Some((mut stream, chain, principal)) = client else { return };
@@ -58,7 +58,7 @@ async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, p
         is_listed: Box::new(move |origin| {
             config.now().http_allowed_origins.iter().any(|listed| listed.as_bytes().eq_ignore_ascii_case(origin))
         }),
-        session: Box::new(move || Some(shared.roster.find(key, id)?.0)),
+        session: Box::new(move || Some(shared.session_registry.find(key, id)?.0)),
         has_stalled: Arc::clone(&has_stalled),
         leaving: context.lame_duck.clone(),
     };

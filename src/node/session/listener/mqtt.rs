@@ -12,9 +12,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
 use self::small_records::SmallRecords;
-use super::{Source, accept, tls_handshake};
+use super::{ConnectionSource, accept, tls_handshake};
 use crate::context::Context;
-use crate::net::handshakes::{Handshakes, Place};
+use crate::net::handshakes::{HandshakeSlot, Handshakes};
 use crate::os::random::rand_u64;
 use crate::session::device;
 use crate::trust::tls::{OldestTls, TlsError, mqtt_server_config};
@@ -37,17 +37,18 @@ pub(crate) fn start(context: &Context, listener: TcpListener, handshakes: &Hands
         };
         handshake(context, acceptor.clone(), stream, place)
     };
-    context.tasks.spawn(accept(context.clone(), Source::Port(listener), handshakes.clone(), serve));
+    context.tasks.spawn(accept(context.clone(), ConnectionSource::Port(listener), handshakes.clone(), serve));
     Ok(())
 }
 
-async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, place: Box<Place>) {
+async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, place: Box<HandshakeSlot>) {
     // MQTT has no probe of the broker, and a client may turn its own off. A failure leaves only such a client undetected.
     let _ = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(TCP_PROBE_AFTER));
     let timeout = Duration::from_millis(MQTT_HANDSHAKE_MS_MAX);
     let client = tls_handshake(&context, &acceptor, stream, &place, timeout, None).await;
     let Some((stream, chain, principal)) = client else { return };
-    let berths = Arc::clone(&context.parking.berths);
-    let machine = MqttSession::new(Arc::clone(&context.shared), berths, principal, rand_u64(), Some(place.remote()));
+    let parked_sessions = Arc::clone(&context.parking.parked_sessions);
+    let machine =
+        MqttSession::new(Arc::clone(&context.shared), parked_sessions, principal, rand_u64(), Some(place.remote()));
     device::run(context, SmallRecords::new(stream), machine, chain, place).await;
 }

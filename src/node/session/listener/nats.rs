@@ -18,7 +18,7 @@ use tokio_rustls::TlsAcceptor;
 use super::carrier::{Carrier, with_connect_urls};
 use super::{TlsStream, accept, completed, nats_ws, tls_handshake};
 use crate::context::Context;
-use crate::net::handshakes::{Handshakes, Place};
+use crate::net::handshakes::{HandshakeSlot, Handshakes};
 use crate::os::random::rand_u64;
 use crate::session;
 use crate::trust::PeerChain;
@@ -37,7 +37,7 @@ pub(crate) async fn serve(
 ) {
     let acceptor = TlsAcceptor::from(tls);
     let listening = Arc::new(listening);
-    accept(context, super::Source::Port(listener), handshakes, |context, stream, place| {
+    accept(context, super::ConnectionSource::Port(listener), handshakes, |context, stream, place| {
         let acceptor = acceptor.clone();
         let listening = Arc::clone(&listening);
         async move {
@@ -55,7 +55,7 @@ async fn handshake(
     acceptor: TlsAcceptor,
     listening: Arc<Listening>,
     mut stream: TcpStream,
-    place: Box<Place>,
+    place: Box<HandshakeSlot>,
 ) {
     let remote = place.remote();
     let info = info(&context.shared, &listening, rand_u64(), &remote.ip().to_string());
@@ -78,7 +78,7 @@ pub(super) async fn serve_proxy(
     stream: TlsStream,
     chain: PeerChain,
     principal: Arc<Principal>,
-    place: Box<Place>,
+    place: Box<HandshakeSlot>,
 ) {
     let remote = place.remote();
     let listening = Listening { host: String::new(), port: 0 };

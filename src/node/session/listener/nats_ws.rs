@@ -20,7 +20,7 @@ use tokio_rustls::TlsAcceptor;
 use super::carrier::{Carrier, with_connect_urls};
 use super::{completed, tls_handshake};
 use crate::context::Context;
-use crate::net::handshakes::Place;
+use crate::net::handshakes::HandshakeSlot;
 use crate::os::random::rand_u64;
 use crate::session;
 
@@ -32,7 +32,7 @@ pub(super) async fn handshake(
     acceptor: TlsAcceptor,
     listening: Arc<Listening>,
     stream: TcpStream,
-    place: Box<Place>,
+    place: Box<HandshakeSlot>,
 ) {
     let remote = place.remote();
     let timeout = Duration::from_millis(NATS_TLS_MS_MAX);

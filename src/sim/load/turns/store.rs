@@ -1,6 +1,6 @@
 //! Cost of single turns of a home for arbitrary input of one tenant. Runs an [`Input`] on one broker whose store is a map.
 //!
-//! It does what the node's tasks do with the home's actions: a port sends the answers, and a voice publishes advisories and
+//! It does what the node's tasks do with the home's actions: a port sends the answers, and an internal session publishes advisories and
 //! republished messages. One session gets them all.
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use glocal_core::site::COPY_PREFIX;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use glocal_engine::driver::Command;
-use glocal_engine::session::advisory::{Advisor, Next, Voice};
+use glocal_engine::session::advisory::{Advisor, AdvisoryPublisher, Next};
 use glocal_engine::session::client::Effects;
 use glocal_engine::session::home_port::{Port, Response};
 use glocal_engine::shared::home_queues::token;
@@ -65,7 +65,7 @@ struct Run<'r, 'm> {
     rows: BTreeMap<Key, Bytes>,
     port: Port,
     advisor: Advisor,
-    voices: Vec<Voice>,
+    publishers: Vec<AdvisoryPublisher>,
     effects: Effects,
     session: Arc<SessionHandle>,
     /// Address of that session.
@@ -142,7 +142,7 @@ impl<'r, 'm> Run<'r, 'm> {
             tenant,
             home,
             rows: BTreeMap::new(),
-            voices: Vec::new(),
+            publishers: Vec::new(),
             effects: Effects::default(),
             session,
             address,
@@ -206,9 +206,9 @@ impl<'r, 'm> Run<'r, 'm> {
         Now { time: self.now, unix_ns: 1_800_000_000_000_000_000 + self.now.0 * 1000 }
     }
 
-    /// Gives a turn to the home, its port and its voice. Returns false if none has work soon.
+    /// Gives a turn to the home, its port and its publisher. Returns false if none has work soon.
     fn round(&mut self) -> bool {
-        let is_sending = self.port.is_waiting() || !self.voices.is_empty();
+        let is_sending = self.port.is_waiting() || !self.publishers.is_empty();
         let wakes_at = if is_sending { Some(self.now) } else { self.home.wakes_at() };
         let Some(time) = wakes_at.filter(|time| *time <= self.now.plus_millis(REST_MS) && self.rounds < ROUNDS) else {
             return false;
@@ -328,19 +328,19 @@ impl<'r, 'm> Run<'r, 'm> {
         }
     }
 
-    /// Gives the voice a turn, if it has messages.
+    /// Gives the publisher a turn, if it has messages.
     fn speak(&mut self) {
         if let Poll::Ready(woken) = self.advisor.poll_woken(&Context::from_waker(Waker::noop())) {
-            self.voices.extend(woken);
+            self.publishers.extend(woken);
         }
-        let Some(mut voice) = self.voices.pop() else { return };
+        let Some(mut publisher) = self.publishers.pop() else { return };
         let mut next = Next::Rest;
-        (self.meter)(Kind::Voice, &mut || {
-            next = self.advisor.turn(&mut voice, self.now, &mut self.effects);
+        (self.meter)(Kind::Advisories, &mut || {
+            next = self.advisor.turn(&mut publisher, self.now, &mut self.effects);
             self.effects.flush(&self.site.shared, self.now);
             self.effects.batch.work.units()
         });
-        if next == Next::Rest { self.advisor.rest(voice) } else { self.voices.push(voice) }
+        if next == Next::Rest { self.advisor.rest(publisher) } else { self.publishers.push(publisher) }
     }
 }
 

@@ -13,7 +13,7 @@ use glocal_core::jetstream::ApiError;
 use super::run::Cursor;
 use crate::config::Retention;
 use crate::keeper::consumer::Consumer;
-use crate::keeper::walk::{Met, Walk};
+use crate::keeper::walk::{Matched, Walk};
 use crate::keeper::{Cache, ConsumerId, Keeper, Progress, StepError, done};
 use crate::key::Kind;
 use crate::protocol::Mode;
@@ -121,7 +121,7 @@ impl Keeper {
         let filters = Arc::clone(&consumer.filters);
         let pending: Pending = done!(self.count_after(id.stream, after, &filters)?);
 
-        let tally = self.fresh_id(id, self.catalog.consumer(id)?.matched());
+        let count_id = self.fresh_id(id, self.catalog.consumer(id)?.matched());
         let has_schedules = self.state(id.stream)?.schedule_ns != 0 && self.may_skip_schedules(id)?;
         let consumer = self.catalog.consumer_mut(id)?;
         let finished = consumer.matched().checked_sub(pending.messages).filter(|_| !has_schedules);
@@ -129,8 +129,8 @@ impl Keeper {
         if finished.is_none()
             && let Some(row) = &mut consumer.row.copy
         {
-            row.tally = tally;
-            row.is_tally_late = true;
+            row.count_id = count_id;
+            row.is_count_late = true;
             self.cache.touch(id.key(Kind::Consumer, 0));
         }
         consumer.position.delivery = finished.unwrap_or(0);
@@ -165,9 +165,9 @@ impl Keeper {
         let progress =
             if deletes || skips { walk } else { walk.counting() }.run(&mut self.cache, &mut next, |met| {
                 count += match met {
-                    Met::Message(entry) if deletes || (skips && entry.due_ns != 0) => return false,
-                    Met::Message(_) => 1,
-                    Met::Span(count) => count,
+                    Matched::Message(entry) if deletes || (skips && entry.due_ns != 0) => return false,
+                    Matched::Message(_) => 1,
+                    Matched::Span(count) => count,
                 };
                 true
             })?;

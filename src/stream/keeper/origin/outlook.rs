@@ -67,10 +67,10 @@ impl Keeper {
         let (awaited, heard) = consumer.awaited(from).filter(|_| !consumer.has_count(from)).unwrap_or((0, from.after));
         let sequences = awaited + life.end.saturating_sub(heard);
         // Schedules leave the count, although they were part of the lag.
-        if row.tally != position.tally.id || self.may_skip_schedules(id)? {
+        if row.count_id != position.match_count.id || self.may_skip_schedules(id)? {
             return Ok(Some(Kept { sequences, messages: sequences, next: 1, last: 0 }));
         }
-        let messages = consumer.matched().saturating_sub(position.tally.messages);
+        let messages = consumer.matched().saturating_sub(position.match_count.messages);
         let last = if sequences == 0 { 0 } else { self.state(id.stream)?.last };
         Ok(Some(Kept { sequences, messages, next: life.end.saturating_add(1), last }))
     }

@@ -10,7 +10,7 @@ use glocal_core::jetstream::ApiError;
 use super::history::Continuation;
 use super::run::Cursor;
 use crate::keeper::consumer::Consumer;
-use crate::keeper::walk::{Met, Walk};
+use crate::keeper::walk::{Matched, Walk};
 use crate::keeper::{ConsumerId, Keeper, Progress, StepError, done};
 use crate::protocol::{Horizon, Position, Request};
 
@@ -35,8 +35,8 @@ impl Consumer {
         let Some(row) = &self.row.copy else { return false };
         match self.run.as_ref().and_then(|run| run.position.as_ref()) {
             // A copy without a position has missed whatever its consumer has seen deleted.
-            None => !from.is_named && !row.is_tally_late,
-            Some(position) => from.restart.is_none() && row.tally == position.tally.id,
+            None => !from.is_named && !row.is_count_late,
+            Some(position) => from.restart.is_none() && row.count_id == position.match_count.id,
         }
     }
 
@@ -45,7 +45,7 @@ impl Consumer {
         let position = self.run.as_ref()?.position.as_ref().filter(|_| from.restart.is_none())?;
         let horizon = position.horizon().filter(|_| self.needs_horizon())?;
         let last = horizon.last.min(from.life?.end).max(from.after);
-        Some((horizon.matched.saturating_sub(position.tally.messages), last))
+        Some((horizon.matched.saturating_sub(position.match_count.messages), last))
     }
 
     /// Returns the horizon for the next position, if the copy needs one. It stays the same until another message matches, so an
@@ -71,7 +71,7 @@ impl Keeper {
         let cursor = Cursor { through: consumer.position.looked, unsent, ..Cursor::default() };
         if consumer.has_count(from) {
             let position = consumer.run.as_ref().and_then(|run| run.position.as_ref());
-            return Ok(Cursor { accounted: position.map_or(0, |position| position.tally.messages), ..cursor });
+            return Ok(Cursor { accounted: position.map_or(0, |position| position.match_count.messages), ..cursor });
         }
 
         let stream = self.catalog.stream(id.stream)?;
@@ -123,6 +123,6 @@ impl Keeper {
     }
 }
 
-pub(super) const fn messages_of(met: &Met<'_>) -> u64 {
-    if let Met::Span(count) = met { *count } else { 1 }
+pub(super) const fn messages_of(met: &Matched<'_>) -> u64 {
+    if let Matched::Span(count) = met { *count } else { 1 }
 }

@@ -15,7 +15,7 @@ use crate::keeper::answers::error_json;
 use crate::keeper::messages::READ_AHEAD;
 use crate::keeper::walk::Walk;
 use crate::keeper::{Address, Answer, ConsumerId, Keeper, Progress, Rights, StepError, done};
-use crate::protocol::{Batch, Life, Message, Mode, Position, Report, Tally};
+use crate::protocol::{Batch, Life, MatchCount, Message, Mode, Position, Report};
 use crate::rows::{Entry, Stored};
 
 /// Cost of the encoding of a batch without contents, see [`Keeper::take_cost`].
@@ -94,7 +94,7 @@ impl Keeper {
         self.catalog.consumer_mut(id)?.cursor_mut().ok_or_else(ApiError::consumer_not_found)
     }
 
-    /// Adds to the next batch until it is full, or nothing is left. Returns the time at which there is more in any case.
+    /// Adds to the next batch until it is full, or nothing is left. Returns the next deadline, if any.
     fn fill(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
         let has_unsent = self.cursor_mut(id)?.unsent > 0;
         let run = self.served_run(id)?;
@@ -202,7 +202,8 @@ impl Keeper {
         let is_bucket = self.catalog.consumer(id)?.is_of_bucket_mirror();
         let cursor = self.cursor_mut(id)?;
         let Cursor { unsent, accounted, uncounted, .. } = *cursor;
-        *cursor = Cursor { through: position.through, accounted: position.tally.messages, uncounted: 0, ..*cursor };
+        *cursor =
+            Cursor { through: position.through, accounted: position.match_count.messages, uncounted: 0, ..*cursor };
 
         let now = self.now;
         let run = self.served_run(id)?;
@@ -210,7 +211,7 @@ impl Keeper {
         // Deletions that make room can lie beyond the position, where the mirror has nothing.
         let deleted = deleted.into_iter().map(|range| *range.start()..=position.through.min(*range.end()));
         let deleted: Vec<_> = deleted.filter(|range| !range.is_empty()).collect();
-        let missed = position.tally.messages.saturating_sub(accounted + messages.len() as u64) + uncounted;
+        let missed = position.match_count.messages.saturating_sub(accounted + messages.len() as u64) + uncounted;
         let previous = Position::mark(run.position.as_ref());
         let mark = Position::mark(Some(&position));
         if mark != previous {
@@ -248,8 +249,12 @@ impl Keeper {
             Some(position) if row.mode == Mode::Bucket => position.report,
             _ => Report { id: row.deletions.confirmed, is_partial: false },
         };
-        let tally = Tally { id: row.tally, messages: consumer.matched().saturating_sub(unsent + schedules) };
-        self.with_horizon(id, Position { through, stream: self.stream_mark(id.stream)?, lives, tally, report, erased })
+        let match_count =
+            MatchCount { id: row.count_id, messages: consumer.matched().saturating_sub(unsent + schedules) };
+        self.with_horizon(
+            id,
+            Position { through, stream: self.stream_mark(id.stream)?, lives, match_count, report, erased },
+        )
     }
 
     fn with_horizon(&self, id: ConsumerId, mut position: Position) -> Result<Position, ApiError> {

@@ -264,7 +264,7 @@ impl Sessions {
         }
         self.scans.remove(&number);
         self.timers.set(number, None);
-        self.chores.ended.insert(number);
+        self.maintenance.ended.insert(number);
         self.dismantle_client(keeper, number);
     }
 

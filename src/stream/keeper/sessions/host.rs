@@ -23,7 +23,7 @@ impl Keeper {
         if let (Some(sessions), Some(terms)) = (&mut self.sessions, terms) {
             sessions.terms = terms;
             sessions.is_switched_off = false;
-            sessions.chores.review();
+            sessions.maintenance.review();
             self.agenda.wake(Owner::Sessions, self.now);
             return false;
         }
@@ -43,7 +43,7 @@ impl Keeper {
         let state = if is_on && old.state != StoreState::Off { StoreState::Degraded } else { StoreState::Off };
         // A store that was just switched on has told the broker nothing, and keeps its publishers waiting.
         let state = (!is_on || old.state != StoreState::Opening).then_some(Notice::State(state));
-        let notices = state.into_iter().chain(old.farewells());
+        let notices = state.into_iter().chain(old.closing_notices());
         // A store that has never opened has lost no commit.
         let gap_at = old.gap_at.max((old.state != StoreState::Opening).then_some(self.now));
         (

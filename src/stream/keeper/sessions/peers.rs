@@ -144,14 +144,14 @@ impl Sessions {
             self.peers.entry(number).and_modify(|peer| peer.has_ended = true);
             keeper.store_peer(number, None);
             self.scans.remove(&number);
-            self.chores.ended.insert(number);
+            self.maintenance.ended.insert(number);
         }
     }
 
     /// Returns the session of a row. If the session has ended, the result is one that only deletes its rows.
     fn peer_of_row(&mut self, number: Number) -> &mut Peer {
         self.peers.entry(number).or_insert_with(|| {
-            self.chores.ended.insert(number);
+            self.maintenance.ended.insert(number);
             Box::new(Peer { has_ended: true, ..Peer::default() })
         })
     }

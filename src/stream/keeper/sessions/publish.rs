@@ -49,7 +49,7 @@ impl Sessions {
             None => Bytes::from_static(QUEUED),
         };
         // Only MQTT limits the number of a client's unanswered publishes. The live copies slow those of other protocols.
-        self.chores.slowing_peer.take_if(|_| publish.key.is_none());
+        self.maintenance.slowing_peer.take_if(|_| publish.key.is_none());
         self.answer_publisher(keeper, Answer::plain(to, payload), publish.message.len() as u64);
         Ok(Progress::Done(()))
     }
@@ -57,7 +57,7 @@ impl Sessions {
     /// Begins the fan-out of a publish, unless it is a repeat. Returns the reason if it is not retained although it asks for that.
     fn accept(&mut self, keeper: &mut Keeper, publish: &Publish) -> Result<Progress<Option<ApiError>>, StepError> {
         done!(self.catch_up(keeper)?);
-        self.chores.slowing_peer = None;
+        self.maintenance.slowing_peer = None;
         let source = publish.key.as_ref().and_then(|key| self.by_key.get(key)).copied().unwrap_or(0);
         let id = publish.packet_id.map(PacketId::Unreleased);
         if self.clients.get(&source).zip(id).is_some_and(|(client, id)| client.packet_ids.contains(&id)) {

@@ -213,7 +213,7 @@ impl Sessions {
         self.clients.entry(number).or_insert_with(|| {
             let ended = Client { is_persistent: true, has_ended: true, ..Client::default() };
             self.memory_bytes += ended.bytes();
-            self.chores.ended.insert(number);
+            self.maintenance.ended.insert(number);
             Box::new(ended)
         })
     }
@@ -248,10 +248,10 @@ impl Sessions {
             self.start_client(keeper, number);
         }
         let is_ownerless = |number: &Number| !self.clients.contains_key(number) && !self.peers.contains_key(number);
-        self.chores.ended.extend(self.queues.numbers().filter(is_ownerless));
+        self.maintenance.ended.extend(self.queues.numbers().filter(is_ownerless));
         self.start_peers(keeper);
         self.table.start(keeper, &self.terms);
-        self.chores.review();
+        self.maintenance.review();
 
         let mut interests = Vec::new();
         for (filter, holders) in &mut self.filters.all {
@@ -262,7 +262,7 @@ impl Sessions {
             }
             // Clean sessions have ended with the broker.
             if holders.own.want != local && (holders.own.want, local) != (Want::Values, Want::Nothing) {
-                self.chores.unreviewed.push(filter.clone());
+                self.maintenance.unreviewed.push(filter.clone());
             }
             interests.push((filter.clone(), holders.summary().interest));
         }

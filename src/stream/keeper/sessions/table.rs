@@ -10,7 +10,7 @@ use bytes::Bytes;
 use glocal_core::access::bundle::MqttTerms;
 use glocal_core::hash::fnv1a;
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{HEADERS_BYTES_MAX, MQTT_CENSUS_PAUSE_MS};
+use glocal_core::limits::{HEADERS_BYTES_MAX, MQTT_RECOUNT_PAUSE_MS};
 use glocal_core::mqtt::message::{Message, Writer};
 use glocal_core::mqtt::{EXPIRY_HEADER, QOS_HEADER, RESPONSE_HEADER, RETAINED_PREFIX, RETAINED_STREAM, ruled_name};
 use glocal_core::name::RawFilter;
@@ -81,7 +81,7 @@ pub(super) struct Table {
     /// Estimated size of the messages of each agent, by the hash of its name.
     agents: BTreeMap<u64, u64>,
     /// Running count: its search, and the sizes so far.
-    census: Option<(Search, BTreeMap<u64, u64>)>,
+    recount: Option<(Search, BTreeMap<u64, u64>)>,
     /// Earliest time for the next count.
     counts_at: Time,
 }
@@ -253,7 +253,7 @@ impl Table {
         let (table_bytes_max, agent_bytes_max) = limits(keeper, terms);
         let agent_bytes = self.agents.get(&agent).copied().unwrap_or(0) + more_bytes;
         if agent_bytes > agent_bytes_max / 4 * 3 {
-            self.begin_census(keeper);
+            self.begin_recount(keeper);
         }
         let reason = if agent_bytes > agent_bytes_max {
             format!(
@@ -268,7 +268,7 @@ impl Table {
     }
 
     fn charge(&mut self, agent: u64, old_bytes: u64, new_bytes: u64) {
-        for sizes in [Some(&mut self.agents), self.census.as_mut().map(|(_, sizes)| sizes)].into_iter().flatten() {
+        for sizes in [Some(&mut self.agents), self.recount.as_mut().map(|(_, sizes)| sizes)].into_iter().flatten() {
             let size = sizes.entry(agent).or_default();
             *size = (*size + new_bytes).saturating_sub(old_bytes);
         }
@@ -278,24 +278,24 @@ impl Table {
     pub(super) fn start(&mut self, keeper: &Keeper, terms: &MqttTerms) {
         let bytes = stream_of(keeper).and_then(|stream| keeper.state(stream).ok()).map_or(0, |state| state.bytes);
         if bytes > limits(keeper, terms).1 / 8 {
-            self.begin_census(keeper);
+            self.begin_recount(keeper);
         }
     }
 
-    fn begin_census(&mut self, keeper: &Keeper) {
-        if self.census.is_none() && self.counts_at <= keeper.now {
+    fn begin_recount(&mut self, keeper: &Keeper) {
+        if self.recount.is_none() && self.counts_at <= keeper.now {
             let all = Vec::from_iter(RawFilter::parse(b">").ok());
-            self.census = Some((Search { shown: None, ..Search::new(keeper, &all) }, BTreeMap::new()));
+            self.recount = Some((Search { shown: None, ..Search::new(keeper, &all) }, BTreeMap::new()));
         }
     }
 
     pub(super) const fn is_counting(&self) -> bool {
-        self.census.is_some()
+        self.recount.is_some()
     }
 
     /// Counts one more message.
     pub(super) fn count(&mut self, keeper: &mut Keeper) -> Result<(), MissingRows> {
-        let Some((search, sizes)) = &mut self.census else { return Ok(()) };
+        let Some((search, sizes)) = &mut self.recount else { return Ok(()) };
         match search.next(keeper)? {
             Progress::More => {}
             Progress::Done(Some(stored)) => {
@@ -304,8 +304,8 @@ impl Table {
             }
             Progress::Done(None) => {
                 self.agents = std::mem::take(sizes);
-                self.census = None;
-                self.counts_at = keeper.now.plus_millis(MQTT_CENSUS_PAUSE_MS);
+                self.recount = None;
+                self.counts_at = keeper.now.plus_millis(MQTT_RECOUNT_PAUSE_MS);
             }
         }
         Ok(())

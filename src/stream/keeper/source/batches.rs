@@ -17,7 +17,7 @@ use crate::config::Transform;
 use crate::keeper::directives::{Directives, Header};
 use crate::keeper::expiry::Ttl;
 use crate::keeper::gate::Stop;
-use crate::keeper::path::{Passage, Path};
+use crate::keeper::path::{Path, PathVerdict};
 use crate::keeper::room::{Allowance, Shape};
 use crate::keeper::{CopyState, Keeper, Owner, Progress, SourceId, StepError, done};
 use crate::key::Kind;
@@ -148,7 +148,7 @@ impl Keeper {
         source.fault = None;
         source.row.missed = source.row.missed.saturating_add(lost);
         source.row.lag = lag;
-        let id = if plan.mode == Mode::Source { self.enter_history(id)? } else { self.begin_again(id)? };
+        let id = if plan.mode == Mode::Source { self.enter_history(id)? } else { self.reset_mirror(id)? };
         self.count_restart(id, restart)?;
         Ok(false)
     }
@@ -159,7 +159,7 @@ impl Keeper {
         let (batch, _) = source.current()?;
         let kept = batch.outlook.as_ref().and_then(|outlook| outlook.kept);
         Ok(match (batch.restart, kept) {
-            // The mirror itself has asked to begin again.
+            // The mirror itself has asked for a reset.
             _ if source.row.position.as_ref().is_some_and(Position::is_void) => 0,
             (Some(Restart::Restored | Restart::Replaced), _) => source.lag,
             (None, Some(kept)) if self.knows_lives(id)? => source.lag.saturating_sub(kept),
@@ -246,9 +246,9 @@ impl Keeper {
         let source = self.sources.source(id)?;
         let path = Path::of(&message.headers).through(&source.upstream, source.origin_name(&self.sites));
         match path.passage(&self.full_name(id.stream)?) {
-            Passage::Open => {}
-            Passage::Loop => return Ok(Progress::Done(Outcome::Looped)),
-            Passage::TooLong => return Ok(Progress::Done(Outcome::Missed)),
+            PathVerdict::Open => {}
+            PathVerdict::Loop => return Ok(Progress::Done(Outcome::Looped)),
+            PathVerdict::TooLong => return Ok(Progress::Done(Outcome::Missed)),
         }
         let name = match &plan.origin.external {
             Some(_) => format!("{}:{}", plan.origin.name, source.store(&self.sites)),

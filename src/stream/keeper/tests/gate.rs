@@ -251,7 +251,7 @@ fn a_migrated_message_keeps_its_headers_and_is_no_letter() {
     home.ask("MIGRATE.BEGIN.M", &json!({ "origin": "x", "config": { "name": "M" } }));
     let headers = Bytes::from("NATS/1.0\r\nGlocal-Dead-Subject: S\r\nGlocal-Dead-Stream: S\r\n\r\n");
     let message = crate::protocol::Message { seq: 1, ns: START_NS, subject: "M".into(), headers, payload: "x".into() };
-    let payload = crate::protocol::Parcel { messages: vec![message], ..Default::default() }.encode();
+    let payload = crate::protocol::MigrationBatch { messages: vec![message], ..Default::default() }.encode();
     let rights = Arc::clone(&home.rights);
     home.run(Some(&Operation {
         subject: "$JS.API.MIGRATE.STORE.M".into(),

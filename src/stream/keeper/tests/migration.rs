@@ -1,7 +1,7 @@
 //! Streams that come from another server.
 
 use super::*;
-use crate::protocol::{Message, Parcel};
+use crate::protocol::{Message, MigrationBatch};
 
 struct Administrator;
 
@@ -31,7 +31,7 @@ fn begun() -> Home {
     home
 }
 
-fn parcel(after: u64, sequences: &[u64]) -> Parcel {
+fn batch(after: u64, sequences: &[u64]) -> MigrationBatch {
     let message = |seq: &u64| Message {
         seq: *seq,
         ns: START_NS - 1000 + seq,
@@ -39,17 +39,17 @@ fn parcel(after: u64, sequences: &[u64]) -> Parcel {
         headers: Bytes::new(),
         payload: seq.to_string().into(),
     };
-    Parcel { after, messages: sequences.iter().map(message).collect(), ..Parcel::default() }
+    MigrationBatch { after, messages: sequences.iter().map(message).collect(), ..MigrationBatch::default() }
 }
 
-fn store(home: &mut Home, parcel: &Parcel) -> Value {
+fn store(home: &mut Home, batch: &MigrationBatch) -> Value {
     let reply = Some(Address { inbox: "_INBOX.test".into(), origin: BrokerIndex(1), token: 2 });
     let subject = "$JS.API.MIGRATE.STORE.S".into();
     let rights = Arc::clone(&home.rights);
     let answers = home.run(Some(&Operation {
         subject,
         headers: Bytes::new(),
-        payload: parcel.encode(),
+        payload: batch.encode(),
         reply,
         rights,
         mqtt: None,
@@ -60,9 +60,9 @@ fn store(home: &mut Home, parcel: &Parcel) -> Value {
 #[test]
 fn a_migrated_message_has_no_sender() {
     let mut home = begun();
-    let mut parcel = parcel(0, &[1]);
-    parcel.messages[0].headers = "NATS/1.0\r\nGlocal-Sender: acme/hq/alice\r\n\r\n".into();
-    store(&mut home, &parcel);
+    let mut batch = batch(0, &[1]);
+    batch.messages[0].headers = "NATS/1.0\r\nGlocal-Sender: acme/hq/alice\r\n\r\n".into();
+    store(&mut home, &batch);
     let (_, row) = home.rows.iter().find(|(key, _)| key.kind == Kind::Message).unwrap();
     assert_eq!(crate::rows::Stored::decode(row).unwrap().headers, "");
 }
@@ -70,11 +70,11 @@ fn a_migrated_message_has_no_sender() {
 #[test]
 fn sequences_times_and_the_places_of_consumers_stay() {
     let mut home = begun();
-    assert_eq!(store(&mut home, &parcel(0, &[3, 4, 200]))["seq"], 200);
+    assert_eq!(store(&mut home, &batch(0, &[3, 4, 200]))["seq"], 200);
     home.restart();
-    assert_eq!(store(&mut home, &parcel(0, &[4, 200, 201]))["seq"], 201, "a repetition changes nothing");
-    assert_eq!(store(&mut home, &parcel(300, &[301]))["error"]["err_code"], 10071, "a lost parcel leaves no gap");
-    store(&mut home, &Parcel { deleted: vec![4..=4], ..Parcel::default() });
+    assert_eq!(store(&mut home, &batch(0, &[4, 200, 201]))["seq"], 201, "a repetition changes nothing");
+    assert_eq!(store(&mut home, &batch(300, &[301]))["error"]["err_code"], 10071, "a lost batch leaves no gap");
+    store(&mut home, &MigrationBatch { deleted: vec![4..=4], ..MigrationBatch::default() });
     let consumer = json!({ "consumer": { "durable_name": "c", "ack_policy": "explicit" }, "start_seq": 4 });
     home.ask("MIGRATE.CONSUMER.S", &consumer);
     home.ask("MIGRATE.OPEN.S", &json!({ "last_seq": 250 }));
@@ -90,7 +90,7 @@ fn a_schedule_does_not_repeat_what_the_other_server_has_published() {
     let mut home = Home { rights: Arc::new(Administrator), ..Home::new() };
     let config = json!({ "name": "S", "subjects": ["s.*"], "allow_msg_schedules": true });
     home.ask("MIGRATE.BEGIN.S", &json!({ "origin": "x", "config": config }));
-    let mut schedule = parcel(0, &[1]);
+    let mut schedule = batch(0, &[1]);
     schedule.messages[0].headers =
         "NATS/1.0\r\nNats-Schedule: @every 10s\r\nNats-Schedule-Target: s.job\r\n\r\n".into();
     assert_eq!(store(&mut home, &schedule)["seq"], 1);
@@ -108,7 +108,7 @@ fn a_schedule_does_not_repeat_what_the_other_server_has_published() {
 #[test]
 fn clients_find_nothing_of_a_closed_stream() {
     let mut home = begun();
-    store(&mut home, &parcel(0, &[1]));
+    store(&mut home, &batch(0, &[1]));
     for request in ["STREAM.INFO.S", "STREAM.MSG.GET.S", "STREAM.PURGE.S", "CONSUMER.CREATE.S.c"] {
         assert_eq!(home.ask(request, &json!({}))["error"]["err_code"], 10118, "{request}");
     }
@@ -120,10 +120,10 @@ fn clients_find_nothing_of_a_closed_stream() {
 fn only_an_administrator_chooses_sequences_and_only_while_the_stream_is_closed() {
     let mut home = begun();
     home.rights = Arc::new(All);
-    assert_eq!(store(&mut home, &parcel(0, &[7]))["error"]["code"], 403);
+    assert_eq!(store(&mut home, &batch(0, &[7]))["error"]["code"], 403);
     assert_eq!(home.ask("MIGRATE.OPEN.S", &json!({}))["error"]["code"], 403);
     home.rights = Arc::new(Administrator);
     home.ask("MIGRATE.OPEN.S", &json!({}));
-    assert_eq!(store(&mut home, &parcel(0, &[7]))["error"]["err_code"], 10058);
+    assert_eq!(store(&mut home, &batch(0, &[7]))["error"]["err_code"], 10058);
     assert_eq!(home.count("S"), 0);
 }

@@ -1,6 +1,6 @@
 //! Copies that have not left this broker yet.
 
-use super::{Outgoing, Way};
+use super::{FirstHop, Outgoing};
 use crate::limits::RELIABLE_TICK_MS;
 use crate::time::Time;
 
@@ -8,7 +8,7 @@ impl<M, R> Outgoing<M, R> {
     /// Restarts the time-outs of targets whose first copy is still in a lane of this broker. No acknowledgement can
     /// arrive for it, a second copy would only queue behind it, and the target is not silent. `since` returns the time
     /// at which the first frame in the lane of a path was queued. Must be called before [`Self::due`].
-    pub fn hold(&mut self, now: Time, since: impl Fn(Way) -> Option<Time>) {
+    pub fn hold(&mut self, now: Time, since: impl Fn(FirstHop) -> Option<Time>) {
         for target in self.targets.values_mut() {
             let Some(sent) = target.first_in_flight().and_then(|copy| copy.sent) else { continue };
             let Some(way) = target.way else { continue };

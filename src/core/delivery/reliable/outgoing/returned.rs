@@ -3,7 +3,7 @@
 
 use smallvec::SmallVec;
 
-use super::{Budget, Copied, Orphan, Outgoing};
+use super::{Budget, Orphan, Outgoing, UnackedCopy};
 use crate::delivery::reliable::window::Window;
 use crate::limits::RELIABLE_GIVE_UP_MS;
 use crate::mesh::routes::BrokerIndex;
@@ -49,10 +49,10 @@ impl<M: Clone, R> Outgoing<M, R> {
     }
 
     /// Ends a copy that was removed from its target.
-    fn orphan(&mut self, copy: Copied, budget: &Budget) -> Option<Orphan<M>> {
+    fn orphan(&mut self, copy: UnackedCopy, budget: &Budget) -> Option<Orphan<M>> {
         let message = self.unacknowledged.get(&copy.seq)?.message.clone();
         let receipt = self.copy_done(copy.seq, copy.counts, budget);
-        let Copied { bytes, groups, plain, counts, .. } = copy;
+        let UnackedCopy { bytes, groups, plain, counts, .. } = copy;
         Some(Orphan { message, bytes, groups, plain, counts, receipt })
     }
 

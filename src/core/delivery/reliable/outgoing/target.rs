@@ -5,14 +5,14 @@ use std::collections::VecDeque;
 use smallvec::SmallVec;
 
 use super::transfer::Transfer;
-use super::{Groups, Step, Wanted, Way};
+use super::{FirstHop, Groups, Step, Wanted};
 use crate::delivery::reliable::window::Window;
 use crate::limits::RELIABLE_GIVE_UP_MS;
 use crate::time::Time;
 
 /// Copy of a message that its target has not acknowledged.
 #[derive(Debug)]
-pub(super) struct Copied {
+pub(super) struct UnackedCopy {
     pub(super) seq: u64,
     pub(super) bytes: usize,
     pub(super) groups: Groups,
@@ -35,7 +35,7 @@ pub(super) struct DoneCopy {
 #[derive(Debug, Default)]
 pub(super) struct Target {
     pub(super) incarnation: u64,
-    pub(super) copies: VecDeque<Copied>,
+    pub(super) copies: VecDeque<UnackedCopy>,
     /// Number of `copies` in flight, from the first.
     pub(super) sent: usize,
     /// Size of all copies, and of those in flight.
@@ -44,7 +44,7 @@ pub(super) struct Target {
     pub(super) newest_sent: u64,
     pub(super) window: Window,
     transfer: Transfer,
-    pub(super) way: Option<Way>,
+    pub(super) way: Option<FirstHop>,
     unreachable_since: Option<Time>,
     /// Time of the last acknowledgement, or of the first copy after an idle period.
     pub(super) last_acknowledgement: Time,
@@ -72,7 +72,7 @@ impl Target {
             self.incarnation = wanted.incarnation;
         }
 
-        self.copies.push_back(Copied {
+        self.copies.push_back(UnackedCopy {
             seq,
             bytes,
             groups: wanted.groups.clone(),
@@ -138,7 +138,7 @@ impl Target {
     }
 
     /// Adopts the current path, and checks the time-out. Returns true if the target must be given up.
-    pub(super) fn look(&mut self, way: Option<Way>, now: Time) -> bool {
+    pub(super) fn look(&mut self, way: Option<FirstHop>, now: Time) -> bool {
         let Some(way) = way else {
             let since = *self.unreachable_since.get_or_insert(now);
             return now >= since.plus_millis(RELIABLE_GIVE_UP_MS);
@@ -166,12 +166,12 @@ impl Target {
         now >= self.last_acknowledgement.plus_millis(RELIABLE_GIVE_UP_MS)
     }
 
-    fn timeout_micros(&self, first: &Copied) -> u64 {
+    fn timeout_micros(&self, first: &UnackedCopy) -> u64 {
         self.window.timeout_micros() + self.transfer.allowance_micros(first.bytes)
     }
 
     /// Returns the oldest copy, if it is in flight.
-    pub(super) fn first_in_flight(&self) -> Option<&Copied> {
+    pub(super) fn first_in_flight(&self) -> Option<&UnackedCopy> {
         if self.sent > 0 { self.copies.front() } else { None }
     }
 
@@ -182,7 +182,7 @@ impl Target {
     }
 
     /// Returns the next copy to send, if the window has room for it. With `retransmit`, that is the first copy.
-    pub(super) fn next(&mut self, retransmit: bool, now: Time) -> Option<(&Copied, Step)> {
+    pub(super) fn next(&mut self, retransmit: bool, now: Time) -> Option<(&UnackedCopy, Step)> {
         if now < self.not_before {
             return None;
         }

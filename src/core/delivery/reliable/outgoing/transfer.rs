@@ -40,12 +40,12 @@ impl Transfer {
 #[cfg(test)]
 mod tests {
     use super::super::target::Target;
-    use super::super::{Groups, Wanted, Way};
+    use super::super::{FirstHop, Groups, Wanted};
     use super::*;
     use crate::mesh::edge::EdgeKey;
     use crate::mesh::routes::BrokerIndex;
 
-    const WAY: Option<Way> = Some(Way { edge: EdgeKey(0), bridge: 1 });
+    const WAY: Option<FirstHop> = Some(FirstHop { edge: EdgeKey(0), bridge: 1 });
 
     /// Sends ten copies at once, which are acknowledged one by one. Returns true if a time-out came in between.
     fn times_out(target: &mut Target, now: &mut Time, bytes: usize, each_ms: u64) -> bool {

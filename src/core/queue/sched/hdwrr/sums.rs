@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::super::fattest::Fattest;
+use super::super::longest::LongestQueues;
 use super::Flow;
 use crate::keys::TenantKey;
 use crate::limits::GRANTED_SHARE_DIVISOR;
@@ -15,7 +15,7 @@ pub(super) struct Sums {
     pub(super) active: usize,
     pub(super) bytes: usize,
     pub(super) held: usize,
-    pub(super) fattest: Fattest,
+    pub(super) longest: LongestQueues,
 }
 
 impl Sums {
@@ -30,9 +30,9 @@ impl Sums {
         flow.held = held;
         flow.charge(tenant, pool);
         self.active = self.active + usize::from(flow.is_active()) - usize::from(was_active);
-        let rank = Fattest::rank(held * GRANTED_SHARE_DIVISOR as usize, flow.part);
+        let rank = LongestQueues::rank(held * GRANTED_SHARE_DIVISOR as usize, flow.part);
         if rank != flow.rank {
-            self.fattest.set(tenant, flow.rank, rank);
+            self.longest.set(tenant, flow.rank, rank);
             flow.rank = rank;
         }
     }

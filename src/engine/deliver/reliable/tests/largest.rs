@@ -77,8 +77,8 @@ impl Largest {
                 let number = u32::try_from(sid).unwrap();
                 let group = format!("{sid:0>width$}", width = self.group_bytes);
                 let is_plain = sid < self.subs;
-                let wish = if is_plain { subscribe(number, &filter) } else { in_group(number, &filter, &group) };
-                frames.unsplit(encode(&wish));
+                let request = if is_plain { subscribe(number, &filter) } else { in_group(number, &filter, &group) };
+                frames.unsplit(encode(&request));
             }
             let mut client = line.client(at, &format!("reader{number}"));
             client.feed(&mut line.nodes[at], &frames).unwrap();

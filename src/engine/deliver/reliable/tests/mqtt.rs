@@ -1,4 +1,4 @@
-//! MQTT sessions with a home in region-b, with a site in region-a, and with rivals at other brokers.
+//! MQTT sessions with a home in region-b, with a site in region-a, and with the same client id at other brokers.
 
 use bytes::Bytes;
 use glocal_core::limits::{MISSED_MS_MAX, MQTT_COMMIT_MS_MAX, MQTT_RETAIN_MS_MAX, MQTT_TAKEOVER_MS_MAX};
@@ -124,7 +124,7 @@ fn a_repeat_of_qos_2_on_a_new_connection_waits_for_the_first_commit() {
     let hello = Hello { is_clean: false, ..V3 };
     let mut old = line.device(A, hello, &[]);
     old.publish(&mut line.nodes[A], "x/y=1", 2, 1);
-    old.part(&mut line.nodes[A], crate::session::mqtt::Parting::Lost);
+    old.part(&mut line.nodes[A], crate::session::mqtt::DisconnectKind::Lost);
     let mut new = Device::open(&mut line.nodes[A], hello);
     assert_eq!(new.publish(&mut line.nodes[A], "x/y=1", 2, 1), ["CONNACK 01 00"]);
     let request = line.request_at(B);
@@ -200,7 +200,7 @@ fn a_session_at_another_broker_ends_with_its_will_before_the_new_one_begins() {
     assert_eq!([line.got(&mut watcher), line.got(&mut new)].concat(), ["will=gone", "CONNACK 00 00"]);
     assert_eq!((other.read(&mut line.nodes[B]), spy.read()), (vec![], vec![]));
 
-    // Another agent cannot end the session, and a rival that does not answer delays the client only for a moment.
+    // Another agent cannot end the session, and an older session that does not answer delays the client only for a moment.
     let name =
         glocal_core::mqtt::session_name(&crate::fixtures::label("region-a"), &crate::fixtures::label("alice"), "v5");
     line.client(B, "mallory").publish(&mut line.nodes[B], &name, b"cv5");

@@ -50,13 +50,14 @@ fn carry_out(steps: &[Step]) -> (Vec<Vec<Got>>, Vec<u64>) {
             Step::Subscribe { reader, filter, group } => {
                 let (at, client) = &mut readers[*reader];
                 let sid = u32::try_from(*filter).unwrap();
-                let wish = if *group { in_group(sid, FILTERS[*filter], "g") } else { subscribe(sid, FILTERS[*filter]) };
-                client.feed(&mut line.nodes[*at], &encode(&wish)).unwrap();
+                let request =
+                    if *group { in_group(sid, FILTERS[*filter], "g") } else { subscribe(sid, FILTERS[*filter]) };
+                client.feed(&mut line.nodes[*at], &encode(&request)).unwrap();
             }
             Step::Unsubscribe { reader, filter, max } => {
                 let (at, client) = &mut readers[*reader];
-                let wish = Unsubscribe { sid: u32::try_from(*filter).unwrap(), max: *max };
-                client.feed(&mut line.nodes[*at], &encode(&wish.into())).unwrap();
+                let request = Unsubscribe { sid: u32::try_from(*filter).unwrap(), max: *max };
+                client.feed(&mut line.nodes[*at], &encode(&request.into())).unwrap();
             }
             Step::Reconnect { edge } => {
                 incarnations += 1;

@@ -2,12 +2,12 @@
 
 use std::cmp::Reverse;
 
-use super::{Attention, Level, Problem, Scene, counted};
-use crate::context::brokers::State;
+use super::{Attention, Inputs, Level, Problem, counted};
+use crate::context::brokers::BrokerState;
 
-pub(super) fn find(scene: &Scene<'_>, attention: &mut Attention) {
-    let brokers = scene.context.brokers.list(scene.now);
-    attention.add_first(brokers.iter().filter(|of| of.state == State::Silent), |of| {
+pub(super) fn find(inputs: &Inputs<'_>, attention: &mut Attention) {
+    let brokers = inputs.context.brokers.list(inputs.now);
+    attention.add_first(brokers.iter().filter(|of| of.state == BrokerState::Silent), |of| {
         let cause = "It has stopped calling this controller, so its state is not known, and it may miss changes. Does it run? \
                      Can it reach the controller's port?";
         let problem = Problem::new(Level::Critical, format!("Broker {} is silent", of.broker), cause, "glocal status");
@@ -19,7 +19,7 @@ pub(super) fn find(scene: &Scene<'_>, attention: &mut Attention) {
     let ranked = troubled.enumerate().map(|(index, found)| ((found.1.critical, Reverse(index)), found));
     attention.add_largest(ranked, |(of, first)| {
         let level = if first.critical { Level::Critical } else { Level::Warning };
-        let verb = if of.state == State::Silent { "has last reported" } else { "reports" };
+        let verb = if of.state == BrokerState::Silent { "has last reported" } else { "reports" };
         let title = format!("Broker {} {verb} {}", of.broker, counted(of.problem_count(), "problem"));
         let texts: Vec<_> = of.problems.iter().take(3).map(|problem| problem.text.as_str()).collect();
         Problem::new(level, title, texts.join(" · "), "glocal status").place(format!("at {}", of.broker))

@@ -2,20 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use super::{Attention, Level, Problem, Scene, counted};
-use crate::context::edge_status::{Failure, State};
+use super::{Attention, Inputs, Level, Problem, counted};
+use crate::context::edge_status::{ConnectionState, Failure};
 use crate::ops::page::tenants::name;
 
 /// Number of unreachable brokers that a problem names.
 const NAMED: usize = 6;
 
-pub(super) fn find(scene: &Scene<'_>, reached: &BTreeSet<&str>, attention: &mut Attention) {
-    attention.add_first(scene.context.duplicates.texts(scene.now), |text| {
-        Problem::new(Level::Critical, "Two brokers have one name", text, scene.command("status"))
+pub(super) fn find(inputs: &Inputs<'_>, reached: &BTreeSet<&str>, attention: &mut Attention) {
+    attention.add_first(inputs.context.duplicates.texts(inputs.now), |text| {
+        Problem::new(Level::Critical, "Two brokers have one name", text, inputs.command("status"))
     });
-    find_own(scene, reached, attention);
+    find_own(inputs, reached, attention);
 
-    let samples = scene.samples;
+    let samples = inputs.samples;
     let ends = samples.edges.iter().flat_map(|edge| &edge.ends).map(String::as_str);
     let mut lost: BTreeSet<_> = ends.filter(|broker| !reached.contains(broker)).collect();
     // The problem of the edge says this of a neighbour.
@@ -28,7 +28,7 @@ pub(super) fn find(scene: &Scene<'_>, reached: &BTreeSet<&str>, attention: &mut 
             "No path of working edges leads to {}{more}. The map shows where it ends. A broker with a token may not have joined yet.",
             names.join(", ")
         );
-        attention.add(Problem::new(Level::Critical, title, cause, scene.command("routes")));
+        attention.add(Problem::new(Level::Critical, title, cause, inputs.command("routes")));
     }
 
     let down = samples.edges.iter().filter(|edge| edge.cost.is_none() && !samples.own_edges.contains_key(&edge.name));
@@ -42,8 +42,8 @@ pub(super) fn find(scene: &Scene<'_>, reached: &BTreeSet<&str>, attention: &mut 
     });
 }
 
-fn find_own(scene: &Scene<'_>, reached: &BTreeSet<&str>, attention: &mut Attention) {
-    let edges = &scene.samples.own_edges;
+fn find_own(inputs: &Inputs<'_>, reached: &BTreeSet<&str>, attention: &mut Attention) {
+    let edges = &inputs.samples.own_edges;
     let down = edges.iter().filter(|(_, own)| !own.state.up);
     attention.add_largest(down.map(|edge| (!reached.contains(edge.1.peer.as_str()), edge)), |(edge, own)| {
         let (level, title) = if reached.contains(own.peer.as_str()) {
@@ -52,30 +52,30 @@ fn find_own(scene: &Scene<'_>, reached: &BTreeSet<&str>, attention: &mut Attenti
             (Level::Critical, format!("Edge {edge} is down, and {} cannot be reached", own.peer))
         };
         // An edge that was never up may be a new one.
-        let since_s = own.state.failure.map(|_| scene.seconds_since(own.state.since));
-        Problem { since_s, ..Problem::new(level, title, explain(scene, &own.state), scene.command("edges")) }
+        let since_s = own.state.failure.map(|_| inputs.seconds_since(own.state.since));
+        Problem { since_s, ..Problem::new(level, title, explain(inputs, &own.state), inputs.command("edges")) }
     });
 
     let failed = edges.iter().flat_map(|(edge, own)| own.failed.iter().map(move |failed| (edge, failed)));
     attention.add_first(failed, |(edge, (tenant, state))| {
-        let tenant = name(scene.tenants, *tenant);
+        let tenant = name(inputs.tenants, *tenant);
         let title = format!("The connection of {tenant} on edge {edge} is down");
-        let command = scene.command(&format!("edges --tenant {tenant}"));
-        Problem::new(Level::Critical, title, explain(scene, state), command).since(scene.seconds_since(state.since))
+        let command = inputs.command(&format!("edges --tenant {tenant}"));
+        Problem::new(Level::Critical, title, explain(inputs, state), command).since(inputs.seconds_since(state.since))
     });
 
     attention.add_first(edges.iter().filter_map(|(edge, own)| Some((edge, own, own.filled_by?))), |(edge, own, tenant)| {
-        let tenant = name(scene.tenants, tenant);
+        let tenant = name(inputs.tenants, tenant);
         let title = format!("Edge {edge} to {} is full", own.peer);
         let cause = format!("Most of the waiting bytes are of {tenant}. The link or a cap is too slow. Other tenants keep their shares.");
-        Problem::new(Level::Warning, title, cause, scene.command(&format!("edges --tenant {tenant}")))
+        Problem::new(Level::Warning, title, cause, inputs.command(&format!("edges --tenant {tenant}")))
     });
 }
 
 /// Returns the cause of a connection that is down, with its repair.
-fn explain(scene: &Scene<'_>, state: &State) -> String {
+fn explain(inputs: &Inputs<'_>, state: &ConnectionState) -> String {
     let Some(failure) = state.failure else {
-        let port = scene.context.bridges.local_addr().map_or(0, |address| address.port());
+        let port = inputs.context.bridges.local_addr().map_or(0, |address| address.port());
         return format!(
             "The peer has not connected yet. Has it joined, and does it run? Do firewalls let it reach UDP port {port} here? Its status has the reason."
         );

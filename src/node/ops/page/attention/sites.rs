@@ -3,23 +3,23 @@
 use glocal_stream::keeper::{CopyReport, CopyState};
 
 use super::storage::{Owner, for_agent_of};
-use super::{Attention, Level, Problem, Scene, counted};
+use super::{Attention, Inputs, Level, Problem, counted};
 use crate::ops::outlook::SOON_S;
 use crate::ops::page::streams::origin;
 
 /// Time without contact from which a copy counts as stalled, in milliseconds. An idle origin answers far more often.
 const STALLED_MS: u64 = 60_000;
 
-pub(super) fn find(scene: &Scene<'_>, attention: &mut Attention) {
-    let copies = &scene.samples.survey.copies;
+pub(super) fn find(inputs: &Inputs<'_>, attention: &mut Attention) {
+    let copies = &inputs.samples.survey.copies;
     // Each state is one kind, so that a cut hides no refusal.
     for state in CopyState::ALL {
         let held = copies.iter().filter(|(_, copy)| copy.state == state && is_held_up(copy));
-        attention.add_first(held, |(tenant, copy)| held_up(&Owner::of(scene, *tenant), copy));
+        attention.add_first(held, |(tenant, copy)| held_up(&Owner::of(inputs, *tenant), copy));
     }
     let missed = copies.iter().filter(|(_, copy)| copy.missed > 0).map(|of| (of.1.missed, of));
     attention.add_largest(missed, |(tenant, copy)| {
-        let owner = Owner::of(scene, *tenant);
+        let owner = Owner::of(inputs, *tenant);
         let title = format!("{} has missed {}", subject(&owner, copy), counted(copy.missed, "message"));
         let cause =
             "They were gone before they were copied. Raise the origin's limits, so that its messages outlast a cut.";
@@ -27,21 +27,21 @@ pub(super) fn find(scene: &Scene<'_>, attention: &mut Attention) {
     });
     let unsure = copies.iter().filter(|(_, copy)| copy.maybe_missed > 0).map(|of| (of.1.maybe_missed, of));
     attention.add_largest(unsure, |(tenant, copy)| {
-        let owner = Owner::of(scene, *tenant);
+        let owner = Owner::of(inputs, *tenant);
         let title = format!("{} may have missed {}", subject(&owner, copy), counted(copy.maybe_missed, "message"));
         let cause =
             "The origin deleted them while it had no count for this copy, so they may not have matched its filters.";
         for_agent_of(&owner, Level::Warning, title, cause, "info", Some(&copy.stream))
     });
 
-    attention.add_first(scene.context.streams.left.warnings(&scene.context.trust(), None), |line| {
-        Problem::new(Level::Warning, "The store has streams that it no longer serves", line, scene.command("status"))
+    attention.add_first(inputs.context.streams.left.warnings(&inputs.context.trust(), None), |line| {
+        Problem::new(Level::Warning, "The store has streams that it no longer serves", line, inputs.command("status"))
     });
-    find_in_outlook(scene, attention);
+    find_in_outlook(inputs, attention);
 }
 
-fn find_in_outlook(scene: &Scene<'_>, attention: &mut Attention) {
-    let Some(outlook) = &scene.samples.outlook else { return };
+fn find_in_outlook(inputs: &Inputs<'_>, attention: &mut Attention) {
+    let Some(outlook) = &inputs.samples.outlook else { return };
     let hours = |seconds: u64| counted(seconds.div_ceil(3600).max(1), "hour");
     let settled = outlook.sites.iter().filter(|site| site.settled);
     let ending = settled.filter_map(|site| Some((site, site.quota_lasts_s.filter(|lasts| *lasts < SOON_S)?)));
@@ -49,12 +49,12 @@ fn find_in_outlook(scene: &Scene<'_>, attention: &mut Attention) {
         let title = format!("Site {} of {} reaches its quota within {}", site.site, site.tenant, hours(lasts_s));
         let cause =
             "Its streams then refuse messages. Limit or purge a stream, or raise the site's stream_bytes in the plan.";
-        Problem::new(Level::Warning, title, cause, scene.command("status"))
+        Problem::new(Level::Warning, title, cause, inputs.command("status"))
     });
     if let Some(lasts_s) = outlook.disk_lasts_s.filter(|lasts| outlook.settled && *lasts < SOON_S) {
         let title = format!("The store fills its disk within {}", hours(lasts_s));
         let cause = "All streams then refuse messages. Free some space, or limit a stream.";
-        attention.add(Problem::new(Level::Warning, title, cause, format!("df -h {}", scene.directory)));
+        attention.add(Problem::new(Level::Warning, title, cause, format!("df -h {}", inputs.directory)));
     }
 }
 

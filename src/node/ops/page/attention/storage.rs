@@ -5,7 +5,7 @@ use glocal_core::name::SiteName;
 use glocal_core::text::shell_word;
 use glocal_stream::keeper::{Queue, QueueState, Storage};
 
-use super::{Attention, Level, Problem, Scene, counted};
+use super::{Attention, Inputs, Level, Problem, counted};
 use crate::ops::page::streams::own_site;
 use crate::ops::page::tenants::{name, used_part};
 
@@ -22,23 +22,26 @@ pub(super) struct Owner<'s> {
 }
 
 impl<'s> Owner<'s> {
-    pub(super) fn of(scene: &Scene<'s>, tenant: TenantKey) -> Self {
-        Self { tenant: name(scene.tenants, tenant), site: own_site(scene.tenants, tenant, &scene.context.shared.node) }
+    pub(super) fn of(inputs: &Inputs<'s>, tenant: TenantKey) -> Self {
+        Self {
+            tenant: name(inputs.tenants, tenant),
+            site: own_site(inputs.tenants, tenant, &inputs.context.shared.node),
+        }
     }
 }
 
-pub(super) fn find(scene: &Scene<'_>, attention: &mut Attention) {
-    find_in_store(scene, attention);
+pub(super) fn find(inputs: &Inputs<'_>, attention: &mut Attention) {
+    find_in_store(inputs, attention);
 
-    let survey = &scene.samples.survey;
+    let survey = &inputs.samples.survey;
     let stuck = survey.queues.iter().filter(|(_, queue)| queue.backlog.state.is_stuck());
-    attention.add_first(stuck, |(tenant, queue)| stuck_queue(&Owner::of(scene, *tenant), queue));
+    attention.add_first(stuck, |(tenant, queue)| stuck_queue(&Owner::of(inputs, *tenant), queue));
     let giving_up = survey.queues.iter().filter(|(_, queue)| queue.backlog.state == QueueState::GivingUp);
-    attention.add_first(giving_up, |(tenant, queue)| dying_queue(&Owner::of(scene, *tenant), queue));
+    attention.add_first(giving_up, |(tenant, queue)| dying_queue(&Owner::of(inputs, *tenant), queue));
 
     let full = survey.tenants.iter().filter(|(_, storage)| used_part(storage) >= NEARLY_FULL);
     attention.add_largest(full.map(|of| (percent(&of.1), of)), |(tenant, storage)| {
-        let owner = Owner::of(scene, *tenant);
+        let owner = Owner::of(inputs, *tenant);
         let level = if used_part(storage) >= FULL { Level::Critical } else { Level::Warning };
         let title = format!("{} has used {} % of its storage", owner.tenant, percent(storage));
         let cause = "Its streams refuse the messages that do not fit. Purge or limit a stream, or raise stream_bytes in the plan.";
@@ -47,16 +50,16 @@ pub(super) fn find(scene: &Scene<'_>, attention: &mut Attention) {
 
     let at_limit = survey.tenants.iter().filter_map(|(tenant, storage)| Some((tenant, exhausted(storage)?)));
     attention.add_first(at_limit, |(tenant, things)| {
-        let owner = Owner::of(scene, *tenant);
+        let owner = Owner::of(inputs, *tenant);
         let cause = format!("New ones are refused. Delete some, or raise {things}_max in the plan.");
         let title = format!("{} has as many {things} as it may have", owner.tenant);
         for_agent_of(&owner, Level::Warning, title, cause, "usage", None)
     });
 }
 
-fn find_in_store(scene: &Scene<'_>, attention: &mut Attention) {
-    let status = scene.command("status");
-    if let Some(problem) = scene.context.streams.store().cell_status().and_then(|cell| cell.problem) {
+fn find_in_store(inputs: &Inputs<'_>, attention: &mut Attention) {
+    let status = inputs.command("status");
+    if let Some(problem) = inputs.context.streams.store().cell_status().and_then(|cell| cell.problem) {
         attention.add(Problem::new(
             Level::Critical,
             "This broker cannot serve the streams of its cell",
@@ -64,20 +67,20 @@ fn find_in_store(scene: &Scene<'_>, attention: &mut Attention) {
             &status,
         ));
     }
-    if scene.samples.is_home_silent {
+    if inputs.samples.is_home_silent {
         let cause = "Its task is overloaded. The figures of queues are older ones.";
         attention.add(Problem::new(Level::Critical, "The home of streams does not answer", cause, &status));
     }
-    if scene.context.streams.store().is_full() {
+    if inputs.context.streams.store().is_full() {
         let cause =
             "New messages are refused. Acknowledgements and deletions work. Free some space, or purge a stream.";
-        let command = format!("df -h {}", scene.directory);
+        let command = format!("df -h {}", inputs.directory);
         attention.add(Problem::new(Level::Critical, "The disk of the store is full", cause, command));
     }
-    attention.add_first(scene.context.streams.warnings(&scene.context.trust(), None), |line| {
+    attention.add_first(inputs.context.streams.warnings(&inputs.context.trust(), None), |line| {
         Problem::new(Level::Critical, "Stored messages are missing", line, &status)
     });
-    attention.add_first(&scene.samples.refused_streams, |refusal| {
+    attention.add_first(&inputs.samples.refused_streams, |refusal| {
         Problem::new(Level::Critical, "A tenant cannot use its streams", refusal.to_string(), &status)
     });
 }

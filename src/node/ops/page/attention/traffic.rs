@@ -7,106 +7,111 @@ use glocal_core::name::Class;
 use glocal_core::tenant::Tenant;
 
 use super::storage::NEARLY_FULL;
-use super::{Attention, Level, Problem, Scene, counted};
-use crate::ops::page::incidents::{Source, Summary};
+use super::{Attention, Inputs, Level, Problem, counted};
+use crate::ops::page::incidents::{IncidentKind, Summary};
 use crate::ops::page::tenants::name;
 
-pub(super) fn find(scene: &Scene<'_>, attention: &mut Attention) {
-    let kinds: [fn(&Source) -> bool; 4] = [
-        |source| matches!(source, Source::Dropped(..)),
-        |source| matches!(source, Source::Denied(..)),
-        |source| matches!(source, Source::Certificate(_)),
-        |source| !matches!(source, Source::Dropped(..) | Source::Denied(..) | Source::Certificate(_)),
+pub(super) fn find(inputs: &Inputs<'_>, attention: &mut Attention) {
+    let kinds: [fn(&IncidentKind) -> bool; 4] = [
+        |source| matches!(source, IncidentKind::Dropped(..)),
+        |source| matches!(source, IncidentKind::Denied(..)),
+        |source| matches!(source, IncidentKind::Certificate(_)),
+        |source| !matches!(source, IncidentKind::Dropped(..) | IncidentKind::Denied(..) | IncidentKind::Certificate(_)),
     ];
-    let recent = scene.samples.incidents.recent(scene.now);
+    let recent = inputs.samples.incidents.recent(inputs.now);
     for is_of_kind in kinds {
         let found = recent.iter().filter(|(source, _)| is_of_kind(source));
         let ranked =
             found.map(|(source, summary)| ((level(*source) == Level::Critical, summary.events), (source, summary)));
-        attention.add_largest(ranked, |(source, summary)| describe(scene, *source, summary));
+        attention.add_largest(ranked, |(source, summary)| describe(inputs, *source, summary));
     }
-    find_limits(scene, attention);
+    find_limits(inputs, attention);
 }
 
-fn level(source: Source) -> Level {
+fn level(source: IncidentKind) -> Level {
     match source {
         // The publisher knows of these.
-        Source::Dropped(_, DropReason::Rate | DropReason::TooLarge) => Level::Warning,
+        IncidentKind::Dropped(_, DropReason::Rate | DropReason::TooLarge) => Level::Warning,
         // Each restart of a home causes `NoRoute`, and an outage is listed apart. `Interest` counts announcements, not messages.
-        Source::Dropped(_, DropReason::NoRoute | DropReason::Interest) | Source::LostPublishes => Level::Warning,
-        Source::Dropped(Class::Ctrl | Class::Bulk, _) => Level::Critical,
-        Source::BridgeFaults | Source::FailedCommits | Source::DamagedRows => Level::Critical,
-        Source::Dropped(..) | Source::Denied(..) | Source::Certificate(_) | Source::Connections => Level::Warning,
+        IncidentKind::Dropped(_, DropReason::NoRoute | DropReason::Interest) | IncidentKind::LostPublishes => {
+            Level::Warning
+        }
+        IncidentKind::Dropped(Class::Ctrl | Class::Bulk, _) => Level::Critical,
+        IncidentKind::BridgeFaults | IncidentKind::FailedCommits | IncidentKind::DamagedRows => Level::Critical,
+        IncidentKind::Dropped(..)
+        | IncidentKind::Denied(..)
+        | IncidentKind::Certificate(_)
+        | IncidentKind::Connections => Level::Warning,
     }
 }
 
-fn describe(scene: &Scene<'_>, source: Source, summary: &Summary) -> Problem {
+fn describe(inputs: &Inputs<'_>, source: IncidentKind, summary: &Summary) -> Problem {
     let count = |thing: &str| counted(summary.events, thing);
-    let tenant = summary.leader.map(|tenant| name(scene.tenants, tenant)).unwrap_or_default();
+    let tenant = summary.leader.map(|tenant| name(inputs.tenants, tenant)).unwrap_or_default();
     let whose = match summary.tenants {
         0 | 1 => tenant.to_owned(),
         tenants => format!("{tenant} and {}", counted(tenants - 1, "other tenant")),
     };
     let (title, cause, command) = match source {
-        Source::Dropped(class, reason) => {
+        IncidentKind::Dropped(class, reason) => {
             let messages = count(&format!("{} message", class.as_str()));
             let is_queue_full = matches!(reason, DropReason::LaneFull | DropReason::Aged | DropReason::Congested);
-            let is_at_edge = is_queue_full && summary.leader.is_some_and(|tenant| is_waiting_at_edge(scene, tenant));
+            let is_at_edge = is_queue_full && summary.leader.is_some_and(|tenant| is_waiting_at_edge(inputs, tenant));
             let at_edge =
                 ("The tenant's queue for an edge is full. The link or the tenant's cap is too slow.", "edges");
             let (cause, words) = if is_at_edge { at_edge } else { explain_drop(reason) };
-            let command = scene.command(&format!("{words} --tenant {tenant}"));
+            let command = inputs.command(&format!("{words} --tenant {tenant}"));
             (format!("{messages} of {whose} dropped ({})", reason.code()), cause, command)
         }
-        Source::Denied(reason @ (Deny::Memory | Deny::Limit)) => {
+        IncidentKind::Denied(reason @ (Deny::Memory | Deny::Limit)) => {
             let title = format!("{} of {whose} refused ({})", count("operation"), reason.code());
-            let leader = summary.leader.and_then(|key| scene.tenants.by_key(key));
+            let leader = summary.leader.and_then(|key| inputs.tenants.by_key(key));
             let cause = explain_no_room(reason, leader.is_some_and(|tenant| tenant.section().sessions_max > 0));
-            (title, cause, scene.command(&format!("sessions --sort memory --tenant {tenant}")))
+            (title, cause, inputs.command(&format!("sessions --sort memory --tenant {tenant}")))
         }
-        Source::Denied(reason) => {
+        IncidentKind::Denied(reason) => {
             let title = format!("{} of {whose} refused ({})", count("operation"), reason.code());
-            (title, reason.doc().trim(), Scene::log_search(&format!("DENY .*tenant={tenant},")))
+            (title, reason.doc().trim(), Inputs::log_search(&format!("DENY .*tenant={tenant},")))
         }
-        Source::Certificate(reason) => {
+        IncidentKind::Certificate(reason) => {
             let title = format!("{} refused ({})", count("handshake"), reason.code());
-            (title, reason.doc().trim(), Scene::log_search("handshake refused"))
+            (title, reason.doc().trim(), Inputs::log_search("handshake refused"))
         }
-        Source::Connections => {
+        IncidentKind::Connections => {
             let cause = "A tenant or the broker had no room for a session, or too many handshakes were unfinished. Refused tenants are listed apart.";
-            (format!("{} refused", count("connection")), cause, scene.command("top --sort memory"))
+            (format!("{} refused", count("connection")), cause, inputs.command("top --sort memory"))
         }
-        Source::BridgeFaults => {
+        IncidentKind::BridgeFaults => {
             let cause = "A neighbour broke the protocol, or sent messages of a tenant that its edge does not allow.";
-            (format!("{} closed for a fault", count("bridge")), cause, scene.command("edges"))
+            (format!("{} closed for a fault", count("bridge")), cause, inputs.command("edges"))
         }
-        Source::FailedCommits => {
+        IncidentKind::FailedCommits => {
             let cause = "The store could not write. Clients got errors. The broker's log has the reason.";
-            (format!("{} failed", count("commit")), cause, scene.command("status"))
+            (format!("{} failed", count("commit")), cause, inputs.command("status"))
         }
-        Source::LostPublishes => {
+        IncidentKind::LostPublishes => {
             let cause = "A stream was full or not available, and these publishers had not asked for an answer.";
-            (format!("Streams have lost {}", count("message")), cause, scene.command("status"))
+            (format!("Streams have lost {}", count("message")), cause, inputs.command("status"))
         }
-        Source::DamagedRows => {
+        IncidentKind::DamagedRows => {
             let cause = "Stored data cannot be read. Nothing was deleted.";
-            (format!("The store has {}", count("damaged row")), cause, scene.command("stream check"))
+            (format!("The store has {}", count("damaged row")), cause, inputs.command("stream check"))
         }
     };
     // The catalogue of reasons is written in Markdown.
-    let cause = cause.replace('`', "") + &last_refusal(scene, source, tenant).unwrap_or_default();
-    Problem { last_s: Some(scene.seconds_since(summary.last)), ..Problem::new(level(source), title, cause, command) }
+    let cause = cause.replace('`', "") + &last_refusal(inputs, source, tenant).unwrap_or_default();
+    Problem { last_s: Some(inputs.seconds_since(summary.last)), ..Problem::new(level(source), title, cause, command) }
 }
 
 /// Returns a sentence about the tenant's last refusal in the log, if `source` is a reason for refusals.
-fn last_refusal(scene: &Scene<'_>, source: Source, tenant: &str) -> Option<String> {
-    let Source::Denied(reason) = source else { return None };
-    let refusal = scene.tenants.ever(tenant)?.lines_so_far()?.last_refusal(reason)?;
+fn last_refusal(inputs: &Inputs<'_>, source: IncidentKind, tenant: &str) -> Option<String> {
+    let IncidentKind::Denied(reason) = source else { return None };
+    let refusal = inputs.tenants.ever(tenant)?.lines_so_far()?.last_refusal(reason)?;
     Some(format!(" The last one: {refusal}."))
 }
 
-fn is_waiting_at_edge(scene: &Scene<'_>, tenant: TenantKey) -> bool {
-    scene.samples.own_edges.values().any(|edge| edge.filled_by == Some(tenant))
+fn is_waiting_at_edge(inputs: &Inputs<'_>, tenant: TenantKey) -> bool {
+    inputs.samples.own_edges.values().any(|edge| edge.filled_by == Some(tenant))
 }
 
 /// Returns the cause of a drop, and the command that shows more.
@@ -165,9 +170,9 @@ fn explain_no_room(reason: Deny, has_sessions_max: bool) -> &'static str {
     }
 }
 
-fn find_limits(scene: &Scene<'_>, attention: &mut Attention) {
+fn find_limits(inputs: &Inputs<'_>, attention: &mut Attention) {
     let is_near = |used: usize, max: usize| max > 0 && used as f64 >= max as f64 * NEARLY_FULL;
-    let pool = scene.tenants.memory();
+    let pool = inputs.tenants.memory();
     if is_near(pool.taken(), pool.bounds().node_bytes) {
         let cause = if pool.used() > pool.reserved() {
             "Slow subscribers lose messages, and new sessions may be refused. Disconnect some, or raise memory_bytes."
@@ -178,27 +183,27 @@ fn find_limits(scene: &Scene<'_>, attention: &mut Attention) {
             Level::Critical,
             "The broker's memory is nearly full",
             cause,
-            scene.command("top --sort memory"),
+            inputs.command("top --sort memory"),
         ));
     }
-    if is_near(scene.context.counters.sessions.value(), scene.context.places().sessions) {
+    if is_near(inputs.context.counters.sessions.value(), inputs.context.places().sessions) {
         let cause = "Each needs a file descriptor, and 120 KiB of memory_bytes. Raise that, or LimitNOFILE.";
         attention.add(Problem::new(
             Level::Warning,
             "The broker has nearly all sessions that it can have",
             cause,
-            scene.command("top --sort memory"),
+            inputs.command("top --sort memory"),
         ));
     }
 
     let memory = |tenant: &Tenant| tenant.memory().used() + tenant.memory().reserved();
-    let full = scene.tenants.iter().filter(|tenant| is_near(memory(tenant), tenant.memory().max()));
+    let full = inputs.tenants.iter().filter(|tenant| is_near(memory(tenant), tenant.memory().max()));
     attention.add_first(full, |tenant| {
         let cause = "Its slow subscribers lose messages. Disconnect them, or raise its memory_bytes.";
-        let command = scene.command(&format!("sessions --sort memory --tenant {}", tenant.id()));
+        let command = inputs.command(&format!("sessions --sort memory --tenant {}", tenant.id()));
         Problem::new(Level::Warning, format!("The memory of {} is nearly full", tenant.id()), cause, command)
     });
-    let connected = scene.tenants.iter().filter(|tenant| tenant.session_count() > 0);
+    let connected = inputs.tenants.iter().filter(|tenant| tenant.session_count() > 0);
     let full = connected.filter(|tenant| (1..=tenant.session_count()).contains(&tenant.section().sessions_max));
     attention.add_first(full, |tenant| {
         let title = format!("{} has as many sessions as it may have", tenant.id());
@@ -207,7 +212,7 @@ fn find_limits(scene: &Scene<'_>, attention: &mut Attention) {
             Level::Warning,
             title,
             cause,
-            scene.command(&format!("sessions --sort memory --tenant {}", tenant.id())),
+            inputs.command(&format!("sessions --sort memory --tenant {}", tenant.id())),
         )
     });
 }

@@ -3,7 +3,7 @@
 use glocal_core::access::bundle::BundleState;
 use glocal_core::text::shell_word;
 
-use super::{Attention, Level, Problem, Scene, counted};
+use super::{Attention, Inputs, Level, Problem, counted};
 use crate::reload::awaited;
 use crate::trust::unix_now;
 
@@ -11,17 +11,17 @@ use crate::trust::unix_now;
 const URGENT_S: i64 = 24 * 60 * 60;
 const PLAN_MACHINE: &str = "on the machine with the plan";
 
-pub(super) fn find(scene: &Scene<'_>, attention: &mut Attention) {
-    find_expiries(scene, attention);
-    find_ending_clients(scene, attention);
-    let context = scene.context;
-    let status = scene.command("status");
+pub(super) fn find(inputs: &Inputs<'_>, attention: &mut Attention) {
+    find_expiries(inputs, attention);
+    find_ending_clients(inputs, attention);
+    let context = inputs.context;
+    let status = inputs.command("status");
     attention.add_first(context.reloader.refusals.open(), |refused| {
         let title = format!("A bundle from {} was refused ({})", refused.from, refused.reason);
         Problem::new(Level::Warning, title, refused.detail, &status)
     });
     attention.add_first(context.reloader.pending.texts(), |text| {
-        Problem::new(Level::Warning, "A file is not in force", text, scene.command("reload"))
+        Problem::new(Level::Warning, "A file is not in force", text, inputs.command("reload"))
     });
     attention.add_first(context.enrolment.warnings(), |text| {
         Problem::new(Level::Warning, "Enrolment or renewal has a problem", text, &status)
@@ -29,12 +29,12 @@ pub(super) fn find(scene: &Scene<'_>, attention: &mut Attention) {
     attention.add_largest(awaited(context).into_iter().map(|section| (!section.in_force, section)), |section| {
         let level = if section.in_force { Level::Warning } else { Level::Critical };
         let title = format!("The new section of {} has not arrived", section.tenant);
-        Problem::new(level, title, format!("This broker awaits {section}."), scene.command("edges"))
+        Problem::new(level, title, format!("This broker awaits {section}."), inputs.command("edges"))
     });
 }
 
-fn find_ending_clients(scene: &Scene<'_>, attention: &mut Attention) {
-    attention.add_first(scene.context.ending_certificates(None), |ending| {
+fn find_ending_clients(inputs: &Inputs<'_>, attention: &mut Attention) {
+    attention.add_first(inputs.context.ending_certificates(None), |ending| {
         let is_urgent = ending.first.first().is_some_and(|first| first.expires.saturating_sub(unix_now().0) < URGENT_S);
         let level = if is_urgent { Level::Critical } else { Level::Warning };
         let title = format!("Certificates end soon: {} of {}", counted(ending.clients as u64, "client"), ending.tenant);
@@ -43,8 +43,8 @@ fn find_ending_clients(scene: &Scene<'_>, attention: &mut Attention) {
     });
 }
 
-fn find_expiries(scene: &Scene<'_>, attention: &mut Attention) {
-    let trust = scene.context.trust();
+fn find_expiries(inputs: &Inputs<'_>, attention: &mut Attention) {
+    let trust = inputs.context.trust();
     let now = unix_now();
     let level = |ends: i64| if ends.saturating_sub(now.0) < URGENT_S { Level::Critical } else { Level::Warning };
     if let Some(remark) = trust.identity_remark(now) {

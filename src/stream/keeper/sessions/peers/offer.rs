@@ -72,7 +72,7 @@ impl Sessions {
                 return self.count_loss(keeper, number, DropReason::Congested);
             }
             if loss == Loss::Never && is_wanted {
-                self.chores.slowing_peer = Some(number);
+                self.maintenance.slowing_peer = Some(number);
             }
         }
         let item = Item::Message(audience, loss, fan_out.message.clone());
@@ -99,7 +99,7 @@ impl Sessions {
 
     /// Sends the answer to a publish of this size, or holds it back while a connected peer is far behind.
     pub(in crate::keeper::sessions) fn answer_publisher(&mut self, keeper: &mut Keeper, answer: Answer, bytes: u64) {
-        let number = self.chores.slowing_peer.take();
+        let number = self.maintenance.slowing_peer.take();
         let peer = number.and_then(|number| self.peers.get_mut(&number)).filter(|peer| peer.is_connected());
         let (Some(number), Some(peer)) = (number, peer) else { return keeper.output.answers.push(answer) };
         let held = &mut peer.held;

@@ -1,7 +1,7 @@
 //! Publishes that a client sends again, because it has got no answer.
 
 use super::*;
-use crate::session::mqtt::Parting;
+use crate::session::mqtt::DisconnectKind;
 
 /// Clients that repeat their messages: with a persistent session, with a clean one, and without a client id.
 const CLIENTS: [Hello<'_>; 3] = [Hello { is_clean: false, ..V3 }, V3, Hello { id: "", ..V3 }];
@@ -100,7 +100,7 @@ fn a_repeat_of_qos_1_on_a_new_connection_gets_the_result_of_the_first_attempt() 
     let mut old = line.device(A, hello, &[]);
     old.publish(&mut line.nodes[A], "x/y=bad", 1, 1);
     old.publish(&mut line.nodes[A], "x/y=2", 1, 2);
-    old.part(&mut line.nodes[A], Parting::Lost);
+    old.part(&mut line.nodes[A], DisconnectKind::Lost);
     let mut new = line.reopen(hello);
     new.repeat(&mut line.nodes[A], "x/y=bad", 1, 1);
     new.repeat(&mut line.nodes[A], "x/y=2", 1, 2);

@@ -3,7 +3,7 @@
 use glocal_core::limits::SLOW_CONSUMER_MS_MAX;
 
 use super::*;
-use crate::session::mqtt::Parting;
+use crate::session::mqtt::DisconnectKind;
 
 /// Returns a last page with one message.
 fn page_with(name: &str, payload: &[u8]) -> Vec<u8> {
@@ -139,7 +139,7 @@ fn a_member_that_drops_gives_its_unanswered_and_unsent_jobs_to_another() {
             boss.publish(&mut line.nodes[A], "jobs/b=5", 1, 1);
         }
         let mut other = line.device(at, Hello { id: "other", ..V3 }, &[("$share/crew/jobs/#", 1)]);
-        member.part(&mut line.nodes[A], Parting::Lost);
+        member.part(&mut line.nodes[A], DisconnectKind::Lost);
         line.carry();
         assert_eq!(payloads(&other.read(&mut line.nodes[at])), [&["1", "2", "4"][..], &["5"; 300]].concat());
         if !hello.is_clean {
@@ -161,7 +161,7 @@ fn a_job_keeps_its_sender_and_its_expiry_and_one_of_qos_2_is_never_sent_twice() 
     let mut other = line.device(A, V5, &share);
     line.pass(2_000);
     line.got(&mut member);
-    member.part(&mut line.nodes[A], Parting::Lost);
+    member.part(&mut line.nodes[A], DisconnectKind::Lost);
     let [job] = line.got(&mut other).try_into().unwrap();
     assert!(job.starts_with(r"jobs=valid q1 #1 [\x02\x00\x00\x00\x07") && job.contains("region-a/boss"), "{job}");
     assert_eq!(line.drops(A, Class::Ctrl, DropReason::Aged), 1);

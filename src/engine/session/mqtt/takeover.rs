@@ -1,4 +1,4 @@
-//! Takeover across brokers.
+//! Session takeover across brokers: a new MQTT connection ends the older sessions with its client id.
 //!
 //! Each session subscribes to a name below its agent's inbox, made from its client id. A new session sends a claim to each broker with
 //! such a subscription. The older session there publishes its will, ends, and answers. The new one gets its `CONNACK` after all
@@ -14,10 +14,10 @@ use glocal_core::time::Time;
 use glocal_wire::mqtt::{Code, encode};
 
 use super::end::MqttEnd;
-use super::state::{Phase, Rivals, State};
+use super::state::{Phase, State, Takeover};
 use crate::session::client::Effects;
 
-/// First byte of a word. The client id follows.
+/// First byte of a takeover message. The client id follows.
 const CLAIM: u8 = b'c';
 const GONE: u8 = b'g';
 
@@ -28,12 +28,12 @@ impl State {
     }
 
     /// Subscribes a new session to its name.
-    pub(super) fn listen_for_rivals(&self, effects: &mut Effects) -> Result<(), Deny> {
+    pub(super) fn subscribe_to_takeovers(&self, effects: &mut Effects) -> Result<(), Deny> {
         self.own_name().map_or(Ok(()), |name| self.client.subscribe_own(&self.identity, &name, effects))
     }
 
-    /// Asks for the subscriptions of other brokers. Returns false if there can be no rival.
-    pub(super) fn look_for_rivals(&mut self, effects: &mut Effects) -> bool {
+    /// Asks for the subscriptions of other brokers. Returns false if none can have an older session.
+    pub(super) fn prepare_takeover(&mut self, effects: &mut Effects) -> bool {
         let may_have = self.identity.principal.named().is_some() && !self.identity.shared.links().is_empty();
         if may_have {
             self.client.announce(effects);
@@ -41,15 +41,16 @@ impl State {
         may_have
     }
 
-    /// Sends `CONNACK` when the rivals are gone, and a stored session is open. Returns false until then.
+    /// Sends `CONNACK` when the older sessions have ended, and a stored session is open. Returns false until then.
     pub(super) fn greet(&mut self, now: Time, effects: &mut Effects) -> bool {
-        let is_unasked = matches!(&self.phase, Phase::Greeting(greeting) if matches!(greeting.rivals, Rivals::Unasked));
+        let is_unasked =
+            matches!(&self.phase, Phase::Greeting(greeting) if matches!(greeting.takeover, Takeover::Unasked));
         let asked = is_unasked.then(|| self.claim(now, effects));
         let Phase::Greeting(greeting) = &mut self.phase else { return true };
         if let Some(brokers) = asked {
-            greeting.rivals = Rivals::Asked { brokers, until: now.plus_millis(MQTT_TAKEOVER_MS_MAX) };
+            greeting.takeover = Takeover::Asked { brokers, until: now.plus_millis(MQTT_TAKEOVER_MS_MAX) };
         }
-        if let Rivals::Asked { brokers, until } = &greeting.rivals
+        if let Takeover::Asked { brokers, until } = &greeting.takeover
             && !brokers.is_empty()
             && now < *until
         {
@@ -79,29 +80,35 @@ impl State {
         let name = self.own_name().unwrap_or_default();
         let Ok(name) = RawName::parse(name.as_bytes()) else { return Vec::new() };
         let device = self.client.device(&self.identity);
-        let mut brokers = device.rivals(name);
-        brokers.retain(|broker| device.tell(*broker, name, &self.word(CLAIM), now, &mut effects.batch));
+        let mut brokers = device.brokers_with_session(name);
+        brokers.retain(|broker| device.tell(*broker, name, &self.takeover_message(CLAIM), now, &mut effects.batch));
         brokers
     }
 
     /// Tells the session that has taken this one over that it may begin.
-    pub(super) fn bid_farewell(&self, now: Time, effects: &mut Effects) {
+    pub(super) fn confirm_takeover(&self, now: Time, effects: &mut Effects) {
         if let (Some(broker), Some(name)) = (self.successor, self.own_name())
             && let Ok(name) = RawName::parse(name.as_bytes())
         {
-            // Without this word, the successor only waits longer.
-            let _ = self.client.device(&self.identity).tell(broker, name, &self.word(GONE), now, &mut effects.batch);
+            // Without this message, the successor only waits longer.
+            let _ = self.client.device(&self.identity).tell(
+                broker,
+                name,
+                &self.takeover_message(GONE),
+                now,
+                &mut effects.batch,
+            );
         }
     }
 
-    fn word(&self, kind: u8) -> Vec<u8> {
+    fn takeover_message(&self, kind: u8) -> Vec<u8> {
         [&[kind][..], self.client_id.as_bytes()].concat()
     }
 
-    /// Handles a word of the same agent.
-    pub(super) fn on_rival(&mut self, broker: BrokerIndex, word: &[u8]) {
-        let Some((kind, client_id)) = word.split_first() else { return };
-        // Two client ids may have one hash. And a claim returns to its sender if the rival has left meanwhile.
+    /// Handles a takeover message of the same agent.
+    pub(super) fn on_takeover(&mut self, broker: BrokerIndex, payload: &[u8]) {
+        let Some((kind, client_id)) = payload.split_first() else { return };
+        // Two client ids may have one hash. And a claim returns to its sender if the older session has ended meanwhile.
         if client_id != self.client_id.as_bytes() || broker == self.identity.shared.own {
             return;
         }
@@ -111,7 +118,7 @@ impl State {
                 self.discard(MqttEnd::TakenOver);
             }
             (GONE, Phase::Greeting(greeting)) => {
-                if let Rivals::Asked { brokers, .. } = &mut greeting.rivals {
+                if let Takeover::Asked { brokers, .. } = &mut greeting.takeover {
                     brokers.retain(|asked| *asked != broker);
                 }
             }

@@ -28,17 +28,17 @@ use crate::{disk, edit};
 const RECORD_HEADER_BYTES: usize = 8 + 4;
 
 #[derive(Debug)]
-pub(crate) struct Copies {
+pub(crate) struct PageCopies {
     path: PathBuf,
     /// `None` until the file is needed.
-    shelf: Mutex<Option<Shelf>>,
+    copies_file: Mutex<Option<CopiesFile>>,
     /// Offsets of the pages that were found damaged without a loss, until a check reports them.
     repairs: Mutex<BTreeSet<u64>>,
 }
 
 /// Open file of copies.
 #[derive(Debug)]
-pub(crate) struct Shelf {
+pub(crate) struct CopiesFile {
     file: File,
     bytes: u64,
     /// Last record of each page, by the page's offset.
@@ -63,22 +63,22 @@ pub(crate) struct Content {
     pub(crate) has_links: bool,
 }
 
-impl Copies {
+impl PageCopies {
     /// Returns the copies of the database with this path, without I/O.
     pub(crate) fn of(database: &Path) -> Self {
-        Self { path: database.with_extension("copies"), shelf: Mutex::default(), repairs: Mutex::default() }
+        Self { path: database.with_extension("copies"), copies_file: Mutex::default(), repairs: Mutex::default() }
     }
 
     /// Returns the last copy of the page at an offset. The caller must verify it.
     pub(crate) fn find(&self, offset: u64) -> Option<Vec<u8>> {
-        let mut shelf = self.shelf.lock();
-        if shelf.is_none() {
-            *shelf = File::open(&self.path).and_then(Shelf::read).ok();
+        let mut copies_file = self.copies_file.lock();
+        if copies_file.is_none() {
+            *copies_file = File::open(&self.path).and_then(CopiesFile::read).ok();
         }
-        let shelf = shelf.as_ref()?;
-        let record = shelf.records.get(&offset)?;
+        let copies_file = copies_file.as_ref()?;
+        let record = copies_file.records.get(&offset)?;
         let mut page = vec![0; record.bytes];
-        shelf.file.read_exact_at(&mut page, record.at).ok()?;
+        copies_file.file.read_exact_at(&mut page, record.at).ok()?;
         Some(page)
     }
 
@@ -106,11 +106,12 @@ impl Copies {
 
     /// Begins to copy the pages of a checkpoint. Only one update may run at once.
     pub(crate) fn update(&self, must_rewrite: bool) -> io::Result<Update<'_>> {
-        let is_lean =
-            |shelf: &Shelf| shelf.live_bytes.is_some_and(|live| shelf.bytes <= 2 * live + DEAD_COPIES_BYTES_MAX);
-        let draft = if must_rewrite || !self.shelf.lock().as_ref().is_some_and(is_lean) {
+        let is_lean = |copies_file: &CopiesFile| {
+            copies_file.live_bytes.is_some_and(|live| copies_file.bytes <= 2 * live + DEAD_COPIES_BYTES_MAX)
+        };
+        let draft = if must_rewrite || !self.copies_file.lock().as_ref().is_some_and(is_lean) {
             let file = disk::options().create(true).truncate(true).open(self.draft_path())?;
-            Some(Shelf { file, bytes: 0, records: BTreeMap::new(), live_bytes: None })
+            Some(CopiesFile { file, bytes: 0, records: BTreeMap::new(), live_bytes: None })
         } else {
             None
         };
@@ -124,17 +125,17 @@ impl Copies {
 
 /// Update of the copies. Readers find the old ones meanwhile.
 pub(crate) struct Update<'c> {
-    copies: &'c Copies,
+    copies: &'c PageCopies,
     /// File that replaces the present one at the end.
-    draft: Option<Shelf>,
+    draft: Option<CopiesFile>,
     live_bytes: u64,
 }
 
 impl Update<'_> {
     /// Returns the facts about a page whose copy is up to date, and keeps that copy.
     pub(crate) fn keep(&mut self, offset: u64, checksum: u128) -> Option<Content> {
-        let shelf = self.copies.shelf.lock();
-        let record = shelf.as_ref().filter(|_| self.draft.is_none())?.records.get(&offset)?;
+        let copies_file = self.copies.copies_file.lock();
+        let record = copies_file.as_ref().filter(|_| self.draft.is_none())?.records.get(&offset)?;
         let content = record.content.filter(|content| content.checksum == checksum)?;
         self.live_bytes += record.bytes as u64;
         Some(content)
@@ -144,7 +145,12 @@ impl Update<'_> {
         self.live_bytes += page.len() as u64;
         match &mut self.draft {
             Some(draft) => draft.append(offset, page, content),
-            None => self.copies.shelf.lock().as_mut().map_or(Ok(()), |shelf| shelf.append(offset, page, content)),
+            None => self
+                .copies
+                .copies_file
+                .lock()
+                .as_mut()
+                .map_or(Ok(()), |copies_file| copies_file.append(offset, page, content)),
         }
     }
 
@@ -152,13 +158,13 @@ impl Update<'_> {
         if self.draft.is_some() {
             std::fs::rename(self.copies.draft_path(), &self.copies.path)?;
         }
-        let mut shelf = self.copies.shelf.lock();
+        let mut copies_file = self.copies.copies_file.lock();
         // The old file is closed outside the lock, because that frees its blocks.
-        let old = self.draft.take().and_then(|draft| shelf.replace(draft));
-        if let Some(shelf) = &mut *shelf {
-            shelf.live_bytes = Some(self.live_bytes);
+        let old = self.draft.take().and_then(|draft| copies_file.replace(draft));
+        if let Some(copies_file) = &mut *copies_file {
+            copies_file.live_bytes = Some(self.live_bytes);
         }
-        drop((shelf, old));
+        drop((copies_file, old));
         Ok(())
     }
 }
@@ -171,22 +177,22 @@ impl Drop for Update<'_> {
     }
 }
 
-impl Shelf {
+impl CopiesFile {
     fn read(file: File) -> io::Result<Self> {
         let file_bytes = file.metadata()?.len();
-        let mut shelf = Self { file, bytes: 0, records: BTreeMap::new(), live_bytes: None };
+        let mut copies_file = Self { file, bytes: 0, records: BTreeMap::new(), live_bytes: None };
         let mut header = [0; RECORD_HEADER_BYTES];
-        while shelf.file.read_exact_at(&mut header, shelf.bytes).is_ok() {
+        while copies_file.file.read_exact_at(&mut header, copies_file.bytes).is_ok() {
             let mut fields = header.as_slice();
             let (offset, length) = (fields.get_u64(), fields.get_u32());
-            let at = shelf.bytes + RECORD_HEADER_BYTES as u64;
-            shelf.bytes = at + u64::from(length);
-            if length == 0 || shelf.bytes > file_bytes {
+            let at = copies_file.bytes + RECORD_HEADER_BYTES as u64;
+            copies_file.bytes = at + u64::from(length);
+            if length == 0 || copies_file.bytes > file_bytes {
                 break;
             }
-            shelf.records.insert(offset, Record { at, bytes: length as usize, content: None });
+            copies_file.records.insert(offset, Record { at, bytes: length as usize, content: None });
         }
-        Ok(shelf)
+        Ok(copies_file)
     }
 
     fn append(&mut self, offset: u64, page: &[u8], content: Content) -> io::Result<()> {

@@ -12,7 +12,7 @@ use hashbrown::HashMap;
 use super::classes::{ClassConfig, ClassQueue, ClassSlice, Pressure};
 use super::{Drops, Pushed, QueuedFrame};
 use crate::keys::TenantKey;
-use crate::limits::GUEST_LANE_BYTES_MIN;
+use crate::limits::OBSERVED_LANE_BYTES_MIN;
 use crate::name::Class;
 use crate::time::Time;
 
@@ -28,7 +28,7 @@ pub(super) const fn turn_bytes(unfinished: usize) -> usize {
 pub(super) type Turn = Option<TenantKey>;
 
 #[derive(Debug, Default)]
-struct Guest {
+struct ObservedTenant {
     queue: ClassQueue,
     /// Bytes served, starting from the clock at its first frame.
     served: u64,
@@ -36,8 +36,8 @@ struct Guest {
 
 /// Lanes of all other tenants with queued frames.
 #[derive(Debug, Default)]
-pub(super) struct Guests {
-    queues: HashMap<TenantKey, Guest>,
+pub(super) struct ObservedLanes {
+    queues: HashMap<TenantKey, ObservedTenant>,
     order: BTreeSet<(u64, TenantKey)>,
     /// Bytes served of the session's own tenant, in the same count.
     own_served: u64,
@@ -49,7 +49,7 @@ pub(super) struct Guests {
     inside: Turn,
 }
 
-impl Guests {
+impl ObservedLanes {
     pub(super) fn is_empty(&self) -> bool {
         self.queues.is_empty()
     }
@@ -70,19 +70,19 @@ impl Guests {
         now: Time,
     ) -> Pushed {
         let count = self.queues.len() + usize::from(!self.queues.contains_key(&tenant));
-        let lane_bytes_max = config.lane_bytes_max.map(|bytes| (bytes / count).max(GUEST_LANE_BYTES_MIN.min(bytes)));
+        let lane_bytes_max = config.lane_bytes_max.map(|bytes| (bytes / count).max(OBSERVED_LANE_BYTES_MIN.min(bytes)));
         let config = ClassConfig { lane_bytes_max, ..config.clone() };
-        let guest = self.queues.entry(tenant).or_insert_with(|| {
+        let observed = self.queues.entry(tenant).or_insert_with(|| {
             self.order.insert((self.clock, tenant));
-            Guest { queue: ClassQueue::default(), served: self.clock }
+            ObservedTenant { queue: ClassQueue::default(), served: self.clock }
         });
-        let before = guest.queue.held();
+        let before = observed.queue.held();
         let pushed = if is_short {
-            guest.queue.push_in_place(&config, class, frame, now)
+            observed.queue.push_in_place(&config, class, frame, now)
         } else {
-            guest.queue.push(&config, class, frame, Pressure { excess: 0, is_short: false }, now)
+            observed.queue.push(&config, class, frame, Pressure { excess: 0, is_short: false }, now)
         };
-        self.held = self.held + guest.queue.held() - before;
+        self.held = self.held + observed.queue.held() - before;
         self.look_after(tenant);
         pushed
     }
@@ -112,32 +112,32 @@ impl Guests {
         out: &mut Vec<Bytes>,
         drops: &mut Drops,
     ) -> Option<ClassSlice> {
-        let guest = self.queues.get_mut(&tenant)?;
-        let before = guest.queue.held();
-        let turn_bytes = turn_bytes(guest.queue.unfinished_bytes());
-        let slice = guest.queue.pop_slice(config, max_bytes.min(turn_bytes), Some(tenant), now, out, drops);
-        self.held = self.held + guest.queue.held() - before;
-        self.order.remove(&(guest.served, tenant));
-        self.clock = self.clock.max(guest.served);
-        guest.served += slice.map_or(0, |slice| slice.bytes as u64);
+        let observed = self.queues.get_mut(&tenant)?;
+        let before = observed.queue.held();
+        let turn_bytes = turn_bytes(observed.queue.unfinished_bytes());
+        let slice = observed.queue.pop_slice(config, max_bytes.min(turn_bytes), Some(tenant), now, out, drops);
+        self.held = self.held + observed.queue.held() - before;
+        self.order.remove(&(observed.served, tenant));
+        self.clock = self.clock.max(observed.served);
+        observed.served += slice.map_or(0, |slice| slice.bytes as u64);
         self.inside = slice.filter(|slice| !slice.ends_frame).map(|_| tenant);
-        self.order.insert((guest.served, tenant));
+        self.order.insert((observed.served, tenant));
         self.look_after(tenant);
         slice
     }
 
     pub(super) fn unfinished_bytes(&self) -> usize {
-        self.queues.values().map(|guest| guest.queue.unfinished_bytes()).sum()
+        self.queues.values().map(|observed| observed.queue.unfinished_bytes()).sum()
     }
 
     /// Drops the oldest `live` and `tele` messages until each tenant holds at most an equal part of `held_max`.
     pub(super) fn shed(&mut self, held_max: usize, drops: &mut Drops) {
         let part = held_max / self.queues.len().max(1);
         for tenant in self.tenants() {
-            let Some(guest) = self.queues.get_mut(&tenant) else { continue };
-            let before = guest.queue.held();
-            guest.queue.shed(part, Some(tenant), drops);
-            self.held = self.held + guest.queue.held() - before;
+            let Some(observed) = self.queues.get_mut(&tenant) else { continue };
+            let before = observed.queue.held();
+            observed.queue.shed(part, Some(tenant), drops);
+            self.held = self.held + observed.queue.held() - before;
             self.look_after(tenant);
         }
     }
@@ -145,8 +145,8 @@ impl Guests {
     /// Drops all frames and reports them as `Gone`.
     pub(super) fn clear(&mut self, drops: &mut Drops) {
         for tenant in self.tenants() {
-            if let Some(mut guest) = self.queues.remove(&tenant) {
-                guest.queue.clear(Some(tenant), drops);
+            if let Some(mut observed) = self.queues.remove(&tenant) {
+                observed.queue.clear(Some(tenant), drops);
             }
         }
         *self = Self::default();
@@ -158,8 +158,8 @@ impl Guests {
 
     /// Forgets a tenant without queued frames.
     fn look_after(&mut self, tenant: TenantKey) {
-        if let Some(guest) = self.queues.get(&tenant).filter(|guest| guest.queue.is_empty()) {
-            self.order.remove(&(guest.served, tenant));
+        if let Some(observed) = self.queues.get(&tenant).filter(|observed| observed.queue.is_empty()) {
+            self.order.remove(&(observed.served, tenant));
             self.queues.remove(&tenant);
         }
     }

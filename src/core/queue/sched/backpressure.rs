@@ -10,7 +10,7 @@ use crate::time::Time;
 
 /// State of one `live` lane, as its publishers see it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Patience {
+pub(super) struct Backpressure {
     /// Time at which the lane was last empty or read.
     served: Time,
     /// Largest frame since the lane was last empty, in bytes. The lane needs room for another one like it.
@@ -19,7 +19,7 @@ pub(super) struct Patience {
     until: Option<Time>,
 }
 
-impl Patience {
+impl Backpressure {
     /// Notes that a frame of `frame` bytes was queued in a lane that held `before` bytes and may hold `max`.
     pub(super) fn pushed(&mut self, before: usize, frame: usize, max: usize, now: Time) {
         if before == 0 {
@@ -58,60 +58,60 @@ mod tests {
     }
 
     /// Returns the state of a lane that was filled with frames of 100 bytes, up to `held` bytes, at one moment.
-    fn filled(held: usize, now: Time) -> Patience {
-        let mut patience = Patience::default();
-        (0..held).step_by(100).for_each(|before| patience.pushed(before, 100, MAX, now));
-        patience
+    fn filled(held: usize, now: Time) -> Backpressure {
+        let mut backpressure = Backpressure::default();
+        (0..held).step_by(100).for_each(|before| backpressure.pushed(before, 100, MAX, now));
+        backpressure
     }
 
     #[test]
     fn publishers_wait_from_nearly_full_to_half_empty() {
         assert!(!filled(5_000, START).is_asked(START));
-        let mut patience = filled(5_100, START);
-        assert!(patience.is_asked(START));
-        patience.read(4_100, MAX, at(50));
-        assert!(patience.is_asked(at(50)));
-        patience.read(4_000, MAX, at(60));
-        assert!(!patience.is_asked(at(60)));
-        patience.pushed(4_000, 1_100, MAX, at(70));
-        assert!(patience.is_asked(at(159)), "each time anew, while the lane is read");
+        let mut backpressure = filled(5_100, START);
+        assert!(backpressure.is_asked(START));
+        backpressure.read(4_100, MAX, at(50));
+        assert!(backpressure.is_asked(at(50)));
+        backpressure.read(4_000, MAX, at(60));
+        assert!(!backpressure.is_asked(at(60)));
+        backpressure.pushed(4_000, 1_100, MAX, at(70));
+        assert!(backpressure.is_asked(at(159)), "each time anew, while the lane is read");
     }
 
     #[test]
     fn publishers_wait_once_and_briefly_for_a_lane_that_is_not_read() {
-        let mut patience = filled(5_100, START);
+        let mut backpressure = filled(5_100, START);
         let late = at(PUBLISHER_WAIT_MS_MAX);
-        assert!(patience.is_asked(Time(late.0 - 1)) && !patience.is_asked(late));
-        patience.pushed(7_900, 100, MAX, late);
-        patience.read(4_100, MAX, late);
-        patience.pushed(4_100, 1_000, MAX, late);
-        assert!(!patience.is_asked(late), "not before it is half empty");
-        patience.read(3_900, MAX, late);
-        patience.pushed(3_900, 1_200, MAX, late);
-        assert!(patience.is_asked(late));
+        assert!(backpressure.is_asked(Time(late.0 - 1)) && !backpressure.is_asked(late));
+        backpressure.pushed(7_900, 100, MAX, late);
+        backpressure.read(4_100, MAX, late);
+        backpressure.pushed(4_100, 1_000, MAX, late);
+        assert!(!backpressure.is_asked(late), "not before it is half empty");
+        backpressure.read(3_900, MAX, late);
+        backpressure.pushed(3_900, 1_200, MAX, late);
+        assert!(backpressure.is_asked(late));
     }
 
     #[test]
     fn a_lane_that_stopped_before_it_was_full_is_not_waited_for() {
-        let mut patience = filled(100, START);
-        patience.read(50, MAX, at(1));
-        patience.pushed(50, 100, MAX, at(300));
-        patience.pushed(150, 5_000, MAX, at(300));
-        assert!(!patience.is_asked(at(300)), "there was something to read for 299 ms");
+        let mut backpressure = filled(100, START);
+        backpressure.read(50, MAX, at(1));
+        backpressure.pushed(50, 100, MAX, at(300));
+        backpressure.pushed(150, 5_000, MAX, at(300));
+        assert!(!backpressure.is_asked(at(300)), "there was something to read for 299 ms");
     }
 
     #[test]
     fn large_messages_follow_one_another() {
-        let mut patience = Patience::default();
-        patience.pushed(0, 7_000, MAX, START);
-        patience.read(2_000, MAX, at(1));
-        assert!(patience.is_asked(at(1)), "there is no room for another one");
-        patience.read(900, MAX, at(2));
-        assert!(!patience.is_asked(at(2)));
-        patience.pushed(0, 2 * MAX, MAX, at(3));
-        patience.read(1, MAX, at(4));
-        assert!(patience.is_asked(at(4)), "an empty lane takes any one frame");
-        patience.read(0, MAX, at(5));
-        assert!(!patience.is_asked(at(5)));
+        let mut backpressure = Backpressure::default();
+        backpressure.pushed(0, 7_000, MAX, START);
+        backpressure.read(2_000, MAX, at(1));
+        assert!(backpressure.is_asked(at(1)), "there is no room for another one");
+        backpressure.read(900, MAX, at(2));
+        assert!(!backpressure.is_asked(at(2)));
+        backpressure.pushed(0, 2 * MAX, MAX, at(3));
+        backpressure.read(1, MAX, at(4));
+        assert!(backpressure.is_asked(at(4)), "an empty lane takes any one frame");
+        backpressure.read(0, MAX, at(5));
+        assert!(!backpressure.is_asked(at(5)));
     }
 }

@@ -5,9 +5,9 @@
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::home::HomeGroup;
+use glocal_core::home_broker::HomeBroker;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, Destination, RawName, SiteName};
-use glocal_core::seat::Seat;
 use glocal_core::site::{COPY_INBOX_PREFIX, COPY_PREFIX, copy_subject};
 use glocal_core::time::Time;
 
@@ -17,11 +17,11 @@ use crate::deliver::publish::{TargetBroker, publish_to_broker};
 use crate::deliver::reliable;
 use crate::message::{Full, Message};
 use crate::shared::Shared;
-use crate::shared::home_queues::{Copied, token};
+use crate::shared::home_queues::{StreamCopyAnswer, token};
 
 /// Request of a copy to its origin.
 #[derive(Clone, Copy, Debug)]
-pub struct CopyRequest<'r> {
+pub struct StreamCopyRequest<'r> {
     /// Store of the origin; `None` for the home.
     pub site: Option<&'r SiteName>,
     /// Stream at that store.
@@ -45,7 +45,7 @@ pub(super) struct Reach {
 
 impl Port {
     /// Sends the request of a copy. [`Self::follow_stores`] must then follow every change of the routes and of the bundle.
-    pub fn ask(&mut self, shared: &Shared, request: CopyRequest<'_>, now: Time, batch: &mut Batch) {
+    pub fn ask(&mut self, shared: &Shared, request: StreamCopyRequest<'_>, now: Time, batch: &mut Batch) {
         let site = request.site.cloned();
         let reach = self.find_store(shared, request.site);
         // A copy takes a store for reachable until it is told otherwise.
@@ -85,7 +85,7 @@ impl Port {
     }
 
     /// Returns the store that has sent an answer, if this port has asked it. Counts any other answer as dropped.
-    pub fn store_of(&self, shared: &Shared, answer: &Copied) -> Option<&Option<SiteName>> {
+    pub fn store_of(&self, shared: &Shared, answer: &StreamCopyAnswer) -> Option<&Option<SiteName>> {
         let is_addressed = answer.token == token(self.session.id(), shared.incarnation());
         let asked = self.stores.iter().find(|(_, reach)| reach.is_some_and(|reach| reach.broker == answer.origin));
         let store = asked.filter(|_| is_addressed).map(|(site, _)| site);
@@ -107,7 +107,7 @@ impl Port {
         }
         let table = self.tenant.table();
         let routes = table.routes();
-        let Seat { broker, term } = Seat::find(home, &shared.brokers(), routes)?;
+        let HomeBroker { broker, term } = HomeBroker::find(home, &shared.brokers(), routes)?;
         let edge = &routes.hop(broker)?.edge;
         let metered_bridge = edge.is_metered().then(|| edge.bridge());
         Some(Reach { broker, incarnation: routes.incarnation(broker), term: term?, own_incarnation, metered_bridge })
@@ -118,11 +118,11 @@ impl Port {
         &self,
         shared: &Shared,
         broker: BrokerIndex,
-        request: CopyRequest<'_>,
+        request: StreamCopyRequest<'_>,
         now: Time,
         batch: &mut Batch,
     ) -> Result<Option<DropReason>, Full> {
-        let CopyRequest { site, stream, key, payload } = request;
+        let StreamCopyRequest { site, stream, key, payload } = request;
         // The next broker would close the bridge, for all tenants.
         if payload.len() > shared.max_payload_bytes as usize {
             return Ok(Some(DropReason::TooLarge));
@@ -139,7 +139,7 @@ impl Port {
         let pattern = Message::pattern(&self.tenant, destination, &self.sender, shared.incarnation());
         let reply_token = Some(self.session.id());
         let message = Message { reply: inbox.as_bytes(), payload, reply_token, groups_only: true, ..pattern };
-        reliable::relieve(batch, shared, now);
+        reliable::flush_if_large(batch, shared, now);
         if is_own {
             shared.reliable.home.push(&message, None, now)?;
         } else {

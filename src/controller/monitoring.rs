@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use glocal_core::name::NodeId;
 use glocal_fabric::plan::NodePlan;
-use glocal_node::context::brokers::State;
+use glocal_node::context::brokers::BrokerState;
 
 use crate::directory::reports::{self, Standing};
 use crate::issuer::Issuer;
@@ -39,7 +39,7 @@ pub(crate) async fn watch_brokers(controller: Arc<Controller>) {
         let before = std::mem::take(&mut silent);
         for status in context.brokers.list(context.clock.now()) {
             let was_silent = before.contains(&status.broker);
-            if status.state == State::Silent {
+            if status.state == BrokerState::Silent {
                 if !was_silent {
                     tracing::warn!(broker = status.broker, "a broker has stopped calling the controller");
                 }
@@ -53,14 +53,14 @@ pub(crate) async fn watch_brokers(controller: Arc<Controller>) {
 }
 
 /// Returns the other brokers with their states by the directory.
-fn planned(Issuer { directory, plan, bundle, .. }: Issuer<'_>) -> Vec<(NodeId, State)> {
+fn planned(Issuer { directory, plan, bundle, .. }: Issuer<'_>) -> Vec<(NodeId, BrokerState)> {
     let state = |node: &NodePlan| match reports::standing(directory, plan, bundle, node) {
         // A revocation in the plan leaves the broker's report where it is.
-        Standing::Reported(_) if reports::has_revoked_certificate(directory, bundle, &node.id) => State::Revoked,
-        Standing::Reported(_) => State::Awaited,
-        Standing::Silent => State::NeverCalled,
-        Standing::Revoked => State::Revoked,
-        Standing::NotJoined => State::NotJoined,
+        Standing::Reported(_) if reports::has_revoked_certificate(directory, bundle, &node.id) => BrokerState::Revoked,
+        Standing::Reported(_) => BrokerState::Awaited,
+        Standing::Silent => BrokerState::NeverCalled,
+        Standing::Revoked => BrokerState::Revoked,
+        Standing::NotJoined => BrokerState::NotJoined,
     };
     plan.nodes.iter().filter(|node| !node.is_controller()).map(|node| (node.id.clone(), state(node))).collect()
 }

@@ -1,4 +1,4 @@
-//! `MIGRATE.STORE`: applies a parcel to a closed stream, one message or deletion in each step.
+//! `MIGRATE.STORE`: applies a batch to a closed stream, one message or deletion in each step.
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::FIRST_SEQUENCE_MAX;
@@ -9,14 +9,14 @@ use crate::keeper::expiry::Ttl;
 use crate::keeper::gate::name_of;
 use crate::keeper::{Keeper, Operation, Progress, Rights, StepError, StreamId, done};
 use crate::key::Kind;
-use crate::protocol::{Message, Parcel};
+use crate::protocol::{Message, MigrationBatch};
 use crate::rows::{Entry, Stored};
 
-/// Progress in a parcel.
+/// Progress in a batch.
 #[derive(Debug)]
 pub(in crate::keeper) struct Unpacking {
     stream: StreamId,
-    parcel: Parcel,
+    batch: MigrationBatch,
     /// Number of ranges that are done.
     ranges: usize,
     /// Number of messages that are done.
@@ -24,7 +24,7 @@ pub(in crate::keeper) struct Unpacking {
 }
 
 impl Keeper {
-    /// Keeps the payload of the next parcel's first message.
+    /// Keeps the payload of the next batch's first message.
     pub(super) fn hold_payload(&mut self, stream: StreamId, operation: &Operation) -> Result<Value, ApiError> {
         self.held_payload = operation.payload.clone();
         self.progress_of(stream)
@@ -35,14 +35,17 @@ impl Keeper {
             Some(unpacking) if unpacking.stream == stream => unpacking,
             // The stream was deleted and begun again while this request was aside.
             Some(_) => return Err(ApiError::stream_not_found().into()),
-            None => {
-                Box::new(Unpacking { stream, parcel: self.read_parcel(stream, operation)?, ranges: 0, messages: 0 })
-            }
+            None => Box::new(Unpacking {
+                stream,
+                batch: self.read_migration_batch(stream, operation)?,
+                ranges: 0,
+                messages: 0,
+            }),
         };
         let result = self.unpack_next(&mut unpacking, &*operation.rights);
         let job = self.job();
-        // A later parcel must not overtake the messages of this one.
-        job.may_step_aside = unpacking.parcel.messages.is_empty();
+        // A later batch must not overtake the messages of this one.
+        job.may_step_aside = unpacking.batch.messages.is_empty();
         job.unpacking = Some(unpacking);
         done!(result?);
         Ok(Progress::Done(self.progress_of(stream)?))
@@ -54,33 +57,33 @@ impl Keeper {
         Ok(json!({ "stream": stream.row.config.name, "seq": stream.state.last }))
     }
 
-    fn read_parcel(&mut self, stream: StreamId, operation: &Operation) -> Result<Parcel, ApiError> {
+    fn read_migration_batch(&mut self, stream: StreamId, operation: &Operation) -> Result<MigrationBatch, ApiError> {
         self.cache.cost += operation.payload.len() as u64;
-        let mut parcel = Parcel::decode(&operation.payload).ok_or_else(ApiError::bad_request)?;
+        let mut batch = MigrationBatch::decode(&operation.payload).ok_or_else(ApiError::bad_request)?;
         let last = self.state(stream)?.last;
-        if last < parcel.after {
+        if last < batch.after {
             return Err(ApiError::wrong_last_sequence(last));
         }
-        if parcel.held != 0 {
+        if batch.held != 0 {
             let payload = std::mem::take(&mut self.held_payload);
             self.cache.cost += payload.len() as u64;
             // A restart has lost the payload, or another migration has replaced it.
-            if Parcel::checksum(&payload) != parcel.held {
+            if MigrationBatch::checksum(&payload) != batch.held {
                 return Err(ApiError::unavailable());
             }
-            parcel.messages.first_mut().ok_or_else(ApiError::bad_request)?.payload = payload;
+            batch.messages.first_mut().ok_or_else(ApiError::bad_request)?.payload = payload;
         }
-        Ok(parcel)
+        Ok(batch)
     }
 
     fn unpack_next(&mut self, unpacking: &mut Unpacking, rights: &dyn Rights) -> Result<Progress, StepError> {
         let stream = unpacking.stream;
-        if let Some(range) = unpacking.parcel.deleted.get(unpacking.ranges) {
+        if let Some(range) = unpacking.batch.deleted.get(unpacking.ranges) {
             done!(self.delete_range(stream, range)?);
             unpacking.ranges += 1;
             return Ok(Progress::More);
         }
-        let Some(message) = unpacking.parcel.messages.get(unpacking.messages) else { return Ok(Progress::Done(())) };
+        let Some(message) = unpacking.batch.messages.get(unpacking.messages) else { return Ok(Progress::Done(())) };
         if message.seq > self.state(stream)?.last {
             self.store_migrated(stream, message, rights).map_err(|error| naming(message, error))?;
         }

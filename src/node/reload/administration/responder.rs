@@ -1,4 +1,4 @@
-//! Desk for the administrators of one tenant: a session of this node that answers their requests.
+//! Responder for the administrators of one tenant: a session of this node that answers their requests.
 //!
 //! The session belongs to the node's own principal for the tenant, and speaks the native protocol with the engine, like a client
 //! without a connection. So requests arrive from all brokers, at the tenant's expense.
@@ -25,10 +25,10 @@ use glocal_wire::frame::{FrameLimits, Next, next_frame};
 
 use super::request::answer_administrator;
 use super::serves;
-use crate::context::effects::{Source, carry_out};
+use crate::context::effects::{Caller, carry_out};
 use crate::context::{Context, turns};
 
-struct Desk {
+struct Responder {
     context: Context,
     tenant: TenantId,
     machine: NativeSession,
@@ -49,30 +49,30 @@ pub(super) async fn serve(context: Context, tenant: TenantId) {
         turns::pay_as(&tenant);
     }
     let mut news = context.changes.subscribe();
-    let mut desk = Desk::open(context.clone(), tenant.clone()).await;
+    let mut responder = Responder::open(context.clone(), tenant.clone()).await;
     while serves(context.trust().bundle(), &context, &tenant) {
         tokio::select! {
             () = context.stop.cancelled() => break,
             _ = news.changed() => {}
-            request = desk.next() => {
+            request = responder.next() => {
                 let Some(request) = request else { break };
-                desk.on_request(request).await;
+                responder.on_request(request).await;
                 tokio::time::sleep(Duration::from_millis(TENANT_REQUEST_PAUSE_MS)).await;
             }
         }
     }
-    let close = Command::CloseSession { session: desk.machine.id() };
-    context.control_for(desk.machine.principal(), vec![close]).await;
+    let close = Command::CloseSession { session: responder.machine.id() };
+    context.control_for(responder.machine.principal(), vec![close]).await;
     if let Some(resigner) = context.reloader.resigner() {
-        resigner.administration.desks.lock().remove(&tenant);
+        resigner.administration.responders.lock().remove(&tenant);
     }
 }
 
-impl Desk {
+impl Responder {
     async fn open(context: Context, tenant: TenantId) -> Self {
         let principal = Arc::new(Principal::internal(tenant.clone()));
         let machine = NativeSession::new(Arc::clone(&context.shared), principal, 0, None);
-        let mut desk = Self { context, tenant, machine, effects: Effects::default(), input: BytesMut::new() };
+        let mut responder = Self { context, tenant, machine, effects: Effects::default(), input: BytesMut::new() };
         let hello = Hello {
             versions: vec![PROTOCOL_VERSION],
             features: 0,
@@ -86,8 +86,8 @@ impl Desk {
             let encoded = frame.encode_into(&mut frames);
             debug_assert!(encoded.is_ok(), "own control frames are within their limits: {encoded:?}");
         }
-        desk.say(&frames).await;
-        desk
+        responder.say(&frames).await;
+        responder
     }
 
     /// Passes frames to the session, as a client would send them.
@@ -95,7 +95,7 @@ impl Desk {
         loop {
             let now = self.context.clock.now();
             let used = self.machine.on_bytes(frames, now, &mut self.effects);
-            let source = Source {
+            let source = Caller {
                 principal: self.machine.principal(),
                 session: self.machine.id(),
                 remote: self.context.config().address(Listener::Native),

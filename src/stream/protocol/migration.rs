@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use glocal_core::limits::MIGRATION_PARCEL_ITEMS_MAX;
+use glocal_core::limits::MIGRATION_BATCH_ITEMS_MAX;
 
 use super::batch::{read_message, write_message};
 use super::{Message, VERSION, digest, list, open};
@@ -11,8 +11,8 @@ use crate::codec::Write;
 
 /// Body of `MIGRATE.STORE`: changes that make a closed stream equal to the one on another server. A repetition changes nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Parcel {
-    /// Sequence that the stream must have reached. So a lost parcel leaves no gap.
+pub struct MigrationBatch {
+    /// Sequence that the stream must have reached. So a lost batch leaves no gap.
     pub after: u64,
     /// [`Self::checksum`] of the first message's payload, if `MIGRATE.HOLD` has brought that payload. Otherwise 0.
     ///
@@ -24,8 +24,8 @@ pub struct Parcel {
     pub messages: Vec<Message>,
 }
 
-impl Parcel {
-    /// Upper bound for the size of a parcel without messages and ranges, in bytes.
+impl MigrationBatch {
+    /// Upper bound for the size of a batch without messages and ranges, in bytes.
     pub const EMPTY_BYTES: usize = 32;
     /// Upper bound for the size of a range, in bytes.
     pub const RANGE_BYTES: usize = 20;
@@ -55,12 +55,12 @@ impl Parcel {
 
     pub(crate) fn decode(encoded: &Bytes) -> Option<Self> {
         let mut read = open(encoded)?;
-        let parcel = Self {
+        let batch = Self {
             after: read.number()?,
             held: read.number()?,
-            deleted: list(&mut read, MIGRATION_PARCEL_ITEMS_MAX, |read| Some(read.number()?..=read.number()?))?,
-            messages: list(&mut read, MIGRATION_PARCEL_ITEMS_MAX, |read| read_message(read, encoded))?,
+            deleted: list(&mut read, MIGRATION_BATCH_ITEMS_MAX, |read| Some(read.number()?..=read.number()?))?,
+            messages: list(&mut read, MIGRATION_BATCH_ITEMS_MAX, |read| read_message(read, encoded))?,
         };
-        (read.is_over() && parcel.messages.is_sorted_by(|a, b| a.seq < b.seq)).then_some(parcel)
+        (read.is_over() && batch.messages.is_sorted_by(|a, b| a.seq < b.seq)).then_some(batch)
     }
 }

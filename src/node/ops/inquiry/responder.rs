@@ -1,4 +1,4 @@
-//! Desk for inquiries that arrive over the mesh. A queue has a task only while it has requests, so idle tenants cost nothing.
+//! Responder for inquiries that arrive over the mesh. A queue has a task only while it has requests, so idle tenants cost nothing.
 //!
 //! An answer takes the way of a home's answers: to the session that asked, and to no other subscriber of its reply subject.
 

@@ -114,7 +114,7 @@ pub struct Samples {
 
 /// Sessions of all tenants.
 #[derive(Debug, Default)]
-pub struct Roster {
+pub struct SessionRegistry {
     /// Locked before the members of a tenant, and never while waiting for them.
     tenants: Mutex<BTreeMap<TenantKey, Arc<Mutex<Members>>>>,
     /// Time of the last question about one tenant, or about all (`None`).
@@ -141,7 +141,7 @@ struct Entry {
     holders: u32,
 }
 
-impl Roster {
+impl SessionRegistry {
     /// Adds a session.
     pub fn enter(&self, tenant: TenantKey, handle: &Arc<SessionHandle>, now: Time) {
         // A new tenant joins the rhythm of its asker, so that it is in the next report.

@@ -11,15 +11,15 @@ use glocal_stream::protocol::Message;
 use super::{Note, NoteKind};
 use crate::info::{Consumer, Purpose, Stream, time_ns};
 
-pub(super) struct Tally<'s> {
+pub(super) struct ConsumerCounts<'s> {
     stream: &'s Stream,
-    places: Vec<Place<'s>>,
+    places: Vec<MovedConsumer<'s>>,
     /// Number of messages that no consumer gets, and that a consumer of a work queue has passed.
     passed_over: u64,
 }
 
 /// Consumer that moves.
-struct Place<'s> {
+struct MovedConsumer<'s> {
     consumer: &'s Consumer,
     filters: Vec<RawFilter>,
     /// Sequences among which it gets messages that it does not need.
@@ -31,10 +31,10 @@ struct Place<'s> {
     given: u64,
 }
 
-impl<'s> Tally<'s> {
+impl<'s> ConsumerCounts<'s> {
     pub(super) fn new(stream: &'s Stream, consumers: &'s [Consumer]) -> Self {
         let moving = consumers.iter().filter(|consumer| consumer.purpose() == Purpose::Workers);
-        Self { stream, places: moving.map(|consumer| Place::new(stream, consumer)).collect(), passed_over: 0 }
+        Self { stream, places: moving.map(|consumer| MovedConsumer::new(stream, consumer)).collect(), passed_over: 0 }
     }
 
     /// Returns the sequences whose messages [`Self::add`] needs.
@@ -66,7 +66,7 @@ impl<'s> Tally<'s> {
 
     pub(super) fn notes(&self) -> Vec<Note> {
         let mut notes = Vec::new();
-        for Place { consumer, needed, given, .. } in &self.places {
+        for MovedConsumer { consumer, needed, given, .. } in &self.places {
             let counts = [
                 (NoteKind::Open, consumer.num_ack_pending),
                 (NoteKind::Repeated, given.saturating_sub(*needed)),
@@ -82,7 +82,7 @@ impl<'s> Tally<'s> {
     }
 }
 
-impl<'s> Place<'s> {
+impl<'s> MovedConsumer<'s> {
     fn new(stream: &Stream, consumer: &'s Consumer) -> Self {
         let (start, since) = consumer.start();
         let (end, needed) = match consumer.skips_superseded() {
@@ -111,11 +111,11 @@ mod tests {
     /// Returns the counts for 1,000 messages, of which the even ones have the subject `even`.
     fn counts(retention: &str, consumers: &[Consumer]) -> Vec<(NoteKind, u64)> {
         let stream = stream(&json!({ "retention": retention }), 1000, 0);
-        let mut tally = Tally::new(&stream, consumers);
-        for seq in tally.sequences() {
-            tally.add(&message(seq, if seq % 2 == 0 { "even" } else { "odd" }, &[]));
+        let mut counts = ConsumerCounts::new(&stream, consumers);
+        for seq in counts.sequences() {
+            counts.add(&message(seq, if seq % 2 == 0 { "even" } else { "odd" }, &[]));
         }
-        tally.notes().into_iter().filter(|note| note.count > 0).map(|note| (note.kind, note.count)).collect()
+        counts.notes().into_iter().filter(|note| note.count > 0).map(|note| (note.kind, note.count)).collect()
     }
 
     #[test]
@@ -135,8 +135,8 @@ mod tests {
     #[test]
     fn a_log_without_open_messages_is_not_read() {
         let stream = stream(&json!({ "retention": "limits" }), 1000, 0);
-        assert!(Tally::new(&stream, &[consumer(&json!({}), 500, 500, 0)]).sequences().is_empty());
-        assert!(Tally::new(&stream, &[]).sequences().is_empty());
+        assert!(ConsumerCounts::new(&stream, &[consumer(&json!({}), 500, 500, 0)]).sequences().is_empty());
+        assert!(ConsumerCounts::new(&stream, &[]).sequences().is_empty());
     }
 
     #[test]

@@ -24,7 +24,7 @@ enum Turn {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Chores {
+pub(super) struct Maintenance {
     turn: Turn,
     /// Sessions that have sent and received last.
     last_sender: Number,
@@ -52,7 +52,7 @@ impl Turn {
     }
 }
 
-impl Chores {
+impl Maintenance {
     /// Plans to compare all sessions with the bundle.
     pub(super) const fn review(&mut self) {
         self.review_from = Some(0);
@@ -63,7 +63,7 @@ impl Sessions {
     /// Returns the time of the next work.
     pub(super) fn wakes_at(&self, keeper: &Keeper) -> Option<Time> {
         let can_receive = !self.inbound.is_empty() && !keeper.is_full;
-        if self.is_behind() || !self.ready.is_empty() || can_receive || self.has_chores(keeper) {
+        if self.is_behind() || !self.ready.is_empty() || can_receive || self.has_maintenance(keeper) {
             return Some(keeper.now);
         }
         let linger_ends = self.filters.lingering.first().map(|(ns, _)| keeper.clock.time_at(*ns));
@@ -77,17 +77,17 @@ impl Sessions {
         if self.is_behind() {
             return self.catch_up(keeper).map(drop);
         }
-        if std::mem::replace(&mut self.chores.is_stopped, keeper.is_full) && !keeper.is_full {
+        if std::mem::replace(&mut self.maintenance.is_stopped, keeper.is_full) && !keeper.is_full {
             self.ready.extend(self.scans.keys());
         }
         for _ in 0..4 {
-            let has_worked = match self.chores.turn {
+            let has_worked = match self.maintenance.turn {
                 Turn::Send => self.send_next(keeper)?,
                 Turn::Receive => self.receive_next(keeper)?,
                 Turn::Timer => self.tend_next(keeper)?,
                 Turn::Clean => self.clean(keeper)?,
             };
-            self.chores.turn = self.chores.turn.next();
+            self.maintenance.turn = self.maintenance.turn.next();
             if has_worked {
                 break;
             }
@@ -96,7 +96,7 @@ impl Sessions {
     }
 
     fn send_next(&mut self, keeper: &mut Keeper) -> Result<bool, MissingRows> {
-        let Some(number) = following(&self.ready, self.chores.last_sender) else { return Ok(false) };
+        let Some(number) = following(&self.ready, self.maintenance.last_sender) else { return Ok(false) };
         // A batch waits for the entries that the store makes itself, so that it is not sent for each of them.
         let made = match self.scan(keeper, number)? {
             Progress::Done(()) => self.list_filters(keeper, number),
@@ -113,16 +113,16 @@ impl Sessions {
         if sent == Progress::Done(()) && cursor(self) == before {
             self.ready.remove(&number);
         }
-        self.chores.last_sender = number;
+        self.maintenance.last_sender = number;
         Ok(true)
     }
 
     fn receive_next(&mut self, keeper: &mut Keeper) -> Result<bool, MissingRows> {
-        let Some(number) = following(&self.inbound, self.chores.last_receiver).filter(|_| !keeper.is_full) else {
+        let Some(number) = following(&self.inbound, self.maintenance.last_receiver).filter(|_| !keeper.is_full) else {
             return Ok(false);
         };
         self.take_entry(keeper, number)?;
-        self.chores.last_receiver = number;
+        self.maintenance.last_receiver = number;
         Ok(true)
     }
 
@@ -137,8 +137,8 @@ impl Sessions {
         Ok(true)
     }
 
-    fn has_chores(&self, keeper: &Keeper) -> bool {
-        let Chores { ended, unreviewed, review_from, is_stopped, .. } = &self.chores;
+    fn has_maintenance(&self, keeper: &Keeper) -> bool {
+        let Maintenance { ended, unreviewed, review_from, is_stopped, .. } = &self.maintenance;
         !ended.is_empty()
             || !unreviewed.is_empty()
             || review_from.is_some()
@@ -154,11 +154,11 @@ impl Sessions {
     }
 
     fn clean(&mut self, keeper: &mut Keeper) -> Result<bool, MissingRows> {
-        if let Some(from) = self.chores.review_from {
+        if let Some(from) = self.maintenance.review_from {
             self.review(keeper, from);
-        } else if let Some(filter) = self.chores.unreviewed.pop() {
+        } else if let Some(filter) = self.maintenance.unreviewed.pop() {
             self.change_filter(keeper, &filter, |_| {});
-        } else if let Some(&number) = self.chores.ended.first() {
+        } else if let Some(&number) = self.maintenance.ended.first() {
             self.dismantle(keeper, number)?;
         } else if let Some(filter) = self.stale_filter(keeper).cloned() {
             self.change_filter(keeper, &filter, |holders| holders.own = Own::default());
@@ -176,7 +176,7 @@ impl Sessions {
             self.review_peers(keeper);
         }
         let numbers: Vec<_> = self.clients.range(from..).map(|(number, _)| *number).take(MQTT_STEP_ITEMS_MAX).collect();
-        self.chores.review_from = numbers.last().and_then(|last| last.checked_add(1));
+        self.maintenance.review_from = numbers.last().and_then(|last| last.checked_add(1));
         keeper.cache.visit(16 * numbers.len());
         for number in numbers {
             let Some(client) = self.clients.get_mut(&number).filter(|client| !client.has_ended) else { continue };
@@ -205,7 +205,7 @@ impl Sessions {
             };
             let Some(found) = found else {
                 self.queues.forget(&mut keeper.cache, number);
-                self.chores.ended.remove(&number);
+                self.maintenance.ended.remove(&number);
                 return Ok(());
             };
             self.queues.remove(&mut keeper.cache, number, found.seq, found.bytes());

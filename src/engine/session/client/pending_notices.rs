@@ -1,4 +1,6 @@
-//! Notices about publishes without a number that have missed a broker. A flood of them causes a few frames per second.
+//! Coalesces the notices that tell a client that its unacknowledged publishes have missed a broker.
+//!
+//! A flood of such publishes causes only a few frames per second.
 
 use bytes::BytesMut;
 use glocal_core::limits::UNREACHED_NOTICE_MS;
@@ -10,13 +12,13 @@ use crate::message::encoder::append;
 
 /// Notices that the client has not got yet.
 #[derive(Debug, Default)]
-pub(super) struct Untold {
+pub(super) struct PendingNotices {
     /// One notice for each outcome. It counts all such messages, and describes the first one.
     notices: Vec<Unreached>,
     next_at: Time,
 }
 
-impl Untold {
+impl PendingNotices {
     /// Counts one message. `notice` describes it.
     pub(super) fn add(&mut self, missed: Missed, notice: impl FnOnce() -> Unreached) {
         let is_same =

@@ -1,4 +1,4 @@
-//! Choice of the broker that gets the messages for a tenant's home.
+//! Selects the broker to which the messages for a tenant's streams are routed: the only broker of its home, or the active one of a cell.
 
 use std::cmp::Reverse;
 
@@ -7,19 +7,19 @@ use crate::mesh::routes::{BrokerIndex, Brokers, Routes};
 
 /// Broker to which the messages for a home go at present.
 ///
-/// In a cell, it is the reachable broker with the highest term. If none has a term, the seat is vacant: the nearest broker of the
+/// In a cell, it is the reachable broker with the highest term. If none has a term, the nearest standby of the
 /// cell gets the messages, and refuses them. Brokers may disagree for a moment. That is safe, because the database takes only
 /// the writes of one term, and a broker answers only under its lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seat {
+pub struct HomeBroker {
     /// The broker. It is unreachable only if all brokers of the home are.
     pub broker: BrokerIndex,
-    /// Its term in a cell, and 0 for a single broker. `None` if the seat is vacant.
+    /// Its term in a cell, and 0 for a single broker. `None` for a standby.
     pub term: Option<u64>,
 }
 
-impl Seat {
-    /// Returns the seat of a home, or `None` if the fabric has none of its brokers.
+impl HomeBroker {
+    /// Returns the broker that serves a home, or `None` if the fabric has none of its brokers.
     #[must_use]
     pub fn find(home: &Home, brokers: &Brokers, routes: &Routes) -> Option<Self> {
         if let Home::Broker(name) = home {
@@ -34,9 +34,9 @@ impl Seat {
         ranked.min().map(|(Reverse(term), _, broker)| Self { broker, term })
     }
 
-    /// Returns true if no reachable broker of the cell is active.
+    /// Returns true if the broker is a standby, because no reachable broker of the cell is active.
     #[must_use]
-    pub const fn is_vacant(self) -> bool {
+    pub const fn is_standby(self) -> bool {
         self.term.is_none()
     }
 }

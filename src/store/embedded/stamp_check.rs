@@ -9,7 +9,7 @@ use crate::StoreError;
 use crate::edit::Edit;
 use crate::log::Log;
 use crate::segment::{self, Origin, Pointer};
-use crate::stamp::{Misfit, Recorded, Stamper};
+use crate::stamp::{Mismatch, Recorded, Stamper};
 
 /// Segments as an opening finds them.
 pub(super) struct Found {
@@ -22,10 +22,10 @@ impl Embedded {
     /// Compares all stamps with the database. `segments` has the length of each one.
     pub(super) fn check_stamps(&self, recorded: Recorded, segments: &BTreeMap<u64, u64>) -> Result<Found, StoreError> {
         let of_log = Log::read_stamp(&self.disk, self.limits.log_bytes)?;
-        if let Some(Err(misfit)) = of_log.map(|stamp| recorded.check_log(stamp)) {
+        if let Some(Err(mismatch)) = of_log.map(|stamp| recorded.check_log(stamp)) {
             let bytes = self.limits.log_bytes;
             let other = format!("to give up this log, move it away, and put {bytes} zero bytes in its place");
-            return Err(refusal(&self.disk.log(), misfit, &other));
+            return Err(refusal(&self.disk.log(), mismatch, &other));
         }
 
         let mut stamps = Vec::from_iter(of_log);
@@ -33,7 +33,7 @@ impl Embedded {
         for number in segments.keys() {
             match segment::origin(&self.disk, *number) {
                 Origin::Stamped(stamp) => {
-                    recorded.check_segment(stamp).map_err(|misfit| self.stray_segment(*number, misfit))?;
+                    recorded.check_segment(stamp).map_err(|mismatch| self.stray_segment(*number, mismatch))?;
                     stamps.push(stamp);
                 }
                 Origin::EarlierRelease => unstamped.push(*number),
@@ -44,8 +44,8 @@ impl Embedded {
         Ok(Found { stamper, unstamped })
     }
 
-    pub(super) fn stray_segment(&self, number: u64, misfit: Misfit) -> StoreError {
-        refusal(&self.disk.segment(number), misfit, "to give up this segment, move it away")
+    pub(super) fn stray_segment(&self, number: u64, mismatch: Mismatch) -> StoreError {
+        refusal(&self.disk.segment(number), mismatch, "to give up this segment, move it away")
     }
 }
 
@@ -63,11 +63,11 @@ impl Found {
     }
 }
 
-fn refusal(path: &Path, misfit: Misfit, other_step: &str) -> StoreError {
+fn refusal(path: &Path, mismatch: Mismatch, other_step: &str) -> StoreError {
     StoreError::Corrupted(format!(
         "{} {}, so they do not belong together; nothing was deleted; stop the broker, and put back streams.redb, \
          streams.log and streams.values of one moment; or, {other_step}",
         path.display(),
-        misfit.text()
+        mismatch.text()
     ))
 }

@@ -1,4 +1,4 @@
-//! Session through which the broker publishes in one tenant.
+//! Internal session through which the broker publishes advisories and republished messages in one tenant.
 
 use std::sync::Arc;
 
@@ -18,14 +18,14 @@ use crate::shared::Shared;
 
 /// Message that waits for its tenant's turn.
 #[derive(Debug)]
-pub(super) struct Unsaid {
+pub(super) struct Queued {
     pub(super) name: String,
     pub(super) class: Class,
     pub(super) headers: Bytes,
     pub(super) payload: Bytes,
 }
 
-impl Unsaid {
+impl Queued {
     pub(super) const fn bytes(&self) -> usize {
         self.name.len() + self.headers.len() + self.payload.len() + HOME_MESSAGE_OVERHEAD_BYTES
     }
@@ -33,18 +33,18 @@ impl Unsaid {
 
 /// Session with the role INTERNAL that publishes the messages of one queue. Its owner must give it turns.
 #[derive(Debug)]
-pub struct Voice {
+pub struct AdvisoryPublisher {
     pub(super) topic: Topic,
     tenant: Arc<Tenant>,
     identity: Identity,
     pub(super) client: Client,
     /// Message that has left the queue, and is not published yet.
-    pub(super) current: Option<Unsaid>,
+    pub(super) current: Option<Queued>,
     /// Result of the last turn that has published, while lists of subscribers are dropped.
     pub(super) owed: Option<Next>,
 }
 
-impl Voice {
+impl AdvisoryPublisher {
     pub(super) fn open(shared: &Arc<Shared>, tenant: &Arc<Tenant>, topic: Topic, now: Time) -> Self {
         let internal = Arc::new(Principal::internal(tenant.id().clone()));
         let identity = Identity::new(Arc::clone(shared), internal, None);
@@ -68,8 +68,8 @@ impl Voice {
     ///
     /// # Errors
     /// The time of the next call, which must have the same message.
-    pub(super) fn say(&mut self, message: &Unsaid, now: Time, effects: &mut Effects) -> Result<(), Next> {
-        let Unsaid { name, class, headers, payload } = message;
+    pub(super) fn try_publish(&mut self, message: &Queued, now: Time, effects: &mut Effects) -> Result<(), Next> {
+        let Queued { name, class, headers, payload } = message;
         let outgoing = Outgoing { name: name.as_bytes(), headers, payload, class: Some(*class), ..Outgoing::default() };
         effects.batch.work.add(WORK_OPERATION);
         effects.batch.work.add_bytes(message.bytes());

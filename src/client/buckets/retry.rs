@@ -11,12 +11,12 @@ use crate::error::{RequestError, StreamError};
 use crate::streams::Streams;
 
 /// Time for which one step of a long operation is repeated. It begins with the step's first failure.
-pub(super) struct Patience {
+pub(super) struct RetryBudget {
     client: Client,
     ends_at: Option<Instant>,
 }
 
-impl Patience {
+impl RetryBudget {
     pub(super) fn of(streams: &Streams) -> Self {
         Self { client: streams.client.clone(), ends_at: None }
     }

@@ -1,6 +1,6 @@
-//! Rotation and erasure. Each takes effect with one commit. The rest is a *chore*: small steps between the commits of the home.
+//! Key rotation and erasure. Each takes effect with one commit. A maintenance job does the rest, in small steps between commits.
 //!
-//! Chores follow from the stored heads and garbage, so they continue after a restart.
+//! These jobs follow from the stored heads and garbage, so they continue after a restart.
 
 use glocal_core::limits::STORE_STEP_BYTES;
 use glocal_core::name::TenantId;
@@ -13,7 +13,7 @@ use crate::edit::Edit;
 use crate::heads::{Entry, TenantHead};
 
 #[derive(Debug)]
-pub(super) enum Chore {
+pub(super) enum MaintenanceJob {
     /// Encrypt the rows of a tenant with its newest key, and then delete its old keys.
     Rotate(Box<Rotation>),
     /// Delete the rows of a space that is garbage.
@@ -34,8 +34,8 @@ impl EncryptedStore {
         self.tables.write(&[(tenant.clone(), head)], Vec::new())?;
 
         // A rotation that is under way must begin again: the rows behind it have a key that is old now.
-        writer.chores.retain(|chore| !matches!(chore, Chore::Rotate(other) if other.tenant == *tenant));
-        writer.chores.push_back(Chore::Rotate(Rotation::new(tenant.clone())));
+        writer.maintenance.retain(|job| !matches!(job, MaintenanceJob::Rotate(other) if other.tenant == *tenant));
+        writer.maintenance.push_back(MaintenanceJob::Rotate(Rotation::new(tenant.clone())));
         writer.stalled.remove(tenant);
         self.conclude(writer);
         Ok(())
@@ -111,22 +111,22 @@ impl EncryptedStore {
         let generation = old.generation.max(generation.unwrap_or_default());
         let is_closed = old.is_closed && generation == old.generation;
         self.depose(&mut writer, tenant, TenantHead { generation, is_closed, ..TenantHead::default() })?;
-        writer.chores.push_back(Chore::Sweep(old.space));
+        writer.maintenance.push_back(MaintenanceJob::Sweep(old.space));
         self.conclude(writer);
         Ok(())
     }
 
-    /// Opens a failed database again, looks at the disk, and does one step of a chore and one of a compaction. Returns true if more
+    /// Opens a failed database again, looks at the disk, and does one step of a maintenance job and one of a compaction. Returns true if more
     /// steps can follow at once.
     pub(crate) fn tend(&self) -> bool {
-        let has_chores = self.do_chore();
-        // The home's brake does not slow chores.
-        if has_chores && self.tables.lag().is_behind() {
+        let has_maintenance = self.run_maintenance_job();
+        // The home's throttle does not slow maintenance.
+        if has_maintenance && self.tables.lag().is_behind() {
             self.tables.await_checkpoint();
         }
         let has_reclaimed =
             self.tables.embedded().is_some_and(|files| files.reclaim(|| self.writer()).unwrap_or(false));
-        has_chores || has_reclaimed
+        has_maintenance || has_reclaimed
     }
 
     /// Empties the log, so that the next start needs none of it. After a failure, that start replays it.
@@ -137,22 +137,22 @@ impl EncryptedStore {
         }
     }
 
-    fn do_chore(&self) -> bool {
+    fn run_maintenance_job(&self) -> bool {
         let Ok(mut writer) = self.writer() else { return false };
         self.tables.measure();
         if self.tables.checkpoint_if_due().is_err() {
             return false;
         }
-        for _ in 0..writer.chores.len() {
-            let Some(mut chore) = writer.chores.pop_front() else { break };
-            let has_more = match &mut chore {
-                Chore::Rotate(rotation) => self.continue_rotation(&mut writer, rotation),
-                Chore::Sweep(space) => self.sweep(*space),
+        for _ in 0..writer.maintenance.len() {
+            let Some(mut job) = writer.maintenance.pop_front() else { break };
+            let has_more = match &mut job {
+                MaintenanceJob::Rotate(rotation) => self.continue_rotation(&mut writer, rotation),
+                MaintenanceJob::Sweep(space) => self.sweep(*space),
             };
             if !matches!(has_more, Ok(false)) {
-                writer.chores.push_back(chore);
+                writer.maintenance.push_back(job);
             }
-            // A chore that fails must not hold up the others.
+            // A maintenance job that fails must not hold up the others.
             if has_more.is_ok() {
                 return true;
             }

@@ -1,8 +1,8 @@
-//! Rows that checkpoints leave out, because the database cannot change a damaged page.
+//! Quarantine of damaged pages: checkpoints leave out the rows that the database cannot change there.
 //!
 //! A commit is answered before its rows reach their pages. If one page then failed each checkpoint, the log would fill up and stop all
-//! tenants. So a page at which a change has failed gets a *fence*. Changes behind a fence are *held*: they stay in the memtable, and each
-//! checkpoint stores them apart from the rows. Fences are only in memory. A start tries the held changes again, and finds the fences anew.
+//! tenants. So a page at which a change has failed is quarantined. Changes to it are *held*: they stay in the memtable, and each
+//! checkpoint stores them apart from the rows. The quarantine is only in memory. A start tries the held changes again, and finds the pages anew.
 //!
 //! A deletion can make redb merge a page with its neighbour. So the leaves on both sides of a damaged page are its *margin*. They take
 //! new rows, but the deletion of their rows is held, too.
@@ -16,16 +16,16 @@ use redb::BackendError;
 
 use crate::address::{self, Address, address, addresses, key_in, keys_in};
 use crate::edit::{Edit, Edits};
-use crate::limits::{FENCES_MAX, MARGIN_LEAVES_MAX, MARGIN_LEAVES_MIN};
+use crate::limits::{MARGIN_LEAVES_MAX, MARGIN_LEAVES_MIN, QUARANTINED_PAGES_MAX};
 use crate::tree::{Leaf, Tree};
 
 #[derive(Debug, Default)]
-pub(crate) struct Fences {
+pub(crate) struct Quarantine {
     /// Addresses of the damaged pages: the starts by their ends.
     lost: BTreeMap<Address, Address>,
     /// Number of times that the margins were too narrow.
     widenings: u32,
-    /// Spaces all of whose changes are held, because fences of pages were not enough.
+    /// Spaces all of whose changes are held, because a quarantine of single pages was not enough.
     whole: BTreeSet<u64>,
     /// Spaces whose held changes have reached their limit.
     exhausted: Vec<u64>,
@@ -43,8 +43,8 @@ struct Zone {
 #[derive(Default)]
 pub(crate) struct Zones(BTreeMap<Address, Zone>);
 
-impl Fences {
-    /// Returns true if a fence was added since the last call. A checkpoint that has failed then gets further.
+impl Quarantine {
+    /// Returns true if the quarantine has grown since the last call. A checkpoint that has failed then gets further.
     pub(crate) fn take_news(&mut self) -> bool {
         std::mem::take(&mut self.has_new)
     }
@@ -53,14 +53,14 @@ impl Fences {
         self.lost.is_empty()
     }
 
-    /// Adds fences after a change of a space has failed. `lost` are the damaged pages near it, see [`lost_near`].
+    /// Quarantines pages after a change of a space has failed. `lost` are the damaged pages near it, see [`lost_near`].
     pub(crate) fn add(&mut self, space: u64, mut lost: Vec<Range<Address>>) {
         if lost.is_empty() {
             return;
         }
         lost.retain(|page| self.lost.get(&page.end) != Some(&page.start));
         self.has_new = true;
-        if !lost.is_empty() && self.lost.len() + lost.len() <= FENCES_MAX {
+        if !lost.is_empty() && self.lost.len() + lost.len() <= QUARANTINED_PAGES_MAX {
             self.lost.extend(lost.into_iter().map(|page| (page.end, page.start)));
         } else if lost.is_empty() && self.margin() < MARGIN_LEAVES_MAX {
             self.widenings += 1;
@@ -86,7 +86,7 @@ impl Fences {
         (self.lost.iter().map(|(end, start)| *start..*end).collect(), self.margin())
     }
 
-    /// Takes the changes behind fences out of `edits`, and returns them. `edits` must have each space once, with its rows in order.
+    /// Takes the changes of quarantined pages out of `edits`, and returns them. `edits` must have each space once, with its rows in order.
     pub(crate) fn hold(&mut self, edits: &mut Edits, zones: &Zones, held_bytes_max: usize) -> Edits {
         let lost = zones.0.iter().filter(|(_, zone)| zone.stored.is_none());
         self.lost = lost.map(|(end, zone)| (*end, zone.start)).collect();
@@ -116,7 +116,7 @@ impl Fences {
 }
 
 impl Zones {
-    /// Reads the damaged pages and their margins, see [`Fences::plan`]. A page that is sound again gets no zone.
+    /// Reads the damaged pages and their margins, see [`Quarantine::plan`]. A page that is sound again gets no zone.
     pub(crate) fn read(tree: &Tree, (mut lost, margin): (Vec<Range<Address>>, usize)) -> Result<Self, BackendError> {
         let mut zones = Self::default();
         let mut known: BTreeSet<_> = lost.iter().map(|page| page.end).collect();
@@ -124,7 +124,7 @@ impl Zones {
             let leaves = around(tree, &page, margin).collect::<Result<Vec<_>, _>>()?;
             for leaf in leaves.iter().filter(|_| leaves.iter().any(Leaf::is_lost)) {
                 let Range { start, end } = *leaf.addresses();
-                if leaf.is_lost() && known.len() < FENCES_MAX && known.insert(end) {
+                if leaf.is_lost() && known.len() < QUARANTINED_PAGES_MAX && known.insert(end) {
                     lost.push(start..end);
                 }
                 let stored = (!leaf.is_lost()).then(|| leaf.rows().map(|(address, _)| address).collect());
@@ -136,10 +136,10 @@ impl Zones {
 
     /// Adds the parts of a deletion that lie in no zone to `edit`, and the others to `held`.
     fn split_deletion(&self, space: u64, mut rest: KeyRange, edit: &mut Edit, held: &mut Vec<KeyRange>) {
-        let doomed = addresses(space, rest);
-        let zones = self.0.range((Bound::Excluded(doomed.start), Bound::Unbounded));
-        for (end, zone) in zones.take_while(|(_, zone)| zone.start < doomed.end) {
-            let part = keys_in(space, &(zone.start.max(doomed.start)..*end.min(&doomed.end)));
+        let deleted = addresses(space, rest);
+        let zones = self.0.range((Bound::Excluded(deleted.start), Bound::Unbounded));
+        for (end, zone) in zones.take_while(|(_, zone)| zone.start < deleted.end) {
+            let part = keys_in(space, &(zone.start.max(deleted.start)..*end.min(&deleted.end)));
             edit.deleted.extend(between(rest.start, part.start));
             rest.start = part.end;
             let Some(stored) = &zone.stored else {

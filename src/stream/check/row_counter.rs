@@ -2,7 +2,7 @@
 //!
 //! A missing row has no value that could fail to decrypt. But the rows of a stream name each other: the index lists the messages, and
 //! the state counts messages and subjects. The tenant counts the messages of all its streams. The home goes on while the rows are
-//! read, so a difference is only a [`Doubt`]. A second look at its few rows, all at one moment, settles it.
+//! read, so a difference is only a [`Discrepancy`]. A second look at its few rows, all at one moment, settles it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,16 +41,16 @@ impl Gap {
 
 /// Reader of all rows of one tenant, in the order of their keys.
 #[derive(Debug, Default)]
-pub struct Census {
+pub struct RowCounter {
     /// Keys of the rows that come in pairs.
     catalog: BTreeSet<Key>,
-    streams: BTreeMap<u32, Tally>,
+    streams: BTreeMap<u32, StreamCounts>,
     /// True if the row of the tenant is sound.
     has_usage: bool,
 }
 
 #[derive(Debug, Default)]
-struct Tally {
+struct StreamCounts {
     state: Option<StateRow>,
     /// Key of the first row of the index or of a message.
     first: Option<Key>,
@@ -61,8 +61,8 @@ struct Tally {
     subjects: u64,
 }
 
-impl Census {
-    /// Returns true if [`Self::note`] and [`Doubt::settle`] look at the values of this kind.
+impl RowCounter {
+    /// Returns true if [`Self::note`] and [`Discrepancy::settle`] look at the values of this kind.
     pub const fn reads(kind: Kind) -> bool {
         matches!(kind, Kind::Tenant | Kind::State | Kind::Index)
     }
@@ -78,48 +78,48 @@ impl Census {
         if !matches!(key.kind, Kind::State | Kind::Index | Kind::Subject | Kind::Message) {
             return;
         }
-        let tally = self.streams.entry(key.stream).or_default();
+        let counts = self.streams.entry(key.stream).or_default();
         match key.kind {
-            Kind::State => tally.state = value.and_then(|value| StateRow::decode(value)),
-            Kind::Subject => tally.subjects += 1,
+            Kind::State => counts.state = value.and_then(|value| StateRow::decode(value)),
+            Kind::Subject => counts.subjects += 1,
             Kind::Index => {
-                tally.first.get_or_insert(key);
+                counts.first.get_or_insert(key);
                 for entry in value.and_then(|value| decode_block_at(key, value)).unwrap_or_default() {
-                    tally.listed.push(entry.seq);
+                    counts.listed.push(entry.seq);
                 }
             }
             _ => {
-                tally.first.get_or_insert(key);
-                tally.stored.push(key.a);
+                counts.first.get_or_insert(key);
+                counts.stored.push(key.a);
             }
         }
     }
 
-    /// Returns the doubts after the last row.
-    pub fn doubts(self) -> Vec<Doubt> {
+    /// Returns the discrepancies after the last row.
+    pub fn discrepancies(self) -> Vec<Discrepancy> {
         // One witness is enough for each missing row.
         let mut witnesses = BTreeMap::new();
         for present in &self.catalog {
             witnesses.extend(needed_by(*present).into_iter().map(|wanted| (wanted, *present)));
         }
         if self.catalog.contains(&TENANT_KEY) {
-            let firsts = self.streams.values().filter_map(|tally| tally.first);
+            let firsts = self.streams.values().filter_map(|counts| counts.first);
             witnesses.extend(firsts.map(|first| (Key::new(Kind::Stream, first.stream, 0, 0), first)));
         }
         witnesses.retain(|wanted, _| !self.catalog.contains(wanted));
 
-        let mut doubts: Vec<_> =
+        let mut discrepancies: Vec<_> =
             witnesses.into_iter().map(|(wanted, present)| Question::Pair { present, wanted }).collect();
-        for (stream, tally) in &self.streams {
-            doubts.extend(tally.questions(*stream));
+        for (stream, counts) in &self.streams {
+            discrepancies.extend(counts.questions(*stream));
         }
         // Publishes between the reads of the tenant and of the states can hide a difference, so the second look is always taken.
-        doubts.extend(self.has_usage.then_some(Question::Usage));
-        doubts.into_iter().map(Doubt).collect()
+        discrepancies.extend(self.has_usage.then_some(Question::Usage));
+        discrepancies.into_iter().map(Discrepancy).collect()
     }
 }
 
-impl Tally {
+impl StreamCounts {
     fn questions(&self, stream: u32) -> Vec<Question> {
         let Some(state) = self.state else { return Vec::new() };
         let mut questions = Vec::new();
@@ -159,7 +159,7 @@ fn live_mask(state: &StateRow, block: u64) -> u64 {
 
 /// Sign that rows may be missing.
 #[derive(Debug)]
-pub struct Doubt(Question);
+pub struct Discrepancy(Question);
 
 #[derive(Debug)]
 enum Question {
@@ -173,7 +173,7 @@ enum Question {
     Usage,
 }
 
-impl Doubt {
+impl Discrepancy {
     /// Returns the ranges of the rows that settle it, in their order.
     pub fn ranges(&self) -> Vec<KeyRange> {
         let keys = match self.0 {
@@ -309,15 +309,15 @@ mod tests {
 
     /// Returns the gaps if the first look finds `read`, and the second one `later`.
     fn gaps(read: &Rows, later: &Rows) -> Vec<Gap> {
-        let mut census = Census::default();
+        let mut row_counter = RowCounter::default();
         for (key, value) in read {
-            census.note(*key, value.as_ref());
+            row_counter.note(*key, value.as_ref());
         }
-        let settle = |doubt: Doubt| {
-            let found = doubt.ranges().into_iter().flat_map(|range| later.range(range.start..range.end));
-            doubt.settle(&found.map(|(key, value)| (*key, value.clone())).collect())
+        let settle = |discrepancy: Discrepancy| {
+            let found = discrepancy.ranges().into_iter().flat_map(|range| later.range(range.start..range.end));
+            discrepancy.settle(&found.map(|(key, value)| (*key, value.clone())).collect())
         };
-        census.doubts().into_iter().flat_map(settle).collect()
+        row_counter.discrepancies().into_iter().flat_map(settle).collect()
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Losses below a tunnel. TCP hides them, but each one holds up the packets behind it for about a round trip.
 
-/// Shortest delay that counts as a hold-up, in microseconds. Shorter ones come from busy machines and delayed acknowledgements.
+/// Shortest delay that counts as a stall, in microseconds. Shorter ones come from busy machines and delayed acknowledgements.
 const HOLD_UP_MICROS_MIN: u64 = 30_000;
-/// Rounds without a hold-up that make up for one with it.
+/// Rounds without a stall that make up for one with it.
 const ROUNDS_PER_HOLD_UP: u16 = 24;
 /// Rounds that are not judged, because the sender's own queue from the start or from a lossy time is still draining.
 const SETTLING_ROUNDS: u16 = 12;
@@ -11,11 +11,11 @@ const LOSSY_ROUNDS: u16 = 400;
 
 /// Decision whether the link below a tunnel loses packets. Numbers count rounds with a full window.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum HoldUps {
+pub(super) enum Stalls {
     Settling {
         rounds_left: u16,
     },
-    /// `owed` is the number of rounds without a hold-up that would make up for the recent ones.
+    /// `owed` is the number of rounds without a stall that would make up for the recent ones.
     Watching {
         owed: u16,
     },
@@ -24,13 +24,13 @@ pub(super) enum HoldUps {
     },
 }
 
-impl Default for HoldUps {
+impl Default for Stalls {
     fn default() -> Self {
         Self::Settling { rounds_left: SETTLING_ROUNDS }
     }
 }
 
-impl HoldUps {
+impl Stalls {
     pub(super) const fn is_lossy(self) -> bool {
         matches!(self, Self::Lossy { .. })
     }
@@ -56,10 +56,10 @@ mod tests {
 
     /// Returns the number of rounds that count as lossy, of 2,000 rounds of 40 ms.
     fn lossy_rounds(is_held_up: impl Fn(u16) -> bool) -> usize {
-        let mut hold_ups = HoldUps::default();
+        let mut stalls = Stalls::default();
         let is_lossy = |round: &u16| {
-            hold_ups.add(if is_held_up(*round) { 45_000 } else { 5_000 }, 40_000);
-            hold_ups.is_lossy()
+            stalls.add(if is_held_up(*round) { 45_000 } else { 5_000 }, 40_000);
+            stalls.is_lossy()
         };
         (0..2_000).filter(is_lossy).count()
     }

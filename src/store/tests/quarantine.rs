@@ -80,7 +80,7 @@ fn the_commit_that_meets_a_damaged_page_succeeds_for_all_its_tenants() {
 }
 
 #[test]
-fn held_changes_have_a_limit_that_refuses_only_rows_behind_the_fence() {
+fn held_changes_have_a_limit_that_refuses_only_rows_of_quarantined_pages() {
     let site = damaged().site(Limits { held_bytes: 1000, ..SMALL });
     let rows: Vec<_> = (498..503).map(|number| row(number, vec![1; 300])).collect();
     site.commit(writes("b", Term(0), &rows)).unwrap();

@@ -19,7 +19,7 @@ const NO_TABLES: &str = "the database has no tables of a cell; check stream_stor
 
 /// Schema with the tables of a cell.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct Schema {
     /// Name, quoted for a statement.
     pub(super) schema: String,
     /// True if the role's `search_path` leads here.
@@ -29,7 +29,7 @@ pub(super) struct Place {
     is_unlogged: bool,
 }
 
-impl Place {
+impl Schema {
     /// Parses a row of [`FIND`].
     pub(super) fn parse(row: &Row) -> Result<Self, StoreError> {
         Ok(Self {
@@ -42,7 +42,7 @@ impl Place {
 }
 
 /// Returns the place of this broker's tables. `last` is the schema that it has used so far.
-pub(super) fn choose<'p>(places: &'p [Place], last: Option<&str>) -> Result<&'p Place, StoreError> {
+pub(super) fn choose<'p>(places: &'p [Schema], last: Option<&str>) -> Result<&'p Schema, StoreError> {
     let mut usable: Vec<_> = places.iter().filter(|place| place.is_visible || place.is_owned).collect();
     if let Some(place) = places.iter().find(|place| Some(place.schema.as_str()) == last) {
         usable = vec![place];

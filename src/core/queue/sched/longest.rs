@@ -13,20 +13,20 @@ const RANK_KEEP: usize = 4;
 /// Tenants by rank, the power of two of (held bytes / weight). The longest queue is at most twice as long as any in the
 /// top rank.
 #[derive(Debug)]
-pub(super) struct Fattest {
+pub(super) struct LongestQueues {
     ranks: [Vec<TenantKey>; 64],
     places: HashMap<TenantKey, usize>,
     /// Ranks with tenants, one bit for each.
     used: u64,
 }
 
-impl Default for Fattest {
+impl Default for LongestQueues {
     fn default() -> Self {
         Self { ranks: std::array::from_fn(|_| Vec::new()), places: HashMap::new(), used: 0 }
     }
 }
 
-impl Fattest {
+impl LongestQueues {
     /// Returns the rank of a queue; zero if it is too short to be tracked.
     pub(super) fn rank(held: usize, weight: u32) -> u8 {
         let rank = (held as u64 / u64::from(weight.max(1))).checked_ilog2().unwrap_or(0);

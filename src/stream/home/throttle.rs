@@ -1,4 +1,4 @@
-//! Brake for the tenants that fill the store faster than its checkpoints empty it.
+//! Write throttle for the tenants that fill the store faster than its checkpoints empty it.
 //!
 //! While the store is behind, it has a fixed room left. A tenant is held when it has taken a part of the room that is still free, as with
 //! dynamic thresholds in the buffers of switches (Choudhury and Hahne, 1998).
@@ -19,7 +19,7 @@ use crate::load::{LARGE_VALUE_BYTES, Load, SEPARATED_BYTES};
 const SPARSE_COMMIT_ROWS: u64 = 4;
 
 #[derive(Debug, Default)]
-pub(super) struct Brake {
+pub(super) struct Throttle {
     is_on: bool,
     /// Room that each tenant has taken since the store fell behind.
     written: BTreeMap<TenantKey, u64>,
@@ -31,7 +31,7 @@ pub(super) struct Brake {
     held: BTreeSet<TenantKey>,
 }
 
-impl Brake {
+impl Throttle {
     pub(super) const fn apply(&mut self) {
         self.is_on = true;
     }
@@ -100,10 +100,10 @@ mod tests {
     const TENANT: TenantKey = TenantKey(0);
 
     fn is_held_after(deleted: Vec<KeyRange>, written: Vec<Row>) -> bool {
-        let mut brake = Brake::default();
-        brake.apply();
-        brake.charge(Track::Backlog, &Changes { tenant: TENANT, term: Term(1), deleted, written });
-        brake.holds(TENANT)
+        let mut throttle = Throttle::default();
+        throttle.apply();
+        throttle.charge(Track::Backlog, &Changes { tenant: TENANT, term: Term(1), deleted, written });
+        throttle.holds(TENANT)
     }
 
     #[test]
