@@ -1,4 +1,4 @@
-//! The handle of one client.
+//! [`Client`], the handle through which a program connects, publishes and subscribes.
 
 use std::fmt;
 use std::sync::Arc;

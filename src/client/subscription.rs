@@ -1,4 +1,4 @@
-//! Subscriptions.
+//! Subscriptions: their options, and the handle from which a program reads their messages.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,5 +1,5 @@
-//! The controller's care for itself: its own certificate, an expired bundle, keys for members of sealed tenants that have
-//! joined, old tokens, and warnings for the operator.
+//! Periodic work of the controller: it renews its own certificate and an expired bundle, makes keys for members of sealed tenants that have
+//! joined, deletes old tokens, and warns the operator.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,4 +1,4 @@
-//! The controller's work for its operator: the list of brokers, and the log of local commands.
+//! Keeps the controller's list of brokers up to date, and logs the changes that local commands have made.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

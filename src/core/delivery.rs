@@ -1,4 +1,4 @@
-//! Promises about single messages: acknowledgements between brokers, replies, and reports of loss.
+//! Delivery guarantees between brokers: acknowledgements and retransmission, routes for replies, and reports of loss.
 
 pub mod loss_report;
 pub mod reliable;

@@ -1,4 +1,4 @@
-//! Keys that are local to this node.
+//! Small numeric ids, such as those of tenants and edges. They are valid only inside this process.
 
 use crate::name::Class;
 

@@ -1,4 +1,4 @@
-//! Knowledge of other brokers: edges, the graph that they form, routes, and who wants which names.
+//! This broker's view of the network: edges, the graph that they form, routes, and the subscriptions of other brokers.
 
 pub mod edge;
 pub mod interest;

@@ -1,4 +1,4 @@
-//! Waiting bytes: the lanes of sessions and edges, and the order in which they are served.
+//! Queues of outgoing bytes for sessions and edges, and their schedulers.
 
 pub mod claims;
 pub mod inbox;

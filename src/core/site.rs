@@ -1,6 +1,6 @@
-//! Names that address one store of a tenant: a site, or the home by the name `home`.
+//! Subjects that address one particular store of a tenant (a site, or the home by the name `home`), and their translation.
 //!
-//! Each such name has a *home's form*. Policy decides about that form, and the store gets it. So every rule holds at every site.
+//! Each has a canonical form without the store's name, the *home's form*. Policy decides about that form, and the store gets it. So every rule holds at every site.
 //!
 //! | form for the store `plant` | home's form |
 //! | --- | --- |

@@ -1,4 +1,4 @@
-//! Copies of a message: for sessions here, for other brokers, and for the home. They collect in a [`batch`].
+//! Fan-out of a message: to sessions of this broker, to other brokers, and to the store of its streams. The copies collect in a [`batch`].
 //!
 //! `publish` is the path of a message from a session of this broker, and the best place to begin reading.
 

@@ -1,4 +1,4 @@
-//! Answers of all kinds.
+//! Constructors of HTTP responses: empty, whole, JSON and streamed.
 
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt as _};

@@ -1,4 +1,5 @@
-//! The pipe from the session, with a gate. Messages wait before it in the session's lanes, until their tenant has memory for them.
+//! Flow control for the pipe from the session to the HTTP connection. Messages wait before a gate, in the session's lanes, until their
+//! tenant has memory for them.
 //!
 //! **An answer** that collects more than one pipe full needs memory for the largest answer, once.
 //!

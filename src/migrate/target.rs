@@ -1,4 +1,4 @@
-//! Requests `MIGRATE.…` to the tenant's store.
+//! Client for the `MIGRATE.…` requests, which create, fill and open the migrated streams in Glocal.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;

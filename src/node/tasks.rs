@@ -1,4 +1,4 @@
-//! Tasks of which a broker has one each.
+//! Background tasks of which a broker runs exactly one instance.
 
 pub(crate) mod advisories;
 pub(crate) mod control_task;

@@ -1,4 +1,4 @@
-//! State of the checkpoint that runs beside the commits, for those who must not take the store's locks.
+//! Lock-free signal that the background checkpoint is falling behind the commits.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -1,4 +1,4 @@
-//! Role of a broker for its store.
+//! Role of this broker for its store: sole owner of embedded files, or active or standby in a cell.
 
 /// Role of a broker for its store. After each change, all that the broker has read from the store is out of date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Tells if a bucket is still the one that a reader has begun with.
+//! Detects that a bucket was deleted, recreated or restored from a backup while a reader was using it.
 //!
 //! A revision alone cannot say that: a bucket that is restored from a backup has its old time of creation, and may give out revisions
 //! a second time. So the reader also keeps the time of the latest revision that it knows. The home names the places at which the

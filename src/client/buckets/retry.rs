@@ -1,4 +1,4 @@
-//! Waiting for a home or a broker that is away.
+//! Time limit for retrying one step of a long bucket operation while the home or the broker is unavailable.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The obstacles on the way to a server.
+//! Errors of dialling a server, directly or through a proxy.
 
 use std::io;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Certificates that no fabric has issued. A device that inspects TLS presents such a one.
+//! Recognises server certificates that no fabric has issued. A device that inspects TLS presents such a certificate.
 
 use glocal_core::access::identity::leaf_name;
 use glocal_core::limits::FOREIGN_ISSUER_BYTES_MAX;

@@ -1,4 +1,4 @@
-//! Atomic batches.
+//! Publishing of atomic batches: several messages that a stream stores all or none of.
 
 use glocal_core::home::{BATCH_COMMIT_HEADER, BATCH_ID_HEADER, BATCH_SEQUENCE_HEADER};
 use glocal_core::jetstream::ApiError;

@@ -1,4 +1,5 @@
-//! Copies: a *source* collects the messages of another stream, and a *mirror* repeats a whole stream with its sequences.
+//! Settings and state of replicated streams. A *source* collects the messages of another stream, and a *mirror* repeats a whole stream with
+//! its sequences.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,4 +1,4 @@
-//! Settings that are both in the plan and in a broker's own `node.toml`.
+//! Warns when a broker's own `node.toml` no longer matches the settings that the plan has for it.
 //!
 //! Only a first join or `glocal init` copies them. A broker never fetches configuration, so each later change needs a step at its site.
 

@@ -1,4 +1,4 @@
-//! A change of a fabric in words, for the record of changes.
+//! Describes the difference between two plans in words, for the audit log.
 //!
 //! Plans are compared by their keys, so each key counts, also one that no bundle has. Comments and the order of tables do not.
 

@@ -1,4 +1,4 @@
-//! The way of a change into the controller's log. [`Directory::record`] is all that a caller needs.
+//! Writes changes of the fabric to the controller's audit log. [`Directory::record`] is all that a caller needs.
 //!
 //! The controller logs its own work at once. A local command is another process, and the controller may be off. So the command
 //! leaves a file in `<state_dir>/changes`, which the controller logs and then deletes. An apply writes its file before its first

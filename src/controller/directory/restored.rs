@@ -1,4 +1,5 @@
-//! A directory from a backup. A bundle that is signed from it could undo revocations, and bring back removed tenants.
+//! Detects a controller's directory that was restored from a backup. A bundle that is signed from such a directory could undo revocations,
+//! and bring back removed tenants.
 //!
 //! There are two signs. Before the controller has heard a neighbour, the directory is a *copy*: the file `stamp` no longer has the inode
 //! and time of change of `bundle/salt`. Afterwards it is *outdated*: the bundle in force has contents that its last apply lacks.

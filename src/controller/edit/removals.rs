@@ -1,4 +1,4 @@
-//! The parts of a fabric that a new plan takes away.
+//! Finds the parts of a fabric that a new plan would remove.
 
 use std::collections::{BTreeMap, BTreeSet};
 

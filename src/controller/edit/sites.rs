@@ -1,4 +1,4 @@
-//! The key `tenants` of brokers, which keeps a broker to the tenants that the operator has named for it.
+//! Edits the key `tenants` of brokers in a plan, which limits a broker to the tenants that the operator has named for it.
 
 use std::collections::BTreeSet;
 

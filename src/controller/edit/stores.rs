@@ -1,4 +1,4 @@
-//! The tables `[[tenant.site]]`, which give a tenant further stores.
+//! Edits the tables `[[tenant.site]]` of a plan, which give a tenant further stores.
 
 use glocal_core::name::{NodeId, SiteName, TenantId};
 use glocal_fabric::diff::some;

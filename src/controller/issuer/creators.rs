@@ -1,4 +1,4 @@
-//! The rights of the administrator that has made a token. The token lasts no longer than they do.
+//! Checks that the administrator who has made a token still has its rights. The token ends with them.
 
 use glocal_core::access::identity::{KeyId, LeafName};
 use glocal_core::name::{NodeId, TenantId};

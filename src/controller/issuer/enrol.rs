@@ -1,4 +1,4 @@
-//! The use of a token.
+//! Enrolment: checks a token, and exchanges it for a certificate.
 
 use glocal_core::name::Label;
 use glocal_core::time::UnixTime;

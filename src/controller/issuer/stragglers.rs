@@ -1,4 +1,4 @@
-//! The brokers and agents that have not followed the last rekey.
+//! Lists the brokers and agents that still lack the certificates of the last rekey, and would be locked out when it finishes.
 
 use std::collections::BTreeSet;
 

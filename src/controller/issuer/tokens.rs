@@ -1,4 +1,4 @@
-//! The life of a token: creation, state and end.
+//! Creation, state and expiry of enrolment tokens.
 //!
 //! A revocation does not touch tokens. Each use compares the token with the bundle instead, so it does not matter who has revoked.
 

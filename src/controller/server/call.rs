@@ -1,4 +1,4 @@
-//! One request with its sender, and the forms of answers.
+//! One HTTP request to the controller with its authenticated sender, and helpers that build responses.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};

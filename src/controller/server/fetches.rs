@@ -1,4 +1,4 @@
-//! The open request of each broker, and what it tells about the broker.
+//! Tracks each broker's long poll for its bundle, and derives diagnoses from it.
 //!
 //! A broker has one request open at a time. So a request that is replaced while its sender still listens shows two brokers with one
 //! name. And a broker that keeps calling over TCP while its edge stays silent shows that UDP does not pass.

@@ -1,4 +1,4 @@
-//! Brokers that store a tenant's streams, as the control half sees them.
+//! Finds the brokers that store a tenant's streams, and whether they are reachable.
 
 use super::mesh::Mesh;
 use crate::home_broker::HomeBroker;

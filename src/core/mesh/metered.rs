@@ -1,4 +1,4 @@
-//! Digests for the neighbour on a metered edge. It gets one only if it is new, or after [`METERED_REST_MS`].
+//! Limits how often digests are sent over a metered edge. The neighbour gets one only if it is new, or after [`METERED_REST_MS`].
 
 use crate::limits::METERED_REST_MS;
 use crate::time::Time;

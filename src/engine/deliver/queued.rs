@@ -1,4 +1,4 @@
-//! Copies of messages for the session store of this broker, which gives them to MQTT sessions here and at other stores.
+//! Hands published messages to this broker's store of persistent MQTT sessions, which queues them for sessions here and at other stores.
 //!
 //! A session that gets a message from a store must ignore its live copy. At this broker, the delivery knows these sessions. For other
 //! brokers, the live copy has a [mark](glocal_core::mqtt::message::marked).

@@ -1,4 +1,4 @@
-//! Reply subjects on which stores answer about MQTT.
+//! Reply subjects of the requests that MQTT sessions send to stores. They say which session and which request an answer is for.
 
 use glocal_core::mqtt::ANSWER_PREFIX;
 

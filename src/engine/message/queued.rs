@@ -1,4 +1,4 @@
-//! Receivers of a message's copy for the session store.
+//! Finds out which MQTT sessions get a message from a session store instead of directly.
 
 use glocal_core::hash::fnv1a;
 use glocal_core::mqtt::message::Mark;

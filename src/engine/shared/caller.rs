@@ -1,4 +1,4 @@
-//! Rights of the agent that sent a message to the home.
+//! Authorisation checks for the sender of a request to a tenant's store.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Sessions that must learn when the route to their home changes.
+//! Registry of the sessions with JetStream pulls, which are woken when the route to their home changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What a fabric's directory knows about its rekeys.
+//! Reads the state of the last key replacement, and the retired CAs, from a fabric's directory.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! The brokers and agents whose files lie in a fabric's directory.
+//! Finds the certificates of brokers and agents in a fabric's directory, and replaces their keys in a rekey.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

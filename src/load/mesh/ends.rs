@@ -1,4 +1,4 @@
-//! Conditions for measuring between two connections.
+//! Checks before a measurement: both connections are of one tenant, the payload fits, and a first message arrives.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! New connections, and idle sessions.
+//! Measures the time to open connections, and the cost of idle sessions.
 
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};

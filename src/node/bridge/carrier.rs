@@ -1,4 +1,4 @@
-//! The way on which a connection's packets travel.
+//! Transport below a bridge's QUIC connection: UDP, or a TCP tunnel.
 
 use std::sync::Arc;
 

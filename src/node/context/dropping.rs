@@ -1,4 +1,5 @@
-//! Queues of MQTT messages for other stores that have lately dropped messages. A store only counts all that a queue has ever dropped.
+//! Detects which MQTT queues for other stores have dropped messages recently, for `glocal status`. A store only counts all that a queue has
+//! ever dropped.
 
 use std::collections::BTreeMap;
 

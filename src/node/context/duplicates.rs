@@ -1,4 +1,4 @@
-//! Names that two running brokers use, as after a copy of a broker's directory.
+//! Records that two running brokers use the same name, as after a copy of a broker's directory.
 
 use std::collections::BTreeMap;
 

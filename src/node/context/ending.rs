@@ -1,4 +1,4 @@
-//! Clients whose certificates end soon.
+//! Tracks the clients whose certificates expire soon, for warnings.
 //!
 //! The certificate of the connection counts, so a program that has not loaded its renewed file is among them. The open connections
 //! are in the session registry. Many devices connect only for a moment, so the broker also remembers the clients of the last day.

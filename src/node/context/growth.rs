@@ -1,4 +1,4 @@
-//! Present growth of the stores of a site, from which follows how long its quotas and its disk will last.
+//! Measures how fast the stores of a site grow, to forecast when its quotas and its disk will be full.
 //!
 //! Only the store's own sizes count, so another program that fills the disk shortens the room, but is no growth.
 

@@ -1,4 +1,4 @@
-//! Reports to the task that starts a new incarnation of the node.
+//! Channel on which other tasks request a new incarnation (the number that tells this run of the broker from earlier ones).
 
 use tokio::sync::watch;
 

@@ -1,6 +1,6 @@
-//! Places for MQTT sessions without a connection.
+//! Limits the number and the memory of each tenant's disconnected MQTT sessions.
 //!
-//! They are apart from the places of connections. Otherwise the parked sessions of a tenant at its limit would keep their own
+//! This limit is separate from that of connections. Otherwise the parked sessions of a tenant at its limit would keep their own
 //! devices from returning.
 
 use std::collections::BTreeMap;

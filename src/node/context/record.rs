@@ -1,4 +1,4 @@
-//! The record of changes: log lines that say who has changed what.
+//! The audit log, or *record of changes*: log lines that say who has changed what.
 //!
 //! They have the target [`TARGET`], which `log_level` does not hide. A client cannot hide a change behind a flood of others: beyond
 //! the limits, lines are joined or summed up, and each still names its author.

@@ -1,4 +1,4 @@
-//! Requests to the task of the home, which serves streams.
+//! Handle through which other tasks reach this broker's stream store, and the task that serves it.
 
 use std::collections::BTreeMap;
 use std::fmt;

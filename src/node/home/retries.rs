@@ -1,4 +1,4 @@
-//! Tenants whose messages have not all left, and the times at which the home looks at them again.
+//! Retry timers for tenants whose outgoing messages could not all be sent yet.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! Part of the home in a cell: it follows the role of the store, tells the mesh its term, and answers only under the lease.
+//! Failover in a cell: the home follows the store between active and standby, announces its term, and answers only while it holds the
+//! lease.
 //!
 //! Another broker may take the database over as soon as the lease has ended. An answer from this broker's memory could then be
 //! stale. So the lease is checked *after* the home has decided, and the actions wait until it is renewed in the same term. With

@@ -1,4 +1,4 @@
-//! Passes the notices of the tenants' stores of MQTT sessions to the broker.
+//! Applies the notices of the tenants' MQTT session stores, such as changed subscriptions, to the broker's routing.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

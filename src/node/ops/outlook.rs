@@ -1,4 +1,4 @@
-//! Outlook of a site: the time for which its quotas, its disk, its bundle and its certificate will last.
+//! Forecast for a site without its link: how long its quotas, its disk, its bundle and its certificate will last.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The operators' socket of a broker that waits before its start.
+//! Placeholder for the operators' socket while the broker's start is delayed. It refuses each request with the reason of the delay.
 //!
 //! Commands find a broker by its socket. Without one, `glocal stop` would miss this broker, and `glocal start` would add a second.
 

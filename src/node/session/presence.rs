@@ -1,4 +1,4 @@
-//! Place and memory that one session uses on its node.
+//! Guards that count a session against the broker's limits for sessions and memory, and list it in reports.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Broker with sessions that make thousands of subscriptions, as its control task sees it.
+//! One simulated broker of the scale test, whose sessions make thousands of subscriptions.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Changes of the active broker in a cell.
+//! Hands a cell's store over to another broker, and discards the state in memory after a takeover.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

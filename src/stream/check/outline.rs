@@ -1,4 +1,4 @@
-//! Rows of a catalog that need each other. A home cannot open a tenant that lacks one of them.
+//! Checks that the rows which describe a tenant's streams and consumers are complete. A home cannot open a tenant that lacks one of them.
 
 use std::collections::BTreeSet;
 

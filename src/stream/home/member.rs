@@ -1,4 +1,4 @@
-//! One tenant of a home: its keeper, and its operations from their arrival to their commit.
+//! State of one tenant in a home: its state machine, and the queue of its operations from their arrival to their commit.
 
 use std::collections::{BTreeSet, VecDeque};
 

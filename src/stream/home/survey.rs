@@ -1,4 +1,4 @@
-//! Survey of all open tenants of a home, in short steps.
+//! Collects the storage and backlog figures of all open tenants, in short steps.
 
 use std::cmp::Reverse;
 

@@ -1,4 +1,4 @@
-//! Size of a tenant's messages between their step and their receivers.
+//! Counts a tenant's outgoing bytes that are not sent yet, for backpressure.
 //!
 //! A republished message or an advisory is cheap for the keeper, but can have thousands of copies. It counts from its step on, and not
 //! only after its commit. So each message that leaves makes room for one step, and a tenant that waits still makes steady progress.

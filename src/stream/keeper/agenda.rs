@@ -1,4 +1,4 @@
-//! Order of the work of one tenant. Streams and consumers without work have no entry, and cost nothing.
+//! Run queue and timers for the background work of one tenant's streams and consumers. Those without work have no entry, and cost nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
-//! Clock by which the messages of a mirror expire.
+//! Expiry of a mirror's messages despite clock skew between the mirror and its origin.
 //!
-//! They have the times of the origin, whose clock may differ from the mirror's by any amount. So a message expires only when both
+//! These have the times of the origin, whose clock may differ from the mirror's by any amount. So a message expires only when both
 //! clocks say so. Each batch has the origin's clock, and in a cut the monotonic clock carries it on.
 //!
 //! After a start in a cut, a mirror has only its own clock. It notes the latest end of a message that it has expired. If the origin's

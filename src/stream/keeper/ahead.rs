@@ -1,4 +1,4 @@
-//! Rows that are read together with a missing one, because the next steps will need them.
+//! Read-ahead: on a cache miss, also reads the rows that the next steps will need.
 //!
 //! A publish to a bucket needs the row of its subject, and then the block of the index with the message that it replaces. These rows
 //! lie anywhere. One read for each would limit a tenant to a few thousand keys per second.

@@ -1,4 +1,4 @@
-//! Forms of answers, as NATS clients read them.
+//! Builds the JSON answers and status messages of the JetStream API.
 
 use bytes::Bytes;
 use glocal_core::jetstream::{ApiError, ErrorKind, StatusLine};

@@ -1,4 +1,5 @@
-//! Rows that do not decrypt or decode, and rows that are *lost* with a damaged page. Nothing is deleted because of them.
+//! Handling of corrupt data: rows that do not decrypt or decode, and rows that are *lost* with a damaged page. Nothing is deleted because
+//! of them.
 //!
 //! - A damaged message becomes a dead message of each consumer that reaches it. The consumer continues.
 //! - A damaged row of the index is rebuilt from its messages, and a lost row of a subject from the index.

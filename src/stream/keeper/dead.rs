@@ -1,4 +1,4 @@
-//! Messages that were given up, and their second chance.
+//! Dead letters: messages that a consumer has given up, and the redrive that delivers them again.
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::DEAD_LETTER_RESERVE_BYTES;

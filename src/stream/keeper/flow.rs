@@ -1,4 +1,4 @@
-//! Windows of sessions, and the other messages that a session's broker sends about its pulls.
+//! Credit-based flow control of deliveries to a session, and the other messages that its broker sends about its pulls.
 //!
 //! The mesh delivers in order, so a full session would block its whole tenant on its broker. The keeper therefore sends a
 //! session at most its window, and continues when the broker gives credit. Pulls from a broker of an older release have no window.

@@ -1,4 +1,4 @@
-//! The gate: every message that enters a stream or leaves the store passes here.
+//! Authorisation and charging of every message that enters a stream or leaves the store. This is *the gate*.
 //!
 //! A stream appends only an [`Admission`], and a stored message is read only as [`Locked`], without access to its payload. Only this
 //! module makes the one and opens the other. Each of its functions decides three things:

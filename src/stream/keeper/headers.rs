@@ -1,4 +1,4 @@
-//! Header blocks of stored messages as bytes. NATS clients may send values that are not UTF-8.
+//! Reads and edits the header blocks of stored messages as bytes. NATS clients may send values that are not UTF-8.
 
 use bytes::Bytes;
 use glocal_core::jetstream::ApiError;

@@ -1,4 +1,4 @@
-//! The origin's end of a copy. [`crate::protocol`] has the rules.
+//! Serving side of replication: sends a stream's messages to a source or mirror (the *copy*). [`crate::protocol`] has the rules.
 //!
 //! A copy has a consumer without open messages. Its position is the last sequence that the copy has confirmed, so retention,
 //! quotas and lists treat it like any other consumer. Batches change no row: a *run* in memory knows what is under way.

@@ -1,4 +1,4 @@
-//! Numbers of streams and consumers, and the owners of timed work.
+//! Ids of streams and consumers, and of the other owners of timed work.
 
 use crate::key::{Key, Kind};
 

@@ -1,4 +1,4 @@
-//! Requests for messages, and their life while they wait.
+//! Pull requests of consumers: their checks, and their queue while they wait for messages.
 
 use std::collections::VecDeque;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Rights for requests that name subjects of a stream.
+//! Authorisation of requests that search or filter a stream by subject.
 //!
 //! These checks use only the request, the stream's subjects and the rules. So a refusal never tells whether a message exists.
 

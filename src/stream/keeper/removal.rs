@@ -1,4 +1,4 @@
-//! Notes for the log about clients that delete or purge streams. They travel as answers, so only a stored removal is logged.
+//! Audit events for clients' deletions and purges of streams. They travel as answers, so only a stored removal is logged.
 
 use bytes::Bytes;
 

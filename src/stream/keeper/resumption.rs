@@ -1,4 +1,4 @@
-//! Rows that go back in time, after an import or after the restore of a disk or a database.
+//! Detects that a stream was rolled back, by an import or by the restore of a disk or a database.
 //!
 //! Such a stream uses sequences a second time. The home cannot always know that, so each stream notes the sequence and the time of its
 //! first message after the rows were read: a *resumption*. A reader that had seen this sequence at an earlier time knows that the

@@ -1,4 +1,4 @@
-//! Limits that refuse a new message: those of its stream, the tenant's quota and the disk.
+//! Checks that a new message fits the limits of its stream, the tenant's quota and the disk.
 
 use std::sync::Arc;
 

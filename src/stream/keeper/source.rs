@@ -1,4 +1,5 @@
-//! State of the *copies* of a tenant: one for a mirror, and one for each source and each site that it stands for.
+//! Receiving side of replication: the state of a tenant's *copies*. There is one for a mirror, and one for each source and each site that
+//! it stands for.
 //!
 //! A copy asks its origin by the [protocol](crate::protocol). Only the row of a copy is stored. After a restart each copy asks
 //! again from its position, without any client.

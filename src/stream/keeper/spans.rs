@@ -1,4 +1,4 @@
-//! Life of the summaries of a stream, see [`crate::summary`].
+//! Writes and invalidates the summaries that speed up searches in a stream, see [`crate::summary`].
 //!
 //! - A large stream writes the summary of each span that has filled. A search writes those that are missing or damaged.
 //! - In a log, messages leave at the front, and other deletions are rare. Each of those lowers the counts of its summary.

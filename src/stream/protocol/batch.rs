@@ -1,4 +1,4 @@
-//! Batches of an origin.
+//! Encoding of the batches of messages and deletions that an origin sends to a source or mirror.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Place of a copy in the history of its origin.
+//! Replication cursor: how far a source or mirror has read its origin.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;

@@ -1,4 +1,4 @@
-//! Requests of a copy.
+//! Encoding of the requests that a source or mirror sends to its origin.
 
 use glocal_core::jetstream::is_name;
 use glocal_core::limits::{CONFIG_FILTERS_MAX, COPY_CREATOR_BYTES_MAX, RAW_BYTES_MAX};

@@ -1,4 +1,4 @@
-//! Addresses of other brokers for a client, from the bundle.
+//! Finds the addresses of other brokers to which a client can fail over.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;

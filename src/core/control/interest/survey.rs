@@ -1,4 +1,5 @@
-//! Surveys: a broker follows the home of a tenant for a while, to learn the [subjects of its streams](super::super::stream_subjects).
+//! Temporary subscriptions to the interest of a tenant's home, by which a broker learns the [subjects of its
+//! streams](super::super::stream_subjects). They are called *surveys*.
 //!
 //! A home announces its presence again when its subjects change, and each such record begins a survey. So the subjects are known at
 //! all brokers of the tenant, and a tenant whose streams stay the same causes no messages.

@@ -1,4 +1,4 @@
-//! Bytes of a connection that are below its scheduler, and the room that its [`SendWindow`] leaves for more.
+//! Counts the bytes that the scheduler has handed to QUIC, and computes how many more the [`SendWindow`] allows.
 //!
 //! QUIC's own limit for writes does not fit a link that loses packets. It counts all bytes behind a lost packet until
 //! that one is repaired, so each loss would stop all tenants for a round trip. Only bytes in flight count here.

@@ -1,6 +1,6 @@
-//! Memory that a node needs whatever its tenants have queued: for handshakes, for the buffers of sessions, and for its store.
+//! Fixed memory reservations of the node itself: for handshakes, for the buffers of sessions, and for its store.
 //!
-//! Its owners cannot wait for room, or give it up. So their worst case is set aside before they begin, and the limit for
+//! Their owners cannot wait for room, or give it up. So their worst case is set aside before they begin, and the limit for
 //! messages is lower by that much.
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Pauses of a session whose messages are lost as fast as they are read.
+//! Backoff for a flooding session: it pauses while its messages are dropped as fast as they are read.
 
 use crate::limits::FLOOD_REST_MS_MAX;
 

@@ -1,4 +1,4 @@
-//! Visit of all filters, in no order.
+//! Iterates over all filters of the trie, in no particular order.
 
 use std::ops::ControlFlow;
 

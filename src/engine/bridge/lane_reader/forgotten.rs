@@ -1,4 +1,4 @@
-//! Senders that are no longer needed.
+//! Deferred freeing of the sender tables of closed lanes.
 //!
 //! The peer decides how many senders it announces. Freeing hundreds of thousands of them takes as long as hundreds of
 //! turns. The engine leaves that to its caller, which can use another thread.

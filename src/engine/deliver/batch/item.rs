@@ -1,4 +1,4 @@
-//! Queue entries for the frames in a target's chunk.
+//! Entries that a batch appends to the queue of a session or an edge. Each covers one frame, or several small ones.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Summary of losses in a batch, for the pauses of floods ([`glocal_core::quota::rate::Rest`]).
+//! Counts the frames of a batch that full queues have dropped, so that a flooding session can back off
+//! ([`glocal_core::quota::rate::Rest`]).
 
 /// Losses of the flushed frames.
 #[derive(Clone, Copy, Debug, Default)]

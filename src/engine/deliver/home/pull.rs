@@ -1,4 +1,4 @@
-//! Texts of pulls and of their statuses, as far as the session's broker reads them.
+//! Parses and rewrites JetStream pull requests and their status replies, at the broker of the pulling session.
 
 use glocal_core::home::{ACK_PREFIX, PULL_PREFIX, WINDOW_HEADER};
 use glocal_core::jetstream::StatusLine;

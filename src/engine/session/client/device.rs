@@ -1,4 +1,4 @@
-//! Parts of a client that only MQTT sessions use.
+//! Methods of the protocol-independent `Client` that only MQTT sessions use, such as resuming a session on a new connection.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Part of a port that serves the copies of its store: it asks other stores, or its own, and takes their answers.
+//! Transport for sources and mirrors: sends their requests to the store of their origin, and matches the answers.
 //!
 //! A request is never queued here, because its copy repeats it. An answer counts only if it comes from the broker that was asked
 //! last for its store, and is addressed to this port.

@@ -1,4 +1,4 @@
-//! A connection's use of the session store of its broker, see [`glocal_core::mqtt::stored`].
+//! State that an MQTT connection keeps about its requests to the broker's session store, see [`glocal_core::mqtt::stored`].
 
 use std::sync::Arc;
 

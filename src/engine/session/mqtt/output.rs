@@ -1,4 +1,4 @@
-//! Work of a session beside its input: it turns records and retained messages into packets.
+//! Sending side of an MQTT session: turns queued and retained messages into packets.
 //!
 //! Messages of `ctrl` and `bulk` stay in their lanes while the client's Receive Maximum is used up. So they slow their publishers, like
 //! those for any slow subscriber. Messages of the other classes pass them.

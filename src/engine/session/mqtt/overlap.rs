@@ -1,4 +1,4 @@
-//! The first time of a session that a store has taken over from memory.
+//! Prevents loss and duplicates just after a session has moved from memory into the session store.
 //!
 //! Other stores learn its filters a moment later. Until then they mark the live copies that they queue for other sessions, but queue
 //! nothing for this one. So for [`MQTT_OVERLAP_MS`], the session takes all live copies from other brokers directly, which

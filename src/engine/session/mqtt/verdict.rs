@@ -1,4 +1,4 @@
-//! Answers of a store to a publish, or to a request about retained messages.
+//! Parses a store's answer to a publish, or to a request about retained messages.
 
 use glocal_core::jetstream::ErrorKind;
 use glocal_core::limits::TEXT_BYTES_MAX;

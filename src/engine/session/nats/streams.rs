@@ -1,4 +1,4 @@
-//! Needs of NATS clients in their use of streams.
+//! JetStream workarounds for NATS clients: answers without Glocal's own JSON keys, and a status for open pulls at a shutdown.
 
 use bytes::BytesMut;
 use glocal_core::access::naming::written_raw;

@@ -1,4 +1,4 @@
-//! Parts of a directory that would not outlast the cut of `away_days`.
+//! Finds the bundles and certificates that would expire while a broker is offline for `away_days`.
 
 use glocal_core::access::bundle::{Bundle, Head};
 use glocal_core::access::identity::LeafName;

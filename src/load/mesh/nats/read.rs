@@ -1,4 +1,4 @@
-//! Operations of one read of a NATS connection; payloads are not copied.
+//! Parses the NATS operations in a read buffer, without copying payloads.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! An administrator's change of a section in words, for the record of changes.
+//! Describes an administrator's change of a section in words, for the audit log.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Subjects that a stream may take.
+//! Checks that the creator of a stream may capture its subjects.
 //!
 //! A stream gets all messages of its subjects, so its creator must be allowed to read them. A stream of a site also takes them away from
 //! the home. If the home has a stream for them, the creator needs the right to update that stream.

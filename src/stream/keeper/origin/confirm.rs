@@ -1,4 +1,4 @@
-//! Position of a copy's consumer, and its count of messages.
+//! Advances the consumer of a source or mirror over confirmed messages, and counts the messages that it has missed.
 //!
 //! The consumer counts each matching message that stops being pending, because it was confirmed or deleted. With the pending ones,
 //! that gives the number of all matching messages so far. A position says how many of them the copy has got or missed. Those that

@@ -1,4 +1,6 @@
-//! Lives of a stream, and the place at which a copy continues.
+//! Finds the sequence at which a source or mirror continues, even if its origin was restored from a backup.
+//!
+//! A *life* is an epoch of a stream: a new one begins with the first message after its rows were read from the store.
 //!
 //! Only one run of a keeper ever appends to a life. So two histories with a common life are equal up to the lower of their two
 //! ends of it. For example, a backup has the life A up to 30, and the copy has A up to 50. The restored stream stores 31 to 90

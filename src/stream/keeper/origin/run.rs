@@ -1,4 +1,4 @@
-//! State of the batches for one request number. It is not stored.
+//! State of one replication run: the next batch, and the window of unconfirmed ones. It is not stored.
 
 use std::collections::VecDeque;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Work of a copy's consumer: it fills batches, with one message in each step, and sends them.
+//! Fills the batches for a source or mirror, with one message in each step, and sends them.
 
 use std::sync::Arc;
 

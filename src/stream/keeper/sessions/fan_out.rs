@@ -1,4 +1,4 @@
-//! The way of a message into the queues of its receivers.
+//! Appends a message to the queues of all MQTT sessions that subscribe to it.
 //!
 //! A message for many receivers takes several steps, and a commit may follow each of them. It then has rows of its own until its
 //! last receiver has it. So after a kill, every receiver still gets it once.

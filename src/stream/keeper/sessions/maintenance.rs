@@ -1,4 +1,4 @@
-//! Work of the session store that no request brings: sending, taking the entries of peers, timers, and cleaning up.
+//! Background work of the session store: sending, applying the entries of other stores, timers, and cleaning up.
 
 use std::collections::BTreeSet;
 

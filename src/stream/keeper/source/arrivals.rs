@@ -1,4 +1,4 @@
-//! Batches between their arrival and their place in the queue of a run.
+//! Buffers and decompresses the replication batches that have arrived for a source or mirror.
 //!
 //! Answers arrive between steps, outside the tenant's turn. So a packed batch only reserves its memory then, and a step of its own
 //! unpacks it. All later batches wait behind it.

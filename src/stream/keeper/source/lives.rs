@@ -1,4 +1,4 @@
-//! Lives of an origin that its copy remembers, besides the few of the position.
+//! Epochs (*lives*) of an origin stream that its source or mirror remembers, besides the few in its position.
 //!
 //! An origin that is restored from an old backup has never had the lives of the position, and would send all its messages again. Its
 //! answer lists the lives that it has. The copy finds the latest one that it remembers, too, and asks again with that one.

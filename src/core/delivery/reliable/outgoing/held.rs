@@ -1,4 +1,4 @@
-//! Copies that have not left this broker yet.
+//! Postpones the retransmission time-out of messages that still wait in a queue of this broker.
 
 use super::{FirstHop, Outgoing};
 use crate::limits::RELIABLE_TICK_MS;

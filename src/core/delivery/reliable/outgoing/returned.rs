@@ -1,5 +1,5 @@
-//! Returned copies: their target has a new incarnation, is unreachable, has no member of a group, or can never receive
-//! them.
+//! Takes back the unacknowledged copies of a message that cannot be delivered: their target has restarted, is unreachable, has no member of
+//! a group, or can never receive them.
 
 use smallvec::SmallVec;
 

@@ -1,4 +1,4 @@
-//! Time that a large copy needs on a thin link.
+//! Adds to the retransmission time-out the time that a large message needs on a slow link.
 //!
 //! Round trips of small messages say nothing about it. Without it, a time-out would send all copies again while the first one is still
 //! on its way.

@@ -1,4 +1,4 @@
-//! Tenants that take no turns for a while: those without a free connection, and those above a cap.
+//! Suspends and resumes tenants in the scheduler: those without a free connection, and those above a bandwidth cap.
 
 use hashbrown::HashSet;
 

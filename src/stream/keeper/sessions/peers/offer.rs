@@ -1,4 +1,4 @@
-//! Messages that enter the queue of a peer, and the publishers that a long queue slows.
+//! Appends messages to the queue for another store, and slows their publishers while that queue is long.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! Effects of the entries of a peer.
+//! Applies the entries that arrive from another store's queue.
 
 use std::collections::BTreeSet;
 

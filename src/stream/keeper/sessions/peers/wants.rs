@@ -1,4 +1,4 @@
-//! The filters of a peer, and the lists with which two stores make their views of them equal again.
+//! Synchronises the subscription filters that two stores hold for each other.
 
 use std::ops::Bound;
 
