@@ -20,7 +20,7 @@ use glocal_fabric::pki::{self, PublicKey};
 use glocal_fabric::plan::{
     Away, ENROLL_PORT_DEFAULT, NodePlan, label_name, loopback, node_name, tenant_name, without_final_dot,
 };
-use glocal_node::context::missing_streams;
+use glocal_node::streams::missing_streams;
 use serde_json::json;
 
 use super::control::{ChangeArgs, Control, advised};

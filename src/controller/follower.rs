@@ -21,8 +21,9 @@ use glocal_enroll::{Authorities, Chain, Controller, EnrollError, roots_parameter
 use glocal_fabric::diff::join;
 use glocal_fabric::plan::Away;
 use glocal_node::config::Config;
-use glocal_node::context::{Context, missing_streams};
+use glocal_node::context::Context;
 use glocal_node::os::state::with_reserve;
+use glocal_node::streams::missing_streams;
 use glocal_node::trust::{BundleFileError, Roots, head_signed_under, read_bundle, read_bundle_file, unix_now};
 use rustls_pki_types::ServerName;
 
@@ -123,7 +124,7 @@ async fn ask_again(context: &Context, controller: &Controller) -> Result<(), Enr
         return Ok(());
     }
     let files: NodeFiles = controller.get(api::NODE).await?;
-    missing_streams::take_answer(context, files.has_run)
+    missing_streams::take_answer(&context.streams, &context.shared, files.has_run)
         .await
         .map_err(|cause| EnrollError::File { path: state_dir, cause })
 }
@@ -291,18 +292,19 @@ async fn keep_fetching(context: &Context) {
             fetched.lacks_rekey = obstacle.is_some();
             let lasting = obstacle.filter(|error| matches!(error, EnrollError::Refused(_) | EnrollError::File { .. }));
             let warning = lasting.map(|error| format!("this broker cannot follow the fabric's new keys: {error}"));
-            context.enrolment.set_warning("rekey", warning);
+            context.controller.enrolment.set_warning("rekey", warning);
         }
         let has_failed = failure.is_some();
         if let Some(duplicate) = failure.take_if(|error| matches!(error, EnrollError::Duplicate(_))) {
             context.counters.duplicate_nodes.add(1);
-            context.duplicates.note(&context.shared.node, &duplicate.to_string(), context.clock.now());
+            context.bridges.duplicates.note(&context.shared.node, &duplicate.to_string(), context.clock.now());
         }
         if failure.is_some() {
             // Without a tag, the controller answers at once. The warning would otherwise last until the end of a long poll.
             fetched.tag.clear();
         }
         context
+            .controller
             .enrolment
             .set_warning("fetch", failure.map(|error| format!("this broker misses changes of the fabric: {error}")));
         if !has_failed {
@@ -410,11 +412,12 @@ async fn keep_renewing(context: &Context) {
         let now = unix_now();
         let is_due = own_chain(context).is_some_and(|chain| now >= chain.due() || now < chain.name().not_before);
         if !is_due {
-            context.enrolment.set_warning("renewal", None);
+            context.controller.enrolment.set_warning("renewal", None);
             pause = LOOK;
         } else if context.clock.now() >= not_before {
             let failure = renew(context).await.err();
             context
+                .controller
                 .enrolment
                 .set_warning("renewal", failure.map(|error| format!("the certificate was not renewed: {error}")));
             not_before = context.clock.now().plus_millis(pause.as_secs() * 1000);

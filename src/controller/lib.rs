@@ -98,9 +98,9 @@ pub fn start(context: &Context) -> Result<(), StartError> {
             Err(error) => tracing::warn!(%region, "nobody can join or renew in this region: {error}"),
         }
     }
-    context.enrolment.releases.get_or_init(|| Box::new(directory.clone()));
+    context.controller.enrolment.releases.get_or_init(|| Box::new(directory.clone()));
     let controller = Arc::new(server::Controller::new(context.clone(), directory, plan));
-    context.enrolment.set_settling(true);
+    context.controller.enrolment.set_settling(true);
     let address = settings.listen;
     server::start(Arc::clone(&controller), address).map_err(|source| StartError::Listen { address, source })?;
     context.tasks.spawn(monitoring::watch_brokers(Arc::clone(&controller)));

@@ -67,18 +67,19 @@ pub(crate) async fn run(controller: Arc<Controller>) {
     let mut next_sweep = Time::IMMEDIATELY;
     loop {
         let now = context.clock.now();
-        if context.enrolment.is_settling() && controller.is_settled() {
+        if context.controller.enrolment.is_settling() && controller.is_settled() {
             // Commands fail with a clear error if the stamp cannot be written.
             let _ = controller.decide(|issuer| Ok(issuer.directory.renew_stamp(issuer.plan)?)).await;
-            context.enrolment.set_settling(false);
+            context.controller.enrolment.set_settling(false);
         }
         if !needs_renewal(&controller) && !needs_tenant_keys(&controller).await {
-            context.enrolment.set_warning("renewal", None);
+            context.controller.enrolment.set_warning("renewal", None);
         } else if now >= next_renewal {
             next_renewal = now.plus_millis(RENEWAL_PAUSE_MS);
             let renewed = controller.decide(|issuer| Ok(renew(issuer.directory))).await;
             if let Ok(Err(error)) = renewed {
                 context
+                    .controller
                     .enrolment
                     .set_warning("renewal", Some(format!("the controller cannot renew its own files: {error}")));
             }
@@ -89,7 +90,10 @@ pub(crate) async fn run(controller: Arc<Controller>) {
         if !in_force.ptr_eq(&compared) {
             compared = in_force;
             let missed = controller.decide(|issuer| Ok(issuer.directory.missed(None)?)).await.unwrap_or_default();
-            context.enrolment.set_warning("restore", missed.map(|missed| ChangeError::from(missed).to_string()));
+            context
+                .controller
+                .enrolment
+                .set_warning("restore", missed.map(|missed| ChangeError::from(missed).to_string()));
         }
         controller.explain_silent_edges();
         if now >= next_warnings {
@@ -98,18 +102,22 @@ pub(crate) async fn run(controller: Arc<Controller>) {
                 Ok([plan_warning(issuer.directory), authority_warning(issuer.directory, issuer.plan, issuer.now)])
             });
             let [plan, authority] = found.await.unwrap_or_default();
-            context.enrolment.set_warning("plan", plan);
-            context.enrolment.set_warning("single port", single_port_warning(&controller.plan(), &context.config()));
-            context.enrolment.set_warning("authorities", authority);
+            context.controller.enrolment.set_warning("plan", plan);
+            context
+                .controller
+                .enrolment
+                .set_warning("single port", single_port_warning(&controller.plan(), &context.config()));
+            context.controller.enrolment.set_warning("authorities", authority);
             let of_keys = controller.decide(|issuer| Ok(keys::warnings(issuer.directory, issuer.plan, issuer.now)));
             for (kind, warning) in of_keys.await.into_iter().flatten() {
-                context.enrolment.set_warning(kind, warning);
+                context.controller.enrolment.set_warning(kind, warning);
             }
         }
         if now >= next_sweep {
             next_sweep = now.plus_millis(SWEEP_MS);
             let failure = controller.decide(|issuer| issuer.sweep_tokens()).await.err();
             context
+                .controller
                 .enrolment
                 .set_warning("tokens", failure.map(|error| format!("old tokens were not deleted: {error}")));
         }
@@ -128,12 +136,12 @@ fn needs_renewal(controller: &Controller) -> bool {
     let is_invalid = !is_valid(&chain, now) || trust.bundle().state(now) > BundleState::Ageing;
     // The node signs nothing before the date of its bundle.
     let is_bundle_ahead = trust.bundle().head().issued.0.saturating_sub(now.0) > CERTIFICATE_AHEAD_SECONDS_MAX;
-    is_invalid || ((now >= chain.due() || is_bundle_ahead) && !controller.context.enrolment.is_settling())
+    is_invalid || ((now >= chain.due() || is_bundle_ahead) && !controller.context.controller.enrolment.is_settling())
 }
 
 /// Returns true if a member of a sealed tenant has shown a leaf key for which the bundle in force has no copy of the tenant key.
 async fn needs_tenant_keys(controller: &Arc<Controller>) -> bool {
-    if controller.context.enrolment.is_settling() || !controller.has_new_leaf.swap(false, Ordering::AcqRel) {
+    if controller.context.controller.enrolment.is_settling() || !controller.has_new_leaf.swap(false, Ordering::AcqRel) {
         return false;
     }
     let lacks = controller.decide(|issuer| Ok(reports::lacks_tenant_key(issuer.directory, issuer.plan, issuer.bundle)));

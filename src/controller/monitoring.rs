@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use glocal_core::name::NodeId;
 use glocal_fabric::plan::NodePlan;
-use glocal_node::context::brokers::BrokerState;
+use glocal_node::controller::brokers::BrokerState;
 
 use crate::directory::reports::{self, Standing};
 use crate::issuer::Issuer;
@@ -21,7 +21,7 @@ pub(crate) async fn log_changes(controller: Arc<Controller>) {
     while !context.stop.is_cancelled() {
         let failure = controller.decide(|issuer| Ok(issuer.directory.log_records().err())).await.unwrap_or_default();
         let warning = failure.map(|error| format!("a change is not logged: {error}; repair or delete this file"));
-        context.enrolment.set_warning("record", warning);
+        context.controller.enrolment.set_warning("record", warning);
         context.stop.run_until_cancelled(tokio::time::sleep(RECORDS_LOOK)).await;
     }
 }
@@ -32,12 +32,12 @@ pub(crate) async fn watch_brokers(controller: Arc<Controller>) {
     let mut silent = BTreeSet::new();
     while !context.stop.is_cancelled() {
         if let Ok(planned) = controller.decide(|issuer| Ok(planned(issuer))).await {
-            context.brokers.follow_plan(planned);
+            context.controller.brokers.follow_plan(planned);
         }
         let reached = context.control.reached().await;
-        context.brokers.note_reached(|node| reached.contains_key(node), context.clock.now());
+        context.controller.brokers.note_reached(|node| reached.contains_key(node), context.clock.now());
         let before = std::mem::take(&mut silent);
-        for status in context.brokers.list(context.clock.now()) {
+        for status in context.controller.brokers.list(context.clock.now()) {
             let was_silent = before.contains(&status.broker);
             if status.state == BrokerState::Silent {
                 if !was_silent {

@@ -28,7 +28,8 @@ use glocal_core::name::NodeId;
 use glocal_enroll::api;
 use glocal_fabric::Plan;
 use glocal_fabric::apply::APPLIED_PLAN;
-use glocal_node::context::{Context, single_port};
+use glocal_node::accept::single_port;
+use glocal_node::context::Context;
 use glocal_node::net::handshakes::{HandshakeSlot, Handshakes};
 use glocal_node::net::{check_plain_head, sockets};
 use glocal_node::trust::{tls, unix_now};
@@ -200,10 +201,10 @@ async fn serve(controller: Arc<Controller>, listener: TcpListener, tls: TlsAccep
     let handshakes = Handshakes::new(context.clock).charged_to(context.shared.tenants().memory(), TCP_HANDSHAKE_BYTES);
     // The port also takes tunnels and sessions for the node, and the node's `single_port` also takes enrolments.
     tokio::spawn(single_port::serve(context.clone(), listener));
-    while let Some((stream, remote)) = context.arrivals.enrolments.next(&context.stop).await {
+    while let Some((stream, remote)) = context.ports.arrivals.enrolments.next(&context.stop).await {
         match handshakes.enter(remote, ENROLL_CONNECTIONS_MAX).await {
             Some(place) => drop(tokio::spawn(connection(Arc::clone(&controller), stream, tls.clone(), place))),
-            None => context.enrolment.refused.add(1),
+            None => context.controller.enrolment.refused.add(1),
         }
     }
 }
@@ -217,7 +218,7 @@ async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcce
         tls.accept(stream).await
     };
     let Ok(Ok(stream)) = place.step(timeout, handshake).await else {
-        return controller.context.enrolment.refused.add(1);
+        return controller.context.controller.enrolment.refused.add(1);
     };
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
     let peer = Arc::new(Peer {
@@ -242,13 +243,13 @@ async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcce
             // A peer that has disconnected or is too slow needs no answer. A replaced request is polled once more, and says why it ends.
             let _ = tokio::time::timeout(KNOWN_PEER_TIMEOUT, peer.replaced.run_until_cancelled(http)).await;
         }
-        Ok(Some(Err(_))) | Err(_) => controller.context.enrolment.refused.add(1),
+        Ok(Some(Err(_))) | Err(_) => controller.context.controller.enrolment.refused.add(1),
     }
 }
 
 async fn answer(controller: Arc<Controller>, peer: Arc<Peer>, request: Request<Incoming>) -> Response {
     if let Err(error) = check_plain_head(&request) {
-        controller.context.enrolment.refused.add(1);
+        controller.context.controller.enrolment.refused.add(1);
         return call::malformed(error);
     }
     let path = request.uri().path().to_owned();
@@ -272,7 +273,7 @@ async fn answer(controller: Arc<Controller>, peer: Arc<Peer>, request: Request<I
     };
     result.unwrap_or_else(|refusal| {
         let context = &controller.context;
-        context.enrolment.refused.add(1);
+        context.controller.enrolment.refused.add(1);
         if context.logs_unknown_peer() {
             let what = match path.as_str() {
                 api::NODE => "fetch",

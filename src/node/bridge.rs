@@ -37,8 +37,8 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
-use crate::context::attach::DialId;
-use crate::context::edge_status::{ConnectionState, EdgeStatus, Failure, Holder};
+use crate::edges::attach::DialId;
+use crate::edges::status::{ConnectionState, EdgeStatus, Failure, Holder};
 use crate::trust::{PeerChain, Usage};
 
 pub(crate) use accept::{TunnelServer, serve};
@@ -101,7 +101,7 @@ async fn run(context: &Context, candidate: Candidate, accepted: Option<(ControlS
     // The future is large. In a box, it does not enlarge those of all callers.
     let ended = Box::pin(hold_edge(context, &candidate, introduction, own_incarnation)).await;
     if ended.failure == Failure::Clock {
-        context.later_incarnation.refused(own_incarnation);
+        context.bridges.later_incarnation.refused(own_incarnation);
     }
     close(&candidate.connection, &ended);
     candidate.carrier.explain(Ended { edge: Some(edge), ..ended })

@@ -1,37 +1,8 @@
-//! State that all tasks of one node share.
-
-pub mod accept;
-pub mod attach;
-pub mod brokers;
-pub mod control_queue;
-pub mod dial_requests;
-pub mod dropping;
-pub mod duplicates;
-pub mod edge_status;
-pub(crate) mod effects;
-pub mod ending;
-pub mod enrolment;
-pub(crate) mod growth;
-pub mod health;
-pub mod later_incarnation;
-pub(crate) mod left_streams;
-pub mod missing_streams;
-pub mod page_keys;
-pub mod parking;
-pub(crate) mod polling;
-pub(crate) mod quic_port;
-pub mod record;
-pub mod reloader;
-pub mod single_port;
-pub mod streams;
-pub mod tunnels;
-pub(crate) mod turns;
+//! [`Context`]: the handles that every task of one node gets. The state behind each handle has a module of its own.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use glocal_core::access::identity::Principal;
-use glocal_core::count::Counter;
 use glocal_core::keys::TenantKey;
 use glocal_core::quota::places::Places;
 use glocal_engine::driver::{Command, Outcome};
@@ -41,25 +12,30 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use self::attach::AttachRefusal;
-use self::control_queue::ControlHandle;
-use self::dial_requests::DialRequests;
-use self::duplicates::Duplicates;
-use self::edge_status::EdgeStatuses;
-use self::enrolment::Enrolment;
-use self::later_incarnation::LaterIncarnation;
-use self::page_keys::PageKeys;
-use self::polling::BusyPolls;
-use self::reloader::Reloader;
-use self::single_port::Arrivals;
-use self::streams::Streams;
-use self::tunnels::Tunnels;
-use self::turns::Turns;
+use crate::audit::Removals;
+use crate::clients::ending::{Ending, EndingCertificates};
+use crate::clients::parking::Parking;
+use crate::clients::polling::BusyPolls;
 use crate::config::Config;
+use crate::control_queue::ControlHandle;
+use crate::controller::brokers::Brokers;
+use crate::controller::enrolment::Enrolment;
+use crate::counters::NodeCounters;
+use crate::edges::dial_requests::DialRequests;
+use crate::edges::duplicates::Duplicates;
+use crate::edges::later_incarnation::LaterIncarnation;
+use crate::edges::status::EdgeStatuses;
+use crate::edges::tunnels::Tunnels;
+use crate::net::arrivals::Arrivals;
 use crate::os::clock::Clock;
 use crate::os::descriptors::OwnDescriptors;
 use crate::os::live::Live;
+use crate::page_keys::PageKeys;
+use crate::reloader::Reloader;
+use crate::streams::Streams;
+use crate::streams::dropping::Dropping;
 use crate::trust::{ServerCertificates, Trust};
+use crate::turns::Turns;
 
 /// Handles of one running node. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -80,54 +56,89 @@ pub struct Context {
     pub streams: Arc<Streams>,
     /// State of the edges.
     pub edges: Arc<EdgeStatuses>,
-    /// Edges that need a dialler.
-    pub dial_requests: Arc<DialRequests>,
     /// Reloader of bundle and configuration.
     pub reloader: Arc<Reloader>,
     /// Notified after every change, and when the shutdown begins. Tasks with a connection then check it again.
     pub changes: Changes,
-    /// QUIC endpoint of bridges.
-    pub bridges: quinn::Endpoint,
-    /// Open tunnels.
-    pub tunnels: Arc<Tunnels>,
-    /// Connections from the ports that choose by ALPN.
-    pub arrivals: Arc<Arrivals>,
-    /// Threads on which bridges run.
-    pub bridge_threads: tokio::runtime::Handle,
-    /// Certificates that the endpoint of bridges presents.
-    pub bridge_certificates: Arc<ServerCertificates>,
-    /// Receiver of reports about a later incarnation of this node.
-    pub later_incarnation: Arc<LaterIncarnation>,
-    /// Names that two running brokers use.
-    pub duplicates: Arc<Duplicates>,
-    /// State of enrolment and renewal, for reports.
-    pub enrolment: Arc<Enrolment>,
-    /// The other brokers, if this one is their controller.
-    pub brokers: Arc<brokers::Brokers>,
-    /// Queues for other stores that have lately dropped messages.
-    pub dropping: Arc<dropping::Dropping>,
-    /// Deletions and purges of streams, for the log.
-    pub removals: Arc<record::Removals>,
-    /// Access to the operators' page.
-    pub page_keys: Arc<PageKeys>,
     /// Counters of the node.
     pub counters: Arc<NodeCounters>,
-    /// MQTT sessions without a connection.
-    pub parking: Arc<parking::Parking>,
-    /// Clients that have lately connected with a certificate that ends soon.
-    pub ending: Arc<ending::Ending>,
-    /// File descriptors that are available to clients.
-    pub descriptors: OwnDescriptors,
     /// Scheduler of turns for clients' connections.
     pub turns: Turns,
-    /// Busy polling of sessions.
-    pub busy_polls: Arc<BusyPolls>,
+    /// Handles for the loops that accept connections.
+    pub ports: PortHandles,
+    /// Handles for the sessions of clients.
+    pub clients: ClientHandles,
+    /// Handles for the connections to other brokers.
+    pub bridges: BridgeHandles,
+    /// Handles for the controller, and for a broker's calls to it.
+    pub controller: ControllerHandles,
+    /// Handles for the operator's page, reports and log.
+    pub ops: OpsHandles,
     /// Cancelled when the shutdown begins. No new sessions are accepted then.
     pub lame_duck: CancellationToken,
     /// Cancelled when every task must end.
     pub stop: CancellationToken,
     /// Tasks of sessions and bridges.
     pub tasks: TaskTracker,
+}
+
+/// Part of the [`Context`] for the loops that accept connections.
+#[derive(Clone, Debug)]
+pub struct PortHandles {
+    /// Connections from the ports that choose by ALPN.
+    pub arrivals: Arc<Arrivals>,
+    /// File descriptors that are available to clients.
+    pub descriptors: OwnDescriptors,
+}
+
+/// Part of the [`Context`] for the sessions of clients.
+#[derive(Clone, Debug, Default)]
+pub struct ClientHandles {
+    /// MQTT sessions without a connection.
+    pub parking: Arc<Parking>,
+    /// Clients that have lately connected with a certificate that ends soon.
+    pub ending: Arc<Ending>,
+    /// Busy polling of sessions.
+    pub busy_polls: Arc<BusyPolls>,
+}
+
+/// Part of the [`Context`] for the connections to other brokers.
+#[derive(Clone, Debug)]
+pub struct BridgeHandles {
+    /// QUIC endpoint of bridges.
+    pub endpoint: quinn::Endpoint,
+    /// Threads on which bridges run.
+    pub threads: tokio::runtime::Handle,
+    /// Certificates that the endpoint presents.
+    pub certificates: Arc<ServerCertificates>,
+    /// Edges that need a dialler.
+    pub dial_requests: Arc<DialRequests>,
+    /// Open tunnels.
+    pub tunnels: Arc<Tunnels>,
+    /// Receiver of reports about a later incarnation of this node.
+    pub later_incarnation: Arc<LaterIncarnation>,
+    /// Names that two running brokers use.
+    pub duplicates: Arc<Duplicates>,
+}
+
+/// Part of the [`Context`] that the crate `glocal-controller` writes.
+#[derive(Clone, Debug, Default)]
+pub struct ControllerHandles {
+    /// State of enrolment and renewal, for reports.
+    pub enrolment: Arc<Enrolment>,
+    /// The other brokers, if this one is their controller.
+    pub brokers: Arc<Brokers>,
+}
+
+/// Part of the [`Context`] for the operator's page, reports and log.
+#[derive(Clone, Debug)]
+pub struct OpsHandles {
+    /// Access to the operators' page.
+    pub page_keys: Arc<PageKeys>,
+    /// Queues for other stores that have lately dropped messages.
+    pub dropping: Arc<Dropping>,
+    /// Deletions and purges of streams, for the log.
+    pub removals: Arc<Removals>,
 }
 
 /// Notifies tasks that hold a connection of changes.
@@ -152,54 +163,10 @@ impl Changes {
     }
 }
 
-/// Counters that belong to no tenant.
-#[derive(Debug, Default)]
-pub struct NodeCounters {
-    /// Sessions accepted since the start.
-    pub sessions_opened: Counter,
-    /// Sessions that are open now.
-    pub sessions: Gauge,
-    /// Handshakes that failed or timed out.
-    pub handshakes_failed: Counter,
-    /// Connections refused because of a limit.
-    pub connections_refused: Counter,
-    /// Sessions closed because they broke the protocol.
-    pub protocol_errors: Counter,
-    /// Bridges closed because the peer broke the protocol or the edge's set of tenants.
-    pub bridge_faults: Counter,
-    /// Later incarnations of this node that were reported and exceeded.
-    pub incarnations_exceeded: Counter,
-    /// Bridges and calls to the controller that have ended because two brokers have one name.
-    pub duplicate_nodes: Counter,
-    /// Tenants' connections that were not attached to a bridge, by reason.
-    pub attaches_refused: [Counter; AttachRefusal::ALL.len()],
-}
-
-/// Gauge metric.
-#[derive(Debug, Default)]
-pub struct Gauge(AtomicUsize);
-
-impl Gauge {
-    /// Adds one and returns the new value.
-    pub fn add(&self) -> usize {
-        self.0.fetch_add(1, Ordering::Relaxed) + 1
-    }
-
-    /// Subtracts one.
-    pub fn subtract(&self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
-
-    /// Returns the current value.
-    pub fn value(&self) -> usize {
-        self.0.load(Ordering::Relaxed)
-    }
-}
-
 impl Context {
     /// Returns the current limits for the connections of clients.
     pub(crate) fn places(&self) -> Places {
-        let descriptors = self.descriptors.and(self.tunnels.open());
+        let descriptors = self.ports.descriptors.and(self.bridges.tunnels.open());
         descriptors.places().within(self.shared.tenants().memory().bounds().node_bytes)
     }
 
@@ -214,8 +181,8 @@ impl Context {
     }
 
     /// Returns the clients whose certificates end soon: those of `one` tenant, or of all.
-    pub(crate) fn ending_certificates(&self, one: Option<TenantKey>) -> Vec<ending::EndingCertificates> {
-        self.ending.reports(&self.shared, one, self.clock.now(), crate::trust::unix_now())
+    pub(crate) fn ending_certificates(&self, one: Option<TenantKey>) -> Vec<EndingCertificates> {
+        self.clients.ending.reports(&self.shared, one, self.clock.now(), crate::trust::unix_now())
     }
 
     /// Returns the current configuration.

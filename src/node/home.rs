@@ -26,8 +26,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinError, JoinSet};
 
 use crate::context::Context;
-use crate::context::streams::{Figures, HomeRefusal, Request};
 use crate::os::state::unix_ns;
+use crate::streams::{Figures, HomeRefusal, Request};
 
 mod jobs;
 mod ledger;

@@ -11,7 +11,11 @@
 //! | `net` | sockets, and the parts of QUIC and TLS that sessions and bridges share |
 //! | `config` | compilation of the configuration |
 //! | `trust` | certificates, signatures of bundles, and the configuration of TLS |
-//! | `context` | state that all tasks share, and the queues between them |
+//! | `turns`, `control_queue` | fair shares of the processor, and of the control task |
+//! | `edges`, `clients`, `streams`, `reloader`, `controller` | shared state of each of these parts |
+//! | `counters`, `audit`, `page_keys` | counters for metrics, the log of changes, and logins of the web page |
+//! | `context` | [`context::Context`], the handles of all this state, which every task gets |
+//! | `accept`, `effects` | accept loops of all ports; the execution of a client's operations |
 //! | `start` | reading and checking all files, before any port is open |
 //! | `reload` | updates of bundle, configuration and certificate while the node runs |
 //! | `session` | connections of clients |
@@ -21,19 +25,31 @@
 //! | `tasks` | control task and periodic tasks |
 //! | `node` | [`Node`], which opens the ports and starts all tasks |
 
+pub mod accept;
+pub mod audit;
 pub mod bridge;
+pub mod clients;
 pub mod config;
 pub mod context;
+pub mod control_queue;
+pub mod controller;
+pub mod counters;
+pub mod edges;
+mod effects;
 pub mod home;
 pub mod net;
 pub mod node;
 pub mod ops;
 pub mod os;
+pub mod page_keys;
 pub mod reload;
+pub mod reloader;
 mod session;
 pub mod start;
+pub mod streams;
 mod tasks;
 pub mod trust;
+mod turns;
 
 pub use node::Node;
 pub use start::{Listening, StartError, prepare};

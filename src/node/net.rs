@@ -1,5 +1,6 @@
 //! Sockets, and the parts of QUIC and TLS that sessions and bridges share.
 
+pub mod arrivals;
 pub(crate) mod congestion;
 mod datagrams;
 pub mod handshakes;

@@ -19,22 +19,23 @@ use tokio_util::task::TaskTracker;
 use crate::bridge;
 use crate::bridge::runtime::BridgeRuntime;
 use crate::config::{ClientAuth, SOCKET};
-use crate::context::control_queue::{ControlQueue, control_queue};
-use crate::context::edge_status::EdgeStatuses;
-use crate::context::page_keys::PageKeys;
-use crate::context::streams::{self, Streams};
-use crate::context::turns::Turns;
-use crate::context::{Changes, Context, NodeCounters};
+use crate::context::{BridgeHandles, Changes, ClientHandles, Context, ControllerHandles, OpsHandles, PortHandles};
+use crate::control_queue::{ControlQueue, control_queue};
+use crate::counters::NodeCounters;
+use crate::edges::status::EdgeStatuses;
 use crate::home;
 use crate::ops::{admin, inquiry, outlook};
 use crate::os::descriptors::OwnDescriptors;
 use crate::os::live::Live;
 use crate::os::state::StateLock;
+use crate::page_keys::PageKeys;
 use crate::reload;
 use crate::start::{Listening, Prepared, StartError};
+use crate::streams::{self, Streams};
 use crate::tasks::stream_subjects::{SubjectsFile, Unwritten};
 use crate::tasks::{advisories, control_task, incarnation, log_summary, reliable_task};
 use crate::trust::ServerCertificates;
+use crate::turns::Turns;
 
 /// Maximum time that tasks have to end after the stop signal.
 const STOP: Duration = Duration::from_secs(2);
@@ -93,31 +94,31 @@ impl Node {
             config: Live::new(config),
             trust,
             reloader: Arc::new(reloader),
-            dial_requests: Arc::default(),
             changes: Changes::default(),
-            bridges: ports.bridges().clone(),
-            tunnels: Arc::default(),
-            arrivals: Arc::default(),
-            bridge_threads,
-            bridge_certificates,
             advisor: Arc::new(Advisor::new(Arc::clone(&shared))),
             shared,
             streams,
-            later_incarnation: Arc::default(),
-            duplicates: Arc::default(),
-            enrolment: Arc::default(),
-            brokers: Arc::default(),
-            dropping: Arc::default(),
-            removals: Arc::default(),
-            page_keys: Arc::new(PageKeys::new(ports.ops_address())),
             clock,
             control,
             counters: Arc::new(NodeCounters::default()),
-            parking: Arc::default(),
-            ending: Arc::default(),
-            descriptors: OwnDescriptors::count(),
             turns: Turns::new(tokio::runtime::Handle::current().metrics().num_workers()),
-            busy_polls: Arc::default(),
+            ports: PortHandles { arrivals: Arc::default(), descriptors: OwnDescriptors::count() },
+            clients: ClientHandles::default(),
+            bridges: BridgeHandles {
+                endpoint: ports.bridges().clone(),
+                threads: bridge_threads,
+                certificates: bridge_certificates,
+                dial_requests: Arc::default(),
+                tunnels: Arc::default(),
+                later_incarnation: Arc::default(),
+                duplicates: Arc::default(),
+            },
+            controller: ControllerHandles::default(),
+            ops: OpsHandles {
+                page_keys: Arc::new(PageKeys::new(ports.ops_address())),
+                dropping: Arc::default(),
+                removals: Arc::default(),
+            },
             lame_duck: CancellationToken::new(),
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
@@ -172,7 +173,7 @@ impl Node {
             tracing::warn!("some connections did not end in time");
         }
         // The home may have stored removals after the last summary.
-        self.context.removals.summarise();
+        self.context.ops.removals.summarise();
         drop(self);
         tracing::info!("stopped");
     }

@@ -3,6 +3,7 @@
 pub mod clock;
 pub mod descriptors;
 pub(crate) mod fine_timer;
+pub mod gauge;
 pub mod last_backup;
 pub mod live;
 pub(crate) mod random;

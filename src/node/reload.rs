@@ -27,7 +27,7 @@ use glocal_engine::shared::link::Link;
 
 use crate::config::{Config, EdgeConfig, EdgeMode};
 use crate::context::Context;
-use crate::context::reloader::{BundleRefusal, Held, Refused, Reloader};
+use crate::reloader::{BundleRefusal, Held, Refused, Reloader};
 use crate::start::{self, stored};
 use crate::trust::{Trust, TrustError, check_signer, unix_now};
 
@@ -220,7 +220,7 @@ impl Held {
         self.enforce(context, &bundle, tenants, brokers).await;
         // A dialler needs the state and the link of its edge, which exist only now.
         for link in dialled {
-            context.dial_requests.push(link.edge().key());
+            context.bridges.dial_requests.push(link.edge().key());
         }
 
         self.raw = raw;

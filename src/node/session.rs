@@ -32,11 +32,12 @@ use glocal_engine::session::machine::{CloseReason, Machine};
 use glocal_engine::session::written::Account;
 use tokio::sync::watch;
 
-use crate::context::effects::{self, Caller};
-use crate::context::{Context, turns};
+use crate::context::Context;
+use crate::effects::{self, Caller};
 use crate::net::handshakes::HandshakeSlot;
 use crate::net::read_ahead::Transport;
 use crate::trust::PeerChain;
+use crate::turns;
 
 use presence::{Listing, Presence};
 use pump::{Activity, Event, Pump};
@@ -157,7 +158,7 @@ where
 {
     fn new(context: Context, stream: S, machine: M, chain: PeerChain, remote: SocketAddr, began: Time) -> Box<Self> {
         Box::new(Self {
-            pump: Pump::new(stream, Arc::clone(&context.busy_polls)),
+            pump: Pump::new(stream, Arc::clone(&context.clients.busy_polls)),
             machine,
             effects: Effects::default(),
             buffer: ReadBuffer::default(),

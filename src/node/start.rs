@@ -28,10 +28,10 @@ use glocal_engine::shared::Shared;
 use glocal_engine::shared::link::Link;
 
 use crate::config::{ClientAuth, Config, EdgeConfig, EdgeMode, Location, Note, Problem};
-use crate::context::reloader::{Files, Reloader};
 use crate::os::clock::Clock;
 use crate::os::live::Live;
 use crate::os::state::{self, StateLock};
+use crate::reloader::{Files, Reloader};
 use crate::trust::{
     self, BundleSigner, CredentialError, Flaw, NamedPem, NodeIdentity, NodeLinkCrypto, Roots, Trust, TrustOptions,
     unix_now,
@@ -97,7 +97,7 @@ pub fn prepare(config: Config) -> Result<Prepared, StartError> {
             config.state_dir.display()
         );
     }
-    if let Err(error) = crate::context::missing_streams::detect(&config, &bundle) {
+    if let Err(error) = crate::streams::missing_streams::detect(&config, &bundle) {
         tracing::warn!("{}: the list of missing streams cannot be kept: {error}", config.state_dir.display());
     }
     let incarnation = state::next_incarnation(&config.state_dir)?;

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use glocal_client::Publish;
 use glocal_core::name::Class;
 use glocal_fabric::pki::LeafKind;
-use glocal_node::context::edge_status::{ConnectionState, Failure};
+use glocal_node::edges::status::{ConnectionState, Failure};
 
 use crate::support::fabric::{Fabric, Shape};
 use crate::support::node::{GLOBAL, Local, REGION_A};

@@ -7,7 +7,7 @@ use glocal_client::{Event, Publish, Scheme, Subscription};
 use glocal_core::name::Class;
 use glocal_fabric::pki::LeafKind;
 use glocal_fabric::testing::{Forge, Oddity};
-use glocal_node::context::edge_status::Failure;
+use glocal_node::edges::status::Failure;
 use glocal_wire::control::Control;
 
 use crate::fixtures::{label, tenant};

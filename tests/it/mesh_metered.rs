@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use glocal_node::context::edge_status::Failure;
+use glocal_node::edges::status::Failure;
 
 use crate::support::fabric::Fabric;
 use crate::support::node::{GLOBAL, Local, REGION_A, REGION_B};

@@ -123,7 +123,7 @@ fn the_watchdog_gets_nothing_while_sessions_or_bridges_hang() {
     let sessions = runtime();
     let watchdog = runtime();
     let broker = sessions.block_on(Local::start_with(&fabric, GLOBAL, &[("bridge_threads", "1")]));
-    for (name, threads) in [("sessions", sessions.handle()), ("bridges", &broker.0.context().bridge_threads)] {
+    for (name, threads) in [("sessions", sessions.handle()), ("bridges", &broker.0.context().bridges.threads)] {
         let name = format!("{}/{name}", fabric.path().display());
         let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
         let (hang, hangs) = std::sync::mpsc::sync_channel(0);

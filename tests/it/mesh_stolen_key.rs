@@ -10,7 +10,7 @@ use glocal_core::mesh::topology::{Consent, LinkCrypto, LinkMessage, LinkRecord, 
 use glocal_core::name::Class;
 use glocal_engine::shared::link_state::to_wire;
 use glocal_node::config::Config;
-use glocal_node::context::edge_status::Failure;
+use glocal_node::edges::status::Failure;
 use glocal_node::os::state::unix_ms;
 use glocal_node::trust::{NodeLinkCrypto, admit_by};
 use glocal_wire::control::{Control, EdgeExclusion, Presence};

@@ -17,9 +17,9 @@ use glocal_core::time::UnixTime;
 use glocal_fabric::apply::now;
 use glocal_files::{Draft, PUBLIC, PUBLIC_DIRECTORY, SECRET, SECRET_DIRECTORY, make_directory};
 use glocal_node::config::Config;
-use glocal_node::context::missing_streams;
 use glocal_node::os::last_backup::LAST_BACKUP_FILE;
 use glocal_node::os::state::{self, StateLock};
+use glocal_node::streams::missing_streams;
 
 use super::RESTORED;
 use super::contents::{Contents, Place};

@@ -14,7 +14,7 @@ use glocal_enroll::Applicant;
 use glocal_enroll::api::{self, NodeFiles};
 use glocal_fabric::apply::now;
 use glocal_node::config::Config;
-use glocal_node::context::missing_streams;
+use glocal_node::streams::missing_streams;
 use serde_json::json;
 
 use super::keys::key_in;

@@ -1,6 +1,6 @@
 //! The part of `glocal status` about backups, and at a controller about the other brokers.
 
-use glocal_node::context::brokers::{BrokerState, BrokerStatus};
+use glocal_node::controller::brokers::{BrokerState, BrokerStatus};
 use glocal_node::os::last_backup::LastBackup;
 
 use super::outlook::span;

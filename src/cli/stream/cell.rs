@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow};
 use glocal_node::config::{self, Config};
-use glocal_node::context::streams;
 use glocal_node::ops::protocol::streams::{Action, HandedOver};
+use glocal_node::streams;
 use serde_json::json;
 
 use super::operate::{Common, ask};

@@ -12,7 +12,7 @@ use glocal_core::limits::CHANGE_LINES_PER_SECOND;
 use glocal_core::time::UnixTime;
 use glocal_fabric::FileError;
 use glocal_fabric::apply::now;
-use glocal_node::context::record;
+use glocal_node::audit;
 use glocal_node::os::user;
 use serde::{Deserialize, Serialize};
 
@@ -58,7 +58,7 @@ impl Directory {
         match &self.author {
             Author::User => self.leave(vec![what.to_owned()], DONE).map(drop),
             Author::Named(by) => {
-                record::log_now(by, what.to_owned());
+                audit::log_now(by, what.to_owned());
                 Ok(())
             }
         }
@@ -104,7 +104,7 @@ impl Directory {
         let mut result = Ok(());
         for path in paths {
             match take(&path) {
-                Ok(entry) => lines += record::log(&entry.by, UnixTime(entry.at), &entry.items),
+                Ok(entry) => lines += audit::log(&entry.by, UnixTime(entry.at), &entry.items),
                 Err(error) => result = result.and(Err(error)),
             }
             if lines >= CHANGE_LINES_PER_SECOND {
@@ -130,7 +130,7 @@ impl Begun {
             Self::File(path) => {
                 glocal_files::rename(&path, &path.with_extension(DONE)).map_err(FileError::at(&path))?;
             }
-            Self::Lines { by, items } => drop(record::log(&by, now(), &items)),
+            Self::Lines { by, items } => drop(audit::log(&by, now(), &items)),
         }
         Ok(())
     }

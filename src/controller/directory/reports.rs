@@ -16,7 +16,7 @@ use glocal_fabric::bundle::tenants_of;
 use glocal_fabric::issue::read_certificates;
 use glocal_fabric::plan::{NodePlan, TenantPlan};
 use glocal_fabric::{FileError, Plan, pki};
-use glocal_node::context::enrolment::Releases;
+use glocal_node::controller::enrolment::Releases;
 use glocal_pki::wrap::WrappingKey;
 use rustls_pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};

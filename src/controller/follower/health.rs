@@ -9,7 +9,7 @@ use glocal_core::time::Time;
 use glocal_enroll::api::{self, NodeFiles};
 use glocal_enroll::{Controller, EnrollError};
 use glocal_node::context::Context;
-use glocal_node::context::health::Health;
+use glocal_node::controller::health::Health;
 use glocal_node::ops::problems;
 
 const LOOK: Duration = Duration::from_millis(HEALTH_LOOK_MS_MIN);
@@ -35,7 +35,7 @@ pub(super) fn note_answer(context: &Context, answer: &Result<Option<NodeFiles>, 
         Ok(Some(files)) => files.health_to.unwrap_or(0),
         Err(_) => 0,
     };
-    context.enrolment.health_to.store(receiver, Ordering::Relaxed);
+    context.controller.enrolment.health_to.store(receiver, Ordering::Relaxed);
 }
 
 /// Sends reports for ever.
@@ -44,12 +44,12 @@ pub(super) async fn keep_reporting(context: &Context) {
     let mut pause = super::LOOK;
     loop {
         tokio::time::sleep(pause).await;
-        let receiver = context.enrolment.health_to.load(Ordering::Relaxed);
+        let receiver = context.controller.enrolment.health_to.load(Ordering::Relaxed);
         let began = Instant::now();
         let looked = if receiver == 0 { None } else { problems::health(context).await };
         let Some((health, backup)) = looked else {
             (sent, pause) = (None, super::LOOK);
-            context.enrolment.set_warning("health", None);
+            context.controller.enrolment.set_warning("health", None);
             continue;
         };
         let usual = (began.elapsed() * PAUSE_FACTOR).clamp(LOOK, PAUSE_MAX);
@@ -62,7 +62,7 @@ pub(super) async fn keep_reporting(context: &Context) {
         // A report without an answer may have arrived, so the next one is sent in any case.
         (sent, pause) = if failure.is_none() { (Some(report), usual) } else { (None, (pause * 2).min(PAUSE_MAX)) };
         let warning = failure.map(|error| format!("the controller misses the reports of this broker: {error}"));
-        context.enrolment.set_warning("health", warning);
+        context.controller.enrolment.set_warning("health", warning);
     }
 }
 
@@ -85,7 +85,7 @@ async fn send(context: &Context, health: &Health) -> Result<(), EnrollError> {
 
 #[cfg(test)]
 mod tests {
-    use glocal_node::context::health::{Kind, Problem};
+    use glocal_node::controller::health::{Kind, Problem};
 
     use super::*;
 

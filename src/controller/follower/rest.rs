@@ -15,7 +15,7 @@ use super::{Fetched, LOOK};
 /// Returns true if the broker has all that its controller has told it, and bridges lead to that same run of the controller.
 pub(super) async fn is_possible(context: &Context, fetched: &Fetched) -> bool {
     let is_metered = context.edges.list().iter().any(|status| status.edge().is_up() && status.edge().is_metered());
-    let controller = context.enrolment.health_to.load(Ordering::Relaxed);
+    let controller = context.controller.enrolment.health_to.load(Ordering::Relaxed);
     let is_current = !fetched.tag.is_empty() && fetched.version == context.trust().bundle().head().version;
     if !is_metered || !is_current || fetched.lacks_rekey || controller == 0 {
         return false;

@@ -43,9 +43,9 @@ pub(super) async fn node_files(call: Call) -> Result<Response, Refusal> {
     call.peer.known.cancel();
     if call.parameter("version").is_some() {
         let context = &call.controller.context;
-        context.brokers.note_call(&node, call.parameter("health").is_some(), context.clock.now());
+        context.controller.brokers.note_call(&node, call.parameter("health").is_some(), context.clock.now());
         if call.parameter("rests").is_some() {
-            context.brokers.note_rest(&node, context.clock.now());
+            context.controller.brokers.note_rest(&node, context.clock.now());
         }
     }
     let changed = tokio::select! {

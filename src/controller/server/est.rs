@@ -122,7 +122,7 @@ async fn enrol(
             Ok((name, chain))
         })
         .await?;
-    call.controller.context.enrolment.enrolled.add(1);
+    call.controller.context.controller.enrolment.enrolled.add(1);
     // A line for each certificate is the operator's record. Only holders of a token can cause one.
     tracing::info!(parent: None, %remote, token = secret.id(), "enrolled {name} until {}", chain.name().not_after);
     Ok(chain.certificates())
@@ -149,7 +149,7 @@ async fn renew(mut call: Call, region: Option<Label>) -> Result<Vec<CertificateD
     });
     let (holder, chain) = renewed.await?;
     let context = &call.controller.context;
-    context.enrolment.renewed.add(1);
+    context.controller.enrolment.renewed.add(1);
     if context.logs_unknown_peer() {
         tracing::info!(parent: None, remote = %call.peer.remote, "renewed {holder} until {}", chain.name().not_after);
     }

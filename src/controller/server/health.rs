@@ -22,6 +22,6 @@ pub(super) async fn take(mut call: Call) -> Result<Response, Refusal> {
     // The parser's error would quote the sender's words in the log.
     let health = serde_json::from_slice(&body).map_err(|_| Refusal::Invalid("the report is malformed".to_owned()))?;
     let context = &call.controller.context;
-    context.brokers.note_health(node, health, context.clock.now());
+    context.controller.brokers.note_health(node, health, context.clock.now());
     Ok(json(&serde_json::Map::new()))
 }

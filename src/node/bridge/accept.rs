@@ -16,10 +16,10 @@ use super::carrier::Carrier;
 use super::control_stream::{ControlStream, not_a_hello};
 use super::ended::{Ended, close};
 use super::{Candidate, dedicated, note, run};
+use crate::accept::canonical;
+use crate::accept::quic;
 use crate::context::Context;
-use crate::context::accept::canonical;
-use crate::context::edge_status::Failure;
-use crate::context::quic_port;
+use crate::edges::status::Failure;
 use crate::net::handshakes::{HandshakeSlot, Handshakes};
 use crate::net::quic_driver::Driver;
 use crate::trust::{PeerChain, Usage, tls, unix_now};
@@ -28,7 +28,7 @@ use crate::trust::{PeerChain, Usage, tls, unix_now};
 /// brokers out.
 pub(crate) async fn serve(context: Context, endpoint: quinn::Endpoint, server: quinn::ServerConfig) {
     let handshakes = Handshakes::new(context.clock);
-    let next = || quic_port::accepted(&context, &endpoint, &handshakes, BRIDGE_HANDSHAKES_MAX, &context.stop);
+    let next = || quic::accepted(&context, &endpoint, &handshakes, BRIDGE_HANDSHAKES_MAX, &context.stop);
     while let Some((incoming, place)) = next().await {
         match tls::migrating(&server, &incoming) {
             Ok(config) => drop(context.tasks.spawn(carry(context.clone(), incoming, config, place))),
@@ -45,7 +45,7 @@ async fn carry(
 ) {
     let driver = Driver::new();
     let Some((connection, chain, principal)) = shake_hands(&context, &driver, incoming, config, &place).await else {
-        return quic_port::free_refused(driver, place).await;
+        return quic::free_refused(driver, place).await;
     };
     // The connection of a single tenant outlives this task.
     driver.detach();

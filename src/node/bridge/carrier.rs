@@ -5,7 +5,7 @@ use std::sync::Arc;
 use glocal_core::name::HostPort;
 
 use super::ended::{Cause, Ended, of_stream};
-use crate::context::edge_status::Transport;
+use crate::edges::status::Transport;
 use crate::net::tunnel::Tunnel;
 
 /// UDP or a tunnel. A tunnel closes when its last carrier is dropped.

@@ -23,7 +23,7 @@ use super::ended::Ended;
 use super::follow::Follower;
 use super::path::Path;
 use crate::context::Context;
-use crate::context::edge_status::{EdgeStatus, Failure};
+use crate::edges::status::{EdgeStatus, Failure};
 use crate::trust::{PeerChain, Usage, unix_now};
 
 /// Interval at which the topology receives the round-trip time, in milliseconds.
@@ -196,7 +196,7 @@ impl<'l> LinkStateStream<'l> {
             }
             LinkError::LaterIncarnation(incarnation) => {
                 // This is no fault of the peer, which only forwards the record.
-                context.later_incarnation.later(*incarnation);
+                context.bridges.later_incarnation.later(*incarnation);
                 return Ok(());
             }
             LinkError::OwnName => {

@@ -34,9 +34,9 @@ use tokio_util::task::TaskTracker;
 use self::serve::Bridge;
 use super::Candidate;
 use crate::context::Context;
-use crate::context::attach::queues::TenantQueues;
-use crate::context::attach::{Admission, Attach, AttachPoint, AttachRefusal, DialId, Event};
-use crate::context::edge_status::EdgeStatus;
+use crate::edges::attach::queues::TenantQueues;
+use crate::edges::attach::{Admission, Attach, AttachPoint, AttachRefusal, DialId, Event};
+use crate::edges::status::EdgeStatus;
 
 pub(super) use attach::accept;
 pub(super) use pump::run as pump;
@@ -283,7 +283,7 @@ impl TenantConnections {
     fn name_certificates(&mut self, accepts: &TenantSet) {
         let config = self.context.config();
         let tenants = self.context.shared.tenants();
-        let certificates = &self.context.bridge_certificates;
+        let certificates = &self.context.bridges.certificates;
         let edge = config.edges.iter().find(|edge| edge.name == *self.link.edge().name());
         let mut names = HashMap::new();
         for key in accepts.iter() {
@@ -312,7 +312,7 @@ impl TenantConnections {
         self.events.close();
         while self.events.try_recv().is_ok() {}
         for name in self.names.values() {
-            self.context.bridge_certificates.remove(name);
+            self.context.bridges.certificates.remove(name);
         }
         self.tasks.close();
         self.tasks.wait().await;

@@ -15,10 +15,10 @@ use glocal_engine::bridge::redial::Redial;
 use self::addresses::{Dial, Failed};
 use super::ended::{Ended, refusal};
 use super::{Candidate, duplicate, note, run};
+use crate::accept::canonical;
 use crate::config::EdgeConfig;
 use crate::context::Context;
-use crate::context::accept::canonical;
-use crate::context::edge_status::{EdgeStatus, Failure};
+use crate::edges::status::{EdgeStatus, Failure};
 use crate::os::random::rand_u64;
 use crate::trust::tls::metered::{self, Way};
 
@@ -31,7 +31,7 @@ pub(crate) fn start_diallers(context: &Context) {
 }
 
 async fn serve_dial_requests(context: Context) {
-    while let Some(edges) = context.stop.run_until_cancelled(context.dial_requests.take()).await {
+    while let Some(edges) = context.stop.run_until_cancelled(context.bridges.dial_requests.take()).await {
         for edge in edges {
             spawn_dialler(&context, edge);
         }
@@ -39,7 +39,7 @@ async fn serve_dial_requests(context: Context) {
 }
 
 fn spawn_dialler(context: &Context, edge: EdgeKey) {
-    context.tasks.spawn_on(Box::pin(keep_dialled(context.clone(), edge)), &context.bridge_threads);
+    context.tasks.spawn_on(Box::pin(keep_dialled(context.clone(), edge)), &context.bridges.threads);
 }
 
 /// Dials an edge again whenever it is down, until the edge is removed or the node ends. The addresses come from the

@@ -6,9 +6,9 @@
 
 use super::Candidate;
 use super::ended::Ended;
+use crate::accept::canonical;
 use crate::context::Context;
-use crate::context::accept::canonical;
-use crate::context::edge_status::{EdgeStatus, Failure, Holder};
+use crate::edges::status::{EdgeStatus, Failure, Holder};
 
 /// Refuses a candidate that is another running broker than the edge's holder.
 pub(super) fn check(
@@ -29,7 +29,7 @@ pub(super) fn check(
         [&held.connection, &candidate.connection].map(|connection| canonical(connection.remote_address()));
     let sign = format!("the one at {holder} has the edge, and the one at {refused} is refused; they have {keys}");
     context.counters.duplicate_nodes.add(1);
-    context.duplicates.note(status.edge().peer(), &sign, context.clock.now());
+    context.bridges.duplicates.note(status.edge().peer(), &sign, context.clock.now());
     Err(Ended::new(Failure::DuplicateNode, sign))
 }
 
@@ -37,7 +37,7 @@ pub(super) fn check(
 pub(super) fn note_refusal(context: &Context, status: &EdgeStatus) {
     let sign = format!("{} is connected to the other one, and refuses this one", status.edge().peer());
     context.counters.duplicate_nodes.add(1);
-    context.duplicates.note(&context.shared.node, &sign, context.clock.now());
+    context.bridges.duplicates.note(&context.shared.node, &sign, context.clock.now());
 }
 
 fn has_answered_since_contest(held: &mut Holder) -> bool {

@@ -20,8 +20,8 @@ use super::dedicated::TenantConnections;
 use super::ended::Ended;
 use crate::config::{Config, TenantSet};
 use crate::context::Context;
-use crate::context::edge_status::Failure;
-use crate::context::reloader::{BundleRefusal, Refused};
+use crate::edges::status::Failure;
+use crate::reloader::{BundleRefusal, Refused};
 use crate::trust::{BundleFileError, Unsigned, section_piece, unix_now, verify_head};
 
 /// Maximum number of sections that are applied together.

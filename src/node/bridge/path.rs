@@ -26,7 +26,7 @@ use tokio::time::MissedTickBehavior;
 
 use super::ended::Ended;
 use crate::context::Context;
-use crate::context::edge_status::{ConnectionState, EdgeStatus, Failure};
+use crate::edges::status::{ConnectionState, EdgeStatus, Failure};
 use crate::os::clock::Clock;
 
 /// Result of one check of a connection.

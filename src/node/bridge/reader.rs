@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use super::ended::{Ended, closed};
 use super::path::Path;
 use crate::context::Context;
-use crate::context::edge_status::Failure;
+use crate::edges::status::Failure;
 
 /// Maximum number of chunks that are read from a stream at once. QUIC returns one chunk for each packet, and a
 /// packet holds only a few messages, too few for a batch.

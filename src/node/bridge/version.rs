@@ -8,7 +8,7 @@ use glocal_wire::FrameError;
 use glocal_wire::control::{BridgeError, RETIRED_PROBE_KIND};
 
 use super::ended::Ended;
-use crate::context::edge_status::Failure;
+use crate::edges::status::Failure;
 
 /// Returns the reason to end a bridge to an outdated peer.
 pub(super) fn outdated_peer() -> Ended {

@@ -12,7 +12,7 @@ use glocal_engine::shared::link::{EdgeLanes, Link};
 use super::ended::{Ended, closed};
 use super::path::Path;
 use crate::context::Context;
-use crate::context::edge_status::Failure;
+use crate::edges::status::Failure;
 use crate::net::congestion::{Window, WriteError};
 use crate::os::fine_timer::FineTimer;
 

@@ -124,7 +124,7 @@ impl Task {
                 Target::Broker(notice) => self.on_notice(tenant, notice),
                 Target::Log(removal) => {
                     if let Some(id) = self.id(tenant) {
-                        self.context.removals.note(&id, *removal);
+                        self.context.ops.removals.note(&id, *removal);
                     }
                 }
                 _ => {}

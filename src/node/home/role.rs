@@ -16,7 +16,7 @@ use glocal_stream::Now;
 use glocal_stream::home::Action;
 
 use super::{Done, Task};
-use crate::context::streams::store_mismatch;
+use crate::streams::store_mismatch;
 
 impl Task {
     /// Returns true if no other broker can have changed the rows that the home has read.

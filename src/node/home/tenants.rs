@@ -17,8 +17,8 @@ use glocal_stream::keeper::{Answer, Quota, Sites};
 use super::messages::rights_of;
 use super::sessions::Interests;
 use super::{Done, Task};
-use crate::context::streams::served_store;
 use crate::os::random::rand_u64;
+use crate::streams::served_store;
 
 /// Tenant that the home has opened.
 pub(super) struct Served {

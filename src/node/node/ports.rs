@@ -8,9 +8,10 @@ use std::sync::Arc;
 use glocal_core::listener::{Listener, Transport};
 use tokio::net::TcpListener;
 
+use crate::accept::single_port;
 use crate::bridge;
 use crate::config::Config;
-use crate::context::{Context, single_port};
+use crate::context::Context;
 use crate::net::handshakes::Handshakes;
 use crate::net::quic_driver::Runtime;
 use crate::net::sockets;
@@ -102,7 +103,7 @@ impl OpenPorts {
                 }
                 (Listener::Bridge, _) => {
                     let serve = bridge::serve(context.clone(), self.bridges.clone(), self.bridge_server.clone());
-                    context.tasks.spawn_on(serve, &context.bridge_threads);
+                    context.tasks.spawn_on(serve, &context.bridges.threads);
                 }
                 (Listener::Nats, Some(socket)) => serve_nats(context, socket, Carrier::Tcp, &handshakes)?,
                 (Listener::NatsWs, Some(socket)) => serve_nats(context, socket, Carrier::WebSocket, &handshakes)?,
@@ -116,7 +117,7 @@ impl OpenPorts {
             }
         }
         let tunnels = bridge::TunnelServer::new(context)?;
-        context.tasks.spawn_on(tunnels.serve(context.clone()), &context.bridge_threads);
+        context.tasks.spawn_on(tunnels.serve(context.clone()), &context.bridges.threads);
         if let Some(socket) = self.ops {
             context.tasks.spawn(ops::http::serve(context.clone(), socket));
         }

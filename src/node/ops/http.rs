@@ -20,8 +20,8 @@ use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
+use crate::accept::accepted;
 use crate::context::Context;
-use crate::context::accept::accepted;
 use crate::net::handshakes::Handshakes;
 use crate::ops::outlook::outlook;
 use crate::ops::{metrics, page};

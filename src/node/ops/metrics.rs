@@ -20,13 +20,13 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
 use crate::context::Context;
-use crate::context::attach::AttachRefusal;
-use crate::context::edge_status::{EdgeStatus, Failure};
-use crate::context::reloader::BundleRefusal;
-use crate::context::streams::Figures;
+use crate::edges::attach::AttachRefusal;
+use crate::edges::status::{EdgeStatus, Failure};
 use crate::ops::protocol::status::{EndingCertificates, Outlook};
 use crate::ops::telemetry;
 use crate::reload::awaited;
+use crate::reloader::BundleRefusal;
+use crate::streams::Figures;
 
 mod brokers;
 mod mqtt;
@@ -132,16 +132,26 @@ impl NodeCollector {
             "Maximum sessions with the limits for file descriptors and memory",
             one(places.sessions as u64),
         )?;
-        gauges(e, "sessions_parked", "MQTT sessions without a connection", one(context.parking.count(None) as u64))?;
-        counters(e, "parkings_refused", "MQTT sessions not parked at a limit", one(context.parking.refused.value()))?;
+        gauges(
+            e,
+            "sessions_parked",
+            "MQTT sessions without a connection",
+            one(context.clients.parking.count(None) as u64),
+        )?;
+        counters(
+            e,
+            "parkings_refused",
+            "MQTT sessions not parked at a limit",
+            one(context.clients.parking.refused.value()),
+        )?;
         counters(e, "log_lines_lost", "Log lines that were not read in time", one(telemetry::lost_lines()))?;
         counters(e, "sessions_opened", "Sessions accepted", one(node.sessions_opened.value()))?;
         counters(e, "handshakes_failed", "Handshakes that failed or timed out", one(node.handshakes_failed.value()))?;
         counters(e, "connections_refused", "Connections refused at a limit", one(node.connections_refused.value()))?;
-        counters(e, "page_refused", "Refused requests to the page", one(context.page_keys.refused.value()))?;
+        counters(e, "page_refused", "Refused requests to the page", one(context.ops.page_keys.refused.value()))?;
         counters(e, "protocol_errors", "Sessions closed for protocol errors", one(node.protocol_errors.value()))?;
         counters(e, "bridge_faults", "Bridges closed for protocol violations", one(node.bridge_faults.value()))?;
-        let polls = [("hit", &context.busy_polls.hits), ("miss", &context.busy_polls.misses)];
+        let polls = [("hit", &context.clients.busy_polls.hits), ("miss", &context.clients.busy_polls.misses)];
         let polls = polls.map(|(outcome, count)| (vec![("outcome", outcome.to_owned())], count.value())).to_vec();
         counters(e, "busy_polls", "Active waits for the next message of a session", polls)?;
         let duplicates = one(node.duplicate_nodes.value());
@@ -263,7 +273,7 @@ impl NodeCollector {
     }
 
     fn enrolment(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let enrolment = &self.context.enrolment;
+        let enrolment = &self.context.controller.enrolment;
         let warnings = enrolment.warnings().len() as u64;
         gauges(e, "enrolment_warnings", "Problems of the controller, or of the contact to it", one(warnings))?;
         if self.context.config().controller.is_none() {
@@ -306,7 +316,7 @@ impl NodeCollector {
         };
         let transports = edges.iter().filter_map(|s| transport(s)).collect();
         gauges(e, "edge_transport", "1 for the transport of an edge that is up", transports)?;
-        gauges(e, "tunnels", "Open tunnels", vec![(Vec::new(), context.tunnels.open() as u64)])?;
+        gauges(e, "tunnels", "Open tunnels", vec![(Vec::new(), context.bridges.tunnels.open() as u64)])?;
         let ever = context.edges.list_ever();
         let sum = |value: fn(&EdgeStatus) -> u64| {
             summed(ever.iter().map(|s| (vec![("edge", s.edge().name().to_string())], value(s))))

@@ -9,9 +9,9 @@ use glocal_core::time::Time;
 use glocal_store::DiskUse;
 
 use crate::context::Context;
-use crate::context::growth::{Growth, Rate, lasts_s};
-use crate::context::streams::SiteBytes;
 use crate::ops::protocol::status::{Outlook, SiteOutlook};
+use crate::streams::SiteBytes;
+use crate::streams::growth::{Growth, Rate, lasts_s};
 
 /// Remaining time from which a quota or a disk is a problem, in seconds.
 pub(super) const SOON_S: u64 = 24 * 60 * 60;

@@ -3,7 +3,7 @@
 //! | route | needs | answer |
 //! | --- | --- | --- |
 //! | `GET /`, `GET /page/FILE` | | the files of `web/`. They are the same on all brokers, and contain no data |
-//! | `POST /page/secret` | a key | a secret, see [`crate::context::page_keys`] |
+//! | `POST /page/secret` | a key | a secret, see [`crate::page_keys`] |
 //! | `GET /page/state` | a secret | problems, charts, the map and one table |
 //! | `GET /page/trace` | a secret | this broker's step of a message's way |
 //!
@@ -43,9 +43,9 @@ use serde_json::json;
 pub(crate) use self::guard::{LocalAddress, screen};
 use self::sampler::Sampler;
 use crate::context::Context;
-use crate::context::page_keys::Token;
 use crate::ops::inquiry;
 use crate::ops::protocol::Invitation;
+use crate::page_keys::Token;
 
 /// State of the routes.
 #[derive(Clone)]
@@ -80,7 +80,7 @@ pub(crate) fn start(context: &Context) -> Router {
 /// Returns the address of the page with a new key, for `glocal page`.
 pub(crate) fn invite(context: &Context, _operator: &Permit<Administer<'_>>) -> Result<Invitation, String> {
     let node = context.shared.node.to_string();
-    let Some(mut address) = context.page_keys.address else {
+    let Some(mut address) = context.ops.page_keys.address else {
         return Ok(Invitation { node, url: None, address: None, valid_s: None });
     };
     match address.ip() {
@@ -91,13 +91,13 @@ pub(crate) fn invite(context: &Context, _operator: &Permit<Administer<'_>>) -> R
     let key = Token::random().ok_or("the system has no random numbers")?;
     // Browsers do not send the fragment, so the key reaches no proxy's log, and a preview of the link does not use it up.
     let url = format!("http://{address}/#key={}", key.as_str());
-    context.page_keys.issue(key, context.clock.now());
+    context.ops.page_keys.issue(key, context.clock.now());
     Ok(Invitation { node, url: Some(url), address: Some(address), valid_s: Some(PAGE_KEY_MS_MAX / 1000) })
 }
 
 async fn secret(State(Page { context, .. }): State<Page>, headers: HeaderMap) -> Response {
     let Some(secret) = Token::random() else { return StatusCode::INTERNAL_SERVER_ERROR.into_response() };
-    if !context.page_keys.exchange(guard::bearer(&headers), secret.clone(), context.clock.now()) {
+    if !context.ops.page_keys.exchange(guard::bearer(&headers), secret.clone(), context.clock.now()) {
         let text = "this key was used, has expired, or is for another broker; 'glocal page' prints a new one";
         return guard::refuse(&context, StatusCode::UNAUTHORIZED, text);
     }

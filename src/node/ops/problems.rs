@@ -5,7 +5,7 @@ use super::outlook::SOON_S;
 use super::protocol::status::{Outlook, Status, WaitingCopy};
 use super::{admin, reports};
 use crate::context::Context;
-use crate::context::health::{Health, Kind, Problem};
+use crate::controller::health::{Health, Kind, Problem};
 
 /// Maximum number of lines of one kind that come from tenants. A store that does not open refuses all tenants.
 const LINES_SHOWN: usize = 5;

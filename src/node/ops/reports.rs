@@ -16,7 +16,7 @@ pub(super) use self::edges::edges;
 pub(super) use self::routes::routes;
 pub(super) use self::status::{cell, status};
 use crate::context::Context;
-use crate::context::edge_status::EdgeStatus;
+use crate::edges::status::EdgeStatus;
 use crate::ops::protocol::edges::Bridge;
 
 /// Returns a test for the tenants that an edge should carry: those that the bundle and this broker's configuration allow.

@@ -77,7 +77,7 @@ impl ServiceManager {
     pub async fn serve(&self, context: &Context, watchdog: Option<Duration>) {
         self.send_until_taken("READY=1").await;
         let Some(limit) = watchdog else { return };
-        while context.control.answers().await && context.bridge_threads.spawn(async {}).await.is_ok() {
+        while context.control.answers().await && context.bridges.threads.spawn(async {}).await.is_ok() {
             self.notify("WATCHDOG=1");
             tokio::time::sleep(limit / PINGS).await;
         }

@@ -53,7 +53,7 @@ impl Write for Output {
 pub fn start(config: &Config) {
     // rustls warns of each client that names an IP address as its server, as those of Mosquitto do. Any stranger could fill the log so.
     let level = config.log_level.to_string().to_lowercase();
-    let default = EnvFilter::new(format!("{level},rustls::msgs=error,{}=info", crate::context::record::TARGET));
+    let default = EnvFilter::new(format!("{level},rustls::msgs=error,{}=info", crate::audit::TARGET));
     let filter = std::env::var("GLOCAL_LOG").ok().and_then(|text| EnvFilter::try_new(text).ok()).unwrap_or(default);
     let queue = NonBlockingBuilder::default().buffered_lines_limit(LOG_LINES_MAX).thread_name("log");
     let (writer, _) = QUEUE.get_or_init(|| queue.finish(Output));

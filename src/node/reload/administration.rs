@@ -18,9 +18,10 @@ use glocal_core::sender;
 use glocal_core::time::Time;
 use glocal_wire::bundle::{encode_answer, encode_section};
 
-use crate::context::reloader::resigner::{Administration, Served, Waiting};
-use crate::context::reloader::{Held, Reloader, Resigner};
-use crate::context::{Context, record};
+use crate::audit;
+use crate::context::Context;
+use crate::reloader::resigner::{Administration, Served, Waiting};
+use crate::reloader::{Held, Reloader, Resigner};
 use crate::trust::unix_now;
 
 impl Administration {
@@ -103,7 +104,7 @@ impl Reloader {
                 let tenant = administrator.tenant();
                 let version = held.holding.signed().head.version;
                 tracing::info!(%tenant, version, "an administrator has changed the tenant's section: {administrator}");
-                record::log(&format!("administrator {}", sender::value_of(&administrator)), unix_now(), &items);
+                audit::log(&format!("administrator {}", sender::value_of(&administrator)), unix_now(), &items);
             }
             drop(done.send(result.clone()));
         }

@@ -1,7 +1,7 @@
 //! Reads the configured bundle file, and decides if it counts as refused.
 
 use crate::context::Context;
-use crate::context::reloader::{Refused, Reloader};
+use crate::reloader::{Refused, Reloader};
 use crate::start::older_file::{read_superseded, refusal_of_older, unreadable};
 use crate::trust::{BundleFile, read_bundle_file, unix_now};
 

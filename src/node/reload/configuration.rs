@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::{self, Config, EdgeConfig};
 use crate::context::Context;
-use crate::context::reloader::{CONFIGURATION, RefusedBundle, Reloader};
+use crate::reloader::{CONFIGURATION, RefusedBundle, Reloader};
 use crate::start;
 use crate::trust::unix_now;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use glocal_core::mesh::topology::rank;
 
 use crate::context::Context;
-use crate::context::reloader::Reloader;
+use crate::reloader::Reloader;
 use crate::start::{self, StartError};
 use crate::trust::{Trust, Usage, successors, unix_now};
 
@@ -59,8 +59,8 @@ pub(super) fn put_in_force(context: &Context, trust: Trust) {
     let is_understood = trust.bundle().head().epoch > 1;
     let is_still_known = trust.admit_broker(old, Usage::Server, unix_now()).is_ok();
     if is_understood && is_still_known && rank(new) > rank(old) {
-        context.later_incarnation.certify();
+        context.bridges.later_incarnation.certify();
     } else {
-        context.later_incarnation.leave(context.shared.incarnation());
+        context.bridges.later_incarnation.leave(context.shared.incarnation());
     }
 }

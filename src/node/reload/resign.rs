@@ -8,9 +8,9 @@ use glocal_core::access::bundle::{Head, Resign, ResignHold, SignedHead, SignerSt
 use glocal_core::time::UnixTime;
 
 use crate::context::Context;
-use crate::context::reloader::resigner::{Failed, Fault};
-use crate::context::reloader::{Held, Reloader};
 use crate::os::state;
+use crate::reloader::resigner::{Failed, Fault};
+use crate::reloader::{Held, Reloader};
 use crate::trust::{BundleSigner, Roots, Unsigned, unix_now, verify_head};
 
 impl Reloader {

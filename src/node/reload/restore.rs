@@ -7,8 +7,8 @@ use glocal_core::access::bundle::{Piece, Restored, amendment};
 use glocal_wire::bundle::encode_section;
 
 use crate::context::Context;
-use crate::context::reloader::resigner::{Failed, Fault};
-use crate::context::reloader::{Held, Reloader, Resigner};
+use crate::reloader::resigner::{Failed, Fault};
+use crate::reloader::{Held, Reloader, Resigner};
 use crate::trust::unix_now;
 
 impl Reloader {

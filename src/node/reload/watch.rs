@@ -8,7 +8,7 @@ use glocal_core::access::bundle::BundleState;
 
 use super::awaited::Notices;
 use crate::context::Context;
-use crate::context::reloader::Reloader;
+use crate::reloader::Reloader;
 use crate::trust::{Trust, unix_now};
 
 /// Interval between the checks.

@@ -24,10 +24,11 @@ use self::remainder::{Listed, Remainder, Reservation};
 use super::presence::Presence;
 use super::pump::{Activity, Event};
 use super::{End, Session, next_change};
-use crate::context::{Context, turns};
+use crate::context::Context;
 use crate::net::handshakes::HandshakeSlot;
 use crate::net::read_ahead::Transport;
 use crate::trust::PeerChain;
+use crate::turns;
 
 /// Runs one connection, and then the rest of its session. `place` is the place of its handshake.
 pub(super) fn run<S: Transport>(

@@ -23,9 +23,9 @@ use rustls::PeerIncompatible;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
+use crate::accept::accepted;
+use crate::accept::quic;
 use crate::context::Context;
-use crate::context::accept::accepted;
-use crate::context::quic_port;
 use crate::net::handshakes::{HandshakeSlot, Handshakes, Unfinished};
 use crate::net::quic_driver::Driver;
 use crate::net::read_ahead::ReadAhead;
@@ -55,7 +55,7 @@ impl ConnectionSource {
     async fn next(&self, context: &Context) -> Option<(TcpStream, std::net::SocketAddr)> {
         match self {
             Self::Port(listener) => accepted(context, listener, &context.lame_duck).await,
-            Self::Arrivals => context.arrivals.sessions.next(&context.lame_duck).await,
+            Self::Arrivals => context.ports.arrivals.sessions.next(&context.lame_duck).await,
         }
     }
 }
@@ -68,7 +68,7 @@ where
 {
     let handshakes = handshakes.charged_to(context.shared.tenants().memory(), TCP_HANDSHAKE_BYTES);
     while let Some((stream, remote)) = source.next(&context).await {
-        let Some(place) = handshakes.enter(remote, context.descriptors.places().handshakes).await else {
+        let Some(place) = handshakes.enter(remote, context.ports.descriptors.places().handshakes).await else {
             context.counters.connections_refused.add(1);
             continue;
         };
@@ -208,7 +208,7 @@ fn native(context: &Context, principal: Arc<Principal>, place: &HandshakeSlot) -
 
 /// Accepts clients over QUIC until the shutdown begins. One bidirectional stream replaces the TCP connection.
 pub(crate) async fn serve_quic(context: Context, endpoint: quinn::Endpoint, handshakes: Handshakes) {
-    let next = || quic_port::accepted(&context, &endpoint, &handshakes, HANDSHAKES_MAX, &context.lame_duck);
+    let next = || quic::accepted(&context, &endpoint, &handshakes, HANDSHAKES_MAX, &context.lame_duck);
     while let Some((incoming, place)) = next().await {
         context.tasks.spawn(context.turns.run(session_quic(context.clone(), incoming, place)));
     }
@@ -219,7 +219,7 @@ async fn session_quic(context: Context, incoming: quinn::Incoming, place: Box<Ha
     let began = context.clock.now();
     let driver = Driver::new();
     let Some(client) = quic_handshake(&context, &driver, incoming, &place).await else {
-        return quic_port::free_refused(driver, place).await;
+        return quic::free_refused(driver, place).await;
     };
     let QuicClient { connection, stream, chain, principal } = client;
     let _windows = widen(&context, &connection, &principal);

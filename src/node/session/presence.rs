@@ -11,8 +11,9 @@ use glocal_core::quota::memory::{Aside, Reserved};
 use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
 
-use crate::context::{Context, turns};
+use crate::context::Context;
 use crate::trust::unix_now;
+use crate::turns;
 
 /// Entry of one session in the count of sessions. It is removed even if the session's task panics.
 pub(super) struct Presence {
@@ -47,7 +48,7 @@ impl Presence {
     /// Remembers and logs a client whose certificate ends soon.
     pub(super) fn note_certificate(&self, principal: &Principal) {
         let context = &self.context;
-        let ending = context.ending.note(self.tenant.key(), principal, context.clock.now(), unix_now());
+        let ending = context.clients.ending.note(self.tenant.key(), principal, context.clock.now(), unix_now());
         if let Some(ends) = ending.filter(|_| context.logs_connection(principal)) {
             tracing::warn!("a client's certificate ends soon, at {ends}: {principal}");
         }

@@ -17,7 +17,7 @@ use glocal_engine::session::written::Account;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::read_buffer::{Filled, LARGE_READ_BYTES, ReadBuffer};
-use crate::context::polling::{BusyPolls, Polling};
+use crate::clients::polling::{BusyPolls, Polling};
 use crate::net::read_ahead::Transport;
 use crate::os::clock::Clock;
 

@@ -14,8 +14,8 @@ use super::{
     with_known_edges,
 };
 use crate::config::{Config, Location, Note, Problem};
-use crate::context::streams;
 use crate::os::state;
+use crate::streams;
 use crate::trust::unix_now;
 
 /// Problems in the files of a configuration.

@@ -7,7 +7,7 @@ use glocal_core::access::bundle::{Holding, Standing};
 use glocal_core::time::UnixTime;
 
 use crate::config::Config;
-use crate::context::reloader::{BundleRefusal, Refused};
+use crate::reloader::{BundleRefusal, Refused};
 use crate::trust::{BundleFile, BundleFileError, BundleLoadError, Roots, read_bundle_file};
 
 /// Returns the refusal of a file that is older than the bundle in force, and has contents that are not in force.

@@ -9,7 +9,7 @@ use glocal_wire::bundle::{EarlierSections, Envelope};
 
 use super::older_file::{is_only_old, read_superseded, refusal_of_older, unreadable};
 use crate::config::Config;
-use crate::context::reloader::{BundleRefusal, Refused, Reloader};
+use crate::reloader::{BundleRefusal, Refused, Reloader};
 use crate::trust::{
     BundleFile, BundleFileError, BundleLoadError, Roots, check_signer, first_signers, read_bundle_file, successors,
 };

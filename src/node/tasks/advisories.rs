@@ -5,7 +5,8 @@ use std::future::poll_fn;
 use glocal_engine::session::advisory::{AdvisoryPublisher, Next};
 use glocal_engine::session::client::Effects;
 
-use crate::context::{Context, turns};
+use crate::context::Context;
+use crate::turns;
 
 /// Starts a task for each queue that gets a message, until the node ends.
 pub(crate) async fn run(context: Context) {

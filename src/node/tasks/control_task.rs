@@ -14,7 +14,7 @@ use glocal_engine::driver::{Command, Driver, FOLLOW_MS, Outcome};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use crate::context::control_queue::{ControlQueue, Inspection, Job, KnownEdge, Request};
+use crate::control_queue::{ControlQueue, Inspection, Job, KnownEdge, Request};
 use crate::os::clock::Clock;
 use crate::tasks::stream_subjects::Unwritten;
 

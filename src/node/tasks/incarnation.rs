@@ -20,11 +20,11 @@ const LOOK_MS: u64 = 1_000;
 
 /// Starts a new incarnation whenever a report requires one, until the node ends.
 pub(crate) async fn watch(context: Context) {
-    let mut changes = context.later_incarnation.subscribe();
+    let mut changes = context.bridges.later_incarnation.subscribe();
     let mut incarnations = Incarnations::default();
     let mut certificates = 0;
     loop {
-        context.later_incarnation.forget_after(context.shared.incarnation());
+        context.bridges.later_incarnation.forget_after(context.shared.incarnation());
         let reports = *changes.borrow_and_update();
         if std::mem::replace(&mut certificates, reports.certificates) != reports.certificates {
             certify(&context).await;
@@ -116,10 +116,10 @@ async fn begin(context: &Context, incarnation: u64) -> Result<(), BeginError> {
     context.control.apply(vec![Command::Change(Change::NewIncarnation(Box::new(begun)))]).await;
     // Bridges that wait for a turn have sent a hello with the previous incarnation.
     end_bridges();
-    context.later_incarnation.forget_after(incarnation);
+    context.bridges.later_incarnation.forget_after(incarnation);
     if context.trust().identity().chain() != trust.identity().chain() {
         // The certificate was renewed meanwhile, so it does not certify this incarnation.
-        context.later_incarnation.leave(incarnation);
+        context.bridges.later_incarnation.leave(incarnation);
     }
     Ok(())
 }

@@ -37,7 +37,7 @@ pub(crate) async fn write_withheld(context: Context) {
 }
 
 fn summarise(context: &Context) {
-    context.removals.summarise();
+    context.ops.removals.summarise();
     let lines = context.trust().refusals().take_left_out();
     if lines > 0 {
         tracing::warn!(lines, "log lines left out about connections of unknown peers");

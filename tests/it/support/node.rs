@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use glocal_core::name::NodeId;
 use glocal_node::config::Config;
-use glocal_node::context::control_queue::Inspection;
-use glocal_node::context::edge_status::EdgeStatus;
+use glocal_node::control_queue::Inspection;
+use glocal_node::edges::status::EdgeStatus;
 use glocal_node::{Listening, Node};
 use serde_json::Value;
 

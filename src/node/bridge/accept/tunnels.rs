@@ -13,8 +13,8 @@ use tokio_rustls::TlsAcceptor;
 use super::super::carrier::Carrier;
 use super::{count_failure, identify, refuse_certificate, take};
 use crate::context::Context;
-use crate::context::edge_status::Transport;
-use crate::context::tunnels::Counted;
+use crate::edges::status::Transport;
+use crate::edges::tunnels::Counted;
 use crate::net::handshakes::{HandshakeSlot, Handshakes};
 use crate::net::tunnel::{self, Tunnel};
 use crate::trust::tls::{self, ALPN_TUNNEL, TlsError};
@@ -31,7 +31,7 @@ pub(crate) struct TunnelServer {
 
 impl TunnelServer {
     pub(crate) fn new(context: &Context) -> Result<Self, TlsError> {
-        let mut inner = tls::bridge_server_config(&context.trust, Arc::clone(&context.bridge_certificates))?;
+        let mut inner = tls::bridge_server_config(&context.trust, Arc::clone(&context.bridges.certificates))?;
         // Only the first connection is accepted. A further one waits with a bounded buffer, and the rest is refused.
         inner.transport_config(Arc::new(tls::tunnel_transport()?)).max_incoming(1);
         Ok(Self { outer: tls::tunnel_server_config(&context.trust)?.into(), inner })
@@ -41,8 +41,8 @@ impl TunnelServer {
     pub(crate) async fn serve(self, context: Context) {
         let memory = Arc::clone(context.shared.tenants().memory());
         let handshakes = Handshakes::new(context.clock).charged_to(&memory, QUIC_HANDSHAKE_BYTES);
-        while let Some((stream, remote)) = context.arrivals.tunnels.next(&context.stop).await {
-            let places_max = context.descriptors.places().handshakes.min(BRIDGE_HANDSHAKES_MAX);
+        while let Some((stream, remote)) = context.ports.arrivals.tunnels.next(&context.stop).await {
+            let places_max = context.ports.descriptors.places().handshakes.min(BRIDGE_HANDSHAKES_MAX);
             let Some(place) = handshakes.enter(remote, places_max).await else {
                 context.counters.connections_refused.add(1);
                 continue;
@@ -79,7 +79,7 @@ impl TunnelServer {
         let chain = session.peer_certificates().unwrap_or_default();
         let principal = context.trust().identify_node(chain, Usage::Client, unix_now()).map_err(Deny::template)?;
         let peer = principal.node().ok_or("no node name")?.clone();
-        let Some(counted) = Counted::accepted(context, &peer) else {
+        let Some(counted) = Counted::accepted(&context.bridges.tunnels, &context.shared, &context.edges, &peer) else {
             if context.logs_unknown_peer() {
                 tracing::warn!(%peer, "tunnel refused: this peer holds more tunnels than its edges need");
             }

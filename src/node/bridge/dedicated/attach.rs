@@ -11,8 +11,8 @@ use super::super::ended::{Ended, close};
 use super::codes;
 use super::serve::{Attached, Bridge, check_certificate, serve};
 use crate::context::Context;
-use crate::context::attach::{Admission, AttachRefusal, DialId};
-use crate::context::edge_status::Failure;
+use crate::edges::attach::{Admission, AttachRefusal, DialId};
+use crate::edges::status::Failure;
 use crate::trust::PeerChain;
 
 /// Attaches a connection of the broker `peer` to the bridge that its first frame names, and runs it until it ends.
@@ -58,7 +58,7 @@ async fn refuse(
 
 /// Finds the bridge that the frame names. It must be up, dedicated, and dialled by the peer.
 fn find_bridge(context: &Context, peer: &NodeId, attach: &TenantAttach) -> Result<Bridge, AttachRefusal> {
-    let is_meant = |status: &&Arc<crate::context::edge_status::EdgeStatus>| {
+    let is_meant = |status: &&Arc<crate::edges::status::EdgeStatus>| {
         status.edge().name().as_str() == attach.edge && status.edge().peer() == peer
     };
     let status = context.edges.list().iter().find(is_meant).cloned().ok_or(AttachRefusal::NoBridge)?;

@@ -14,7 +14,7 @@ use glocal_engine::shared::link::Link;
 use super::super::allowed::{self, EXPORTER_LABEL, code_of, exported_key, own_macs};
 use super::super::ended::Ended;
 use crate::context::Context;
-use crate::context::attach::AttachPoint;
+use crate::edges::attach::AttachPoint;
 
 /// Label of the key that proves that a tenant's connection belongs to a bridge.
 const PROOF_LABEL: &[u8] = b"EXPORTER-glocal-tenant-connection";

@@ -17,8 +17,8 @@ use super::super::dial::{connect_udp, tunnel};
 use super::super::ended::{Ended, close};
 use super::codes;
 use super::serve::{Attached, Bridge, check_certificate, note, serve};
-use crate::context::attach::AttachRefusal;
-use crate::context::edge_status::Failure;
+use crate::edges::attach::AttachRefusal;
+use crate::edges::status::Failure;
 use crate::net::quic_driver::Runtime;
 use crate::net::sockets::endpoint;
 use crate::os::random::rand_u64;
@@ -126,7 +126,7 @@ async fn connect_for(bridge: &Bridge, id: &TenantId) -> Result<(quinn::Connectio
     if let Some(address) = &point.tunnel {
         return tunnel::connect(context, link.edge().peer(), address, client, &name, is_metered).await;
     }
-    let own = context.bridges.local_addr().map_err(|error| refused(&error))?;
+    let own = context.bridges.endpoint.local_addr().map_err(|error| refused(&error))?;
     let from = endpoint(SocketAddr::new(own.ip(), 0), None, bridge_endpoint_config(), Runtime::Bridges)
         .map_err(|error| refused(&error))?;
     Ok((connect_udp(&from, client, point.connection.remote_address(), &name, is_metered, "").await?, Carrier::UDP))

@@ -9,7 +9,7 @@ use glocal_engine::shared::link::{EdgeLanes, Link};
 
 use super::super::writer::{self, SWEEP};
 use crate::context::Context;
-use crate::context::attach::queues::TenantQueues;
+use crate::edges::attach::queues::TenantQueues;
 use crate::os::fine_timer::FineTimer;
 
 /// Moves frames from the lanes to the tenants' connections, in the scheduler's order. Never returns.

@@ -18,9 +18,9 @@ use super::super::path::Path;
 use super::super::reader;
 use super::super::writer::without_window;
 use crate::context::Context;
-use crate::context::attach::queues::{Batch, TenantQueues};
-use crate::context::attach::{Admission, AttachPoint, AttachRefusal, Event};
-use crate::context::edge_status::{ConnectionState, EdgeStatus, Failure};
+use crate::edges::attach::queues::{Batch, TenantQueues};
+use crate::edges::attach::{Admission, AttachPoint, AttachRefusal, Event};
+use crate::edges::status::{ConnectionState, EdgeStatus, Failure};
 use crate::net::congestion::Window;
 use crate::trust::{PeerChain, Usage, unix_now};
 

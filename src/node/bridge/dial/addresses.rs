@@ -15,7 +15,7 @@ use super::super::{Candidate, Dialled};
 use super::{connect_udp, tunnel};
 use crate::config::EdgeConfig;
 use crate::context::Context;
-use crate::context::edge_status::{EdgeStatus, Failure};
+use crate::edges::status::{EdgeStatus, Failure};
 use crate::net::sockets::family_mismatch;
 use crate::trust::tls::{BRIDGE_SERVER_NAME, bridge_client_config};
 use crate::trust::{PeerChain, Usage, unix_now};
@@ -98,7 +98,7 @@ impl<'d> Dial<'d> {
 
     async fn ip(&self, remote: SocketAddr) -> Result<Candidate, Ended> {
         let config = self.begin()?;
-        let endpoint = &self.context.bridges;
+        let endpoint = &self.context.bridges.endpoint;
         if let Some(why) = endpoint.local_addr().ok().and_then(|own| family_mismatch(own.ip(), remote.ip())) {
             return Err(Ended::new(Failure::Unreachable, why));
         }

@@ -14,8 +14,8 @@ use super::super::carrier::Carrier;
 use super::super::ended::{Ended, NO_TUNNELS, of_handshake};
 use crate::config::Config;
 use crate::context::Context;
-use crate::context::edge_status::{Failure, Transport};
-use crate::context::tunnels::Counted;
+use crate::edges::status::{Failure, Transport};
+use crate::edges::tunnels::Counted;
 use crate::net::tunnel::{Ends, Tunnel, prepare};
 use crate::trust::tls::metered::{self, Way};
 use crate::trust::tls::{self, ALPN_TUNNEL};
@@ -63,7 +63,8 @@ async fn open(context: &Context, config: &Config, peer: &NodeId, address: &HostP
         Err(_elapsed) => return Err(of_handshake(&std::io::ErrorKind::TimedOut.into())),
     };
     tls::require_alpn(stream.get_ref().1.alpn_protocol(), Some(ALPN_TUNNEL)).map_err(|_| unreachable(&NO_TUNNELS))?;
-    let tunnel = Tunnel::start(stream, ends.clone(), None, &context.tasks, Counted::dialled(context));
+    let counted = Counted::dialled(&context.bridges.tunnels, &context.shared);
+    let tunnel = Tunnel::start(stream, ends.clone(), None, &context.tasks, counted);
     Ok((tunnel.map_err(|error| unreachable(&error))?, ends))
 }
 

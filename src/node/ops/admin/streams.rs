@@ -12,8 +12,8 @@ use tokio::net::UnixStream;
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::context::streams::served_store;
-use crate::context::{Context, record};
+use crate::audit;
+use crate::context::Context;
 use crate::ops::backup;
 use crate::ops::protocol::streams::{
     Action, Checked, Command, Confirmed, Done, Exported, Finding, HandedOver, Interim, TenantCount,
@@ -21,6 +21,7 @@ use crate::ops::protocol::streams::{
 use crate::ops::protocol::{Refusal, encode};
 use crate::os::state::STORE_FILE;
 use crate::os::user;
+use crate::streams::served_store;
 
 /// Carries out a command, however long it takes, and answers it.
 pub(super) async fn answer(context: &Context, command: Command, stream: BufReader<UnixStream>) -> io::Result<()> {
@@ -55,7 +56,7 @@ async fn run(context: &Context, command: Command, mut socket: Socket, by: &str) 
     if action == Action::DeleteOrphans {
         let tenants = store.run(EncryptedStore::delete_orphans).await?;
         tracing::info!(tenants, "an operator has given up the rows whose head is missing");
-        record::log_now(by, format!("deleted the rows of {tenants} tenants whose head is missing"));
+        audit::log_now(by, format!("deleted the rows of {tenants} tenants whose head is missing"));
         return Ok(encode(&TenantCount { tenants }));
     }
     if action == Action::Inventory {
@@ -86,7 +87,7 @@ async fn run(context: &Context, command: Command, mut socket: Socket, by: &str) 
         }
         Action::Erase => {
             subject.depose(move |store, tenant| store.erase(tenant, generation)).await?;
-            record::log_now(by, format!("erased all streams of {}", subject.tenant));
+            audit::log_now(by, format!("erased all streams of {}", subject.tenant));
         }
         Action::Export | Action::Close => {
             if action == Action::Close {
@@ -118,7 +119,7 @@ async fn run(context: &Context, command: Command, mut socket: Socket, by: &str) 
             };
             subject.depose(import).await?;
             let verb = if replaces { "replaced all" } else { "imported" };
-            record::log_now(by, format!("{verb} streams of {} from an export", subject.tenant));
+            audit::log_now(by, format!("{verb} streams of {} from an export", subject.tenant));
         }
     }
     if action != Action::Rotate

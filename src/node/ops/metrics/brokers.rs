@@ -6,7 +6,7 @@ use std::fmt;
 use prometheus_client::encoding::DescriptorEncoder;
 
 use super::{NodeCollector, Samples, gauges, one};
-use crate::context::brokers::{BrokerState, BrokerStatus};
+use crate::controller::brokers::{BrokerState, BrokerStatus};
 use crate::os::last_backup::LastBackup;
 use crate::trust::unix_now;
 
@@ -16,7 +16,7 @@ impl NodeCollector {
         let age = backup.age_s.map(one).unwrap_or_default();
         gauges(e, "backup_age_seconds", "Time since this broker's last complete backup", age)?;
 
-        let brokers = self.context.brokers.list(self.context.clock.now());
+        let brokers = self.context.controller.brokers.list(self.context.clock.now());
         let each = |read: fn(&BrokerStatus) -> Option<u64>| -> Samples {
             brokers.iter().filter_map(|of| Some((vec![("broker", of.broker.clone())], read(of)?))).collect()
         };

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::table::{self, Cell, Column, Query};
 use crate::context::Context;
-use crate::context::brokers::{BrokerState, BrokerStatus};
+use crate::controller::brokers::{BrokerState, BrokerStatus};
 
 /// Returns the table.
 pub(super) fn table(context: &Context, query: &Query) -> Result<Value, String> {
@@ -18,7 +18,7 @@ pub(super) fn table(context: &Context, query: &Query) -> Result<Value, String> {
         ("first", |row| Cell::text(row.problems.first().map_or("", |problem| &problem.text))),
         ("urgency", |row| Cell::count(urgency(row))),
     ];
-    table::select(context.brokers.list(context.clock.now()).into_iter(), columns, query, 0)
+    table::select(context.controller.brokers.list(context.clock.now()).into_iter(), columns, query, 0)
 }
 
 fn urgency(row: &BrokerStatus) -> u64 {

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use super::table::{self, Cell, Column, Query};
 use super::tenants::{Rate, Traffics, name};
 use crate::context::Context;
-use crate::context::control_queue::KnownEdge;
-use crate::context::edge_status::{ConnectionState, Transport};
+use crate::control_queue::KnownEdge;
+use crate::edges::status::{ConnectionState, Transport};
 use crate::ops::reports::planned;
 
 /// Number of tenants that a row names.

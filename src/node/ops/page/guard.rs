@@ -9,8 +9,8 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
 use crate::context::Context;
-use crate::context::page_keys::NoAccess;
 use crate::net::check_plain_head;
+use crate::page_keys::NoAccess;
 
 /// The page may load only its own files, and may not turn any text into markup or code.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -65,7 +65,7 @@ pub(super) async fn require_own_origin(State(context): State<Context>, request: 
 
 /// Refuses requests without a valid secret, and those above its rate.
 pub(super) async fn require_secret(State(context): State<Context>, request: Request, next: Next) -> Response {
-    match context.page_keys.admit(bearer(request.headers()), context.clock.now()) {
+    match context.ops.page_keys.admit(bearer(request.headers()), context.clock.now()) {
         Ok(()) => next.run(request).await,
         Err(NoAccess::Unknown) => {
             refuse(&context, StatusCode::UNAUTHORIZED, "this needs a key; 'glocal page' prints an address with one")
@@ -82,7 +82,7 @@ pub(super) fn bearer(headers: &HeaderMap) -> &[u8] {
 
 /// Counts a refusal, and returns its answer.
 pub(super) fn refuse(context: &Context, status: StatusCode, text: &str) -> Response {
-    context.page_keys.refused.add(1);
+    context.ops.page_keys.refused.add(1);
     let mut response = (status, format!("{text}\n")).into_response();
     if status == StatusCode::UNAUTHORIZED {
         response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));

@@ -15,10 +15,10 @@ use super::edges::{self, OwnEdges};
 use super::incidents::{IncidentKind, Incidents};
 use super::tenants::{self, Traffics, name};
 use crate::context::Context;
-use crate::context::control_queue::KnownEdge;
-use crate::context::streams::HomeRefusal;
+use crate::control_queue::KnownEdge;
 use crate::ops::outlook::outlook;
 use crate::ops::protocol::status::Outlook;
+use crate::streams::HomeRefusal;
 
 /// Holder of the samples. Its lock also lets only one answer be made at a time.
 #[derive(Debug, Default)]

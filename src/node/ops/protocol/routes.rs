@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-pub use crate::context::control_queue::KnownEdge;
+pub use crate::control_queue::KnownEdge;
 
 /// Edges of the fabric and routes of the tenants, as one broker knows them.
 #[derive(Clone, Debug, Serialize, Deserialize)]

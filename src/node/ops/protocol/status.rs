@@ -3,11 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::edges::Bridge;
-use crate::context::brokers::BrokerStatus;
-pub use crate::context::ending::EndingCertificates;
-pub use crate::context::reloader::RefusedBundle;
+pub use crate::clients::ending::EndingCertificates;
+use crate::controller::brokers::BrokerStatus;
 use crate::os::last_backup::LastBackup;
 pub use crate::reload::AwaitedSection;
+pub use crate::reloader::RefusedBundle;
 
 /// State of one broker.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -11,8 +11,8 @@ use glocal_engine::shared::link::Link;
 
 use super::{bridge, names, permitted};
 use crate::context::Context;
-use crate::context::control_queue::KnownEdge;
-use crate::context::edge_status::{ConnectionState, EdgeStatus};
+use crate::control_queue::KnownEdge;
+use crate::edges::status::{ConnectionState, EdgeStatus};
 use crate::ops::protocol::edges::{Allowed, Connection, Edge, Edges, Lane, Loss, Window};
 
 pub(in crate::ops) async fn edges(context: &Context, permit: &Permit<Administer<'_>>) -> Edges {

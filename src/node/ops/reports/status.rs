@@ -56,9 +56,9 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
         bundle: bundle_status(context, trust.bundle(), only),
         pending: if one.is_none() { context.reloader.pending.texts() } else { Vec::new() },
         certificate: trust.identity_remark(unix_now()),
-        enrolment: if one.is_none() { context.enrolment.warnings() } else { Vec::new() },
-        duplicates: if one.is_none() { context.duplicates.texts(context.clock.now()) } else { Vec::new() },
-        settling: context.enrolment.is_settling(),
+        enrolment: if one.is_none() { context.controller.enrolment.warnings() } else { Vec::new() },
+        duplicates: if one.is_none() { context.bridges.duplicates.texts(context.clock.now()) } else { Vec::new() },
+        settling: context.controller.enrolment.is_settling(),
         refused_streams,
         stream_warnings: context.streams.warnings(&trust, only),
         store_failed: store.has_failed(),
@@ -69,13 +69,13 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
         dropping_queues: survey.as_ref().map(|survey| dropping_queues(context, survey, only)).unwrap_or_default(),
         waiting_copies: survey.map(|survey| waiting_copies(context, survey, only)),
         backup: one.is_none().then(|| LastBackup::read(&context.config().state_dir, unix_now())),
-        brokers: if one.is_none() { context.brokers.list(context.clock.now()) } else { Vec::new() },
+        brokers: if one.is_none() { context.controller.brokers.list(context.clock.now()) } else { Vec::new() },
         outlook,
         system_advice: system_advice(context),
         device_advice: tenants.iter().filter_map(|tenant| device_advice(context, tenant)).collect(),
         ending_certificates: context.ending_certificates(one.map(|tenant| tenant.key())),
         sessions: context.counters.sessions.value(),
-        sessions_parked: Some(context.parking.count(one.map(|tenant| tenant.key()))).filter(|count| *count > 0),
+        sessions_parked: Some(context.clients.parking.count(one.map(|tenant| tenant.key()))).filter(|count| *count > 0),
         memory_used_bytes: one.map_or_else(|| memory.used(), |tenant| tenant.memory().used()),
         memory_bytes_max: memory.bounds().node_bytes,
         tenant_memory_bytes_max: memory.bounds().tenant_bytes,
@@ -100,7 +100,7 @@ pub(in crate::ops) fn cell(status: &CellStatus) -> Cell {
 }
 
 fn system_advice(context: &Context) -> Vec<String> {
-    let mut lines = if context.tunnels.open() > 0 { congestion_advice() } else { Vec::new() };
+    let mut lines = if context.bridges.tunnels.open() > 0 { congestion_advice() } else { Vec::new() };
     lines.extend(context.streams.store().priority_error().map(|error| {
         format!(
             "checkpoints delay commits, because their thread cannot lower its priority: {error}; allow the system call \
@@ -131,7 +131,7 @@ fn dropping_queues(context: &Context, survey: &Survey, only: Option<&TenantId>) 
              queues_percent or the store's stream_bytes in the plan"
         ))
     };
-    context.dropping.review(&survey.mqtt, context.clock.now()).into_iter().filter_map(line).collect()
+    context.ops.dropping.review(&survey.mqtt, context.clock.now()).into_iter().filter_map(line).collect()
 }
 
 fn waiting_copies(context: &Context, survey: Survey, only: Option<&TenantId>) -> Vec<WaitingCopy> {

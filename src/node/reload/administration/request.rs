@@ -12,7 +12,7 @@ use rustls_pki_types::CertificateDer;
 use tokio::sync::oneshot;
 
 use crate::context::Context;
-use crate::context::reloader::resigner::Waiting;
+use crate::reloader::resigner::Waiting;
 use crate::trust::unix_now;
 
 /// Answers a signed request about a tenant's section. Returns when its change is in force. The answer leaves out the
@@ -88,7 +88,7 @@ async fn check_releases(context: &Context, tenant: &TenantId) -> Result<(), Stri
         return Ok(());
     }
     let (context, tenant) = (context.clone(), tenant.clone());
-    let search = move || context.enrolment.releases.get().map(|releases| releases.without_fleets(&tenant));
+    let search = move || context.controller.enrolment.releases.get().map(|releases| releases.without_fleets(&tenant));
     let found = tokio::task::spawn_blocking(search).await.ok().flatten();
     match found.ok_or("the controller is not running; try again later")?? {
         None => Ok(()),

@@ -25,8 +25,9 @@ use glocal_wire::frame::{FrameLimits, Next, next_frame};
 
 use super::request::answer_administrator;
 use super::serves;
-use crate::context::effects::{Caller, carry_out};
-use crate::context::{Context, turns};
+use crate::context::Context;
+use crate::effects::{Caller, carry_out};
+use crate::turns;
 
 struct Responder {
     context: Context,

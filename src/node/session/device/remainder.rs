@@ -16,12 +16,13 @@ use glocal_engine::session::client::Effects;
 use glocal_engine::session::machine::Machine as _;
 use glocal_engine::session::mqtt::{DisconnectKind, MqttSession};
 
-use crate::context::effects::{self, Caller};
-use crate::context::parking::Ticket;
-use crate::context::{Context, turns};
+use crate::clients::parking::Ticket;
+use crate::context::Context;
+use crate::effects::{self, Caller};
 use crate::session::presence::{self, Listing, Presence};
 use crate::session::{next_change, standing};
 use crate::trust::PeerChain;
+use crate::turns;
 
 /// Entry of a session in reports, with the memory that this task adds to it. A resumed session outlasts the task.
 pub(super) struct Listed {
@@ -128,7 +129,7 @@ impl Remainder {
     fn park(&mut self, now: Time) {
         let Reservation::Connection(presence) = &self.reservation else { return };
         let Some(handle) = self.machine.handle().filter(|_| self.machine.is_parked()) else { return };
-        let Some(ticket) = self.context.parking.enter(&presence.tenant) else {
+        let Some(ticket) = self.context.clients.parking.enter(&presence.tenant) else {
             if self.context.logs_connection(self.machine.principal()) {
                 tracing::warn!(session = self.machine.id(), remote = %self.remote, tenant = %presence.tenant.id(),
                     "session not parked: the tenant has too many parked sessions; raise its sessions_max or memory");

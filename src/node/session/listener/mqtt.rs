@@ -47,7 +47,7 @@ async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, p
     let timeout = Duration::from_millis(MQTT_HANDSHAKE_MS_MAX);
     let client = tls_handshake(&context, &acceptor, stream, &place, timeout, None).await;
     let Some((stream, chain, principal)) = client else { return };
-    let parked_sessions = Arc::clone(&context.parking.parked_sessions);
+    let parked_sessions = Arc::clone(&context.clients.parking.parked_sessions);
     let machine =
         MqttSession::new(Arc::clone(&context.shared), parked_sessions, principal, rand_u64(), Some(place.remote()));
     device::run(context, SmallRecords::new(stream), machine, chain, place).await;

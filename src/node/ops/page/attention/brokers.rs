@@ -3,10 +3,10 @@
 use std::cmp::Reverse;
 
 use super::{Attention, Inputs, Level, Problem, counted};
-use crate::context::brokers::BrokerState;
+use crate::controller::brokers::BrokerState;
 
 pub(super) fn find(inputs: &Inputs<'_>, attention: &mut Attention) {
-    let brokers = inputs.context.brokers.list(inputs.now);
+    let brokers = inputs.context.controller.brokers.list(inputs.now);
     attention.add_first(brokers.iter().filter(|of| of.state == BrokerState::Silent), |of| {
         let cause = "It has stopped calling this controller, so its state is not known, and it may miss changes. Does it run? \
                      Can it reach the controller's port?";

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use super::{Attention, Inputs, Level, Problem, counted};
-use crate::context::edge_status::{ConnectionState, Failure};
+use crate::edges::status::{ConnectionState, Failure};
 use crate::ops::page::tenants::name;
 
 /// Number of unreachable brokers that a problem names.
 const NAMED: usize = 6;
 
 pub(super) fn find(inputs: &Inputs<'_>, reached: &BTreeSet<&str>, attention: &mut Attention) {
-    attention.add_first(inputs.context.duplicates.texts(inputs.now), |text| {
+    attention.add_first(inputs.context.bridges.duplicates.texts(inputs.now), |text| {
         Problem::new(Level::Critical, "Two brokers have one name", text, inputs.command("status"))
     });
     find_own(inputs, reached, attention);
@@ -75,7 +75,7 @@ fn find_own(inputs: &Inputs<'_>, reached: &BTreeSet<&str>, attention: &mut Atten
 /// Returns the cause of a connection that is down, with its repair.
 fn explain(inputs: &Inputs<'_>, state: &ConnectionState) -> String {
     let Some(failure) = state.failure else {
-        let port = inputs.context.bridges.local_addr().map_or(0, |address| address.port());
+        let port = inputs.context.bridges.endpoint.local_addr().map_or(0, |address| address.port());
         return format!(
             "The peer has not connected yet. Has it joined, and does it run? Do firewalls let it reach UDP port {port} here? Its status has the reason."
         );

@@ -23,7 +23,7 @@ pub(super) fn find(inputs: &Inputs<'_>, attention: &mut Attention) {
     attention.add_first(context.reloader.pending.texts(), |text| {
         Problem::new(Level::Warning, "A file is not in force", text, inputs.command("reload"))
     });
-    attention.add_first(context.enrolment.warnings(), |text| {
+    attention.add_first(context.controller.enrolment.warnings(), |text| {
         Problem::new(Level::Warning, "Enrolment or renewal has a problem", text, &status)
     });
     attention.add_largest(awaited(context).into_iter().map(|section| (!section.in_force, section)), |section| {

@@ -1,4 +1,7 @@
-//! Accepts TCP connections for the listeners of clients and operators.
+//! Accept loops that the ports of clients, brokers and operators share. This file has that of TCP.
+
+pub(crate) mod quic;
+pub mod single_port;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -6,7 +9,7 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
-use super::Context;
+use crate::context::Context;
 
 /// Pause after the system refused a connection, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

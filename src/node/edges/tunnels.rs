@@ -6,9 +6,11 @@ use std::sync::Arc;
 use glocal_core::limits::{TUNNEL_BYTES, TUNNELS_PER_CONNECTION_MAX};
 use glocal_core::name::NodeId;
 use glocal_core::quota::memory::Aside;
+use glocal_engine::shared::Shared;
 use parking_lot::Mutex;
 
-use super::{Context, Gauge};
+use super::status::EdgeStatuses;
+use crate::os::gauge::Gauge;
 
 /// Open tunnels of the node.
 #[derive(Debug, Default)]
@@ -34,26 +36,31 @@ pub(crate) struct Counted {
 
 impl Counted {
     /// Counts a tunnel that this node has dialled.
-    pub(crate) fn dialled(context: &Context) -> Self {
-        Self::new(context, None)
+    pub(crate) fn dialled(tunnels: &Arc<Tunnels>, shared: &Shared) -> Self {
+        Self::new(tunnels, shared, None)
     }
 
     /// Counts a tunnel that a peer has dialled. Returns `None` if the peer has too many.
-    pub(crate) fn accepted(context: &Context, peer: &NodeId) -> Option<Self> {
-        let held_max = connections_with(context, peer) * TUNNELS_PER_CONNECTION_MAX;
-        let mut accepted = context.tunnels.accepted.lock();
+    pub(crate) fn accepted(
+        tunnels: &Arc<Tunnels>,
+        shared: &Shared,
+        edges: &EdgeStatuses,
+        peer: &NodeId,
+    ) -> Option<Self> {
+        let held_max = connections_with(edges, peer) * TUNNELS_PER_CONNECTION_MAX;
+        let mut accepted = tunnels.accepted.lock();
         let held = accepted.entry(peer.clone()).or_default();
         if *held >= held_max {
             return None;
         }
         *held += 1;
-        Some(Self::new(context, Some(peer.clone())))
+        Some(Self::new(tunnels, shared, Some(peer.clone())))
     }
 
-    fn new(context: &Context, dialler: Option<NodeId>) -> Self {
-        context.tunnels.open.add();
-        let memory = context.shared.tenants().memory().set_aside(TUNNEL_BYTES);
-        Self { tunnels: Arc::clone(&context.tunnels), dialler, _memory: memory }
+    fn new(tunnels: &Arc<Tunnels>, shared: &Shared, dialler: Option<NodeId>) -> Self {
+        tunnels.open.add();
+        let memory = shared.tenants().memory().set_aside(TUNNEL_BYTES);
+        Self { tunnels: Arc::clone(tunnels), dialler, _memory: memory }
     }
 }
 
@@ -70,8 +77,8 @@ impl Drop for Counted {
 }
 
 /// Returns the number of connections that the edges with a peer need. It is at least 1, so that a peer can learn why it has no bridge.
-fn connections_with(context: &Context, peer: &NodeId) -> usize {
-    let statuses = context.edges.list();
+fn connections_with(edges: &EdgeStatuses, peer: &NodeId) -> usize {
+    let statuses = edges.list();
     let edges = statuses.iter().map(|status| status.edge()).filter(|edge| edge.peer() == peer);
     edges.map(|edge| 1 + if edge.is_dedicated() { edge.accepted().len() } else { 0 }).sum::<usize>().max(1)
 }

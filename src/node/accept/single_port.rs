@@ -3,64 +3,22 @@
 //! The port only sorts connections. Each service does the whole handshake itself, with its own verifier, its own limit of handshakes
 //! and only its own protocols. So a wrong choice here gives nobody a role, and a flood of one service leaves the others their places.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
-use glocal_core::limits::{ARRIVALS_MAX, HANDSHAKE_MS_MAX, HELLO_BYTES_MAX, HELLOS_MAX};
+use glocal_core::limits::{HANDSHAKE_MS_MAX, HELLO_BYTES_MAX, HELLOS_MAX};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Mutex, mpsc};
-use tokio_util::sync::CancellationToken;
 
-use super::Context;
-use super::accept::accepted;
+use super::accepted;
+use crate::context::Context;
 use crate::net::handshakes::{HandshakeSlot, Handshakes};
 use crate::net::hello;
 use crate::trust::tls::{ALPN_HTTP, ALPN_NATIVE, ALPN_NATS, ALPN_TUNNEL};
-
-/// Connections that wait for each service.
-#[derive(Debug, Default)]
-pub struct Arrivals {
-    pub(crate) tunnels: Queue,
-    pub(crate) sessions: Queue,
-    /// Requests to the controller.
-    pub enrolments: Queue,
-}
-
-/// Unread connections for one service. They belong to no runtime, because the services have threads of their own.
-#[derive(Debug)]
-pub struct Queue {
-    sender: mpsc::Sender<(std::net::TcpStream, SocketAddr)>,
-    receiver: Mutex<mpsc::Receiver<(std::net::TcpStream, SocketAddr)>>,
-}
-
-impl Default for Queue {
-    fn default() -> Self {
-        let (sender, receiver) = mpsc::channel(ARRIVALS_MAX);
-        Self { sender, receiver: Mutex::new(receiver) }
-    }
-}
-
-impl Queue {
-    /// Returns the next connection, on the caller's runtime. When `until` is cancelled, closes the queue and returns `None`.
-    pub async fn next(&self, until: &CancellationToken) -> Option<(TcpStream, SocketAddr)> {
-        let mut receiver = self.receiver.lock().await;
-        while let Some(Some((stream, remote))) = until.run_until_cancelled(receiver.recv()).await {
-            match TcpStream::from_std(stream) {
-                Ok(stream) => return Some((stream, remote)),
-                Err(error) => tracing::debug!(%remote, "a connection could not be accepted: {error}"),
-            }
-        }
-        receiver.close();
-        while receiver.try_recv().is_ok() {}
-        None
-    }
-}
 
 /// Sorts the connections of a port until the node ends.
 pub async fn serve(context: Context, listener: TcpListener) {
     let hellos = Handshakes::new(context.clock).charged_to(context.shared.tenants().memory(), HELLO_BYTES_MAX);
     while let Some((stream, remote)) = accepted(&context, &listener, &context.stop).await {
-        let places_max = context.descriptors.places().handshakes.min(HELLOS_MAX);
+        let places_max = context.ports.descriptors.places().handshakes.min(HELLOS_MAX);
         match hellos.enter(remote, places_max).await {
             Some(place) => drop(tokio::spawn(sort(context.clone(), stream, place))),
             None => context.counters.connections_refused.add(1),
@@ -69,7 +27,7 @@ pub async fn serve(context: Context, listener: TcpListener) {
 }
 
 async fn sort(context: Context, stream: TcpStream, place: Box<HandshakeSlot>) {
-    let arrivals = &*context.arrivals;
+    let arrivals = &*context.ports.arrivals;
     let is_controller = context.config().controller.is_some();
     let queue_of = |protocol: &[u8]| match protocol {
         ALPN_TUNNEL => Some(&arrivals.tunnels),

@@ -1,5 +1,10 @@
 //! Handle through which other tasks reach this broker's stream store, and the task that serves it.
 
+pub mod dropping;
+pub(crate) mod growth;
+pub(crate) mod left_streams;
+pub mod missing_streams;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
@@ -21,9 +26,9 @@ use glocal_stream::store::report;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-use super::growth::Growth;
-use super::left_streams::{LeftStreams, is_store_of};
-use super::missing_streams::MissingStreams;
+use self::growth::Growth;
+use self::left_streams::{LeftStreams, is_store_of};
+use self::missing_streams::MissingStreams;
 use crate::config::{Config, StreamStore, memory};
 use crate::trust::Trust;
 use crate::trust::database::{DatabaseVerifier, client_identity};

@@ -16,11 +16,12 @@ use std::path::{Path, PathBuf};
 use glocal_core::access::bundle::{Bundle, Store};
 use glocal_core::format;
 use glocal_core::name::TenantId;
+use glocal_engine::shared::Shared;
 use glocal_files::SECRET;
 use glocal_store::NO_STORE_FILE;
 use parking_lot::Mutex;
 
-use super::Context;
+use super::Streams;
 use crate::config::Config;
 use crate::os::state::STORE_FILE;
 
@@ -85,10 +86,10 @@ pub fn is_unasked(state_dir: &Path) -> bool {
 ///
 /// # Errors
 /// The error of the file system.
-pub async fn take_answer(context: &Context, has_run: bool) -> io::Result<()> {
-    for tenant in context.streams.missing.take_unasked(has_run)? {
-        if let Some(key) = context.shared.tenant(tenant.as_str()).map(|tenant| tenant.key()) {
-            context.streams.reopen(key).await;
+pub async fn take_answer(streams: &Streams, shared: &Shared, has_run: bool) -> io::Result<()> {
+    for tenant in streams.missing.take_unasked(has_run)? {
+        if let Some(key) = shared.tenant(tenant.as_str()).map(|tenant| tenant.key()) {
+            streams.reopen(key).await;
         }
     }
     Ok(())

@@ -5,8 +5,8 @@ use std::time::Duration;
 use glocal_core::limits::{QUIC_HANDSHAKE_BYTES, QUIC_REFUSAL_MS};
 use tokio_util::sync::CancellationToken;
 
-use super::Context;
-use super::accept::canonical;
+use super::canonical;
+use crate::context::Context;
 use crate::net::handshakes::{HandshakeSlot, Handshakes};
 use crate::net::quic_driver::Driver;
 

@@ -1,0 +1,47 @@
+//! Queues that pass accepted TCP connections from a port that chooses by ALPN to the service that they are for.
+
+use std::net::SocketAddr;
+
+use glocal_core::limits::ARRIVALS_MAX;
+use tokio::net::TcpStream;
+use tokio::sync::{Mutex, mpsc};
+use tokio_util::sync::CancellationToken;
+
+/// Connections that wait for each service.
+#[derive(Debug, Default)]
+pub struct Arrivals {
+    pub(crate) tunnels: Queue,
+    pub(crate) sessions: Queue,
+    /// Requests to the controller.
+    pub enrolments: Queue,
+}
+
+/// Unread connections for one service. They belong to no runtime, because the services have threads of their own.
+#[derive(Debug)]
+pub struct Queue {
+    pub(crate) sender: mpsc::Sender<(std::net::TcpStream, SocketAddr)>,
+    receiver: Mutex<mpsc::Receiver<(std::net::TcpStream, SocketAddr)>>,
+}
+
+impl Default for Queue {
+    fn default() -> Self {
+        let (sender, receiver) = mpsc::channel(ARRIVALS_MAX);
+        Self { sender, receiver: Mutex::new(receiver) }
+    }
+}
+
+impl Queue {
+    /// Returns the next connection, on the caller's runtime. When `until` is cancelled, closes the queue and returns `None`.
+    pub async fn next(&self, until: &CancellationToken) -> Option<(TcpStream, SocketAddr)> {
+        let mut receiver = self.receiver.lock().await;
+        while let Some(Some((stream, remote))) = until.run_until_cancelled(receiver.recv()).await {
+            match TcpStream::from_std(stream) {
+                Ok(stream) => return Some((stream, remote)),
+                Err(error) => tracing::debug!(%remote, "a connection could not be accepted: {error}"),
+            }
+        }
+        receiver.close();
+        while receiver.try_recv().is_ok() {}
+        None
+    }
+}
