@@ -339,7 +339,7 @@ part_tunnels() {
     prepare prlimit kill openssl python curl jq || return 1
     MESH_TRANSPORT=tcp GLOCAL_GUARDS_BUILD=1 cargo test --test it -- mesh_edges mesh_dedicated mesh_hostile mesh_half_dead mesh_memory \
         mesh_delivery mesh_cases mesh_reload mesh_stolen_key mesh_versions _alone_stops_ || failed=1
-    for script in dedicated_bridge sealed federation_ring federation_failover insider; do
+    for script in dedicated_bridge sealed_tenant federation_ring federation_failover insider; do
         MESH_TRANSPORT=tcp "run/tests/${script}_test.sh" || failed=1
     done
     return "$failed"

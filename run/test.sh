@@ -181,7 +181,7 @@ declare -A NEEDS=(
     [cell_commands_test]='openssl curl jq postgres' [firewall_test]='jq ip namespaces tinyproxy'
     [page_test]='python node node_20 chromium promtool openssl curl jq faketime postgres'
     [on_call_test]='python jq'
-    [security_foundation_test]='openssl jq' [sealed_messages_test]=jq [buckets_test]=python [sealed_test]='python jq mosquitto'
+    [security_foundation_test]='openssl jq' [sealed_messages_test]=jq [buckets_test]=python [sealed_tenant_test]='python jq mosquitto'
     [http_test]='python curl jq' [released_names_test]='python openssl' [mqtt_test]='python node openssl mosquitto small_tls'
     [migrate_test]='python jq' [proxy_test]='python openssl jq' [atomic_test]=python [services_test]='python curl jq mosquitto'
     [interference_test]=python [mqtt_judge_test]='python node mosquitto' [recovery_test]='jq ip namespaces mosquitto'
@@ -190,7 +190,7 @@ declare -A NEEDS=(
 
 # Scripts that take cases of other tests further. Only 'run/long.sh' runs them, in its parts 'release' and 'clients'.
 LONG_ONLY=(isolation_matrix_test federation_ring_test dedicated_bridge_test nats_matrix_test nats_programs_test
-    memory_limit_test lifetimes_test streams_soak cross_global_test migration_test)
+    memory_limit_test lifetimes_test streams_soak cross_global_test strict_mode_test)
 # Second suites of a feature. Only --complete runs them.
 SECOND_SUITES=(
     enrolment_test    # beside join_test, and the module 'joining' of tests/it
