@@ -1,4 +1,4 @@
-//! The command line: one file per subcommand.
+//! The command line: one file per subcommand, and one for each job that several commands share.
 //!
 //! Exit codes are 0 (success), 1 (refused or failed) and 2 (usage). An error is one `error: …` line on standard error,
 //! optionally with a `hint: …` line below it. If the reader of standard output closes the pipe, the command ends
@@ -19,6 +19,7 @@ mod clients;
 mod completions;
 mod connect;
 mod context;
+mod context_store;
 mod control;
 mod cuts;
 mod demo;
@@ -36,6 +37,7 @@ mod http_proxy;
 mod init;
 mod input;
 mod inquire;
+mod installation;
 mod join;
 mod kv;
 mod lines;
@@ -51,18 +53,23 @@ mod publish;
 mod reach;
 mod reload;
 mod renew;
+mod renewal;
 mod reply;
 mod request;
+mod retry;
 mod revoke;
 mod routes;
+mod rules;
 mod run;
+mod runtime;
 mod seal;
 mod sealing;
 mod sessions;
-mod site;
+mod sites;
 mod socket;
 mod spare;
 mod start;
+mod state_dir;
 mod status;
 mod stop;
 mod stream;
@@ -88,7 +95,7 @@ const STYLES: Styles = Styles::styled()
 
 const EXAMPLES: &str = "\
 Try it:
-  glocal demo                              run a small mesh, with attacks that it refuses
+  glocal demo                              run a small fabric, with attacks that it refuses
   glocal init                              make a fabric, and run its first broker
   glocal sub 'orders.>'                    in a second terminal
   glocal pub orders.new 'hello'            in a third
@@ -96,7 +103,7 @@ Try it:
 
 Exit codes: 0 ok, 1 refused or failed, 2 wrong usage.";
 
-/// One fabric, many organisations: a federated mTLS message mesh.
+/// One fabric, many organisations: federated message brokers with mutual TLS.
 #[derive(Debug, Parser)]
 #[command(name = "glocal", version = VERSION, styles = STYLES, after_help = EXAMPLES, max_term_width = 100)]
 #[command(subcommand_required = true, arg_required_else_help = true, propagate_version = true)]
@@ -113,9 +120,9 @@ pub(crate) struct Cli {
 enum Command {
     /// Makes a fabric with its first broker, and starts it.
     Init(init::Args),
-    /// Makes, lists and deletes the tokens with which brokers and agents join.
+    /// Makes, lists and deletes the tokens with which brokers and clients join.
     Token(token::Args),
-    /// Makes this machine a broker or an agent of a fabric, with a token.
+    /// Makes this machine a broker or a client of a fabric, with a token.
     Join(join::Args),
     /// Starts the broker of this machine again.
     Start(start::Args),
@@ -128,7 +135,7 @@ enum Command {
     Enrol(enrol::Args),
     /// Lists the enrolled clients, with the ends of their certificates.
     Clients(clients::Args),
-    /// Revokes the certificates of an agent or a broker.
+    /// Revokes the certificates of a client or a broker.
     Revoke(revoke::Args),
     /// Saves the keys, the configuration and the streams of a running broker.
     Backup(backup::save::Args),
@@ -175,7 +182,7 @@ enum Command {
     Whoami(whoami::Args),
     /// Saves connections under a name.
     Context(context::Args),
-    /// Starts a mesh on this machine and demonstrates it.
+    /// Starts a fabric on this machine and demonstrates it.
     Demo(demo::Args),
     /// Shows the status of a running broker.
     #[command(after_help = status::EXAMPLES)]
@@ -186,9 +193,9 @@ enum Command {
     /// Shows the routes of a running broker to all other brokers.
     #[command(after_help = routes::EXAMPLES)]
     Routes(status::Args),
-    /// Lists the busiest tenants, agents and sessions.
+    /// Lists the busiest tenants, clients and sessions.
     Sessions(sessions::Args),
-    /// Shows the busiest tenants, agents and sessions live.
+    /// Shows the busiest tenants, clients and sessions live.
     Top(top::Args),
     /// Ends one session.
     Disconnect(disconnect::Args),
@@ -198,7 +205,7 @@ enum Command {
     Page(page::Args),
     /// Makes a running broker read its configuration and its bundle again.
     Reload(reload::Args),
-    /// Generates load and measures the performance of a mesh.
+    /// Generates load and measures the performance of a fabric.
     #[cfg(feature = "bench")]
     Bench(bench::Args),
     /// Prints a completion script for a shell.

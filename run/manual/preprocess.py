@@ -7,9 +7,12 @@ every other target a page in the book, and corrects the links:
     docs/TOUR.md        TOUR.html
     tests/README.md     repository/tests/README.html    a page that docs/SUMMARY.md lists
     src/client/seal.rs  source/src/client/seal.rs.html  any other file that a page links to, as a listing
+
+If COMMANDS_PAGE names a file, its text replaces the index of commands. run/manual.sh writes the help of all commands there.
 """
 
 import json
+import os
 import posixpath
 import re
 import sys
@@ -103,6 +106,8 @@ def main() -> None:
 
     targets: set[str] = set()
     for chapter in chapters(book["items"]):
+        if chapter["path"] == "COMMANDS.md" and (page := os.environ.get("COMMANDS_PAGE")):
+            chapter["content"] = Path(page).read_text(encoding="utf-8")
         targets |= move_into_book(chapter)
 
     # A missing file gets no page, so the check of links names the page that links to it.

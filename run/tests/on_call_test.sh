@@ -177,7 +177,7 @@ check 'nor against a subscriber without drops' proposes_nothing operator $B sess
 check 'its questions do not put the asker first' gives '[.agents[].agent, .sessions[].agent]' '["region-b/anna","region-b/anna"]' \
     asks $ALICE $A sessions --limit 1
 publisher own $ALICE $A noise x --rate 300
-check 'nothing is proposed against an asker that floods' eventually 20 prints 'first agent: it has your own name' asks $ALICE $A sessions
+check 'nothing is proposed against an asker that floods' eventually 20 prints 'first client: it has your own name' asks $ALICE $A sessions
 stop_subscriber own
 fits_terminal() {
     local printed
@@ -186,7 +186,7 @@ fits_terminal() {
     grep -q '^SESSION .*DROPS/S' <<<"$printed" && ! grep -E '^(SESSION |region-b/broker-b:)' <<<"$printed" | grep -E '.{81}'
 }
 check 'rows fit a terminal of 80 columns, with the column of the order' fits_terminal
-check 'a pipe gets headers' prints '^SESSION.AGENT' operator $B sessions
+check 'a pipe gets headers' prints '^SESSION.CLIENT' operator $B sessions
 check 'a directory and a context exclude each other' prints 'only one of them' operator $B sessions --dir "$MESH_DIR" --context any
 
 say '# disconnect'
@@ -224,7 +224,7 @@ publisher flood $FLOODER $B noise x --rate 300
 check 'the flood has begun' wait_for 20 metric_at_least $B 100 glocal_published_total tenant=tenantA class=live
 # The first command finds the agent, and prints the second one.
 FOUND=$(asks $ALICE $A sessions) || true
-read -ra REVOKE <<<"$(sed -n 's/^to revoke the first agent: *glocal //p' <<<"$FOUND")"
+read -ra REVOKE <<<"$(sed -n 's/^to revoke the first client: *glocal //p' <<<"$FOUND")"
 check 'one command finds the flooder in the other region' same "${REVOKE[*]}" 'revoke --agent tenantA/region-b/flooder'
 check 'a superuser is sent to the controller' prints "flooder  # on the controller's machine" asks $ROOT $GLOBAL sessions
 check 'flags of the connection are repeated' prints 'revoke --agent .* --server tls://localhost:' \

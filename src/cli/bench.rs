@@ -1,4 +1,4 @@
-//! `glocal bench`: puts load on a mesh and measures it. `glocal-load` does the work. This module parses the options and prints
+//! `glocal bench`: puts load on a fabric and measures it. `glocal-load` does the work. This module parses the options and prints
 //! the results.
 
 use std::process::ExitCode;

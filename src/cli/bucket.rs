@@ -8,7 +8,7 @@ use glocal_client::{BucketConfig, BucketError, BucketInfo, BucketKind, ErrorKind
 use serde_json::{Value, json};
 
 use super::failure::{usage, with_hint};
-use super::fields::text;
+use super::fields::{text, without_nulls};
 use super::output::{self, counted};
 use super::stream::{Home, confirm, copies, duration, print_list, show_duration, show_size, show_time};
 use super::units::size;
@@ -318,14 +318,6 @@ fn members(info: &BucketInfo) -> Value {
         "max_bytes": config.max_bytes,
         "max_value_bytes": config.max_value_bytes,
     }))
-}
-
-/// Removes the members of an object that have no value.
-pub(super) fn without_nulls(mut object: Value) -> Value {
-    if let Some(members) = object.as_object_mut() {
-        members.retain(|_, value| !value.is_null());
-    }
-    object
 }
 
 /// Returns a duration in nanoseconds, as the home counts.

@@ -80,7 +80,7 @@ struct Report {
     errors: Vec<Problem>,
     warnings: Vec<Problem>,
     notes: Vec<Problem>,
-    /// Node id and role, if the configuration is valid.
+    /// Broker id and role, if the configuration is valid.
     node: Option<(String, &'static str)>,
     anonymous_tenant: Option<String>,
     /// True if the files were checked, too, and a broker would start.

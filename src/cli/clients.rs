@@ -68,7 +68,7 @@ pub(super) fn list(actor: &Actor, tenant: Option<&str>) -> anyhow::Result<Vec<Cl
             }
             call(options, async |controller| controller.get(api::CLIENTS).await)
         }
-        Actor::Operator(control) => control.site.as_owner(|| {
+        Actor::Operator(control) => control.installation.as_owner(|| {
             control.decide(|issuer| {
                 let tenant = tenant.map(|name| tenant_id(issuer.plan, name)).transpose()?;
                 Ok(issuer.clients(tenant.as_ref())?)

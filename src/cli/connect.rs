@@ -5,14 +5,13 @@ use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::Context as _;
 use glocal_client::{Address, Client, ConnectError, ConnectOptions, Event, PemSource, ServerError};
 use glocal_core::deny::Deny;
 use glocal_core::text::shell_word;
 use glocal_enroll::with_proxy;
 use tokio::sync::broadcast::error::RecvError;
 
-use super::context::{self, Saved, Store};
+use super::context_store::{self, Store, new_options, saved_options};
 use super::output::{complain, escape};
 use super::units::seconds;
 use super::{WithHint as _, spare, usage};
@@ -27,17 +26,17 @@ pub(crate) struct ConnectArgs {
     /// Root certificate of the fabric (PEM).
     #[arg(long, env = "GLOCAL_ROOT", value_name = "FILE")]
     root: Option<PathBuf>,
-    /// Certificate chain of the agent (PEM).
+    /// Certificate chain of the client (PEM).
     #[arg(long, env = "GLOCAL_CERT", value_name = "FILE", requires = "key")]
     cert: Option<PathBuf>,
-    /// Private key of the agent (PEM).
+    /// Private key of the client (PEM).
     #[arg(long, env = "GLOCAL_KEY", hide_env_values = true, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
     /// Context saved by 'glocal context add'; the current one by default.
-    #[arg(long, env = "GLOCAL_CONTEXT", value_name = "NAME", value_parser = context::name)]
+    #[arg(long, env = "GLOCAL_CONTEXT", value_name = "NAME", value_parser = context_store::name)]
     context: Option<String>,
-    /// Name of the only acceptable broker, `<region>/<agent>`.
-    #[arg(long, value_name = "NODE")]
+    /// Name of the only acceptable broker, `<region>/<name>`.
+    #[arg(long, value_name = "BROKER")]
     node: Option<String>,
     /// Maximum time for a connection, such as 500ms; a number alone means seconds.
     #[arg(long, value_name = "DURATION", default_value = "10", value_parser = seconds)]
@@ -51,7 +50,7 @@ fn is_same_address(written: &OsStr, shown: &OsStr) -> bool {
 }
 
 impl ConnectArgs {
-    /// Returns true if a flag or the environment names an agent, so that it is not only the current context.
+    /// Returns true if a flag or the environment names a client, so that it is not only the current context.
     pub(crate) const fn names_agent(&self) -> bool {
         self.context.is_some() || self.cert.is_some()
     }
@@ -163,35 +162,14 @@ impl ConnectArgs {
     }
 }
 
-fn new_options(servers: Vec<Address>, root: PathBuf) -> ConnectOptions {
-    let mut options = ConnectOptions::new(servers, PemSource::File(root));
-    options.client_name = concat!("glocal-cli/", env!("CARGO_PKG_VERSION")).to_owned();
-    options.timeouts.connect = Duration::from_secs(10);
-    options
-}
-
-/// Returns the options of a saved context.
-pub(crate) fn saved_options(name: &str, saved: Saved) -> anyhow::Result<ConnectOptions> {
-    let server = |text: &String| text.parse().with_context(|| format!("context '{name}': server '{text}'"));
-    let servers = saved.server.iter().map(server).collect::<anyhow::Result<_>>()?;
-    let proxy = saved.proxy().with_context(|| format!("context '{name}'"))?;
-    let options = ConnectOptions { expected_node: saved.node, ..new_options(servers, saved.root) };
-    let options = match (saved.cert, saved.key) {
-        (Some(cert), Some(key)) => options.identity(PemSource::File(cert), PemSource::File(key)),
-        (None, None) => options,
-        _ => anyhow::bail!("context '{name}': cert and key belong together"),
-    };
-    Ok(with_proxy(options, proxy.as_ref()))
-}
-
 /// Connects. An error contains a hint for the user.
 pub(crate) async fn connect(options: ConnectOptions) -> anyhow::Result<Client> {
     let may_renew_later = options.reconnect.enabled;
-    let mut options = super::renew::usable(spare::select(options, may_renew_later)).await;
+    let mut options = super::renewal::usable(spare::select(options, may_renew_later)).await;
     let mut connected = Client::connect(options.clone()).await;
     if connected.as_ref().is_err_and(may_follow_rekey) {
         options = spare::select(options, true);
-        if Box::pin(super::renew::after_rekey(&options)).await {
+        if Box::pin(super::renewal::after_rekey(&options)).await {
             connected = Client::connect(options.clone()).await;
         }
     }
@@ -334,32 +312,6 @@ pub(crate) fn advice(error: &ConnectError) -> Option<&'static str> {
     })
 }
 
-/// Runs a command's future in a new runtime. Does not wait for threads that still read standard input.
-pub(crate) fn block_on<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start the runtime")?;
-    let result = runtime.block_on(command);
-    runtime.shutdown_background();
-    result
-}
-
-/// Waits for SIGINT or SIGTERM.
-pub(crate) async fn interrupted() {
-    use tokio::signal::unix::{SignalKind, signal};
-    super::first_process::leave_signals_to_command();
-    match signal(SignalKind::terminate()) {
-        Ok(mut terminate) => {
-            tokio::select! {
-                _ = tokio::signal::ctrl_c() => {}
-                _ = terminate.recv() => {}
-            }
-        }
-        Err(_) => {
-            let _ = tokio::signal::ctrl_c().await;
-        }
-    }
-}
-
 /// Prints a warning if all users of this machine can read a key.
 pub(crate) fn warn_about_open_key(path: &Path) {
     use std::os::unix::fs::PermissionsExt as _;
@@ -396,6 +348,7 @@ pub(crate) async fn narrate(client: Client) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::context_store::Saved;
 
     fn saved(key: Option<PathBuf>) -> Saved {
         let root = "/saved/root".into();

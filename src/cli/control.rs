@@ -20,8 +20,8 @@ use glocal_node::ops::protocol::{ReloadReport, Request};
 use serde_json::Value;
 
 use super::failure::with_hint;
+use super::installation::{DirArgs, Installation};
 use super::output::complain;
-use super::site::{Site, SiteArgs};
 use super::{socket, usage};
 
 mod spread;
@@ -36,11 +36,11 @@ const RELEASE_OF_NEW_KEYS: (u32, u32) = (0, 6);
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct ChangeArgs {
     #[command(flatten)]
-    pub(crate) site: SiteArgs,
+    pub(crate) installation: DirArgs,
     /// Private key of the root, if you have taken it offline. Only a new region, 'fabric renew-ca' and 'fabric rekey' need it.
     #[arg(long, value_name = "FILE")]
     root_key: Option<PathBuf>,
-    /// Seals a tenant or gives it its own CA or a site, although a broker has not reported that it knows such sections.
+    /// Seals a tenant or gives it its own CA or a site, although a broker has not reported its support for this.
     #[arg(long)]
     upgraded: bool,
     #[command(flatten)]
@@ -76,7 +76,7 @@ impl WaitArgs {
 
 /// The controller of this machine.
 pub(crate) struct Control {
-    pub(crate) site: Site,
+    pub(crate) installation: Installation,
     pub(crate) directory: Directory,
     root_key: Option<Vec<u8>>,
     is_upgraded: bool,
@@ -85,8 +85,8 @@ pub(crate) struct Control {
 
 impl ChangeArgs {
     /// Returns the defaults for a directory.
-    pub(crate) fn at(site: SiteArgs) -> Self {
-        Self { site, ..Self::default() }
+    pub(crate) fn at(installation: DirArgs) -> Self {
+        Self { installation, ..Self::default() }
     }
 
     /// Returns the controller, or a usage error if this machine has none.
@@ -98,24 +98,30 @@ impl ChangeArgs {
 
     /// Works as [`Self::control`] without a check of the root's key. A repeated rekey still names that of the old root.
     pub(crate) fn control_of_rekey(&self) -> anyhow::Result<Control> {
-        let control = self.control_at(self.site.site()?)?;
+        let control = self.control_at(self.installation.installation()?)?;
         if control.directory.exists() {
             return Ok(control);
         }
         Err(usage(
-            format!("there is no controller in '{}'", control.site.dir.display()),
+            format!("there is no controller in '{}'", control.installation.dir.display()),
             "only the operator can do this, on the controller's machine: with sudo for the service, otherwise perhaps with --dir",
         ))
     }
 
-    /// Returns the controller of a site, which need not exist yet.
-    pub(crate) fn control_at(&self, site: Site) -> anyhow::Result<Control> {
+    /// Returns the controller in a directory, which need not exist yet.
+    pub(crate) fn control_at(&self, installation: Installation) -> anyhow::Result<Control> {
         let read = |path: &PathBuf| {
             let key = glocal_fabric::files::read_existing(path, PEM_BYTES_MAX);
             key.with_context(|| format!("--root-key: cannot read '{}'", path.display()))
         };
         let root_key = self.root_key.as_ref().map(read).transpose()?;
-        Ok(Control { directory: site.directory(), site, root_key, is_upgraded: self.upgraded, wait: self.wait })
+        Ok(Control {
+            directory: installation.directory(),
+            installation,
+            root_key,
+            is_upgraded: self.upgraded,
+            wait: self.wait,
+        })
     }
 }
 
@@ -136,8 +142,9 @@ impl Control {
 
     /// Waits until no other change is running, and until a controller that has just started knows the newest bundle.
     pub(crate) fn turn(&self) -> anyhow::Result<Turn<'_>> {
-        let is_settling =
-            || socket::ask(&self.site.socket(), &Request::Status(None)).is_ok_and(|status: Status| status.settling);
+        let is_settling = || {
+            socket::ask(&self.installation.socket(), &Request::Status(None)).is_ok_and(|status: Status| status.settling)
+        };
         let began = Instant::now();
         let mut has_told = false;
         while is_settling() {
@@ -152,7 +159,7 @@ impl Control {
 
     /// Fails if the controller still runs a release that cannot read a plan with the tenants of a broker, sites or `away_days`.
     pub(crate) fn require_new_keys(&self) -> anyhow::Result<()> {
-        let status = socket::ask::<Status>(&self.site.socket(), &Request::Status(None));
+        let status = socket::ask::<Status>(&self.installation.socket(), &Request::Status(None));
         // A controller that is stopped starts with this program.
         status.map_or(Ok(()), |status| check_release(&status.version))
     }
@@ -185,14 +192,14 @@ impl Control {
 
     /// Makes the controller take a change, if it runs.
     pub(crate) fn await_controller_with(&self, changed: &Changed) -> anyhow::Result<()> {
-        if self.site.is_running() { self.await_controller(changed.applied.bundle_version) } else { Ok(()) }
+        if self.installation.is_running() { self.await_controller(changed.applied.bundle_version) } else { Ok(()) }
     }
 
     fn await_controller(&self, version: u64) -> anyhow::Result<()> {
         let deadline = Instant::now() + PATIENCE * 3;
         loop {
             // A busy controller may miss the time limit of its socket, and still take the bundle.
-            let report = socket::ask::<ReloadReport>(&self.site.socket(), &Request::Reload).ok();
+            let report = socket::ask::<ReloadReport>(&self.installation.socket(), &Request::Reload).ok();
             let in_force = report.as_ref().map(|report| report.bundle.1);
             if in_force >= Some(version) {
                 return Ok(());

@@ -1,4 +1,4 @@
-//! `glocal demo`: starts a whole mesh on this machine, shows its work for two tenants, and tries attacks on it.
+//! `glocal demo`: starts a whole fabric on this machine, shows its work for two tenants, and tries attacks on it.
 //!
 //! Certificates, processes and sockets are real. The exit code is 0 only if every step has the expected result. No
 //! process is left running without `--keep`. The demo waits for conditions with a deadline, never for a fixed time. To
@@ -11,15 +11,15 @@ use std::time::Instant;
 use anyhow::Context as _;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::connect::block_on;
 use super::failure::new_path;
 use super::output::PipeClosed;
+use super::runtime::block_on;
 use super::{WithHint as _, usage};
 
 mod attacks;
+mod brokers;
 mod cast;
 mod keep;
-mod mesh;
 mod plan;
 mod raw;
 mod sealed;
@@ -28,15 +28,15 @@ mod story;
 mod streams;
 mod traffic;
 
+use brokers::{Brokers, PATIENCE, class_sum, drops};
 use cast::{Cast, Traffic};
-use mesh::{Mesh, PATIENCE, class_sum, drops};
 use plan::{Fabric, GLOBAL, NODES};
 use story::{Story, short};
 
 const EXAMPLES: &str = "\
 Examples:
   glocal demo                    takes about ten seconds and leaves no files
-  glocal demo --keep             keeps the mesh running, and prints how to use and stop it
+  glocal demo --keep             keeps the fabric running, and prints how to use and stop it
   glocal demo --json | jq 'select(.ok == false)'
 
 Exit codes: 0 all results were as expected, 1 at least one was not, 2 wrong usage.";
@@ -75,10 +75,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let mut story = Story::new(json);
     let played = block_on(async {
         let mut hangup = signal(SignalKind::hangup())?;
-        // On every exit, the mesh is dropped, which stops the brokers.
+        // On every exit, the fabric is dropped, which stops the brokers.
         tokio::select! {
             good = play(&mut story, &folder, keep) => Ok(if good? { Ending::Good } else { Ending::Unexpected }),
-            () = super::connect::interrupted() => Ok(Ending::Interrupted),
+            () = super::runtime::interrupted() => Ok(Ending::Interrupted),
             _ = hangup.recv() => Ok(Ending::Interrupted),
         }
     });
@@ -141,42 +141,42 @@ impl Folder {
 
 /// Runs the whole demo. Returns true if every step has the expected result.
 async fn play(story: &mut Story, folder: &Folder, keep: bool) -> anyhow::Result<bool> {
-    story.section("A mesh: one global and two regions, each a process, mutual TLS between all")?;
+    story.section("A fabric: one global and two regions, each a process, mutual TLS between all")?;
     let began = Instant::now();
     let fabric = Fabric::make(&folder.path)?;
     let made =
         format!("{} files: CAs, leaves, the signed bundle, configurations; {}", fabric.files, short(began.elapsed()));
     story.step("glocal fabric apply fabric.toml", &Ok(made))?;
-    let mut mesh = Mesh::start(&folder.path, &fabric).await?;
-    if !bring_up(story, &mut mesh).await? {
+    let mut brokers = Brokers::start(&folder.path, &fabric).await?;
+    if !bring_up(story, &mut brokers).await? {
         return story.finish(&[]);
     }
-    let cast = Cast::gather(&mesh, &fabric).await;
+    let cast = Cast::gather(&brokers, &fabric).await;
     let came = cast.as_ref().map(|cast| format!("{} connected, each to its own region's broker", cast.players.len()));
-    story.step("agents of tenantA, tenantB, tenantC and a superuser", &came.map_err(|e| anyhow::anyhow!("{e:#}")))?;
+    story.step("clients of tenantA, tenantB, tenantC and a superuser", &came.map_err(|e| anyhow::anyhow!("{e:#}")))?;
     let Ok(cast) = cast else { return story.finish(&[]) };
-    traffic::run(story, &mesh, &cast).await?;
-    attacks::run(story, &mesh, &fabric, &cast).await?;
-    story.section("The counters of brokers and agents")?;
-    let totals = books(story, &mesh, &cast).await?;
+    traffic::run(story, &brokers, &cast).await?;
+    attacks::run(story, &brokers, &fabric, &cast).await?;
+    story.section("The counters of brokers and clients")?;
+    let totals = books(story, &brokers, &cast).await?;
     // Streams come after the comparison of the counters, because their workers use connections that the cast does not
     // count.
-    streams::run(story, &mesh, &fabric, &cast).await?;
-    sealed::run(story, &mesh, &fabric, &cast).await?;
-    site::run(story, &mesh, &fabric, &cast).await?;
+    streams::run(story, &brokers, &fabric, &cast).await?;
+    sealed::run(story, &brokers, &fabric, &cast).await?;
+    site::run(story, &brokers, &fabric, &cast).await?;
     cast.leave().await;
     let good = story.finish(&totals)?;
     if keep && good {
-        keep::hand_over(story, &mut mesh, &fabric, folder)?;
+        keep::hand_over(story, &mut brokers, &fabric, folder)?;
     }
     Ok(good)
 }
 
 /// Waits for the brokers and their bridges. Returns false if a broker does not start.
-async fn bring_up(story: &mut Story, mesh: &mut Mesh) -> anyhow::Result<bool> {
+async fn bring_up(story: &mut Story, brokers: &mut Brokers) -> anyhow::Result<bool> {
     let mut good = true;
     for node in NODES {
-        let ready = mesh.await_ready(node).await;
+        let ready = brokers.await_ready(node).await;
         let ready =
             ready.map(|r| format!("ready: clients {}, QUIC {}, bridges {}", r.native_tcp, r.native_quic, r.bridge));
         good &= ready.is_ok();
@@ -186,7 +186,7 @@ async fn bring_up(story: &mut Story, mesh: &mut Mesh) -> anyhow::Result<bool> {
         return Ok(false);
     }
     for node in NODES.into_iter().filter(|node| *node != GLOBAL) {
-        let edges = mesh.await_edges(node).await;
+        let edges = brokers.await_edges(node).await;
         let shown = edges.map(|edges| {
             let names: Vec<_> = edges.iter().map(|edge| edge.bridge.name.as_str()).collect();
             let tenants: Vec<_> = edges.iter().flat_map(|edge| &edge.tenants).map(String::as_str).collect();
@@ -211,8 +211,8 @@ struct Counted {
 }
 
 impl Counted {
-    async fn ask(mesh: &Mesh, node: &'static str) -> anyhow::Result<Self> {
-        let status = mesh.status(node).await?;
+    async fn ask(brokers: &Brokers, node: &'static str) -> anyhow::Result<Self> {
+        let status = brokers.status(node).await?;
         Ok(Self {
             node,
             published: class_sum(&status, None, |class| class.published),
@@ -221,7 +221,7 @@ impl Counted {
             relayed_out: class_sum(&status, None, |class| class.relayed_out),
             dropped: drops(&status),
             operations_refused: status.tenants.iter().map(|tenant| tenant.denied).sum(),
-            handshakes_refused: mesh.metric(node, "glocal_handshakes_failed", "").await?,
+            handshakes_refused: brokers.metric(node, "glocal_handshakes_failed", "").await?,
         })
     }
 
@@ -237,14 +237,14 @@ impl Counted {
     }
 }
 
-/// Compares the counters of brokers and agents after the last message has arrived.
-async fn books(story: &mut Story, mesh: &Mesh, cast: &Cast) -> anyhow::Result<Vec<(&'static str, u64)>> {
+/// Compares the counters of brokers and clients after the last message has arrived.
+async fn books(story: &mut Story, brokers: &Brokers, cast: &Cast) -> anyhow::Result<Vec<(&'static str, u64)>> {
     let deadline = Instant::now() + PATIENCE;
     // The counters are read one after the other while the last messages may be under way, so they are read until they agree.
     let (counted, traffic) = loop {
         let mut counted = Vec::new();
         for node in NODES {
-            counted.push(Counted::ask(mesh, node).await?);
+            counted.push(Counted::ask(brokers, node).await?);
         }
         let traffic = cast.traffic();
         let sum = |of: fn(&Counted) -> u64| counted.iter().map(of).sum::<u64>();
@@ -265,7 +265,7 @@ async fn books(story: &mut Story, mesh: &Mesh, cast: &Cast) -> anyhow::Result<Ve
     let relayed = sum(|c| c.relayed_out);
     let delivered = sum(|c| c.delivered);
     story.step("copies sent and received over bridges", &equal("copies", relayed, sum(|c| c.relayed_in)))?;
-    story.step("copies delivered by brokers and received by agents", &equal("copies", delivered, received))?;
+    story.step("copies delivered by brokers and received by clients", &equal("copies", delivered, received))?;
     Ok(vec![
         ("messages_sent", sent),
         ("messages_delivered", received),

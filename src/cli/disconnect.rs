@@ -7,9 +7,9 @@ use glocal_engine::inquiry::Question;
 use glocal_engine::inquiry::reach::Reach;
 use glocal_engine::inquiry::usage::Row;
 
-use super::connect::block_on;
 use super::failure::with_hint;
 use super::inquire::{Common, Prefer, Way};
+use super::runtime::block_on;
 use super::sessions::remedy::Own;
 use super::sessions::view::{agent_name, revoke_command, session_name};
 use super::{WithHint as _, output, usage};
@@ -59,7 +59,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         let way = common.open(Prefer::Socket, false).await?;
         let ended = end(&way, common.tenant.as_deref(), &session).await;
         let own = match &way {
-            Way::Mesh(mesh) => Some(Own::of(&mesh.client.whoami())),
+            Way::Session(inquirer) => Some(Own::of(&inquirer.client.whoami())),
             Way::Socket(_) => None,
         };
         way.close().await;
@@ -82,7 +82,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 async fn end(way: &Way, tenant: Option<&str>, session: &Session) -> anyhow::Result<Row> {
     let question = Question::Disconnect { session: session.number, run: session.run.clone() };
     match way {
-        Way::Mesh(mesh) => {
+        Way::Session(inquirer) => {
             // The broker of the context may have another session with the same number.
             let Some(node) = &session.node else {
                 return Err(usage(
@@ -90,7 +90,7 @@ async fn end(way: &Way, tenant: Option<&str>, session: &Session) -> anyhow::Resu
                     "name the session as 'glocal sessions' does",
                 ));
             };
-            let mut desk = mesh.desk(tenant).await?;
+            let mut desk = inquirer.desk(tenant).await?;
             let Reach { brokers, cuts, .. } = desk.ask(None, Question::Brokers).await?;
             if !brokers.contains(node) {
                 let cut = cuts.iter().find(|cut| cut.behind.contains(node));
@@ -102,7 +102,7 @@ async fn end(way: &Way, tenant: Option<&str>, session: &Session) -> anyhow::Resu
                 ));
             }
             let ended = desk.ask(Some(node), question).await;
-            if tenant.is_none() && mesh.client.whoami().role == "SUPERUSER" {
+            if tenant.is_none() && inquirer.client.whoami().role == "SUPERUSER" {
                 return ended.hint("for a session of another tenant, pass --tenant");
             }
             ended

@@ -6,7 +6,8 @@ use glocal_node::ops::protocol::Request;
 use glocal_node::ops::protocol::edges::{Bridge, Connection, Edge, Edges, Lane, Loss, Window};
 
 use super::output::Out;
-use super::status::{self, further_table, millis, next_hop, optional, print_lines};
+use super::output::further_table;
+use super::status::{self, millis, next_hop, optional, print_lines};
 
 pub(crate) const EXAMPLES: &str = "\
 Examples:

@@ -24,10 +24,10 @@ use glocal_fabric::plan::{label_name, tenant_name};
 
 use self::folder::Folder;
 use self::report::{Outcome, Report};
-use super::connect::block_on;
 use super::control::tenant_id;
-use super::join::when_ready;
 use super::output::complain;
+use super::retry::when_ready;
+use super::runtime::block_on;
 use super::token::{self, Actor, ActorArgs};
 use super::{WithHint as _, clients, units, usage};
 

@@ -13,10 +13,10 @@ use glocal_fabric::plan::{NodePlan, tenant_name};
 use glocal_fabric::{Above, Action, Applied, Event, NewRevocation, Options, Plan, Renew, apply_at, bundle};
 use serde_json::{Value, json};
 
-pub(super) use self::show::{grants_document, rules_document};
 use self::show::{show, texts};
 use super::failure::{new_path, with_hint};
 use super::output::{self, Out};
+use super::sites;
 
 mod adopt;
 mod away;
@@ -25,7 +25,6 @@ mod rekey;
 mod running;
 mod seal;
 mod show;
-pub(super) mod sites;
 
 const EXAMPLES: &str = "\
 Examples, on the machine where 'glocal init' has run:
@@ -62,7 +61,7 @@ enum Command {
     Remove(running::RemoveArgs),
     /// Names the only brokers that may see a tenant's payloads. All others relay ciphertext.
     Seal(seal::Args),
-    /// Shows or sets for how many days a site may be cut off, and what that costs.
+    /// Shows or sets for how many days a broker may be cut off, and what that costs.
     Away(away::Args),
     /// Lists the tenants of the running fabric, with the real names of opaque ids.
     #[command(after_help = "Examples:\n  glocal fabric tenants\n  glocal fabric tenants --json | jq .id")]
@@ -91,7 +90,7 @@ Examples:
         #[arg(long)]
         json: bool,
     },
-    /// Applies a plan to the running fabric. With --out, writes a directory for each broker and agent instead.
+    /// Applies a plan to the running fabric. With --out, writes a directory for each broker and client instead.
     #[command(after_help = "\
 Examples:
   glocal fabric apply                    after a change of the controller's plan.toml
@@ -100,7 +99,7 @@ Examples:
   glocal fabric apply fabric.toml --out certs/demo --json | jq .bundle
 
 Keep root/root.key offline: it is needed only for new regions, and for the key of a new re-signer
-('resigner = \"<region>/<agent>\"' in the plan).
+('resigner = \"<region>/<name>\"' in the plan).
 
 After version 1, versions are multiples of 1000000. The re-signer uses the numbers between them, so a new bundle is
 always above its renewals. If tenants have administrators, the re-signer adds their latest changes to the new bundle.
@@ -227,7 +226,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             run_apply(&file, &out, options.into(), common.json)
         }
         Command::Apply { options: ApplyArgs { renew_all: true, .. }, .. } => {
-            Err(super::usage("--renew-all needs --out", "with a controller, give these agents tokens instead"))
+            Err(super::usage("--renew-all needs --out", "with a controller, give these clients tokens instead"))
         }
         Command::Apply { file, options, yes, common, .. } => {
             running::apply(file.as_deref(), options.into(), yes, &common)
@@ -329,8 +328,8 @@ fn print_plan(out: &mut Out, plan: &Plan, applied: &Applied) -> anyhow::Result<(
     }
     for node in &plan.nodes {
         let ports = join(node.ports.of_broker().map(|(listener, port)| format!("{} {port}", listener.label())));
-        out.line(&format!("  node   {}  {} on {} ({ports})", node.id, node.role.as_str(), node.listen))?;
-        let resigner = if applied.resigner.as_ref() == Some(&node.id) { "; re-signer of the bundle" } else { "" };
+        out.line(&format!("  broker {}  {} on {} ({ports})", node.id, node.role.as_str(), node.listen))?;
+        let resigner = if applied.resigner.as_ref() == Some(&node.id) { "; renews the bundle" } else { "" };
         out.line(&format!("         metrics {}{resigner}", node.ops_listen))?;
         let tenants = join(bundle::sections_of(plan, &node.id).iter());
         out.line(&format!("         serves {}", if tenants.is_empty() { "no tenant" } else { &tenants }))?;
@@ -383,7 +382,7 @@ fn run_apply(file: &Path, directory: &Path, options: Options, json: bool) -> any
     if !json {
         out.lines(applied.revocations.iter().flat_map(|revocation| hit_lines("revoked", revocation)))?;
         if !applied.revocations.is_empty() && plan.tenants.iter().any(|tenant| tenant.streams.is_some()) {
-            out.line(super::revoke::SCHEDULES_STAY)?;
+            out.line(super::rules::SCHEDULES_STAY)?;
         }
         out.flush()?;
     }

@@ -1,4 +1,4 @@
-//! Fields of a JSON value, as text for tables. Reports of the operators' socket are structs, see [`super::socket`].
+//! Fields of a JSON value, for tables and for `--json`. Reports of the operators' socket are structs, see [`super::socket`].
 
 use serde_json::Value;
 
@@ -16,4 +16,12 @@ pub(crate) fn text(value: &Value, key: &str) -> String {
 /// Returns the cells of a row.
 pub(crate) fn cells(value: &Value, keys: &[&str]) -> Vec<String> {
     keys.iter().map(|key| text(value, key)).collect()
+}
+
+/// Removes the members of an object that have no value.
+pub(crate) fn without_nulls(mut object: Value) -> Value {
+    if let Some(members) = object.as_object_mut() {
+        members.retain(|_, value| !value.is_null());
+    }
+    object
 }

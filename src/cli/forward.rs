@@ -18,8 +18,8 @@ use self::queue::Queue;
 use self::route::{Prefix, Route};
 use self::source::Source;
 use self::target::Target;
-use super::connect::interrupted;
-use super::context::{self, Store};
+use super::context_store::{self, Store};
+use super::runtime::interrupted;
 use super::{stream, usage};
 
 mod consumer;
@@ -63,10 +63,10 @@ pub(crate) struct Args {
     #[arg(long, value_name = "NAME", value_parser = stream::name)]
     stream: String,
     /// Context that reads the stream; the current one by default.
-    #[arg(long, env = "GLOCAL_CONTEXT", value_name = "CONTEXT", value_parser = context::name)]
+    #[arg(long, env = "GLOCAL_CONTEXT", value_name = "CONTEXT", value_parser = context_store::name)]
     from: Option<String>,
     /// Context that publishes at the receiver; that of --from by default.
-    #[arg(long, value_name = "CONTEXT", value_parser = context::name)]
+    #[arg(long, value_name = "CONTEXT", value_parser = context_store::name)]
     to: Option<String>,
     /// Tenant that receives the messages under its request grant; that of --to by default.
     #[arg(long, value_name = "TENANT", value_parser = TenantId::parse)]

@@ -63,4 +63,45 @@ mod tests {
         assert!(GROUPS.iter().all(|(_, group)| group.iter().all(is_known)));
         assert!(help.lines().all(|line| line.len() <= 100), "{help}");
     }
+
+    /// Words that the manual has replaced, and names of the bundle's parts.
+    const AVOIDED: [&str; 7] = ["agent", "node", "mesh", "section", "head", "re-signer", "resigner"];
+    /// Commands for fabrics with copied files. They may name the re-signer.
+    const FOR_COPIED_FILES: [&str; 2] = ["glocal fabric apply", "glocal fabric adopt"];
+
+    #[test]
+    fn the_help_has_one_word_for_each_thing() {
+        let mut root = crate::cli::command();
+        root.build();
+        let mut breaches = Vec::new();
+        let mut commands = vec![("glocal".to_owned(), root)];
+        while let Some((title, mut command)) = commands.pop() {
+            let is_allowed = |word: &str| word.ends_with("signer") && FOR_COPIED_FILES.contains(&title.as_str());
+            for line in command.render_long_help().to_string().lines() {
+                if avoided_words(line).any(|word| !is_allowed(word)) {
+                    breaches.push(format!("{title}: {}", line.trim()));
+                }
+            }
+            let below = command.get_subcommands().filter(|below| below.get_name() != "help");
+            commands.extend(below.map(|below| (format!("{title} {}", below.get_name()), below.clone())));
+        }
+        assert!(breaches.is_empty(), "write client, broker, fabric, rules or controller:\n{}", breaches.join("\n"));
+    }
+
+    #[test]
+    fn flags_and_file_names_are_no_words() {
+        let found = |line| avoided_words(line).collect::<Vec<_>>();
+        assert_eq!(found("Agents of a node's mesh, <region>/<agent>."), ["agent", "node", "mesh", "agent"]);
+        assert!(found("--agent a --node b node.toml agents/a.pem [[node]] is_agent | jq .agent | head").is_empty());
+    }
+
+    fn avoided_words(line: &str) -> impl Iterator<Item = &'static str> {
+        // A pipe in an example leads to other programs.
+        let own = line.split(" | ").next().unwrap_or(line);
+        let words = own.split(|c: char| c.is_whitespace() || "<>|(),;:'\"`".contains(c));
+        words.filter_map(|word| {
+            let word = word.trim_end_matches('.').trim_end_matches('s');
+            AVOIDED.into_iter().find(|avoided| word.eq_ignore_ascii_case(avoided))
+        })
+    }
 }

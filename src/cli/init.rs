@@ -25,9 +25,9 @@ use serde_json::json;
 
 use super::control::{ChangeArgs, Control, advised};
 use super::failure::with_hint;
+use super::installation::{DirArgs, Installation, Paths, quoted, taken_port};
 use super::join::keys::{Keys, Stored, Way};
 use super::output::{self, complain};
-use super::site::{Paths, Site, SiteArgs, quoted, taken_port};
 use super::usage;
 
 const EXAMPLES: &str = "\
@@ -36,15 +36,15 @@ Examples:
   glocal init --host hq.example --tenant acme      a fabric that other machines can join
   glocal init --dir state --port 4000 --nats-port 4222 --enroll-port 4020
   glocal init --host hq.example --mqtt-port 8883   for devices that speak MQTT
-  glocal init --host hq.example --single-port 443  for sites that may dial only port 443
-  glocal init --host hq.example --away-days 60     for sites that may be cut off for two months
+  glocal init --host hq.example --single-port 443  for networks that may dial only port 443
+  glocal init --host hq.example --away-days 60     for brokers that may be cut off for two months
   glocal init --host hq.example --enroll-address hq.example:443   port 443 is forwarded to this machine's 32020
 
-It makes the keys, a broker with streams and a NATS port, and a context for the agent 'admin' of the first tenant.
+It makes the keys, a broker with streams and a NATS port, and a context for the client 'admin' of the first tenant.
 As root with the package's service, it starts the service. Otherwise the broker runs in the foreground, unless you pass --detach.
 If the fabric exists, the command only starts it, so a container can keep its command line.";
 
-/// Name of the first agent, which is an administrator of its tenant.
+/// Name of the first client, which is an administrator of its tenant.
 const ADMINISTRATOR: &str = "admin";
 const TENANT_DEFAULT: &str = "main";
 
@@ -75,11 +75,11 @@ pub(crate) struct Args {
     /// Address that other machines dial instead of --single-port, if an ingress or a container forwards it.
     #[arg(long, value_name = "HOST:PORT", value_parser = address, requires = "single_port")]
     single_address: Option<HostPort>,
-    /// Days for which a site may be cut off, up to 240; 14 by default. No revocation reaches it meanwhile.
+    /// Days for which a broker may be cut off, up to 240; 14 by default. No revocation reaches it meanwhile.
     #[arg(long, value_name = "DAYS", value_parser = super::units::away)]
     away_days: Option<Away>,
     #[command(flatten)]
-    site: SiteArgs,
+    installation: DirArgs,
     /// Only writes the files.
     #[arg(long)]
     no_start: bool,
@@ -176,36 +176,36 @@ fn address(text: &str) -> Result<HostPort, String> {
 
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let site = args.site.site()?;
-    let control = ChangeArgs::default().control_at(site.clone())?;
+    let installation = args.installation.installation()?;
+    let control = ChangeArgs::default().control_at(installation.clone())?;
     // Fails early if there is no place for the context.
     let keys = Keys::open()?;
     let is_new = !control.directory.exists();
     let plan = if is_new { create(&args, &control)? } else { resume(&args, &control)? };
     let node = plan.controller().context("the plan has no controller")?;
-    write_config(&site, node)?;
+    write_config(&installation, node)?;
     let context = first_context(&control, &keys, &plan, node)?;
 
     let document = json!({
         "fabric": plan.fabric.as_str(),
         "broker": node.id.to_string(),
-        "dir": site.dir,
-        "config": site.config(),
+        "dir": installation.dir,
+        "config": installation.config(),
         "controller": plan.controller_address().map(|address| address.to_string()),
         "context": context.as_ref().map(|stored| &stored.name),
     });
     output::print(args.json, &document, |out| out.line(&next_steps(&control, &plan, node, context.as_ref())))?;
     if args.no_start {
-        site.tell_start();
+        installation.tell_start();
         return Ok(ExitCode::SUCCESS);
     }
-    site.start(is_new, args.detach)
+    installation.start(is_new, args.detach)
 }
 
 fn create(args: &Args, control: &Control) -> anyhow::Result<Plan> {
-    let site = &control.site;
-    if let Some(node) = site.configured_node()? {
-        let text = format!("'{}' already configures the broker {node}", site.config().display());
+    let installation = &control.installation;
+    if let Some(node) = installation.configured_node()? {
+        let text = format!("'{}' already configures the broker {node}", installation.config().display());
         return Err(usage(
             text,
             "pass another --dir; or, for the broker of a fabric with copied files, run 'glocal fabric adopt'",
@@ -249,12 +249,12 @@ fn create(args: &Args, control: &Control) -> anyhow::Result<Plan> {
         check_ports(node)?;
         check_privilege(node)?;
     }
-    site.create()?;
-    site.as_owner(|| {
+    installation.create()?;
+    installation.as_owner(|| {
         let turn = control.directory.turn()?;
         anyhow::ensure!(!control.directory.exists(), "another 'glocal init' has made a fabric here meanwhile");
-        missing_streams::note_new_fabric(&site.dir)
-            .with_context(|| format!("'{}' cannot be written", site.dir.display()))?;
+        missing_streams::note_new_fabric(&installation.dir)
+            .with_context(|| format!("'{}' cannot be written", installation.dir.display()))?;
         Ok(turn.apply(Change { plan: Some(text), ..control.change() }).map_err(advised)?.plan)
     })
 }
@@ -291,7 +291,7 @@ fn check_privilege(node: &NodePlan) -> anyhow::Result<()> {
 
 /// Completes an interrupted first call, and warns of flags that come too late.
 fn resume(args: &Args, control: &Control) -> anyhow::Result<Plan> {
-    let plan = control.site.as_owner(|| {
+    let plan = control.installation.as_owner(|| {
         let turn = control.directory.turn()?;
         if control.directory.is_unfinished() {
             turn.apply(control.change()).map_err(advised)?;
@@ -309,7 +309,7 @@ fn resume(args: &Args, control: &Control) -> anyhow::Result<Plan> {
     ];
     let differing = differences.into_iter().filter_map(|(flag, differs)| differs.then_some(flag));
     for flag in differing.chain(args.ports.differing(node)) {
-        let dir = control.site.dir.display();
+        let dir = control.installation.dir.display();
         complain(
             "warning",
             &format!(
@@ -320,7 +320,7 @@ fn resume(args: &Args, control: &Control) -> anyhow::Result<Plan> {
     Ok(plan)
 }
 
-fn write_config(site: &Site, node: &NodePlan) -> anyhow::Result<()> {
+fn write_config(installation: &Installation, node: &NodePlan) -> anyhow::Result<()> {
     let file = |name| Path::new(FABRIC).join("nodes").join(node.directory()).join(name);
     let paths = Paths {
         root: file("root.pem"),
@@ -332,18 +332,19 @@ fn write_config(site: &Site, node: &NodePlan) -> anyhow::Result<()> {
         "\n# This broker is the controller.\n\
          enroll_port = {}\nfabric_dir = {}\nbundle_signing_certificate = {}\nbundle_signing_key_file = {}\n",
         node.ports.get(Listener::Enroll).unwrap_or(ENROLL_PORT_DEFAULT),
-        site.setting(FABRIC),
-        site.setting(file("bundle-signing.pem")),
-        site.setting(file("bundle-signing.key")),
+        installation.setting(FABRIC),
+        installation.setting(file("bundle-signing.pem")),
+        installation.setting(file("bundle-signing.key")),
     );
-    site.write_config(&node.id, &settings_of(node, "operator"), &paths, &more)
+    installation.write_config(&node.id, &settings_of(node, "operator"), &paths, &more)
 }
 
-/// Enrols the first administrator, unless this user has its context. Returns `None` if the plan no longer has that agent.
+/// Enrols the first administrator, unless this user has its context. Returns `None` if the plan no longer has that client.
 fn first_context(control: &Control, keys: &Keys, plan: &Plan, node: &NodePlan) -> anyhow::Result<Option<Stored>> {
-    let root = control.site.as_owner(|| Ok(std::fs::read_to_string(control.directory.path("root/root.pem"))?))?;
+    let root =
+        control.installation.as_owner(|| Ok(std::fs::read_to_string(control.directory.path("root/root.pem"))?))?;
     // The first root names the fabric, also after a rekey.
-    let all_roots = control.site.as_owner(|| Ok(control.directory.all_roots()?))?;
+    let all_roots = control.installation.as_owner(|| Ok(control.directory.all_roots()?))?;
     let first_root =
         if all_roots.len() > 1 { pki::all_to_pem(all_roots.get(..1).unwrap_or_default()) } else { root.clone() };
     let origin = format!("init-{}", hex(glocal_pki::sha256(first_root.as_bytes()).get(..6).unwrap_or_default()));
@@ -359,7 +360,7 @@ fn first_context(control: &Control, keys: &Keys, plan: &Plan, node: &NodePlan) -
     keys.discard(&origin);
     let key = PublicKey::of(&pki::key_from_pem(&keys.key(&origin)?)?)?;
     let purpose = Purpose { broker: false, name: format!("{}/{place}", tenant.id) };
-    let chain = control.site.as_owner(|| {
+    let chain = control.installation.as_owner(|| {
         control.decide(|issuer| {
             issuer.mark_exposed(key.id())?;
             let token: Token = issuer.create_token(purpose, 1, 60, Extras::default(), None)?.token.parse()?;
@@ -383,13 +384,13 @@ fn first_context(control: &Control, keys: &Keys, plan: &Plan, node: &NodePlan) -
 }
 
 fn next_steps(control: &Control, plan: &Plan, node: &NodePlan, context: Option<&Stored>) -> String {
-    let dir = control.site.flag();
+    let dir = control.installation.flag();
     let region = node.id.region();
     let tenant = plan.tenants.first().map_or("TENANT", |tenant| tenant.id.as_str());
     let mut text = format!(
         "Fabric '{}' is in {}, with the broker {} at {}.\nPorts: {} for clients, {} for NATS clients, {}{} to join.\n",
         plan.fabric,
-        control.site.dir.display(),
+        control.installation.dir.display(),
         node.id,
         join(node.hosts.iter()),
         node.ports.number(Listener::Native),
@@ -398,7 +399,7 @@ fn next_steps(control: &Control, plan: &Plan, node: &NodePlan, context: Option<&
         node.ports.number(Listener::Enroll),
     );
     if let Some(address) = node.client_address(Listener::Single) {
-        text += &format!("Brokers and native clients of other sites need only TCP to {address}.\n");
+        text += &format!("Brokers and native clients in other networks need only TCP to {address}.\n");
     }
     if plan.away.is_some() {
         text += &format!("Long cuts: {}.\n", plan.away_lines().join(";\n"));
@@ -411,7 +412,7 @@ fn next_steps(control: &Control, plan: &Plan, node: &NodePlan, context: Option<&
         );
     }
     text += &format!(
-        "\nTo add a program or a site, make a token here, and run 'glocal join TOKEN' there:\n  \
+        "\nTo add a client or a broker, make a token here, and run 'glocal join TOKEN' there:\n  \
          glocal token create{dir} --agent {tenant}/{region}/worker\n  \
          glocal token create{dir} --broker plant/b1 --host b1.example --tenants {tenant}\n"
     );

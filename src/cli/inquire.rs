@@ -1,6 +1,6 @@
-//! The two ways to ask brokers about a tenant: the socket of this machine's broker, and the mesh with an agent's certificate.
+//! The two ways to ask brokers about a tenant: the socket of this machine's broker, and the fabric with a client's certificate.
 
-mod mesh;
+mod inquirer;
 
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -17,13 +17,14 @@ use serde::de::DeserializeOwned;
 
 use super::connect::ConnectArgs;
 use super::failure::with_hint;
+use super::installation::controller_flag;
 use super::output::complain;
-use super::site::{controller_flag, default_directory};
 use super::socket::{Broker, Refused};
+use super::state_dir::default_directory;
 use super::units::seconds;
 use super::usage;
 
-pub(super) use mesh::{Desk, Mesh};
+pub(super) use inquirer::{Desk, Inquirer};
 
 /// Version of the releases that take no inquiries. Their refusals have no code.
 const WITHOUT_INQUIRIES: &str = "0.1.0";
@@ -57,7 +58,7 @@ pub(super) enum Way {
     /// The socket of this machine's broker, which answers about all of its tenants.
     Socket(Socket),
     /// A session, which reaches all brokers of a tenant.
-    Mesh(Mesh),
+    Session(Inquirer),
 }
 
 /// Way that a command takes if no flag chooses one, and both are there.
@@ -80,7 +81,7 @@ impl Common {
         if self.uses_socket(prefer)? {
             return Ok(Way::Socket(Socket { broker: self.broker.clone(), timeout: self.timeout }));
         }
-        Ok(Way::Mesh(Mesh::new(self.connect.connect(reconnect).await?, self.timeout)))
+        Ok(Way::Session(Inquirer::new(self.connect.connect(reconnect).await?, self.timeout)))
     }
 
     fn uses_socket(&self, prefer: Prefer) -> anyhow::Result<bool> {
@@ -98,7 +99,7 @@ impl Common {
         match (has_socket, self.connect.options().is_ok()) {
             (false, false) => Err(usage(
                 "no broker runs on this machine, and there is no current context",
-                "name a broker here with --state-dir, or an agent with --context",
+                "name a broker here with --state-dir, or a client with --context",
             )),
             (true, true) => Ok(prefer == Prefer::Socket),
             (true, false) => Ok(true),
@@ -143,8 +144,8 @@ fn is_served(socket: &Path) -> bool {
 impl Way {
     /// Ends the session, if there is one.
     pub(super) async fn close(self) {
-        if let Self::Mesh(mesh) = self {
-            mesh.close().await;
+        if let Self::Session(inquirer) = self {
+            inquirer.close().await;
         }
     }
 }

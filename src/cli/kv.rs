@@ -25,7 +25,7 @@ Examples:
 A key has words of ASCII letters, digits, '-', '_', '/' and '=', with dots between them.
 NATS clients read and write the same buckets. The commands work from any broker.";
 
-/// Id of the argument with the key. The id `key` belongs to the flag for the agent's private key.
+/// Id of the argument with the key. The id `key` belongs to the flag for the client's private key.
 const KEY: &str = "entry";
 
 /// Arguments of `glocal kv`.

@@ -12,9 +12,9 @@ use glocal_migrate::{MigrateError, Migration, Selection};
 
 use self::report::Progress;
 use self::server::ServerArgs;
-use super::connect::interrupted;
 use super::failure::with_hint;
 use super::output::{complain, counted, note};
+use super::runtime::interrupted;
 use super::stream::{Home, Remote};
 
 pub(super) const EXAMPLES: &str = "\
@@ -185,7 +185,7 @@ fn explained(home: &Home, error: MigrateError) -> anyhow::Error {
 fn refused(home: &Home, about: &str, error: StreamError) -> anyhow::Error {
     let hint = match error.kind() {
         Some(ErrorKind::NotPermitted) => {
-            "use the context of an agent among the tenant's 'administrators', who may read and write all subjects of the streams"
+            "use the context of a client among the tenant's 'administrators', who may read and write all subjects of the streams"
         }
         Some(ErrorKind::BadRequest) => {
             "delete the message that the error names, or --skip the stream. If it names none, the store's broker needs release 0.6.0"

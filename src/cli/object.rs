@@ -8,8 +8,9 @@ use glocal_core::text::hex;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::{Value, json};
 
-use super::bucket::{Buckets, Compaction, Settings, lifetime, name, print_facts, without_nulls};
+use super::bucket::{Buckets, Compaction, Settings, lifetime, name, print_facts};
 use super::fields::text;
+use super::fields::without_nulls;
 use super::output::counted;
 use super::stream::{Home, Remote, confirm_named, print_list, show_size, show_time};
 

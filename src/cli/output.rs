@@ -168,6 +168,15 @@ fn tabbed(rows: &[Vec<String>]) -> String {
     rows.iter().map(|row| row.join("\t") + "\n").collect()
 }
 
+/// Writes a table below an empty line, if it has any rows.
+pub(crate) fn further_table(out: &mut Out, header: &[&str], rows: &[Vec<String>]) -> anyhow::Result<()> {
+    if rows.is_empty() {
+        return Ok(());
+    }
+    out.line("")?;
+    out.table(header, rows)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -101,14 +101,14 @@ struct IssueArgs {
     /// Region, OU; that of the CA by default.
     #[arg(long, value_parser = label)]
     region: Option<Label>,
-    /// Agent, CN.
-    #[arg(long, value_parser = label)]
+    /// Name of the client or broker, CN.
+    #[arg(long, value_name = "NAME", value_parser = label)]
     agent: Label,
-    /// Issues a broker's certificate, with the node name <region>/<agent>.
+    /// Issues a broker's certificate, named <region>/<name>.
     #[arg(long, requires = "host")]
     node: bool,
-    /// Issues a broker's certificate for its connections of one tenant on dedicated edges. It has the node name
-    /// <region>/<agent>, but the tenant as O, and no hosts.
+    /// Issues a broker's certificate for its connections of one tenant on dedicated edges. It has the name
+    /// <region>/<name>, but the tenant as O, and no hosts.
     #[arg(long, conflicts_with = "node")]
     dedicated: bool,
     /// Host name or IP address at which clients and peers dial the broker; repeat for more.
@@ -117,7 +117,7 @@ struct IssueArgs {
     /// Validity in days.
     #[arg(long, default_value_t = plan::LEAF_DAYS_DEFAULT, value_parser = super::units::days)]
     days: u32,
-    /// Directory for <agent>@<region>.pem and .key.
+    /// Directory for <name>@<region>.pem and .key.
     #[arg(long, value_name = "DIR", value_parser = new_path)]
     out: PathBuf,
     /// Signed bundle; by default the one near the CA. That of a broker also has the revocations by tenants' administrators.
@@ -188,7 +188,7 @@ fn run_issue(args: IssueArgs) -> anyhow::Result<ExitCode> {
     let region = args.region.or(own_region).ok_or_else(|| {
         usage(format!("{}: does not name a region", certificate.display()), "give the region with --region")
     })?;
-    // `--dedicated` asks for a node's certificate, too. clap has made sure that it has no hosts.
+    // `--dedicated` asks for a broker's certificate, too. clap has made sure that it has no hosts.
     let is_node = args.node || args.dedicated;
     let kind = if is_node { LeafKind::Node { hosts: args.host } } else { LeafKind::Agent };
     let request = LeafRequest { tenant: args.tenant, region, agent: args.agent, kind, days: args.days };
@@ -216,8 +216,8 @@ fn run_issue(args: IssueArgs) -> anyhow::Result<ExitCode> {
     });
     output::print(args.json, &value, |out| {
         let what = match &request.kind {
-            LeafKind::Agent => format!("agent {}/{}", request.region, request.agent),
-            LeafKind::Node { .. } => format!("node {}", NodeId::new(request.region.clone(), request.agent.clone())),
+            LeafKind::Agent => format!("client {}/{}", request.region, request.agent),
+            LeafKind::Node { .. } => format!("broker {}", NodeId::new(request.region.clone(), request.agent.clone())),
         };
         out.line(&format!("issued {what} of tenant '{}', valid to {}", request.tenant, date(shown.not_after)))?;
         out.line(&format!("  certificate  {certificate}\n  key          {key}"))
@@ -428,7 +428,7 @@ mod tests {
         apply(&Plan::parse(text, "p").unwrap(), &out, &mut |_| ()).unwrap();
         let ca = out.join("regions/r");
         let agents = out.join("agents/acme");
-        // Certificates of agents, and of a broker for its connections of one tenant.
+        // Certificates of clients, and of a broker for its connections of one tenant.
         for (tenant, code) in [("acme", ExitCode::SUCCESS), ("other", ExitCode::FAILURE)] {
             let agent = format!("of-{tenant}");
             for (name, place, kind) in

@@ -22,10 +22,11 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
 use self::relay::Relay;
-use super::connect::{ConnectArgs, block_on, interrupted};
+use super::connect::ConnectArgs;
 use super::failure::new_path;
 use super::input::read_password;
 use super::output::{complain, print};
+use super::runtime::{block_on, interrupted};
 use super::{WithHint as _, usage};
 
 const EXAMPLES: &str = "\
@@ -34,7 +35,7 @@ Examples:
   glocal proxy --listen 4223 --context billing
   glocal proxy --listen 172.17.0.1:4222 --password-file proxy.password     for containers
 
-Whoever reaches the port acts as this agent: on loopback, every user of this machine. Any other
+Whoever reaches the port acts as this client: on loopback, every user of this machine. Any other
 address needs a password, which clients send as their password with any user, or as their token.
 Nothing between a client and the proxy is encrypted.";
 
@@ -78,7 +79,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         return Err(usage(problem, "add --password-file FILE, or listen on 127.0.0.1"));
     }
     block_on(async move {
-        // This session names the agent, explains a refusal, and starts the renewal of the certificate.
+        // This session names the client, explains a refusal, and starts the renewal of the certificate.
         let client = args.connect.connect(true).await?;
         let options = client.options().clone();
         let identity = client.whoami();

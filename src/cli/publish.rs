@@ -10,12 +10,13 @@ use indicatif::{ProgressBar, ProgressStyle};
 use tokio::io::{AsyncReadExt as _, BufReader, Stdin};
 use tokio::sync::broadcast;
 
-use super::connect::{ConnectArgs, block_on};
+use super::connect::ConnectArgs;
 use super::cuts;
 use super::failure::{outcome_unknown, with_hint};
 use super::lines::Lines;
 use super::message::MessageArgs;
 use super::output::{Out, complain, escape, note, stderr_is_terminal};
+use super::runtime::block_on;
 use super::sealing::ToArgs;
 use super::{topic, usage};
 
@@ -110,7 +111,7 @@ impl Args {
     }
 
     /// Returns true if the command may publish more than one message.
-    fn is_lasting(&self) -> bool {
+    fn is_series(&self) -> bool {
         self.lines || self.count.is_some_and(|count| count > 1)
     }
 }
@@ -121,7 +122,7 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<ExitCode> {
     block_on(async move {
         let client = args.connect.connect(false).await?;
         let mut events =
-            Events { receiver: client.events(), goodbye: None, warned_of: Vec::new(), is_lasting: args.is_lasting() };
+            Events { receiver: client.events(), goodbye: None, warned_of: Vec::new(), is_series: args.is_series() };
         let result = publish_all(&client, &args, &mut events).await;
         client.close().await;
         result
@@ -130,7 +131,7 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<ExitCode> {
 
 async fn publish_all(client: &Client, args: &Args, events: &mut Events) -> anyhow::Result<ExitCode> {
     let sealing = args.to.sealing(client.options()).await?;
-    let mut source = Source::open(args, client.whoami().max_payload as usize).await?;
+    let mut source = Messages::open(args, client.whoami().max_payload as usize).await?;
     let progress = progress(args);
     let mut out = Out::new();
     let start = Instant::now();
@@ -243,7 +244,7 @@ struct Events {
     /// Warnings about cuts that were printed.
     warned_of: Vec<String>,
     /// True if the command goes on after a message has failed, and must say so at once.
-    is_lasting: bool,
+    is_series: bool,
 }
 
 impl Events {
@@ -254,7 +255,7 @@ impl Events {
                 Ok(Event::Unreached(unreached)) => self.warn(unreached.to_string()),
                 // The command goes on, so that a cut does not stop the messages for subscribers in reach.
                 Ok(Event::Denied(denied)) if cuts::is_cut(&denied) => {
-                    if self.is_lasting {
+                    if self.is_series {
                         self.warn(denied.text);
                     }
                 }
@@ -301,7 +302,7 @@ async fn pace(start: Instant, sent: u64, rate: Option<f64>) {
 }
 
 fn progress(args: &Args) -> ProgressBar {
-    if !args.is_lasting() || args.ack || args.json || !stderr_is_terminal() {
+    if !args.is_series() || args.ack || args.json || !stderr_is_terminal() {
         return ProgressBar::hidden();
     }
     let (bar, template) = match args.count {
@@ -312,12 +313,12 @@ fn progress(args: &Args) -> ProgressBar {
 }
 
 /// Source of messages.
-enum Source {
+enum Messages {
     Repeated { subject: Template, payload: Template, done: u64, count: u64 },
     Lines(Lines<BufReader<Stdin>>),
 }
 
-impl Source {
+impl Messages {
     async fn open(args: &Args, payload_max: usize) -> anyhow::Result<Self> {
         if args.lines {
             return Ok(Self::Lines(Lines::new(BufReader::new(tokio::io::stdin()), payload_max, args.raw)));

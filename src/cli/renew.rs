@@ -1,21 +1,18 @@
-//! `glocal renew`, and the renewal that every command does before it connects.
+//! `glocal renew`: renews the certificates of saved contexts.
 
 use std::process::ExitCode;
 use std::time::Duration;
 
-use glocal_client::{ConnectOptions, PemSource};
-use glocal_enroll::{
-    Chain, Controller, Renewal, check_writable, keep_renewed, renew, renew_if_due, renew_if_needed, request_renewal,
-};
-use glocal_fabric::apply::now;
+use glocal_enroll::{Chain, Controller, Renewal, keep_renewed, renew, renew_if_needed};
 use glocal_fabric::inspect::date;
 use serde_json::json;
 
-use super::connect::{block_on, interrupted, saved_options};
-use super::context::{self, Store};
+use super::context_store::{self, Store, saved_options};
 use super::join::keys::Keys;
-use super::join::when_ready;
 use super::output::{Out, complain, note};
+use super::renewal::EARLY_PATIENCE;
+use super::retry::when_ready;
+use super::runtime::{block_on, interrupted};
 use super::{spare, usage};
 
 const EXAMPLES: &str = "\
@@ -31,11 +28,6 @@ Brokers and other commands renew by themselves. The package has a timer: systemc
 
 Exit codes: 0 no renewal has failed, 1 one has, 2 wrong usage.";
 
-/// Longest delay of a command for a renewal, while its certificate still works. A call takes four round trips, which is 2.4 s by
-/// satellite, and a lost packet adds a second or two.
-const EARLY_PATIENCE: Duration = Duration::from_secs(5);
-/// The same if it has expired. A controller waits up to a minute after its start.
-const LATE_PATIENCE: Duration = Duration::from_secs(70);
 /// Interval at which `--watch` looks for new contexts.
 const NEW_CONTEXTS: Duration = Duration::from_secs(3_600);
 
@@ -44,7 +36,7 @@ const NEW_CONTEXTS: Duration = Duration::from_secs(3_600);
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
     /// Contexts to renew; all by default.
-    #[arg(value_name = "CONTEXT", value_parser = context::name)]
+    #[arg(value_name = "CONTEXT", value_parser = context_store::name)]
     names: Vec<String>,
     /// Keeps running, and renews each certificate when it is due.
     #[arg(long)]
@@ -55,67 +47,6 @@ pub(crate) struct Args {
     /// Prints one JSON object per context.
     #[arg(long)]
     json: bool,
-}
-
-/// Works as [`before_use`]. If the certificate has expired and no file can be written, the result has a new one in memory.
-pub(super) async fn usable(mut options: ConnectOptions) -> ConnectOptions {
-    let has_expired = Chain::of(&options).is_ok_and(|chain| now() > chain.ends() && chain.controller().is_some());
-    let is_read_only = has_expired && spare::file_of(&options).is_some_and(|file| check_writable(file).is_err());
-    if !is_read_only {
-        before_use(&options).await;
-        return options;
-    }
-    let renewed = when_ready(|| request_renewal(&options)).await;
-    match (renewed, &mut options.identity) {
-        (Ok(chain), Some(identity)) => {
-            let file = &identity.certificate;
-            let text = format!(
-                "{file} has expired and is read-only, so its renewal lasts for this command only; set GLOCAL_CONFIG_DIR to a writable directory"
-            );
-            complain("warning", &text);
-            identity.certificate = PemSource::Text(chain.to_pem());
-        }
-        (Ok(_), None) => {}
-        (Err(error), _) => complain("warning", &format!("the certificate has expired, and was not renewed: {error}")),
-    }
-    options
-}
-
-/// Renews a command's certificate if it is due. A failure is only a warning, because the connection shows whether it matters.
-pub(super) async fn before_use(options: &ConnectOptions) {
-    let Ok(chain) = Chain::of(options) else { return };
-    let (patience, verb) =
-        if now() > chain.ends() { (LATE_PATIENCE, "expired at") } else { (EARLY_PATIENCE, "is valid until") };
-    let failure = match tokio::time::timeout(patience, when_ready(|| renew_if_due(options))).await {
-        Ok(Ok(_)) => {
-            if has_several_roots(options) {
-                after_rekey(options).await;
-            }
-            return;
-        }
-        Ok(Err(error)) => error.to_string(),
-        Err(_) => "the controller does not answer".to_owned(),
-    };
-    complain("warning", &format!("the certificate {verb} {}, and was not renewed: {failure}", date(chain.ends())));
-}
-
-/// Follows a rekey, if there was one. Returns true if the certificate is new.
-pub(super) async fn after_rekey(options: &ConnectOptions) -> bool {
-    match tokio::time::timeout(EARLY_PATIENCE, when_ready(|| renew_if_needed(options))).await {
-        Ok(Ok(renewal)) => matches!(renewal, Renewal::Renewed(_)),
-        Ok(Err(error)) => {
-            complain("warning", &format!("the certificate was not renewed: {error}"));
-            false
-        }
-        Err(_) => false,
-    }
-}
-
-/// Returns true while a client has the old and the new root of a rekey. It must drop the old one soon after the end.
-fn has_several_roots(options: &ConnectOptions) -> bool {
-    let roots = options.root_certificates().unwrap_or_default();
-    let has_cross_signed_ca = Chain::of(options).is_ok_and(|chain| chain.certificates().len() > 2);
-    roots.len() > 1 && has_cross_signed_ca
 }
 
 /// Runs the command.

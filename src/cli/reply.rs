@@ -10,10 +10,11 @@ use glocal_core::sender::{SENDER_HEADER, SENDER_PREFIX};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::WithHint as _;
-use super::connect::{ConnectArgs, block_on, interrupted, narrate};
+use super::connect::{ConnectArgs, narrate};
 use super::failure::{new_path, outcome_unknown};
 use super::message::{Form, Received, print, report_ready};
 use super::output::{Out, complain};
+use super::runtime::{block_on, interrupted};
 use super::sealing::{OpenArgs, check_size};
 
 const EXAMPLES: &str = "\
@@ -27,7 +28,7 @@ Examples:
 
 Commands run by 'sh -c' with GLOCAL_SUBJECT and GLOCAL_SENDER set. Requests are printed as they
 are answered. A line 'subscribed' on standard error says that the broker has confirmed.
-With '$SENDER.' before the subject and without --open, GLOCAL_SENDER is <tenant>/<region>/<agent>.";
+With '$SENDER.' before the subject and without --open, GLOCAL_SENDER is <tenant>/<region>/<name>.";
 
 /// Arguments of `glocal reply`.
 #[derive(Debug, clap::Args)]

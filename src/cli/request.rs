@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 
 use glocal_client::{Client, Replies, RequestError, Sealed, Sealer};
 
-use super::connect::{ConnectArgs, block_on};
+use super::connect::ConnectArgs;
 use super::failure::{may_have_arrived, outcome_unknown, with_hint};
 use super::grants;
 use super::message::{Form, MessageArgs, Received, print};
 use super::output::{self, Out};
+use super::runtime::block_on;
 use super::sealing::{Sealing, ToArgs, require_opening_key, warn_refused};
 use super::units::seconds;
 

@@ -1,4 +1,4 @@
-//! `glocal revoke`: ends all certificates of an agent or a broker, or those in a tenant's CRL.
+//! `glocal revoke`: ends all certificates of a client or a broker, or those in a tenant's CRL.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -19,12 +19,12 @@ use glocal_fabric::diff::{join, some};
 use glocal_fabric::plan::node_name;
 use serde_json::json;
 
-use super::connect::block_on;
 use super::control::{Control, WaitArgs, advised, tenant_id, with_tenant_id};
 use super::failure::with_hint;
 use super::input::{agrees, is_interactive};
 use super::output::{self, complain, counted};
 use super::reach::{self, Reporter};
+use super::runtime::block_on;
 use super::token::{self, Actor, Common};
 use super::{tenant, usage};
 
@@ -37,16 +37,13 @@ Examples:
 
 Connections end at each broker that has the change, and the holder cannot renew. Open tokens for this name, and those that it has made, end, too.
 A revocation cannot be taken back, but the name can join again with a new token.
-Away from the controller's machine, or with --context, an administrator can revoke agents of its own tenant.";
-
-/// Reminder that stored work outlives its author.
-pub(super) const SCHEDULES_STAY: &str = "schedules of revoked agents stay, and keep publishing; 'glocal stream schedules' lists them, with a context of their tenant";
+Away from the controller's machine, or with --context, an administrator can revoke clients of its own tenant.";
 
 /// Arguments of `glocal revoke`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, group = clap::ArgGroup::new("holder").required(true))]
 pub(crate) struct Args {
-    /// Revokes all certificates that this agent has so far.
+    /// Revokes all certificates that this client has so far.
     #[arg(long, value_name = "TENANT/REGION/NAME", group = "holder")]
     agent: Option<String>,
     /// Revokes all certificates that this broker has so far.
@@ -58,7 +55,7 @@ pub(crate) struct Args {
     /// Revokes the certificates in this CRL, in PEM or DER.
     #[arg(long, value_name = "FILE", requires = "tenant")]
     crl: Option<PathBuf>,
-    /// Revokes an agent even if its name looks like a misspelt one, and does not ask if it is your own.
+    /// Revokes a client even if its name looks like a misspelt one, and does not ask if it is your own.
     #[arg(long, requires = "agent")]
     force: bool,
     #[command(flatten)]
@@ -71,7 +68,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let json = common.json;
     if let Some(agent) = agent {
         return match common.actor()? {
-            Actor::Operator(control) => control.site.as_owner(|| of_agent(&control, &agent, force, json)),
+            Actor::Operator(control) => control.installation.as_owner(|| of_agent(&control, &agent, force, json)),
             Actor::Administrator(options) => as_administrator(&options, &agent, force, common.change.wait, json),
         };
     }
@@ -83,7 +80,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     let control = common.change.control()?;
     match (broker, tenant.zip(crl)) {
-        (Some(broker), _) => control.site.as_owner(|| of_broker(&control, &broker, json)),
+        (Some(broker), _) => control.installation.as_owner(|| of_broker(&control, &broker, json)),
         (None, Some((tenant, file))) => of_crl(&control, &tenant, &file, json),
         (None, None) => Err(usage("nothing to revoke", "pass --agent, --broker, or --tenant with --crl")),
     }
@@ -103,7 +100,7 @@ fn parse_agent(text: &str) -> anyhow::Result<(TenantId, NodeId)> {
         Ok(Holder::Agent(tenant, place)) => Ok((tenant, place)),
         Ok(Holder::Broker(_)) => Err(usage("this is a broker", "use --broker")),
         Err(mistake) => {
-            Err(usage(mistake, "name one agent, such as acme/plant/press-7; 'glocal token list --json' has the names"))
+            Err(usage(mistake, "name one client, such as acme/plant/press-7; 'glocal token list --json' has the names"))
         }
     }
 }
@@ -121,7 +118,7 @@ fn of_agent(control: &Control, agent: &str, force: bool, json: bool) -> anyhow::
         some(regions.iter())
     );
     let tokens = control.decide(|issuer| Ok(issuer.tokens(Some(&tenant))?))?;
-    // The controller cannot know the agents of a tenant's own CA.
+    // The controller cannot know the clients of a tenant's own CA.
     if !force && plan.tenant(tenant.as_str()).is_some_and(|tenant| !tenant.has_own_ca()) {
         let mut known = tokens::issued_names(&control.directory)?;
         known.extend(plan.agents.iter().map(|one| format!("{}/{}/{}", one.tenant, one.region, one.name)));
@@ -191,10 +188,10 @@ fn as_administrator(
     let code = output::print(json, &document, |out| {
         out.lines(lines(agent, &tenant, &enrolled))?;
         out.lines(may_connect(agent, revoked_brokers.as_deref().unwrap_or_default()))?;
-        out.line(&format!("bundle {version} is in force at the re-signer, which passes it on"))?;
+        out.line(&format!("bundle {version} is in force at the controller, which passes it on"))?;
         match &open {
             Some(open) => out.lines(still_connects(agent, open)),
-            None => out.line(&format!("{agent} still connects at each broker that is cut off from the re-signer")),
+            None => out.line(&format!("{agent} still connects at each broker that is cut off from the controller")),
         }
     })?;
     reach::require(wait, version, open.as_deref()).map(|()| code)
@@ -212,18 +209,18 @@ fn may_connect(holder: &str, brokers: &[String]) -> Option<String> {
     (!brokers.is_empty()).then(|| format!("{holder} may connect at revoked brokers, unless they are stopped: {names}"))
 }
 
-/// Works as [`SCHEDULES_STAY`], and names the tenant.
+/// Works as [`super::rules::SCHEDULES_STAY`], and names the tenant.
 fn schedules_stay(tenant: &TenantId) -> String {
     format!(
-        "schedules of revoked agents stay, and keep publishing; 'glocal stream schedules --context NAME' lists them, \
+        "schedules of revoked clients stay, and keep publishing; 'glocal stream schedules --context NAME' lists them, \
          with a context of tenant '{tenant}'"
     )
 }
 
-/// Refuses an agent of another tenant. Asks an administrator at a terminal before it locks itself out.
+/// Refuses a client of another tenant. Asks an administrator at a terminal before it locks itself out.
 fn check_target(own: &LeafName, tenant: &TenantId, place: &NodeId, force: bool) -> anyhow::Result<()> {
     if own.tenant != *tenant {
-        let error = anyhow::anyhow!("you can revoke only agents of '{}'", own.tenant);
+        let error = anyhow::anyhow!("you can revoke only clients of '{}'", own.tenant);
         return Err(with_hint(
             error,
             format!("ask an administrator of '{tenant}', or run this on the controller's machine"),
@@ -260,7 +257,7 @@ fn check_spelling(name: &str, tokens: &[TokenInfo], mut known: Vec<String>) -> a
     Err(with_hint(error, "nothing was revoked; if the name is right, pass --force"))
 }
 
-/// Warns of ways back in. Returns the agents that the agent's own tokens have enrolled.
+/// Warns of ways back in. Returns the clients that the client's own tokens have enrolled.
 fn consequences(tokens: &[TokenInfo], name: &str, place: &NodeId) -> Vec<String> {
     let own = tokens.iter().filter(|token| token.enrolled.iter().any(|enrolled| enrolled == name));
     for token in own.filter(|token| token.state == "open") {
@@ -279,7 +276,7 @@ fn lines(name: &str, tenant: &TenantId, enrolled: &[String]) -> Vec<String> {
     let mut lines = vec![format!("revoked {name}")];
     if !enrolled.is_empty() {
         lines.push(format!(
-            "its tokens have enrolled these agents, which this does not revoke: {}",
+            "its tokens have enrolled these clients, which this does not revoke: {}",
             join(enrolled.iter())
         ));
     }
@@ -319,13 +316,12 @@ fn of_crl(control: &Control, tenant: &str, file: &Path, json: bool) -> anyhow::R
     let shown = file.display();
     let crl =
         glocal_fabric::files::read_existing(file, PLAN_BYTES_MAX).with_context(|| format!("cannot read '{shown}'"))?;
-    control.site.as_owner(|| {
+    control.installation.as_owner(|| {
         let turn = control.turn()?;
         let tenant = tenant_id(&control.directory.applied()?, tenant)?;
         let bundle = control.directory.bundle()?;
-        let section = bundle
-            .section(tenant.as_str())
-            .with_context(|| format!("the controller lacks the section of '{tenant}'"))?;
+        let section =
+            bundle.section(tenant.as_str()).with_context(|| format!("the controller lacks the rules of '{tenant}'"))?;
         let listed = glocal_fabric::crl::revocations(section, &crl).with_context(|| shown.to_string())?;
         let new = section.lacking(&listed).count();
         let count = listed.len();
@@ -336,9 +332,9 @@ fn of_crl(control: &Control, tenant: &str, file: &Path, json: bool) -> anyhow::R
         let open = spread.lacking(&changed.plan, Some(&tenant));
         let mut done = vec![format!("the CRL lists {}, {new} of them new", counted(count, "certificate"))];
         done.push(schedules_stay(&tenant));
-        done.extend(still_connects("each agent in the CRL", &open));
+        done.extend(still_connects("each client in the CRL", &open));
         let revoked_brokers = spread.revoked(&changed.plan, &tenant);
-        done.extend(may_connect("each agent in the CRL", &revoked_brokers));
+        done.extend(may_connect("each client in the CRL", &revoked_brokers));
         let details = json!({
             "listed": count,
             "new": new,

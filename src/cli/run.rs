@@ -67,7 +67,7 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
     let mut signals = Signals::take()?;
     let Args { config, define, report_ready } = args;
     let loaded = Config::load(&config, &define, config::environment())?;
-    super::site::refuse_unfinished_restore(&loaded.config.state_dir)?;
+    super::installation::refuse_unfinished_restore(&loaded.config.state_dir)?;
     telemetry::start(&loaded.config);
     for config::Note { warning, what } in &loaded.notes {
         if *warning { tracing::warn!("{what}") } else { tracing::info!("{what}") }
@@ -91,7 +91,7 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
         let node = Node::start(prepared).await?;
         glocal_controller::start(node.context())?;
         if report_ready {
-            super::site::detach::report_ready();
+            super::installation::detach::report_ready();
         }
         if let Some(manager) = manager.clone() {
             let context = node.context().clone();
@@ -108,7 +108,7 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
                         let _ = context.reloader.reload(context).await;
                     }
                 },
-                () = node.broken() => anyhow::bail!("the node has failed; see its log"),
+                () = node.broken() => anyhow::bail!("the broker has failed; see its log"),
             }
         }
 

@@ -8,9 +8,10 @@ use anyhow::Context as _;
 use glocal_client::Headers;
 use glocal_core::limits::{SEALED_FILE_BYTES_MAX, SEALED_PAYLOAD_BYTES_MAX};
 
-use super::connect::{ConnectArgs, block_on};
+use super::connect::ConnectArgs;
 use super::message::object;
 use super::output::{Out, note, stderr_is_terminal, stdout_is_terminal};
+use super::runtime::block_on;
 use super::sealing::{ToArgs, facts, opener, refused};
 use super::usage;
 
@@ -48,7 +49,7 @@ pub(crate) struct SealArgs {
 pub(crate) struct OpenArgs {
     /// Subject for which the envelope must be sealed; any by default.
     subject: Option<String>,
-    /// Accepts only the agents in this certificate file, or its CAs' agents of your tenant; repeat for more. The default is your
+    /// Accepts only the clients in this certificate file, or its CAs' clients of your tenant; repeat for more. The default is your
     /// tenant under the root.
     #[arg(long, visible_alias = "signed-by", value_name = "FILE")]
     from: Vec<PathBuf>,
@@ -66,7 +67,7 @@ pub(crate) fn seal(args: &SealArgs) -> anyhow::Result<ExitCode> {
     }
     let options = args.connect.credentials()?;
     let sealed = block_on(async {
-        super::renew::before_use(&options).await;
+        super::renewal::before_use(&options).await;
         let sealing = args.to.sealing(&options).await?.context("no recipient is given")?;
         sealing.seal(&args.subject, &read_input(SEALED_PAYLOAD_BYTES_MAX)?).await
     })?;

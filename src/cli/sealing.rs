@@ -14,16 +14,16 @@ use serde_json::Value;
 
 use super::WithHint as _;
 use super::failure::with_hint;
-use super::join::when_ready;
 use super::output::complain;
+use super::retry::when_ready;
 
 const HEADING: &str = "Sealing";
 
 /// The flag `--to`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct ToArgs {
-    /// Seals the payload for this recipient: <region>/<agent> of your tenant, or a file with its certificate; repeat for more.
-    #[arg(long, value_name = "AGENT|FILE", help_heading = HEADING)]
+    /// Seals the payload for this recipient: <region>/<name> of your tenant, or a file with its certificate; repeat for more.
+    #[arg(long, value_name = "CLIENT|FILE", help_heading = HEADING)]
     to: Vec<String>,
 }
 
@@ -45,7 +45,7 @@ impl ToArgs {
                 sealing.names.push(recipient.clone());
             } else {
                 let read = Recipient::read(&PemSource::File(recipient.into()));
-                sealing.from_files.extend(read.hint("--to takes <region>/<agent>, or an agent's certificate file")?);
+                sealing.from_files.extend(read.hint("--to takes <region>/<name>, or a client's certificate file")?);
             }
         }
         // A wrong name fails before the command waits for its input.
@@ -94,8 +94,8 @@ impl Sealing {
 fn unknown_recipient(name: &str, error: EnrollError) -> anyhow::Error {
     let hint = match error {
         EnrollError::Refused(_) => {
-            "check the name. An agent that joined before 0.4.0 is known after its 'glocal renew --force'. \
-             For agents of an own CA or another tenant, give --to a certificate file"
+            "check the name. A client that joined before 0.4.0 is known after its 'glocal renew --force'. \
+             For clients of an own CA or another tenant, give --to a certificate file"
         }
         _ => "give --to the recipient's certificate file, such as ./anna.pem",
     };
@@ -119,7 +119,7 @@ pub(crate) struct OpenArgs {
     /// Opens sealed messages, and refuses all others.
     #[arg(long, help_heading = HEADING)]
     open: bool,
-    /// Accepts only the agents in this certificate file, or its CAs' agents of your tenant; repeat for more. The default is your
+    /// Accepts only the clients in this certificate file, or its CAs' clients of your tenant; repeat for more. The default is your
     /// tenant under the root.
     #[arg(long = "from", visible_alias = "signed-by", value_name = "FILE", requires = "open", help_heading = HEADING)]
     signed_by: Vec<PathBuf>,

@@ -1,4 +1,4 @@
-//! `glocal sessions`: lists the busiest tenants, agents and sessions.
+//! `glocal sessions`: lists the busiest tenants, clients and sessions.
 
 pub(super) mod remedy;
 pub(super) mod survey;
@@ -10,10 +10,10 @@ use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use glocal_core::limits::USAGE_ROWS_MAX;
 use glocal_engine::inquiry::usage::{Query, Row, Sort};
 
-use super::connect::block_on;
 use super::inquire::{Common, Prefer, warn_of};
+use super::output::further_table;
 use super::output::{self, Out, complain, stdout_is_terminal};
-use super::status::further_table;
+use super::runtime::block_on;
 use survey::{Survey, Surveyor};
 use view::List;
 
@@ -129,12 +129,13 @@ fn advice(survey: &Survey, common: &Common) -> Vec<String> {
 
     let mut lines = Vec::new();
     lines.extend(disconnect.map(|command| format!("to end the first session:   {command}")));
-    lines.extend(revoke.map(|command| format!("to revoke the first agent:  {command}")));
+    lines.extend(revoke.map(|command| format!("to revoke the first client:  {command}")));
     let nameless = |row: &&Row| row.agent.is_none() && objection(row).is_none();
     lines.extend(session.filter(nameless).and_then(view::advice_for_nameless).into_iter().flatten());
     if lines.is_empty() {
-        lines
-            .extend(agent.and_then(objection).map(|why| format!("nothing is proposed against the first agent: {why}")));
+        lines.extend(
+            agent.and_then(objection).map(|why| format!("nothing is proposed against the first client: {why}")),
+        );
         if let Some(row) = agent.filter(|row| survey.sort == Sort::Drops && row.figures.total.dropped > 0) {
             lines.push(format!("{} has lost {} messages in all", view::agent_name(row), row.figures.total.dropped));
         }

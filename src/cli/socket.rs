@@ -43,7 +43,7 @@ impl Broker {
 
     /// Returns the path of the operators' socket.
     pub(crate) fn socket(self) -> anyhow::Result<PathBuf> {
-        let default = || super::site::default_directory().filter(|directory| directory.is_dir());
+        let default = || super::state_dir::default_directory().filter(|directory| directory.is_dir());
         let socket = self.socket.or_else(|| Some(self.state_dir.or_else(default)?.join(glocal_node::config::SOCKET)));
         socket.ok_or_else(|| usage("this machine has no broker in the default directory", NO_BROKER_HINT))
     }

@@ -10,7 +10,7 @@ use glocal_core::text::hex;
 use glocal_enroll::{Chain, check_writable};
 use glocal_fabric::apply::now;
 
-use super::context::Store;
+use super::context_store::Store;
 use super::owner::as_owner;
 
 /// Returns the options with the copy of their certificate, if it has or needs one. `may_renew` is true if the command may renew a

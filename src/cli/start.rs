@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use super::WithHint as _;
-use super::site::SiteArgs;
+use super::installation::DirArgs;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -19,15 +19,15 @@ broker in the foreground. If the broker is already running, the exit code is 0, 
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
     #[command(flatten)]
-    site: SiteArgs,
+    installation: DirArgs,
 }
 
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
-    let site = args.site.site()?;
-    if !site.config().exists() {
-        let error = anyhow::anyhow!("there is no broker in '{}'", site.dir.display());
+    let installation = args.installation.installation()?;
+    if !installation.config().exists() {
+        let error = anyhow::anyhow!("there is no broker in '{}'", installation.dir.display());
         return Err(error).hint("pass its directory as --dir; 'glocal init' and 'glocal join' set one up");
     }
-    site.start(false, true)
+    installation.start(false, true)
 }

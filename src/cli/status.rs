@@ -8,7 +8,7 @@ use glocal_node::ops::protocol::Request;
 use glocal_node::ops::protocol::status::{AwaitedSection, ClassCounts, EdgeSummary, Status, TenantStatus};
 use serde::de::DeserializeOwned;
 
-use super::output::{self, Out, escape};
+use super::output::{self, Out, escape, further_table};
 use super::socket::{Broker, DEADLINE, Received};
 use super::usage;
 
@@ -90,15 +90,6 @@ pub(crate) fn millis(micros: u64) -> String {
     format!("{:.2}", micros as f64 / 1000.0)
 }
 
-/// Writes a table below an empty line, if it has any rows.
-pub(crate) fn further_table(out: &mut Out, header: &[&str], rows: &[Vec<String>]) -> anyhow::Result<()> {
-    if rows.is_empty() {
-        return Ok(());
-    }
-    out.line("")?;
-    out.table(header, rows)
-}
-
 /// Writes lines that contain texts of a broker. No text can begin another line.
 pub(crate) fn print_lines(out: &mut Out, lines: impl IntoIterator<Item = String>) -> anyhow::Result<()> {
     out.lines(lines.into_iter().map(|line| escape(line.as_bytes())))
@@ -109,7 +100,7 @@ fn show(out: &mut Out, status: &Status) -> anyhow::Result<()> {
     print_lines(out, troubles(status))?;
     print_lines(out, status.brokers.iter().flat_map(brokers::lines))?;
     let awaited: Vec<_> = status.bundle.awaited.iter().map(awaited_row).collect();
-    further_table(out, &["NEW SECTION OF", "CAN COME FROM", "UNTIL THEN"], &awaited)?;
+    further_table(out, &["NEW RULES OF", "CAN COME FROM", "UNTIL THEN"], &awaited)?;
     out.line("")?;
     let edges: Vec<_> = status.edges.iter().map(edge_row).collect();
     out.table(&["EDGE", "PEER", "STATE", "SINCE s", "RTT ms", "TENANTS", "QUEUED B", "REFUSED", "TRANSPORT"], &edges)?;

@@ -11,9 +11,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::net::UnixStream;
 
 use super::WithHint as _;
-use super::connect::block_on;
+use super::installation::{DirArgs, Installation};
 use super::output::note;
-use super::site::{Site, SiteArgs};
+use super::runtime::block_on;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -36,37 +36,38 @@ const INCARNATION: &str = "incarnation";
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
     #[command(flatten)]
-    site: SiteArgs,
+    installation: DirArgs,
 }
 
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
-    let site = args.site.site()?;
-    site.stop_service()?;
-    if let Some(pid) = block_on(process_of(&site))? {
+    let installation = args.installation.installation()?;
+    installation.stop_service()?;
+    if let Some(pid) = block_on(process_of(&installation))? {
         let number = pid.as_raw_nonzero();
         // The owner of the directory chooses where its socket leads, and must not make root end the processes of others.
-        site.as_owner(|| Ok(kill_process(pid, Signal::TERM)?))
-            .with_context(|| format!("the owner of '{}' cannot stop the process {number}", site.dir.display()))
+        installation
+            .as_owner(|| Ok(kill_process(pid, Signal::TERM)?))
+            .with_context(|| format!("the owner of '{}' cannot stop the process {number}", installation.dir.display()))
             .hint(format!("if it is the broker, run 'kill {number}'"))?;
         await_end(pid)?;
     }
-    note(&format!("The broker in '{}' is stopped.", site.dir.display()));
-    if site.config().exists() {
-        note(&format!("'glocal start{}' starts it again.", site.flag()));
+    note(&format!("The broker in '{}' is stopped.", installation.dir.display()));
+    if installation.config().exists() {
+        note(&format!("'glocal start{}' starts it again.", installation.flag()));
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Returns the process of the broker, or `None` if it is stopped.
-async fn process_of(site: &Site) -> anyhow::Result<Option<Pid>> {
-    let dir = site.dir.display();
+async fn process_of(installation: &Installation) -> anyhow::Result<Option<Pid>> {
+    let dir = installation.dir.display();
     let deadline = Instant::now() + SOCKET_TIMEOUT;
     loop {
-        if let Some(pid) = listener_of(site).await? {
+        if let Some(pid) = listener_of(installation).await? {
             return Ok(Some(pid));
         }
-        if !is_locked(&site.dir) {
+        if !is_locked(&installation.dir) {
             break;
         }
         if Instant::now() > deadline {
@@ -76,7 +77,7 @@ async fn process_of(site: &Site) -> anyhow::Result<Option<Pid>> {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     // Without this check, a wrong directory would pass for a broker that is stopped.
-    let has_run = site.dir.join(INCARNATION).metadata();
+    let has_run = installation.dir.join(INCARNATION).metadata();
     has_run.with_context(|| format!("no broker has run in '{dir}'")).hint("pass its directory as --dir")?;
     Ok(None)
 }
@@ -87,9 +88,9 @@ fn is_locked(dir: &Path) -> bool {
 }
 
 /// Returns the process that listens on the operators' socket. Unlike a file with a process id, the socket cannot be out of date.
-async fn listener_of(site: &Site) -> anyhow::Result<Option<Pid>> {
-    let dir = site.dir.display();
-    let stream = match UnixStream::connect(site.socket()).await {
+async fn listener_of(installation: &Installation) -> anyhow::Result<Option<Pid>> {
+    let dir = installation.dir.display();
+    let stream = match UnixStream::connect(installation.socket()).await {
         Ok(stream) => stream,
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => return Ok(None),
         Err(error) => {

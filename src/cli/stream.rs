@@ -13,11 +13,11 @@ mod create;
 mod damage;
 mod dead;
 mod delete;
+mod findings;
 mod get;
 mod home;
 mod local;
 pub(super) mod operate;
-mod outage;
 mod paced;
 mod pipe;
 mod pull;
@@ -28,8 +28,8 @@ pub(super) mod units;
 mod worker;
 
 // Buckets are streams, so their commands share these parts.
-pub(super) use check::warn as warn_of_damage;
 pub(super) use delete::{confirm, confirm_named};
+pub(super) use findings::warn as warn_of_damage;
 pub(super) use home::{Home, Remote, advice, name, site};
 pub(super) use paced::Paced;
 pub(super) use put::schedules_of;

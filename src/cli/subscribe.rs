@@ -12,10 +12,11 @@ use glocal_wire::mqtt::names::is_hidden;
 use tokio::sync::mpsc;
 
 use super::WithHint as _;
-use super::connect::{ConnectArgs, block_on, interrupted, narrate};
+use super::connect::{ConnectArgs, narrate};
 use super::failure::new_path;
 use super::message::{Form, Received, print, report_ready};
 use super::output::Out;
+use super::runtime::{block_on, interrupted};
 use super::sealing::OpenArgs;
 use super::topic::{self, Topics};
 use super::units::seconds;

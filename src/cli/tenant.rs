@@ -19,14 +19,15 @@ use glocal_fabric::plan::{parse_part, render_part};
 use glocal_wire::bundle::{SignedRequest, decode_answer};
 use serde_json::json;
 
-use super::connect::{ConnectArgs, block_on, connect};
+use super::connect::{ConnectArgs, connect};
 use super::control::WaitArgs;
-use super::fabric::{grants_document, rules_document};
 use super::failure::{may_have_arrived, outcome_unknown, with_hint};
 use super::input::read_plan_text;
-use super::inquire::Mesh;
+use super::inquire::Inquirer;
 use super::output::{self, escape};
 use super::reach::{self, Reporter};
+use super::rules::{SCHEDULES_STAY, grants_document, rules_document};
+use super::runtime::block_on;
 use super::units::seconds;
 use super::usage;
 
@@ -36,9 +37,9 @@ Examples:
   glocal tenant diff rules.toml             what the file would change
   glocal tenant apply rules.toml            changes them on all brokers
 
-The file has rules for your agents ([[rule]]), grants to other tenants ([[grant]]), revocations
+The file has rules for your clients ([[rule]]), grants to other tenants ([[grant]]), revocations
 ([[revocation]]) and 'owner_only_replies', as in the plan of the fabric. You need the certificate
-of an agent that the plan lists under 'administrators' of its tenant.";
+of a client that the plan lists under 'administrators' of its tenant.";
 
 /// Maximum time for each answer to a revocation.
 const REVOKE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -127,7 +128,7 @@ pub(super) fn revoke(
 ) -> anyhow::Result<u64> {
     block_on(async {
         let desk = Desk::open(options.clone(), REVOKE_TIMEOUT).await?;
-        anyhow::ensure!(desk.tenant == *tenant, "you can revoke only agents of '{}'", desk.tenant);
+        anyhow::ensure!(desk.tenant == *tenant, "you can revoke only clients of '{}'", desk.tenant);
         let TenantAnswer { digest: base, mut part, .. } = desk.ask(None).await?;
         let revoked_at = now();
         part.revocations.push(revocation());
@@ -144,7 +145,7 @@ pub(super) fn revoke(
 /// The way to the re-signer.
 enum Way {
     /// Requests over any broker of the tenant.
-    Mesh(Client),
+    Session(Client),
     /// Calls to the controller, which the tenant's edges need not reach.
     Port(Controller),
 }
@@ -165,7 +166,7 @@ impl Desk {
             ));
         };
         if let Ok(controller) = Controller::of(&options) {
-            super::renew::before_use(&options).await;
+            super::renewal::before_use(&options).await;
             let tenant = Chain::of(&options)?.name().tenant.clone();
             // A controller that is out of reach may still be at the end of an edge.
             let probe = controller.get::<serde_json::Value>(api::BROKERS).await;
@@ -175,11 +176,11 @@ impl Desk {
         }
         let client = connect(options).await?;
         let tenant = TenantId::parse(&client.whoami().tenant)?;
-        Ok(Self { way: Way::Mesh(client), tenant, identity, timeout })
+        Ok(Self { way: Way::Session(client), tenant, identity, timeout })
     }
 
     async fn close(self) {
-        if let Way::Mesh(client) = self.way {
+        if let Way::Session(client) = self.way {
             client.close().await;
         }
     }
@@ -215,10 +216,10 @@ impl Desk {
         if part.revocations.iter().any(|one| !held.part.revocations.contains(one)) {
             output::complain(
                 "warning",
-                "brokers cannot tell if a revocation hits a certificate; compare region and agent with the output of \
+                "brokers cannot tell if a revocation hits a certificate; compare region and client with the output of \
                  'glocal pki show', including their letter case. A revocation cannot be taken back",
             );
-            output::complain("note", super::revoke::SCHEDULES_STAY);
+            output::complain("note", SCHEDULES_STAY);
         }
         let mut version = held.version;
         if applies && !lines.is_empty() {
@@ -240,8 +241,8 @@ impl Desk {
 
     /// Asks all brokers of the tenant if they know rules for fleets. On its own port, the controller checks that by itself.
     async fn check_releases(&self) -> anyhow::Result<()> {
-        let Way::Mesh(client) = &self.way else { return Ok(()) };
-        let mut desk = Mesh::new(client.clone(), self.timeout).desk(None).await?;
+        let Way::Session(client) = &self.way else { return Ok(()) };
+        let mut desk = Inquirer::new(client.clone(), self.timeout).desk(None).await?;
         let Reach { brokers, cuts, .. } = desk.ask(None, Question::Brokers).await?;
         let answers =
             desk.ask_all::<Reach>(brokers.iter().map(|node| (node.clone(), Question::Brokers)).collect()).await;
@@ -260,7 +261,7 @@ impl Desk {
         let mut signed = SignedRequest::new(self.identity.chain()?, &TenantRequest { at: now(), change })?;
         signed.signature = self.identity.sign(&signed.signed_bytes())?;
         let answer = match &self.way {
-            Way::Mesh(client) => {
+            Way::Session(client) => {
                 let publish = Publish { class: Some(Class::Ctrl), ..Publish::new(TENANT_REQUESTS, signed.encode()?) };
                 let reply =
                     client.request_with(publish, self.timeout).await.map_err(|error| advised(error, is_change))?;
@@ -289,7 +290,6 @@ fn advised(error: RequestError, is_change: bool) -> anyhow::Error {
         RequestError::Timeout => error.into(),
         other => return other.into(),
     };
-    let hint =
-        "the plan must list 'administrators' of the tenant and a 'resigner' that serves it; the re-signer must be up";
+    let hint = "the plan must list 'administrators' of the tenant and a 'resigner', usually the controller, that serves it; that broker must be up";
     with_hint(error, hint)
 }

@@ -17,12 +17,13 @@ use glocal_fabric::diff::{join, some};
 use glocal_fabric::plan::{loopback, node_name};
 use serde_json::json;
 
-use super::connect::{ConnectArgs, block_on};
+use super::connect::ConnectArgs;
 use super::control::{ChangeArgs, Control, tenant_ids, with_tenant_id};
 use super::init::{PortArgs, host};
-use super::join::when_ready;
+use super::installation::DirArgs;
 use super::output::{self, Out, complain, counted, note};
-use super::site::SiteArgs;
+use super::retry::when_ready;
+use super::runtime::block_on;
 use super::{WithHint as _, usage};
 
 mod site;
@@ -33,7 +34,7 @@ Examples:
   glocal token create --agent 'acme/plant/press-*' --uses 200 --ttl 7d
   glocal token create --broker plant/b1 --host b1.example --tenants acme
   glocal token create --broker plant/b1 --host b1.example --mqtt-port 8883 --site    a factory that stores without its link
-  glocal token create --broker ship/b1 --site --metered            a site on a mobile or satellite link
+  glocal token create --broker ship/b1 --site --metered            a factory on a mobile or satellite link
   glocal token create --agent acme/plant/meter-7 --days 730        a device that cannot renew by itself
   glocal token list
   glocal token delete 3f9a1c07be42
@@ -77,7 +78,7 @@ enum Command {
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("holder").required(true))]
 struct CreateArgs {
-    /// Name of the agent. A final '*' becomes random letters.
+    /// Name of the client. A final '*' becomes random letters.
     #[arg(long, value_name = "TENANT/REGION/NAME", group = "holder", conflicts_with_all = ["hosts", "tenants", "via", "metered", "port", "nats_port", "nats_ws_port", "http_port", "mqtt_port", "single_port", "is_site", "site_name", "stream_bytes"])]
     agent: Option<String>,
     /// Name of the broker. A new region is added.
@@ -85,10 +86,10 @@ struct CreateArgs {
     broker: Option<NodeId>,
     #[command(flatten)]
     of_broker: BrokerArgs,
-    /// Number of agents that can join with it.
+    /// Number of clients that can join with it.
     #[arg(long, value_name = "N", default_value_t = 1)]
     uses: u32,
-    /// Validity of the agent's certificate and of its renewals, up to the plan's leaf_days_max; leaf_days by default.
+    /// Validity of the client's certificate and of its renewals, up to the plan's leaf_days_max; leaf_days by default.
     #[arg(long, value_name = "DAYS", conflicts_with = "broker", value_parser = super::units::long_life)]
     days: Option<u32>,
     #[command(flatten)]
@@ -138,7 +139,7 @@ pub(crate) enum Actor {
 }
 
 impl Common {
-    /// Returns the operator on the controller's machine, unless flags name an agent.
+    /// Returns the operator on the controller's machine, unless flags name a client.
     pub(crate) fn actor(&self) -> anyhow::Result<Actor> {
         Actor::choose(&self.change, &self.connect)
     }
@@ -148,7 +149,7 @@ impl Common {
 #[derive(Debug, clap::Args)]
 pub(crate) struct ActorArgs {
     #[command(flatten)]
-    site: SiteArgs,
+    installation: DirArgs,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -156,7 +157,7 @@ pub(crate) struct ActorArgs {
 impl ActorArgs {
     /// Works as [`Common::actor`].
     pub(crate) fn actor(&self) -> anyhow::Result<Actor> {
-        Actor::choose(&ChangeArgs::at(self.site.clone()), &self.connect)
+        Actor::choose(&ChangeArgs::at(self.installation.clone()), &self.connect)
     }
 }
 
@@ -197,8 +198,8 @@ pub(super) fn call<T>(
     call: impl AsyncFn(&Controller) -> Result<T, EnrollError>,
 ) -> anyhow::Result<T> {
     block_on(async {
-        super::renew::before_use(options).await;
-        super::renew::after_rekey(options).await;
+        super::renewal::before_use(options).await;
+        super::renewal::after_rekey(options).await;
         let controller = match Controller::of(options) {
             Err(EnrollError::NotRenewable(_)) => {
                 return Err(anyhow::anyhow!("this context's certificate names no controller")).hint(NO_CONTROLLER);
@@ -212,7 +213,7 @@ pub(super) fn call<T>(
 fn create(args: &CreateArgs) -> anyhow::Result<CreatedToken> {
     if let Some(id) = &args.broker {
         let control = args.common.change.control()?;
-        return control.site.as_owner(|| create_for_broker(&control, id, &args.of_broker, args.uses));
+        return control.installation.as_owner(|| create_for_broker(&control, id, &args.of_broker, args.uses));
     }
     let agent = args.agent.clone().unwrap_or_default();
     let ttl_s = args.of_broker.ttl.as_secs();
@@ -227,11 +228,11 @@ fn create(args: &CreateArgs) -> anyhow::Result<CreatedToken> {
     Ok(created)
 }
 
-/// Makes a token for agents.
+/// Makes a token for clients.
 pub(super) fn create_for_agent(actor: &Actor, request: NewToken) -> anyhow::Result<CreatedToken> {
     match actor {
         Actor::Administrator(options) => call(options, async |controller| controller.post(api::TOKENS, &request).await),
-        Actor::Operator(control) => control.site.as_owner(|| {
+        Actor::Operator(control) => control.installation.as_owner(|| {
             control.decide(|issuer| {
                 let NewToken { agent, uses, ttl_s, days, chosen_names } = request;
                 let purpose = Purpose { broker: false, name: with_tenant_id(issuer.plan, &agent)? };
@@ -244,7 +245,7 @@ pub(super) fn create_for_agent(actor: &Actor, request: NewToken) -> anyhow::Resu
 /// Runs `glocal fabric add broker`.
 pub(super) fn add_broker(id: &NodeId, args: &BrokerArgs, change: &ChangeArgs, json: bool) -> anyhow::Result<ExitCode> {
     let control = change.control()?;
-    show_new(&control.site.as_owner(|| create_for_broker(&control, id, args, 1))?, json)
+    show_new(&control.installation.as_owner(|| create_for_broker(&control, id, args, 1))?, json)
 }
 
 fn create_for_broker(control: &Control, id: &NodeId, args: &BrokerArgs, uses: u32) -> anyhow::Result<CreatedToken> {
@@ -357,7 +358,7 @@ fn show_new(created: &CreatedToken, json: bool) -> anyhow::Result<ExitCode> {
 pub(super) fn list(actor: &Actor) -> anyhow::Result<Vec<TokenInfo>> {
     match actor {
         Actor::Administrator(options) => call(options, async |controller| controller.get(api::TOKENS).await),
-        Actor::Operator(control) => control.site.as_owner(|| control.decide(|issuer| Ok(issuer.tokens(None)?))),
+        Actor::Operator(control) => control.installation.as_owner(|| control.decide(|issuer| Ok(issuer.tokens(None)?))),
     }
 }
 
@@ -370,7 +371,7 @@ fn show_list(tokens: &[TokenInfo], json: bool) -> anyhow::Result<ExitCode> {
         return out.finish();
     }
     let row = |info: &TokenInfo| {
-        let kind = if info.purpose.broker { "broker" } else { "agent" };
+        let kind = if info.purpose.broker { "broker" } else { "client" };
         let used = format!("{}/{}", info.enrolled.len(), info.uses);
         let by = info.by.as_deref().unwrap_or("operator");
         [&info.id, kind, &info.purpose.name, &info.state, &used, &info.expires, by].map(str::to_owned).to_vec()
@@ -403,7 +404,7 @@ pub(super) fn end(actor: &Actor, id: &str) -> anyhow::Result<TokenInfo> {
             call(options, async |controller| controller.delete(&format!("{}/{id}", api::TOKENS)).await)
         }
         Actor::Operator(control) => {
-            control.site.as_owner(|| control.decide(|issuer| Ok(issuer.delete_token(None, id)?)))
+            control.installation.as_owner(|| control.decide(|issuer| Ok(issuer.delete_token(None, id)?)))
         }
     }
 }

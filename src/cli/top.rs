@@ -1,4 +1,4 @@
-//! `glocal top`: shows the busiest tenants, agents and sessions live.
+//! `glocal top`: shows the busiest tenants, clients and sessions live.
 //!
 //! One future asks the brokers, and another one draws and reads keys. So a broker that does not answer never blocks the keyboard.
 
@@ -14,9 +14,9 @@ use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event};
 use tokio::sync::{mpsc, watch};
 
-use super::connect::{block_on, interrupted};
 use super::inquire::{Common, Prefer};
 use super::output::{Out, complain, stdout_is_terminal};
+use super::runtime::{block_on, interrupted};
 use super::sessions::survey::{Survey, Surveyor};
 use super::sessions::{self, Order};
 use screen::{Outcome, Screen};

@@ -13,16 +13,16 @@ use glocal_engine::inquiry::reach::Reach;
 use glocal_engine::inquiry::trace::{Onward, Probe, Step, Subscriber};
 use serde::Serialize;
 
-use super::connect::block_on;
-use super::inquire::{Common, Desk, Mesh, Prefer, Silent, Way, warn_of};
+use super::inquire::{Common, Desk, Inquirer, Prefer, Silent, Way, warn_of};
 use super::output::{self, Out, counted, escape};
+use super::runtime::block_on;
 use super::stream::units::show_size;
 use super::{message, topic, usage};
 
 const EXAMPLES: &str = "\
 Examples:
   glocal trace orders.new                          your own message, across all brokers
-  glocal trace orders.new --as plant/press-7       that of another agent, for administrators
+  glocal trace orders.new --as plant/press-7       that of another client, for administrators
   glocal trace --topic readings/press-7            a topic of MQTT
   glocal trace orders.new --tenant acme            on a broker's machine: the step of this broker
   glocal trace orders.new --json | jq '.steps[].stops[]'
@@ -45,8 +45,8 @@ pub(crate) struct Args {
     /// Class of the message: live, tele, ctrl or bulk.
     #[arg(long, value_name = "CLASS", value_parser = message::class, default_value = "live")]
     class: Class,
-    /// Traces the message of this agent of the tenant, from its broker and with its rules.
-    #[arg(long = "as", value_name = "REGION/AGENT", value_parser = agent)]
+    /// Traces the message of this client of the tenant, from its broker and with its rules.
+    #[arg(long = "as", value_name = "REGION/NAME", value_parser = agent)]
     agent: Option<String>,
     #[command(flatten)]
     common: Common,
@@ -91,25 +91,25 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 }
 
 async fn trace(way: &Way, tenant: Option<&str>, probe: Probe) -> anyhow::Result<Trace> {
-    let mesh = match way {
-        Way::Mesh(mesh) => mesh,
+    let inquirer = match way {
+        Way::Session(inquirer) => inquirer,
         Way::Socket(socket) => {
-            let tenant = tenant.ok_or_else(|| usage("no tenant is given", "pass --tenant, or an agent's --context"))?;
+            let tenant = tenant.ok_or_else(|| usage("no tenant is given", "pass --tenant, or a client's --context"))?;
             let step: Step = socket.ask(Some(tenant), &Question::Trace(probe)).await?;
             let has_receiver = receives(&step) || !step.onward.is_empty();
             return Ok(Trace { has_receiver, steps: vec![step], ..Trace::default() });
         }
     };
-    let mut desk = mesh.desk(tenant).await?;
+    let mut desk = inquirer.desk(tenant).await?;
     let mut first: Step = desk.ask(None, Question::Trace(probe.clone())).await?;
     if first.lacks_publisher {
         first = at_publisher(&mut desk, &probe, first).await?;
     }
     let mut trace = follow(&mut desk, &probe, first).await;
     if trace.steps.iter().any(|step| step.home.is_some() && step.site.is_none() && !step.is_request)
-        && desk.tenant == mesh.client.whoami().tenant
+        && desk.tenant == inquirer.client.whoami().tenant
     {
-        trace.stream = stream_of(mesh, &probe.subject).await;
+        trace.stream = stream_of(inquirer, &probe.subject).await;
     }
     Ok(trace)
 }
@@ -180,8 +180,8 @@ fn receives(step: &Step) -> bool {
 }
 
 /// Returns the stream that stores a subject. The home checks the asker's rights.
-async fn stream_of(mesh: &Mesh, subject: &str) -> Option<String> {
-    mesh.client.streams(STREAM_TIMEOUT).stream_of(subject).await.ok()?
+async fn stream_of(inquirer: &Inquirer, subject: &str) -> Option<String> {
+    inquirer.client.streams(STREAM_TIMEOUT).stream_of(subject).await.ok()?
 }
 
 fn show(out: &mut Out, trace: &Trace, agent: Option<&str>, is_local: bool) -> anyhow::Result<()> {
@@ -197,7 +197,7 @@ fn show(out: &mut Out, trace: &Trace, agent: Option<&str>, is_local: bool) -> an
     }
     if is_local && trace.steps.iter().any(|step| !step.onward.is_empty()) {
         lines.push(String::new());
-        lines.push("with the --context of an agent, the trace follows these edges".to_owned());
+        lines.push("with the --context of a client, the trace follows these edges".to_owned());
     }
     // A line feed in a name must not begin a line of its own.
     out.lines(lines.iter().map(|line| escape(line.as_bytes())))

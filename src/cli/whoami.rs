@@ -5,9 +5,10 @@ use std::process::ExitCode;
 use glocal_client::Session;
 use serde_json::{Value, json};
 
-use super::connect::{ConnectArgs, block_on};
+use super::connect::ConnectArgs;
 use super::fields::text;
 use super::output;
+use super::runtime::block_on;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -15,9 +16,19 @@ Examples:
   glocal whoami --json | jq -r .tenant
   glocal whoami --server quic://broker.example:32011 --root root.pem --cert a.pem --key a.key";
 
-/// Members of the JSON object, in the order of the table.
-const ROWS: [&str; 10] =
-    ["tenant", "role", "region", "agent", "uid", "node", "address", "session", "max_payload", "inbox"];
+/// Rows of the table: the label, and the member of the JSON object.
+const ROWS: [(&str, &str); 10] = [
+    ("tenant", "tenant"),
+    ("role", "role"),
+    ("region", "region"),
+    ("client", "agent"),
+    ("uid", "uid"),
+    ("broker", "node"),
+    ("address", "address"),
+    ("session", "session"),
+    ("max_payload", "max_payload"),
+    ("inbox", "inbox"),
+];
 
 /// Arguments of `glocal whoami`.
 #[derive(Debug, clap::Args)]
@@ -41,7 +52,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let value = json(&session);
     output::print(args.json, &value, |out| {
         let shown = |key| if value.get(key).is_none_or(Value::is_null) { "-".to_owned() } else { text(&value, key) };
-        out.table(&["", ""], &ROWS.map(|key| vec![key.to_owned(), shown(key)]))
+        out.table(&["", ""], &ROWS.map(|(label, key)| vec![label.to_owned(), shown(key)]))
     })
 }
 

@@ -18,7 +18,7 @@ pub enum ConnectError {
     #[error("no broker address is given")]
     NoAddress,
     /// The name of the expected broker is malformed.
-    #[error("'{0}' is not a broker's name of the form <region>/<agent>")]
+    #[error("'{0}' is not a broker's name of the form <region>/<name>")]
     NodeName(String),
     /// The client's name is too long for a `Hello` frame.
     #[error("the client's name is longer than {0} bytes")]
@@ -180,7 +180,7 @@ pub enum ServerError {
     #[error("its certificate is refused: {}", glocal_pki::refusal_text(*.0))]
     Certificate(Deny),
     /// The certificate names no broker.
-    #[error("its certificate names no broker (no 'glocal://node/<region>/<agent>')")]
+    #[error("its certificate names no broker (no 'glocal://node/<region>/<name>')")]
     NotABroker,
     /// The server is not the expected broker.
     #[error("it belongs to the broker '{found}', not to the expected '{expected}'")]

@@ -390,7 +390,7 @@ impl Turn<'_> {
 impl From<Missed> for ChangeError {
     fn from(missed: Missed) -> Self {
         let shown = glocal_fabric::diff::some(missed.differences.iter());
-        Self::Outdated(if shown.is_empty() { "tenants whose sections have not arrived".to_owned() } else { shown })
+        Self::Outdated(if shown.is_empty() { "tenants whose rules have not arrived".to_owned() } else { shown })
     }
 }
 

@@ -205,7 +205,7 @@ impl Issuer<'_> {
         if let Some(digest) = self.bundle.section_digest(tenant.as_str())
             && self.bundle.head().section(&digest).is_none()
         {
-            return Err(Refusal::NotReady(format!("the controller waits for the newest section of '{tenant}'")));
+            return Err(Refusal::NotReady(format!("the controller waits for the newest rules of '{tenant}'")));
         }
         let admitted = match leaf.node {
             Some(_) => self.bundle.admit_node(leaf, issuer, Connection::New, self.now).map(drop),
@@ -216,10 +216,10 @@ impl Issuer<'_> {
             Deny::BundleExpired => Refusal::NotReady("the controller's bundle has expired".to_owned()),
             Deny::UnknownTenant => Refusal::Forbidden(format!("the fabric has no tenant '{tenant}'")),
             Deny::IssuerBinding if self.plan.tenant(tenant.as_str()).is_some_and(|tenant| !tenant.has_region_cas()) => {
-                Refusal::Forbidden(format!("'{tenant}' has its own CA, which issues its agents"))
+                Refusal::Forbidden(format!("'{tenant}' has its own CA, which issues its clients"))
             }
             Deny::IssuerBinding if leaf.node.is_none() => Refusal::Forbidden(format!(
-                "'{tenant}' has no agents in region '{region}'; 'glocal fabric add tenant {tenant} --regions {region}' adds it"
+                "'{tenant}' has no clients in region '{region}'; 'glocal fabric add tenant {tenant} --regions {region}' adds it"
             )),
             other => Refusal::of_certificate(other),
         })

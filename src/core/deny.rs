@@ -46,28 +46,28 @@ catalogue! {
     CompositeDestination = "composite-destination", "composite destination";
     /// The class token of a qualified name is none of live, ctrl, tele, bulk.
     UnknownClass = "unknown-class", "unknown class";
-    /// The connection has no identity on a node that requires one.
+    /// The connection has no identity on a broker that requires one.
     Unidentified = "unidentified", "unidentified principal on secured connection";
     /// The name lies in another tenant's subtree and no grant covers it.
     CrossTenant = "cross-tenant", "cross-tenant namespaced dest (own tenant '{own}')";
     /// The filter spans all tenants, which only a superuser may read.
     AllTenants = "all-tenants", "cross-tenant namespaced dest (own tenant '{own}')";
-    /// The inbox belongs to another agent of the same tenant.
+    /// The inbox belongs to another client of the same tenant.
     InboxOwner = "inbox-owner", "read of peer inbox in region denied";
     /// In a flat fabric, the name is none of those that the tenant may use: `<tenant>`, `<tenant>.…`, the inboxes of its region
     /// and the shared destinations.
     OutsideTenant = "outside-tenant", "outside tenant '{own}' namespace";
-    /// A flat name on a broker with `strict = true`. Write `inbox.<region>.<agent>` instead of `<region>_<agent>`, and
+    /// A flat name on a broker with `strict = true`. Write `inbox.<region>.<client>` instead of `<region>_<client>`, and
     /// `T.<tenant>.<class>.<name>` for names of another tenant.
     FlatName = "flat-name", "flat name in strict mode";
-    /// The flat name could be the inbox of two agents, because regions and agents contain `_`. Write `inbox.<region>.<agent>`.
+    /// The flat name could be the inbox of two clients, because regions and clients contain `_`. Write `inbox.<region>.<client>`.
     AmbiguousFlatName = "ambiguous-flat-name", "flat name could mean two inboxes";
     /// Names that all tenants share take `live` and `tele` only. Otherwise, subscribers of one tenant could delay publishers of
     /// others.
     SharedClass = "shared-class", "shared destinations take live and tele only";
-    /// The reply subject belongs to another agent of the same tenant.
+    /// The reply subject belongs to another client of the same tenant.
     ReplyOwner = "reply-owner", "reply subject of another agent";
-    /// Only the node itself writes advisories.
+    /// Only the broker itself writes advisories.
     AdvisoryWrite = "advisory-write", "advisories are written by the node only";
     /// Only the tenant's stores read `$JS.API.>`, `$JS.ACK.>`, `$JS.FC.>`, `$JS.<site>.API.>` and `$JS.<site>.FC.>`, join the queue
     /// groups `$JS` and `$JS.UNKNOWN`, and write the names of copies. Choose another name.
@@ -78,7 +78,7 @@ catalogue! {
     NotInAllowList = "not-in-allow-list", "not in the tenant's own allow rules";
     /// The tenant of this lane is not allowed on this edge.
     EdgeTenant = "edge-tenant", "tenant not allowed on this edge";
-    /// The tenant is not in the signed bundle, or its section is out of date.
+    /// The tenant is not in the signed bundle, or its rules are out of date.
     UnknownTenant = "unknown-tenant", "tenant is not in the fabric";
     /// The tenant is sealed, and this broker is not one of its members. Connect to a broker in the tenant's `sealed_at`.
     SealedElsewhere = "sealed-elsewhere", "tenant is sealed, and this broker only relays it";
@@ -87,7 +87,7 @@ catalogue! {
     NoKey = "no-key", "this broker lacks the key of the sealed tenant";
     /// This role may not do this.
     Role = "role", "role may not do this";
-    /// A limit of the session or the node is reached; see the documentation of limits.
+    /// A limit of the session or the broker is reached; see the documentation of limits.
     Limit = "limit", "limit reached";
     /// The session or its tenant publishes more than it may in messages or bytes per second. Try again when told, or publish less.
     Rate = "rate-limited", "rate limit exceeded";
@@ -116,7 +116,7 @@ catalogue! {
     CertBadTenant = "cert-bad-tenant", "certificate O is not a valid tenant id";
     /// The subject has more than one OU or CN.
     CertAmbiguousName = "ambiguous-name", "certificate has more than one OU or CN";
-    /// A node's URI SAN does not equal its OU and CN, or there is more than one.
+    /// A broker's URI SAN does not equal its OU and CN, or there is more than one.
     CertNodeName = "cert-node-name", "certificate's node name does not match its OU and CN";
     /// The chain does not lead to a root of this fabric, or to an own CA of the client's tenant.
     CertUntrusted = "cert-untrusted", "certificate is not issued by this fabric";
@@ -132,17 +132,17 @@ catalogue! {
     IssuerBinding = "issuer-binding", "issuer may not issue this tenant, region or role";
     /// A broker's certificate was used on a client port.
     NodeOnClientPort = "node-on-client-port", "node certificate on a client port";
-    /// A certificate without a node name was used on a bridge port.
+    /// A certificate without a broker name was used on a bridge port.
     ClientOnBridgePort = "client-on-bridge-port", "client certificate on a bridge port";
     /// No client certificate was presented where one is required.
     NoCertificate = "no-certificate", "no client certificate";
-    /// The peer broker is not in the bundle, or has no edge with this node.
+    /// The peer broker is not in the bundle, or has no edge with this broker.
     UnknownNode = "unknown-node", "node is not in the fabric";
     /// The signed bundle is past its grace: no new sessions.
     BundleExpired = "bundle-expired", "the fabric bundle has expired";
     /// The peer broke the protocol.
     Protocol = "protocol", "protocol error";
-    /// The node is shutting down.
+    /// The broker is shutting down.
     ShuttingDown = "shutting-down", "node is shutting down";
     /// An operator or an administrator has ended this session with `glocal disconnect`. The client may connect again.
     Disconnected = "disconnected", "disconnected by an administrator";
@@ -153,7 +153,7 @@ catalogue! {
     ReservedTopic = "reserved-topic", "the topic is reserved";
     /// The name of an MQTT user property begins with `Nats-` or `Glocal-`. Only `Nats-Msg-Id` is allowed. Choose another name.
     ReservedProperty = "reserved-property", "the name of a user property is reserved";
-    /// Only an agent among the tenant's `administrators` in the plan may use `glocal migrate`, which chooses sequences and times.
+    /// Only a client among the tenant's `administrators` in the plan may use `glocal migrate`, which chooses sequences and times.
     NotAdministrator = "not-administrator", "only an administrator of the tenant may do this";
     /// The session has 8,192 requests under grants that have had no answer for less than 30 s.
     OpenRequests = "open-requests", "too many requests to other tenants wait for an answer";

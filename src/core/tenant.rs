@@ -330,7 +330,7 @@ pub struct Tenants {
 
 /// Error: there are no more numbers for new tenants until the node restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("more than {TENANT_KEYS_MAX} tenants were added since the start: restart the node")]
+#[error("more than {TENANT_KEYS_MAX} tenants were added since the start: restart the broker")]
 pub struct TooManyTenants;
 
 impl Tenants {

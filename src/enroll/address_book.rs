@@ -48,7 +48,7 @@ impl AddressBook {
     /// [`EnrollError`]. An outdated answer is never used instead.
     pub async fn find(&self, name: &str) -> Result<Vec<Recipient>, EnrollError> {
         let agent = NodeId::parse(name)
-            .map_err(|_| EnrollError::Recipient(format!("'{}' is not <region>/<agent>", name.escape_debug())))?;
+            .map_err(|_| EnrollError::Recipient(format!("'{}' is not <region>/<name>", name.escape_debug())))?;
         let now = crate::now();
         if let Some(known) = self.known().get(&agent).filter(|known| known.is_fresh(now)) {
             return Ok(known.recipients.clone());
@@ -88,7 +88,11 @@ fn recipients(answer: &api::Certificates, tenant: &TenantId, agent: &NodeId) -> 
     let recipient = |pem: &String| {
         let leaf = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|_| bad_answer("it is not PEM"))?;
         let recipient = Recipient::from_der(&leaf).map_err(|error| EnrollError::Recipient(error.to_string()))?;
-        if recipient.agent().to_string() == wanted { Ok(recipient) } else { Err(bad_answer("it is for another agent")) }
+        if recipient.agent().to_string() == wanted {
+            Ok(recipient)
+        } else {
+            Err(bad_answer("it is for another client"))
+        }
     };
     answer.certificates.iter().map(recipient).collect()
 }

@@ -152,7 +152,7 @@ fn own_ca_hint(presented: &[CertificateDer<'_>], deny: Deny, bundle: &Bundle, no
         return name.ok()?.serial.is_empty().then(|| "its serial number is 0; issue it with another one".to_owned());
     }
     if deny == Deny::CertUsage && name == Err(Deny::CertUsage) {
-        return Some("it is the certificate of a CA; an agent needs one with basicConstraints=CA:FALSE".to_owned());
+        return Some("it is the certificate of a CA; a client needs one with basicConstraints=CA:FALSE".to_owned());
     }
     if deny != Deny::CertUntrusted {
         return None;
@@ -180,14 +180,14 @@ fn own_ca_hint(presented: &[CertificateDer<'_>], deny: Deny, bundle: &Bundle, no
 fn named(name: &LeafName) -> String {
     let mut text = format!("tenant '{}'", name.tenant);
     match (&name.region, &name.agent) {
-        (Some(region), Some(agent)) => text.push_str(&format!(", region '{region}', agent '{agent}'")),
+        (Some(region), Some(agent)) => text.push_str(&format!(", region '{region}', client '{agent}'")),
         _ => text.push_str(
             ", without a name: OU or CN is missing or malformed, so it has no inbox and cannot be a \
-         node",
+         broker",
         ),
     }
     if let Some(node) = &name.node {
-        text.push_str(&format!(", node name '{node}'"));
+        text.push_str(&format!(", broker name '{node}'"));
     }
     text
 }
@@ -212,7 +212,7 @@ fn admission(mut answer: Explanation, verified: VerifiedChain, bundle: &Bundle, 
         bundle.admit_client(&name, issuer, Connection::New, now)
     };
     let dates = format!("valid from {} to {}", date(name.not_before), date(name.not_after));
-    let kind = if name.node.is_some() { "node" } else { "agent" };
+    let kind = if name.node.is_some() { "broker" } else { "client" };
     let region = name.region.as_ref().map_or("-", |r| r.as_str());
     let rule = if is_by_own_ca { "; the plan must list this very CA in ca, and the OU in regions" } else { "" };
     let tenant = &name.tenant;

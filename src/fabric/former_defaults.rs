@@ -15,7 +15,7 @@ const OPS_LISTEN: &str = "127.0.0.1:0";
 pub(crate) fn changes(plan: &Plan, node: &NodePlan, old: &str) -> Vec<String> {
     let old: toml::Table = old.parse().unwrap_or_default();
     let has = |key: &str, value: &str| old.get(key).and_then(toml::Value::as_str) == Some(value);
-    let owner = format!("node '{}'", node.id);
+    let owner = format!("broker '{}'", node.id);
     let mut warnings = Vec::new();
     let listen = node.listen.to_string();
     if plan.omitted.listen.contains(&node.id) && has("listen_address", LISTEN) && listen != LISTEN {

@@ -72,7 +72,7 @@ fn read_tenant(tenant: &TenantPlan, of_fabric: &[KeyId]) -> Result<Vec<OwnCa>, F
         cas.dedup();
         if cas.len() > OWN_CAS_MAX {
             return Err(refusal(format!(
-                "a tenant can have at most {OWN_CAS_MAX} own CAs; list only those that issue agents"
+                "a tenant can have at most {OWN_CAS_MAX} own CAs; list only those that issue clients"
             )));
         }
     }

@@ -15,7 +15,7 @@ pub(crate) const BASE: &str = "/v1";
 /// Statuses of errors, which every route can have.
 const ERRORS: [(u16, &str); 18] = [
     (400, "The request is wrong."),
-    (403, "The agent or the origin may not do this."),
+    (403, "The client or the origin may not do this."),
     (404, "The tenant has nothing of this name."),
     (405, "The path has other methods."),
     (408, "The body comes too slowly."),

@@ -151,7 +151,7 @@ async fn hold_edge(
 }
 
 fn replaced() -> Ended {
-    Ended::new(Failure::Closed, "replaced by a newer bridge, or the node is shutting down")
+    Ended::new(Failure::Closed, "replaced by a newer bridge, or the broker is shutting down")
 }
 
 struct Introduction {
@@ -171,7 +171,7 @@ async fn exchange_hello(
     accepted: Option<(ControlStream, BridgeHello)>,
 ) -> Result<Introduction, Ended> {
     let shared = &context.shared;
-    let peer_node = candidate.principal.node().ok_or_else(|| Ended::new(Failure::WrongName, "no node name"))?;
+    let peer_node = candidate.principal.node().ok_or_else(|| Ended::new(Failure::WrongName, "no broker name"))?;
     let connection = &candidate.connection;
     let (mut control, edge, peer) = if let Some(Dialled { edge, number, asks_metered }) = candidate.dialled {
         let link = shared.link(edge).ok_or(HandshakeError::Edge)?;
@@ -289,7 +289,7 @@ async fn serve_bridge(
     let up = Command::EdgeUp { edge, effective, peer_incarnation: introduction.peer.incarnation };
     let lists = match context.control.apply(vec![transport, up]).await.last() {
         Some(Outcome::Lists(lists)) => *lists,
-        _ => return Ended::new(Failure::Closed, "the node is shutting down"),
+        _ => return Ended::new(Failure::Closed, "the broker is shutting down"),
     };
 
     // The edge is up from here on, so every path must reach `EdgeDown`.

@@ -215,7 +215,7 @@ fn start_maintenance(context: &Context) {
 /// Runs a task without which the node cannot work. If it panics, the node must end.
 async fn watch(name: &'static str, task: impl Future<Output = ()> + Send + 'static, broken: CancellationToken) {
     if let Err(error) = tokio::spawn(task).await {
-        tracing::error!("{name} has failed, so the node stops: {error}");
+        tracing::error!("{name} has failed, so the broker stops: {error}");
         broken.cancel();
     }
 }

@@ -195,7 +195,8 @@ impl Held {
         }
 
         // Keys of edges, brokers and tenants are never used again while the node runs, so they can run out.
-        let too_many = |what: &str| Refused::new(BundleRefusal::TooMany, format!("too many {what}: restart the node"));
+        let too_many =
+            |what: &str| Refused::new(BundleRefusal::TooMany, format!("too many {what}: restart the broker"));
         let new_edges = config.edges.iter().filter(|edge| find_link(&self.links, edge).is_none()).count();
         if self.links.len() + new_edges > EDGE_KEYS_MAX {
             return Err(too_many("edges were added since the start"));

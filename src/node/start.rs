@@ -92,10 +92,7 @@ pub fn prepare(config: Config) -> Result<Prepared, StartError> {
     if !holding.earlier().is_empty()
         && let Err(error) = state::with_reserve(&config.state_dir, || stored::store(&config, &holding))
     {
-        tracing::warn!(
-            "{}: {error}: the list of awaited sections will be lost at a restart",
-            config.state_dir.display()
-        );
+        tracing::warn!("{}: {error}: the list of awaited rules will be lost at a restart", config.state_dir.display());
     }
     if let Err(error) = crate::streams::missing_streams::detect(&config, &bundle) {
         tracing::warn!("{}: the list of missing streams cannot be kept: {error}", config.state_dir.display());

@@ -68,7 +68,7 @@ pub enum TrustError {
     #[error("none of the configured roots is in the bundle")]
     NoCommonRoot,
     /// The bundle does not admit this node's own certificate.
-    #[error("the bundle does not admit this certificate as node {node}: {}", reason.template())]
+    #[error("the bundle does not admit this certificate as broker {node}: {}", reason.template())]
     OwnCertificate {
         /// Node in the certificate.
         node: NodeId,
@@ -278,7 +278,7 @@ impl Trust {
     pub(crate) fn identity_remark(&self, now: UnixTime) -> Option<String> {
         if let Some(begins) = self.identity_ahead(now) {
             return Some(format!(
-                "this node's certificate begins at {begins}, but the clock shows {now}: set the clock, or renew the certificate"
+                "this broker's certificate begins at {begins}, but the clock shows {now}: set the clock, or renew the certificate"
             ));
         }
         let ends = self.identity_ends;
@@ -292,14 +292,16 @@ impl Trust {
         }
         let remark = if now > ends {
             format!(
-                "this node's certificate, or a CA above it, expired at {ends}: nobody can connect until it is renewed"
+                "this broker's certificate, or a CA above it, expired at {ends}: nobody can connect until it is renewed"
             )
         } else if ends < identity.not_after() {
-            format!("a CA above this node's certificate expires at {ends}: renew the CA, and then the certificate")
+            format!("a CA above this broker's certificate expires at {ends}: renew the CA, and then the certificate")
         } else if let Some(controller) = controller {
-            format!("this node's certificate expires at {ends}, and the controller at {controller} has not renewed it")
+            format!(
+                "this broker's certificate expires at {ends}, and the controller at {controller} has not renewed it"
+            )
         } else {
-            format!("this node's certificate expires at {ends}: replace its file with a new certificate")
+            format!("this broker's certificate expires at {ends}: replace its file with a new certificate")
         };
         Some(remark)
     }
@@ -309,7 +311,7 @@ impl Trust {
         tenants.unlock(self.node(), now, |tenant, sealing| {
             let secret = self.identity.unwrap_key(&self.bundle.head().fabric, tenant, sealing);
             if secret.is_none() {
-                tracing::warn!(%tenant, "the bundle has no key of the sealed tenant '{tenant}' for this node's certificate");
+                tracing::warn!(%tenant, "the bundle has no key of the sealed tenant '{tenant}' for this broker's certificate");
             }
             secret
         });

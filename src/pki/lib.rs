@@ -237,7 +237,7 @@ pub const fn refusal_text(reason: Deny) -> &'static str {
         Deny::CertExpired => "it, or a CA above it, has expired",
         Deny::CertNotYetValid => "it, or a CA above it, is not valid yet; check the local clock",
         Deny::CertUntrusted => "no path to the root: the region CA is missing, or it is of another fabric",
-        Deny::CertUsage => "it is not for this use, for example an agent's certificate on a server",
+        Deny::CertUsage => "it is not for this use, for example a client's certificate on a server",
         other => other.template(),
     }
 }

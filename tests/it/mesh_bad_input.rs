@@ -136,7 +136,7 @@ fn certificates_and_keys_that_do_not_fit_are_named() {
     assert_eq!(line, format!("error: node_certificate: {}: {text}", pem.display()));
     // Certificate of an agent.
     fabric.agent("alice").install(&fabric, REGION_A);
-    let text = "not a node certificate (no URI name glocal://node/<region>/<agent>)";
+    let text = "not a broker certificate (no URI name glocal://node/<region>/<name>)";
     names(&fabric, &[], "node_certificate", &pem, text);
     // Expired a minute ago, and not valid yet.
     let node = || LeafKind::Node { hosts: vec!["localhost".to_owned()] };
@@ -152,14 +152,14 @@ fn certificates_and_keys_that_do_not_fit_are_named() {
     let region = label("region-a");
     let forged = fabric.forge("region-b").leaf_in(&tenant, &region, &agent, Oddity::NodeName).unwrap();
     Credential::from(forged).install(&fabric, REGION_A);
-    let text = "the bundle does not admit this certificate as node region-a/broker-a: issuer may not issue this \
+    let text = "the bundle does not admit this certificate as broker region-a/broker-a: issuer may not issue this \
         tenant, region or role";
     names(&fabric, &[], "node_certificate", &pem, text);
     // Issued by a CA with the same names in another fabric.
     let foreign = Forge::foreign(&label("trial"), &region).unwrap();
     let forged = foreign.leaf(&tenant, &agent, Oddity::NodeName).unwrap();
     Credential::from(forged).install(&fabric, REGION_A);
-    let text = "the bundle does not admit this certificate as node region-a/broker-a: certificate is not issued by \
+    let text = "the bundle does not admit this certificate as broker region-a/broker-a: certificate is not issued by \
         this fabric";
     names(&fabric, &[], "node_certificate", &pem, text);
     own.install(&fabric, REGION_A);
@@ -280,7 +280,7 @@ fn edges_that_the_bundle_does_not_have_are_named_and_keep_no_broker_from_startin
     ] {
         std::fs::write(&file, good.replace(from, to)).unwrap();
         let warning = format!(
-            "{}:{number}: edges: '{edge}' with peer {peer} is not an edge of this node in the bundle: ignored",
+            "{}:{number}: edges: '{edge}' with peer {peer} is not an edge of this broker in the bundle: ignored",
             file.display()
         );
         let check = std::process::Command::new(env!("CARGO_BIN_EXE_glocal")).arg("check").arg(&file).output().unwrap();

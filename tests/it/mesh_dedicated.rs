@@ -235,7 +235,7 @@ fn a_certificate_of_another_tenant_or_node_is_named_before_the_start() {
     assert!(start().contains("a.key: cannot be read"), "{}", start());
     for (region, tenant, agent, expected) in [
         ("region-a", "tenantB", "broker-a", "is of tenant 'tenantB', not of 'tenantA'"),
-        ("region-b", "tenantA", "broker-b", "is of region-b/broker-b, not of this node, region-a/broker-a"),
+        ("region-b", "tenantA", "broker-b", "is of region-b/broker-b, not of this broker, region-a/broker-a"),
     ] {
         let leaf = fabric.short_lived(region, tenant, agent, LeafKind::Node { hosts: Vec::new() }, 3600);
         std::fs::write(dir.join("a.pem"), &leaf.pem).unwrap();

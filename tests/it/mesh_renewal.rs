@@ -107,7 +107,7 @@ async fn a_certificate_that_is_not_the_brokers_own_is_refused_and_the_old_one_st
     let cases = [
         (other, "the certificate is of region-b/broker-b"),
         (expired, "expired"),
-        (foreign, "the bundle does not admit this certificate as node region-a/broker-a"),
+        (foreign, "the bundle does not admit this certificate as broker region-a/broker-a"),
         (broken, "node.pem"),
         (half, "node.key"),
     ];

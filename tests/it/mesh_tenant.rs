@@ -109,7 +109,7 @@ async fn a_change_reaches_all_brokers_and_live_sessions_within_5_s() {
     bounds::check!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
     // The same request a second time, and a change of an old version.
     let again = send(&fabric, b.at(), "anna", &request).await.unwrap().unwrap_err();
-    assert!(again.contains("has changed since it was read"), "{again}");
+    assert!(again.contains("have changed since they were read"), "{again}");
     // Other tenants, and other parts of this one, are as before.
     let file = glocal_fabric::bundle::read(&fabric.path().join("bundle/bundle.glocal")).unwrap();
     let before = glocal_fabric::bundle::unverified(&file).unwrap();
@@ -148,7 +148,7 @@ async fn only_an_administrators_own_signature_counts() {
     refused(&nameless, "no certificate").await;
     // A request that was withheld.
     let old = UnixTime(now().0 - TENANT_REQUEST_SECONDS_MAX - 5);
-    refused(&signed(&fabric.agent("anna"), old, change()), "from the re-signer's time").await;
+    refused(&signed(&fabric.agent("anna"), old, change()), "from the controller's time").await;
     // Certificates that have expired, of another fabric, or revoked.
     let expired = fabric.short_lived("region-b", "tenantA", "anna", glocal_fabric::pki::LeafKind::Agent, -5);
     refused(&signed(&expired, now(), change()), "has expired").await;

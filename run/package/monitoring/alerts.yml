@@ -153,7 +153,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} keeps refusing operations of {{ $labels.tenant }} ({{ $labels.reason }})"
-          description: "The log names the agent in its lines with 'DENY'."
+          description: "The log names the client in its lines with 'DENY'."
       - alert: GlocalCertificatesRefused
         expr: rate(glocal_handshakes_refused_total[5m]) > 0.1
         for: 10m
@@ -182,7 +182,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The bundle of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
-          description: "Start the controller or the re-signer, or run 'glocal fabric sign'."
+          description: "Start the controller, or run 'glocal fabric sign'."
       - alert: GlocalTrustEndsToday
         expr: glocal_certificate_expires_seconds - time() < 86400 or glocal_bundle_expires_seconds - time() < 86400
         labels: { severity: critical }
@@ -194,7 +194,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "The re-signer {{ $labels.instance }} cannot renew the bundle"
+          summary: "The controller {{ $labels.instance }} cannot renew the bundle"
           description: "Its log has the reason."
       - alert: GlocalBundleConflict
         expr: increase(glocal_bundle_alarms_total[1h]) > 0

@@ -22,10 +22,10 @@ use super::list::START_BYTES;
 pub(super) const FILES: &str = "broker.files";
 const MAGIC: [u8; 16] = *b"glocal-broker--1";
 
-/// Place of a file. A relative path stays below its directory.
+/// Location of a file. A relative path stays below its directory.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Place {
+pub(super) enum Location {
     /// Below `state_dir`. A controller's directory is `fabric` there, wherever it was.
     State(PathBuf),
     /// Below the directory of the configuration.
@@ -37,7 +37,7 @@ pub(super) enum Place {
 /// A saved file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct SavedFile {
-    pub(super) place: Place,
+    pub(super) place: Location,
     /// True if everybody could read it.
     pub(super) public: bool,
     pub(super) length: usize,
@@ -60,7 +60,7 @@ pub(super) struct Contents {
     pub(super) config: String,
     pub(super) config_public: bool,
     /// Each key of the configuration that names a path, with the place of that path.
-    pub(super) paths: Vec<(String, Place)>,
+    pub(super) paths: Vec<(String, Location)>,
     /// Other keys that had their value from `-D` or the environment.
     pub(super) outside: Vec<String>,
     /// URL of the cell's database.
@@ -70,12 +70,12 @@ pub(super) struct Contents {
 }
 
 impl Contents {
-    pub(super) fn file(&self, place: &Place) -> Option<&SavedFile> {
+    pub(super) fn file(&self, place: &Location) -> Option<&SavedFile> {
         self.files.iter().find(|file| file.place == *place)
     }
 
     /// Returns the place that a key of the configuration names.
-    pub(super) fn place_of(&self, key: &str) -> Option<&Place> {
+    pub(super) fn place_of(&self, key: &str) -> Option<&Location> {
         self.paths.iter().find(|(known, _)| known == key).map(|(_, place)| place)
     }
 
@@ -116,8 +116,8 @@ impl Contents {
         let mut places =
             contents.files.iter().map(|file| &file.place).chain(contents.paths.iter().map(|(_, place)| place));
         let is_confined = places.all(|place| match place {
-            Place::State(path) | Place::Config(path) => stays_below(path),
-            Place::Elsewhere(path) => path.is_absolute(),
+            Location::State(path) | Location::Config(path) => stays_below(path),
+            Location::Elsewhere(path) => path.is_absolute(),
         });
         is_confined.then_some(contents)
     }
@@ -131,8 +131,9 @@ fn stays_below(path: &Path) -> bool {
 pub(super) mod tests {
     use super::*;
 
-    pub(in crate::cli::backup) fn with_files(places: &[Place]) -> Contents {
-        let file = |place: &Place| SavedFile { place: place.clone(), public: false, length: 6, bytes: "secret".into() };
+    pub(in crate::cli::backup) fn with_files(places: &[Location]) -> Contents {
+        let file =
+            |place: &Location| SavedFile { place: place.clone(), public: false, length: 6, bytes: "secret".into() };
         Contents {
             id: String::new(),
             broker: "hq/broker".to_owned(),
@@ -149,7 +150,7 @@ pub(super) mod tests {
         }
     }
 
-    fn read_back(place: Place) -> anyhow::Result<Contents> {
+    fn read_back(place: Location) -> anyhow::Result<Contents> {
         let (key, mut part) = (Keys::random().unwrap(), Vec::new());
         with_files(&[place]).write(&mut part, &key).unwrap();
         assert!(!part.windows(6).any(|window| window == b"secret"));
@@ -158,10 +159,10 @@ pub(super) mod tests {
 
     #[test]
     fn no_file_leaves_its_directory() {
-        assert_eq!(read_back(Place::State("fabric/plan.toml".into())).unwrap().files[0].bytes, "secret");
+        assert_eq!(read_back(Location::State("fabric/plan.toml".into())).unwrap().files[0].bytes, "secret");
         for path in ["../x", "/x", "a/../../x"] {
-            assert!(read_back(Place::State(path.into())).is_err(), "{path}");
-            assert!(read_back(Place::Config(path.into())).is_err(), "{path}");
+            assert!(read_back(Location::State(path.into())).is_err(), "{path}");
+            assert!(read_back(Location::Config(path.into())).is_err(), "{path}");
         }
     }
 }

@@ -16,7 +16,7 @@ use glocal_node::ops::protocol::backup::Inventory;
 use glocal_node::os::last_backup::LAST_BACKUP_FILE;
 
 use super::RESTORED;
-use super::contents::{Contents, Place, SavedFile};
+use super::contents::{Contents, Location, SavedFile};
 use super::list::LIST;
 use crate::cli::output::complain;
 
@@ -37,8 +37,8 @@ pub(super) fn gather(inventory: &Inventory, created: i64, backup_key: Option<&Pa
     for (key, path) in &inventory.paths {
         let place = match key.as_str() {
             "ready_file" => continue,
-            "state_dir" => Place::State(PathBuf::new()),
-            "fabric_dir" => Place::State(FABRIC.into()),
+            "state_dir" => Location::State(PathBuf::new()),
+            "fabric_dir" => Location::State(FABRIC.into()),
             // A restored store gets a new master key.
             MASTER_KEY if inventory.database.is_none() => found.place(&resolved(path)),
             _ => found.add(&resolved(path)).with_context(|| format!("{key}: {} cannot be saved", path.display()))?,
@@ -53,7 +53,7 @@ pub(super) fn gather(inventory: &Inventory, created: i64, backup_key: Option<&Pa
         found.walk(&fabric, Some(BACKUP_DEPTH_MAX))?;
     }
     let bundle = parse_hex(&inventory.bundle).context("the broker's bundle is malformed")?;
-    found.insert(Place::State("bundle.glocal".into()), false, bundle.into());
+    found.insert(Location::State("bundle.glocal".into()), false, bundle.into());
 
     let (config_public, config) = read(&inventory.config).with_context(|| inventory.config.display().to_string())?;
     Ok(Contents {
@@ -90,7 +90,7 @@ struct Found {
     fabric: Option<PathBuf>,
     config_directory: PathBuf,
     left_out: Vec<PathBuf>,
-    files: BTreeMap<Place, SavedFile>,
+    files: BTreeMap<Location, SavedFile>,
     bytes: u64,
 }
 
@@ -112,27 +112,27 @@ impl Found {
     }
 
     /// The inner one of `state_dir` and the controller's directory decides. After `fabric adopt`, either can contain the other.
-    fn place(&self, path: &Path) -> Place {
+    fn place(&self, path: &Path) -> Location {
         let below = |directory: &Path| path.strip_prefix(directory).ok();
         let of_state = below(&self.state);
         let of_fabric = self.fabric.as_deref().and_then(below);
         let is_inner = |rest: &&Path| of_state.is_none_or(|other| rest.as_os_str().len() <= other.as_os_str().len());
         match (of_fabric.filter(is_inner), of_state, below(&self.config_directory)) {
-            (Some(rest), ..) => Place::State(Path::new(FABRIC).join(rest)),
-            (None, Some(rest), _) => Place::State(rest.to_owned()),
-            (None, None, Some(rest)) => Place::Config(rest.to_owned()),
-            (None, None, None) => Place::Elsewhere(path.to_owned()),
+            (Some(rest), ..) => Location::State(Path::new(FABRIC).join(rest)),
+            (None, Some(rest), _) => Location::State(rest.to_owned()),
+            (None, None, Some(rest)) => Location::Config(rest.to_owned()),
+            (None, None, None) => Location::Elsewhere(path.to_owned()),
         }
     }
 
-    fn add(&mut self, path: &Path) -> anyhow::Result<Place> {
+    fn add(&mut self, path: &Path) -> anyhow::Result<Location> {
         let (public, bytes) = read(path)?;
         let place = self.place(path);
         self.insert(place.clone(), public, bytes);
         Ok(place)
     }
 
-    fn insert(&mut self, place: Place, public: bool, bytes: Bytes) {
+    fn insert(&mut self, place: Location, public: bool, bytes: Bytes) {
         self.bytes += bytes.len() as u64;
         self.files.insert(place.clone(), SavedFile { place, public, length: bytes.len(), bytes });
     }
@@ -187,8 +187,8 @@ fn is_transient(path: &Path, is_in_state: bool) -> bool {
 }
 
 /// Returns true for the root's key, and for a copy or a successor of it. No rekey can repair its theft.
-fn is_root_key(place: &Place, bytes: &[u8]) -> bool {
-    let Place::State(path) = place else { return false };
+fn is_root_key(place: &Location, bytes: &[u8]) -> bool {
+    let Location::State(path) = place else { return false };
     let is_named_so = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("root.key"));
     is_named_so
         || (path.starts_with(Path::new(FABRIC).join("root")) && String::from_utf8_lossy(bytes).contains("PRIVATE KEY"))

@@ -11,7 +11,7 @@ use glocal_core::text::hex;
 use glocal_node::config::{self, KEYS};
 use toml_edit::{DocumentMut, Item, TableLike};
 
-use super::contents::{Contents, Place, SavedFile};
+use super::contents::{Contents, Location, SavedFile};
 use super::gather::{MASTER_KEY, MASTER_KEY_FILE};
 
 /// Directory for the files of the configuration, if that is in `state_dir`. Both may have a `bundle.glocal`.
@@ -33,17 +33,17 @@ impl<'c> Layout<'c> {
     pub(super) fn new(contents: &'c Contents, state: &Path, config_file: PathBuf) -> anyhow::Result<Self> {
         let config_directory = config_file.parent().context("the configuration has no directory")?;
         let beside = if config_directory == state { state.join(CONFIG_FILES) } else { config_directory.to_owned() };
-        let path_of = |place: &Place| match place {
-            Place::State(path) => state.join(path),
-            Place::Config(path) => beside.join(path),
+        let path_of = |place: &Location| match place {
+            Location::State(path) => state.join(path),
+            Location::Config(path) => beside.join(path),
             // Another program may provide this file, and renew it.
-            Place::Elsewhere(path) if contents.file(place).is_none_or(|file| has_bytes(path, &file.bytes)) => {
+            Location::Elsewhere(path) if contents.file(place).is_none_or(|file| has_bytes(path, &file.bytes)) => {
                 path.clone()
             }
-            Place::Elsewhere(path) => beside.join(unique_name(path)),
+            Location::Elsewhere(path) => beside.join(unique_name(path)),
         };
         let files = contents.files.iter().map(|file| (path_of(&file.place), file));
-        let files = files.filter(|(path, file)| file.place != Place::Elsewhere(path.clone())).collect();
+        let files = files.filter(|(path, file)| file.place != Location::Elsewhere(path.clone())).collect();
 
         let named: BTreeMap<_, _> = config::named(&contents.config, &config_file, &[], [])?.paths.into_iter().collect();
         let wanted = contents.paths.iter().map(|(key, place)| (key.clone(), path_of(place)));
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     /// Returns the new configuration of a broker with these paths, after it has checked that each one leads to its file.
-    fn restored(config: &str, paths: &[(&str, Place)], state: &str, file: &str) -> String {
+    fn restored(config: &str, paths: &[(&str, Location)], state: &str, file: &str) -> String {
         let places: Vec<_> = paths.iter().map(|(_, place)| place.clone()).collect();
         let paths = paths.iter().map(|(key, place)| ((*key).to_owned(), place.clone())).collect();
         let contents = Contents { config: config.to_owned(), paths, ..with_files(&places) };
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn the_service_moves_into_one_directory_and_back() {
-        let paths = [("state_dir", Place::State("".into())), ("node_key_file", Place::State("node.key".into()))];
+        let paths = [("state_dir", Location::State("".into())), ("node_key_file", Location::State("node.key".into()))];
         let service = "# Mine.\nstate_dir = \"/var/lib/glocal/.\"\nnode_key_file = \"/var/lib/glocal/node.key\"\n";
         assert_eq!(restored(service, &paths, "/var/lib/glocal", "/etc/glocal/node.toml"), service);
         let moved = restored(service, &paths, "/data", "/data/node.toml");
@@ -142,11 +142,11 @@ mod tests {
 
     #[test]
     fn files_beside_the_configuration_and_elsewhere_are_found_again() {
-        let key = Place::Elsewhere("/nowhere/secrets/key".into());
+        let key = Location::Elsewhere("/nowhere/secrets/key".into());
         let paths = [
-            ("bundle", Place::Config("bundle.glocal".into())),
+            ("bundle", Location::Config("bundle.glocal".into())),
             ("node_key_file", key.clone()),
-            ("edges.0.certificates.0.key", Place::Config("acme.key".into())),
+            ("edges.0.certificates.0.key", Location::Config("acme.key".into())),
         ];
         let config = "node_key = \"/nowhere/secrets/key\"\n[[edges]]\n[[edges.certificates]]\nkey = \"acme.key\"\n";
         assert!(restored(config, &paths, "/data", "/data/node.toml").contains("bundle = \"config/bundle.glocal\""));

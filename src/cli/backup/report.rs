@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use super::PIPE;
 use super::list::List;
-use crate::cli::site::quoted;
+use crate::cli::installation::quoted;
 use crate::cli::stream::show_size;
 
 /// Returns the fields that all results have.

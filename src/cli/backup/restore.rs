@@ -26,8 +26,8 @@ use super::source::{Source, choose};
 use super::target::{Target, examine};
 use super::{PIPE, report};
 use crate::cli::failure::{new_path, with_hint};
+use crate::cli::installation::{DirArgs, Installation, quoted};
 use crate::cli::output::{self, complain, counted};
-use crate::cli::site::{Site, SiteArgs, quoted};
 use crate::cli::{WithHint as _, usage};
 
 const EXAMPLES: &str = "\
@@ -56,7 +56,7 @@ pub(crate) struct Args {
     #[arg(long)]
     partial: bool,
     #[command(flatten)]
-    site: SiteArgs,
+    installation: DirArgs,
     /// File that gets the configuration; by default, the one that 'glocal start' uses.
     #[arg(short, long, value_name = "FILE", value_parser = new_path)]
     config: Option<PathBuf>,
@@ -85,31 +85,32 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         return output::print(args.json, &document.into(), |out| out.line(&line));
     }
 
-    let site = args.site.site_to_restore()?;
+    let installation = args.installation.installation_to_restore()?;
     let can_read_twice = !is_piped && (backup.path.is_dir() || backup.path.is_file());
     let mut source = backup.open(if can_read_twice { "verifying" } else { "restoring" })?;
     let contents = source.contents.clone();
-    let layout = Layout::new(&contents, &site.dir, config_file(args, &site, &contents)?)?;
-    examine(&site, &contents, &layout)?;
+    let layout = Layout::new(&contents, &installation.dir, config_file(args, &installation, &contents)?)?;
+    examine(&installation, &contents, &layout)?;
     if can_read_twice {
         backup.verify(&mut source)?;
         source = backup.open("restoring")?;
         anyhow::ensure!(source.contents.id == contents.id, "{} has changed meanwhile", backup.name());
     }
-    let (list, ended_tokens) = match Target::begin(&site, &contents, &layout)? {
-        Some(target) => restore(&backup, &mut source, &site, &layout, target)?,
+    let (list, ended_tokens) = match Target::begin(&installation, &contents, &layout)? {
+        Some(target) => restore(&backup, &mut source, &installation, &layout, target)?,
         // The command before was interrupted after its last write.
         None => (backup.verify(&mut source)?, 0),
     };
-    Outcome { site: &site, contents: &contents, layout: &layout, list: &list, ended_tokens }
+    Outcome { installation: &installation, contents: &contents, layout: &layout, list: &list, ended_tokens }
         .print(&backup.path, args.json)
 }
 
-fn config_file(args: &Args, site: &Site, contents: &Contents) -> anyhow::Result<PathBuf> {
+fn config_file(args: &Args, installation: &Installation, contents: &Contents) -> anyhow::Result<PathBuf> {
     let has_pairs = glocal_settings::has_pairs(&contents.config_name);
     let extension = contents.config_name.extension().filter(|_| has_pairs);
     let Some(file) = &args.config else {
-        return Ok(extension.map_or_else(|| site.config(), |extension| site.config().with_extension(extension)));
+        return Ok(extension
+            .map_or_else(|| installation.config(), |extension| installation.config().with_extension(extension)));
     };
     if glocal_settings::has_pairs(file) != has_pairs {
         let text =
@@ -123,14 +124,14 @@ fn config_file(args: &Args, site: &Site, contents: &Contents) -> anyhow::Result<
 fn restore(
     backup: &Backup<'_>,
     source: &mut Source<'_>,
-    site: &Site,
+    installation: &Installation,
     layout: &Layout<'_>,
     target: Target<'_>,
 ) -> anyhow::Result<(List, usize)> {
-    let store = OfflineStore::new(&site.dir, &layout.master_key);
-    let imported = import(backup, source, site, &store);
+    let store = OfflineStore::new(&installation.dir, &layout.master_key);
+    let imported = import(backup, source, installation, &store);
     // The last checkpoint may create files.
-    site.as_owner(move || {
+    installation.as_owner(move || {
         drop(store);
         Ok(())
     })?;
@@ -141,21 +142,29 @@ fn restore(
         }
         Err(error) => {
             if let Err(failure) = target.undo() {
-                complain("warning", &format!("'{}' keeps an unfinished restore: {failure:#}", site.dir.display()));
+                complain(
+                    "warning",
+                    &format!("'{}' keeps an unfinished restore: {failure:#}", installation.dir.display()),
+                );
             }
             Err(error)
         }
     }
 }
 
-fn import(backup: &Backup<'_>, source: &mut Source<'_>, site: &Site, store: &OfflineStore) -> anyhow::Result<List> {
+fn import(
+    backup: &Backup<'_>,
+    source: &mut Source<'_>,
+    installation: &Installation,
+    store: &OfflineStore,
+) -> anyhow::Result<List> {
     let key = backup.key;
-    let list = source.read_exports(|stored, input| site.as_owner(|| Ok(store.import(stored, key, input)?)));
+    let list = source.read_exports(|stored, input| installation.as_owner(|| Ok(store.import(stored, key, input)?)));
     let list = list.with_context(|| format!("{} is not restored", backup.name()))?;
     backup.check_lacking(&list)?;
     let lacking: BTreeSet<_> = list.lacking.iter().collect();
     let mut saved = source.contents.tenants.iter().filter(|stored| !lacking.contains(&stored.tenant));
-    site.as_owner(|| Ok(saved.try_for_each(|stored| store.complete(stored))?))?;
+    installation.as_owner(|| Ok(saved.try_for_each(|stored| store.complete(stored))?))?;
     Ok(list)
 }
 
@@ -207,7 +216,7 @@ impl<'k> Backup<'k> {
 
 /// A finished restore.
 struct Outcome<'a> {
-    site: &'a Site,
+    installation: &'a Installation,
     contents: &'a Contents,
     layout: &'a Layout<'a>,
     list: &'a List,
@@ -216,8 +225,9 @@ struct Outcome<'a> {
 
 impl Outcome<'_> {
     fn print(&self, path: &Path, is_json: bool) -> anyhow::Result<ExitCode> {
-        let Self { site, contents, layout, list, ended_tokens } = *self;
-        let (unshared, problems) = site.as_owner(|| Ok((unshared_tenants(&site.directory()), self.problems())))?;
+        let Self { installation, contents, layout, list, ended_tokens } = *self;
+        let (unshared, problems) =
+            installation.as_owner(|| Ok((unshared_tenants(&installation.directory()), self.problems())))?;
         let mut warnings = problems;
         if !unshared.is_empty() {
             warnings.push(format!(
@@ -238,7 +248,7 @@ impl Outcome<'_> {
         }
         let mut document = report::document(path, list, contents.database.as_deref());
         let more = [
-            ("dir", json!(site.dir.display().to_string())),
+            ("dir", json!(installation.dir.display().to_string())),
             ("config", json!(layout.config_file.display().to_string())),
             ("ended_tokens", json!(ended_tokens)),
             ("unshared_tenants", json!(unshared)),
@@ -260,12 +270,12 @@ impl Outcome<'_> {
             Err(errors) => return errors.problems().iter().map(ToString::to_string).collect(),
         };
         let mut problems: Vec<_> = check_files(&config).errors.iter().map(ToString::to_string).collect();
-        let has_expired = self.site.directory().bundle().is_ok_and(|bundle| now() >= bundle.head().expires);
+        let has_expired = self.installation.directory().bundle().is_ok_and(|bundle| now() >= bundle.head().expires);
         if has_expired {
             problems.push(format!(
                 "the backup's bundle has expired; if the fabric has other brokers, first run 'glocal fabric apply{} --above \
                  FILE' with the bundle.glocal of one",
-                self.site.flag()
+                self.installation.flag()
             ));
         } else if !problems.is_empty() && config.controller.is_none() {
             problems
@@ -275,9 +285,13 @@ impl Outcome<'_> {
     }
 
     fn lines(&self) -> Vec<String> {
-        let Self { site, contents, layout, list, ended_tokens } = *self;
-        let mut lines =
-            vec![format!("restored {} to {}: {}", report::title(list), quoted(&site.dir), report::summary(list))];
+        let Self { installation, contents, layout, list, ended_tokens } = *self;
+        let mut lines = vec![format!(
+            "restored {} to {}: {}",
+            report::title(list),
+            quoted(&installation.dir),
+            report::summary(list)
+        )];
         lines.extend(layout.moved.iter().map(|(key, path)| format!("{key} is now {}", quoted(path))));
         if ended_tokens > 0 {
             lines.push(format!("ended {}; make new ones where they are needed", counted(ended_tokens, "open token")));
@@ -288,18 +302,18 @@ impl Outcome<'_> {
                 "The streams are in {url}. If that database is lost, too, restore it first with pg_restore."
             ));
         }
-        let start = if layout.config_file == site.config() {
-            format!("glocal start{}", site.flag())
+        let start = if layout.config_file == installation.config() {
+            format!("glocal start{}", installation.flag())
         } else {
             format!("glocal run -c {}", quoted(&layout.config_file))
         };
         lines.push(format!(
             "Make sure that the old machine is off, and that this one has its address. Then run: {start}"
         ));
-        if site.directory().exists() {
+        if installation.directory().exists() {
             lines.push(format!(
                 "No backup has the root's key or your contexts. After the start, 'glocal init{}' makes the administrator's again.",
-                site.flag()
+                installation.flag()
             ));
         }
         lines

@@ -22,12 +22,12 @@ use glocal_node::os::state::{self, StateLock};
 use glocal_node::streams::missing_streams;
 
 use super::RESTORED;
-use super::contents::{Contents, Place};
+use super::contents::{Contents, Location};
 use super::layout::{Layout, has_bytes};
 use super::list::List;
 use crate::cli::failure::with_hint;
+use crate::cli::installation::{Installation, RESTORING, quoted};
 use crate::cli::owner::{as_owner, other_owner};
-use crate::cli::site::{RESTORING, Site, quoted};
 
 /// Files that show that a broker has run in a directory, or has a fabric there.
 const SIGNS_OF_USE: [&str; 5] = [INCARNATION, "streams.redb", "streams.log", "streams.values", FABRIC];
@@ -44,8 +44,12 @@ pub(super) enum Progress {
 }
 
 /// Returns the state of the directory. Refuses one in which the restore would replace anything.
-pub(super) fn examine(site: &Site, contents: &Contents, layout: &Layout<'_>) -> anyhow::Result<Progress> {
-    let dir = &site.dir;
+pub(super) fn examine(
+    installation: &Installation,
+    contents: &Contents,
+    layout: &Layout<'_>,
+) -> anyhow::Result<Progress> {
+    let dir = &installation.dir;
     if dir.join(RESTORING).exists() {
         if has_bytes(&dir.join(RESTORING), marker(contents).as_bytes()) {
             return Ok(Progress::Begun);
@@ -53,7 +57,7 @@ pub(super) fn examine(site: &Site, contents: &Contents, layout: &Layout<'_>) -> 
         let error = anyhow!("'{}' has the unfinished restore of another backup", dir.display());
         return Err(with_hint(error, "repeat that restore, or delete the directory"));
     }
-    let incarnation = contents.file(&Place::State(INCARNATION.into()));
+    let incarnation = contents.file(&Location::State(INCARNATION.into()));
     let has_not_started = incarnation.is_some_and(|file| has_bytes(&dir.join(INCARNATION), &file.bytes));
     if has_not_started && has_bytes(&dir.join(RESTORED), marker(contents).as_bytes()) {
         return Ok(Progress::Finished);
@@ -63,7 +67,7 @@ pub(super) fn examine(site: &Site, contents: &Contents, layout: &Layout<'_>) -> 
     let differing = files.find(|(path, bytes)| path.symlink_metadata().is_ok() && !has_bytes(path, bytes));
     let used = SIGNS_OF_USE.iter().map(|name| dir.join(name)).find(|path| path.symlink_metadata().is_ok());
     if let Some(obstacle) = used.or(differing.map(|(path, _)| path.clone())) {
-        return Err(occupied(site, contents, layout, &obstacle));
+        return Err(occupied(installation, contents, layout, &obstacle));
     }
     let needs_key = !contents.tenants.is_empty() && !layout.master_key.exists();
     if needs_key && layout.master_key.parent() != Some(dir) {
@@ -77,7 +81,7 @@ pub(super) fn examine(site: &Site, contents: &Contents, layout: &Layout<'_>) -> 
 }
 
 /// Returns the error for a directory that is in use.
-fn occupied(site: &Site, contents: &Contents, layout: &Layout<'_>, obstacle: &Path) -> anyhow::Error {
+fn occupied(installation: &Installation, contents: &Contents, layout: &Layout<'_>, obstacle: &Path) -> anyhow::Error {
     let Ok(config) = Config::load(&layout.config_file, &[], []).map(|loaded| loaded.config) else {
         let error = anyhow!("'{}' exists, and a restore replaces nothing", obstacle.display());
         return with_hint(error, "move it away, or pass another --dir");
@@ -89,10 +93,10 @@ fn occupied(site: &Site, contents: &Contents, layout: &Layout<'_>, obstacle: &Pa
     let Contents { broker, fabric, .. } = contents;
     let error = anyhow!(
         "'{}' already has the broker {}{whose}; the backup is of {broker} in the fabric '{fabric}'; nothing was changed",
-        site.dir.display(),
+        installation.dir.display(),
         config.node
     );
-    let config_too = if layout.config_file.starts_with(&site.dir) {
+    let config_too = if layout.config_file.starts_with(&installation.dir) {
         String::new()
     } else {
         format!(" and {}", quoted(&layout.config_file))
@@ -106,7 +110,7 @@ fn marker(contents: &Contents) -> String {
 
 /// A locked directory with an unfinished restore.
 pub(super) struct Target<'a> {
-    site: &'a Site,
+    installation: &'a Installation,
     contents: &'a Contents,
     layout: &'a Layout<'a>,
     /// Names in the directory before this command. `None` if it continues an earlier one.
@@ -118,34 +122,35 @@ pub(super) struct Target<'a> {
 impl<'a> Target<'a> {
     /// Makes and marks the directory. Returns `None` if the restore is finished already.
     pub(super) fn begin(
-        site: &'a Site,
+        installation: &'a Installation,
         contents: &'a Contents,
         layout: &'a Layout<'a>,
     ) -> anyhow::Result<Option<Self>> {
-        if examine(site, contents, layout)? == Progress::Finished {
+        if examine(installation, contents, layout)? == Progress::Finished {
             return Ok(None);
         }
-        let is_new_directory = !site.dir.exists();
-        site.create()?;
-        let lock = site.as_owner(|| Ok(state::prepare(&site.dir)?));
+        let is_new_directory = !installation.dir.exists();
+        installation.create()?;
+        let lock = installation.as_owner(|| Ok(state::prepare(&installation.dir)?));
         let lock = lock.context("the directory cannot be locked for the restore")?;
         // Another restore may have run meanwhile.
-        let earlier = match examine(site, contents, layout)? {
+        let earlier = match examine(installation, contents, layout)? {
             Progress::Finished => return Ok(None),
             Progress::Begun => None,
-            Progress::Empty => Some(names_in(&site.dir)?),
+            Progress::Empty => Some(names_in(&installation.dir)?),
         };
-        let marked = site
-            .as_owner(|| Ok(glocal_files::replace(&site.dir.join(RESTORING), marker(contents).as_bytes(), SECRET)?));
-        marked.with_context(|| format!("cannot write to '{}'", site.dir.display()))?;
-        Ok(Some(Self { site, contents, layout, earlier, is_new_directory, _lock: lock }))
+        let marked = installation.as_owner(|| {
+            Ok(glocal_files::replace(&installation.dir.join(RESTORING), marker(contents).as_bytes(), SECRET)?)
+        });
+        marked.with_context(|| format!("cannot write to '{}'", installation.dir.display()))?;
+        Ok(Some(Self { installation, contents, layout, earlier, is_new_directory, _lock: lock }))
     }
 
     /// Deletes what this command has written, before [`Self::finish`]. The work of an earlier command stays.
     pub(super) fn undo(self) -> anyhow::Result<()> {
         let Some(earlier) = &self.earlier else { return Ok(()) };
-        let dir = &self.site.dir;
-        self.site.as_owner(|| {
+        let dir = &self.installation.dir;
+        self.installation.as_owner(|| {
             let is_of_store = |path: &&PathBuf| {
                 **path == self.layout.master_key
                     || path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("streams."))
@@ -164,10 +169,10 @@ impl<'a> Target<'a> {
 
     /// Writes all files, and lets the broker start. Returns the number of tokens that it has ended.
     pub(super) fn finish(self, list: &List) -> anyhow::Result<usize> {
-        let Self { site, contents, layout, .. } = self;
-        let dir = &site.dir;
+        let Self { installation, contents, layout, .. } = self;
+        let dir = &installation.dir;
         let (inside, outside): (Vec<_>, Vec<_>) = layout.files.iter().partition(|(path, _)| path.starts_with(dir));
-        let ended = site.as_owner(|| {
+        let ended = installation.as_owner(|| {
             for (path, file) in inside {
                 write_unsynced(path, &file.bytes, file.public).with_context(|| cannot_write(path))?;
             }
@@ -182,14 +187,14 @@ impl<'a> Target<'a> {
             }
             // The earlier time also holds if either clock is wrong.
             let end = now().min(UnixTime(contents.created));
-            let directory = site.directory();
+            let directory = installation.directory();
             Ok(if directory.exists() { tokens::end_open(&directory, end)? } else { 0 })
         })?;
         for (path, file) in outside {
-            write_for_broker(site, path, &file.bytes, file.public)?;
+            write_for_broker(installation, path, &file.bytes, file.public)?;
         }
-        write_for_broker(site, &layout.config_file, layout.config.as_bytes(), contents.config_public)?;
-        site.as_owner(|| Ok(glocal_files::rename(&dir.join(RESTORING), &dir.join(RESTORED))?))?;
+        write_for_broker(installation, &layout.config_file, layout.config.as_bytes(), contents.config_public)?;
+        installation.as_owner(|| Ok(glocal_files::rename(&dir.join(RESTORING), &dir.join(RESTORED))?))?;
         Ok(ended)
     }
 }
@@ -216,10 +221,10 @@ fn write_unsynced(path: &Path, bytes: &[u8], is_public: bool) -> std::io::Result
 }
 
 /// Writes a file that the broker can read, also in a directory of root.
-fn write_for_broker(site: &Site, path: &Path, bytes: &[u8], is_public: bool) -> anyhow::Result<()> {
+fn write_for_broker(installation: &Installation, path: &Path, bytes: &[u8], is_public: bool) -> anyhow::Result<()> {
     let parent = path.parent().unwrap_or(path);
     let existing = parent.ancestors().find(|directory| directory.exists()).unwrap_or(parent);
-    let owner = other_owner(&site.dir).filter(|_| !is_public && other_owner(existing).is_none());
+    let owner = other_owner(&installation.dir).filter(|_| !is_public && other_owner(existing).is_none());
     let written = as_owner(existing, || {
         if !parent.exists() {
             make_directory(parent, PUBLIC_DIRECTORY)?;

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::link::LinkArgs;
 use super::progress::Progress;
 use super::report::{self, CpuArgs, ReportArgs, runtime};
-use crate::cli::{context, message};
+use crate::cli::{context_store, message};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -30,7 +30,7 @@ const WINDOW_BYTES: usize = 1024 * 1024;
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
     /// The saved context of the subscriber; by default it connects as the publisher does.
-    #[arg(long, value_name = "CONTEXT", value_parser = context::name)]
+    #[arg(long, value_name = "CONTEXT", value_parser = context_store::name)]
     to: Option<String>,
     /// Bytes of each payload; repeat for several sizes, which take turns.
     #[arg(long = "size", value_name = "BYTES", default_value = "256", value_parser = report::size)]

@@ -18,7 +18,7 @@ use super::link::LinkArgs;
 use super::progress::Progress;
 use super::report::{self, CpuArgs, ReportArgs, runtime};
 use crate::cli::units::seconds;
-use crate::cli::{WithHint as _, context, message, publish};
+use crate::cli::{WithHint as _, context_store, message, publish};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -37,7 +37,7 @@ const DURATION: Duration = Duration::from_secs(10);
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
     /// The saved context of the responder; by default it connects as the requester does.
-    #[arg(long, value_name = "CONTEXT", value_parser = context::name)]
+    #[arg(long, value_name = "CONTEXT", value_parser = context_store::name)]
     to: Option<String>,
     /// Sends requests to the existing responders of this subject, and answers none itself.
     #[arg(long, value_name = "SUBJECT", conflicts_with = "to")]

@@ -19,7 +19,7 @@ use super::progress::Progress;
 use super::report::{self, ReportArgs, runtime};
 use crate::cli::output::complain;
 use crate::cli::units::seconds;
-use crate::cli::{context, message, publish, usage};
+use crate::cli::{context_store, message, publish, usage};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -37,7 +37,7 @@ flood counts whole messages: from the last one before the phase to the last one 
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
     /// The saved context of the victim's subscriber; by default it connects as the publisher does.
-    #[arg(long, value_name = "CONTEXT", value_parser = context::name)]
+    #[arg(long, value_name = "CONTEXT", value_parser = context_store::name)]
     to: Option<String>,
     /// The saved contexts of a flooding tenant's publisher and subscriber; repeat for more tenants.
     #[arg(long, value_name = "FROM[:TO]", required = true, value_parser = from_and_to)]
@@ -80,7 +80,7 @@ pub(crate) struct Args {
 
 fn from_and_to(text: &str) -> Result<(String, String), String> {
     let (from, to) = text.split_once(':').unwrap_or((text, text));
-    Ok((context::name(from)?, context::name(to)?))
+    Ok((context_store::name(from)?, context_store::name(to)?))
 }
 
 /// Runs the command.

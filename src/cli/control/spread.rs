@@ -60,7 +60,7 @@ impl Control {
     /// Waits for the brokers to take a change that the controller has.
     pub(crate) fn await_brokers(&self, changed: &Changed) -> anyhow::Result<Spread> {
         let version = changed.applied.bundle_version;
-        let is_running = self.site.is_running();
+        let is_running = self.installation.is_running();
         let bundle = self.directory.bundle()?;
         let deadline = Instant::now() + self.wait.wait.unwrap_or(PATIENCE);
         let mut spread = self.survey(&changed.plan, &bundle, version, is_running);
@@ -139,7 +139,7 @@ impl Spread {
         serving(&self.revoked, plan, Some(tenant))
     }
 
-    /// Leaves out the ended tokens of one agent, for a command that reports them itself.
+    /// Leaves out the ended tokens of one client, for a command that reports them itself.
     pub(crate) fn without_tokens_of(mut self, tenant: &TenantId, agent: &NodeId) -> Self {
         let start = format!("{tenant}/");
         self.ended.retain(|token| token.by != Some(agent.to_string()) || !token.purpose.name.starts_with(&start));
@@ -205,5 +205,5 @@ fn ended_line(token: &TokenInfo) -> String {
     if token.enrolled.is_empty() {
         return ended;
     }
-    format!("{ended}; it has enrolled these agents, which only 'glocal revoke' ends: {}", token.enrolled.join(", "))
+    format!("{ended}; it has enrolled these clients, which only 'glocal revoke' ends: {}", token.enrolled.join(", "))
 }

@@ -13,8 +13,8 @@ use glocal_wire::control::{BridgeHello, Control, PROTOCOL_VERSION, Ping, Presenc
 use glocal_wire::data::{DataHead, DataKind};
 use rustls::AlertDescription;
 
+use super::brokers::Brokers;
 use super::cast::Cast;
-use super::mesh::Mesh;
 use super::plan::{ALICE, ANNA, BERTA, BOB, Fabric, GLOBAL, OPERATOR, REGION_A, REGION_B, SUPERUSER, label, tenant};
 use super::raw::{self, End};
 use super::story::Story;
@@ -25,7 +25,7 @@ const REFUSED: &str = "glocal_handshakes_refused";
 
 /// Context of all attacks.
 struct Field<'a> {
-    mesh: &'a Mesh,
+    brokers: &'a Brokers,
     fabric: &'a Fabric,
     cast: &'a Cast,
     /// Stolen CA of region-a.
@@ -35,9 +35,9 @@ struct Field<'a> {
 }
 
 /// Tries all attacks.
-pub(super) async fn run(story: &mut Story, mesh: &Mesh, fabric: &Fabric, cast: &Cast) -> anyhow::Result<()> {
+pub(super) async fn run(story: &mut Story, brokers: &Brokers, fabric: &Fabric, cast: &Cast) -> anyhow::Result<()> {
     let ca = |region| anyhow::Ok(Forge::open(&fabric.out, &label(region)?)?);
-    let field = Field { mesh, fabric, cast, ca_a: ca("region-a")?, ca_b: ca("region-b")? };
+    let field = Field { brokers, fabric, cast, ca_a: ca("region-a")?, ca_b: ca("region-b")? };
     story.section("Attacks: composite destinations (1, 2), a tenant inside the message (8)")?;
     field.names(story).await?;
     story.section("Attacks: a client that claims to be a bridge (3)")?;
@@ -89,15 +89,15 @@ impl Field<'_> {
     async fn names(&self, story: &mut Story) -> anyhow::Result<()> {
         let alice = self.cast.player(ALICE)?;
         let composite = "T.tenantA.live.demo.x,T.tenantB.live.demo.y";
-        let written = refused_publish(self.mesh, alice, composite, "composite-destination").await;
+        let written = refused_publish(self.brokers, alice, composite, "composite-destination").await;
         story.attack(&format!(" 1 publish '{composite}'"), &and_not_delivered(self.cast, written).await)?;
-        let read = refused_subscribe(self.mesh, alice, composite, "composite-destination").await;
+        let read = refused_subscribe(self.brokers, alice, composite, "composite-destination").await;
         story.attack(&format!(" 2 subscribe '{composite}'"), &read)?;
         let inside = self.tenant_inside().await;
         story.attack(" 8 header 'cresco_tenant: tenantB', body {\"tenant\":\"tenantB\"}", &inside)?;
         let reply = "T.tenantB.live.demo.reply".to_owned();
         let publish = Publish { ack: true, reply: Some(reply), ..Publish::new("demo.hello", "answer there") };
-        let answered = refused(self.mesh, alice, publish, "cross-tenant").await;
+        let answered = refused(self.brokers, alice, publish, "cross-tenant").await;
         story.attack(" 8 reply subject 'T.tenantB.live.demo.reply'", &and_not_delivered(self.cast, answered).await)
     }
 
@@ -124,10 +124,11 @@ impl Field<'_> {
         let hello = raw::frames(&[bridge_hello()])?;
         let uid = &self.cast.player(ALICE)?.client.whoami().uid;
         let end =
-            raw::dial(self.fabric, Scheme::Quic, self.mesh.ready(GLOBAL)?.bridge, ALPN_BRIDGE, alice(), &hello).await;
+            raw::dial(self.fabric, Scheme::Quic, self.brokers.ready(GLOBAL)?.bridge, ALPN_BRIDGE, alice(), &hello)
+                .await;
         let refused = self.handshake(GLOBAL, uid, end, Deny::ClientOnBridgePort).await;
         story.attack(" 3 alice's certificate on the bridge port, ALPN glocal-bridge/1", &refused)?;
-        let client_port = self.mesh.ready(REGION_A)?.native_tcp;
+        let client_port = self.brokers.ready(REGION_A)?.native_tcp;
         let refused = match raw::dial(self.fabric, Scheme::Tls, client_port, ALPN_BRIDGE, alice(), &hello).await? {
             End::Handshake { alert: alert @ AlertDescription::NoApplicationProtocol, .. } => {
                 Ok(format!("no handshake: {}", alert_text(alert)))
@@ -152,11 +153,11 @@ impl Field<'_> {
 
     /// Sends frames of brokers on a client port. The broker must close the session, count the error and route nothing.
     async fn protocol_error(&self, alice: Option<Identity>, sent: &[u8]) -> anyhow::Result<String> {
-        let before = self.mesh.metric(REGION_A, "glocal_protocol_errors", "").await?;
-        let at = self.mesh.ready(REGION_A)?.native_tcp;
+        let before = self.brokers.metric(REGION_A, "glocal_protocol_errors", "").await?;
+        let at = self.brokers.ready(REGION_A)?.native_tcp;
         match raw::dial(self.fabric, Scheme::Tls, at, ALPN_NATIVE, alice, sent).await? {
             End::Refused { code, text } if code == "unexpected-frame" => {
-                self.mesh.metric_above(REGION_A, "glocal_protocol_errors", "", before).await?;
+                self.brokers.metric_above(REGION_A, "glocal_protocol_errors", "", before).await?;
                 let line = format!("DENY connection : {text} [{code}]");
                 and_not_delivered(self.cast, Ok(line)).await
             }
@@ -166,7 +167,7 @@ impl Field<'_> {
 
     async fn without_certificate(&self, story: &mut Story) -> anyhow::Result<()> {
         let hello = after_hello(SUPERUSER, |_| Ok(()))?;
-        let ready = self.mesh.ready(REGION_A)?;
+        let ready = self.brokers.ready(REGION_A)?;
         let failed = "glocal_handshakes_failed";
         for (what, scheme, at, alpn) in [
             ("TLS/TCP", Scheme::Tls, ready.native_tcp, ALPN_NATIVE),
@@ -174,12 +175,12 @@ impl Field<'_> {
             ("QUIC on the bridge port", Scheme::Quic, ready.bridge, ALPN_BRIDGE),
         ] {
             let refused = async {
-                let before = self.mesh.metric(REGION_A, failed, "").await?;
+                let before = self.brokers.metric(REGION_A, failed, "").await?;
                 let end = raw::dial(self.fabric, scheme, at, alpn, None, &hello).await?;
                 let End::Handshake { deny: Some(Deny::NoCertificate), alert } = end else {
                     return Err(unexpected(end));
                 };
-                self.mesh.metric_above(REGION_A, failed, "", before).await?;
+                self.brokers.metric_above(REGION_A, failed, "", before).await?;
                 Ok(deny_text(Deny::NoCertificate, alert))
             };
             story.attack(&format!(" 7 no certificate, name '{SUPERUSER}', over {what}"), &refused.await)?;
@@ -207,7 +208,7 @@ impl Field<'_> {
             Control::from(body).encode_into(out)?;
             Ok(())
         })?;
-        let at = self.mesh.ready(REGION_A)?.native_tcp;
+        let at = self.brokers.ready(REGION_A)?.native_tcp;
         let end = raw::dial(self.fabric, Scheme::Tls, at, ALPN_NATIVE, raw::forged(&forged), &sent).await;
         let kept = match &end {
             Ok(End::Welcomed { denied, .. }) if denied != &["all-tenants"] => {
@@ -226,13 +227,13 @@ impl Field<'_> {
         for (what, forged) in [
             ("tenantD, which region-b alone may issue", self.ca_a.leaf(&tenant("tenantD")?, &mallory, Oddity::None)?),
             ("the superuser's tenant", self.ca_a.leaf(&tenant(SUPERUSER)?, &mallory, Oddity::None)?),
-            ("an agent of tenantA in region-b", self.ca_a.leaf_in(&own, &b, &mallory, Oddity::None)?),
+            ("a client of tenantA in region-b", self.ca_a.leaf_in(&own, &b, &mallory, Oddity::None)?),
         ] {
             let refused = self.client(REGION_A, &forged, Deny::IssuerBinding).await;
             story.attack(&format!("11 region-a's CA signs {what}"), &refused)?;
         }
         let node = self.ca_a.leaf_in(&tenant(OPERATOR)?, &b, &label("broker-b")?, Oddity::NodeName)?;
-        let at = self.mesh.ready(GLOBAL)?.bridge;
+        let at = self.brokers.ready(GLOBAL)?.bridge;
         let hello = raw::frames(&[bridge_hello()])?;
         let end = raw::dial(self.fabric, Scheme::Quic, at, ALPN_BRIDGE, raw::forged(&node), &hello).await;
         let refused = self.handshake(GLOBAL, &uid(&node), end, Deny::IssuerBinding).await;
@@ -260,18 +261,18 @@ impl Field<'_> {
     /// Connects with a forged certificate over QUIC and over TLS/TCP. The broker must refuse both handshakes and count
     /// both with this reason.
     async fn client(&self, node: &str, forged: &Forged, reason: Deny) -> anyhow::Result<String> {
-        let ready = self.mesh.ready(node)?;
+        let ready = self.brokers.ready(node)?;
         let hello = after_hello("mallory", |_| Ok(()))?;
         let uid = uid(forged);
         let label = format!("reason=\"{}\"", reason.code());
-        let before = self.mesh.metric(node, REFUSED, &label).await?;
+        let before = self.brokers.metric(node, REFUSED, &label).await?;
         let end =
             raw::dial(self.fabric, Scheme::Quic, ready.native_quic, ALPN_NATIVE, raw::forged(forged), &hello).await;
         self.handshake(node, &uid, end, reason).await.context("over QUIC")?;
         let end = raw::dial(self.fabric, Scheme::Tls, ready.native_tcp, ALPN_NATIVE, raw::forged(forged), &hello).await;
         let line = self.handshake(node, &uid, end, reason).await.context("over TLS/TCP")?;
         // Both attempts must be counted, so the metric has to grow by two.
-        self.mesh.metric_above(node, REFUSED, &label, before + 1).await?;
+        self.brokers.metric_above(node, REFUSED, &label, before + 1).await?;
         Ok(line)
     }
 
@@ -282,7 +283,7 @@ impl Field<'_> {
             other => return Err(unexpected(other)),
         };
         // Several reasons share one TLS alert, so only the log tells which check has refused.
-        let line = self.mesh.log_line(node, &["handshake refused", uid]).await?;
+        let line = self.brokers.log_line(node, &["handshake refused", uid]).await?;
         let wanted = format!("reason=\"{}\"", reason.code());
         anyhow::ensure!(line.contains(&wanted), "refused for another reason: {line}");
         Ok(deny_text(reason, alert))

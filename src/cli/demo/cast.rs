@@ -1,4 +1,4 @@
-//! Agents of the demo, connected with the client library, and checks of their received messages.
+//! Clients of the demo, connected with the client library, and checks of their received messages.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,31 +10,31 @@ use glocal_core::name::Class;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::mesh::{Mesh, PATIENCE};
+use super::brokers::{Brokers, PATIENCE};
 use super::plan::{ADMIN, AGENTS, AMOS, Agent, CLEO, Fabric};
 
-/// Raw filter of every tenant's agents: the names are the same in each tenant.
+/// Raw filter of every tenant's clients: the names are the same in each tenant.
 const FILTER: &str = "demo.>";
 /// Subject of markers.
 const MARK: &str = "demo.mark";
 
-/// One connected agent.
+/// One connected client.
 pub(super) struct Player {
     /// Name, region and tenant.
     pub(super) agent: Agent,
-    /// Connection of the agent.
+    /// Connection of the client.
     pub(super) client: Client,
     subscription: Mutex<Option<Subscription>>,
 }
 
-/// All connected agents.
+/// All connected clients.
 pub(super) struct Cast {
-    /// The agents, in the order of their connections.
+    /// The clients, in the order of their connections.
     pub(super) players: Vec<Player>,
     numbers: AtomicU64,
 }
 
-/// Numbers of messages of all agents.
+/// Numbers of messages of all clients.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Traffic {
     pub(super) sent: u64,
@@ -42,8 +42,13 @@ pub(super) struct Traffic {
 }
 
 /// Returns the options for a client of `node`, without an identity.
-pub(super) fn options(mesh: &Mesh, fabric: &Fabric, node: &str, scheme: Scheme) -> anyhow::Result<ConnectOptions> {
-    let ready = mesh.ready(node)?;
+pub(super) fn options(
+    brokers: &Brokers,
+    fabric: &Fabric,
+    node: &str,
+    scheme: Scheme,
+) -> anyhow::Result<ConnectOptions> {
+    let ready = brokers.ready(node)?;
     let at = match scheme {
         Scheme::Tls => ready.native_tcp,
         Scheme::Quic => ready.native_quic,
@@ -59,18 +64,23 @@ pub(super) fn options(mesh: &Mesh, fabric: &Fabric, node: &str, scheme: Scheme) 
     Ok(options)
 }
 
-/// Connects an agent to the broker of its region.
-pub(super) async fn connect(mesh: &Mesh, fabric: &Fabric, agent: Agent, scheme: Scheme) -> anyhow::Result<Client> {
+/// Connects a client to the broker of its region.
+pub(super) async fn connect(
+    brokers: &Brokers,
+    fabric: &Fabric,
+    agent: Agent,
+    scheme: Scheme,
+) -> anyhow::Result<Client> {
     let (cert, key) = fabric.identity(agent);
     let mut options =
-        options(mesh, fabric, agent.node(), scheme)?.identity(PemSource::File(cert), PemSource::File(key));
+        options(brokers, fabric, agent.node(), scheme)?.identity(PemSource::File(cert), PemSource::File(key));
     // Cleo must receive her own markers, because no edge carries tenantC to region-b.
     options.echo = agent == CLEO;
     Client::connect(options).await.with_context(|| agent.address())
 }
 
 impl Player {
-    /// Returns an agent that only sends.
+    /// Returns a client that only sends.
     pub(super) fn without_subscription(agent: Agent, client: Client) -> Self {
         Self { agent, client, subscription: Mutex::default() }
     }
@@ -104,7 +114,7 @@ impl Player {
         Ok(())
     }
 
-    /// Waits for the next message that is not a marker of the agent's own tenant.
+    /// Waits for the next message that is not a marker of the client's own tenant.
     pub(super) async fn receive(&self) -> anyhow::Result<Message> {
         loop {
             let message = self.receive_any().await?;
@@ -116,11 +126,11 @@ impl Player {
 
     async fn receive_any(&self) -> anyhow::Result<Message> {
         let mut subscription = self.subscription.lock().await;
-        let subscription = subscription.as_mut().context("this agent has no subscription")?;
+        let subscription = subscription.as_mut().context("this client has no subscription")?;
         next(subscription).await.with_context(|| self.name())
     }
 
-    /// Returns the number of a marker of the agent's own tenant. Markers of other tenants are ordinary messages.
+    /// Returns the number of a marker of the client's own tenant. Markers of other tenants are ordinary messages.
     fn number_of_mark(&self, message: &Message) -> Option<u64> {
         let text = std::str::from_utf8(message.payload()).ok().filter(|_| message.subject() == MARK)?;
         text.strip_prefix(self.agent.tenant)?.strip_prefix(' ')?.parse().ok()
@@ -136,12 +146,12 @@ pub(super) async fn next(subscription: &mut Subscription) -> anyhow::Result<Mess
 }
 
 impl Cast {
-    /// Connects all agents, alternating between TLS/TCP and QUIC. All except amos and the superuser subscribe to the
+    /// Connects all clients, alternating between TLS/TCP and QUIC. All except amos and the superuser subscribe to the
     /// common names. Returns when every broker knows all subscriptions.
-    pub(super) async fn gather(mesh: &Mesh, fabric: &Fabric) -> anyhow::Result<Self> {
+    pub(super) async fn gather(brokers: &Brokers, fabric: &Fabric) -> anyhow::Result<Self> {
         let mut cast = Self { players: Vec::new(), numbers: AtomicU64::new(0) };
         for (agent, scheme) in AGENTS.into_iter().zip([Scheme::Tls, Scheme::Quic].into_iter().cycle()) {
-            let client = connect(mesh, fabric, agent, scheme).await?;
+            let client = connect(brokers, fabric, agent, scheme).await?;
             let subscription = match agent {
                 ADMIN | AMOS => None,
                 _ => Some(client.subscribe(FILTER, None).await?),
@@ -160,7 +170,7 @@ impl Cast {
         Ok(cast)
     }
 
-    /// Returns the connection of one agent.
+    /// Returns the connection of one client.
     pub(super) fn player(&self, agent: Agent) -> anyhow::Result<&Player> {
         self.players.iter().find(|p| p.agent == agent).with_context(|| format!("{} is not connected", agent.address()))
     }
@@ -180,7 +190,7 @@ impl Cast {
         reached.with_context(|| format!("{} does not reach {}", from.name(), to.name()))
     }
 
-    /// Checks that an agent has received no unexpected message. Sends a marker of its own tenant in every class. In
+    /// Checks that a client has received no unexpected message. Sends a marker of its own tenant in every class. In
     /// each class, an unexpected message would arrive before the marker.
     pub(super) async fn received_nothing(&self, who: Agent, marked_by: Agent) -> anyhow::Result<()> {
         let who = self.player(who)?;
@@ -197,7 +207,7 @@ impl Cast {
                 Some(mark) if mark == number => {
                     seen.insert(message.class().code());
                 }
-                // A marker of an earlier check, which was meant for another agent of the tenant.
+                // A marker of an earlier check, which was meant for another client of the tenant.
                 Some(_) => {}
                 // Continues to the markers, so that one unexpected message does not affect the following steps.
                 None => {

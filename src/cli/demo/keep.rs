@@ -1,4 +1,4 @@
-//! Leaving the mesh to the user: contexts for all agents, and commands to copy.
+//! Leaving the fabric to the user: contexts for all clients, and commands to copy.
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
@@ -7,10 +7,10 @@ use anyhow::Context as _;
 use glocal_core::text::shell_word;
 
 use super::Folder;
-use super::mesh::{Mesh, program};
+use super::brokers::{Brokers, program};
 use super::plan::{AGENTS, ALICE, Fabric, GLOBAL, REGION_A};
 use super::story::Story;
-use crate::cli::context::{Saved, Store};
+use crate::cli::context_store::{Saved, Store};
 use crate::cli::page;
 
 /// Environment variable for the folder of contexts.
@@ -25,24 +25,29 @@ for pid in $pids; do while ours "$pid"; do sleep 0.1; done; done
 "#;
 
 /// Saves the contexts, keeps the brokers running and prints the commands.
-pub(super) fn hand_over(story: &mut Story, mesh: &mut Mesh, fabric: &Fabric, folder: &Folder) -> anyhow::Result<()> {
+pub(super) fn hand_over(
+    story: &mut Story,
+    brokers: &mut Brokers,
+    fabric: &Fabric,
+    folder: &Folder,
+) -> anyhow::Result<()> {
     let program = program()?;
     let dir = &folder.path;
     let contexts = dir.join("contexts");
     let store = Store { dir: contexts.clone() };
     for agent in AGENTS {
         let (cert, key) = fabric.identity(agent);
-        let server = vec![format!("tls://{}", mesh.ready(agent.node())?.native_tcp)];
+        let server = vec![format!("tls://{}", brokers.ready(agent.node())?.native_tcp)];
         let root = fabric.root();
         store.save(agent.name, &Saved { server, root, cert: Some(cert), key: Some(key), ..Saved::default() })?;
     }
-    let socket = word(&mesh.ready(REGION_A)?.socket);
-    let http = mesh.ready(REGION_A)?.http;
+    let socket = word(&brokers.ready(REGION_A)?.socket);
+    let http = brokers.ready(REGION_A)?.http;
     let (cert, key) = fabric.identity(ALICE);
     let curl = format!("curl --cacert {} --cert {} --key {}", word(&fabric.root()), word(&cert), word(&key));
-    let page = page::address(&mesh.ready(GLOBAL)?.socket)?;
-    let home_socket = word(&mesh.ready(GLOBAL)?.socket);
-    let pids: Vec<String> = mesh.keep().iter().map(ToString::to_string).collect();
+    let page = page::address(&brokers.ready(GLOBAL)?.socket)?;
+    let home_socket = word(&brokers.ready(GLOBAL)?.socket);
+    let pids: Vec<String> = brokers.keep().iter().map(ToString::to_string).collect();
     let pids = pids.join(" ");
     let stop = dir.join("stop.sh");
     let dir = word(dir);
@@ -54,7 +59,7 @@ pub(super) fn hand_over(story: &mut Story, mesh: &mut Mesh, fabric: &Fabric, fol
     std::fs::write(&stop, script).with_context(|| format!("cannot write '{}'", stop.display()))?;
     let stop = format!("sh {}", word(&stop));
     let commands = format!(
-        "\nThe mesh is running. Try:\n  \
+        "\nThe fabric is running. Try:\n  \
          export {CONFIG_DIR}={contexts_word}\n  \
          alias glocal={program}\n  \
          glocal sub --context anna 'orders.>'                # tenantA in region-b, in one terminal\n  \

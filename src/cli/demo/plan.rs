@@ -1,4 +1,4 @@
-//! The fabric of the demo: its plan, agents and files.
+//! The fabric of the demo: its plan, clients and files.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -17,17 +17,17 @@ pub(super) const REGION_B: &str = "region-b/broker-b";
 pub(super) const NODES: [&str; 3] = [GLOBAL, REGION_A, REGION_B];
 /// Site of tenantA, on the broker of region-a.
 pub(super) const SITE: &str = "plant";
-/// Tenant with agents that may read all messages.
+/// Tenant with clients that may read all messages.
 pub(super) const SUPERUSER: &str = "cresco-system";
 /// Organisation in the certificates of brokers.
 pub(super) const OPERATOR: &str = "operator";
 
-/// One agent of the demo.
+/// One client of the demo.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Agent {
     /// The `CN=` of its certificate.
     pub(super) name: &'static str,
-    /// The `OU=`. The agent connects to the broker of this region.
+    /// The `OU=`. The client connects to the broker of this region.
     pub(super) region: &'static str,
     /// The `O=`.
     pub(super) tenant: &'static str,
@@ -46,11 +46,11 @@ pub(super) const CAROL: Agent = agent("carol", "region-a", "tenantC");
 pub(super) const CHRIS: Agent = agent("chris", "global", "tenantC");
 pub(super) const CLEO: Agent = agent("cleo", "region-b", "tenantC");
 pub(super) const ADMIN: Agent = agent("admin", "global", SUPERUSER);
-/// All agents, in the order of their connections.
+/// All clients, in the order of their connections.
 pub(super) const AGENTS: [Agent; 9] = [ALICE, ANNA, AMOS, BOB, BERTA, CAROL, CHRIS, CLEO, ADMIN];
 /// Tenant that only the brokers of the two regions can read.
 pub(super) const SEALED: &str = "tenantS";
-/// Agents of the sealed tenant. They connect only for their own section.
+/// Clients of the sealed tenant. They connect only for their own section.
 pub(super) const SARA: Agent = agent("sara", "region-a", SEALED);
 pub(super) const SVEN: Agent = agent("sven", "region-b", SEALED);
 
@@ -60,7 +60,7 @@ impl Agent {
         format!("{}@{}", self.name, self.region)
     }
 
-    /// Returns the broker of the agent's region.
+    /// Returns the broker of the client's region.
     pub(super) fn node(self) -> &'static str {
         NODES.into_iter().find(|node| node.split('/').next() == Some(self.region)).unwrap_or(GLOBAL)
     }
@@ -165,7 +165,7 @@ impl Fabric {
         self.out.join("root").join("root.pem")
     }
 
-    /// Returns an agent's certificate chain and key.
+    /// Returns a client's certificate chain and key.
     pub(super) fn identity(&self, agent: Agent) -> (PathBuf, PathBuf) {
         let stem = self.out.join("agents").join(agent.tenant).join(agent.address());
         let with = |suffix| PathBuf::from(format!("{}.{suffix}", stem.display()));

@@ -21,7 +21,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::mesh::PATIENCE;
+use super::brokers::PATIENCE;
 use super::plan::Fabric;
 
 /// Result of an attempt.

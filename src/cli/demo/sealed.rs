@@ -4,8 +4,8 @@ use anyhow::{Context as _, ensure};
 use glocal_client::Scheme;
 use glocal_core::deny::Deny;
 
+use super::brokers::{Brokers, class_sum};
 use super::cast::{Cast, Player, connect, next};
-use super::mesh::{Mesh, class_sum};
 use super::plan::{ADMIN, Fabric, GLOBAL, SARA, SEALED, SVEN};
 use super::story::Story;
 use super::traffic::refused_subscribe;
@@ -14,18 +14,18 @@ const SUBJECT: &str = "payroll.may";
 const PAYLOAD: &str = "for no relay to read";
 
 /// Runs all steps.
-pub(super) async fn run(story: &mut Story, mesh: &Mesh, fabric: &Fabric, cast: &Cast) -> anyhow::Result<()> {
+pub(super) async fn run(story: &mut Story, brokers: &Brokers, fabric: &Fabric, cast: &Cast) -> anyhow::Result<()> {
     story.section("A sealed tenant: region-a encrypts, region-b decrypts, the global broker only carries")?;
-    story.step(&format!("{SEALED} {} → '{SUBJECT}'", SARA.address()), &send(mesh, fabric).await)?;
-    story.step(&format!("glocal status: {GLOBAL}"), &relayed(mesh).await)?;
+    story.step(&format!("{SEALED} {} → '{SUBJECT}'", SARA.address()), &send(brokers, fabric).await)?;
+    story.step(&format!("glocal status: {GLOBAL}"), &relayed(brokers).await)?;
     let filter = format!("T.{SEALED}.>");
-    let refused = refused_subscribe(mesh, cast.player(ADMIN)?, &filter, Deny::SealedElsewhere.code()).await;
+    let refused = refused_subscribe(brokers, cast.player(ADMIN)?, &filter, Deny::SealedElsewhere.code()).await;
     story.step(&format!("superuser {} subscribes '{filter}'", ADMIN.address()), &refused)
 }
 
-async fn send(mesh: &Mesh, fabric: &Fabric) -> anyhow::Result<String> {
-    let sara = connect(mesh, fabric, SARA, Scheme::Tls).await?;
-    let sven = connect(mesh, fabric, SVEN, Scheme::Tls).await?;
+async fn send(brokers: &Brokers, fabric: &Fabric) -> anyhow::Result<String> {
+    let sara = connect(brokers, fabric, SARA, Scheme::Tls).await?;
+    let sven = connect(brokers, fabric, SVEN, Scheme::Tls).await?;
     let mut inbox = sven.subscribe(SUBJECT, None).await?;
     let sara = Player::without_subscription(SARA, sara);
     // Only the last message finds the subscriber.
@@ -37,8 +37,8 @@ async fn send(mesh: &Mesh, fabric: &Fabric) -> anyhow::Result<String> {
     Ok(format!("{} got '{PAYLOAD}'", SVEN.address()))
 }
 
-async fn relayed(mesh: &Mesh) -> anyhow::Result<String> {
-    let status = mesh.status(GLOBAL).await?;
+async fn relayed(brokers: &Brokers) -> anyhow::Result<String> {
+    let status = brokers.status(GLOBAL).await?;
     let tenant = status.tenants.iter().find(|of| of.tenant == SEALED);
     let role = tenant.and_then(|tenant| tenant.sealed.as_deref()).context("the tenant is NOT SEALED")?;
     let count = class_sum(&status, Some(SEALED), |class| class.relayed_in);

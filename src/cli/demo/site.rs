@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use glocal_client::{AckPolicy, ConsumerConfig, CopyInfo, Publish, Source, StreamConfig, Streams};
 
+use super::brokers::{Brokers, LOOK, PATIENCE};
 use super::cast::Cast;
-use super::mesh::{LOOK, Mesh, PATIENCE};
 use super::plan::{ALICE, ANNA, Fabric, GLOBAL, REGION_A, SITE};
 use super::story::{Story, short};
 
@@ -16,15 +16,15 @@ const SUBJECT: &str = "readings.press";
 const READINGS: u32 = 100;
 
 /// Runs all steps.
-pub(super) async fn run(story: &mut Story, mesh: &Mesh, fabric: &Fabric, cast: &Cast) -> anyhow::Result<()> {
+pub(super) async fn run(story: &mut Story, brokers: &Brokers, fabric: &Fabric, cast: &Cast) -> anyhow::Result<()> {
     story.section("A site: region-a keeps storing while it is cut off, and the home catches up by itself")?;
     let alice = cast.player(ALICE)?.client.streams(PATIENCE);
     let anna = cast.player(ANNA)?.client.streams(PATIENCE);
     story.step(&format!("tenantA creates '{STREAM}' at the site '{SITE}' and at its home"), &create(&alice).await)?;
     let config = fabric.read_config(REGION_A)?;
-    story.step(&format!("{REGION_A} loses its link to {GLOBAL}"), &cut(mesh, fabric, &config, &anna).await)?;
+    story.step(&format!("{REGION_A} loses its link to {GLOBAL}"), &cut(brokers, fabric, &config, &anna).await)?;
     story.step(&format!("tenantA {} stores {READINGS} readings", ALICE.address()), &put(&alice).await)?;
-    story.step("the link is back", &mend(mesh, fabric, &config, &anna).await)?;
+    story.step("the link is back", &mend(brokers, fabric, &config, &anna).await)?;
     story.step(&format!("tenantA {} reads '{STREAM}' at the home", ANNA.address()), &read(&anna).await)
 }
 
@@ -36,10 +36,10 @@ async fn create(home: &Streams) -> anyhow::Result<String> {
 }
 
 /// Takes the edge out of the broker's configuration, which closes its bridge.
-async fn cut(mesh: &Mesh, fabric: &Fabric, config: &str, home: &Streams) -> anyhow::Result<String> {
+async fn cut(brokers: &Brokers, fabric: &Fabric, config: &str, home: &Streams) -> anyhow::Result<String> {
     let (before_edges, _) = config.split_once("[[edges]]").context("the broker has no edge")?;
     fabric.write_config(REGION_A, &format!("{before_edges}edges = []\n"))?;
-    mesh.reload(REGION_A).await?;
+    brokers.reload(REGION_A).await?;
     let copy = await_copy(home, "unreachable", 0).await?;
     Ok(format!("the home shows {} as {}", copy.origin(), copy.state))
 }
@@ -55,10 +55,10 @@ async fn put(streams: &Streams) -> anyhow::Result<String> {
     Ok(format!("all are on the disk of {REGION_A} after {took}"))
 }
 
-async fn mend(mesh: &Mesh, fabric: &Fabric, config: &str, home: &Streams) -> anyhow::Result<String> {
+async fn mend(brokers: &Brokers, fabric: &Fabric, config: &str, home: &Streams) -> anyhow::Result<String> {
     let began = Instant::now();
     fabric.write_config(REGION_A, config)?;
-    mesh.reload(REGION_A).await?;
+    brokers.reload(REGION_A).await?;
     let CopyInfo { lag, missed, .. } = await_copy(home, "current", READINGS.into()).await?;
     ensure!(missed == 0, "the home has MISSED {missed} readings");
     Ok(format!("the home has caught up after {}: lag {lag}, missed {missed}", short(began.elapsed())))

@@ -1,4 +1,4 @@
-//! A work queue across the mesh: a job that kills its workers, a second tenant with the same names, and the file on disk.
+//! A work queue across the fabric: a job that kills its workers, a second tenant with the same names, and the file on disk.
 
 use std::time::{Duration, Instant};
 
@@ -7,8 +7,8 @@ use glocal_client::{
     AckPolicy, Acknowledgement, ConsumerConfig, Publish, Pulled, Retention, Scheme, StreamConfig, Streams,
 };
 
+use super::brokers::{Brokers, PATIENCE};
 use super::cast::{Cast, connect};
-use super::mesh::{Mesh, PATIENCE};
 use super::plan::{ALICE, ANNA, BERTA, BOB, Fabric, GLOBAL};
 use super::story::{Story, short};
 
@@ -19,7 +19,7 @@ const DELIVERIES: u32 = 3;
 const LEASE: Duration = Duration::from_millis(100);
 
 /// Runs all steps.
-pub(super) async fn run(story: &mut Story, mesh: &Mesh, fabric: &Fabric, cast: &Cast) -> anyhow::Result<()> {
+pub(super) async fn run(story: &mut Story, brokers: &Brokers, fabric: &Fabric, cast: &Cast) -> anyhow::Result<()> {
     story.section("A work queue: published in region-a, stored at the global broker, processed in region-b")?;
     let streams = |agent| cast.player(agent).map(|player| player.client.streams(PATIENCE));
     let alice = streams(ALICE)?;
@@ -34,10 +34,10 @@ pub(super) async fn run(story: &mut Story, mesh: &Mesh, fabric: &Fabric, cast: &
     story.step(&format!("tenantA {} pulls a job", ANNA.address()), &work(&anna).await)?;
     for delivery in 1..=DELIVERIES {
         let what = format!("tenantA worker {delivery} in region-b pulls a job and dies");
-        story.step(&what, &die(mesh, fabric, delivery).await)?;
+        story.step(&what, &die(brokers, fabric, delivery).await)?;
     }
     story.step(&format!("tenantA {} reads the dead letters", ALICE.address()), &dead_letter(&alice).await)?;
-    story.step("a search of the file on disk for 'invoice'", &search(mesh))
+    story.step("a search of the file on disk for 'invoice'", &search(brokers))
 }
 
 async fn create(streams: &Streams) -> anyhow::Result<()> {
@@ -80,8 +80,8 @@ async fn work(streams: &Streams) -> anyhow::Result<String> {
 }
 
 /// Connects a worker, which takes the job and closes its connection without an acknowledgement.
-async fn die(mesh: &Mesh, fabric: &Fabric, delivery: u32) -> anyhow::Result<String> {
-    let worker = connect(mesh, fabric, ANNA, Scheme::Tls).await?;
+async fn die(brokers: &Brokers, fabric: &Fabric, delivery: u32) -> anyhow::Result<String> {
+    let worker = connect(brokers, fabric, ANNA, Scheme::Tls).await?;
     let job = take(&worker.streams(PATIENCE), "invoices", "workers", BAD_JOB).await?;
     worker.close().await;
     ensure!(job.deliveries == delivery, "this is delivery {}", job.deliveries);
@@ -94,8 +94,8 @@ async fn dead_letter(streams: &Streams) -> anyhow::Result<String> {
 }
 
 /// Searches the home's store while it holds the dead letter. Tenant ids are not encrypted, so the search must find one.
-fn search(mesh: &Mesh) -> anyhow::Result<String> {
-    let socket = &mesh.ready(GLOBAL)?.socket;
+fn search(brokers: &Brokers) -> anyhow::Result<String> {
+    let socket = &brokers.ready(GLOBAL)?.socket;
     let mut bytes = Vec::new();
     // The jobs are too small for a segment.
     for file in ["streams.redb", "streams.log"].map(|name| socket.with_file_name(name)) {

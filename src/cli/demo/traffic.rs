@@ -1,4 +1,4 @@
-//! Ordinary traffic of tenants across the mesh. No message reaches another tenant.
+//! Ordinary traffic of tenants across the fabric. No message reaches another tenant.
 
 use std::time::{Duration, Instant};
 
@@ -6,8 +6,8 @@ use anyhow::Context as _;
 use glocal_client::{Denied, Message, PublishError, RequestError, SubscribeError, Subscription};
 use glocal_core::name::Class;
 
+use super::brokers::{Brokers, PATIENCE, class_sum};
 use super::cast::{Cast, Player, next};
-use super::mesh::{Mesh, PATIENCE, class_sum};
 use super::plan::{ADMIN, ALICE, AMOS, ANNA, Agent, BERTA, BOB, CAROL, CHRIS, CLEO, GLOBAL, REGION_B, SUPERUSER};
 use super::story::{Story, short};
 
@@ -15,13 +15,13 @@ use super::story::{Story, short};
 const JOBS: usize = 40;
 
 /// Runs all steps.
-pub(super) async fn run(story: &mut Story, mesh: &Mesh, cast: &Cast) -> anyhow::Result<()> {
+pub(super) async fn run(story: &mut Story, brokers: &Brokers, cast: &Cast) -> anyhow::Result<()> {
     story.section("Identity: the broker takes it from the certificate, not from the client's messages")?;
     for player in &cast.players {
         let who = whoami(player);
         story.step(&format!("{} → whoami", player.name()), &who)?;
     }
-    story.section("One name, two tenants: agent → region-a → global → region-b → agent of the same tenant")?;
+    story.section("One name, two tenants: client → region-a → global → region-b → client of the same tenant")?;
     for (from, to, friends) in
         [(ALICE, ANNA, [(BOB, BERTA), (BERTA, BOB)]), (BOB, BERTA, [(ALICE, AMOS), (ANNA, AMOS)])]
     {
@@ -42,9 +42,9 @@ pub(super) async fn run(story: &mut Story, mesh: &Mesh, cast: &Cast) -> anyhow::
         &queue(cast).await,
     )?;
     story.step(&format!("superuser {} on 'T.*.>'", ADMIN.address()), &superuser(cast).await)?;
-    edge_filter(story, mesh, cast).await?;
+    edge_filter(story, brokers, cast).await?;
     story.section("Access to other tenants: refused and logged, whether they exist or not")?;
-    doors(story, mesh, cast).await
+    doors(story, brokers, cast).await
 }
 
 fn whoami(player: &Player) -> anyhow::Result<String> {
@@ -167,7 +167,7 @@ async fn superuser(cast: &Cast) -> anyhow::Result<String> {
         let wanted = format!("T.{}.live.seen.me", agent.tenant);
         let text = "for whoever may look";
         player.send(Class::Live, "seen.me", text).await?;
-        // The observer sees every message of the mesh, including the probes of `await_observer`.
+        // The observer sees every message of the fabric, including the probes of `await_observer`.
         loop {
             let message = next(&mut all).await?;
             if message.subject() == wanted {
@@ -197,10 +197,11 @@ async fn await_observer(from: &Player, all: &mut Subscription, subject: &str) ->
 }
 
 /// Checks that tenantC crosses only the edge that allows it.
-async fn edge_filter(story: &mut Story, mesh: &Mesh, cast: &Cast) -> anyhow::Result<()> {
-    let relayed_in = async |node| anyhow::Ok(class_sum(&mesh.status(node).await?, Some("tenantC"), |of| of.relayed_in));
+async fn edge_filter(story: &mut Story, brokers: &Brokers, cast: &Cast) -> anyhow::Result<()> {
+    let relayed_in =
+        async |node| anyhow::Ok(class_sum(&brokers.status(node).await?, Some("tenantC"), |of| of.relayed_in));
     let relayed_out =
-        async |node| anyhow::Ok(class_sum(&mesh.status(node).await?, Some("tenantC"), |of| of.relayed_out));
+        async |node| anyhow::Ok(class_sum(&brokers.status(node).await?, Some("tenantC"), |of| of.relayed_out));
     let in_before = relayed_in(GLOBAL).await?;
     let out_before = relayed_out(GLOBAL).await?;
     for class in Class::ALL {
@@ -218,7 +219,7 @@ async fn edge_filter(story: &mut Story, mesh: &Mesh, cast: &Cast) -> anyhow::Res
             came >= 4 && (went, arrived) == (0, 0),
             "{came} frames reached the global broker, {went} were forwarded, {arrived} arrived"
         );
-        let status = mesh.status(GLOBAL).await?;
+        let status = brokers.status(GLOBAL).await?;
         let allow = status.edges.iter().filter(|edge| edge.tenants.iter().any(|tenant| tenant == "tenantC"));
         let names: Vec<_> = allow.map(|edge| edge.bridge.name.as_str()).collect();
         anyhow::ensure!(names == ["edge-a"], "tenantC is allowed on {names:?}");
@@ -231,14 +232,14 @@ async fn edge_filter(story: &mut Story, mesh: &Mesh, cast: &Cast) -> anyhow::Res
 }
 
 /// Tries to use names of other tenants with ordinary clients.
-async fn doors(story: &mut Story, mesh: &Mesh, cast: &Cast) -> anyhow::Result<()> {
+async fn doors(story: &mut Story, brokers: &Brokers, cast: &Cast) -> anyhow::Result<()> {
     for (agent, filter, code) in [
         (ALICE, "T.tenantB.>", "cross-tenant"),
         (BERTA, "T.tenantA.live.demo.>", "cross-tenant"),
         (ALICE, "T.*.>", "all-tenants"),
         (ALICE, "T.nosuchtenant.>", "cross-tenant"),
     ] {
-        let refused = refused_subscribe(mesh, cast.player(agent)?, filter, code).await;
+        let refused = refused_subscribe(brokers, cast.player(agent)?, filter, code).await;
         story.attack(&format!("{} {} subscribes '{filter}'", agent.tenant, agent.address()), &refused)?;
     }
     for (agent, subject) in [
@@ -246,16 +247,16 @@ async fn doors(story: &mut Story, mesh: &Mesh, cast: &Cast) -> anyhow::Result<()
         (BERTA, "T.tenantA.ctrl.demo.hello"),
         (ALICE, "T.nosuchtenant.live.demo.hello"),
     ] {
-        let refused = refused_publish(mesh, cast.player(agent)?, subject, "cross-tenant").await;
+        let refused = refused_publish(brokers, cast.player(agent)?, subject, "cross-tenant").await;
         let what = format!("{} {} publishes '{subject}'", agent.tenant, agent.address());
         story.attack(&what, &and_not_delivered(cast, refused).await)?;
     }
     Ok(())
 }
 
-/// Returns the line of an attempt if no agent of either tenant has received its message.
+/// Returns the line of an attempt if no client of either tenant has received its message.
 pub(super) async fn and_not_delivered(cast: &Cast, line: anyhow::Result<String>) -> anyhow::Result<String> {
-    // All agents are checked even after a failure, so that no stray message is left for a later step.
+    // All clients are checked even after a failure, so that no stray message is left for a later step.
     let mut quiet = Ok(());
     for (who, marked_by) in [(BOB, BERTA), (BERTA, BOB), (ALICE, AMOS), (ANNA, AMOS)] {
         quiet = quiet.and(cast.received_nothing(who, marked_by).await);
@@ -266,45 +267,50 @@ pub(super) async fn and_not_delivered(cast: &Cast, line: anyhow::Result<String>)
 
 /// Tries a forbidden subscription. Returns the line in the broker's log.
 pub(super) async fn refused_subscribe(
-    mesh: &Mesh,
+    brokers: &Brokers,
     player: &Player,
     filter: &str,
     code: &str,
 ) -> anyhow::Result<String> {
     match player.client.subscribe(filter, None).await {
-        Err(SubscribeError::Denied(denied)) => logged(mesh, player, &denied, code).await,
+        Err(SubscribeError::Denied(denied)) => logged(brokers, player, &denied, code).await,
         Err(error) => Err(error.into()),
         Ok(_) => Err(anyhow::anyhow!("ALLOWED: {} reads '{filter}'", player.name())),
     }
 }
 
 /// Tries a forbidden publish. Returns the line in the broker's log.
-pub(super) async fn refused_publish(mesh: &Mesh, player: &Player, subject: &str, code: &str) -> anyhow::Result<String> {
+pub(super) async fn refused_publish(
+    brokers: &Brokers,
+    player: &Player,
+    subject: &str,
+    code: &str,
+) -> anyhow::Result<String> {
     let publish = glocal_client::Publish { ack: true, ..glocal_client::Publish::new(subject, "let me in") };
-    refused(mesh, player, publish, code).await
+    refused(brokers, player, publish, code).await
 }
 
 /// Tries a forbidden publish of any message. Returns the line in the broker's log.
 pub(super) async fn refused(
-    mesh: &Mesh,
+    brokers: &Brokers,
     player: &Player,
     publish: glocal_client::Publish,
     code: &str,
 ) -> anyhow::Result<String> {
     let subject = publish.subject.clone();
     match player.client.publish_with(publish).await {
-        Err(PublishError::Denied(denied)) => logged(mesh, player, &denied, code).await,
+        Err(PublishError::Denied(denied)) => logged(brokers, player, &denied, code).await,
         Err(error) => Err(error.into()),
         Ok(_) => Err(anyhow::anyhow!("ALLOWED: {} writes '{subject}'", player.name())),
     }
 }
 
-async fn logged(mesh: &Mesh, player: &Player, denied: &Denied, code: &str) -> anyhow::Result<String> {
+async fn logged(brokers: &Brokers, player: &Player, denied: &Denied, code: &str) -> anyhow::Result<String> {
     anyhow::ensure!(denied.code == code, "refused as {}, not as {code}", denied.code);
     let access = denied.access.as_str();
     let uid = player.client.whoami().uid.clone();
     let begins = format!("DENY {access} '{}'", denied.subject);
-    let line = mesh.log_line(player.agent.node(), &[&begins, &uid]).await?;
+    let line = brokers.log_line(player.agent.node(), &[&begins, &uid]).await?;
     let (_, reason) = line.rsplit_once(" : ").context("the log line has no reason")?;
     Ok(format!("DENY {access} … : {reason} [{code}]"))
 }

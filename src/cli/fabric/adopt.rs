@@ -15,8 +15,8 @@ use serde_json::json;
 
 use super::running::Common;
 use crate::cli::control::advised;
+use crate::cli::installation::{DirArgs, quoted};
 use crate::cli::output::{self, complain};
-use crate::cli::site::{SiteArgs, quoted};
 use crate::cli::{input, usage};
 
 /// Arguments of `glocal fabric adopt`.
@@ -56,14 +56,14 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let state = args
         .common
         .change
-        .site
+        .installation
         .dir
         .clone()
         .filter(|dir| dir.join(glocal_node::config::SOCKET).exists() || dir.join("bundle.glocal").exists());
-    let site = SiteArgs { dir: Some(state.unwrap_or_else(|| config.state_dir.clone())) }.site()?;
-    site.create()?;
-    check_place(&site.dir, &fabric)?;
-    let directory = Directory::new(fabric.clone(), site.dir.clone());
+    let installation = DirArgs { dir: Some(state.unwrap_or_else(|| config.state_dir.clone())) }.installation()?;
+    installation.create()?;
+    check_place(&installation.dir, &fabric)?;
+    let directory = Directory::new(fabric.clone(), installation.dir.clone());
     let bundle = directory.bundle().context("--from is not the directory of an apply")?;
     if let Some(resigner) = bundle.head().resigner.as_ref().filter(|resigner| **resigner != config.node) {
         let text = format!("'{}' configures {}, but the re-signer is {resigner}", args.config.display(), config.node);
@@ -78,12 +78,12 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let new_config = controller_config(&old_config, &fabric, &node, args.enroll_port, !is_as_written)?;
     glocal_node::config::compile(&new_config, &args.config, &[], [])?;
 
-    let control = args.common.change.control_at(site.clone())?;
-    let changed = site.as_owner(|| {
+    let control = args.common.change.control_at(installation.clone())?;
+    let changed = installation.as_owner(|| {
         directory.add_own_cas(&own_cas)?;
         let changed =
             directory.turn()?.apply(Change { plan: Some(draft.text()), ..control.change() }).map_err(advised)?;
-        let link = site.dir.join(FABRIC);
+        let link = installation.dir.join(FABRIC);
         if !link.exists() {
             std::os::unix::fs::symlink(&fabric, &link).with_context(|| format!("cannot make '{}'", link.display()))?;
         }
@@ -104,7 +104,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let is_certificate = |path: &Path| path.extension().is_some_and(|extension| extension == "pem");
     let renewed = changed.events.iter().filter(|event| event.action == Action::Updated && is_certificate(&event.path));
     let renewed: Vec<_> = renewed.map(|event| fabric.join(&event.path)).collect();
-    let document = json!({"controller": config.node.to_string(), "dir": site.dir, "version": changed.applied.bundle_version, "certificates": renewed});
+    let document = json!({"controller": config.node.to_string(), "dir": installation.dir, "version": changed.applied.bundle_version, "certificates": renewed});
     output::print(args.common.json, &document, |out| {
         out.lines(renewed.iter().map(|file| format!("updated {}", file.display())))?;
         out.line(&format!(
@@ -113,7 +113,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
              Further commands, such as 'glocal token create', need --dir {}",
             config.node,
             directory.plan_path().display(),
-            quoted(&site.dir),
+            quoted(&installation.dir),
         ))
     })
 }

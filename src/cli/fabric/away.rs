@@ -16,11 +16,11 @@ use crate::cli::{output, units};
 const EXAMPLES: &str = "\
 Examples:
   glocal fabric away             shows the longest cut, and its price
-  glocal fabric away 60 --wait   sites may be away for 60 days
+  glocal fabric away 60 --wait   brokers may be cut off for 60 days
   glocal fabric away --off       returns to the default
 
 The bundle and all new certificates then last long enough, even if a cut begins just before their renewal. Brokers renew at once.
-Agents do so at their usual time, or with 'glocal renew --force'. The price: no revocation reaches a broker that is cut off.
+Clients do so at their usual time, or with 'glocal renew --force'. The price: no revocation reaches a broker that is cut off.
 With copied files, set 'away_days' in the plan, and use 'glocal fabric apply --out DIR --renew'.";
 
 /// Arguments of `glocal fabric away`.
@@ -39,7 +39,7 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let control = args.common.change.control()?;
-    control.site.as_owner(|| {
+    control.installation.as_owner(|| {
         if args.away.is_none() && !args.off {
             args.common.change.wait.refuse()?;
             let (lines, document) = describe(&control, &control.directory.applied()?)?;
@@ -60,7 +60,7 @@ fn describe(control: &Control, plan: &Plan) -> anyhow::Result<(Vec<String>, Valu
     let mut lines = plan.away_lines().to_vec();
     if !short.is_empty() {
         lines.push(format!(
-            "these agents can expire sooner, until their next renewal or 'glocal renew --force': {}",
+            "these clients can expire sooner, until their next renewal or 'glocal renew --force': {}",
             some(short.iter())
         ));
     }

@@ -19,7 +19,7 @@ pub(super) fn warn_of_single_port(control: &Control, old: &Plan, new: &Plan) -> 
         return false;
     }
     // A configuration that cannot be read has its own reports.
-    let Ok(loaded) = Config::load(&control.site.config(), &[], []) else { return false };
+    let Ok(loaded) = Config::load(&control.installation.config(), &[], []) else { return false };
     let Some(warning) = single_port_warning(new, &loaded.config) else { return false };
     complain("warning", &format!("with this plan, {warning}"));
     true
@@ -47,7 +47,8 @@ pub(super) fn warn_of_backlogs(control: &Control, old: &Plan, new: &Plan) {
 
 /// Returns the copies of a tenant's home that are not current, if this broker is the home and tells them.
 fn copies_at_home(control: &Control, tenant: &TenantPlan) -> Option<Vec<WaitingCopy>> {
-    let status: Status = socket::ask(&control.site.socket(), &Request::Status(Some(tenant.id.to_string()))).ok()?;
+    let status: Status =
+        socket::ask(&control.installation.socket(), &Request::Status(Some(tenant.id.to_string()))).ok()?;
     let is_home = tenant.streams.as_ref()?.home.brokers().iter().any(|broker| broker.to_string() == status.node);
     let is_serving = status.refused_streams.is_empty() && status.cell.is_none_or(|cell| cell.answers);
     status.waiting_copies.filter(|_| is_home && is_serving)

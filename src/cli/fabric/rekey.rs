@@ -63,7 +63,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let control = args.common.change.control_of_rekey()?;
     // This waits for other changes, and completes the files of an interrupted one.
     let last = control
-        .site
+        .installation
         .as_owner(|| control.directory.turn().and_then(|_turn| control.directory.rekey()).map_err(Into::into))?;
     let json = args.common.json;
     match last {
@@ -87,13 +87,13 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
 
 fn begin(control: &Control, args: &Args) -> anyhow::Result<ExitCode> {
     check_configuration(control)?;
-    let root = control.site.as_owner(|| open_root(control)).hint("pass the root's key with --root-key FILE")?;
+    let root = control.installation.as_owner(|| open_root(control)).hint("pass the root's key with --root-key FILE")?;
     let has_expired = inspect(root.der())?.not_after < now();
     if has_expired && !args.root {
         return Err(usage("the root has expired", "add --root"));
     }
     let new_root = args.root.then(|| new_root(control, &root, args.new_root_key.as_deref())).transpose()?;
-    control.site.as_owner(|| {
+    control.installation.as_owner(|| {
         let turn = control.turn()?;
         anyhow::ensure!(
             !control.directory.rekey()?.is_some_and(|last| last.is_open()),
@@ -111,7 +111,7 @@ fn begin(control: &Control, args: &Args) -> anyhow::Result<ExitCode> {
 
 /// Signs the bundle with both CAs, and then replaces the keys on this machine. Does only what is missing.
 fn overlap(control: &Control, json: bool) -> anyhow::Result<ExitCode> {
-    let changed = control.site.as_owner(|| replace_own_keys(control))?;
+    let changed = control.installation.as_owner(|| replace_own_keys(control))?;
     conclude(control, &changed, json)
 }
 
@@ -135,14 +135,14 @@ fn replace_own_keys(control: &Control) -> anyhow::Result<Changed> {
 fn finish(control: &Control, last: &Rekey, args: &Args) -> anyhow::Result<ExitCode> {
     if last.is_open() {
         // The rekey itself may have been interrupted.
-        let changed = control.site.as_owner(|| replace_own_keys(control))?;
-        control.site.as_owner(|| control.await_controller_with(&changed))?;
+        let changed = control.installation.as_owner(|| replace_own_keys(control))?;
+        control.installation.as_owner(|| control.await_controller_with(&changed))?;
     }
     if last.is_open() && !args.force {
         contexts::replace(control)?;
         Report::of(control, last_rekey_of(control)?)?.require_nobody()?;
     }
-    let changed = control.site.as_owner(|| {
+    let changed = control.installation.as_owner(|| {
         let turn = control.turn()?;
         turn.finish_rekey().map_err(advised)?;
         turn.sign_rekey().map_err(advised)
@@ -152,13 +152,13 @@ fn finish(control: &Control, last: &Rekey, args: &Args) -> anyhow::Result<ExitCo
 
 fn conclude(control: &Control, changed: &Changed, json: bool) -> anyhow::Result<ExitCode> {
     let contexts = contexts::replace(control)?;
-    let spread = control.site.as_owner(|| control.spread(changed))?;
+    let spread = control.installation.as_owner(|| control.spread(changed))?;
     let report = Report::after_change(control, last_rekey_of(control)?, contexts)?;
     spread.print(changed, &report.lines(), report.document(), json)
 }
 
 fn last_rekey_of(control: &Control) -> anyhow::Result<Rekey> {
-    control.site.as_owner(|| last_rekey(control))
+    control.installation.as_owner(|| last_rekey(control))
 }
 
 fn last_rekey(control: &Control) -> anyhow::Result<Rekey> {
@@ -184,7 +184,7 @@ fn new_root(control: &Control, old: &Ca, file: Option<&Path>) -> anyhow::Result<
     }
     let pem = glocal_fabric::files::read_existing(file, PEM_BYTES_MAX).with_context(failed)?;
     let key = pki::key_from_pem(&pem).with_context(failed)?;
-    let earlier = control.site.as_owner(|| Ok(control.directory.all_roots()?))?;
+    let earlier = control.installation.as_owner(|| Ok(control.directory.all_roots()?))?;
     if earlier.iter().chain([old.der()]).any(|root| pki::key_fits(&key, root)) {
         return Err(usage(format!("{} has the key of an old root", failed()), "name a file that does not exist yet"));
     }
@@ -195,7 +195,8 @@ fn new_root(control: &Control, old: &Ca, file: Option<&Path>) -> anyhow::Result<
 /// Refuses to continue a rekey if the user would take another file for the key of its root.
 fn check_same_root(control: &Control, key_file: Option<&Path>) -> anyhow::Result<()> {
     let Some(file) = key_file else { return Ok(()) };
-    let newest = control.site.as_owner(|| Ok(read_certificates(&control.directory.path("root/root.pem"))?.pop()))?;
+    let newest =
+        control.installation.as_owner(|| Ok(read_certificates(&control.directory.path("root/root.pem"))?.pop()))?;
     let pem = glocal_fabric::files::read_existing(file, PEM_BYTES_MAX).ok();
     let key = pem.and_then(|pem| pki::key_from_pem(&pem).ok());
     if key.zip(newest).is_some_and(|(key, root)| pki::key_fits(&key, &root)) {
@@ -209,9 +210,9 @@ fn check_same_root(control: &Control, key_file: Option<&Path>) -> anyhow::Result
 
 /// Refuses a controller that reads copies of its files. It could not take its new keys.
 fn check_configuration(control: &Control) -> anyhow::Result<()> {
-    let Ok(loaded) = Config::load(&control.site.config(), &[], []) else { return Ok(()) };
+    let Ok(loaded) = Config::load(&control.installation.config(), &[], []) else { return Ok(()) };
     let config = loaded.config;
-    let plan = control.site.as_owner(|| Ok(control.directory.applied()?))?;
+    let plan = control.installation.as_owner(|| Ok(control.directory.applied()?))?;
     let own =
         control.directory.path("nodes").join(plan.controller().context("the plan has no controller")?.directory());
     let signing_key = config.bundle_signing.as_ref().and_then(|signing| signing.key.path());
@@ -228,7 +229,8 @@ fn check_configuration(control: &Control) -> anyhow::Result<()> {
     if lines.is_empty() {
         return Ok(());
     }
-    let hint = format!("set {} in {}, and restart the controller", lines.join(", "), control.site.config().display());
+    let hint =
+        format!("set {} in {}, and restart the controller", lines.join(", "), control.installation.config().display());
     Err(with_hint(anyhow::anyhow!("the controller reads copies of its keys, which a rekey cannot replace"), hint))
 }
 

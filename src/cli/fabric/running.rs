@@ -22,7 +22,9 @@ use crate::cli::control::{ChangeArgs, Control, advised, tenant_id, tenant_ids};
 use crate::cli::failure::with_hint;
 use crate::cli::input::{agrees, is_interactive};
 use crate::cli::output::{Out, complain, note};
-use crate::cli::{WithHint as _, input, usage};
+use crate::cli::{WithHint as _, input, sites, usage};
+
+mod site;
 
 /// Flags of all these commands.
 #[derive(Debug, clap::Args)]
@@ -41,7 +43,7 @@ pub(super) enum Add {
 Examples:
   glocal fabric add tenant beta --regions hq,plant --administrators hq/boss
   glocal fabric add tenant beta --regions plant --brokers plant/b1
-  glocal fabric add tenant gamma --ca gamma-ca.pem       its own CA issues its agents
+  glocal fabric add tenant gamma --ca gamma-ca.pem       its own CA issues its clients
   glocal fabric add tenant 'Delta Ltd' --opaque          brokers see only a random id")]
     Tenant(TenantArgs),
     /// Adds an edge, or further tenants to the edge between two brokers.
@@ -60,7 +62,7 @@ Examples:
         common: Common,
     },
     /// Lets a further broker store streams of a tenant, also while it is cut off; or changes the quotas of such a site.
-    Site(super::sites::Args),
+    Site(site::Args),
     /// Adds a broker and prints its token, as 'glocal token create --broker' does.
     #[command(after_help = "Examples:\n  glocal fabric add broker plant/b1 --host b1.example --tenants acme")]
     Broker {
@@ -78,19 +80,19 @@ Examples:
 pub(super) struct TenantArgs {
     /// Id of the tenant, the O= of its certificates. With --opaque, its real name.
     name: String,
-    /// Regions of its agents; the controller's region by default.
+    /// Regions of its clients; the controller's region by default.
     #[arg(long, value_name = "REGION", value_delimiter = ',', value_parser = label_name, alias = "region")]
     regions: Vec<Label>,
     /// The only brokers of these regions that get it, besides the controller; all by default.
     #[arg(long, value_name = "REGION/NAME", value_delimiter = ',', value_parser = node_name)]
     brokers: Vec<NodeId>,
-    /// Agents that may make tokens, revoke, and change the tenant's rules.
+    /// Clients that may make tokens, revoke, and change the tenant's rules.
     #[arg(long, value_name = "REGION/NAME", value_delimiter = ',', value_parser = node_name)]
     administrators: Vec<NodeId>,
     /// Broker that stores its streams, or one broker of a cell; by default the controller, or another broker of its regions.
     #[arg(long, value_name = "REGION/NAME", value_parser = node_name)]
     home: Option<NodeId>,
-    /// Certificate of the tenant's own CA, which issues its agents. An existing tenant also keeps the regions' CAs.
+    /// Certificate of the tenant's own CA, which issues its clients. An existing tenant also keeps the regions' CAs.
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
     /// Gives the tenant a random id. Only the controller knows its name.
@@ -129,13 +131,13 @@ pub(super) struct RemoveArgs {
 pub(super) fn add(add: Add) -> anyhow::Result<ExitCode> {
     match add {
         Add::Tenant(args) => add_tenant(&args),
-        Add::Site(args) => super::sites::add(&args),
+        Add::Site(args) => site::add(&args),
         Add::Broker { name, broker, common } => {
             crate::cli::token::add_broker(&name, &broker, &common.change, common.json)
         }
         Add::Edge { dial, accept, tenants, common } => {
             let control = common.change.control()?;
-            control.site.as_owner(|| {
+            control.installation.as_owner(|| {
                 let changed = control
                     .edit(|draft| Ok(draft.add_edge(&dial, &accept, &tenant_ids(draft.before(), &tenants)?)?))?;
                 let edge = changed.plan.edges_of(&dial).find(|edge| edge.dial == accept || edge.accept == accept);
@@ -156,7 +158,7 @@ pub(super) fn add(add: Add) -> anyhow::Result<ExitCode> {
 fn add_tenant(args: &TenantArgs) -> anyhow::Result<ExitCode> {
     let control = args.common.change.control()?;
     let own_ca = args.ca.as_deref().map(CaFile::read).transpose()?;
-    control.site.as_owner(|| {
+    control.installation.as_owner(|| {
         let changed = control.edit(|draft| {
             let ca = own_ca.as_ref().map(|file| file.path.clone());
             let tenant = NewTenant { ca, ..new_tenant(draft.before(), args)? };
@@ -176,7 +178,7 @@ fn add_tenant(args: &TenantArgs) -> anyhow::Result<ExitCode> {
         if own_ca.is_some() {
             let root = control.directory.path("root/root.pem");
             done.push(format!(
-                "its agents need O={} in their certificates, and {} to verify brokers",
+                "its clients need O={} in their certificates, and {} to verify brokers",
                 tenant.id,
                 root.display()
             ));
@@ -235,7 +237,7 @@ pub(super) fn remove(args: &RemoveArgs) -> anyhow::Result<ExitCode> {
         ("broker", _) => Ok(draft.remove_broker(&node_name(name)?)?),
         _ => Ok(draft.remove_edge(&edge_of(draft.before(), name, peer.as_ref())?)?),
     };
-    control.site.as_owner(|| {
+    control.installation.as_owner(|| {
         // The question is asked without the lock, which would stop the controller's renewals.
         let mut draft = control.turn()?.draft().map_err(advised)?;
         edit(&mut draft)?;
@@ -308,7 +310,7 @@ pub(super) fn apply(file: Option<&Path>, options: Options, yes: bool, common: &C
     })?;
     let read = |file| anyhow::Ok(with_own_cas(&input::read_plan_text(file)?, file)?);
     let (given, own_cas) = file.map(read).transpose()?.unzip();
-    control.site.as_owner(|| {
+    control.installation.as_owner(|| {
         let directory = &control.directory;
         directory.add_own_cas(&own_cas.unwrap_or_default())?;
         let text = given.map_or_else(|| directory.edited_text(), Ok)?;
@@ -389,7 +391,7 @@ fn tenant_document(plan: &Plan, tenant: &TenantPlan) -> Value {
         "regions": tenant.regions.iter().map(Label::as_str).collect::<Vec<_>>(),
         "home": tenant.streams.as_ref().map(|terms| terms.home.to_string()),
         "cell": tenant.streams.as_ref().and_then(|terms| super::show::cell(&terms.home)),
-        "sites": tenant.sites.iter().map(super::sites::document).collect::<Vec<_>>(),
+        "sites": tenant.sites.iter().map(sites::document).collect::<Vec<_>>(),
         "administrators": tenant.administrators.iter().map(NodeId::to_string).collect::<Vec<_>>(),
         "brokers": brokers_of(plan, tenant),
         "edges": edges_of(plan, tenant),
@@ -408,7 +410,7 @@ fn edges_of(plan: &Plan, tenant: &TenantPlan) -> Vec<String> {
 
 pub(super) fn renew_authorities(common: &Common) -> anyhow::Result<ExitCode> {
     let control = common.change.control()?;
-    control.site.as_owner(|| {
+    control.installation.as_owner(|| {
         let directory = control.directory.path("");
         if control.directory.rekey()?.is_some_and(|last| last.is_open() && last.replaces_root) {
             return Err(usage("the root is being replaced", "run 'glocal fabric rekey --finish' first"));

@@ -22,7 +22,7 @@ Examples:
   glocal fabric seal acme --rotate                 a new key for the same members
   glocal fabric seal acme --off
 
-Only members take the tenant's agents, and its home must be one of them. Switching on or off interrupts the tenant briefly.
+Only members take the tenant's clients, and its home must be one of them. Switching on or off interrupts the tenant briefly.
 The exit code is 1 unless every broker of the tenant has confirmed the change.
 With copied files, set 'sealed_at' in the plan, and use 'glocal fabric apply --out DIR [--rotate TENANT]'.";
 
@@ -47,10 +47,10 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let control = args.common.change.control()?;
-    control.site.as_owner(|| {
+    control.installation.as_owner(|| {
         let (id, changed) = change(&control, args)?;
         let bundle = control.directory.bundle()?;
-        let section = bundle.section(id.as_str()).with_context(|| format!("the bundle lacks the section of '{id}'"))?;
+        let section = bundle.section(id.as_str()).with_context(|| format!("the bundle lacks the rules of '{id}'"))?;
         let spread = control.spread(&changed)?;
         let missed = changed.plan.nodes.iter().filter(|node| spread.may_have_missed(node));
         let of_tenant = missed.filter(|node| tenants_of(&changed.plan, &node.id).contains(&id));
@@ -71,7 +71,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
             return Ok(code);
         }
         let error = anyhow::anyhow!(
-            "{} did not confirm the new section of '{id}', and may still use clear text or the old key",
+            "{} did not confirm the new rules of '{id}', and may still use clear text or the old key",
             join(lacking.iter())
         );
         Err(with_hint(error, "the change is signed; start or reconnect these brokers, or copy their bundles to them"))

@@ -4,9 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use glocal_core::access::bundle::{
-    AgentRule, Bundle, BundleState, EdgeTerms, Grant, Home, KNOWN_EXTENSIONS, Section, Site,
-};
+use glocal_core::access::bundle::{Bundle, BundleState, EdgeTerms, Home, KNOWN_EXTENSIONS, Section, Site};
 use glocal_core::name::{Class, Label};
 use glocal_core::quota::rate::RateLimits;
 use glocal_core::text::hex;
@@ -17,8 +15,9 @@ use glocal_fabric::{bundle, issue, own_ca};
 use serde_json::{Value, json};
 
 use super::bundle_file;
-use crate::cli::WithHint;
 use crate::cli::output::{self, Out};
+use crate::cli::rules::{grants_document, rules_document};
+use crate::cli::{WithHint, sites};
 
 pub(super) fn show(path: &Path, root: Option<&Path>, json: bool) -> anyhow::Result<ExitCode> {
     let file = bundle_file(path);
@@ -68,7 +67,7 @@ fn print_bundle(out: &mut Out, bundle: &Bundle, signature: &str, state: &str) ->
         ("sections", format!("{held} of {} are in this file", head.sections.len())),
     ];
     out.lines(rows.map(|(name, value)| format!("{name:<12} {value}")))?;
-    out.line("\nnodes")?;
+    out.line("\nbrokers")?;
     out.lines(head.nodes.iter().map(|node| {
         let issuers = join(node.issuers.iter().map(short));
         format!("  {}  of {}, issued by {issuers}{}", node.node, node.tenant, node.clients)
@@ -87,7 +86,7 @@ fn tenant_lines(section: &Section, is_superuser: bool) -> Vec<String> {
     let replies = if section.owner_only_replies { ", owner-only replies" } else { "" };
     let sessions = match section.sessions_max {
         0 => String::new(),
-        most => format!(", at most {most} sessions per node"),
+        most => format!(", at most {most} sessions per broker"),
     };
     let edges = join(section.edges.iter());
     let mut lines = vec![
@@ -95,13 +94,13 @@ fn tenant_lines(section: &Section, is_superuser: bool) -> Vec<String> {
         format!("    edges   {}", if edges.is_empty() { "none" } else { &edges }),
     ];
     if section.limits != RateLimits::NONE {
-        lines.push(format!("    limits  {} per node", section.limits));
+        lines.push(format!("    limits  {} per broker", section.limits));
     }
     if section.terms != EdgeTerms::DEFAULT {
         lines.push(format!("    terms   {} on every edge", section.terms));
     }
     if let Some(bytes) = section.memory_bytes {
-        lines.push(format!("    memory  at most {bytes} bytes per node"));
+        lines.push(format!("    memory  at most {bytes} bytes per broker"));
     }
     lines.extend(section.streams.iter().map(|terms| format!("    streams {terms}")));
     lines.extend(section.sites().iter().map(|site| format!("    site    {} {}", site.name, site.terms)));
@@ -195,28 +194,6 @@ fn by_class<T: Into<Value>>(values: [T; 4]) -> Value {
     Class::ALL.iter().zip(values).map(|(class, value)| (class.as_str().to_owned(), value.into())).collect()
 }
 
-/// Returns the grants as JSON.
-pub(crate) fn grants_document(grants: &[Grant]) -> Vec<Value> {
-    let grant = |g: &Grant| {
-        json!({
-            "name": g.name.as_str(), "to": g.tenant.as_str(), "access": g.access(), "filter": g.filter.as_str(),
-            "expires": g.expires.map(date),
-        })
-    };
-    grants.iter().map(grant).collect()
-}
-
-/// Returns the rules as JSON.
-pub(crate) fn rules_document(rules: &[AgentRule]) -> Vec<Value> {
-    let rule = |r: &AgentRule| {
-        json!({
-            "agent": r.agent_text(), "region": r.region.as_ref().map(Label::as_str),
-            "effect": r.effect(), "access": r.access(), "filter": r.filter.as_str(),
-        })
-    };
-    rules.iter().map(rule).collect()
-}
-
 fn ca_document(ca: &Certificate) -> Value {
     json!({
         "key": ca.key_id.to_string(), "subject": own_ca::subject(ca), "fingerprint": ca.fingerprint.to_string(),
@@ -225,7 +202,7 @@ fn ca_document(ca: &Certificate) -> Value {
 }
 
 fn site_document(site: &Site) -> Value {
-    let mut document = super::sites::document(site);
+    let mut document = sites::document(site);
     if let Some(fields) = document.as_object_mut() {
         fields.insert("generation".to_owned(), site.terms.generation.into());
     }

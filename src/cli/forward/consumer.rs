@@ -11,7 +11,7 @@ use glocal_core::text::hex;
 use serde_json::Value;
 
 use super::queue::LEASE;
-use super::route::{Place, Prefix};
+use super::route::{FabricTenant, Prefix};
 use crate::cli::failure::with_hint;
 use crate::cli::stream::schedules_of;
 
@@ -66,7 +66,7 @@ impl Wanted {
     }
 
     /// Finds, makes or updates the consumer.
-    pub(super) async fn ensure(&mut self, streams: &Streams, to: &Place) -> Result<Consumer, Trouble> {
+    pub(super) async fn ensure(&mut self, streams: &Streams, to: &FabricTenant) -> Result<Consumer, Trouble> {
         let stream = streams.stream_info(&self.stream).await?;
         self.check_subjects(&stream).map_err(Trouble::Lasting)?;
         let answer = match streams.consumer_info(&self.stream, &self.name).await {
@@ -123,7 +123,7 @@ impl Wanted {
     }
 
     /// Refuses a new consumer that would send the receiver all messages once more.
-    async fn check_new(&self, streams: &Streams, stream: &StreamInfo, to: &Place) -> Result<(), Trouble> {
+    async fn check_new(&self, streams: &Streams, stream: &StreamInfo, to: &FabricTenant) -> Result<(), Trouble> {
         if self.used_in == Some(stream.created) {
             let error = anyhow!("its consumer {} was deleted", self.name);
             let hint = "end this command; when it is started again, it begins with the oldest message";
@@ -144,7 +144,7 @@ impl Wanted {
     }
 
     /// Returns the settings of a forward, on top of `base`.
-    fn config(&self, base: ConsumerConfig, stream: &StreamInfo, to: &Place) -> ConsumerConfig {
+    fn config(&self, base: ConsumerConfig, stream: &StreamInfo, to: &FabricTenant) -> ConsumerConfig {
         let limit = stream.json().pointer("/config/consumer_limits/max_ack_pending").and_then(Value::as_u64);
         // Without a subject for dead letters, giving a message up would finish it. If no stream has this one, the letter stays in place.
         let letters = base.dead_letter_subject().map_or_else(|| format!("{}-dead", self.stream), str::to_owned);
@@ -175,7 +175,7 @@ impl Wanted {
     }
 
     /// Says how an existing consumer differs from the wanted one.
-    fn difference(&self, old: &ConsumerConfig, stream: &StreamInfo, to: &Place) -> Option<String> {
+    fn difference(&self, old: &ConsumerConfig, stream: &StreamInfo, to: &FabricTenant) -> Option<String> {
         let mut wanted = self.filters(stream);
         let mut found: Vec<_> = old.filters().collect();
         wanted.sort_unstable();

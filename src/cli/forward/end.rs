@@ -15,9 +15,9 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 
 use super::log::{Log, Notice, Side};
-use super::route::Place;
-use crate::cli::connect::{may_follow_rekey, saved_options, with_advice};
-use crate::cli::context::Store;
+use super::route::FabricTenant;
+use crate::cli::connect::{may_follow_rekey, with_advice};
+use crate::cli::context_store::{Store, saved_options};
 use crate::cli::{WithHint as _, spare};
 
 /// Size of the buffer of one pull. A pull asks for half of it, which must hold the largest message with its headers.
@@ -37,7 +37,7 @@ pub(super) struct End<'l> {
     side: Side,
     /// Tenant under whose grant the context publishes.
     into: Option<TenantId>,
-    place: RefCell<Place>,
+    place: RefCell<FabricTenant>,
     client: RefCell<Option<Client>>,
     notice: Notice<'l>,
     /// Last time at which the controller was asked for new keys.
@@ -74,7 +74,7 @@ impl<'l> End<'l> {
     }
 
     /// Returns the fabric and the tenant whose stream is at this end.
-    pub(super) fn place(&self) -> Ref<'_, Place> {
+    pub(super) fn place(&self) -> Ref<'_, FabricTenant> {
         self.place.borrow()
     }
 
@@ -139,7 +139,7 @@ impl<'l> End<'l> {
         }
         self.asked.set(Some(Instant::now()));
         let options = options.clone();
-        tokio::spawn(async move { crate::cli::renew::after_rekey(&options).await });
+        tokio::spawn(async move { crate::cli::renewal::after_rekey(&options).await });
     }
 }
 
@@ -170,7 +170,7 @@ fn load(context: &str, side: Side) -> anyhow::Result<ConnectOptions> {
 }
 
 /// Reads the place from the files of a context, so that it is known without a connection.
-fn place_of(options: &ConnectOptions, into: Option<&TenantId>) -> anyhow::Result<Place> {
+fn place_of(options: &ConnectOptions, into: Option<&TenantId>) -> anyhow::Result<FabricTenant> {
     options.check()?;
     let chain = options.identity.as_ref().context("it has no certificate")?.chain()?;
     let leaf = chain.first().and_then(|leaf| leaf_name(leaf).ok()).context("its certificate names no tenant")?;
@@ -185,7 +185,7 @@ fn place_of(options: &ConnectOptions, into: Option<&TenantId>) -> anyhow::Result
     let keys =
         |pem| CertificateDer::pem_slice_iter(pem).flatten().filter_map(|root| glocal_pki::key_of(&root)).collect();
     let grantor = into.filter(|into| **into != leaf.tenant);
-    Ok(Place {
+    Ok(FabricTenant {
         roots: keys(&pem),
         retired: keys(&retired),
         is_granted: grantor.is_some(),

@@ -32,8 +32,8 @@ pub(super) struct Lease {
     pub(super) client: Client,
 }
 
-/// A message on its way.
-pub(super) struct Parcel {
+/// A leased message that the receiver has not confirmed.
+pub(super) struct Entry {
     pub(super) lease: Lease,
     pub(super) publish: Publish,
     pub(super) bytes: usize,
@@ -43,7 +43,7 @@ pub(super) struct Parcel {
 /// Messages in the order of their delivery.
 #[derive(Default)]
 pub(super) struct Queue {
-    parcels: RefCell<VecDeque<Parcel>>,
+    entries: RefCell<VecDeque<Entry>>,
     bytes: Cell<usize>,
     /// Number of messages that the target may have in flight. It is 0 while the target waits.
     window: Cell<usize>,
@@ -91,7 +91,7 @@ impl Queue {
             }
             let window = self.window.get();
             // One window is in flight while the next one is pulled.
-            let room = (2 * window).saturating_sub(self.parcels.borrow().len());
+            let room = (2 * window).saturating_sub(self.entries.borrow().len());
             let is_fresh = self.age().is_none_or(|age| age < PULL_AGE);
             if room > window / 2 && self.bytes.get() < 2 * COPY_WINDOW_BYTES_MAX && is_fresh {
                 return Some(room);
@@ -107,7 +107,7 @@ impl Queue {
         let headers: usize = publish.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
         let bytes = publish.subject.len() + headers + publish.payload.len();
         self.bytes.set(self.bytes.get() + bytes);
-        self.parcels.borrow_mut().push_back(Parcel { lease, publish, bytes, pulled_at: Instant::now() });
+        self.entries.borrow_mut().push_back(Entry { lease, publish, bytes, pulled_at: Instant::now() });
         self.added.notify_one();
     }
 
@@ -126,11 +126,11 @@ impl Queue {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.parcels.borrow().len()
+        self.entries.borrow().len()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.parcels.borrow().is_empty()
+        self.entries.borrow().is_empty()
     }
 }
 
@@ -142,19 +142,19 @@ impl Queue {
 
     /// Returns the message at a position, with its size.
     pub(super) fn publish_at(&self, index: usize) -> Option<(Publish, usize)> {
-        self.parcels.borrow().get(index).map(|parcel| (parcel.publish.clone(), parcel.bytes))
+        self.entries.borrow().get(index).map(|entry| (entry.publish.clone(), entry.bytes))
     }
 
     /// Returns the subject of the first message.
     pub(super) fn first_subject(&self) -> String {
-        self.parcels.borrow().front().map(|parcel| parcel.publish.subject.clone()).unwrap_or_default()
+        self.entries.borrow().front().map(|entry| entry.publish.subject.clone()).unwrap_or_default()
     }
 
-    pub(super) fn remove(&self, index: usize) -> Option<Parcel> {
-        let parcel = self.parcels.borrow_mut().remove(index)?;
-        self.bytes.set(self.bytes.get() - parcel.bytes);
+    pub(super) fn remove(&self, index: usize) -> Option<Entry> {
+        let entry = self.entries.borrow_mut().remove(index)?;
+        self.bytes.set(self.bytes.get() - entry.bytes);
         self.freed.notify_one();
-        Some(parcel)
+        Some(entry)
     }
 
     pub(super) fn note_confirmed(&self, lease: &Lease) {
@@ -177,7 +177,7 @@ impl Queue {
     /// Leaves all messages to their stream if the first one has waited so long. None may be in flight.
     pub(super) fn abandon_after(&self, patience: Duration) {
         if self.age().is_some_and(|age| age > patience) {
-            self.parcels.take();
+            self.entries.take();
             self.bytes.set(0);
             self.has_gap.set(true);
             self.freed.notify_one();
@@ -185,6 +185,6 @@ impl Queue {
     }
 
     fn age(&self) -> Option<Duration> {
-        self.parcels.borrow().front().map(|parcel| parcel.pulled_at.elapsed())
+        self.entries.borrow().front().map(|entry| entry.pulled_at.elapsed())
     }
 }

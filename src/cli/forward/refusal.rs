@@ -43,8 +43,8 @@ pub(super) fn cause(client: &Client, subject: &str, error: &StreamError) -> anyh
 }
 
 fn after_denial(subject: &str, denied: &Denied) -> String {
-    let is_passing = [Deny::Rate, Deny::Congested, Deny::Unreachable, Deny::Memory, Deny::OpenRequests];
-    let general = if is_passing.iter().any(|reason| reason.code() == denied.code) {
+    let transient = [Deny::Rate, Deny::Congested, Deny::Unreachable, Deny::Memory, Deny::OpenRequests];
+    let general = if transient.iter().any(|reason| reason.code() == denied.code) {
         "the receiver takes less than you send; ask its operator if this lasts"
     } else {
         "ask the receiver to let this client write the name; 'glocal trace' shows the rule that decides"

@@ -28,7 +28,7 @@ const LOOP: &str = "it has come from the receiver, or has left under this name b
 
 /// A tenant in a fabric.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(super) struct FabricTenant {
     /// Keys of the fabric's roots. It has two while it changes its root.
     pub(super) roots: Vec<KeyId>,
     /// Keys of its earlier roots. Stored messages and consumers still name them.
@@ -75,7 +75,12 @@ pub(super) enum Stays {
 
 impl Route {
     /// Returns the message that the receiver gets.
-    pub(super) fn cross(&self, original: Original<'_>, from: &Place, to: &Place) -> Result<Publish, Stays> {
+    pub(super) fn cross(
+        &self,
+        original: Original<'_>,
+        from: &FabricTenant,
+        to: &FabricTenant,
+    ) -> Result<Publish, Stays> {
         let Original { seq, stored_ns, subject, headers, payload } = original;
         let name = RawName::parse(subject.as_bytes()).map_err(|_| Stays::Unwanted)?;
         if !self.filters.is_empty() && !self.filters.iter().any(|filter| filter.matches(name)) {
@@ -114,7 +119,7 @@ impl Route {
     }
 }
 
-impl Place {
+impl FabricTenant {
     pub(super) fn is_same(&self, other: &Self) -> bool {
         self.tenant == other.tenant && self.roots.iter().any(|root| other.roots.contains(root))
     }
@@ -188,7 +193,7 @@ fn check_name(text: &str) -> Result<(), String> {
 }
 
 /// Returns the marks of a message after this forward.
-fn marks(earlier: Option<&str>, from: (&Place, &str), to: (&Place, &str)) -> Result<String, Stays> {
+fn marks(earlier: Option<&str>, from: (&FabricTenant, &str), to: (&FabricTenant, &str)) -> Result<String, Stays> {
     let own: Vec<String> = from.0.roots.iter().map(|root| from.0.mark(root, from.1)).collect();
     if from.1 == to.1 && from.0.is_same(to.0) {
         return Err(Stays::Skipped(LOOP));
@@ -220,15 +225,15 @@ fn digest<const BYTES: usize>(bytes: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    fn place(roots: &[u8], tenant: &str) -> Place {
+    fn place(roots: &[u8], tenant: &str) -> FabricTenant {
         let roots = roots.iter().map(|root| KeyId([*root; 32])).collect();
-        Place { roots, retired: Vec::new(), tenant: TenantId::parse(tenant).unwrap(), is_granted: false }
+        FabricTenant { roots, retired: Vec::new(), tenant: TenantId::parse(tenant).unwrap(), is_granted: false }
     }
 
     #[test]
     fn a_message_from_before_a_rekey_does_not_return() {
         let sent = marks(None, (&place(&[1], "beta"), "a"), (&place(&[2], "acme"), "a")).unwrap();
-        let rekeyed = Place { retired: vec![KeyId([1; 32])], ..place(&[3], "beta") };
+        let rekeyed = FabricTenant { retired: vec![KeyId([1; 32])], ..place(&[3], "beta") };
         assert_eq!(marks(Some(&sent), (&place(&[2], "acme"), "a"), (&rekeyed, "a")), Err(Stays::Skipped(LOOP)));
     }
 
@@ -251,7 +256,7 @@ mod tests {
     }
 
     /// Forwards a message from place to place, and returns the number of steps with the reason for the end.
-    fn travel(route: &Route, steps: &[(&Place, &Place)]) -> (usize, Stays) {
+    fn travel(route: &Route, steps: &[(&FabricTenant, &FabricTenant)]) -> (usize, Stays) {
         let mut message = Publish::new("orders.new", "");
         for (count, (from, to)) in steps.iter().cycle().take(100).enumerate() {
             match route.cross(original(&message.subject, &message.headers), from, to) {

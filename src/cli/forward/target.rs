@@ -141,17 +141,17 @@ impl<'f> Target<'f> {
             Ok(stored) => Ok(stored),
             Err(error) => Err(refusal::fault(&error).ok_or(error)?),
         };
-        let Some(parcel) = self.queue.remove(index) else { return Ok(()) };
+        let Some(entry) = self.queue.remove(index) else { return Ok(()) };
         match outcome {
             Ok(stored) => {
                 if index == 0 {
                     self.notice.ends();
                 }
                 self.log.forwarded(stored.duplicate);
-                self.queue.note_confirmed(&parcel.lease);
-                parcel.lease.finish().await;
+                self.queue.note_confirmed(&entry.lease);
+                entry.lease.finish().await;
             }
-            Err(fault) => parcel.lease.give_up(&fault, self.log).await,
+            Err(fault) => entry.lease.give_up(&fault, self.log).await,
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Makes `docs/COMMANDS.md` from the help of all commands.
+//! Makes two pages from the help of all commands: the index `docs/COMMANDS.md`, and the reference that replaces it in the book.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -10,8 +10,9 @@ use super::GROUPS;
 const INTRODUCTION: &str = "\
 # Commands
 
-This page has the help of each command. `glocal COMMAND --help` prints it, too.
-To change the page, change the command, and run `UPDATE_DOCS=1 cargo test --bin glocal reference`.
+<!-- Made from the help texts. After a change there: UPDATE_DOCS=1 cargo test --bin glocal reference -->
+
+`glocal COMMAND --help` prints the options of a command, with examples. So does `man glocal-COMMAND` with the Debian package.
 
 The exit code is 0 for success, 1 if something was refused or has failed, and 2 for wrong usage. An error is one line `error: …` on standard error,
 often with a line `hint: …` below it. Each command takes `--help`, `--version`, and `--verbose` for more log lines.
@@ -19,19 +20,45 @@ often with a line `hint: …` below it. Each command takes `--help`, `--version`
 const COMMON: [&str; 3] = ["help", "version", "verbose"];
 
 #[test]
-fn the_document_equals_the_help() {
+fn the_index_equals_the_help() {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/COMMANDS.md");
     if std::env::var_os("UPDATE_DOCS").is_some() {
-        std::fs::write(&file, markdown()).unwrap();
+        std::fs::write(&file, index()).unwrap();
     }
     let document = std::fs::read_to_string(&file).unwrap_or_default();
-    assert!(
-        document == markdown(),
-        "docs/COMMANDS.md is not up to date: UPDATE_DOCS=1 cargo test --bin glocal reference"
-    );
+    assert!(document == index(), "docs/COMMANDS.md is not up to date: UPDATE_DOCS=1 cargo test --bin glocal reference");
 }
 
-fn markdown() -> String {
+/// `run/manual.sh` names a file for the page in `COMMANDS_PAGE`.
+#[test]
+fn the_reference_has_each_command() {
+    let page = reference();
+    for name in GROUPS.iter().flat_map(|(_, names)| *names) {
+        assert!(page.contains(&format!("\n### glocal {name}\n\n```text\n")), "{name}");
+    }
+    assert!(page.contains("Usage: glocal fabric add site"));
+    assert_eq!(page.matches("--connect-timeout <").count(), 1, "the options of a connection stand once");
+    if let Some(file) = std::env::var_os("COMMANDS_PAGE") {
+        std::fs::write(file, page).unwrap();
+    }
+}
+
+fn index() -> String {
+    let root = crate::cli::command();
+    let mut page = INTRODUCTION.to_owned();
+    for (heading, names) in GROUPS {
+        writeln!(page, "\n## {heading}\n").unwrap();
+        for name in *names {
+            let command = root.find_subcommand(name).unwrap();
+            let below: Vec<_> = subcommands(command).map(|below| format!("`{}`", below.get_name())).collect();
+            let below = if below.is_empty() { String::new() } else { format!(" Subcommands: {}.", below.join(", ")) };
+            writeln!(page, "- `glocal {name}`: {}.{below}", command.get_about().unwrap()).unwrap();
+        }
+    }
+    page
+}
+
+fn reference() -> String {
     let mut root = crate::cli::command();
     root.build();
     let publish = root.find_subcommand("pub").unwrap();
@@ -66,9 +93,13 @@ fn describe(page: &mut String, command: &Command, title: &str, connection: &[&Ar
     if connects {
         page.push_str("\nIt also takes the [options of a connection](#options-of-a-connection).\n");
     }
-    for below in command.get_subcommands().filter(|below| below.get_name() != "help" && !below.is_hide_set()) {
+    for below in subcommands(command) {
         describe(page, below, &format!("{title} {}", below.get_name()), connection);
     }
+}
+
+fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {
+    command.get_subcommands().filter(|below| below.get_name() != "help" && !below.is_hide_set())
 }
 
 fn is_same(a: &Arg, b: &Arg) -> bool {

@@ -1,4 +1,4 @@
-//! The join of an agent: a context, and the lines for clients of NATS and MQTT.
+//! The join of a client: a context, and the lines for libraries of NATS and MQTT.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -10,11 +10,12 @@ use glocal_fabric::inspect::date;
 use serde_json::json;
 
 use super::keys::{Keys, Stored, Way, agent_name, urls};
-use super::{Args, checks, patiently, unsaved_proxy, warn};
-use crate::cli::connect::block_on;
-use crate::cli::context::Store;
+use super::{Args, checks, unsaved_proxy, warn};
+use crate::cli::context_store::Store;
+use crate::cli::installation::quoted;
 use crate::cli::output;
-use crate::cli::site::quoted;
+use crate::cli::retry::patiently;
+use crate::cli::runtime::block_on;
 
 pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&Proxy>) -> anyhow::Result<ExitCode> {
     let keys = Keys::open()?;

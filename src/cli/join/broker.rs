@@ -19,11 +19,12 @@ use serde_json::json;
 
 use super::keys::key_in;
 use super::turn::Turn;
-use super::{Args, checks, patiently, unsaved_proxy, warn};
-use crate::cli::connect::block_on;
+use super::{Args, checks, unsaved_proxy, warn};
 use crate::cli::failure::with_hint;
 use crate::cli::http_proxy::{PASSWORD_FILE, ProxyKeys, keep_password};
-use crate::cli::site::{Paths, Site, quoted, taken_port};
+use crate::cli::installation::{Installation, Paths, quoted, taken_port};
+use crate::cli::retry::patiently;
+use crate::cli::runtime::block_on;
 use crate::cli::{output, usage};
 
 /// File with the id of the token with which the broker has joined.
@@ -32,26 +33,26 @@ const JOINED: &str = "joined";
 const LOCK: &str = ".join";
 const ROOT: &str = "root.pem";
 
-pub(super) fn has_joined(site: &Site, id: &str) -> bool {
-    std::fs::read_to_string(site.dir.join(JOINED)).is_ok_and(|known| known.trim() == id)
+pub(super) fn has_joined(installation: &Installation, id: &str) -> bool {
+    std::fs::read_to_string(installation.dir.join(JOINED)).is_ok_and(|known| known.trim() == id)
 }
 
 pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&Proxy>) -> anyhow::Result<ExitCode> {
-    let site = args.site.site()?;
+    let installation = args.installation.installation()?;
     let node = NodeId::parse(&applicant.purpose().name).context("the controller names no broker")?;
     let root = applicant.root_pem();
-    check_site(&site, &node, applicant)?;
-    site.create()?;
-    let turn = site.as_owner(|| Ok(Turn::take(std::fs::File::create(site.dir.join(LOCK))?)?))?;
+    check_installation(&installation, &node, applicant)?;
+    installation.create()?;
+    let turn = installation.as_owner(|| Ok(Turn::take(std::fs::File::create(installation.dir.join(LOCK))?)?))?;
     // Another join may have run meanwhile.
-    if has_joined(&site, id) {
+    if has_joined(&installation, id) {
         drop(turn);
-        return start(&site, args, false, &[]);
+        return start(&installation, args, false, &[]);
     }
-    check_site(&site, &node, applicant)?;
-    let is_first = !site.config().exists();
-    let new_key = site.dir.join(format!("joining-{id}.key"));
-    let key = site.as_owner(|| key_in(&new_key))?;
+    check_installation(&installation, &node, applicant)?;
+    let is_first = !installation.config().exists();
+    let new_key = installation.dir.join(format!("joining-{id}.key"));
+    let key = installation.as_owner(|| key_in(&new_key))?;
     let (enrolled, files) = block_on(async {
         let enrolled = patiently(|| applicant.enrol(&key)).await?;
         let files: NodeFiles = patiently(|| enrolled.controller.get(api::NODE)).await?;
@@ -65,24 +66,25 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&
         certificate: "node.pem".into(),
         key: "node.key".into(),
     };
-    site.as_owner(|| {
+    installation.as_owner(|| {
         if files.has_run {
-            missing_streams::note_earlier_run(&site.dir)
-                .with_context(|| format!("cannot write to {}", quoted(&site.dir)))?;
+            missing_streams::note_earlier_run(&installation.dir)
+                .with_context(|| format!("cannot write to {}", quoted(&installation.dir)))?;
         }
-        write(&site.dir.join(&paths.root), root.as_bytes())?;
-        write(&site.dir.join(&paths.bundle), &bundle_of(&files)?)?;
-        write(&site.dir.join(&paths.certificate), chain.to_pem().as_bytes())?;
-        write(&site.dir.join(&paths.key), key.as_bytes())?;
-        Ok(write_addresses(&site.dir, &files.addresses, &files.tunnels)?)
+        write(&installation.dir.join(&paths.root), root.as_bytes())?;
+        write(&installation.dir.join(&paths.bundle), &bundle_of(&files)?)?;
+        write(&installation.dir.join(&paths.certificate), chain.to_pem().as_bytes())?;
+        write(&installation.dir.join(&paths.key), key.as_bytes())?;
+        Ok(write_addresses(&installation.dir, &files.addresses, &files.tunnels)?)
     })?;
     // A configuration that exists keeps its proxy, which must not get the password of another one.
-    let is_saved =
-        |proxy: &&Proxy| is_first || saved_proxy(&site).is_some_and(|saved| saved.to_string() == proxy.to_string());
-    let proxy_lines = proxy.filter(is_saved).map(|proxy| save_proxy(&site, proxy)).transpose()?;
-    site.write_config(&node, &files.settings, &paths, &proxy_lines.unwrap_or_default())?;
-    site.as_owner(|| {
-        write(&site.dir.join(JOINED), format!("{id}\n").as_bytes())?;
+    let is_saved = |proxy: &&Proxy| {
+        is_first || saved_proxy(&installation).is_some_and(|saved| saved.to_string() == proxy.to_string())
+    };
+    let proxy_lines = proxy.filter(is_saved).map(|proxy| save_proxy(&installation, proxy)).transpose()?;
+    installation.write_config(&node, &files.settings, &paths, &proxy_lines.unwrap_or_default())?;
+    installation.as_owner(|| {
+        write(&installation.dir.join(JOINED), format!("{id}\n").as_bytes())?;
         Ok(std::fs::remove_file(&new_key)?)
     })?;
 
@@ -93,7 +95,7 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&
         Ok(of_renewal.into_iter().chain(of_edges).collect::<Vec<_>>())
     })?;
     if !is_first {
-        warnings.extend(kept_settings(&site, &files));
+        warnings.extend(kept_settings(&installation, &files));
     }
     // After a revocation, the certificate starts at the controller's time, which may be a little ahead.
     while now() < chain.name().not_before {
@@ -103,80 +105,84 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&
     if let Some((listener, number)) = taken.filter(|_| is_first && !args.no_start) {
         warn(&warnings);
         let key = listener.key();
-        let config = site.config();
+        let config = installation.config();
         let hint = format!(
             "stop that program, or change {key} in {} and in the controller's plan; then run the same command again",
             config.display()
         );
         return Err(with_hint(anyhow::anyhow!("{node} has joined, but another program uses its port {number}"), hint));
     }
-    start(&site, args, true, &warnings)
+    start(&installation, args, true, &warnings)
 }
 
 /// Returns a warning if the configuration from an earlier join differs from the plan.
-fn kept_settings(site: &Site, files: &NodeFiles) -> Option<String> {
-    let config = Config::load(&site.config(), &[], []).ok()?.config;
+fn kept_settings(installation: &Installation, files: &NodeFiles) -> Option<String> {
+    let config = Config::load(&installation.config(), &[], []).ok()?.config;
     let edits = configured::missing_edits(&config, &files.settings)?;
     Some(format!(
         "{} stays as it is; to follow the plan, {edits} there, and restart the broker",
-        quoted(&site.config())
+        quoted(&installation.config())
     ))
 }
 
 /// Returns the proxy in the configuration of the broker that has joined here before.
-pub(super) fn saved_proxy(site: &Site) -> Option<Proxy> {
-    Config::load(&site.config(), &[], []).ok()?.config.proxy
+pub(super) fn saved_proxy(installation: &Installation) -> Option<Proxy> {
+    Config::load(&installation.config(), &[], []).ok()?.config.proxy
 }
 
 /// Stores the password of a proxy, and returns the lines for the configuration.
-fn save_proxy(site: &Site, proxy: &Proxy) -> anyhow::Result<String> {
+fn save_proxy(installation: &Installation, proxy: &Proxy) -> anyhow::Result<String> {
     let mut lines = format!("\n{}", toml::to_string(&ProxyKeys::of(proxy, None))?);
     if let Some(password) = proxy.reveal_password()? {
-        site.as_owner(|| keep_password(&site.dir, &password))?;
-        output::note(&format!("The proxy's password is in {}.", quoted(&site.dir.join(PASSWORD_FILE))));
-        lines += &format!("proxy_password_file = {}\n", site.setting(PASSWORD_FILE));
+        installation.as_owner(|| keep_password(&installation.dir, &password))?;
+        output::note(&format!("The proxy's password is in {}.", quoted(&installation.dir.join(PASSWORD_FILE))));
+        lines += &format!("proxy_password_file = {}\n", installation.setting(PASSWORD_FILE));
     }
     Ok(lines)
 }
 
 /// Refuses a directory with another broker, before the token is used.
-fn check_site(site: &Site, node: &NodeId, applicant: &Applicant) -> anyhow::Result<()> {
-    let dir = site.dir.display();
+fn check_installation(installation: &Installation, node: &NodeId, applicant: &Applicant) -> anyhow::Result<()> {
+    let dir = installation.dir.display();
     let refuse = |text: String, hint: &str| Err(usage(text, format!("{hint}; the token is not used")));
-    let file = site.dir.join(ROOT);
+    let file = installation.dir.join(ROOT);
     let known_root = file.exists().then(|| glocal_fabric::issue::read_certificates(&file).unwrap_or_default());
-    if site.directory().exists() || known_root.as_ref().is_some_and(|known| !applicant.is_under(known)) {
+    if installation.directory().exists() || known_root.as_ref().is_some_and(|known| !applicant.is_under(known)) {
         return refuse(format!("'{dir}' belongs to a controller, or to another fabric"), "pass another --dir");
     }
-    match site.configured_node()? {
+    match installation.configured_node()? {
         Some(known) if known != *node => {
             refuse(format!("'{dir}' belongs to the broker {known}, not to {node}"), "pass another --dir")
         }
         Some(_) if known_root.is_none() => {
-            let text = format!("'{}' configures this broker with copied files", site.config().display());
+            let text = format!("'{}' configures this broker with copied files", installation.config().display());
             refuse(text, "move that file away; stored messages stay")
         }
-        _ if site.runs_by_hand() => refuse(format!("a broker is running in '{dir}'"), "stop it first"),
+        _ if installation.runs_by_hand() => refuse(format!("a broker is running in '{dir}'"), "stop it first"),
         _ => Ok(()),
     }
 }
 
-pub(super) fn start(site: &Site, args: &Args, has_new_files: bool, warnings: &[String]) -> anyhow::Result<ExitCode> {
-    let config = site.config();
-    let node = site.configured_node()?.with_context(|| format!("'{}' is missing", config.display()))?;
+pub(super) fn start(
+    installation: &Installation,
+    args: &Args,
+    has_new_files: bool,
+    warnings: &[String],
+) -> anyhow::Result<ExitCode> {
+    let config = installation.config();
+    let node = installation.configured_node()?.with_context(|| format!("'{}' is missing", config.display()))?;
     let proxy = Config::load(&config, &[], [])?.config.proxy;
     let mut warnings = warnings.to_vec();
     warnings.extend(unsaved_proxy(args, proxy.as_ref(), &quoted(&config), !has_new_files));
     let proxy = proxy.as_ref().map(Proxy::to_string);
-    let document =
-        json!({"broker": node.to_string(), "dir": site.dir, "config": config, "proxy": proxy, "warnings": warnings});
+    let document = json!({"broker": node.to_string(), "dir": installation.dir, "config": config, "proxy": proxy, "warnings": warnings});
     output::print(args.json, &document, |out| {
         out.line(&format!("Joined as the broker {node}. Its configuration is {}.", config.display()))
     })?;
     warn(&warnings);
     if args.no_start {
-        site.tell_start();
+        installation.tell_start();
         return Ok(ExitCode::SUCCESS);
     }
-    site.start(has_new_files, args.detach)
+    installation.start(has_new_files, args.detach)
 }

@@ -35,7 +35,7 @@ pub(super) async fn renewal(enrolled: &Enrolled) -> Option<String> {
     ))
 }
 
-/// Makes each broker of an agent that only a direct connection reaches an exception of the proxy. Such a broker is inside the site.
+/// Makes each broker of a client that only a direct connection reaches an exception of the proxy. Such a broker is inside the local network.
 /// Returns a warning for each one that is out of reach in both ways.
 pub(super) async fn brokers(way: &mut Way, controller: Option<HostPort>) -> Vec<String> {
     let Some(mut proxy) = way.proxy.take() else { return Vec::new() };

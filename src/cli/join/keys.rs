@@ -1,4 +1,4 @@
-//! Keys and certificates of agents that have joined, in `keys/<context>/` beside the contexts.
+//! Keys and certificates of clients that have joined, in `keys/<context>/` beside the contexts.
 //!
 //! A key is first made in a hidden folder that is named after its token. The folder gets its context's name when it is complete. So
 //! an interrupted join finds its key again, and a repeated one finds its result. Only the holder of the [`Turn`] makes and stores a key.
@@ -17,7 +17,7 @@ use glocal_files::{SECRET, SECRET_DIRECTORY, make_directory};
 use serde::{Deserialize, Serialize};
 
 use super::turn::Turn;
-use crate::cli::context::{Saved, Store};
+use crate::cli::context_store::{Saved, Store};
 use crate::cli::http_proxy::{PASSWORD_FILE, ProxyKeys, keep_password};
 use crate::cli::output::note;
 use crate::cli::{WithHint as _, owner, usage};
@@ -26,16 +26,16 @@ pub(crate) const KEY: &str = "agent.key";
 pub(crate) const CERTIFICATE: &str = "agent.pem";
 pub(crate) const ROOT: &str = "root.pem";
 const ORIGIN: &str = "origin.json";
-/// Folder for the files of agents that have joined again.
+/// Folder for the files of clients that have joined again.
 const REPLACED: &str = ".replaced";
 
-/// The folder of joined agents.
+/// The folder of joined clients.
 pub(crate) struct Keys {
     contexts: Store,
     dir: PathBuf,
 }
 
-/// The token from which an agent's files came, and the brokers that the controller has named.
+/// The token from which a client's files came, and the brokers that the controller has named.
 #[derive(Serialize, Deserialize)]
 struct Origin {
     token: String,
@@ -48,13 +48,13 @@ struct Origin {
     no_proxy: Option<String>,
 }
 
-/// The brokers of a new agent, and the proxy on the way to them.
+/// The brokers of a new client, and the proxy on the way to them.
 pub(crate) struct Way {
     pub(crate) brokers: Brokers,
     pub(crate) proxy: Option<Proxy>,
 }
 
-/// An agent that has joined.
+/// A client that has joined.
 pub(crate) struct Stored {
     /// Name of its context.
     pub(crate) name: String,
@@ -85,7 +85,7 @@ impl Keys {
         Ok(Self { dir: std::path::absolute(contexts.dir.join("keys"))?, contexts })
     }
 
-    /// Returns the agent that has joined with a token. With a `wanted` name, only that context counts: a token may have several uses.
+    /// Returns the client that has joined with a token. With a `wanted` name, only that context counts: a token may have several uses.
     pub(crate) fn find(&self, token: &str, wanted: Option<&str>) -> anyhow::Result<Option<Stored>> {
         for entry in std::fs::read_dir(&self.dir).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
@@ -127,14 +127,14 @@ impl Keys {
         let _ = std::fs::remove_dir_all(self.unfinished(token));
     }
 
-    /// Refuses a name that the context of another agent has, or whose files one uses. `agent` is `<tenant>/<region>/<name>`.
+    /// Refuses a name that the context of another client has, or whose files one uses. `agent` is `<tenant>/<region>/<name>`.
     pub(crate) fn check_name(&self, name: &str, root: &str, agent: &str) -> anyhow::Result<()> {
         let Some(other) = self.obstacle(name, root, agent) else { return Ok(()) };
         let text = if other == name {
-            format!("context '{name}' belongs to another agent, or to another fabric")
+            format!("context '{name}' belongs to another client, or to another fabric")
         } else {
             format!(
-                "context '{other}' uses the files in '{}', which are of another agent",
+                "context '{other}' uses the files in '{}', which are of another client",
                 self.dir.join(name).display()
             )
         };
@@ -231,7 +231,7 @@ impl Keys {
 
         let name = name.map_or_else(|| self.free_name(root, chain), str::to_owned);
         let dir = self.dir.join(&name);
-        // The same agent joins again, for example after a revocation, or the context was removed. Programs keep their paths.
+        // The same client joins again, for example after a revocation, or the context was removed. Programs keep their paths.
         if dir.exists() {
             let kept = self.set_aside(&name).with_context(|| format!("cannot replace '{}'", dir.display()))?;
             note(&format!("the earlier key is in '{}'; delete it if no sealed message needs it", kept.display()));
@@ -263,13 +263,13 @@ impl Keys {
     }
 
     /// Returns true if a join may choose this name by itself. Programs may still use the files of a removed context, so these must be
-    /// of an agent with the same name.
+    /// of a client with the same name.
     fn is_free_for(&self, name: &str, root: &str, agent: &str) -> bool {
         let dir = self.dir.join(name);
         (!dir.exists() || is_of_agent(&dir, agent)) && self.obstacle(name, root, agent).is_none()
     }
 
-    /// Returns a context that would change its agent or its fabric if this agent got the name.
+    /// Returns a context that would change its client or its fabric if this client got the name.
     fn obstacle(&self, name: &str, root: &str, agent: &str) -> Option<String> {
         let dir = self.dir.join(name);
         let has_these_files =
@@ -339,9 +339,9 @@ fn is_of_agent(dir: &Path, agent: &str) -> bool {
     chain_in(dir).is_ok_and(|known| agent_name(&known) == agent)
 }
 
-/// Returns the certificate in the folder of an agent.
+/// Returns the certificate in the folder of a client.
 pub(crate) fn chain_in(dir: &Path) -> anyhow::Result<Chain> {
     let file = dir.join(CERTIFICATE);
     Chain::new(read_certificates(&file)?)
-        .with_context(|| format!("'{}' has no certificate of an agent", file.display()))
+        .with_context(|| format!("'{}' has no certificate of a client", file.display()))
 }

@@ -12,9 +12,9 @@ use indicatif::ProgressBar;
 use super::target::Target;
 use super::{buckets, members, open, progress};
 use crate::cli::bucket::name;
-use crate::cli::connect::interrupted;
 use crate::cli::failure::{new_path, usage};
 use crate::cli::output::{Out, stdout_is_terminal};
+use crate::cli::runtime::interrupted;
 use crate::cli::stream::{Home, Paced, show_size};
 
 /// Arguments of `glocal object get`.

@@ -12,10 +12,10 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use super::{buckets, members, open_origin, progress};
 use crate::cli::bucket::name;
-use crate::cli::connect::interrupted;
 use crate::cli::failure::{outcome_unknown, usage, with_hint};
 use crate::cli::message::header;
 use crate::cli::output::{note, stderr_is_terminal};
+use crate::cli::runtime::interrupted;
 use crate::cli::stream::{Home, show_size};
 
 /// Arguments of `glocal object put`.
@@ -54,7 +54,7 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     let meta = args.meta()?;
     let store = open_origin(home, bucket).await?;
     let mut upload = store.upload(meta).map_err(advised)?;
-    let source = Source::open(&args.file).await?;
+    let source = Contents::open(&args.file).await?;
 
     // The signal also ends the writer of a pipe. The end of its output must not be taken for the end of the object.
     let mut signal = pin!(interrupted());
@@ -102,7 +102,7 @@ impl Args {
 }
 
 /// Contents of the new object.
-struct Source {
+struct Contents {
     reader: Box<dyn AsyncRead + Unpin>,
     /// Name for errors.
     title: String,
@@ -110,7 +110,7 @@ struct Source {
     bytes: Option<u64>,
 }
 
-impl Source {
+impl Contents {
     async fn open(path: &Path) -> anyhow::Result<Self> {
         if path == Path::new("-") {
             if std::io::stdin().is_terminal() {

@@ -9,7 +9,7 @@ use glocal_engine::inquiry::usage::{Query, Report, Sort};
 use serde::Serialize;
 
 use super::remedy::Own;
-use crate::cli::inquire::{Desk, Mesh, Silent, Way};
+use crate::cli::inquire::{Desk, Inquirer, Silent, Way};
 
 /// Joined reports.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -45,24 +45,24 @@ impl Surveyor {
     }
 
     pub(in crate::cli) async fn survey(&mut self, query: Query) -> anyhow::Result<Survey> {
-        let mesh = match &self.way {
-            Way::Mesh(mesh) => mesh,
+        let inquirer = match &self.way {
+            Way::Session(inquirer) => inquirer,
             Way::Socket(socket) => {
                 let report = socket.ask(self.tenant.as_deref(), &Question::Usage(query)).await?;
                 return Ok(Survey { report, sort: query.sort, ..Survey::default() });
             }
         };
-        let first = self.tenant.clone().unwrap_or_else(|| mesh.client.whoami().tenant.clone());
-        let reach: Reach = open(&mut self.desks, mesh, &first).await?.ask(None, Question::Brokers).await?;
+        let first = self.tenant.clone().unwrap_or_else(|| inquirer.client.whoami().tenant.clone());
+        let reach: Reach = open(&mut self.desks, inquirer, &first).await?.ask(None, Question::Brokers).await?;
         let (others, more_tenants) =
             if self.tenant.is_none() { (&*reach.tenants, reach.more_tenants) } else { (&[][..], 0) };
         self.desks.retain(|tenant, _| *tenant == first || others.contains(tenant));
         for tenant in others {
-            open(&mut self.desks, mesh, tenant).await?;
+            open(&mut self.desks, inquirer, tenant).await?;
         }
 
         let known = |desk: &Desk| (desk.tenant == first).then(|| reach.clone());
-        let entry = mesh.client.whoami().node.clone();
+        let entry = inquirer.client.whoami().node.clone();
         // The asker may take one row.
         let longer = Query { limit: query.limit + 1, ..query };
         let asked = self.desks.values_mut().map(|desk| {
@@ -73,7 +73,7 @@ impl Surveyor {
         if let Some(Silent { node, reason }) = survey.silent.first().filter(|_| survey.brokers.is_empty()) {
             anyhow::bail!("no broker has answered; {node}: {reason}");
         }
-        let own = Own::of(&mesh.client.whoami());
+        let own = Own::of(&inquirer.client.whoami());
         own.step_back(&mut survey.report, query.sort);
         for rows in [&mut survey.report.tenants, &mut survey.report.agents, &mut survey.report.sessions] {
             rows.truncate(query.limit);
@@ -87,11 +87,15 @@ impl Surveyor {
     }
 }
 
-async fn open<'d>(desks: &'d mut BTreeMap<String, Desk>, mesh: &Mesh, tenant: &str) -> anyhow::Result<&'d mut Desk> {
+async fn open<'d>(
+    desks: &'d mut BTreeMap<String, Desk>,
+    inquirer: &Inquirer,
+    tenant: &str,
+) -> anyhow::Result<&'d mut Desk> {
     use std::collections::btree_map::Entry;
     Ok(match desks.entry(tenant.to_owned()) {
         Entry::Occupied(known) => known.into_mut(),
-        Entry::Vacant(new) => new.insert(mesh.desk(Some(tenant)).await?),
+        Entry::Vacant(new) => new.insert(inquirer.desk(Some(tenant)).await?),
     })
 }
 

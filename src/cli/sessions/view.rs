@@ -35,13 +35,13 @@ impl List {
     pub(in crate::cli) fn header(self) -> Vec<&'static str> {
         let mut header = match self {
             Self::Tenants => vec!["TENANT", "SESSIONS"],
-            Self::Agents => vec!["AGENT", "SESSIONS"],
-            Self::Sessions => vec!["SESSION", "AGENT"],
+            Self::Agents => vec!["CLIENT", "SESSIONS"],
+            Self::Sessions => vec!["SESSION", "CLIENT"],
         };
         header.extend([title(Sort::Messages), "REFUSED/S"]);
         header.extend(Sort::ALL.into_iter().skip(1).map(title));
         if self == Self::Sessions {
-            header.extend(["CLIENT", "FILTERS"]);
+            header.extend(["PROTOCOL", "FILTERS"]);
         }
         header
     }
@@ -76,7 +76,7 @@ impl List {
 }
 
 pub(super) const STORED_HEADER: [&str; 7] =
-    ["STORED SESSION", "AGENT", "BROKER", "STATE", "MESSAGES", "BACKLOG", "DROPPED"];
+    ["STORED SESSION", "CLIENT", "BROKER", "STATE", "MESSAGES", "BACKLOG", "DROPPED"];
 
 /// Returns the cells of an MQTT session in a store.
 pub(super) fn stored_cells(row: &Stored) -> Vec<String> {
@@ -139,7 +139,7 @@ pub(in crate::cli) fn fitting_columns(
     columns
 }
 
-/// Returns `<tenant>/<region>/<agent>`.
+/// Returns `<tenant>/<region>/<name>`.
 pub(in crate::cli) fn agent_name(row: &Row) -> String {
     format!("{}/{}", row.tenant, row.agent.as_deref().unwrap_or("(no name)"))
 }
@@ -162,7 +162,7 @@ pub(in crate::cli) fn revoke_command(row: &Row, common: &Common, own: Option<&Ow
     let agent = row.agent.as_ref().filter(|_| !own.is_some_and(|own| own.is_agent(row)))?;
     let place = match own {
         None => common.controller_flag(),
-        // Only its own administrators revoke the agents of a tenant, so a superuser needs the operator.
+        // Only its own administrators revoke the clients of a tenant, so a superuser needs the operator.
         Some(own) => (own.tenant == row.tenant).then(|| common.flags()),
     };
     let place = place.unwrap_or_else(|| "  # on the controller's machine".to_owned());

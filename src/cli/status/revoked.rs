@@ -63,7 +63,7 @@ pub(super) fn check(broker: Broker, file: &Path, json: bool) -> anyhow::Result<E
         )?;
         print_lines(out, troubles(&status))?;
         if bundle.awaited.iter().any(|section| section.tenant == leaf.tenant.as_str()) {
-            out.line(&format!("the new section of {} has not arrived; copy this broker's bundle file", leaf.tenant))?;
+            out.line(&format!("the new rules of {} have not arrived; copy this broker's bundle file", leaf.tenant))?;
         }
         Ok(())
     })?;

@@ -70,7 +70,7 @@ pub(super) struct Args {
     /// Topics to store, as a filter of MQTT; repeat for more.
     #[arg(long, value_name = "FILTER", value_parser = topic::filter)]
     topic: Vec<Topics>,
-    /// Stores the verified tenant, region and agent of each new message, as its header Glocal-Sender.
+    /// Stores the verified tenant, region and name of each new message's sender, as its header Glocal-Sender.
     #[arg(long, conflicts_with = "mirror")]
     sender: bool,
     /// With --update: stores no senders any more. Those of the stored messages stay.

@@ -9,13 +9,16 @@ use glocal_client::{Client, ErrorKind, PublishError, RequestError, StreamError, 
 use glocal_core::name::SiteName;
 use serde_json::Value;
 
+use self::outage::Outage;
 use super::local::{site_of_broker, sites_with_devices};
-use super::outage::Outage;
-use crate::cli::connect::{ConnectArgs, block_on};
+use crate::cli::connect::ConnectArgs;
 use crate::cli::cuts;
 use crate::cli::failure::{may_have_arrived, outcome_unknown, rehint, with_hint};
 use crate::cli::output::{self, escape};
+use crate::cli::runtime::block_on;
 use crate::cli::units::seconds;
+
+mod outage;
 
 /// Hint for a request that no home answers.
 pub(super) const NO_HOME: &str = "the tenant's table in the plan needs home = \"<region>/<broker>\"; that broker must be up, and \
@@ -197,7 +200,7 @@ impl Home {
         }
     }
 
-    /// Returns the information about a stream for a warning. The command must work without it, also for an agent that may not ask.
+    /// Returns the information about a stream for a warning. The command must work without it, also for a client that may not ask.
     pub(super) async fn info_if_told(&self, stream: &str) -> Option<StreamInfo> {
         let info = tokio::time::timeout(GLANCE, self.streams.stream_info(stream)).await;
         info.ok()?.ok()
@@ -318,7 +321,7 @@ const fn advice_for(kind: ErrorKind) -> Option<&'static str> {
         K::ResourceLimits | K::TooManyConsumers | K::TooManyStreams => {
             "'glocal stream usage' shows the quotas; make room, or ask the operator to raise them"
         }
-        K::NotPermitted => "the tenant's rules must allow this to your agent; 'glocal whoami' shows its identity",
+        K::NotPermitted => "the tenant's rules must allow this to your client; 'glocal whoami' shows its identity",
         K::Damaged => "the operator finds the cause with 'glocal stream check'",
         K::Unavailable => "try again later; the log and /readyz of the home tell the operator the cause",
         K::NoStorage => "--max-bytes is above the quota, or the disk of the home is full; see 'glocal stream usage'",

@@ -68,14 +68,14 @@ pub(super) fn rotate(Rotate { tenant, common, .. }: Rotate) -> anyhow::Result<Ex
 #[command(after_help = "\
 Examples:
   glocal stream erase acme --state-dir state --yes
-  glocal stream erase --orphans --state-dir state --yes   deletes the rows whose head is missing
+  glocal stream erase --orphans --state-dir state --yes   deletes the rows that belong to no tenant
 
 Exports and old copies of the disk stay readable until you destroy their keys.")]
 pub(super) struct Erase {
     /// Tenant that loses all its streams at this broker.
     #[arg(value_parser = TenantId::parse, required_unless_present = "orphans")]
     tenant: Option<TenantId>,
-    /// Deletes the rows whose head is missing, as 'glocal stream check' reports them. No tenant can read them.
+    /// Deletes the rows that belong to no tenant, as 'glocal stream check' reports them. Nobody can read them.
     #[arg(long, conflicts_with = "tenant")]
     orphans: bool,
     /// Confirms the erasure.
@@ -152,7 +152,7 @@ pub(super) fn export(Export { tenant, file, key_file, close, common }: Export) -
         saved.hint("no export was written; repeat the command")?;
     }
     draft.create().with_context(|| name(&file))?;
-    super::check::warn(&answer.report);
+    super::findings::warn(&answer.report);
     output::print(common.json, &answer.json, |out| {
         out.line(&format!("{done} the streams of {tenant} to {}", name(&file)))
     })

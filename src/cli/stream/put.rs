@@ -14,8 +14,8 @@ use tokio::sync::{Notify, mpsc};
 
 use super::home::Home;
 use super::units::{duration, from_now, time};
-use crate::cli::bucket::without_nulls;
 use crate::cli::failure::{may_have_arrived, outcome_unknown, with_hint};
+use crate::cli::fields::without_nulls;
 use crate::cli::grants;
 use crate::cli::lines::Lines;
 use crate::cli::message::header;
@@ -144,7 +144,7 @@ async fn scheduling_site(home: &Home, args: &Args) -> anyhow::Result<Option<Home
     let Some(site) = home.at_own_site().await else { return Ok(None) };
     match site.streams.stream_of(&args.subject).await {
         Ok(stream) => Ok(stream.map(|_| site)),
-        // The rules can keep an agent from the requests of a site.
+        // The rules can keep a client from the requests of a site.
         Err(StreamError::Request(RequestError::Denied(_))) => Ok(None),
         Err(error) => Err(site.advised(&args.subject, error)),
     }

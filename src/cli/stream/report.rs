@@ -12,10 +12,8 @@ use super::consumer::state;
 use super::copies::{self, show_origin};
 use super::home::{Home, at, name, number};
 use super::units::{show_duration, show_period, show_size, show_time};
-use crate::cli::bucket::without_nulls;
-use crate::cli::fields::cells;
-use crate::cli::output::{self, Out, escape, note};
-use crate::cli::status::further_table;
+use crate::cli::fields::{cells, without_nulls};
+use crate::cli::output::{self, Out, escape, further_table, note};
 
 /// Arguments of `glocal stream list`.
 #[derive(Debug, clap::Args)]

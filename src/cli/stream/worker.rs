@@ -18,12 +18,12 @@ pub(super) struct Worker<'w> {
     home: &'w Home,
     consumer: &'w Consumer,
     /// True if the worker waits for a home that is away.
-    is_lasting: bool,
+    waits_for_home: bool,
 }
 
 impl<'w> Worker<'w> {
-    pub(super) const fn new(home: &'w Home, consumer: &'w Consumer, is_lasting: bool) -> Self {
-        Self { home, consumer, is_lasting }
+    pub(super) const fn new(home: &'w Home, consumer: &'w Consumer, waits_for_home: bool) -> Self {
+        Self { home, consumer, waits_for_home }
     }
 
     /// Returns the shortest time that a delivery is leased.
@@ -54,14 +54,14 @@ impl<'w> Worker<'w> {
 
     /// Answers a delivery, and waits until the home has stored the answer.
     pub(super) async fn answer(&self, pulled: &Pulled, how: Acknowledgement<'_>) -> anyhow::Result<()> {
-        let streams = if self.is_lasting { self.impatient() } else { self.home.streams.clone() };
+        let streams = if self.waits_for_home { self.impatient() } else { self.home.streams.clone() };
         loop {
             match streams.acknowledge(pulled, how).await {
                 Ok(()) => {
                     self.home.note_answer();
                     return Ok(());
                 }
-                Err(StreamError::Stale) if self.is_lasting => {
+                Err(StreamError::Stale) if self.waits_for_home => {
                     complain("warning", &format!("message {}: {}", pulled.seq, StreamError::Stale));
                     return Ok(());
                 }

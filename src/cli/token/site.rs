@@ -6,8 +6,8 @@ use glocal_fabric::Plan;
 use glocal_fabric::plan::{TenantPlan, site_name};
 
 use crate::cli::control::Control;
-use crate::cli::fabric::sites::{describe, name_of};
 use crate::cli::output::note;
+use crate::cli::sites::{describe, name_of};
 use crate::cli::units;
 
 /// Flags of a broker that is a site.

@@ -116,7 +116,8 @@ impl Screen {
 
         let aligned = |column: usize, text: &str| {
             let line = Line::from(text.to_owned());
-            let is_text = column == 0 || header.get(column).is_some_and(|title| ["AGENT", "FILTERS"].contains(title));
+            let is_text =
+                column == 0 || header.get(column).is_some_and(|title| ["PROTOCOL", "FILTERS"].contains(title));
             if is_text { line } else { line.right_aligned() }
         };
         let titles = columns.iter().filter_map(|(column, _)| {
@@ -183,7 +184,7 @@ fn details(row: &Row, survey: &Survey, common: &Common) -> Vec<String> {
     texts
 }
 
-/// Escapes a text, and breaks it into a few lines. A command that was cut at the margin could name another session or agent.
+/// Escapes a text, and breaks it into a few lines. A command that was cut at the margin could name another session or client.
 fn wrapped(text: &str, width: u16) -> Vec<Line<'static>> {
     let characters: Vec<char> = escape(text.as_bytes()).chars().collect();
     let lines = characters.chunks(usize::from(width.max(1))).take(WRAPPED_LINES);

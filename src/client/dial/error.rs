@@ -75,7 +75,7 @@ pub enum DialError {
     /// Status 403.
     #[error(
         "the proxy {proxy} forbids {target} (status 403); ask its operator to allow CONNECT to this host and port, or add a host \
-         inside the site to no_proxy"
+         inside your network to no_proxy"
     )]
     Forbidden {
         /// URL of the proxy.

@@ -72,7 +72,7 @@ impl Recipient {
         let mut certificates = tls::certificates("certificate of a recipient", file)?;
         certificates.retain(|certificate| !is_authority(certificate));
         if certificates.is_empty() {
-            return Err(SealError::certificate(file, "it is that of a CA; a recipient must be an agent"));
+            return Err(SealError::certificate(file, "it is that of a CA; a recipient must be a client"));
         }
         certificates.iter().map(|leaf| Self::of(leaf, file)).collect()
     }

@@ -29,7 +29,7 @@ impl CaFile {
         let certificates = read_certificates(file)?;
         if !certificates.iter().all(|der| certificate_facts(der).is_ok_and(|facts| facts.authority)) {
             return Err(FileError::at(file)(
-                "has a certificate that is not a CA's; give the CA that issues the agents",
+                "has a certificate that is not a CA's; give the CA that issues the clients",
             ));
         }
         let pem: String = certificates.iter().map(|der| to_pem(der)).collect();

@@ -25,7 +25,7 @@ pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
             lost.push(format!("region {region} of tenant {id}"));
         }
         if tenant.has_region_cas() && !next.has_region_cas() {
-            lost.push(format!("the region CAs of tenant {id}, with their agents and all tokens"));
+            lost.push(format!("the region CAs of tenant {id}, with their clients and all tokens"));
         }
         for administrator in tenant.administrators.iter().filter(|one| !next.administrators.contains(one)) {
             lost.push(format!("administrator {administrator} of tenant {id}, with its tokens"));
@@ -47,7 +47,7 @@ pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
     lost.extend(old.nodes.iter().filter(|node| new.node(&node.id).is_none()).map(|node| format!("broker {}", node.id)));
     for agent in old.agents.iter().filter(|agent| tenants.contains_key(&agent.tenant) && !new.agents.contains(agent)) {
         let name = format!("{}/{}/{}", agent.tenant, agent.region, agent.name);
-        lost.push(format!("agent {name} from the plan only: it renews its certificate until 'glocal revoke'"));
+        lost.push(format!("client {name} from the plan only: it renews its certificate until 'glocal revoke'"));
     }
     for node in &old.nodes {
         let Some(next) = new.node(&node.id) else { continue };
@@ -60,7 +60,7 @@ pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
             lost.push(format!("{dropped} from broker {}", node.id));
         }
         for host in node.hosts.iter().filter(|host| !next.hosts.contains(host)) {
-            lost.push(format!("host {host} of broker {}, which its agents may dial", node.id));
+            lost.push(format!("host {host} of broker {}, which its clients may dial", node.id));
         }
     }
     for edge in &old.edges {
@@ -106,7 +106,7 @@ pub fn dropped_cas(bundle: &Bundle, new: &Plan) -> Vec<String> {
         let id = &tenant.id;
         let Some((section, keys)) = bundle.section(id.as_str()).zip(own_keys(tenant)) else { continue };
         for ca in own_ca::certificates(section).iter().filter(|ca| !keys.contains(&ca.key_id)) {
-            lost.push(format!("own CA '{}' of tenant {id}, with its agents and their tokens", own_ca::subject(ca)));
+            lost.push(format!("own CA '{}' of tenant {id}, with its clients and their tokens", own_ca::subject(ca)));
         }
     }
     lost

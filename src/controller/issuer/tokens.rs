@@ -45,7 +45,7 @@ impl Issuer<'_> {
         }
         if uses > 1 && (purpose.broker || !purpose.name.ends_with('*')) {
             return invalid(
-                "several uses need an agent's name that ends with '*', so that each gets a name of its own".to_owned(),
+                "several uses need a client's name that ends with '*', so that each gets a name of its own".to_owned(),
             );
         }
         Ok(())
@@ -271,7 +271,7 @@ impl Issuer<'_> {
 /// Returns the creation of a token in words, without its secret.
 fn creation(record: &Record) -> String {
     let Terms { purpose, uses, expires, extras, .. } = &record.terms;
-    let kind = if purpose.broker { "broker" } else { "agent" };
+    let kind = if purpose.broker { "broker" } else { "client" };
     let days = extras.days.map(|days| format!(", certificates for {days} days")).unwrap_or_default();
     let names = if extras.chosen_names { ", chosen names" } else { "" };
     let until = UnixTime(*expires);

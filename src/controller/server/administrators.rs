@@ -62,7 +62,7 @@ impl Administrator {
         let (Some(place), Some(leaf), Some(issuer)) =
             (place.filter(|place| listed.contains(place)), leaf, principal.issuer())
         else {
-            let text = format!("this agent is no administrator of '{tenant}'; the operator names them in the plan");
+            let text = format!("this client is no administrator of '{tenant}'; the operator names them in the plan");
             return Err(Refusal::Forbidden(text));
         };
         let creator = Creator {
@@ -98,7 +98,7 @@ pub(super) async fn create_token(mut call: Call) -> Result<Response, Refusal> {
         serde_json::from_slice(&body).map_err(|error| Refusal::Invalid(error.to_string()))?;
     // This comes before any other check, so that the answer says nothing about other tenants.
     if !agent.starts_with(&format!("{tenant}/")) {
-        return Err(Refusal::Forbidden(format!("you can make tokens only for agents of '{tenant}'")));
+        return Err(Refusal::Forbidden(format!("you can make tokens only for clients of '{tenant}'")));
     }
     call.controller.require_settled()?;
     let purpose = Purpose { broker: false, name: agent };

@@ -13,7 +13,7 @@ use crate::issuer::Refusal;
 pub(super) async fn certificates(call: Call, name: &str) -> Result<Response, Refusal> {
     let caller = call.controller.context.trust().identify_client(&call.peer.chain, unix_now());
     let tenant = caller.map_err(Refusal::of_certificate)?.tenant().clone();
-    let agent = NodeId::parse(name).map_err(|_| Refusal::Invalid("the name is not <region>/<agent>".to_owned()))?;
+    let agent = NodeId::parse(name).map_err(|_| Refusal::Invalid("the name is not <region>/<name>".to_owned()))?;
     // A controller from a backup would list keys that have been revoked since.
     call.controller.require_settled()?;
     let queue = Queue::Lookups(tenant.clone());

@@ -84,7 +84,7 @@ fn a_list_without_effect_is_named() {
         let name = format!("name = \"{broker}\"");
         fabric.directory.parse(&plan.replace(&name, &format!("{name}\ntenants = [\"{list}\"]")))
     };
-    assert_refused(with("hq/broker", "acme"), "the controller has the sections of all tenants");
+    assert_refused(with("hq/broker", "acme"), "the controller has the rules of all tenants");
     assert_refused(with("plant/x", "acne"), "unknown tenant 'acne'");
     assert!(with("plant/x", "gamma").unwrap().warnings[0].to_string().contains("lacks the region 'plant'"));
     assert!(with("plant/x", "*").unwrap().warnings.is_empty());

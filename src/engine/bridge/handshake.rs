@@ -23,16 +23,16 @@ pub const EDGE_MODE_CODE: &str = "edge-mode";
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HandshakeError {
     /// The ends have no protocol version in common.
-    #[error("no protocol version in common, this node speaks {PROTOCOL_VERSION}: upgrade glocal on the older broker")]
+    #[error("no protocol version in common, this broker speaks {PROTOCOL_VERSION}: upgrade glocal on the older broker")]
     Version,
     /// The peer belongs to another fabric.
     #[error("the peer belongs to another fabric")]
     Fabric,
     /// The hello names another node than the certificate.
-    #[error("the node names in the hello and the certificate differ")]
+    #[error("the broker names in the hello and the certificate differ")]
     Node,
     /// This side has no such edge with the peer.
-    #[error("no such edge between these nodes")]
+    #[error("no such edge between these brokers")]
     Edge,
     /// Only one side of the edge gives each tenant its own connection.
     #[error(

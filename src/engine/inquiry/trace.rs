@@ -219,7 +219,7 @@ impl Tracer<'_> {
         let Some(agent) = &probe.agent else { return Ok(Arc::clone(&self.asker.principal)) };
         let without_tenant = agent.strip_prefix(&format!("{}/", self.tenant.id())).filter(|rest| rest.contains('/'));
         let name = NodeId::parse(without_tenant.unwrap_or(agent))
-            .map_err(|_| format!("an agent is written <region>/<agent> or {}/<region>/<agent>", self.tenant.id()))?;
+            .map_err(|_| format!("a client is written <region>/<name> or {}/<region>/<name>", self.tenant.id()))?;
         let (region, agent) = (name.region().clone(), name.agent().clone());
         Ok(Arc::new(Principal::announced(self.tenant.id().clone(), Some(region), Some(agent)).in_role(self.role)))
     }

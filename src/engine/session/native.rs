@@ -48,7 +48,7 @@ pub enum SessionEnd {
     #[error("protocol error: unexpected {0}")]
     Unexpected(&'static str),
     /// No protocol version in common.
-    #[error("no protocol version in common, this node speaks {PROTOCOL_VERSION}")]
+    #[error("no protocol version in common, this broker speaks {PROTOCOL_VERSION}")]
     Version,
     /// The principal's tenant is not in the fabric.
     #[error("tenant is not in the fabric")]

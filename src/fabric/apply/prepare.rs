@@ -342,7 +342,7 @@ impl Work<'_> {
             kind: LeafKind::Node { hosts: node.hosts.clone() },
             days: self.plan.leaf_days,
         };
-        let what = format!("node {}", node.id);
+        let what = format!("broker {}", node.id);
         self.leaf(["node.pem", "node.key"].map(|name| directory.join(name)), &what, &request, ca, &current.bundle)?;
         self.root_certificates(&directory, &self.history.roots_of_brokers(&root.der))?;
         self.narrowed(directory.join("bundle.glocal"), &node.id, &current.envelope, root)?;
@@ -402,7 +402,7 @@ impl Work<'_> {
                 kind: LeafKind::Agent,
                 days: plan.leaf_days,
             };
-            let what = format!("agent {stem} of tenant '{}'", agent.tenant);
+            let what = format!("client {stem} of tenant '{}'", agent.tenant);
             self.leaf(
                 ["pem", "key"].map(|kind| directory.join(format!("{stem}.{kind}"))),
                 &what,

@@ -306,7 +306,7 @@ fn conflicts_name_the_file_and_change_nothing() {
 
     let saved = keep("agents/tenantA/alice@region-a.pem");
     put("agents/tenantA/alice@region-a.pem", &keep("agents/tenantB/bob@region-a.pem"));
-    let text = "agents/tenantA/alice@region-a.pem: is not of agent CN=alice, OU=region-a, O=tenantA; move it away, \
+    let text = "agents/tenantA/alice@region-a.pem: is not of client CN=alice, OU=region-a, O=tenantA; move it away, \
                 and it will be issued again";
     assert_eq!(fabric.conflicts(&fabric.plan), [text]);
     put("agents/tenantA/alice@region-a.pem", &other.read("agents/tenantA/alice@region-a.pem"));

@@ -77,11 +77,11 @@ impl Plan {
         let Self { bundle_days, leaf_days, .. } = self;
         [
             format!(
-                "a site may be away for {} days: the bundle lasts {bundle_days} days, and certificates {leaf_days}",
+                "a broker may be cut off for {} days: the bundle lasts {bundle_days} days, and certificates {leaf_days}",
                 self.days_away()
             ),
             format!(
-                "the price: a broker that is cut off serves a revoked agent until it is back, for up to {} days",
+                "the price: a broker that is cut off serves a revoked client until it is back, for up to {} days",
                 self.days_revoked()
             ),
         ]

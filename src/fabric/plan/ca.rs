@@ -57,7 +57,7 @@ pub(super) fn check_own_cas(root: &Reader<'_>, plan: &Plan) {
         } else if plan.operator == id {
             "the operator's tenant cannot have its own CA"
         } else if tenant.regions.is_empty() {
-            "needs at least one entry in regions: the places in which the CA may issue agents"
+            "needs at least one entry in regions: the places in which the CA may issue clients"
         } else {
             continue;
         };

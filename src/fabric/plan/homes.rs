@@ -126,7 +126,7 @@ pub(super) fn check_homes(plan: &mut Plan, named: &[Option<At<'_, Home>>]) {
         match named {
             Some(at) if id.is_shared() => at.report("shared names have no streams; remove the key"),
             Some(at) => at.report_reference(format!(
-                "node '{stray}' does not carry tenant '{id}'; add the tenant to one of its edges, or choose another node"
+                "broker '{stray}' does not carry tenant '{id}'; add the tenant to one of its edges, or choose another broker"
             )),
             None => {}
         }
@@ -145,12 +145,12 @@ fn check_stores(plan: &Plan, named: &[Option<At<'_, Home>>]) {
         let Some(StreamTerms { home, .. }) = &tenant.streams else { continue };
         let mistake = home.brokers().iter().find_map(|broker| {
             if !home.is_cell() && plan.node(broker).is_some_and(|node| node.store.contains_key(STORE)) {
-                return Some(format!("node '{broker}' has {STORE}, so it serves only a list; write [\"{broker}\"]"));
+                return Some(format!("broker '{broker}' has {STORE}, so it serves only a list; write [\"{broker}\"]"));
             }
             let (other, theirs) = *first.entry(broker).or_insert((&tenant.id, home));
             (theirs != home).then(|| {
                 format!(
-                    "node '{broker}' has one store, and tenant '{other}' has home = {}; give both the same home, or \
+                    "broker '{broker}' has one store, and tenant '{other}' has home = {}; give both the same home, or \
                      different brokers",
                     in_plan(theirs)
                 )

@@ -10,7 +10,7 @@ use super::Plan;
 
 /// Message for a quota of a tenant without streams.
 pub(super) const QUOTA_WITHOUT_HOME: &str =
-    "has no effect without a home; set home to the node that stores this tenant's streams";
+    "has no effect without a home; set home to the broker that stores this tenant's streams";
 
 /// Keys that a plan leaves out.
 #[derive(Clone, Debug, Default)]

@@ -119,7 +119,7 @@ fn read_root(root: &Reader<'_>, source: PlanOrigin) -> Option<Plan> {
     let is_served = |id: &TenantId| served.as_ref().is_none_or(|served| served.contains(id));
     for tenant in plan.tenants.iter().filter(|tenant| !tenant.administrators.is_empty() && !is_served(&tenant.id)) {
         let text = format!(
-            "has neither agents nor edges of tenant '{}', which has administrators; name a node that has",
+            "has neither clients nor edges of tenant '{}', which has administrators; name a broker that has",
             tenant.id
         );
         root.at_key("resigner").report_reference(text);
@@ -245,11 +245,11 @@ fn read_tenants<'a>(
         let named = table.strings("regions");
         match &named {
             None if !is_shared => {
-                table.at.report_key("regions", "missing; list the regions whose CAs may issue its agents");
+                table.at.report_key("regions", "missing; list the regions whose CAs may issue its clients");
             }
             Some(_) if is_shared => {
                 let text =
-                    format!("'{}' has no agents: it stands for the names that all tenants share", TenantId::SHARED);
+                    format!("'{}' has no clients: it stands for the names that all tenants share", TenantId::SHARED);
                 table.at.report_key("regions", text);
             }
             _ => {}
@@ -339,11 +339,12 @@ fn read_agents(root: &Reader<'_>, regions: &[Label], known: &Tenants<'_>) -> Vec
         let owner = owner?;
         if !owner.has_region_cas() {
             let text =
-                "only its own CAs issue the agents of this tenant; add \"regions\" to its ca, or remove this agent";
+                "only its own CAs issue the clients of this tenant; add \"regions\" to its ca, or remove this client";
             table.at_key("tenant").report(text);
         }
         if !seen.insert((owner.id.clone(), place.clone(), name.value.clone())) {
-            let text = format!("agent '{}' of tenant '{}' in region '{place}' is declared twice", name.value, owner.id);
+            let text =
+                format!("client '{}' of tenant '{}' in region '{place}' is declared twice", name.value, owner.id);
             name.report(text);
         }
         Some(AgentPlan { name: name.value, region: place, tenant: owner.id.clone() })

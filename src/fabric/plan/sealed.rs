@@ -58,7 +58,7 @@ fn mistakes(plan: &Plan, tenant: &TenantPlan) -> Vec<String> {
     }
     let strangers = tenant.sealed_at.iter().filter(|member| !tenants_of(plan, member).contains(id));
     let mut mistakes: Vec<String> = strangers
-        .map(|member| format!("node '{member}' does not carry tenant '{id}'; add the tenant to one of its edges"))
+        .map(|member| format!("broker '{member}' does not carry tenant '{id}'; add the tenant to one of its edges"))
         .collect();
     for home in tenant.home_brokers().iter().filter(|home| !tenant.is_open_at(home)) {
         mistakes
@@ -67,7 +67,7 @@ fn mistakes(plan: &Plan, tenant: &TenantPlan) -> Vec<String> {
     let needs_resigner = !tenant.administrators.is_empty() && plan.controller().is_none();
     if let Some(resigner) = plan.resigner.as_ref().filter(|resigner| needs_resigner && !tenant.is_open_at(resigner)) {
         mistakes.push(format!(
-            "lacks '{resigner}', the re-signer, which must read the requests of the tenant's administrators; add it, or name a \
+            "lacks '{resigner}', which signs the rules and must read the requests of the tenant's administrators; add it, or name a \
              member as resigner"
         ));
     }

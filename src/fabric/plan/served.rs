@@ -53,7 +53,7 @@ pub(super) fn read_served(root: &Reader<'_>, plan: &mut Plan) {
         let name = table.value("name").and_then(|name| NodeId::parse(name.value.text()?).ok());
         let Some(node) = plan.nodes.iter_mut().find(|node| Some(&node.id) == name.as_ref()) else { continue };
         if node.is_controller() {
-            table.at_key(KEY).report("the controller has the sections of all tenants; remove the key");
+            table.at_key(KEY).report("the controller has the rules of all tenants; remove the key");
         }
         node.tenants = Some(listed.into_iter().collect());
         lists.push((node.id.clone(), patterns));

@@ -43,11 +43,11 @@ pub(super) fn read_sites<'a>(tenant: &Reader<'a>, nodes: &[NodePlan]) -> (Vec<Si
         let broker = table.required("broker").and_then(|text| text.name(node_name));
         let quotas = Quotas::read(table);
         if !has_home {
-            table.at.report("a site needs a home; set home of its tenant to the node that stores the other streams");
+            table.at.report("a site needs a home; set home of its tenant to the broker that stores the other streams");
         }
         let broker = broker.filter(|broker| known_node(broker, nodes).is_some())?;
         if !brokers.insert(broker.value.clone()) {
-            broker.report(format!("node '{}' is already a site of this tenant; choose another node", broker.value));
+            broker.report(format!("broker '{}' is already a site of this tenant; choose another broker", broker.value));
             return None;
         }
         let site = name.map(|name| Site { name: name.value, terms: quotas.at(broker.value.clone().into()) });
@@ -85,22 +85,24 @@ fn mistakes(plan: &Plan, tenant: &TenantPlan, broker: &NodeId, unreached: Option
     let Some(node) = plan.node(broker) else { return Vec::new() };
     if tenant.home_brokers().contains(broker) {
         return vec![format!(
-            "node '{broker}' is the home of tenant '{id}', and a broker has one store of a tenant; choose another node"
+            "broker '{broker}' is the home of tenant '{id}', and a broker has one store of a tenant; choose another broker"
         )];
     }
     let mut mistakes = Vec::new();
     if plan.home_at(broker).is_cell() {
-        mistakes.push(format!("node '{broker}' is in a cell, but a site has the embedded store; choose another node"));
+        mistakes
+            .push(format!("broker '{broker}' is in a cell, but a site has the embedded store; choose another broker"));
     }
     if !plan.serves(node, tenant) {
         let repair = edge_repair(plan, tenant, broker, tenant.home_brokers().first().unwrap_or(broker));
-        mistakes.push(format!("node '{broker}' does not serve tenant '{id}'; {repair}"));
+        mistakes.push(format!("broker '{broker}' does not serve tenant '{id}'; {repair}"));
     } else if let Some(home) = unreached {
         let repair = edge_repair(plan, tenant, broker, home);
         mistakes.push(format!("no path of edges carries tenant '{id}' from '{broker}' to its home '{home}'; {repair}"));
     }
     if !tenant.is_open_at(broker) {
-        mistakes.push(format!("node '{broker}' would store payloads of the sealed tenant '{id}'; add it to sealed_at"));
+        mistakes
+            .push(format!("broker '{broker}' would store payloads of the sealed tenant '{id}'; add it to sealed_at"));
     }
     mistakes
 }

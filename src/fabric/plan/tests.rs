@@ -286,17 +286,17 @@ const MISTAKES: &[(&str, &str, &str)] = &[
     (
         "role = \"global\"\n",
         "role = \"global\"\nbridge_port = 32011\n",
-        "7: node[0].bridge_port: UDP port 32011 is also this node's quic_port",
+        "7: node[0].bridge_port: UDP port 32011 is also this broker's quic_port",
     ),
     (
         "role = \"global\"\n",
         "role = \"global\"\nnats_port = 32010\n",
-        "7: node[0].nats_port: TCP port 32010 is also this node's broker_port",
+        "7: node[0].nats_port: TCP port 32010 is also this broker's broker_port",
     ),
     (
         "role = \"global\"\n",
         "role = \"global\"\nnats_port = 4222\nnats_ws_port = 4222\n",
-        "7: node[0].nats_ws_port: TCP port 4222 is also this node's nats_port",
+        "7: node[0].nats_ws_port: TCP port 4222 is also this broker's nats_port",
     ),
     (
         "role = \"global\"\n",
@@ -340,17 +340,17 @@ const MISTAKES: &[(&str, &str, &str)] = &[
     (
         "accept = \"global/broker-g\"",
         "accept = \"region-a/broker-a\"",
-        "37: edge[0].accept: an edge joins two different nodes",
+        "37: edge[0].accept: an edge joins two different brokers",
     ),
     (
         "accept = \"global/broker-g\"",
         "accept = \"region-a/broker-a\" # dialled",
-        "37: edge[0].accept: an edge joins two different nodes",
+        "37: edge[0].accept: an edge joins two different brokers",
     ),
     (
         "dial = \"region-a/broker-a\"",
         "dial = \"region-a/broker-z\"",
-        "39: edge[0].dial: unknown node 'region-a/broker-z'; declared: global/broker-g, \
+        "39: edge[0].dial: unknown broker 'region-a/broker-z'; declared: global/broker-g, \
              region-a/broker-a",
     ),
     ("\"team-*\", ", "\"t*m\", ", "41: edge[0].tenants[0]: 't*m' has '*' elsewhere than at its end"),
@@ -424,7 +424,7 @@ fn the_re_signer_is_a_broker_of_the_plan() {
     let named = |name: &str| Plan::parse(&format!("resigner = \"{name}\"\n{GOOD}"), "p");
     assert_eq!(named("region-a/broker-a").unwrap().resigner, NodeId::parse("region-a/broker-a").ok());
     let error = named("region-a/nobody").unwrap_err().to_string();
-    let expected = "p:1: resigner: unknown node 'region-a/nobody'; declared: ";
+    let expected = "p:1: resigner: unknown broker 'region-a/nobody'; declared: ";
     assert!(error.starts_with(expected), "{error}");
     assert!(named("broker-a").unwrap_err().to_string().starts_with("p:1: resigner: "));
 }
@@ -461,9 +461,9 @@ fn two_brokers_of_one_machine_need_different_ports() {
     let text = "fabric = \"f\"\noperator = \"o\"\n[[region]]\nname = \"r\"\n\
                 [[node]]\nname = \"r/a\"\nrole = \"region\"\n[[node]]\nname = \"r/b\"\nrole = \"global\"\n";
     let error = Plan::parse(text, "p").unwrap_err().to_string();
-    let expected = "p:8: node[1].bridge_port: port 32010 on 127.0.0.1 is also bridge_port of node 'r/a'\n\
-                    p:8: node[1].broker_port: port 32010 on 127.0.0.1 is also broker_port of node 'r/a'\n\
-                    p:8: node[1].quic_port: port 32011 on 127.0.0.1 is also quic_port of node 'r/a'";
+    let expected = "p:8: node[1].bridge_port: port 32010 on 127.0.0.1 is also bridge_port of broker 'r/a'\n\
+                    p:8: node[1].broker_port: port 32010 on 127.0.0.1 is also broker_port of broker 'r/a'\n\
+                    p:8: node[1].quic_port: port 32011 on 127.0.0.1 is also quic_port of broker 'r/a'";
     assert_eq!(error, expected);
     let free = text.replace("role = \"global\"", "role = \"global\"\nbroker_port = 0\nquic_port = 0\nbridge_port = 0");
     assert!(Plan::parse(&free, "p").is_ok());
@@ -475,7 +475,7 @@ fn directories_of_nodes_are_unambiguous() {
                 [[node]]\nname = \"a/b-c\"\nrole = \"region\"\n\
                 [[node]]\nname = \"a-b/c\"\nrole = \"region\"\nbroker_port = 0\nquic_port = 0\nbridge_port = 0\n";
     let error = Plan::parse(text, "p").unwrap_err().to_string();
-    assert_eq!(error, "p:7: node[1].name: its directory 'nodes/a-b-c' is also that of node 'a/b-c'; rename one");
+    assert_eq!(error, "p:7: node[1].name: its directory 'nodes/a-b-c' is also that of broker 'a/b-c'; rename one");
 }
 
 proptest::proptest! {

@@ -20,7 +20,7 @@ pub(super) fn known_node<'a>(at: &At<'_, NodeId>, nodes: &'a [NodePlan]) -> Opti
     let found = nodes.iter().find(|n| n.id == at.value);
     if found.is_none() {
         let list = listed(nodes.iter().map(|n| &n.id));
-        at.report_reference(format!("unknown node '{}'; {list}", at.value));
+        at.report_reference(format!("unknown broker '{}'; {list}", at.value));
     }
     found
 }
@@ -31,11 +31,12 @@ pub(super) fn read_nodes(root: &Reader<'_>, regions: &[Label]) -> Vec<NodePlan> 
     let mut ports = TakenPorts::default();
     let mut nodes = each(root, "node", NODES_MAX, |table| {
         let (id, node) = read_node(table, regions)?;
-        if !is_new(&id, &mut seen, "node") {
+        if !is_new(&id, &mut seen, "broker") {
             return None;
         }
         if let Some(other) = directories.insert(node.directory(), node.id.clone()) {
-            let text = format!("its directory 'nodes/{}' is also that of node '{other}'; rename one", node.directory());
+            let text =
+                format!("its directory 'nodes/{}' is also that of broker '{other}'; rename one", node.directory());
             table.at.report_key("name", text);
         }
         ports.check(&node, table);
@@ -179,7 +180,7 @@ impl TakenPorts {
             let name = listener.key();
             let transport = listener.transport();
             if let Some(other) = node.ports.conflict(listener) {
-                table.at.report_key(name, format!("{transport} port {port} is also this node's {}", other.key()));
+                table.at.report_key(name, format!("{transport} port {port} is also this broker's {}", other.key()));
                 continue;
             }
             let machine = match node.host() {
@@ -195,7 +196,7 @@ impl TakenPorts {
                 self.taken.insert(wanted, PortOwner { node: node.id.clone(), key: name, has_listen });
                 continue;
             };
-            let text = format!("port {port} on {machine} is also {} of node '{}'", owner.key, owner.node);
+            let text = format!("port {port} on {machine} is also {} of broker '{}'", owner.key, owner.node);
             // One name can lead to several machines. Plans that set `listen` have always been allowed to use this.
             if node.listen.is_unspecified() && (has_listen || owner.has_listen) {
                 table.at_key(name).warn(format!("{text}; the two brokers cannot run on one machine"));
@@ -222,21 +223,19 @@ pub(super) fn read_edges(root: &Reader<'_>, nodes: &[NodePlan], tenants: &[Tenan
         let carried = matching(&patterns, tenants);
         let is_metered = table.flag("metered").unwrap_or(false);
         if is_metered && patterns.is_empty() {
-            table
-                .at
-                .report_key("metered", "needs a tenant on the edge, because the tenants' sections tell the brokers");
+            table.at.report_key("metered", "needs a tenant on the edge, because the tenants' rules tell the brokers");
         }
         let dial = dial?;
         let accept = accept?;
         if dial.id == accept.id {
-            table.at.report_key("accept", "an edge joins two different nodes");
+            table.at.report_key("accept", "an edge joins two different brokers");
             return None;
         }
         let address = match address {
             Some(address) => address?.value,
             None if accept.ports.number(Listener::Bridge) == 0 && !accept.public.contains_key(&Listener::Bridge) => {
                 let text = format!(
-                    "node '{}' has bridge_port = 0, so its port is not known in advance; set a port, or address = \
+                    "broker '{}' has bridge_port = 0, so its port is not known in advance; set a port, or address = \
                      \"<host>:<port>\" for the edge",
                     accept.id
                 );

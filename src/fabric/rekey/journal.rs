@@ -51,7 +51,7 @@ impl Journal {
         let path = directory.join(FILE);
         let text = document::render(&self).map_err(FileError::at(&path))?;
         if text.len() > glocal_core::limits::BUNDLE_BYTES_MAX {
-            return Err(FileError::at(directory)("has too many keys for a rekey; move those of agents away"));
+            return Err(FileError::at(directory)("has too many keys for a rekey; move those of clients away"));
         }
         glocal_files::replace(&path, text.as_bytes(), SECRET).map_err(FileError::at(&path))?;
         complete(directory).map(drop)

@@ -40,7 +40,7 @@ async fn sort(context: Context, stream: TcpStream, place: Box<HandshakeSlot>) {
     let sorted = async {
         let (stream, queue) = hello::peek(stream, || place.on_data(), queue_of).await?;
         let sent = queue.unwrap_or(otherwise).sender.send((stream, place.remote())).await;
-        sent.map_err(|_| std::io::Error::other("the node is shutting down"))
+        sent.map_err(|_| std::io::Error::other("the broker is shutting down"))
     };
     let failure = match place.step(Duration::from_millis(HANDSHAKE_MS_MAX), sorted).await {
         Ok(Ok(())) => return,

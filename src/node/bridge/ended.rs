@@ -112,7 +112,7 @@ pub(super) fn refusal(error: &quinn::ConnectionError) -> Ended {
 fn of_certificate(refusing: Side, reason: Deny) -> Ended {
     match (refusing, reason) {
         (Side::Local, Deny::UnknownNode) => {
-            Ended::new(Failure::WrongName, "the address belongs to another node than the edge's peer")
+            Ended::new(Failure::WrongName, "the address belongs to another broker than the edge's peer")
         }
         (Side::Local, _) => Ended::new(failure_of(reason), reason.template()),
         (Side::Peer, _) => {

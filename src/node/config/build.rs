@@ -204,7 +204,7 @@ impl Rules<'_> {
                 names.push((name, table.line));
             }
             if own.is_some() && table.get("peer") == own {
-                self.report_in(table, &path, "peer", "is this node itself");
+                self.report_in(table, &path, "peer", "is this broker itself");
             }
             if let Some(lane) = table.get::<u64>("lane_bytes")
                 && let Some(queue) = table.get::<u64>("queue_bytes")

@@ -60,7 +60,7 @@ fn textual(kind: &Kind, text: &str, directory: &Path) -> Result<Value, Wrong> {
         Kind::Label => Label::parse(text).map(Value::Label).map_err(named),
         Kind::Node => NodeId::parse(text)
             .map(Value::Node)
-            .map_err(|_| Wrong::Value("is not a node id <region>/<agent> of two names".to_owned())),
+            .map_err(|_| Wrong::Value("is not a broker's name <region>/<name>".to_owned())),
         Kind::Tenant | Kind::Tenants => TenantId::parse(text).map(Value::Tenant).map_err(named),
         Kind::Globs => TenantGlob::parse(text).map(Value::Glob).map_err(Wrong::Value),
         Kind::Names => shared_name(text).map(Value::Name).map_err(Wrong::Value),

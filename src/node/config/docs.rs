@@ -11,13 +11,17 @@ use super::schema::{Key, Kind, Presence};
 #[must_use]
 pub fn markdown() -> String {
     let mut text = INTRODUCTION.to_owned();
-    for (path, key) in all() {
-        let heading = if path.contains('.') { "####" } else { "###" };
-        write_key(&mut text, key, heading, &path);
+    let (for_cresco, own): (Vec<_>, Vec<_>) = all().into_iter().partition(|(_, key)| is_for_cresco(key));
+    for (path, key) in own {
+        write_key(&mut text, key, &path);
     }
     text.push_str(VARIABLES);
     for (name, doc) in OTHER_VARIABLES {
         line(&mut text, format_args!("- `{name}`: {doc}."));
+    }
+    text.push_str(CRESCO);
+    for (path, key) in for_cresco {
+        write_key(&mut text, key, &path);
     }
     text
 }
@@ -50,25 +54,19 @@ given in a TOML file.
 **Kubernetes** sets variables for each service, such as `GLOCAL_SERVICE_HOST` and `GLOCAL_PORT_32010_TCP` for a service
 named `glocal`. They are ignored. So is any variable that ends in `_PORT` and has a value such as `tcp://10.0.0.11:32010`.
 
-**Keys of Cresco** for parts that do not exist here, such as `location` or `activemq_persistent`, are ignored in
-every source. `glocal check` and the log name them.
-
 **Types.** In a TOML file, values have TOML's types. Everywhere else, all values are text: `true` and `false` (or `1` and
 `0`), decimal numbers, and lists separated by commas (`broker_cross_tenant_sinks`: by commas or semicolons). A TOML file
 may contain lists in this text form, too. All relative paths start at the directory of the file, also on the command line
 and in the environment.
 
-**Secrets.** `node_key` is a path, or the PEM text itself; `node_key_file` is always a path. Give only one of the two.
-`bundle_signing_key` works in the same way. Secrets never appear in errors, log lines or the output of `glocal check`.
+**Secrets** are a path or the PEM text itself, and never appear in errors, log lines or the output of `glocal check`. Give either the key or
+its form with `_file`, which is always a path.
 
 **The bundle comes first.** The signed bundle determines which CAs may issue which certificates, which edges carry which
 tenants, and which tenants are superusers. A configuration can restrict these permissions. It can extend them in two
 keys only, and only for this broker: `broker_cross_tenant_sinks` and `broker_shared_destinations`.
 
 **No hidden gaps.** Settings that would weaken the isolation of tenants without showing it are errors, with the reason.
-
-**Difference from Cresco.** A new broker starts secure: security, client certificates and namespacing are on. Cresco's
-defaults are in `mesh-configs/cresco-compat.toml` and, in Cresco's form, in `mesh-configs/cresco-compat.ini`.
 
 ## Encodings
 
@@ -87,6 +85,27 @@ Configurations, plans and flags accept the same forms. In TOML, a value with a u
 | bit rate | `64 kbit/s`, `1.5 Gbit/s`, `100 Mbps` | bits per second | `1,5 Gbit/s` |
 | duration | `500ms`, `1.5h`, `1h 30m`, `2 days`; the units are `ns`, `us`, `ms`, `s`, `m`, `h`, `d`, `w` and their names | the unit in the name, as in `lame_duck_ms` or `--days`; otherwise seconds | `1M`, months, years |
 | time | `2026-05-01T08:00:00Z`, `2026-05-01 10:00+02:00`, or `2026-05-01` for the start of that day in UTC; quotes are optional | refused | a time without a zone, `01/05/2026` |
+
+## Keys
+
+Port 0 lets the system choose, except for `enroll_port`. Sizes and times may have [a unit](#sizes-durations-and-times).
+";
+
+const VARIABLES: &str = "
+## Other variables
+
+These variables begin with `GLOCAL_`, but are not configuration keys:
+
+";
+
+const CRESCO: &str = "
+## Coming from Cresco
+
+A new broker starts secure: security, client certificates and namespacing are on. Cresco's
+defaults are in `mesh-configs/cresco-compat.toml` and, in Cresco's form, in `mesh-configs/cresco-compat.ini`.
+
+Keys of Cresco for parts that do not exist here, such as `location` or `activemq_persistent`, are ignored in
+every source. `glocal check` and the log name them.
 
 ## Cresco's files
 
@@ -107,19 +126,21 @@ Three keys select the names that clients may use. They are for the migration fro
 | setting | names |
 | --- | --- |
 | none of them | namespaced: `T.<tenant>.<class>.<name>`. Other names, such as `orders.new`, belong to the caller's tenant |
-| `tenant_namespacing = false` | flat, with Cresco's rules: `<tenant>`, `<tenant>.*`, the caller's inbox `<region>_<agent>`, and shared names |
+| `tenant_namespacing = false` | flat, with Cresco's rules: `<tenant>`, `<tenant>.*`, the caller's inbox `<region>_<client>`, and shared names |
 | `transition = true` | both together: flat names are mapped to the caller's tenant |
 | `strict = true` | namespaced: the flat names that `transition` would map are refused |
 
-## Keys
+## Keys for a move from Cresco
 ";
 
-const VARIABLES: &str = "
-## Other variables
+/// Keys of Cresco that other brokers need, too.
+const FOR_ALL: [&str; 6] = ["regionname", "agentname", "is_global", "is_region", "is_agent", "broker_port"];
+/// Keys that Cresco lacks, but that serve only a move from it.
+const FOR_A_MOVE: [&str; 4] = ["tenant_id_form", "transition", "strict", "anonymous_tenant"];
 
-These variables begin with `GLOCAL_`, but are not configuration keys:
-
-";
+fn is_for_cresco(key: &Key) -> bool {
+    (key.cresco && !FOR_ALL.contains(&key.name)) || FOR_A_MOVE.contains(&key.name)
+}
 
 /// Appends one line. Writing to a `String` cannot fail.
 fn line(text: &mut String, arguments: std::fmt::Arguments<'_>) {
@@ -143,30 +164,35 @@ fn all() -> Vec<(String, &'static Key)> {
     out
 }
 
-/// Describes the expected value. Escapes `<`, which Markdown would read as the start of a tag.
-fn expected(key: &Key) -> String {
-    key.kind.expected().replace('<', "&lt;")
+/// Describes the expected value, unless the default or the name shows it.
+fn expected(key: &Key) -> Option<String> {
+    match key.kind {
+        _ if key.listener.is_some() => None,
+        Kind::Bool | Kind::Path | Kind::Text | Kind::Tables { .. } => None,
+        Kind::Duration { max, .. } => Some(format!("0 to {max}")),
+        Kind::Integer { min, max } => Some(format!("{min} to {max}")),
+        // Markdown would read `<` as the start of a tag.
+        _ => Some(key.kind.expected().replace('<', "&lt;")),
+    }
 }
 
 fn default(key: &Key) -> String {
     match key.presence {
-        Presence::Required => "required".to_owned(),
-        Presence::Default("") => "empty".to_owned(),
-        Presence::Default(value) => format!("`{value}`"),
-        Presence::Port(port) => format!("`{port}`"),
-        Presence::Absent(meaning) => format!("not set: {meaning}"),
+        Presence::Required => "Required".to_owned(),
+        Presence::Default("") => "Default: empty".to_owned(),
+        Presence::Default(value) => format!("Default: `{value}`"),
+        Presence::Port(port) => format!("Default: `{port}`"),
+        Presence::Absent(meaning) => format!("If not set: {meaning}"),
     }
 }
 
-fn write_key(text: &mut String, key: &Key, heading: &str, path: &str) {
-    line(text, format_args!("\n{heading} {path}\n"));
-    line(text, format_args!("{}\n", key.doc));
-    line(text, format_args!("- Value: {}", expected(key)));
-    line(text, format_args!("- Default: {}", default(key)));
-    if let Some(file_key) = key.file_key() {
-        line(text, format_args!("- A secret; `{file_key}` is the path of its file"));
-    }
+fn write_key(text: &mut String, key: &Key, path: &str) {
+    let heading = if path.contains('.') { "####" } else { "###" };
+    let mut facts = Vec::from_iter(expected(key).map(|value| format!("Value: {value}")));
+    facts.push(default(key));
+    facts.extend(key.file_key().map(|file_key| format!("A secret; `{file_key}` is the path of its file")));
     if key.cresco {
-        line(text, format_args!("- Cresco has the same key"));
+        facts.push("Also in Cresco".to_owned());
     }
+    line(text, format_args!("\n{heading} {path}\n\n{}\n\n{}.", key.doc, facts.join(". ")));
 }

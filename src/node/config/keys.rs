@@ -36,7 +36,7 @@ const TRUE: Presence = Presence::Default("true");
 
 const _: () = assert!(has_all_listeners(KEYS), "a listener lacks its `Key::port` in `KEYS`");
 
-/// All top-level keys, in the order of `docs/CONFIG.md`.
+/// All top-level keys, in the order of `docs/CONFIG.md`, which puts Cresco's last.
 pub const KEYS: &[Key] = &[
     Key::new("regionname", Kind::Label, Presence::Required, "Region of the broker: the `OU=` of its certificate.")
         .cresco(),
@@ -179,14 +179,11 @@ pub const KEYS: &[Key] = &[
          IPv4 addresses. The broker also dials over UDP from this address, so it must allow the IP family of its \
          peers.",
     ),
-    Key::port(Listener::Native, "TCP port of native sessions over TLS. 0 lets the system choose.").cresco(),
-    Key::port(Listener::Quic, "UDP port of native sessions over QUIC. 0 lets the system choose."),
-    Key::port(Listener::Bridge, "UDP port of bridges from other brokers. 0 lets the system choose."),
-    Key::port(
-        Listener::Nats,
-        "TCP port of the NATS protocol over mutual TLS. NATS clients use 4222 by default. 0 lets the system choose.",
-    )
-    .absent("no NATS listener"),
+    Key::port(Listener::Native, "TCP port of native sessions over TLS.").cresco(),
+    Key::port(Listener::Quic, "UDP port of native sessions over QUIC."),
+    Key::port(Listener::Bridge, "UDP port of bridges from other brokers."),
+    Key::port(Listener::Nats, "TCP port of the NATS protocol over mutual TLS. NATS clients use 4222 by default.")
+        .absent("no NATS listener"),
     Key::new(
         "nats_tls_first_ms",
         Kind::Duration { unit: MILLISECOND, max: NATS_TLS_FIRST_MS_MAX },
@@ -195,11 +192,8 @@ pub const KEYS: &[Key] = &[
          clear text. Clients in TLS-first mode fail if they begin later. All other clients wait this long for `INFO` \
          on each connection.",
     ),
-    Key::port(
-        Listener::NatsWs,
-        "TCP port of the NATS protocol over WebSocket and mutual TLS. 0 lets the system choose.",
-    )
-    .absent("no NATS listener over WebSocket"),
+    Key::port(Listener::NatsWs, "TCP port of the NATS protocol over WebSocket and mutual TLS.")
+        .absent("no NATS listener over WebSocket"),
     Key::new(
         "nats_ws_allowed_origins",
         Kind::Origins,
@@ -207,7 +201,7 @@ pub const KEYS: &[Key] = &[
         "Origins of web pages that may open the WebSocket with the browser's certificate. A request without an \
          `Origin` header does not come from a web page and is accepted.",
     ),
-    Key::port(Listener::Http, "TCP port of [HTTP/JSON](HTTP.md) over mutual TLS. 0 lets the system choose.")
+    Key::port(Listener::Http, "TCP port of [HTTP/JSON](HTTP.md) over mutual TLS.")
         .absent("no listener for HTTP clients"),
     Key::new(
         "http_allowed_origins",
@@ -215,11 +209,8 @@ pub const KEYS: &[Key] = &[
         Presence::Default(""),
         "Origins of web pages that may use `http_port` with the browser's certificate.",
     ),
-    Key::port(
-        Listener::Mqtt,
-        "TCP port of [MQTT](MQTT.md) over mutual TLS. MQTT clients use 8883 by default. 0 lets the system choose.",
-    )
-    .absent("no listener for MQTT clients"),
+    Key::port(Listener::Mqtt, "TCP port of [MQTT](MQTT.md) over mutual TLS. MQTT clients use 8883 by default.")
+        .absent("no listener for MQTT clients"),
     Key::new(
         "mqtt_tls12",
         Kind::Bool,
@@ -237,7 +228,7 @@ pub const KEYS: &[Key] = &[
     Key::port(
         Listener::Single,
         "TCP port, usually 443, that serves [tunnels](FIREWALLS.md) of other brokers, native sessions and, on the \
-         controller, enrolment. 0 lets the system choose.",
+         controller, enrolment.",
     )
     .absent("only a controller takes tunnels, on `enroll_port`"),
     Key::new(
@@ -493,7 +484,7 @@ pub(super) const EDGE_KEYS: &[Key] = &[
         "peer",
         Kind::Node,
         Presence::Required,
-        "Broker at the other end, `<region>/<agent>`. Its certificate must contain this name.",
+        "Broker at the other end, `<region>/<name>`. Its certificate must contain this name.",
     ),
     Key::new(
         "addresses",
@@ -530,7 +521,7 @@ pub(super) const EDGE_KEYS: &[Key] = &[
         Kind::Rate,
         Presence::Absent("no cap"),
         "Maximum rate of each tenant on the edge, even if the edge is otherwise idle. It can lower `edge_bytes_per_s` \
-         of the tenant's section in the bundle, but not raise it.",
+         of the tenant in the plan, but not raise it.",
     ),
     Key::new(
         "metric",

@@ -182,7 +182,7 @@ impl Kind {
                 }
             },
             Self::Label => "a name".to_owned(),
-            Self::Node => "a node id <region>/<agent>".to_owned(),
+            Self::Node => "a broker's name <region>/<name>".to_owned(),
             Self::Tenant => "a tenant id".to_owned(),
             Self::Tenants => "a list of tenant ids".to_owned(),
             Self::Globs => "a list of tenant ids, prefixes such as \"acme-*\", or \"*\"".to_owned(),

@@ -19,7 +19,9 @@ pub(super) fn shared_name(text: &str) -> Result<OwnedName, String> {
         return Err("contains a wildcard; a shared name includes all names below it without one".to_owned());
     }
     match name.tokens().next() {
-        Some(first @ ("inbox" | REPLY_TOKEN)) => Err(format!("begins with '{first}', and inboxes belong to one agent")),
+        Some(first @ ("inbox" | REPLY_TOKEN)) => {
+            Err(format!("begins with '{first}', and inboxes belong to one client"))
+        }
         Some(first) if first == ADVISORY_TOKEN || first.starts_with('$') => {
             Err(format!("begins with '{first}', which is reserved for brokers"))
         }

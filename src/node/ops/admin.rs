@@ -30,7 +30,7 @@ const DEADLINE: Duration = Duration::from_secs(5);
 /// The system's error. If the address is in use, another node runs on this directory.
 pub fn bind(path: &Path) -> std::io::Result<UnixListener> {
     if std::os::unix::net::UnixStream::connect(path).is_ok() {
-        return Err(std::io::Error::new(std::io::ErrorKind::AddrInUse, "another node uses this state_dir"));
+        return Err(std::io::Error::new(std::io::ErrorKind::AddrInUse, "another broker uses this state_dir"));
     }
     if path.exists() {
         std::fs::remove_file(path)?;

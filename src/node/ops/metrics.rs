@@ -179,17 +179,17 @@ impl NodeCollector {
         let reload = &context.reloader.refusals;
         counters(e, "bundle_alarms", "Different bundles with the same version", one(reload.alarms.value()))?;
         let refused = BundleRefusal::ALL.iter().map(|r| (vec![("reason", r.code().to_owned())], reload.count(*r)));
-        counters(e, "bundle_refused", "Refused bundles and sections", happened(refused))?;
+        counters(e, "bundle_refused", "Refused bundles and rules of tenants", happened(refused))?;
         let pending = u64::try_from(context.reloader.pending.texts().len()).unwrap_or(u64::MAX);
         gauges(e, "files_pending", "Files that were refused or not stored, and are tried again", one(pending))?;
         let awaited = awaited(context);
         let stale = awaited.iter().filter(|section| section.in_force).count();
-        gauges(e, "bundle_stale_sections", "Tenants whose old section is still in force", one(stale as u64))?;
+        gauges(e, "bundle_stale_sections", "Tenants whose old rules are still in force", one(stale as u64))?;
         let awaited = awaited.into_iter().map(|section| {
             let labels = vec![("tenant", section.tenant), ("from", section.from.join(","))];
             (labels, u64::try_from(section.until).unwrap_or(0))
         });
-        let help = "End of a tenant's old section while the new one has not arrived, seconds since 1970";
+        let help = "End of a tenant's old rules while the new ones have not arrived, seconds since 1970";
         gauges(e, "bundle_awaited_section_seconds", help, awaited.collect())?;
         self.resigner(e)?;
         self.enrolment(e)?;
@@ -265,7 +265,7 @@ impl NodeCollector {
 
     fn resigner(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let Some(resigner) = self.context.reloader.resigner() else { return Ok(()) };
-        counters(e, "bundle_resigned", "Bundles that this node has renewed", one(resigner.signed.value()))?;
+        counters(e, "bundle_resigned", "Bundles that this broker has renewed", one(resigner.signed.value()))?;
         let failures = resigner.failures().map(|(code, count)| (vec![("reason", code.to_owned())], count));
         counters(e, "bundle_resign_failures", "Failed renewals of the bundle", happened(failures))?;
         let next = resigner.next().and_then(|next| u64::try_from(next.0).ok()).unwrap_or(0);
@@ -417,7 +417,7 @@ impl NodeCollector {
             ("delivered", "Copies written to sessions", |c| &c.written),
             ("relayed_out", "Copies for other brokers, including dropped ones", |c| &c.relayed_out),
             ("relayed_in", "Copies received from other brokers", |c| &c.relayed_in),
-            ("unmatched", "Messages without a subscriber in the mesh", |c| &c.unmatched),
+            ("unmatched", "Messages without a subscriber in the fabric", |c| &c.unmatched),
             ("lost", "Copies for other brokers that were lost on the way, at this or another broker", |c| &c.lost),
         ];
         let tenants = self.context.shared.tenants();

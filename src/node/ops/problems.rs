@@ -69,7 +69,7 @@ fn in_figures(status: &Status) -> Vec<Problem> {
         _ => found.alarm(Kind::Bundle, ["the bundle has expired, so new sessions are refused"]),
     }
     for section in &status.bundle.awaited {
-        found.add(Kind::Bundle, !section.in_force, [format!("the new section of {} has not arrived", section.tenant)]);
+        found.add(Kind::Bundle, !section.in_force, [format!("the new rules of {} have not arrived", section.tenant)]);
     }
     // An edge that was never tried may wait for a broker that has not joined.
     let down =

@@ -103,7 +103,7 @@ impl Reloader {
             if result.is_ok() {
                 let tenant = administrator.tenant();
                 let version = held.holding.signed().head.version;
-                tracing::info!(%tenant, version, "an administrator has changed the tenant's section: {administrator}");
+                tracing::info!(%tenant, version, "an administrator has changed the tenant's rules: {administrator}");
                 audit::log(&format!("administrator {}", sender::value_of(&administrator)), unix_now(), &items);
             }
             drop(done.send(result.clone()));

@@ -84,7 +84,7 @@ impl Notices {
             let count = new.len();
             let more = if new.len() > NAMED { ", …" } else { "" };
             let tenant = &first.tenant;
-            tracing::warn!(count, %tenant, "the bundle in force has newer sections that have not arrived: {named}{more}");
+            tracing::warn!(count, %tenant, "the bundle in force has newer rules that have not arrived: {named}{more}");
         }
         self.logged = late.into_iter().map(key).collect();
     }

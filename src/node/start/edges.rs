@@ -58,7 +58,7 @@ pub(crate) fn remarks(config: &Config) -> Vec<Note> {
     };
     let unknown = config.unknown_edges.iter().map(|edge| {
         let message =
-            format!("'{}' with peer {} is not an edge of this node in the bundle: ignored", edge.name, edge.peer);
+            format!("'{}' with peer {} is not an edge of this broker in the bundle: ignored", edge.name, edge.peer);
         note(true, edge.line, "edges", message)
     });
     let mut notes: Vec<Note> = unknown.collect();
@@ -66,11 +66,11 @@ pub(crate) fn remarks(config: &Config) -> Vec<Note> {
         let names = config.edges.iter().map(|edge| format!("'{}' with peer {}", edge.name, edge.peer));
         let names = names.collect::<Vec<_>>().join(", ");
         let dialled = match &config.uplink {
-            Some(address) => format!("this node accepts them and dials {address}"),
+            Some(address) => format!("this broker accepts them and dials {address}"),
             None if config.edges.iter().any(EdgeConfig::has_address) => {
-                "this node accepts them and dials the addresses from its controller".to_owned()
+                "this broker accepts them and dials the addresses from its controller".to_owned()
             }
-            None => "this node accepts them and dials none".to_owned(),
+            None => "this broker accepts them and dials none".to_owned(),
         };
         notes.push(note(
             false,
@@ -80,7 +80,7 @@ pub(crate) fn remarks(config: &Config) -> Vec<Note> {
         ));
         if config.uplink.is_some() && config.edges.len() > 1 {
             let message = format!(
-                "the bundle has several edges of this node, and does not say which one leads to the global: {names}. \
+                "the bundle has several edges of this broker, and does not say which one leads to the global: {names}. \
                  This address is tried for each; set the addresses of [[edges]] in a TOML file instead"
             );
             notes.push(note(true, 0, "global_controller_host", message));
@@ -123,7 +123,7 @@ mod tests {
         assert_eq!(
             remarks,
             [
-                "false node.ini: edges: none in the file, so those of the bundle are used: 'g-ra' with peer g/n; this node \
+                "false node.ini: edges: none in the file, so those of the bundle are used: 'g-ra' with peer g/n; this broker \
                  accepts them and dials none"
             ]
         );
@@ -140,7 +140,7 @@ mod tests {
         assert!(config.edges.iter().all(|edge| edge.addresses.len() == 1));
         assert_eq!(
             remarks[1],
-            "true node.ini: global_controller_host: the bundle has several edges of this node, and does not say which one \
+            "true node.ini: global_controller_host: the bundle has several edges of this broker, and does not say which one \
              leads to the global: 'g-ra' with peer g/n, 'ra-rb' with peer rb/n. This address is tried for each; set the \
              addresses of [[edges]] in a TOML file instead"
         );

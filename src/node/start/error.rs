@@ -164,7 +164,7 @@ impl StartError {
             Self::TenantLeaf { edge, .. } => ("edges", Some(format!("'{edge}': certificates"))),
             Self::OwnedName { name } => {
                 let text = format!(
-                    "'{name}' begins with the name of a tenant or of an agent's inbox, whose flat names it would open to all tenants"
+                    "'{name}' begins with the name of a tenant or of a client's inbox, whose flat names it would open to all tenants"
                 );
                 ("broker_shared_destinations", Some(text))
             }

@@ -79,13 +79,13 @@ pub(crate) enum Flaw {
     NotYetValid(UnixTime),
 
     // Certificates of a broker.
-    #[error("contains only CA certificates, and not the certificate of the node")]
+    #[error("contains only CA certificates, and not the certificate of the broker")]
     NoLeaf,
-    #[error("not a node certificate (no URI name glocal://node/<region>/<agent>)")]
+    #[error("not a broker certificate (no URI name glocal://node/<region>/<name>)")]
     NotANode,
     #[error("the configuration is of {configured}, but the certificate is of {certified}")]
     Misconfigured { configured: NodeId, certified: NodeId },
-    #[error("is of {certified}, not of this node, {node}")]
+    #[error("is of {certified}, not of this broker, {node}")]
     OtherNode { certified: NodeId, node: NodeId },
     #[error("is of tenant '{certified}', not of '{tenant}'")]
     OtherTenant { certified: TenantId, tenant: TenantId },

@@ -30,7 +30,7 @@ pub enum LinkKeyError {
     #[error("no link key could be made")]
     Make,
     /// The node's private key cannot sign.
-    #[error("the node's key does not sign its link key")]
+    #[error("the broker's key does not sign its link key")]
     Sign(#[source] rustls::Error),
 }
 
@@ -52,7 +52,7 @@ impl NodeLinkCrypto {
 impl LinkCertifier for NodeIdentity {
     fn certify(&self, bytes: &[u8]) -> Option<(Vec<Vec<u8>>, Vec<u8>)> {
         certify(self, bytes)
-            .inspect_err(|error| tracing::error!("the node's key does not sign its link key: {error}"))
+            .inspect_err(|error| tracing::error!("the broker's key does not sign its link key: {error}"))
             .ok()
     }
 }

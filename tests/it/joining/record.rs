@@ -44,7 +44,8 @@ fn local_commands_are_logged_with_their_user_also_if_the_controller_was_off() {
     std::fs::write(hq.path("state/changes/0-damaged.json"), "{").unwrap();
 
     let _broker = hq.run(&QUIET);
-    for words in ["for agent acme/hq/press: 1 uses", "plan: added tenant beta", "revoked in acme: hq/old issued before"]
+    for words in
+        ["for client acme/hq/press: 1 uses", "plan: added tenant beta", "revoked in acme: hq/old issued before"]
     {
         let by = author(&hq, words);
         assert!(by.contains(r"through sudo by alice\n\u{1b}[2J (uid 70001)"), "{by}");

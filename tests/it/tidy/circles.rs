@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{report, scan};
 
 /// Folders without import circles.
-const WITHOUT_CIRCLES: &[&str] = &["src/core/", "src/engine/", "src/node/"];
+const WITHOUT_CIRCLES: &[&str] = &["src/cli/", "src/core/", "src/engine/", "src/node/"];
 
 /// Place of a module in its crate, such as `["table", "leaf"]`; empty for `lib.rs`.
 type Module = Vec<String>;
@@ -55,7 +55,8 @@ fn resolve(code: &BTreeMap<Module, &str>, user: &Module, path: &[String]) -> Mod
     let mut module = if path[0] == "crate" { Vec::new() } else { user.clone() };
     for part in path {
         match part.as_str() {
-            "crate" | "self" => {}
+            // All modules of the binary are below `cli`.
+            "crate" | "self" | "cli" => {}
             "super" => _ = module.pop(),
             name => {
                 module.push(name.to_owned());
@@ -123,4 +124,5 @@ fn circles_are_seen() {
         [("a.rs", ""), ("a/b.rs", "use crate::c::C;"), ("c.rs", "use crate::d::*;"), ("d.rs", "crate::a::f::<u8>()")];
     assert_eq!(circles_of(&folders).len(), 3);
     assert!(circles_of(&folders[..3]).is_empty());
+    assert_eq!(circles_of(&[("a.rs", "use crate::cli::b::B;"), ("b.rs", "use super::a::A;")]).len(), 2);
 }

@@ -3,7 +3,7 @@
 use glocal_fabric::issue::read_certificates;
 use glocal_fabric::pki::{self, PublicKey};
 
-use crate::cli::context::Store;
+use crate::cli::context_store::Store;
 use crate::cli::control::Control;
 use crate::cli::join::keys::Keys;
 
@@ -27,23 +27,24 @@ pub(super) fn replace(control: &Control) -> anyhow::Result<Contexts> {
     }
     let keys = Keys::open()?;
     let _turn = keys.turn()?;
-    let roots = control.site.as_owner(|| Ok(read_certificates(&control.directory.path("root/root.pem"))?))?;
+    let roots = control.installation.as_owner(|| Ok(read_certificates(&control.directory.path("root/root.pem"))?))?;
     for name in names {
         keys.complete_replacement(&name)?;
         let Some(file) = store.load(&name).ok().and_then(|saved| saved.cert) else { continue };
         let Some(old) = read_certificates(&file).ok().and_then(|chain| chain.into_iter().next()) else { continue };
-        if !control.site.as_owner(|| control.decide(|issuer| Ok(issuer.is_by_retired_ca(&old)?)))? {
+        if !control.installation.as_owner(|| control.decide(|issuer| Ok(issuer.is_by_retired_ca(&old)?)))? {
             continue;
         }
         if !keys.has_files_of(&name, &file) {
             let key = pki::key_id(&old)?;
-            control.site.as_owner(|| control.decide(|issuer| Ok(issuer.mark_exposed(key)?)))?;
+            control.installation.as_owner(|| control.decide(|issuer| Ok(issuer.mark_exposed(key)?)))?;
             contexts.ended.push(name);
             continue;
         }
         let key = pki::new_key()?;
         let public = PublicKey::of(&key)?;
-        let chain = control.site.as_owner(|| control.decide(|issuer| Ok(issuer.replace_key(&old, &public)?)))?;
+        let chain =
+            control.installation.as_owner(|| control.decide(|issuer| Ok(issuer.replace_key(&old, &public)?)))?;
         if let Some(chain) = chain {
             keys.replace(&name, &key.serialize_pem(), &chain, &pki::all_to_pem(&roots))?;
             contexts.replaced.push(name);

@@ -34,8 +34,8 @@ pub(super) struct Report {
 
 impl Report {
     pub(super) fn of(control: &Control, rekey: Rekey) -> anyhow::Result<Self> {
-        let stragglers = control.site.as_owner(|| control.decide(|issuer| Ok(issuer.stragglers(&rekey)?)))?;
-        let tenants = control.site.as_owner(|| Ok(control.directory.applied()?.tenants))?;
+        let stragglers = control.installation.as_owner(|| control.decide(|issuer| Ok(issuer.stragglers(&rekey)?)))?;
+        let tenants = control.installation.as_owner(|| Ok(control.directory.applied()?.tenants))?;
         let with_own_ca = tenants.into_iter().filter(TenantPlan::has_own_ca).map(|tenant| tenant.id).collect();
         let has_root_key = control.directory.path(ROOT_KEY).exists();
         Ok(Self {
@@ -54,7 +54,7 @@ impl Report {
         loop {
             let report = Self::of(control, rekey.clone())?;
             let awaits_broker = report.stragglers.iter().any(|one| !one.is_agent && one.lack <= Lack::Root);
-            if !awaits_broker || !rekey.is_open() || !control.site.is_running() || Instant::now() > deadline {
+            if !awaits_broker || !rekey.is_open() || !control.installation.is_running() || Instant::now() > deadline {
                 return Ok(Self { contexts, ..report });
             }
             std::thread::sleep(LOOK);

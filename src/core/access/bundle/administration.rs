@@ -90,13 +90,13 @@ pub struct TenantAnswer {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TenantRefusal {
     /// The sender is not listed in the section.
-    #[error("this agent is no administrator of its tenant; the fabric's operator names them in the plan")]
+    #[error("this client is no administrator of its tenant; the fabric's operator names them in the plan")]
     NotAdministrator,
     /// The request is too old, or a clock is wrong.
-    #[error("the request was made at {0}, more than {TENANT_REQUEST_SECONDS_MAX} s from the re-signer's time")]
+    #[error("the request was made at {0}, more than {TENANT_REQUEST_SECONDS_MAX} s from the controller's time")]
     Time(UnixTime),
     /// The change was made for another version of the section.
-    #[error("the section has changed since it was read; read it again, and repeat the change")]
+    #[error("the rules have changed since they were read; read them again, and repeat the change")]
     Outdated,
     /// The rules would keep the administrator from sending further requests.
     #[error(

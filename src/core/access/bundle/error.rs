@@ -31,16 +31,16 @@ pub enum BundleError {
     #[error("superuser '{0}' is listed twice")]
     RepeatedSuperuser(TenantId),
     /// A broker is listed twice.
-    #[error("node {0} is listed twice")]
+    #[error("broker {0} is listed twice")]
     RepeatedNode(NodeId),
     /// A broker has no issuer, so it could never connect.
-    #[error("node {0} has no issuer")]
+    #[error("broker {0} has no issuer")]
     NodeWithoutIssuer(NodeId),
     /// An issuer of a broker is listed twice.
-    #[error("node {0} lists issuer {1} twice")]
+    #[error("broker {0} lists issuer {1} twice")]
     RepeatedNodeIssuer(NodeId, KeyId),
     /// The re-signer is not a broker of the fabric.
-    #[error("re-signer {0} is not a node of the fabric")]
+    #[error("re-signer {0} is not a broker of the fabric")]
     UnknownResigner(NodeId),
     /// An edge is listed twice.
     #[error("edge '{0}' is listed twice")]
@@ -49,7 +49,7 @@ pub enum BundleError {
     #[error("ends of edge '{0}' are not in ascending order")]
     EdgeOrder(Label),
     /// An edge ends at a broker that is not listed.
-    #[error("edge '{0}' ends at {1}, which is not a node of the fabric")]
+    #[error("edge '{0}' ends at {1}, which is not a broker of the fabric")]
     UnknownEdgeEnd(Label, NodeId),
     /// The head's digests are not strictly ascending.
     #[error("section digests of the head are not strictly ascending")]

@@ -77,6 +77,6 @@ impl fmt::Display for MqttTerms {
             "stored for {session_seconds} s, each with at most {backlog_messages} messages and {backlog_bytes} bytes; "
         )?;
         write!(f, "{queues_percent} % of the quota for queues, and {retained_percent} % for retained messages, ")?;
-        write!(f, "of which {} % for one agent", self.retained_agent_percent)
+        write!(f, "of which {} % for one client", self.retained_agent_percent)
     }
 }

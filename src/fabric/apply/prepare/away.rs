@@ -32,7 +32,7 @@ impl Work<'_> {
         let leaf_days = self.plan.leaf_days;
         if ends.0 - self.now.0 < i64::from(leaf_days) * DAY_SECONDS {
             self.warnings.push(format!(
-                "{what} ends at {}, also for a site that is away; for away_days = {}, replace it {leaf_days} days before",
+                "{what} ends at {}, also for a broker that is cut off; for away_days = {}, replace it {leaf_days} days before",
                 date(ends),
                 away.days()
             ));

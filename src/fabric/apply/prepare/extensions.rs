@@ -44,14 +44,14 @@ impl Work<'_> {
         // A controller knows the releases of its brokers.
         if !extended.is_empty() && self.options.running.is_none() {
             self.warnings.push(format!(
-                "brokers of older releases refuse the new section of {}, and every bundle file that contains it; \
+                "brokers of older releases refuse the new rules of {}, and every bundle file that contains them; \
                  upgrade the brokers of this tenant first",
                 some(extended.into_iter())
             ));
         }
         if !interrupted.is_empty() {
             self.warnings.push(format!(
-                "the old section of {} ends a few seconds after a broker learns of this bundle. If the new one has not \
+                "the old rules of {} end a few seconds after a broker learns of this bundle. If the new ones have not \
                  arrived there by then, the broker closes and refuses the tenant's sessions",
                 some(interrupted.into_iter())
             ));
@@ -64,9 +64,9 @@ impl Work<'_> {
         for ca in &cas {
             let is_renewed = cas.iter().any(|other| other.key_id == ca.key_id && other.not_after > ca.not_after);
             let state = if ca.not_before.0 > self.now.0.saturating_add(BACKDATE_SECONDS) {
-                format!("is not valid before {}; brokers refuse its agents until then", date(ca.not_before))
+                format!("is not valid before {}; brokers refuse its clients until then", date(ca.not_before))
             } else if !is_renewed && is_ageing(ca.not_before, ca.not_after, self.now) {
-                format!("ends at {}, and its agents with it; ask for a new certificate of the CA", date(ca.not_after))
+                format!("ends at {}, and its clients with it; ask for a new certificate of the CA", date(ca.not_after))
             } else {
                 continue;
             };

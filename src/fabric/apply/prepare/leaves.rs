@@ -303,7 +303,7 @@ fn check_leaf(der: &CertificateDer<'_>, request: &LeafRequest, cas: &[Certificat
         || name.agent.as_ref() != Some(&request.agent)
         || name.node != node
     {
-        let kind = if node.is_some() { "node" } else { "agent" };
+        let kind = if node.is_some() { "broker" } else { "client" };
         let LeafRequest { tenant, region, agent, .. } = request;
         return Err(format!("is not of {kind} CN={agent}, OU={region}, O={tenant}; {AGAIN}"));
     }

@@ -51,7 +51,7 @@ fn lifted_of_tenant(earlier: &[&Section], next: &Section) -> Option<String> {
     if lifted.is_empty() {
         return None;
     }
-    let text = format!("agents of '{}' that are no longer revoked: {}", next.tenant, some(lifted.iter()));
+    let text = format!("clients of '{}' that are no longer revoked: {}", next.tenant, some(lifted.iter()));
     let has_administrators = !next.administrators.agents.is_empty();
     Some(if has_administrators { format!("{text}. The re-signer may add them again. {WAY_OUT}") } else { text })
 }

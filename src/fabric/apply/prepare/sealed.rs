@@ -77,8 +77,8 @@ impl Work<'_> {
         let relays = |node: &&NodeId| !tenant.is_open_at(node) && tenants_of(self.plan, node).contains(id);
         if let Some(resigner) = self.plan.resigner.as_ref().filter(relays) {
             self.warnings.push(format!(
-                "{resigner} relays the sealed tenant '{id}', but as the re-signer it could make itself a member. Against a takeover \
-                 of that broker, use a re-signer that carries no tenants, or seal end to end"
+                "{resigner} relays the sealed tenant '{id}', but it signs the rules, so it could make itself a member. Against a takeover \
+                 of that broker, use a controller that carries no tenants, or seal end to end"
             ));
         }
         Ok(tenant_key::generate(&self.plan.fabric, id, members)?)

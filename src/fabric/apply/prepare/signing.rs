@@ -85,7 +85,7 @@ impl Known {
 /// Returns the problem of a controller that has a newer head from a neighbour, but not all of its sections.
 fn lacks_sections(missing: usize, version: u64) -> String {
     format!(
-        "the controller lacks sections of the bundle in force ({missing} in all), so a new one could undo revocations; was it restored \
+        "the controller lacks the rules in force of some tenants ({missing} in all), so a new bundle could undo revocations; was it restored \
          from a backup? Run 'glocal fabric apply --above FILE' with the bundle.glocal of a broker that has these tenants, or \
          '--above {version}' to go on without them"
     )

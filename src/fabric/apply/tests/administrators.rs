@@ -60,7 +60,7 @@ fn an_apply_keeps_what_administrators_have_changed() {
     );
     let text = Plan::parse(&stray, "p").unwrap_err().to_string();
     assert!(
-        text.contains("resigner: has neither agents nor edges of tenant 'tenantB', which has administrators"),
+        text.contains("resigner: has neither clients nor edges of tenant 'tenantB', which has administrators"),
         "{text}"
     );
     let administered = "administrators = [\"region-a/alice\"]";

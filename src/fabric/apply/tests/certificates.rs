@@ -93,7 +93,7 @@ fn a_plan_that_lifts_revocations_names_them() {
     fabric.apply_text(&format!("{PLAN}{}{broker}", of_agent("region-a", "thief", now())), Renew::Nothing, now());
     let warnings = fabric.apply_text(PLAN, Renew::Nothing, now()).warnings;
     assert_eq!(warnings[0], "brokers that are no longer revoked: serial 0bad");
-    assert!(warnings[1].starts_with("agents of 'tenantA' that are no longer revoked: region-a/thief"), "{warnings:?}");
+    assert!(warnings[1].starts_with("clients of 'tenantA' that are no longer revoked: region-a/thief"), "{warnings:?}");
     assert_eq!(fabric.apply_text(PLAN, Renew::Nothing, now()).warnings, [""; 0]);
 }
 

@@ -28,7 +28,7 @@ fn a_broker_listens_where_its_hosts_are() {
     let edge = "hosts = ['b.example']\n[[edge]]\nname = 'e'\ndial = 'r/n1'\naccept = 'r/n0'\ntenants = []";
     assert_eq!(brokers(&["hosts = ['localhost', 'a.example']", edge]).unwrap().edges[0].address, "a.example:32010");
     let error = brokers(&["hosts = ['a.example']"; 2]).unwrap_err();
-    assert!(error.contains("port 32010 on a.example is also broker_port of node 'r/n0'"), "{error}");
+    assert!(error.contains("port 32010 on a.example is also broker_port of broker 'r/n0'"), "{error}");
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn an_apply_names_the_former_defaults_that_it_replaces() {
     fabric.apply(&plan("listen = '127.0.0.1'\nops_listen = '127.0.0.1:0'")).unwrap();
     let warnings = fabric.apply(&fabric.plan).unwrap().0.warnings;
     assert_eq!(warnings.len(), 5, "{warnings:#?}");
-    assert!(warnings[0].starts_with("node 'r/n0': the default of listen changes from 127.0.0.1 to ::, which opens"));
+    assert!(warnings[0].starts_with("broker 'r/n0': the default of listen changes from 127.0.0.1 to ::, which opens"));
     assert!(warnings[1].ends_with("set ops_listen = \"127.0.0.1:0\" in the plan"));
     assert!(
         warnings[4].starts_with("edge 'e': the default of address changes from 127.0.0.1:32010 to a.example:32010")

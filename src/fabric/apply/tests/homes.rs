@@ -46,8 +46,8 @@ fn the_generation_counts_moves_even_if_home_or_tenant_were_removed() {
 #[test]
 fn a_home_is_a_broker_that_carries_the_tenant() {
     for (keys, text) in [
-        ("home = \"region-a/x\"", "tenant[4].home: unknown node 'region-a/x'"),
-        ("home = \"global/broker-g\"", "tenant[4].home: node 'global/broker-g' does not carry tenant 't'"),
+        ("home = \"region-a/x\"", "tenant[4].home: unknown broker 'region-a/x'"),
+        ("home = \"global/broker-g\"", "tenant[4].home: broker 'global/broker-g' does not carry tenant 't'"),
         ("home = 'off'\nstreams_max = 1", "tenant[4].streams_max: has no effect without a home"),
         ("[[tenant]]\nid = \"$shared\"\nhome = \"global/broker-g\"", "shared names have no streams"),
     ] {
@@ -132,17 +132,17 @@ fn a_broker_has_one_store() {
     const STORE: &str = "stream_store = 'postgresql://glocal@db/glocal'";
     for (node, homes, text) in [
         ("", &["[]"][..], "tenant[0].home: a cell has 1 to 8 brokers"),
-        ("", &["['r/a', 'r/x']"], "tenant[0].home[1]: unknown node 'r/x'"),
+        ("", &["['r/a', 'r/x']"], "tenant[0].home[1]: unknown broker 'r/x'"),
         ("", &["['r/a', 'r/a']"], "broker 'r/a' is declared twice"),
         ("", &["['r/a', 5]"], "tenant[0].home[1]: expected a string"),
         (
             "",
             &["['r/a', 'r/b']", "['r/b', 'r/c']"],
-            r#"tenant[1].home: node 'r/b' has one store, and tenant 't0' has home = ["r/a", "r/b"]"#,
+            r#"tenant[1].home: broker 'r/b' has one store, and tenant 't0' has home = ["r/a", "r/b"]"#,
         ),
-        ("", &["'r/a'", "['r/a']"], "tenant[1].home: node 'r/a' has one store"),
+        ("", &["'r/a'", "['r/a']"], "tenant[1].home: broker 'r/a' has one store"),
         ("", &["['r/a', 'r/b']\nsealed_at = ['r/a']"], "lacks 'r/b', the home"),
-        (STORE, &["'r/a'"], "node 'r/a' has stream_store, so it serves only a list"),
+        (STORE, &["'r/a'"], "broker 'r/a' has stream_store, so it serves only a list"),
         ("stream_store = 'postgresql://glocal:secret@db/glocal'", &[], "must not contain a password"),
     ] {
         let error = with_homes(node, homes).unwrap_err();

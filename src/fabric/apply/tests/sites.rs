@@ -53,13 +53,13 @@ fn all_mistakes_of_sites_are_reported_with_their_lines() {
     let errors = with("home = 'r/a'", &sites).unwrap_err();
     let expected = [
         "p:9: tenant[0].site[0].name: 'Home' is reserved",
-        "p:13: tenant[0].site[1].broker: node 'r/a' is the home",
+        "p:13: tenant[0].site[1].broker: broker 'r/a' is the home",
         "p:15: tenant[0].site[2].name: site 'one' is declared twice",
-        "p:19: tenant[0].site[3].broker: node 'r/c' is already a site",
-        "p:22: tenant[0].site[4].broker: unknown node 'r/x'",
+        "p:19: tenant[0].site[3].broker: broker 'r/c' is already a site",
+        "p:22: tenant[0].site[4].broker: unknown broker 'r/x'",
         "p:25: tenant[0].site[5].broker: no path of edges carries tenant 't' from 'r/lone' to its home 'r/a'",
-        "p:28: tenant[0].site[6].broker: node 's/far' does not serve tenant 't'",
-        "p:31: tenant[0].site[7].broker: node 'r/db' is in a cell",
+        "p:28: tenant[0].site[6].broker: broker 's/far' does not serve tenant 't'",
+        "p:31: tenant[0].site[7].broker: broker 'r/db' is in a cell",
     ];
     let lines: Vec<_> = errors.lines().collect();
     assert!(lines.len() == 8 && lines.iter().zip(expected).all(|(line, start)| line.starts_with(start)), "{errors}");
@@ -82,7 +82,7 @@ fn sites_are_signed_as_a_critical_extension_that_administrators_keep() {
     assert!(!fabric.out().join("bundle/stores").exists());
     let quotas = "home = 'r/a'\nstreams_max = 5\n[[tenant.site]]\nname = 'z'\nbroker = 'r/b'\nstream_bytes = '2 KiB'";
     let warnings = fabric.apply(&with(quotas, &[("plant", "r/c")]).unwrap()).unwrap().0.warnings;
-    assert!(warnings[0].starts_with("brokers of older releases refuse the new section of t"), "{warnings:?}");
+    assert!(warnings[0].starts_with("brokers of older releases refuse the new rules of t"), "{warnings:?}");
     let after = fabric.bundle("nodes/r-c/bundle.glocal");
     let added = [
         "+ tenant t: site plant: on r/c (generation 1), at most 1073741824 bytes, 1000 streams, 10000 consumers",

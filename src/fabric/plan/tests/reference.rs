@@ -53,22 +53,22 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["mqtt_port", NUMBER, "no listener", "TCP port of [MQTT clients](MQTT.md), which expect 8883."],
         ["single_port", NUMBER, "no listener", "[One TCP port](FIREWALLS.md#one-port) for tunnels, native clients and, on the controller, enrolment. New tokens name it."],
         ["enroll_port", NUMBER, "no controller",
-         "TCP port on which the re-signer [enrols brokers and clients](JOIN.md). `glocal init` and `glocal fabric adopt` set it."],
-        ["enroll_address", "`<host>:<port>`", "the first host, and `enroll_port`",
+         "TCP port on which the controller, which must be the `resigner`, [enrols brokers and clients](JOIN.md). `glocal init` and `glocal fabric adopt` set it."],
+        ["enroll_address", "`<host>:<port>`", "the first host, and the port",
          "Address of a [forwarded](JOIN.md#forwarded-ports) `enroll_port`, for tokens, renewals and tunnels. Its host must be in `hosts`."],
-        ["broker_address", "`<host>:<port>`", "the first host, and `broker_port`", "The same for `broker_port`, in the contexts of clients."],
-        ["nats_address", "`<host>:<port>`", "the first host, and `nats_port`", "The same for `nats_port`, also in `connect_urls`."],
-        ["nats_ws_address", "`<host>:<port>`", "the first host, and `nats_ws_port`", "The same for `nats_ws_port`."],
-        ["mqtt_address", "`<host>:<port>`", "the first host, and `mqtt_port`", "The same for `mqtt_port`, in the output of `glocal join`."],
-        ["single_address", "`<host>:<port>`", "the first host, and `single_port`", "The same for `single_port`, such as the address of [an ingress](FIREWALLS.md#an-ingress)."],
-        ["bridge_address", "`<host>:<port>`", "the first host, and `bridge_port`",
+        ["broker_address", "`<host>:<port>`", "likewise", "The same for `broker_port`, in the contexts of clients."],
+        ["nats_address", "`<host>:<port>`", "likewise", "The same for `nats_port`, also in `connect_urls`."],
+        ["nats_ws_address", "`<host>:<port>`", "likewise", "The same for `nats_ws_port`."],
+        ["mqtt_address", "`<host>:<port>`", "likewise", "The same for `mqtt_port`, in the output of `glocal join`."],
+        ["single_address", "`<host>:<port>`", "likewise", "The same for `single_port`, such as the address of [an ingress](FIREWALLS.md#an-ingress)."],
+        ["bridge_address", "`<host>:<port>`", "likewise",
          "Address of a forwarded `bridge_port`, for edges without an `address`."],
         ["join", "boolean", "`false`",
          "If true, the broker makes its own key with `glocal join`, and an apply writes no files for it. It reads its ports from \
           the plan once, when it joins."],
         ["tenants", "list of tenants", "all tenants of its region",
          "The tenants of its region that it serves; `*` works as in an edge. A broker also serves superusers, tenants without \
-          regions, and those on its edges. It gets no section of another tenant, and is not named to its clients. Not for the controller."],
+          regions, and those on its edges. It gets no rules of another tenant, and is not named to its clients. Not for the controller."],
         ["ops_listen", "`<address>:<port>`, or `\"off\"`", "`\"127.0.0.1:32080\"`",
          "Metrics and health, without credentials. The default port is `broker_port` + 70, or the next one that the plan \
           leaves free. It is 0 if `broker_port` is 0. `glocal fabric plan` prints it."],
@@ -88,8 +88,8 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["ca", "list of files, and `\"regions\"`", "the region CAs",
          "Certificates of its [own CAs](SECURITY.md#a-tenants-own-ca) in PEM or DER, relative to the plan's file. They replace the \
           region CAs, unless the list has `\"regions\"`. Every apply reads the files. Not for superusers or the operator."],
-        ["administrators", "list of `<region>/<agent>`", "`[]`",
-         "Clients that may [change its rules](OPERATIONS.md#let-a-tenant-change-its-own-rules). They need a re-signer."],
+        ["administrators", "list of `<region>/<name>`", "`[]`",
+         "Clients that may [change its rules](OPERATIONS.md#let-a-tenant-change-its-own-rules). They need a `resigner`, such as the controller."],
         ["owner_only_replies", "boolean", "`false`", "If true, only the client itself may subscribe to its reply subjects."],
         ["home", "name of a `[[node]]`, a list of up to 8, or `\"off\"`", "the only broker; with several brokers, no streams",
          "Broker that stores its streams. It must serve the tenant in its region, or have an edge that carries the tenant. \
@@ -146,7 +146,8 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["name", "name", REQUIRED, "Name in logs."],
         ["from", "tenant", REQUIRED, "Owner of the names."],
         ["to", "tenant", REQUIRED, "Tenant that gets the right."],
-        ["access", "`read`, `write` or `any`", REQUIRED, "Subscribing, publishing, or both."],
+        ["access", "`read`, `write`, `any` or `request`", REQUIRED,
+         "Subscribing, publishing, or both. With `request`, the other tenant may publish, and gets [one answer to each request](SERVICES.md)."],
         ["filter", "filter", REQUIRED, "Names, such as `weather.>`. `topic` can replace it."],
         ["topic", "filter of MQTT", "none", "[Topics](MQTT.md#topics-and-names), such as `weather/#`. In a grant, this leaves out `weather` itself."],
         ["expires", "date, such as `\"2026-05-01\"`", "never", "The grant ends when this day begins, in UTC."],
@@ -177,7 +178,7 @@ const INTRODUCTION: &str = "\
 
 The plan is a TOML file that describes a whole fabric. `glocal fabric apply` makes the certificates, the signed bundle and
 each broker's [configuration](CONFIG.md) from it. `glocal fabric plan FILE` only checks it, and prints all errors at once.
-Unknown and duplicate keys are errors. [INSTALL.md](INSTALL.md#make-a-fabric) has a small plan to start from.
+Unknown and duplicate keys are errors. `glocal init` writes a first plan, `fabric/plan.toml` in the broker's directory.
 
 A *name* has up to 63 ASCII letters, digits, `_` and `-`, and begins with a letter or digit. Sizes, durations and times may have
 [units and several forms](CONFIG.md#sizes-durations-and-times), such as `\"1.5 GiB\"`, `\"2 weeks\"` or `2026-05-01`.
@@ -197,6 +198,11 @@ fn between<'a>(text: &'a str, before: &str, after: char) -> &'a str {
     text.split_once(before).unwrap().1.split(after).next().unwrap()
 }
 
+/// Returns the parser's description of a number without the words that all numbers share.
+fn range(expected: &str) -> &str {
+    ["an integer from ", "a size from "].iter().find_map(|words| expected.strip_prefix(words)).unwrap_or(expected)
+}
+
 #[test]
 fn the_document_is_made_from_the_table() {
     let mut text = INTRODUCTION.to_owned();
@@ -206,7 +212,7 @@ fn the_document_is_made_from_the_table() {
             .unwrap();
         for [key, value, default, meaning] in *keys {
             let errors = errors(table, &format!("{key} = true"));
-            let value = if *value == NUMBER { between(&errors, "expected ", ',') } else { value };
+            let value = if *value == NUMBER { range(between(&errors, "expected ", ',')) } else { value };
             writeln!(text, "| `{key}` | {value} | {default} | {meaning} |").unwrap();
         }
     }

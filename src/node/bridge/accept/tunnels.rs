@@ -78,7 +78,7 @@ impl TunnelServer {
         tls::require_alpn(session.alpn_protocol(), Some(ALPN_TUNNEL)).map_err(Deny::template)?;
         let chain = session.peer_certificates().unwrap_or_default();
         let principal = context.trust().identify_node(chain, Usage::Client, unix_now()).map_err(Deny::template)?;
-        let peer = principal.node().ok_or("no node name")?.clone();
+        let peer = principal.node().ok_or("no broker name")?.clone();
         let Some(counted) = Counted::accepted(&context.bridges.tunnels, &context.shared, &context.edges, &peer) else {
             if context.logs_unknown_peer() {
                 tracing::warn!(%peer, "tunnel refused: this peer holds more tunnels than its edges need");

@@ -62,8 +62,8 @@ fn wrong_sinks_are_named_with_the_reason() {
 fn shared_names_belong_to_nobody_else() {
     for (name, reason) in [
         ("T.acme.live.x", "begins with 'T', as the names of a single tenant do"),
-        ("inbox.region-a.bob", "begins with 'inbox', and inboxes belong to one agent"),
-        ("_INBOX", "begins with '_INBOX', and inboxes belong to one agent"),
+        ("inbox.region-a.bob", "begins with 'inbox', and inboxes belong to one client"),
+        ("_INBOX", "begins with '_INBOX', and inboxes belong to one client"),
         ("$SYS.x", "begins with '$SYS', which is reserved for brokers"),
         ("advisory", "begins with 'advisory', which is reserved for brokers"),
         ("global.*", "contains a wildcard; a shared name includes all names below it without one"),

@@ -54,12 +54,12 @@ fn every_error_comes_at_once_in_order() {
             "node.toml:2: broker_prot: unknown key; did you mean broker_port?",
             "node.toml:3: quic_port: expected an integer from 0 to 65535, found the integer 70000",
             "node.toml:4: state_dir: expected a path, found the integer 5",
-            "node.toml:5: edges[0].peer: is missing; expected a node id <region>/<agent>",
+            "node.toml:5: edges[0].peer: is missing; expected a broker's name <region>/<name>",
             "node.toml:7: edges[0].pear: unknown key; did you mean peer?",
             "node.toml:8: edges[0].log_level: unknown key here; it is a key of the file itself, to be given before the \
              first [[edges]]",
             "node.toml:10: edges[1].name: \"up\" is the name of the edge on line 5, too",
-            "node.toml:11: edges[1].peer: the string \"x\" is not a node id <region>/<agent> of two names",
+            "node.toml:11: edges[1].peer: the string \"x\" is not a broker's name <region>/<name>",
             "environment GLOCAL_RUNTIME_THREADS: runtime_threads: expected an integer from 0 to 1024, found \"many\"",
             "environment GLOCAL_STATE: state: unknown key",
             "-D bridge_port: expected an integer from 0 to 65535, found \"-1\"",
@@ -172,7 +172,7 @@ fn edges_belong_to_the_file() {
     );
     assert_eq!(
         errors(with("[[edges]]\nname = \"up\"\npeer = \"region-a/broker\"\n")),
-        ["node.toml:6: edges[0].peer: is this node itself"]
+        ["node.toml:6: edges[0].peer: is this broker itself"]
     );
 }
 

@@ -36,7 +36,7 @@ pub async fn answer_administrator(
         && known.lines().denials.allow(context.clock.now())
     {
         let sender = authentic.map_or_else(|_| "unknown".to_owned(), |(sender, _)| sender.to_string());
-        tracing::warn!(%tenant, %sender, "a request for the tenant's section was refused: {refusal}");
+        tracing::warn!(%tenant, %sender, "a request for the tenant's rules was refused: {refusal}");
     }
     answer
 }
@@ -100,7 +100,7 @@ async fn check_releases(context: &Context, tenant: &TenantId) -> Result<(), Stri
 
 /// Charges the tenant for a change, and waits until it is signed.
 async fn submit(context: &Context, sender: &Principal, change: TenantChange) -> Result<(), String> {
-    let administration = &context.reloader.resigner().ok_or("this node is not the re-signer")?.administration;
+    let administration = &context.reloader.resigner().ok_or("this broker does not sign rules")?.administration;
     let now = context.clock.now();
     let full = || TokenBucket::new(1, TENANT_CHANGES_BURST * TENANT_CHANGE_SECONDS, now);
     let taken = administration
@@ -114,7 +114,7 @@ async fn submit(context: &Context, sender: &Principal, change: TenantChange) -> 
     let (done, result) = oneshot::channel();
     administration.waiting.lock().push(Waiting { administrator: sender.clone(), change, done });
     let result = tokio::select! {
-        () = context.stop.cancelled() => Err("the re-signer is stopping".to_owned()),
+        () = context.stop.cancelled() => Err("the broker that signs the rules is stopping".to_owned()),
         result = result => result.unwrap_or_else(|_| Err("the request was lost".to_owned())),
     };
     // Only changes that take effect count towards the tenant's rate.

@@ -27,7 +27,7 @@ fn every_error_names_its_file() {
     assert_eq!(error(&good.chain_pem, &other.key_pem), "n.key: key does not match certificate n.pem");
     assert!(error("-----BEGIN CERTIFICATE-----\nAAAA", &good.key_pem).starts_with("n.pem: has no end of the block"));
     let agent = fabric.agent("acme", "region-a", "x");
-    assert!(error(&agent.chain_pem, &agent.key_pem).starts_with("n.pem: not a node certificate"));
+    assert!(error(&agent.chain_pem, &agent.key_pem).starts_with("n.pem: not a broker certificate"));
     let old = issue(&valid(broker("region-a/a1"), -7_200, -1), &fabric.region_a);
     assert!(error(&old.chain_pem, &old.key_pem).starts_with("n.pem: certificate expired at "));
     let early = issue(&valid(broker("region-a/a1"), 60, 7_200), &fabric.region_a);
@@ -78,5 +78,5 @@ fn the_first_certificate_of_the_chain_to_expire_counts() {
     fabric.region_a = CertifiedIssuer::signed_by(short, KeyPair::generate().unwrap(), &fabric.root).unwrap();
     let trust = fabric.trust("region-a/a1", plain());
     assert!(trust.identity_ends().0 <= unix_now().0 + 3_600 && trust.identity().not_after() > trust.identity_ends());
-    assert!(trust.identity_remark(unix_now()).unwrap().starts_with("a CA above this node's certificate"));
+    assert!(trust.identity_remark(unix_now()).unwrap().starts_with("a CA above this broker's certificate"));
 }

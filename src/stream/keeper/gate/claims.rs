@@ -95,7 +95,7 @@ impl Keeper {
         job.claim = Claim::Unanswered;
         if done!(job.overlap(subjects, &known, &mut self.cache)) {
             let reason = "permission denied: the subjects overlap a stream of the home, and only the home can tell if the \
-                          agent may update that stream; try again when the home answers, or as an agent that may update all streams";
+                          client may update that stream; try again when the home answers, or as a client that may update all streams";
             return Err(ApiError::new(ErrorKind::NotPermitted, reason).into());
         }
         job.claim = Claim::Decided(Ok(()));

@@ -176,7 +176,7 @@ impl Keeper {
         if self.gate.agent(creator).and_then(|agent| check_write(&*agent, &message.subject)).is_err() {
             let reason = format!(
                 "permission denied: '{creator}' has created this copy, and may not write all its subjects; \
-                 grant that right, or let another agent update the stream"
+                 grant that right, or let another client update the stream"
             );
             return Err(ApiError::new(ErrorKind::NotPermitted, reason).into());
         }

@@ -262,8 +262,8 @@ impl Keeper {
             .agent(stream.row.mapped_by.as_deref().unwrap_or_default())
             .is_ok_and(|agent| check_subject(&*agent, subject).is_ok() && check_write(&*agent, &renamed).is_ok());
         if !may_move {
-            let reason = "permission denied: the agent that has set 'subject_transform' has lost a right; \
-                          update the stream as an agent that has it";
+            let reason = "permission denied: the client that has set 'subject_transform' has lost a right; \
+                          update the stream as a client that has it";
             return Err(ApiError::new(ErrorKind::NotPermitted, reason));
         }
         Ok(Some(renamed))

@@ -40,7 +40,7 @@ impl Creator {
         let name: String = self.name.chars().take(256).collect();
         let reason = format!(
             "permission denied: '{name}' has created this copy, and may not {action}; \
-             grant that right, or let another agent update the stream"
+             grant that right, or let another client update the stream"
         );
         ApiError::new(ErrorKind::NotPermitted, reason)
     }

@@ -257,7 +257,7 @@ impl Table {
         }
         let reason = if agent_bytes > agent_bytes_max {
             format!(
-                "this agent's retained messages may have {agent_bytes_max} bytes: delete some, or raise retained_agent_percent"
+                "this client's retained messages may have {agent_bytes_max} bytes: delete some, or raise retained_agent_percent"
             )
         } else if table_bytes + more_bytes > table_bytes_max {
             format!("all retained messages may have {table_bytes_max} bytes: delete some, or raise retained_percent")

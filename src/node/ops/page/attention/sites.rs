@@ -75,7 +75,7 @@ fn held_up(owner: &Owner<'_>, copy: &CopyReport) -> Problem {
         CopyState::Missing => ("finds no origin", "Create the origin, or remove the copy."),
         CopyState::Full => ("has no room", "Purge the stream, or raise its limit or the quota. The copy then goes on."),
         CopyState::Refused => {
-            ("is refused", "Restore its creator's rights, or update the stream as an agent that has them.")
+            ("is refused", "Restore its creator's rights, or update the stream as a client that has them.")
         }
         CopyState::Loop => ("copies itself", "Remove one of the copies in the loop."),
         CopyState::Failed => ("has failed", "Run 'glocal stream check' at both ends."),

@@ -122,7 +122,7 @@ pub(super) fn for_agent_of(
     let stream = stream.map(|stream| format!(" {}", shell_word(stream))).unwrap_or_default();
     let site = owner.site.as_ref().map(|site| format!(" --site {}", shell_word(site.as_str()))).unwrap_or_default();
     let command = format!("glocal stream {subcommand} --context CONTEXT{site}{separator}{stream}");
-    Problem::new(level, title, cause, command).place(format!("with the context of an agent of {}", owner.tenant))
+    Problem::new(level, title, cause, command).place(format!("with the context of a client of {}", owner.tenant))
 }
 
 fn percent(storage: &Storage) -> u64 {

@@ -28,7 +28,7 @@ pub(super) fn find(inputs: &Inputs<'_>, attention: &mut Attention) {
     });
     attention.add_largest(awaited(context).into_iter().map(|section| (!section.in_force, section)), |section| {
         let level = if section.in_force { Level::Warning } else { Level::Critical };
-        let title = format!("The new section of {} has not arrived", section.tenant);
+        let title = format!("The new rules of {} have not arrived", section.tenant);
         Problem::new(level, title, format!("This broker awaits {section}."), inputs.command("edges"))
     });
 }
@@ -71,7 +71,6 @@ fn find_expiries(inputs: &Inputs<'_>, attention: &mut Attention) {
         BundleState::Grace => ("The bundle has expired", "New sessions are refused, and all end a day later."),
         BundleState::Dead => ("The bundle has expired", "All sessions are refused."),
     };
-    let cause =
-        format!("Its end is {expires}. {cause} Start the controller or re-signer, or sign it and copy it to a broker.");
+    let cause = format!("Its end is {expires}. {cause} Start the controller, or sign it and copy it to a broker.");
     attention.add(Problem::new(level(expires.0), title, cause, "glocal fabric sign DIR").place(PLAN_MACHINE));
 }

@@ -30,8 +30,8 @@ export function way(step) {
     html("h3", {}, html("code", {}, step.subject), ` of ${step.tenant}, class ${step.class}, at ${step.node}`),
     html("ul", { class: "branches" }, ...branches),
     similar.length > 0 && html("p", { class: "similar" }, "Similar subjects with subscribers: ", ...similar),
-    step.onward.length > 0 && html("p", { class: "quiet" }, "Other brokers answer only agents. This follows the message to its end:"),
-    step.onward.length > 0 && commandLine(command, `as an agent of ${step.tenant}`),
+    step.onward.length > 0 && html("p", { class: "quiet" }, "Other brokers answer only clients. This follows the message to its end:"),
+    step.onward.length > 0 && commandLine(command, `as a client of ${step.tenant}`),
   ];
 }
 

@@ -17,7 +17,7 @@ export const CHART_TITLES = {
   tenants: "Messages/s by tenant",
   drops: "Drops/s by tenant",
   sessions: "Sessions by tenant",
-  agents: "Publishes/s by agent",
+  agents: "Publishes/s by client",
   queues: "Backlog by queue",
 };
 
@@ -106,13 +106,13 @@ export const VIEWS = [
     table: {
       name: "sessions",
       title: "Sessions on this broker",
-      hint: "Tenant or agent",
+      hint: "Tenant or client",
       sort: "messages",
       isOneWay: true,
       columns: [
         { key: "session", title: "Id", number: String, isFixed: true },
         { key: "tenant", title: "Tenant", isFixed: true },
-        { key: "agent", title: "Agent", isFixed: true },
+        { key: "agent", title: "Client", isFixed: true },
         { key: "remote", title: "Address", isFixed: true },
         { key: "protocol", title: "Protocol", isFixed: true },
         { key: "client", title: "Client id", isFixed: true },
@@ -202,11 +202,11 @@ export const VIEWS = [
     table: {
       name: "devices",
       title: "Stored MQTT sessions on this broker",
-      hint: "Tenant, agent, client id, store or state",
+      hint: "Tenant, client, client id, store or state",
       sort: "backlog",
       columns: [
         { key: "tenant", title: "Tenant", text: sessionsOf },
-        { key: "agent", title: "Agent" },
+        { key: "agent", title: "Client" },
         { key: "client", title: "Client id" },
         { key: "peer", title: "Other store" },
         { key: "state", title: "State", text: badge },

@@ -1,18 +1,17 @@
-//! `glocal fabric add site`, and the sites of a tenant as text and as JSON.
+//! `glocal fabric add site`: gives a tenant a further store, or changes its quotas.
 
 use std::process::ExitCode;
 
 use anyhow::Context as _;
 use glocal_controller::edit::NewSite;
-use glocal_core::access::bundle::Site;
 use glocal_core::name::{NodeId, SiteName};
 use glocal_fabric::plan::{TenantPlan, node_name, site_name};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::running::Common;
+use super::Common;
 use crate::cli::control::tenant_id;
-use crate::cli::stream::units::show_size;
-use crate::cli::{units, usage};
+use crate::cli::sites::{describe, document, name_of};
+use crate::cli::units;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -25,7 +24,7 @@ Run the command again to change its quotas. All brokers of the tenant need relea
 /// Arguments of `glocal fabric add site`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub(super) struct Args {
+pub(in crate::cli::fabric) struct Args {
     /// Id or real name of the tenant.
     tenant: String,
     /// Broker that stores the site's streams.
@@ -49,7 +48,7 @@ pub(super) struct Args {
 
 pub(super) fn add(args: &Args) -> anyhow::Result<ExitCode> {
     let control = args.common.change.control()?;
-    control.site.as_owner(|| {
+    control.installation.as_owner(|| {
         control.require_new_keys()?;
         let changed = control.edit(|draft| {
             let id = tenant_id(draft.before(), &args.tenant)?;
@@ -68,34 +67,4 @@ fn new_site(tenant: Option<&TenantPlan>, args: &Args) -> anyhow::Result<NewSite>
     let Args { stream_bytes, streams_max, consumers_max, .. } = *args;
     let name = name_of(tenant, &args.broker, args.name.as_ref())?;
     Ok(NewSite { name, broker: args.broker.clone(), stream_bytes, streams_max, consumers_max })
-}
-
-/// Returns the `given` name of a site, or that which it has, or that of its broker's region.
-pub(crate) fn name_of(
-    tenant: Option<&TenantPlan>,
-    broker: &NodeId,
-    given: Option<&SiteName>,
-) -> anyhow::Result<SiteName> {
-    let known = tenant.and_then(|tenant| tenant.site_at(broker)).map(|site| &site.name);
-    match given.or(known) {
-        Some(name) => Ok(name.clone()),
-        None => site_name(broker.region().as_str())
-            .map_err(|error| usage(error.to_string(), "give the site a name with --as")),
-    }
-}
-
-/// Returns the broker and the quotas of a site, in words.
-pub(crate) fn describe(Site { terms, .. }: &Site) -> String {
-    let size = show_size(terms.stream_bytes);
-    format!("on {}, at most {size}, {} streams, {} consumers", terms.home, terms.streams_max, terms.consumers_max)
-}
-
-pub(super) fn document(Site { name, terms }: &Site) -> Value {
-    json!({
-        "name": name.as_str(),
-        "broker": terms.home.to_string(),
-        "stream_bytes": terms.stream_bytes,
-        "streams_max": terms.streams_max,
-        "consumers_max": terms.consumers_max,
-    })
 }

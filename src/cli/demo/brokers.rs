@@ -1,7 +1,7 @@
 //! The broker processes of the demo.
 //!
 //! Each broker is this program with `run`. It has its own process group, so that Ctrl-C reaches only the demo. Dropping
-//! a [`Mesh`] kills its brokers on every exit, unless `keep` was called.
+//! a [`Brokers`] kills its brokers on every exit, unless `keep` was called.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -23,7 +23,7 @@ use crate::cli::socket::ask;
 
 /// Maximum time for a broker to start, and for its bridges to connect.
 const START: Duration = Duration::from_secs(15);
-/// Maximum wait for a condition in a running mesh.
+/// Maximum wait for a condition in a running fabric.
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 /// Interval between checks of a condition.
 pub(super) const LOOK: Duration = Duration::from_millis(5);
@@ -54,12 +54,12 @@ struct Process {
 }
 
 /// Processes of the brokers.
-pub(super) struct Mesh {
+pub(super) struct Brokers {
     processes: Vec<Process>,
     keep: bool,
 }
 
-impl Drop for Mesh {
+impl Drop for Brokers {
     fn drop(&mut self) {
         if self.keep {
             return;
@@ -74,14 +74,14 @@ impl Drop for Mesh {
     }
 }
 
-impl Mesh {
+impl Brokers {
     /// Starts the global broker, and then the brokers that dial it, without waiting for these. The logs are in `dir`.
     pub(super) async fn start(dir: &Path, fabric: &Fabric) -> anyhow::Result<Self> {
-        let mut mesh = Self { processes: Vec::new(), keep: false };
+        let mut brokers = Self { processes: Vec::new(), keep: false };
         for node in NODES {
             // The global broker gets its port from the system, so the others can be configured only when it is ready.
             if node != GLOBAL {
-                let global = mesh.await_ready(GLOBAL).await.with_context(|| format!("cannot start {GLOBAL}"))?;
+                let global = brokers.await_ready(GLOBAL).await.with_context(|| format!("cannot start {GLOBAL}"))?;
                 fabric.point(node, global.bridge)?;
             }
             let stem = node.replace('/', "-");
@@ -89,9 +89,9 @@ impl Mesh {
             let ready_file = dir.join(format!("{stem}.ready"));
             let child =
                 spawn(&fabric.config(node), &ready_file, &log).with_context(|| format!("cannot start {node}"))?;
-            mesh.processes.push(Process { node, child, log, ready_file, ready: None });
+            brokers.processes.push(Process { node, child, log, ready_file, ready: None });
         }
-        Ok(mesh)
+        Ok(brokers)
     }
 
     /// Waits until a broker has written its ready file.

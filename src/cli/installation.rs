@@ -24,19 +24,19 @@ use rustix::process::geteuid;
 use super::failure::new_path;
 use super::output::note;
 use super::owner::{as_owner, other_owner};
+use super::state_dir::{SERVICE_DIRECTORY, default_directory};
 use super::{WithHint as _, usage};
 
 pub(super) mod detach;
 
 /// File that exists from the first write of a restore until its last one.
 pub(crate) const RESTORING: &str = "restoring";
-const SERVICE_DIRECTORY: &str = "/var/lib/glocal";
 const SERVICE_CONFIG: &str = "/etc/glocal/node.toml";
 const UNIT_DIRECTORIES: [&str; 3] = ["/etc/systemd/system", "/lib/systemd/system", "/usr/lib/systemd/system"];
 
 /// The flag that names the broker's directory.
 #[derive(Clone, Debug, Default, clap::Args)]
-pub(crate) struct SiteArgs {
+pub(crate) struct DirArgs {
     /// Directory of this machine's broker, its state_dir; /var/lib/glocal for root, otherwise ~/.local/share/glocal.
     #[arg(long, env = "GLOCAL_DIR", value_name = "DIR", value_parser = new_path)]
     pub(crate) dir: Option<PathBuf>,
@@ -44,7 +44,7 @@ pub(crate) struct SiteArgs {
 
 /// The broker of this machine. It need not exist yet.
 #[derive(Clone, Debug)]
-pub(crate) struct Site {
+pub(crate) struct Installation {
     pub(crate) dir: PathBuf,
     is_service: bool,
 }
@@ -57,22 +57,22 @@ pub(crate) struct Paths {
     pub(crate) key: PathBuf,
 }
 
-impl SiteArgs {
-    pub(crate) fn site(&self) -> anyhow::Result<Site> {
-        let site = self.site_to_restore()?;
-        refuse_unfinished_restore(&site.dir)?;
-        Ok(site)
+impl DirArgs {
+    pub(crate) fn installation(&self) -> anyhow::Result<Installation> {
+        let installation = self.installation_to_restore()?;
+        refuse_unfinished_restore(&installation.dir)?;
+        Ok(installation)
     }
 
-    /// Works as [`Self::site`], but also returns a directory with an unfinished restore.
-    pub(crate) fn site_to_restore(&self) -> anyhow::Result<Site> {
+    /// Works as [`Self::installation`], but also returns a directory with an unfinished restore.
+    pub(crate) fn installation_to_restore(&self) -> anyhow::Result<Installation> {
         let dir = self.dir.clone().or_else(default_directory);
         let dir = dir.ok_or_else(|| usage("no directory for the broker: HOME is not set", "pass --dir"))?;
         let dir = std::path::absolute(dir)?;
         let has_unit = UNIT_DIRECTORIES.iter().any(|units| Path::new(units).join("glocal.service").exists());
         // A container can have the package, but no systemd.
         let has_systemd = Path::new("/run/systemd/system").is_dir();
-        Ok(Site {
+        Ok(Installation {
             is_service: geteuid().is_root() && dir == Path::new(SERVICE_DIRECTORY) && has_unit && has_systemd,
             dir,
         })
@@ -89,22 +89,13 @@ pub(crate) fn refuse_unfinished_restore(dir: &Path) -> anyhow::Result<()> {
         .hint("repeat 'glocal restore', which continues; or delete the directory")
 }
 
-/// Returns the directory of the broker if no flag names one.
-pub(crate) fn default_directory() -> Option<PathBuf> {
-    let var = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    var("GLOCAL_DIR")
-        .or_else(|| geteuid().is_root().then(|| SERVICE_DIRECTORY.into()))
-        .or_else(|| Some(var("XDG_DATA_HOME")?.join("glocal")))
-        .or_else(|| Some(var("HOME")?.join(".local/share/glocal")))
-}
-
 /// Returns the flag that names the controller in this directory, or `None` if it has none.
 pub(crate) fn controller_flag(dir: &Path) -> Option<String> {
-    let site = Site { dir: std::path::absolute(dir).ok()?, is_service: false };
-    site.directory().exists().then(|| site.flag())
+    let installation = Installation { dir: std::path::absolute(dir).ok()?, is_service: false };
+    installation.directory().exists().then(|| installation.flag())
 }
 
-impl Site {
+impl Installation {
     /// Returns the files of a controller in this directory. They need not exist.
     pub(crate) fn directory(&self) -> Directory {
         Directory::new(self.dir.join(FABRIC), self.dir.clone())

@@ -16,8 +16,8 @@ use tokio::sync::broadcast::{self, error::TryRecvError};
 
 use crate::cli::failure::with_hint;
 
-/// Session of an agent.
-pub(in crate::cli) struct Mesh {
+/// A client's session, over which a command asks brokers.
+pub(in crate::cli) struct Inquirer {
     pub(in crate::cli) client: Client,
     timeout: Duration,
 }
@@ -29,7 +29,7 @@ pub(in crate::cli) struct Desk {
     pub(in crate::cli) tenant: String,
     /// Beginning of qualified names in the tenant; empty in the session's own tenant.
     prefix: String,
-    /// Beginning of the reply subjects. Other agents cannot guess it.
+    /// Beginning of the reply subjects. Other clients cannot guess it.
     inbox: String,
     replies: Subscription,
     events: broadcast::Receiver<Event>,
@@ -39,7 +39,7 @@ pub(in crate::cli) struct Desk {
     asked: usize,
 }
 
-impl Mesh {
+impl Inquirer {
     pub(in crate::cli) const fn new(client: Client, timeout: Duration) -> Self {
         Self { client, timeout }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use glocal_client::StreamError;
 
-use super::home::{Home, NO_HOME, NO_SITE};
+use super::{Home, NO_HOME, NO_SITE};
 use crate::cli::output::complain;
 
 /// Pause before a request that found no home is repeated.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 
-use super::{Site, quoted};
+use super::{Installation, quoted};
 use crate::cli::WithHint as _;
 use crate::cli::output::note;
 
@@ -22,12 +22,12 @@ const LOG: &str = "broker.log";
 const START_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Starts `glocal run` as `broker` describes it, and returns when it is ready.
-pub(super) fn start(site: &Site, mut broker: Command) -> anyhow::Result<()> {
-    let path = site.dir.join(LOG);
+pub(super) fn start(installation: &Installation, mut broker: Command) -> anyhow::Result<()> {
+    let path = installation.dir.join(LOG);
     let log_name = quoted(&path);
-    let stop = format!("glocal stop{}", site.flag());
+    let stop = format!("glocal stop{}", installation.flag());
     let open = || Ok(OpenOptions::new().create(true).read(true).append(true).mode(0o600).open(&path)?);
-    let mut log = site.as_owner(open).with_context(|| format!("cannot write {log_name}"))?;
+    let mut log = installation.as_owner(open).with_context(|| format!("cannot write {log_name}"))?;
     let earlier_bytes = log.metadata()?.len();
 
     broker.arg("--report-ready").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log.try_clone()?);
@@ -38,8 +38,10 @@ pub(super) fn start(site: &Site, mut broker: Command) -> anyhow::Result<()> {
 
     let Ok(is_ready) = receiver.recv_timeout(START_TIMEOUT) else {
         let error = anyhow::anyhow!("the broker is not ready after {} s, and keeps trying", START_TIMEOUT.as_secs());
-        return Err(error)
-            .hint(format!("'glocal status{}' and {log_name} have the reason; '{stop}' ends the broker", site.flag()));
+        return Err(error).hint(format!(
+            "'glocal status{}' and {log_name} have the reason; '{stop}' ends the broker",
+            installation.flag()
+        ));
     };
     if !is_ready {
         let status = child.wait()?;
