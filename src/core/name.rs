@@ -11,6 +11,7 @@ mod label;
 pub(crate) mod prefix;
 mod site;
 pub(crate) mod tokens;
+mod words;
 
 pub(crate) use destination::flat_inbox;
 pub use destination::{
@@ -22,6 +23,9 @@ pub use label::{Label, NodeId, QueueGroup, TenantId};
 pub use site::SiteName;
 pub use tokens::Tokens;
 pub(crate) use tokens::split_token;
+pub(crate) use words::count_dots;
+
+use crate::limits::{NAME_TOKENS_MAX, RAW_BYTES_MAX};
 
 /// Reason for which a text is not a valid name. The messages never quote the input; the caller escapes and adds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
@@ -32,7 +36,7 @@ pub enum NameError {
     /// The text is longer than its limit in [`crate::limits`].
     #[error("name is too long")]
     TooLong,
-    /// The name has more tokens than [`crate::limits::NAME_TOKENS_MAX`].
+    /// The name has more tokens than [`NAME_TOKENS_MAX`].
     #[error("name has too many tokens")]
     TooManyTokens,
     /// There are two dots in a row, or a dot at an end.
@@ -78,10 +82,28 @@ pub enum NameError {
 
 /// Checks the grammar shared by raw names and raw filters and returns it as text.
 pub(crate) fn check_raw(bytes: &[u8]) -> Result<&str, NameError> {
+    if is_common(bytes) { std::str::from_utf8(bytes).map_err(|_| NameError::BadCharacter) } else { check_bytes(bytes) }
+}
+
+/// The same for bytes that are known to be UTF-8.
+pub(crate) fn check_raw_text(text: &str) -> Result<&str, NameError> {
+    if is_common(text.as_bytes()) { Ok(text) } else { check_bytes(text.as_bytes()) }
+}
+
+/// Returns true for most valid names, and for no other text.
+#[inline]
+fn is_common(bytes: &[u8]) -> bool {
+    // A shorter name has no room for too many tokens.
+    const { assert!(2 * NAME_TOKENS_MAX <= RAW_BYTES_MAX) };
+    bytes.len() < 2 * NAME_TOKENS_MAX && words::is_plain(bytes)
+}
+
+/// Checks the grammar byte by byte, and so finds the first error.
+fn check_bytes(bytes: &[u8]) -> Result<&str, NameError> {
     if bytes.is_empty() {
         return Err(NameError::Empty);
     }
-    if bytes.len() > crate::limits::RAW_BYTES_MAX {
+    if bytes.len() > RAW_BYTES_MAX {
         return Err(NameError::TooLong);
     }
     // Starting after an imagined dot makes a leading dot an empty token.
@@ -104,7 +126,7 @@ pub(crate) fn check_raw(bytes: &[u8]) -> Result<&str, NameError> {
     if previous == b'.' {
         return Err(NameError::EmptyToken);
     }
-    if tokens > crate::limits::NAME_TOKENS_MAX {
+    if tokens > NAME_TOKENS_MAX {
         return Err(NameError::TooManyTokens);
     }
     let text = std::str::from_utf8(bytes).map_err(|_| NameError::BadCharacter)?;

@@ -12,7 +12,7 @@
 use std::borrow::Cow;
 
 use crate::name::prefix::{ACK_PREFIX, API_PREFIX, FLOW_PREFIX, STREAMS_PREFIX};
-use crate::name::{SiteName, Tokens};
+use crate::name::{SiteName, count_dots, split_token};
 
 /// Beginning of the requests of a copy to its origin, in the home's form. `<stream>` follows.
 pub const COPY_PREFIX: &str = "$JS.API.GLOCAL.COPY.";
@@ -46,12 +46,19 @@ impl<'n> Addressed<'n> {
     }
 
     fn parse_rest(rest: &'n str) -> Option<Self> {
-        let (store, rest) = rest.split_once('.')?;
-        let addressed = match (store, rest.split_once('.')?) {
+        let split = |text| match split_token(text) {
+            (token, Some(rest)) => Some((token, rest)),
+            (_, None) => None,
+        };
+        // Each acknowledgement is parsed several times. The home's form lacks the store and the account.
+        if rest.starts_with("ACK.") && count_dots(rest.as_bytes()) < 2 + ACK_TOKENS {
+            return None;
+        }
+        let (store, rest) = split(rest)?;
+        let addressed = match (store, split(rest)?) {
             ("API" | "FC", _) => return None,
             ("ACK", (store, rest)) => {
-                let (_account, rest) = rest.split_once('.')?;
-                Tokens::of(rest).nth(ACK_TOKENS - 1)?;
+                let (_account, rest) = split(rest)?;
                 Self { store, prefix: ACK_PREFIX, rest }
             }
             (_, ("API", rest)) if is_of_bucket(rest) => Self { store, prefix: "", rest },

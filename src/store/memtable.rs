@@ -8,14 +8,17 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use glocal_stream::key::Key;
 use glocal_stream::load::Load;
-use glocal_stream::store::{KeyRange, Row};
+use glocal_stream::store::KeyRange;
 
 use crate::edit::{Edit, Edits};
 
+mod rows;
+
+use rows::Rows;
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Memtable {
-    /// Values by space and key.
-    rows: BTreeMap<(u64, Key), Bytes>,
+    rows: Rows,
     /// Ends of ranges by space and start. No two ranges touch.
     deleted: BTreeMap<(u64, Key), Key>,
     load: Load,
@@ -41,21 +44,13 @@ impl Memtable {
             for range in edit.deleted.into_iter().filter(|range| range.start < range.end) {
                 self.delete(space, range);
             }
-            for Row { key, value } in edit.written {
-                self.load += Load::of_row(key, &value);
-                if let Some(old) = self.rows.insert((space, key), value) {
-                    self.load -= Load::of_row(key, &old);
-                }
-            }
+            self.load = self.load.with(&[], &edit.written);
+            self.load -= self.rows.write(space, edit.written);
         }
     }
 
     fn delete(&mut self, space: u64, mut range: KeyRange) {
-        while let Some(((_, key), value)) = self.rows.range((space, range.start)..(space, range.end)).next() {
-            let key = *key;
-            self.load -= Load::of_row(key, value);
-            self.rows.remove(&(space, key));
-        }
+        self.load -= self.rows.remove(space, range);
         while let Some(touched) = self.last_deleted(space, range.end).filter(|other| other.end >= range.start) {
             self.deleted.remove(&(space, touched.start));
             self.load -= Load::of_range(touched);
@@ -72,25 +67,25 @@ impl Memtable {
     }
 
     pub(crate) fn value(&self, space: u64, key: Key) -> Option<&Bytes> {
-        self.rows.get(&(space, key))
+        self.rows.value(space, key)
     }
 
     /// Returns the rows of a range that is not inverted, in its direction.
     pub(crate) fn rows(&self, space: u64, range: KeyRange) -> impl Iterator<Item = (Key, &Bytes)> {
-        let mut rows = self.rows.range((space, range.start)..(space, range.end));
+        let mut rows = self.rows.range(space, range);
         let next = move || if range.is_backward { rows.next_back() } else { rows.next() };
-        std::iter::from_fn(next).map(|((_, key), value)| (*key, value))
+        std::iter::from_fn(next).map(|row| (row.key, &row.value))
     }
 
     /// Returns true if a stored row with this key is replaced or deleted.
     pub(crate) fn hides(&self, space: u64, key: Key) -> bool {
-        self.rows.contains_key(&(space, key)) || self.last_deleted(space, key).is_some_and(|range| key < range.end)
+        self.value(space, key).is_some() || self.last_deleted(space, key).is_some_and(|range| key < range.end)
     }
 
     /// Returns true if no stored row of a range that is not empty can be visible.
     pub(crate) fn hides_all(&self, space: u64, range: KeyRange) -> bool {
         let is_deleted = self.last_deleted(space, range.start).is_some_and(|deleted| range.end <= deleted.end);
-        is_deleted || (range.start.next() == range.end && self.rows.contains_key(&(space, range.start)))
+        is_deleted || (range.start.next() == range.end && self.value(space, range.start).is_some())
     }
 
     /// Returns a range that is not empty without the deleted keys at its beginning. Returns `None` if no stored row can be visible.
@@ -106,9 +101,9 @@ impl Memtable {
         Some(range)
     }
 
-    /// Returns the space of each row.
+    /// Returns the spaces with rows, each at least once.
     pub(crate) fn spaces(&self) -> impl Iterator<Item = u64> {
-        self.rows.keys().map(|(space, _)| *space)
+        self.rows.buckets().map(|(space, _)| space)
     }
 
     /// Returns one edit for each space, in the order of the keys.
@@ -117,8 +112,8 @@ impl Memtable {
         for ((space, start), end) in &self.deleted {
             edits.entry(*space).or_default().deleted.push(KeyRange::new(*start, *end));
         }
-        for ((space, key), value) in &self.rows {
-            edits.entry(*space).or_default().written.push(Row { key: *key, value: value.clone() });
+        for (space, rows) in self.rows.buckets() {
+            edits.entry(space).or_default().written.extend_from_slice(rows);
         }
         edits.into_iter().collect()
     }

@@ -67,7 +67,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 /// Parses the subject of a stored message. Returns `None` if it has a wildcard: rights could not be checked for it.
 pub(crate) fn literal(text: &str) -> Option<RawName<'_>> {
-    RawName::parse(text.as_bytes()).ok().filter(|name| name.tokens().all(|token| token != "*" && token != ">"))
+    RawName::parse_text(text).ok().filter(|name| name.tokens().all(|token| token != "*" && token != ">"))
 }
 
 /// Parses subjects of a configuration, none of which may overlap another one.

@@ -61,6 +61,7 @@ mod batch;
 mod budget;
 mod cache;
 mod catalog;
+mod confirmation;
 mod consumer;
 mod consumers;
 mod count;
@@ -512,6 +513,7 @@ impl Keeper {
             return Progress::More;
         }
         self.cache.evict();
+        self.cache.shrink();
         self.drop_useless_rescan();
         self.gate.free_memory();
         while let Some(oldest) = self.finished.first_entry()

@@ -17,6 +17,7 @@ use glocal_core::limits::{
     SUMMARY_TABLES_BYTES_MAX, SUMMARY_TOKENS_MAX,
 };
 use glocal_core::name::RawFilter;
+use hashbrown::HashMap;
 use siphasher::sip128::{Hasher128 as _, SipHasher13};
 
 use crate::codec::{Read, Write};
@@ -50,7 +51,12 @@ type Groups<'c> = BTreeMap<Vec<u8>, Vec<&'c Subject<'c>>>;
 impl<'e> SpanSubjects<'e> {
     /// Counts the messages of each subject. Returns `None` if the subjects are too large for a summary.
     pub(crate) fn of(entries: &[&'e Entry]) -> Option<Self> {
-        let counts = sum_by_token(entries.iter().map(|entry| (entry.subject.as_bytes(), 1)));
+        // Most spans have few subjects, so they are counted before they are sorted.
+        let mut counts = HashMap::<&[u8], u64>::with_capacity(entries.len());
+        for entry in entries {
+            *counts.entry(entry.subject.as_bytes()).or_default() += 1;
+        }
+        let counts = sum_by_token(counts.into_iter());
         let bytes: usize = counts.iter().map(|(text, _)| text.len()).sum();
         if bytes > SUMMARY_SUBJECTS_BYTES_MAX {
             return None;

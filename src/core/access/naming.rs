@@ -148,6 +148,9 @@ impl Naming {
     /// # Errors
     /// [`Deny::FlatName`] for a flat name in strict mode, [`Deny::AmbiguousFlatName`] if it could be the inbox of two agents.
     pub(crate) fn translate<'t>(&self, text: &'t [u8], class: &str) -> Result<Translated<'t>, Deny> {
+        if self.mode == NamingMode::Namespaced && self.shared.is_empty() {
+            return Ok(Translated::unchanged(text, None));
+        }
         // The parser refuses other bytes afterwards.
         let Ok(name) = std::str::from_utf8(text) else { return Ok(Translated::unchanged(text, None)) };
         if self.shares(name) {

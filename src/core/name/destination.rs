@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use super::{NameError, TenantId, Tokens, check_raw, qualified_rest};
+use super::{NameError, TenantId, Tokens, check_raw, check_raw_text, qualified_rest};
 use crate::guard::{Guard, off};
 
 /// Quality of service of a message (MsgQoS tier).
@@ -163,6 +163,17 @@ impl<'a> RawName<'a> {
             return Err(NameError::Nested);
         }
         Ok(Self(check_raw(bytes)?))
+    }
+
+    /// Parses a raw name that is known to be UTF-8.
+    ///
+    /// # Errors
+    /// Those of [`Self::parse`].
+    pub fn parse_text(text: &'a str) -> Result<Self, NameError> {
+        if qualified_rest(text.as_bytes()).is_some() {
+            return Err(NameError::Nested);
+        }
+        Ok(Self(check_raw_text(text)?))
     }
 
     /// Returns the name as text.

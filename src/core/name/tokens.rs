@@ -1,4 +1,6 @@
-//! Tokens of a name. They are short, so a plain loop finds a dot faster than the searches of [`str`], which are made for long texts.
+//! Tokens of a name.
+
+use super::words::find_dot;
 
 /// Iterator over the parts of a text between its dots, as `text.split('.')`.
 #[derive(Clone, Debug)]
@@ -26,7 +28,7 @@ impl<'a> Iterator for Tokens<'a> {
 /// Returns the first token of a text, and the text after its dot if it has one.
 #[inline]
 pub(crate) fn split_token(text: &str) -> (&str, Option<&str>) {
-    match text.bytes().position(|byte| byte == b'.') {
+    match find_dot(text.as_bytes()) {
         Some(dot) => (text.get(..dot).unwrap_or(text), text.get(dot + 1..)),
         None => (text, None),
     }

@@ -240,7 +240,7 @@ pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: 
 
     let Some(session) = subs.first().map(|sub| sub.session()) else { return Ok(false) };
     // The home has checked the shown subject, too, but it may have an older bundle.
-    let shown = message.shown.and_then(|shown| RawName::parse(shown.as_bytes()).ok());
+    let shown = message.shown.and_then(|shown| RawName::parse_text(shown).ok());
     for name in shown.into_iter().chain([inbox]) {
         if let Err(reason) = section.check_delivery(session.principal(), name) {
             let copy = Withholding { reason, subscriber: Arc::clone(session.principal()), copies: 1 };

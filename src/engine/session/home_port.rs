@@ -415,8 +415,8 @@ impl Port {
             return Ok(Some(DropReason::TooLarge));
         }
         let shown = shown.as_deref().unwrap_or_default();
-        let are_names = [shown, reply].iter().all(|name| name.is_empty() || RawName::parse(name.as_bytes()).is_ok());
-        let Some(inbox) = RawName::parse(to.inbox.as_bytes()).ok().filter(|_| are_names) else {
+        let are_names = [shown, reply].iter().all(|name| name.is_empty() || RawName::parse_text(name).is_ok());
+        let Some(inbox) = RawName::parse_text(&to.inbox).ok().filter(|_| are_names) else {
             return Ok(Some(DropReason::Malformed));
         };
         let destination = Destination::of(self.tenant.id(), answer.class(), inbox);

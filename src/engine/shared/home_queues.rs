@@ -3,6 +3,7 @@
 //! The tenant's streams wait until their republished messages are published, and one of these may be for another stream. If it waited
 //! for room here, both would wait in a circle. So such messages exceed the limit of a queue, and make its other publishers wait.
 
+use std::collections::vec_deque::Drain;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -169,6 +170,23 @@ struct Queue {
     waiters: Vec<Arc<SessionHandle>>,
 }
 
+impl Queue {
+    /// Removes the first arrivals of both lanes. The lanes only divide the room, so the result is in the order of arrival.
+    fn take(&mut self) -> Vec<Arrival> {
+        let ctrl = self.ctrl.take();
+        let mut bulk = self.bulk.take().peekable();
+        let mut arrivals = Vec::with_capacity(ctrl.len() + bulk.len());
+        for queued in ctrl {
+            while let Some(earlier) = bulk.next_if(|other| other.number < queued.number) {
+                arrivals.push(earlier.arrival);
+            }
+            arrivals.push(queued.arrival);
+        }
+        arrivals.extend(bulk.map(|queued| queued.arrival));
+        arrivals
+    }
+}
+
 #[derive(Debug, Default)]
 struct Lane {
     arrivals: VecDeque<Queued>,
@@ -178,6 +196,19 @@ struct Lane {
 impl Lane {
     fn since(&self) -> Option<Time> {
         self.arrivals.front().map(|first| first.time)
+    }
+
+    /// Removes the first arrivals, with about [`HOME_TAKEN_BYTES_MAX`].
+    fn take(&mut self) -> Drain<'_, Queued> {
+        let rest = self.bytes.saturating_sub(HOME_TAKEN_BYTES_MAX);
+        let mut count = 0;
+        while self.bytes > rest
+            && let Some(queued) = self.arrivals.get(count)
+        {
+            self.bytes -= queued.bytes;
+            count += 1;
+        }
+        self.arrivals.drain(..count)
     }
 }
 
@@ -262,20 +293,11 @@ impl Queues {
     /// Takes about [`HOME_TAKEN_BYTES_MAX`] of each class.
     pub fn take(&self, tenant: TenantKey) -> Taken {
         let mut taken = Taken::default();
-        let mut arrivals = Vec::new();
         let mut waiters = Vec::new();
         self.0.with(|tenants| {
             let Some(queue) = tenants.queues.get_mut(&tenant) else { return };
             taken.since = queue.ctrl.since();
-            for lane in [&mut queue.ctrl, &mut queue.bulk] {
-                let rest = lane.bytes.saturating_sub(HOME_TAKEN_BYTES_MAX);
-                while lane.bytes > rest
-                    && let Some(queued) = lane.arrivals.pop_front()
-                {
-                    lane.bytes -= queued.bytes;
-                    arrivals.push(queued);
-                }
-            }
+            taken.arrivals = queue.take();
             waiters = std::mem::take(&mut queue.waiters);
             queue.full_since = None;
             let left = queue.ctrl.bytes + queue.bulk.bytes;
@@ -290,9 +312,7 @@ impl Queues {
         for session in waiters {
             session.retry();
         }
-        // The lanes only divide the room. The home must see the arrivals of both in their order.
-        arrivals.sort_by_key(|queued| queued.number);
-        Taken { arrivals: arrivals.into_iter().map(|queued| queued.arrival).collect(), ..taken }
+        taken
     }
 
     /// Queues a message. Without room, `waiter` is woken when there may be some.

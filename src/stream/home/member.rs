@@ -135,6 +135,9 @@ impl Member {
                     self.queue_bytes -= operation.bytes();
                     // An operation that was set aside comes back among the completed ones.
                     if step == Step::Decided {
+                        if self.decided.is_empty() {
+                            self.decided.reserve(COMMIT_OPERATIONS_MAX.min(1 + self.queue.len()));
+                        }
                         self.decided.push(operation);
                     }
                 }

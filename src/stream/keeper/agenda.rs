@@ -84,6 +84,10 @@ impl Agenda {
         *left = steps.max(*left) + more_steps;
     }
 
+    pub(super) fn is_settled(&self, stream: StreamId) -> bool {
+        !self.unsettled.contains_key(&stream) && !self.behind.contains(&stream)
+    }
+
     /// Counts a step after which a stream is still not settled.
     pub(super) fn note_settling(&mut self, stream: StreamId) {
         let Some(left) = self.unsettled.get_mut(&stream) else { return };

@@ -9,7 +9,6 @@ use std::fmt::Debug;
 use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{ROWS_AHEAD_MAX, SUBJECT_ROW_COST_BYTES};
-use hashbrown::HashMap;
 
 use super::{STEP_COST, StepError, StreamId};
 use crate::key::{Key, Kind};
@@ -17,19 +16,14 @@ use crate::rows::{Entry, INDEX_BLOCK, decode_block_at, encode_block};
 use crate::store::{KeyRange, Row};
 use crate::summary::Summary;
 
+mod table;
+
+use table::{Table, Value};
+
 /// Memory of a cached row or index entry besides its contents, in bytes.
 const OVERHEAD_BYTES: usize = 96;
 /// Number of bytes that are read or sent for the cost of one written byte.
 pub(super) const READ_BYTES_PER_COST: u64 = 8;
-
-#[derive(Debug)]
-enum Value {
-    /// Entries of the index, in order. A block without entries has no row.
-    Block(Vec<Entry>),
-    Encoded(Bytes),
-    /// The stored value does not decrypt or decode. Its readers get an error.
-    Damaged,
-}
 
 /// Large value that is not needed any more. Freeing all at once would stop the home for a moment.
 #[derive(Debug)]
@@ -40,14 +34,12 @@ struct Garbage {
 
 #[derive(Debug, Default)]
 pub(super) struct Cache {
-    rows: BTreeMap<Key, Value>,
+    rows: Table,
     /// Ranges, as start and end, that have no rows besides those in `rows`.
     known: BTreeMap<Key, Key>,
     /// Ranges of damaged pages. The readers of their rows get an error, unless the cache has the row.
     lost: Vec<KeyRange>,
-    /// Rows that were written or deleted, with the number of their commit.
-    written: HashMap<Key, u64>,
-    /// Those of these rows that belong to the next commit.
+    /// Rows that the next commit writes or deletes.
     changed: Vec<Key>,
     /// Rows of the catalog for the next commit.
     touched: BTreeSet<Key>,
@@ -78,12 +70,8 @@ impl Cache {
     }
 
     fn row(&self, key: Key, end: Key) -> Result<Option<&Value>, StepError> {
-        let row = self.rows.get(&key);
-        // A row that is not cached certainly does not exist if it was deleted here, or if a read has covered its key.
-        if row.is_some() || self.written.contains_key(&key) || self.known_until(key) > key {
-            return Ok(row);
-        }
-        Err(self.missing(key, end))
+        let row = self.rows.value(key);
+        if row.is_some() || self.knows(key) { Ok(row) } else { Err(self.missing(key, end)) }
     }
 
     /// Returns the first key from `start` on that has the same kind and stream.
@@ -93,7 +81,10 @@ impl Cache {
 
     /// Returns the first key from `start` to before `end`.
     pub(super) fn first_before(&self, start: Key, end: Key) -> Result<Option<Key>, StepError> {
-        let first = self.rows.range(start..end).next().map(|(key, _)| *key);
+        let first = self.rows.first(start, end);
+        if first == Some(start) {
+            return Ok(first);
+        }
         let known = self.known_until(start);
         // The store may have an earlier row in any gap that was not read.
         if first.unwrap_or(end) <= known { Ok(first) } else { Err(self.missing(known, end)) }
@@ -104,7 +95,7 @@ impl Cache {
         if self.lost.iter().any(|lost| lost.contains(&start)) {
             return ApiError::damaged().into();
         }
-        let next_cached = self.rows.range(start..end).next().map(|(key, _)| *key);
+        let next_cached = self.rows.first(start, end);
         StepError::Missing(KeyRange::new(start, next_cached.unwrap_or(end)))
     }
 
@@ -139,16 +130,17 @@ impl Cache {
     /// Writes the index entry of a sequence, or deletes it. The caller must have read its block, unless the block is new.
     pub(super) fn put_entry(&mut self, stream: StreamId, seq: u64, entry: Option<Entry>) {
         let key = block_key(stream, seq);
-        self.note_written(key, entry.as_ref().map_or(0, |entry| entry.subject.len()));
-        let Value::Block(entries) = self.rows.entry(key).or_insert(Value::Block(Vec::new())) else { return };
-        let index = entries.partition_point(|entry| entry.seq < seq);
-        if entries.get(index).is_some_and(|old| old.seq == seq) {
-            entries.splice(index..=index, entry);
-        } else if let Some(entry) = entry {
-            entries.insert(index, entry);
-        }
-        if entries.is_empty() {
-            self.rows.remove(&key);
+        let bytes = entry.as_ref().map_or(0, |entry| entry.subject.len());
+        let mut is_empty = false;
+        self.write(key, bytes, |value| {
+            let Value::Block(entries) = value.get_or_insert(Value::Block(Vec::new())) else { return };
+            put_in_block(entries, seq, entry);
+            is_empty = entries.is_empty();
+            if is_empty {
+                *value = None;
+            }
+        });
+        if is_empty {
             // A search must be able to pass the deleted block without a read.
             self.learn(key, block_key(stream, seq + INDEX_BLOCK));
         }
@@ -156,8 +148,7 @@ impl Cache {
 
     /// Writes a whole row of the index.
     pub(super) fn put_block(&mut self, key: Key, entries: Vec<Entry>) {
-        self.note_written(key, entries.len() * OVERHEAD_BYTES);
-        self.rows.insert(key, Value::Block(entries));
+        self.write(key, entries.len() * OVERHEAD_BYTES, |value| *value = Some(Value::Block(entries)));
     }
 
     /// Deletes a range of the catalog. Rows in it that are touched are written again. `memory` has `count` items, and is freed later.
@@ -184,18 +175,15 @@ impl Cache {
 
     /// Writes a row, or deletes it.
     pub(super) fn put(&mut self, key: Key, value: Option<Vec<u8>>) {
-        self.note_written(key, value.as_ref().map_or(0, Vec::len));
-        match value {
-            Some(value) => self.rows.insert(key, Value::Encoded(value.into())),
-            None => self.rows.remove(&key),
-        };
+        let bytes = value.as_ref().map_or(0, Vec::len);
+        self.write(key, bytes, |row| *row = value.map(|value| Value::Encoded(value.into())));
     }
 
-    fn note_written(&mut self, key: Key, bytes: usize) {
+    /// Changes a row in the next commit. The change needs `bytes` of memory besides the row itself.
+    fn write(&mut self, key: Key, bytes: usize, change: impl FnOnce(&mut Option<Value>)) {
         self.added_bytes += (bytes + OVERHEAD_BYTES) as u64;
         self.is_awaited = true;
-        let commit = self.commits_begun + 1;
-        if self.written.insert(key, commit) != Some(commit) {
+        if self.rows.change(key, self.commits_begun + 1, change) {
             self.changed.push(key);
             self.cost += if key.kind == Kind::Subject { SUBJECT_ROW_COST_BYTES } else { STEP_COST };
         }
@@ -247,7 +235,7 @@ impl Cache {
                     1
                 }
             };
-            self.rows.insert(key, value);
+            self.rows.insert_stored(key, value);
             self.added_bytes += (bytes + items * OVERHEAD_BYTES) as u64;
             self.visit(items);
         }
@@ -261,7 +249,7 @@ impl Cache {
         if self.knows(key) {
             return false;
         }
-        self.rows.insert(key, Value::Damaged);
+        self.rows.insert_stored(key, Value::Damaged);
         true
     }
 
@@ -271,9 +259,9 @@ impl Cache {
         self.lost.push(range);
     }
 
-    /// Returns true if the cache has a row, or knows that it does not exist.
+    /// Returns true if the cache has a row, or knows that it does not exist: it was deleted here, or a read has covered its key.
     pub(super) fn knows(&self, key: Key) -> bool {
-        self.row(key, key).is_ok()
+        self.rows.knows(key) || self.known_until(key) > key
     }
 
     /// Adds a range to the known ones, and joins it with those that it touches.
@@ -304,7 +292,7 @@ impl Cache {
 
     /// Returns the value to store for a changed row, or `None` if the row is deleted.
     pub(super) fn encoded(&self, key: Key) -> Option<Bytes> {
-        match self.rows.get(&key)? {
+        match self.rows.value(key)? {
             Value::Block(entries) => Some(encode_block(entries).into()),
             Value::Encoded(bytes) => Some(bytes.clone()),
             Value::Damaged => None,
@@ -316,19 +304,35 @@ impl Cache {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.rows.is_empty() && self.known.is_empty() && self.lost.is_empty() && self.written.is_empty()
+        self.rows.is_empty() && self.known.is_empty() && self.lost.is_empty()
     }
 
     /// Forgets all rows that the store has.
     pub(super) fn evict(&mut self) {
-        let mut rows = std::mem::take(&mut self.rows);
-        let written = std::mem::take(&mut self.written);
         // Changes whose commit has not succeeded yet exist only here.
-        self.written = written.into_iter().filter(|(_, commit)| *commit > self.commits_stored).collect();
-        self.rows = self.written.keys().filter_map(|key| rows.remove_entry(key)).collect();
+        self.rows.evict(self.commits_stored);
         self.known = BTreeMap::new();
         self.lost = Vec::new();
         self.added_bytes = 0;
+    }
+
+    /// Frees the room of the forgotten rows.
+    pub(super) fn shrink(&mut self) {
+        self.rows.shrink();
+    }
+}
+
+fn put_in_block(entries: &mut Vec<Entry>, seq: u64, entry: Option<Entry>) {
+    if entries.last().is_none_or(|last| last.seq < seq) {
+        return entries.extend(entry);
+    }
+    let index = entries.partition_point(|entry| entry.seq < seq);
+    let is_present = entries.get(index).is_some_and(|old| old.seq == seq);
+    if is_present {
+        entries.remove(index);
+    }
+    if let Some(entry) = entry {
+        entries.insert(index, entry);
     }
 }
 

@@ -272,13 +272,15 @@ impl Consumer {
 
     /// Changes an open message in memory only, and returns its old state.
     pub(super) fn replace(&mut self, seq: u64, open: Option<Open>) -> Option<Open> {
-        let old = self.open.remove(&seq);
+        let old = match open {
+            Some(open) => self.open.insert(seq, open),
+            None => self.open.remove(&seq),
+        };
         if let Some(old) = &old {
             self.phases.remove(seq, old);
         }
-        if let Some(open) = open {
-            self.phases.add(seq, &open);
-            self.open.insert(seq, open);
+        if let Some(open) = &open {
+            self.phases.add(seq, open);
         }
         old
     }

@@ -1,7 +1,5 @@
 //! Work of a consumer: deliveries to waiting pulls, and the ends of leases.
 
-use std::fmt::Write as _;
-
 use glocal_core::jetstream::{ErrorKind, StatusLine};
 use glocal_core::limits::{ACK_PENDING_MAX, LEASE_MS_MIN, PACED_PULL_MS_MAX, STREAM_RETRY_MS};
 use glocal_core::time::Time;
@@ -294,8 +292,7 @@ impl Keeper {
         let pending = if open.deliveries == 0 { consumer.pending() - 1 } else { consumer.pending() };
         let stream = &self.catalog.stream(id.stream)?.row.config.name;
         let name = &consumer.row.config.name;
-        let mut reply = String::with_capacity(stream.len() + name.len() + 72);
-        let _ = write!(reply, "$JS.ACK.{stream}.{name}.{deliveries}.{seq}.{delivery}.{}.{pending}", message.ns());
+        let reply = acknowledgement_subject(stream, name, [deliveries.into(), seq, delivery, message.ns(), pending]);
         // The ordered consumers of nats-py read only the short form, and acknowledge nothing.
         let reply = if acknowledges { self.own_form(reply) } else { reply };
         let bytes = (message.subject().len() + reply.len() + headers.len() + message.payload_bytes()) as u64;
@@ -362,4 +359,15 @@ impl Keeper {
         }
         Ok(())
     }
+}
+
+/// Returns the short form of a delivery's reply subject.
+fn acknowledgement_subject(stream: &str, consumer: &str, numbers: [u64; 5]) -> String {
+    let mut subject = String::with_capacity(stream.len() + consumer.len() + 72);
+    subject.extend(["$JS.ACK.", stream, ".", consumer]);
+    for number in numbers {
+        subject.push('.');
+        subject.push_str(itoa::Buffer::new().format(number));
+    }
+    subject
 }

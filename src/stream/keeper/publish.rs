@@ -1,13 +1,11 @@
 //! Publishes to streams, with the conditions in their headers.
 
-use std::io::Cursor;
-
 use bytes::Bytes;
 use glocal_core::home::STREAMS_PREFIX;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::name::{RawFilter, RawName};
-use serde::Serialize;
 
+use super::confirmation::Confirmation;
 use super::counter::Counter;
 use super::directives::{Directives, Header};
 use super::duplicates::Scoped;
@@ -46,39 +44,19 @@ pub(super) struct Prepared {
     cancelled: Option<u64>,
 }
 
+impl Prepared {
+    /// Returns true if the message asks for no later work of its own.
+    const fn is_plain(&self) -> bool {
+        let is_timed = self.id.is_some() || self.ttl.is_some() || self.due_ns != 0;
+        !is_timed && self.rollup.is_none() && self.cancelled.is_none()
+    }
+}
+
 /// Id of a batch, and its number of messages.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BatchEnd<'s> {
     pub(super) id: &'s str,
     pub(super) count: u64,
-}
-
-#[derive(Serialize)]
-struct Confirmation<'s> {
-    stream: &'s str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    domain: Option<&'s str>,
-    seq: u64,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    duplicate: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    val: Option<&'s str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    batch: Option<&'s str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    count: Option<u64>,
-}
-
-impl Confirmation<'_> {
-    /// Returns the JSON. A vector with spare room would take a second allocation to become [`Bytes`].
-    fn encode(&self) -> Bytes {
-        let mut buffer = Cursor::new([0; 128]);
-        let written = serde_json::to_writer(&mut buffer, self).ok().and(usize::try_from(buffer.position()).ok());
-        match written.and_then(|length| buffer.get_ref().get(..length)) {
-            Some(json) => Bytes::copy_from_slice(json),
-            None => serde_json::to_vec(self).unwrap_or_default().into(),
-        }
-    }
 }
 
 /// Earlier messages that a publish replaces, from the header `Nats-Rollup`.
@@ -169,7 +147,12 @@ impl Keeper {
         if let Some(seq) = prepared.cancelled {
             self.remove(stream, seq)?;
         }
-        self.append_prepared(&prepared, &*operation.rights).map(Progress::Done)
+        let is_plain = prepared.is_plain() && results.is_empty() && self.agenda.is_settled(stream);
+        let receipt = self.append_prepared(&prepared, &*operation.rights)?;
+        if is_plain {
+            self.skip_needless_maintenance(stream)?;
+        }
+        Ok(Progress::Done(receipt))
     }
 
     /// Completes the rows of subjects, if a full subject refuses new messages.
@@ -260,7 +243,7 @@ impl Keeper {
 
     /// Returns the stream that stores a subject.
     pub(super) fn stream_for(&mut self, subject: &str) -> Option<StreamId> {
-        let lookup = self.catalog.look_up(RawName::parse(subject.as_bytes()).ok()?);
+        let lookup = self.catalog.look_up(RawName::parse_text(subject).ok()?);
         self.cache.visit(lookup.compared);
         lookup.stream
     }

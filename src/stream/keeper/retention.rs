@@ -1,6 +1,7 @@
 //! Deletion of messages by limit, age, acknowledgement and request, and of the rows that they leave behind.
 
 use glocal_core::jetstream::ApiError;
+use glocal_core::limits::UNSUMMARIZED_MESSAGES_MAX;
 use glocal_core::time::Time;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -13,6 +14,7 @@ use super::{ConsumerId, Keeper, Operation, Progress, RemovalKind, StepError, Str
 use crate::config::{Retention, limit, read_json};
 use crate::key::Kind;
 use crate::rows::Entry;
+use crate::summary::SPAN;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -74,6 +76,23 @@ impl Keeper {
             return Ok(Progress::Done(next_ns.map(|ns| self.clock.time_at(ns))));
         }
         Ok(Progress::More)
+    }
+
+    /// Spares a stream the step of [`Self::maintain_stream`] after a plain message, if that step would find nothing to do and no
+    /// earlier time. The stream must have been settled before the message.
+    pub(super) fn skip_needless_maintenance(&mut self, stream_id: StreamId) -> Result<(), ApiError> {
+        let stream = self.catalog.stream(stream_id)?;
+        let state = &stream.state;
+        let records_subjects = state.unrecorded != 0 || stream.row.config.counts_subjects();
+        let may_delete = state.unchecked != 0 || stream.is_over(0, 0);
+        // The first message that can expire sets the timer.
+        let is_first_to_age = stream.limited_messages() == 1 || stream.spared.aging_from() > state.first;
+        let fills_span = (state.last + 1) % SPAN == 0;
+        let starts_summaries = state.messages == UNSUMMARIZED_MESSAGES_MAX + 1;
+        if !(records_subjects || may_delete || is_first_to_age || fills_span || starts_summaries) {
+            self.agenda.note_settled(stream_id);
+        }
+        Ok(())
     }
 
     /// Makes a stream keep all its rules, except the maximum age. Each step deletes at most one message.

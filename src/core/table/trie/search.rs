@@ -101,7 +101,7 @@ impl<'t, V: Visitor<'t>> Search<'_, V> {
                 self.child(word, rest, tokens + 1)?;
             }
         }
-        if is_named_start {
+        if is_named_start || node.star.is_empty() {
             return ControlFlow::Continue(());
         }
         self.stars |= star;

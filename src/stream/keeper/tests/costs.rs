@@ -212,3 +212,39 @@ fn a_bucket_touches_no_summary_for_a_put_and_skips_spans_for_a_watcher() {
     assert_eq!(info["num_pending"], 10);
     assert_short("watcher of s.700.*", &meter);
 }
+
+#[test]
+fn a_publish_skips_the_maintenance_of_its_stream_only_if_that_has_no_effect() {
+    let configs = [
+        json!({}),
+        json!({ "max_age": 500_000_000 }),
+        json!({ "max_msgs": 2 }),
+        json!({ "max_msgs_per_subject": 1 }),
+        json!({ "retention": "interest" }),
+        json!({ "republish": { "src": ">", "dest": "again.>" } }),
+        json!({ "allow_rollup_hdrs": true, "duplicate_window": 200_000_000 }),
+    ];
+    for config in configs {
+        let mut home = stream(config.clone());
+        for header in ["", "", "", "Nats-Msg-Id: a", "", "Nats-Rollup: sub", "", "Nats-Rollup: all", ""] {
+            home.publish_with("s.a", header, "");
+            assert!(is_maintained(&mut home), "{config}, {header}");
+        }
+    }
+
+    // The first summary is due at a number of messages, and each further one at the end of its span.
+    let mut home = stream(json!({}));
+    for count in [glocal_core::limits::UNSUMMARIZED_MESSAGES_MAX + 1, SPAN - 2] {
+        fill(&mut home, (0..count).map(|_| "s.a".to_owned()));
+        assert!(is_maintained(&mut home), "{count}");
+    }
+}
+
+/// Returns true if a further step of maintenance changes no row, and finds no earlier time for the next one.
+fn is_maintained(home: &mut Home) -> bool {
+    let (rows, wakes_at) = (home.rows.clone(), home.keeper.wakes_at());
+    let stream = home.keeper.stream_for("s.a").unwrap();
+    home.keeper.agenda.unsettle(stream, 0);
+    home.run(None);
+    home.rows == rows && home.keeper.wakes_at() >= wakes_at
+}

@@ -1,0 +1,97 @@
+//! Rows of the cache by their keys, with the changes that commits have yet to store.
+//!
+//! A hash table finds a row. Only the rows that are searched in order also have a place in a tree. Messages need none, because their
+//! index is searched instead, and a tree would cost each of them more than its encryption.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use hashbrown::HashMap;
+
+use crate::key::{Key, Kind};
+use crate::rows::Entry;
+
+#[derive(Debug)]
+pub(super) enum Value {
+    /// Entries of the index, in order. A block without entries has no row.
+    Block(Vec<Entry>),
+    Encoded(Bytes),
+    /// The stored value does not decrypt or decode. Its readers get an error.
+    Damaged,
+}
+
+#[derive(Debug, Default)]
+struct Slot {
+    /// `None` if the row was deleted here.
+    value: Option<Value>,
+    /// Number of the commit with the last change, or 0 if the row was only read.
+    commit: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Table {
+    slots: HashMap<Key, Slot>,
+    /// Keys of the rows that exist, except messages.
+    order: BTreeSet<Key>,
+}
+
+impl Table {
+    pub(super) fn is_empty(&self) -> bool {
+        self.slots.is_empty()
+    }
+
+    /// Returns true if a row is here, or was deleted here.
+    pub(super) fn knows(&self, key: Key) -> bool {
+        self.slots.contains_key(&key)
+    }
+
+    pub(super) fn value(&self, key: Key) -> Option<&Value> {
+        self.slots.get(&key)?.value.as_ref()
+    }
+
+    /// Returns the first key with a row from `start` to before `end`. In a range of messages it tries each sequence, so that range
+    /// must be short.
+    pub(super) fn first(&self, start: Key, end: Key) -> Option<Key> {
+        if start.kind == Kind::Message {
+            let keys = (start.first_possible().a..=end.a).map(|a| Key { a, b: 0, ..start });
+            return keys.take_while(|key| *key < end).find(|key| self.value(*key).is_some());
+        }
+        if start < end && self.value(start).is_some() {
+            return Some(start);
+        }
+        self.order.range(start..end).next().copied()
+    }
+
+    /// Adds a row that the store has, and that is not known yet.
+    pub(super) fn insert_stored(&mut self, key: Key, value: Value) {
+        self.change(key, 0, |slot| *slot = Some(value));
+    }
+
+    /// Changes a row for a commit. Returns true if that is the row's first change in this commit.
+    pub(super) fn change(&mut self, key: Key, commit: u64, change: impl FnOnce(&mut Option<Value>)) -> bool {
+        let slot = self.slots.entry(key).or_default();
+        let has_existed = slot.value.is_some();
+        change(&mut slot.value);
+        if key.kind != Kind::Message && slot.value.is_some() != has_existed {
+            if has_existed {
+                self.order.remove(&key);
+            } else {
+                self.order.insert(key);
+            }
+        }
+        std::mem::replace(&mut slot.commit, commit) != commit
+    }
+
+    /// Forgets all rows but those that commits after `stored` change. The table keeps its size, because a busy tenant fills it again.
+    pub(super) fn evict(&mut self, stored: u64) {
+        // Removing the rows one by one would leave tombstones, which make the table grow.
+        let unstored: Vec<_> = self.slots.drain().filter(|(_, slot)| slot.commit > stored).collect();
+        let ordered = unstored.iter().filter(|(key, slot)| key.kind != Kind::Message && slot.value.is_some());
+        self.order = ordered.map(|(key, _)| *key).collect();
+        self.slots.extend(unstored);
+    }
+
+    pub(super) fn shrink(&mut self) {
+        self.slots.shrink_to_fit();
+    }
+}
