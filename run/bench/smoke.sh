@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# How many instructions a message costs, and whether that stays the same however many tenants, subscriptions and sessions
-# there are: a load that does the same at every run (tests/bench/steps.rs), counted by callgrind. What it costs is held
-# against run/bench/smoke.txt. Ends with lines "goal <name> <measured> <bound> ok|short"; fails when one is short.
+# Counts the instructions of a message with callgrind, and compares them with run/bench/smoke.txt. A live message passes a load
+# without I/O (tests/bench/steps.rs), and its cost must not grow with tenants, subscriptions or sessions. A stored one passes a real
+# broker (tests/bench/stored.py). Ends with lines "goal <name> <measured> <bound> ok|short"; fails when one is short.
 set -euo pipefail
 # A binary that is named is taken as it is.
 BUILD=true
 [ -z "${STEPS_BIN:-}" ] || BUILD=false
+BUILD_BROKER=true
+[ -z "${MESH_BIN:-}" ] || BUILD_BROKER=false
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
@@ -14,11 +16,11 @@ usage() {
 usage: run/bench/smoke.sh [--large] [--write]
 
   --large   a million subscriptions instead of a hundred thousand; takes some minutes and a gigabyte of memory
-  --write   writes what is measured, and 5 % more as bounds, to run/bench/smoke.txt: after a change that is worth it, or
-            for another compiler
+  --write   writes what is measured to run/bench/smoke.txt: after a change that is worth it, or for another compiler. The bounds
+            are 5 % higher, and 10 % for stored messages, whose commits and cipher depend on the machine
 
-Needs valgrind, which is installed by apt-get when this runs as root on Debian. STEPS_BIN names another build of
-tests/bench/steps.rs than the one that this script makes in target/release.
+Needs valgrind and python3, which are installed by apt-get when this runs as root on Debian. STEPS_BIN and MESH_BIN name other
+builds than those that this script makes in target/release. 'tests/bench/stored.py --help' says how to get a profile.
 END
 }
 
@@ -35,11 +37,14 @@ while [ $# -gt 0 ]; do
 done
 
 need_tool valgrind
+need_tool python3
 STEPS_BIN=${STEPS_BIN:-$TARGET_DIR/release/examples/steps}
 # Cargo builds the dependencies of the simulator's tests for an example, too. The load does not link them, so they are not optimised.
 UNUSED=(--config=profile.release.package.{proptest,regex-syntax,glocal-stream}.opt-level=0)
 if $BUILD; then (cd "$REPO" && cargo build --release --locked --quiet -p glocal-sim --example steps "${UNUSED[@]}"); fi
 [ -x "$STEPS_BIN" ] || die "'$STEPS_BIN' is not built" "cargo build --release -p glocal-sim --example steps"
+if $BUILD_BROKER; then (cd "$REPO" && cargo build --release --locked --quiet --bin glocal); fi
+need_binary
 
 TABLE=$REPO/run/bench/smoke.txt
 OUT=$(mktemp -d "${TMPDIR:-/tmp}/glocal-smoke.XXXXXX")
@@ -72,6 +77,7 @@ COSTS=()
 for what in native nats native,far; do
     for bytes in 16 256 1024; do COSTS+=("$what,bytes=$bytes"); done
 done
+STORED=("publish,bytes="{100,4096}",subjects="{100,100000} "job,bytes=100")
 # What must not grow, in turns: name, the case, and what it is compared with. Names that were never seen before are matched
 # each; a thousand names are known, and a subscription makes all decisions on them anew.
 SESSIONS=messages=64000
@@ -112,24 +118,32 @@ count "$STEPS_BIN" long "${LONG[@]}" &
 LONG_PID=$!
 count "$STEPS_BIN" short "${SHORT_ONES[@]}" || { wait "$LONG_PID" || true; die 'the load failed'; }
 wait "$LONG_PID" || die 'the load failed'
+python3 "$REPO/tests/bench/stored.py" "$MESH_BIN" "$OUT" "${STORED[@]}" >"$OUT/stored.counts" || die 'the load of the broker failed'
 
 # instructions CASE: prints the instructions that one message costs.
 instructions() {
-    awk -v case="$1" '$1 == case { print $2; found = 1; exit } END { exit !found }' "$OUT/short.counts" "$OUT/long.counts" ||
+    awk -v case="$1" '$1 == case { print $2; found = 1; exit } END { exit !found }' "$OUT"/*.counts ||
         die "nothing was counted of '$1'"
+}
+
+# print_bounds FACTOR CASE…
+print_bounds() {
+    local case measured
+    for case in "${@:2}"; do
+        measured=$(instructions "$case")
+        awk -v case="$case" -v count="$measured" -v factor="$1" 'BEGIN { printf "%s %.0f %.0f\n", case, count, count * factor }'
+    done
 }
 
 if $WRITE; then
     {
         echo '# Instructions a message costs, and the most it may: written by run/bench/smoke.sh --write.'
-        for case in "${COSTS[@]}"; do
-            measured=$(instructions "$case")
-            echo "$measured" | awk -v case="$case" '{ printf "%s %.0f %.0f\n", case, $1, $1 * 1.05 }'
-        done
+        print_bounds 1.05 "${COSTS[@]}"
+        print_bounds 1.1 "${STORED[@]}"
     } >"$TABLE"
 fi
 {
-    for case in "${COSTS[@]}"; do
+    for case in "${COSTS[@]}" "${STORED[@]}"; do
         bound=$(awk -v case="$case" '$1 == case { print $3 }' "$TABLE")
         [ -n "$bound" ] || die "'$TABLE' has no bound of '$case'" 'run/bench/smoke.sh --write'
         measured=$(instructions "$case")
