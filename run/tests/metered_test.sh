@@ -39,7 +39,7 @@ check 'the site reports to the new controller, and rests' eventually 60 rests
 
 check 'the plan ends the metering' set_metered false
 check 'the edge has its usual timing' eventually 20 is_metered b1 false
-check 'the plan begins it again' set_metered true
+check 'a command begins it again' on hq fabric add edge ship/b1 hq/broker --tenants acme --metered --wait
 check 'the edge is metered' eventually 20 is_metered b1 true
 
 if [ -n "${EARLIER_BIN:-}" ]; then

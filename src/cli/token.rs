@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use glocal_controller::issuer::Issuer;
 use glocal_core::limits::TOKEN_SECONDS_MAX;
+use glocal_core::listener::{Listener, PORT_DEFAULT};
 use glocal_core::name::NodeId;
 use glocal_enroll::api::{self, CreatedToken, Extras, NewToken, Purpose, TokenInfo};
 use glocal_enroll::{Chain, Controller, EnrollError, Token};
@@ -14,7 +15,7 @@ use glocal_fabric::Plan;
 use glocal_fabric::apply::now;
 use glocal_fabric::bundle::{sections_of, tenants_of};
 use glocal_fabric::diff::{join, some};
-use glocal_fabric::plan::{loopback, node_name};
+use glocal_fabric::plan::{NodePlan, loopback, node_name};
 use serde_json::json;
 
 use super::connect::ConnectArgs;
@@ -34,7 +35,7 @@ Examples:
   glocal token create --agent 'acme/plant/press-*' --uses 200 --ttl 7d
   glocal token create --broker plant/b1 --host b1.example --tenants acme
   glocal token create --broker plant/b1 --host b1.example --mqtt-port 8883 --site    a factory that stores without its link
-  glocal token create --broker ship/b1 --site --metered            a factory on a mobile or satellite link
+  glocal token create --broker ship/b1 --host ship.local --metered    a broker on a mobile or satellite link
   glocal token create --agent acme/plant/meter-7 --days 730        a device that cannot renew by itself
   glocal token list
   glocal token delete 3f9a1c07be42
@@ -263,6 +264,9 @@ fn create_for_broker(control: &Control, id: &NodeId, args: &BrokerArgs, uses: u3
             let error = anyhow::anyhow!("the controller listens on loopback, so a broker at {host} could not reach it");
             return Err(error).hint("docs/JOIN.md says how to open the fabric to other machines");
         }
+        if args.hosts.is_empty() && broker.port.is_none() && plan.node(id).is_none() {
+            check_default_port(plan)?;
+        }
         let mut tenants = tenant_ids(plan, &args.tenants)?;
         if tenants.is_empty() && plan.node(id).is_none() {
             let [only] = plan.tenants.as_slice() else {
@@ -305,6 +309,19 @@ fn create_for_broker(control: &Control, id: &NodeId, args: &BrokerArgs, uses: u3
         Ok(issuer.create_token(purpose, uses, args.ttl.as_secs(), Extras::default(), None)?)
     });
     created.with_context(no_token)
+}
+
+/// Refuses a second broker without a host and a port. The plan would refuse each of its ports, and name no flag.
+fn check_default_port(plan: &Plan) -> anyhow::Result<()> {
+    let is_in_the_way = |node: &&NodePlan| {
+        let is_on_loopback = node.listen.is_loopback() && node.hosts.iter().all(|host| loopback(host).is_some());
+        is_on_loopback && node.ports.get(Listener::Native) == Some(PORT_DEFAULT)
+    };
+    let Some(other) = plan.nodes.iter().find(is_in_the_way) else { return Ok(()) };
+    Err(usage(
+        format!("without --host, the new broker would listen on loopback, where {} has the default ports", other.id),
+        "for another machine, pass its name or address as --host; for the same one, pass --port and --nats-port",
+    ))
 }
 
 /// Tells the tenants of a broker, those that other brokers get because of it, and its dependence on the brokers that it dials.

@@ -223,6 +223,17 @@ impl Draft {
         Ok(())
     }
 
+    /// Makes the edge between two brokers metered.
+    pub fn meter_edge(&mut self, one: &NodeId, other: &NodeId) {
+        let [one, other] = [one, other].map(ToString::to_string);
+        let joins = |table: &Table, dial, accept| has(table, "dial", dial) && has(table, "accept", accept);
+        for table in tables(&mut self.document, "edge") {
+            if joins(table, &one, &other) || joins(table, &other, &one) {
+                set_value(table, "metered", true);
+            }
+        }
+    }
+
     /// Makes the edges that a broker dials metered.
     ///
     /// # Errors

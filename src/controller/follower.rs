@@ -317,7 +317,7 @@ async fn keep_fetching(context: &Context) {
         // A new head or a new certificate is a reason to try again sooner.
         tokio::time::sleep(LOOK).await;
         let _ = tokio::time::timeout(pause - LOOK, changes.changed()).await;
-        pause = PAUSE_MAX.min(pause * 2);
+        pause = rest::pause_max(context).min(pause * 2);
     }
 }
 
@@ -421,7 +421,7 @@ async fn keep_renewing(context: &Context) {
                 .enrolment
                 .set_warning("renewal", failure.map(|error| format!("the certificate was not renewed: {error}")));
             not_before = context.clock.now().plus_millis(pause.as_secs() * 1000);
-            pause = PAUSE_MAX.min(pause * 2);
+            pause = rest::pause_max(context).min(pause * 2);
         }
         tokio::time::sleep(LOOK).await;
     }

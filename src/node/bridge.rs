@@ -270,6 +270,9 @@ async fn serve_bridge(
         return Ended::new(Failure::Handshake, "no such edge");
     };
     link.edge().set_metered(introduction.is_metered);
+    if !introduction.is_metered && candidate.dialled.is_some_and(|dialled| dialled.asks_metered) {
+        tracing::warn!(edge = %link.edge().name(), "the edge is not metered, because its peer has an earlier release");
+    }
     let exchanged = exchange_allowed(context, &link, &candidate.connection, &mut introduction.control);
     let exchanged = tokio::select! {
         biased;

@@ -279,7 +279,7 @@ pub struct TenantCertificate {
 
 impl EdgeConfig {
     /// Returns true if the edge has an address of either kind.
-    pub(crate) const fn has_address(&self) -> bool {
+    pub const fn has_address(&self) -> bool {
         !self.addresses.is_empty() || !self.tunnels.is_empty()
     }
 

@@ -58,6 +58,9 @@ Examples:
         /// Tenants that may cross the edge.
         #[arg(long, value_name = "TENANT", value_delimiter = ',', required = true, alias = "tenant")]
         tenants: Vec<String>,
+        /// Its link is paid by the byte, so the edge is quiet while it is idle.
+        #[arg(long)]
+        metered: bool,
         #[command(flatten)]
         common: Common,
     },
@@ -135,11 +138,16 @@ pub(super) fn add(add: Add) -> anyhow::Result<ExitCode> {
         Add::Broker { name, broker, common } => {
             crate::cli::token::add_broker(&name, &broker, &common.change, common.json)
         }
-        Add::Edge { dial, accept, tenants, common } => {
+        Add::Edge { dial, accept, tenants, metered, common } => {
             let control = common.change.control()?;
             control.installation.as_owner(|| {
-                let changed = control
-                    .edit(|draft| Ok(draft.add_edge(&dial, &accept, &tenant_ids(draft.before(), &tenants)?)?))?;
+                let changed = control.edit(|draft| {
+                    draft.add_edge(&dial, &accept, &tenant_ids(draft.before(), &tenants)?)?;
+                    if metered {
+                        draft.meter_edge(&dial, &accept);
+                    }
+                    Ok(())
+                })?;
                 let edge = changed.plan.edges_of(&dial).find(|edge| edge.dial == accept || edge.accept == accept);
                 let edge = edge.context("the plan lacks the new edge")?;
                 let done = format!(

@@ -1,7 +1,7 @@
 //! Checks of the paths that a machine needs after its join. The join itself has used only TCP to the token's address.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_ok};
@@ -9,6 +9,7 @@ use glocal_client::dial::{self, Proxy};
 use glocal_core::name::HostPort;
 use glocal_enroll::Enrolled;
 use glocal_enroll::api::NodeFiles;
+use glocal_node::net::sockets::beyond_loopback;
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::time::timeout;
 
@@ -65,15 +66,21 @@ pub(super) async fn edges(files: &NodeFiles, proxy: Option<&Proxy>) -> Vec<Strin
     let names: BTreeSet<_> = files.addresses.keys().chain(files.tunnels.keys()).collect();
     let checks = names.into_iter().map(|name| {
         let [udp, tunnel] = [&files.addresses, &files.tunnels].map(|list| HostPort::parse(list.get(name)?).ok());
-        edge(name, udp, tunnel, proxy)
+        edge(name, files.settings.listen, udp, tunnel, proxy)
     });
     join_all(checks).await.into_iter().flatten().collect()
 }
 
 /// Tries the transports in the order of the broker.
-async fn edge(name: &str, udp: Option<HostPort>, tunnel: Option<HostPort>, proxy: Option<&Proxy>) -> Option<String> {
+async fn edge(
+    name: &str,
+    listen: IpAddr,
+    udp: Option<HostPort>,
+    tunnel: Option<HostPort>,
+    proxy: Option<&Proxy>,
+) -> Option<String> {
     let over_udp = async || match &udp {
-        Some(address) => udp_obstacle(address).await,
+        Some(address) => udp_obstacle(listen, address).await,
         None => Some("it has no address for UDP".to_owned()),
     };
     let over_tcp = async || {
@@ -100,11 +107,16 @@ async fn edge(name: &str, udp: Option<HostPort>, tunnel: Option<HostPort>, proxy
     ))
 }
 
-async fn udp_obstacle(address: &HostPort) -> Option<String> {
+async fn udp_obstacle(listen: IpAddr, address: &HostPort) -> Option<String> {
     let (host, port) = (address.host(), address.port());
     let targets: Vec<_> = lookup_host((host, port)).await.into_iter().flatten().collect();
     if targets.is_empty() {
         return Some(format!("this machine cannot resolve the host {host}"));
+    }
+    // The probe has a socket of its own, which the broker's address does not confine.
+    let reasons: Option<Vec<_>> = targets.iter().map(|target| beyond_loopback(listen, target.ip())).collect();
+    if let Some(reason) = reasons.and_then(|reasons| reasons.into_iter().next()) {
+        return Some(format!("the token had no --host, so {reason}"));
     }
     let probes = select_ok(targets.into_iter().map(|target| Box::pin(probe(target))));
     let has_answer = timeout(UDP_PATIENCE, probes).await.is_ok_and(|result| result.is_ok());

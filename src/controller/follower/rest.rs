@@ -6,11 +6,11 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use glocal_core::limits::METERED_CALL_SECONDS;
+use glocal_core::limits::{METERED_CALL_SECONDS, METERED_RETRY_MS_MAX};
 use glocal_node::context::Context;
 use tokio::sync::watch;
 
-use super::{Fetched, LOOK};
+use super::{Fetched, LOOK, PAUSE_MAX};
 
 /// Returns true if the broker has all that its controller has told it, and bridges lead to that same run of the controller.
 pub(super) async fn is_possible(context: &Context, fetched: &Fetched) -> bool {
@@ -21,6 +21,15 @@ pub(super) async fn is_possible(context: &Context, fetched: &Fetched) -> bool {
         return false;
     }
     context.control.reached().await.values().any(|incarnation| *incarnation == controller)
+}
+
+/// Returns the longest pause after a failed call. It is long while no bridge is up, and the broker dials a metered edge.
+pub(super) fn pause_max(context: &Context) -> Duration {
+    let is_cut_off = !context.edges.list().iter().any(|status| status.edge().is_up());
+    let trust = context.trust();
+    let is_metered =
+        context.config().edges.iter().any(|edge| edge.has_address() && trust.bundle().is_metered(&edge.name));
+    if is_cut_off && is_metered { Duration::from_millis(METERED_RETRY_MS_MAX) } else { PAUSE_MAX }
 }
 
 /// Waits until [`is_possible`] returns `wanted`.

@@ -22,3 +22,12 @@ pub const METERED_REFUSAL_MS_MAX: u64 = 60_000;
 pub const METERED_CALL_SECONDS: u64 = 1_200;
 /// Least time between two trials of UDP beside a tunnel, in milliseconds. Each one sends several full packets.
 pub const METERED_UDP_TRIAL_MS: u64 = 3_600_000;
+/// Longest pause after a failed dial, or a failed call to the controller, in milliseconds. Each one can cost 10 kB, and a broker must
+/// be back within a minute after a long cut.
+pub const METERED_RETRY_MS_MAX: u64 = 50_000;
+/// Ratio of the time for which dials have failed to the pause before the next one.
+pub const METERED_RETRY_DIVISOR: u64 = 8;
+/// Pause of a full copy for each byte that its next request brings again, in milliseconds. That is 2 MB a day.
+pub const METERED_FULL_MS_PER_BYTE: u64 = 40;
+/// Longest such pause, in milliseconds. Until its end, the copy's lag is outdated.
+pub const METERED_FULL_MS_MAX: u64 = 3_600_000;

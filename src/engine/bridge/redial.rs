@@ -1,8 +1,8 @@
 //! Pauses before an edge is dialled again: back-off with jitter. Also the choice of the transport that is tried first.
 
 use glocal_core::limits::{
-    DIAL_MS_MAX, DUPLICATE_NODE_MS, REDIAL_MS_MAX, REDIAL_MS_MIN, TUNNEL_FIRST_MS, TUNNEL_FIRST_MS_MAX,
-    UDP_SHORT_LIFE_MS, UDP_SHORT_LIVES_MAX, UDP_TRIAL_MS_MAX, UDP_TRIAL_MS_MIN,
+    DIAL_MS_MAX, DUPLICATE_NODE_MS, METERED_RETRY_DIVISOR, METERED_RETRY_MS_MAX, REDIAL_MS_MAX, REDIAL_MS_MIN,
+    TUNNEL_FIRST_MS, TUNNEL_FIRST_MS_MAX, UDP_SHORT_LIFE_MS, UDP_SHORT_LIVES_MAX, UDP_TRIAL_MS_MAX, UDP_TRIAL_MS_MIN,
 };
 use glocal_core::time::Time;
 
@@ -11,6 +11,8 @@ use glocal_core::time::Time;
 pub struct Redial {
     pause_ms: u64,
     duplicate: bool,
+    /// Time for which the edge has had no bridge that lasted, in milliseconds.
+    failing_ms: u64,
     /// Number of bridges over UDP in a row that fell silent soon after their start.
     short_lives: u32,
     tunnel_first_until: Time,
@@ -23,6 +25,7 @@ impl Default for Redial {
         Self {
             pause_ms: REDIAL_MS_MIN,
             duplicate: false,
+            failing_ms: 0,
             short_lives: 0,
             tunnel_first_until: Time(0),
             tunnel_first_ms: TUNNEL_FIRST_MS,
@@ -35,6 +38,7 @@ impl Redial {
     pub const fn up(&mut self) {
         self.pause_ms = REDIAL_MS_MIN;
         self.duplicate = false;
+        self.failing_ms = 0;
     }
 
     /// Sets the next pause after a failed attempt or a closed bridge, which lasted for `lived_ms`. The pause
@@ -44,6 +48,16 @@ impl Redial {
     pub fn ended(&mut self, duplicate: bool, lived_ms: u64) {
         self.duplicate = duplicate;
         self.pause_ms = if lived_ms >= DIAL_MS_MAX { REDIAL_MS_MIN } else { (self.pause_ms * 2).min(REDIAL_MS_MAX) };
+    }
+
+    /// Returns the next pause of a metered edge, after an attempt or a bridge that lasted for `lived_ms`. It grows with the outage, also
+    /// if the peer is silent, because each dial is paid for. So a short outage ends as soon as on other edges.
+    pub fn metered_pause_ms(&mut self, lived_ms: u64, random: u64) -> u64 {
+        self.failing_ms = if lived_ms >= UDP_SHORT_LIFE_MS { 0 } else { self.failing_ms.saturating_add(lived_ms) };
+        let longest_ms = (self.failing_ms / METERED_RETRY_DIVISOR).min(METERED_RETRY_MS_MAX);
+        let pause_ms = self.pause_ms(random).max(longest_ms - random % (longest_ms / 4 + 1));
+        self.failing_ms = self.failing_ms.saturating_add(pause_ms);
+        pause_ms
     }
 
     /// Notes the end of a bridge over UDP. Some firewalls pass a handshake and drop what follows, so returns true if dials begin to
@@ -123,6 +137,25 @@ mod tests {
         for _ in 0..20 {
             redial.ended(false, DIAL_MS_MAX);
             assert!((0..1000).all(|random| redial.pause_ms(random) <= REDIAL_MS_MIN));
+        }
+    }
+
+    #[test]
+    fn a_metered_edge_is_dialled_rarely_in_a_long_outage_and_at_once_after_a_bridge() {
+        // A silent peer, and one that refuses.
+        for lived_ms in [DIAL_MS_MAX, 100] {
+            let mut redial = Redial::default();
+            let (mut now_ms, mut dials) = (0, 0);
+            while now_ms < 86_400_000 {
+                redial.ended(false, lived_ms);
+                let pause_ms = redial.metered_pause_ms(lived_ms, dials * 7919);
+                assert!(pause_ms <= if now_ms < 30_000 { REDIAL_MS_MAX } else { METERED_RETRY_MS_MAX });
+                now_ms += lived_ms + pause_ms;
+                dials += 1;
+            }
+            assert!(dials < 2_100, "{dials}");
+            redial.ended(false, UDP_SHORT_LIFE_MS);
+            assert!(redial.metered_pause_ms(UDP_SHORT_LIFE_MS, 1) <= REDIAL_MS_MIN);
         }
     }
 

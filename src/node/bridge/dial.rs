@@ -63,13 +63,18 @@ async fn keep_dialled(context: Context, edge: EdgeKey) {
                 () = context.stop.cancelled() => return,
             }
         };
-        if status.edge().is_up() {
+        let pause_ms = if status.edge().is_up() {
             // The peer has dialled the bridge that holds the edge.
             redial.up();
+            redial.pause_ms(rand_u64())
         } else {
-            attempt(&Dial::new(&context, status, &configured), &mut redial).await;
-        }
-        let pause = Duration::from_millis(redial.pause_ms(rand_u64()));
+            let dial = Dial::new(&context, status, &configured);
+            let began = context.clock.now();
+            attempt(&dial, &mut redial).await;
+            let lived_ms = context.clock.now().micros_since(began) / 1000;
+            if dial.is_metered { redial.metered_pause_ms(lived_ms, rand_u64()) } else { redial.pause_ms(rand_u64()) }
+        };
+        let pause = Duration::from_millis(pause_ms);
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
             () = context.stop.cancelled() => return,

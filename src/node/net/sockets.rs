@@ -110,9 +110,28 @@ pub(crate) fn family_mismatch(own: IpAddr, remote: IpAddr) -> Option<String> {
     ))
 }
 
+/// Returns the reason if a socket at `own` is bound to loopback, and so cannot send UDP to `remote` on another machine.
+#[must_use]
+pub fn beyond_loopback(own: IpAddr, remote: IpAddr) -> Option<String> {
+    let is_foreign = || {
+        let bound = std::net::UdpSocket::bind((remote, 0));
+        bound.is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)
+    };
+    (own.to_canonical().is_loopback() && is_foreign()).then(|| {
+        format!("listen_address = \"{own}\" lets no UDP reach {remote}: set it to \"::\" in node.toml, and restart")
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_socket_on_loopback_reaches_no_other_machine() {
+        let reason = |own: &str, remote: &str| beyond_loopback(own.parse().unwrap(), remote.parse().unwrap());
+        assert!(reason("127.0.0.1", "192.0.2.1").unwrap().contains("listen_address"));
+        assert_eq!([reason("127.0.0.1", "127.0.0.1"), reason("0.0.0.0", "192.0.2.1")], [None, None]);
+    }
 
     #[tokio::test]
     async fn one_port_serves_both_families() {

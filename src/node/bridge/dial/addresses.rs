@@ -16,7 +16,7 @@ use super::{connect_udp, tunnel};
 use crate::config::EdgeConfig;
 use crate::context::Context;
 use crate::edges::status::{EdgeStatus, Failure};
-use crate::net::sockets::family_mismatch;
+use crate::net::sockets::{beyond_loopback, family_mismatch};
 use crate::trust::tls::{BRIDGE_SERVER_NAME, bridge_client_config};
 use crate::trust::{PeerChain, Usage, unix_now};
 
@@ -99,7 +99,10 @@ impl<'d> Dial<'d> {
     async fn ip(&self, remote: SocketAddr) -> Result<Candidate, Ended> {
         let config = self.begin()?;
         let endpoint = &self.context.bridges.endpoint;
-        if let Some(why) = endpoint.local_addr().ok().and_then(|own| family_mismatch(own.ip(), remote.ip())) {
+        let own = endpoint.local_addr().ok().map(|own| own.ip());
+        if let Some(why) =
+            own.and_then(|own| family_mismatch(own, remote.ip()).or_else(|| beyond_loopback(own, remote.ip())))
+        {
             return Err(Ended::new(Failure::Unreachable, why));
         }
         let advice = if self.configured.tunnels.is_empty() { NO_TUNNEL_ADDRESS } else { "" };

@@ -6,7 +6,10 @@
 use std::sync::Arc;
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::{COPY_BATCH_BYTES, COPY_FULL_MS, COPY_IDLE_MS, COPY_ROOM_MS, METERED_REST_MS};
+use glocal_core::limits::{
+    COPY_BATCH_BYTES, COPY_FULL_MS, COPY_IDLE_MS, COPY_ROOM_MS, METERED_FULL_MS_MAX, METERED_FULL_MS_PER_BYTE,
+    METERED_REST_MS,
+};
 use glocal_core::name::RawName;
 use glocal_core::time::Time;
 use serde_json::json;
@@ -294,7 +297,11 @@ impl Keeper {
         if was_full || run.blocked_since.get_or_insert(self.now).plus_millis(COPY_IDLE_MS) <= self.now {
             // A request keeps the lag true, and finds out if the origin has deleted the message. It brings the batches again, so
             // large ones make it rare.
-            let pause_ms = (COPY_FULL_MS * run.batch_bytes / COPY_BATCH_BYTES as u64).clamp(COPY_IDLE_MS, COPY_FULL_MS);
+            let pause_ms = if run.is_metered() {
+                (METERED_FULL_MS_PER_BYTE * run.batch_bytes).clamp(METERED_REST_MS, METERED_FULL_MS_MAX)
+            } else {
+                (COPY_FULL_MS * run.batch_bytes / COPY_BATCH_BYTES as u64).clamp(COPY_IDLE_MS, COPY_FULL_MS)
+            };
             source.activity = Activity::Full(shape, self.now.plus_millis(pause_ms));
         }
         source.lag = lag;

@@ -81,6 +81,30 @@ fn a_copy_that_has_missed_the_end_of_a_rest_gets_an_answer_soon() {
 }
 
 #[test]
+fn a_full_source_fetches_its_refused_message_once_an_hour_and_at_once_when_there_is_room() {
+    let mut stores = Stores::new(false);
+    meter(&mut stores);
+    stores.homes[HOME].keeper.quota.compresses = false;
+    stores.create(PLANT, "R", json!({ "subjects": ["r.>"] }));
+    stores.create(
+        HOME,
+        "R",
+        json!({ "sources": [origin("R", "plant")], "retention": "workqueue", "max_msgs": 1, "discard": "new" }),
+    );
+    let large = "x".repeat(100_000);
+    stores.publish(PLANT, "r.a", &format!("1 {large}"));
+    stores.pass(60_000);
+    assert_eq!(stores.shown(HOME, "R", "state"), "full");
+    let before = stores.carried_bytes;
+    stores.pass(2 * 3_600_000);
+    assert!(stores.carried_bytes - before < 3 * large.len(), "{}", stores.carried_bytes - before);
+
+    stores.ask(HOME, "STREAM.MSG.DELETE.R", &json!({ "seq": 1 }));
+    stores.pass(1_000);
+    assert!(stores.words(HOME, "R") == large);
+}
+
+#[test]
 fn peer_sessions_rest_and_only_the_site_gathers_messages() {
     let mut devices = Devices::new(false, MqttTerms::default());
     meter(&mut devices.stores);
