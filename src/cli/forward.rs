@@ -107,6 +107,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 async fn forward(args: Args) -> anyhow::Result<ExitCode> {
     let log = Log::new(args.json);
     let (from, to) = ends(&args, &log)?;
+    log.warn_of_topics(&args.filter);
     let wanted = wanted(&args, &to);
     let route = Route { stream: args.stream, filters: args.filter, prefix: args.prefix };
     let queue = Queue::default();

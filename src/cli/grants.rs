@@ -21,7 +21,9 @@ pub(crate) fn after_refusal(subject: &str, denied: &Denied) -> Option<String> {
         Deny::CrossTenant if denied.subject != subject => {
             "the grant for this name carries no answers; ask its owner for one with access = \"request\""
         }
-        Deny::CrossTenant => "this needs a valid grant of the other tenant, and a broker that serves both tenants",
+        Deny::CrossTenant => {
+            "this needs a valid grant of the other tenant, and a broker that serves both tenants; check the tenant's name, too"
+        }
         Deny::SealedElsewhere => "connect to a broker that is a member of the sealed tenant",
         _ => return None,
     };

@@ -310,11 +310,10 @@ fn resume(args: &Args, control: &Control) -> anyhow::Result<Plan> {
     let differing = differences.into_iter().filter_map(|(flag, differs)| differs.then_some(flag));
     for flag in differing.chain(args.ports.differing(node)) {
         let dir = control.installation.dir.display();
+        let page = if flag == "--host" { "docs/JOIN.md" } else { "docs/OPERATIONS.md" };
         complain(
             "warning",
-            &format!(
-                "{flag} has no effect, because '{dir}' already has a fabric; docs/OPERATIONS.md says how to change it"
-            ),
+            &format!("{flag} has no effect, because '{dir}' already has a fabric; {page} says how to change it"),
         );
     }
     Ok(plan)
@@ -417,7 +416,7 @@ fn next_steps(control: &Control, plan: &Plan, node: &NodePlan, context: Option<&
          glocal token create{dir} --broker plant/b1 --host b1.example --tenants {tenant}\n"
     );
     if node.listen.is_loopback() {
-        text += "Only this machine can connect. For other machines, use --host, or open this fabric as docs/JOIN.md says.\n";
+        text += "Only this machine can connect. docs/JOIN.md says how to open this fabric to others.\n";
     }
     let root_key = control.directory.path("root/root.key");
     if root_key.exists() {

@@ -6,6 +6,7 @@ use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
 use std::time::Duration;
 
+use glocal_core::name::RawFilter;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -60,6 +61,15 @@ impl Log {
 
     pub(super) fn notice(&self, side: Side, relief: String) -> Notice<'_> {
         Notice { log: self, side, relief, told: RefCell::new(None), paid_at: Cell::new(Instant::now()) }
+    }
+
+    /// Warns of filters that look like topics of MQTT. They are valid, but would match nothing that a device has published.
+    pub(super) fn warn_of_topics(&self, filters: &[RawFilter]) {
+        for filter in filters.iter().map(RawFilter::as_str).filter(|text| text.contains('/') && !text.contains('.')) {
+            let line =
+                format!("--filter takes names with dots, and '{filter}' is no topic of MQTT: write 'a/+/#' as 'a.*.>'");
+            self.emit("warning", &line, json!({ "event": "warning", "filter": filter, "cause": line }));
+        }
     }
 
     /// Tells that the consumer is ready. `stream` and `receiver` are in words for the user.

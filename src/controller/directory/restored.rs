@@ -88,6 +88,11 @@ impl Directory {
         let removed: Vec<_> = tenants.chain(brokers).collect();
         // A section that has not arrived looks like a removed tenant.
         let mut differences = diff::diff_to_partial(&own, &newest, is_removed);
+        let unknown = count_unknown_tenants(&own, &newest);
+        if unknown > 0 {
+            differences
+                .insert(0, format!("+ tenants whose names and rules only other brokers have ({unknown} in all)"));
+        }
         let has_finished_rekey = self.has_finished_rekey(newest.head())?;
         if has_finished_rekey {
             differences.insert(0, "the end of the rekey, which the next apply repeats by itself".to_owned());
@@ -134,6 +139,13 @@ fn has_same_plan(own: &Bundle, newest: &Bundle) -> bool {
     planned(own.head()) == planned(newest.head())
         && lineages(own.head()) == lineages(newest.head())
         && newest.sections().all(|section| is_same_section(section))
+}
+
+/// Returns the number of new tenants whose sections have not arrived. The head does not name them.
+fn count_unknown_tenants(own: &Bundle, newest: &Bundle) -> usize {
+    let arrived: BTreeSet<_> = newest.sections().map(|section| Some(section.id().lineage())).collect();
+    let known = &arrived | &lineages(own.head());
+    lineages(newest.head()).difference(&known).flatten().count()
 }
 
 fn lineages(head: &Head) -> BTreeSet<Option<[u8; 8]>> {

@@ -183,6 +183,21 @@ fn a_restored_directory_names_a_removed_administrator_among_its_missed_changes()
 }
 
 #[test]
+fn a_restored_directory_counts_the_new_tenants_whose_rules_have_not_arrived() {
+    let fabric = Fabric::new();
+    let signed = fabric.directory.path("bundle/bundle.glocal");
+    let backup = std::fs::read(&signed).unwrap();
+    fabric.edit(|draft| draft.add_tenant(&tenant("late", &["hq"])).unwrap()).unwrap();
+    let mut newest = glocal_fabric::bundle::read(&signed).unwrap();
+    newest.sections.clear();
+    std::fs::write(fabric.directory.path("../bundle.glocal"), newest.encode().unwrap()).unwrap();
+    std::fs::write(&signed, backup).unwrap();
+
+    let differences = fabric.directory.missed(None).unwrap().unwrap().differences;
+    assert_eq!(differences, ["+ tenants whose names and rules only other brokers have (1 in all)"]);
+}
+
+#[test]
 fn a_removal_names_the_brokers_that_it_cuts_off() {
     let fabric = Fabric::new();
     add_plant(&fabric);
