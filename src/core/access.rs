@@ -1,4 +1,5 @@
-//! Trust: who a certificate is, what the signed bundle says, and which names belong to whom.
+//! Identity and access control: the principal that a certificate proves, the *bundle* (the signed rules that all brokers enforce),
+//! and the tenant to which a subject belongs.
 
 pub mod bundle;
 pub mod identity;

@@ -1,4 +1,4 @@
-//! Emits `--cfg glocal_guards` for the one build in which tests may switch single guards off.
+//! Build script that emits `--cfg glocal_guards` for the one build in which tests may disable single security checks (*guards*).
 
 fn main() {
     println!("cargo:rerun-if-env-changed=GLOCAL_GUARDS_BUILD");

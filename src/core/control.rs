@@ -1,4 +1,5 @@
-//! The control half owns subscriptions, interest and topology, and publishes immutable tables.
+//! The broker's control plane, or *control half*. It owns the subscriptions, the filters of remote subscribers (*interest*) and the
+//! topology, and publishes immutable routing tables.
 //!
 //! Everything that changes routing passes through one [`Control`]. [`Control::commit`] publishes the changed tables at once and
 //! returns the records for other brokers. Records of a tenant are sent only over edges that may carry it. They are accepted only

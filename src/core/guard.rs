@@ -1,4 +1,4 @@
-//! Switches that disable single guards, in a test-only build.
+//! Switches that disable single security checks (*guards*), in a test-only build.
 //!
 //! A test of an attack proves something only if the attack succeeds without the guard. Builds with `--cfg
 //! glocal_guards` (`GLOCAL_GUARDS_BUILD=1`, debug profile only) can disable guards by name. In every other build

@@ -1,4 +1,4 @@
-//! Names and queue groups of a tenant's home: the broker that stores its streams.
+//! Reserved subjects and queue groups that route JetStream traffic to a tenant's *home*, the broker that stores its streams.
 //!
 //! The bundle names the home, so requests for it need no subscription, and no subscription attracts them. Only the subjects of
 //! streams are interest. It has a reserved queue group, and counts only if it comes from the bundle's home.

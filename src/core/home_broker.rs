@@ -1,4 +1,5 @@
-//! Selects the broker to which the messages for a tenant's streams are routed: the only broker of its home, or the active one of a cell.
+//! Selects the broker to which the messages for a tenant's streams are routed. This is the one broker that stores them (the
+//! *home*), or the active broker of a *cell*, a group that shares a database.
 
 use std::cmp::Reverse;
 

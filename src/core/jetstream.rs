@@ -1,4 +1,4 @@
-//! Vocabulary of the JetStream API that the home and its clients share: errors, status lines and names.
+//! Definitions of the JetStream API that the broker and its clients share: errors, status lines, and valid names of streams and consumers.
 //!
 //! No other file has the number of an error, or compares the text of a status line (`tests/it/tidy/errors.rs`).
 

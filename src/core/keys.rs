@@ -1,4 +1,4 @@
-//! Small numeric ids, such as those of tenants and edges. They are valid only inside this process.
+//! Small numeric ids of tenants. They are valid only inside this process, and are never sent to other brokers.
 
 use crate::name::Class;
 

@@ -1,4 +1,4 @@
-//! The decisions of the Glocal mesh, without I/O.
+//! The decision logic of the Glocal message broker, without I/O: subjects, identities, access policy, routing, queues and limits.
 //!
 //! This crate decides how names are parsed, which principal a certificate proves and which operations it may do. It also decides
 //! which subscribers and brokers receive a message, and in which order bytes leave. Nothing is routed without a

@@ -1,4 +1,4 @@
-//! Every limit of the mesh, with its unit and its reason.
+//! Glocal's limits on sizes, counts and times, each a constant with its unit and its reason.
 //!
 //! The code that enforces a limit documents and tests the behaviour at the limit.
 

@@ -1,4 +1,4 @@
-//! The table of a broker's listeners at its `listen_address`.
+//! Lists the ports on which a broker can listen at its `listen_address`, each with its configuration key and transport.
 //!
 //! The plan, the configuration, a reload, the controller and the commands iterate over this table. Code that differs between
 //! listeners uses a `match` without a wildcard, so that it does not compile until it covers a new row.

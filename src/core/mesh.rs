@@ -1,4 +1,5 @@
-//! This broker's view of the network: edges, the graph that they form, routes, and the subscriptions of other brokers.
+//! This broker's view of the network of brokers: their connections (*edges*), the graph that these form, routes, and the
+//! subscriptions at other brokers.
 
 pub mod edge;
 pub mod interest;

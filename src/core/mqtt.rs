@@ -1,4 +1,5 @@
-//! Names that MQTT sessions use beside their topics, and the form in which they exchange retained messages with the home.
+//! Internal subjects that MQTT sessions use besides their topics, and the encoding in which they exchange retained messages with
+//! the *home*, the broker that stores their tenant's streams.
 //!
 //! The retained message of the name `a.b` is stored as `$MQTT.retained.a.b`. A tenant's rules see such a name without the prefix, in
 //! every protocol. Otherwise a denied name could be read or forged through the stream.

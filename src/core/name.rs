@@ -1,4 +1,4 @@
-//! Names: tenants, labels, classes, destinations and filters.
+//! Validated types for names: subjects and their filters, message classes, and the ids of tenants, regions and brokers.
 //!
 //! Each type has one fallible constructor that parses its text at the boundary. Nothing is validated again after that.
 //! [`Destination::qualify`] is the only way from a client's text to a destination. A text whose first token is `T`

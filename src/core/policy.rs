@@ -1,4 +1,5 @@
-//! Policy: the only source of permits.
+//! Authorizes operations such as publish and subscribe. This module is the only source of *permits*, the values that prove an
+//! operation to be allowed.
 //!
 //! [`Policy::authorize`] decides every operation from the principal, the name and the bundle. The first matching rule wins;
 //! without one, the operation is refused. Routing takes only a [`Permit`], which cannot be cloned or made elsewhere. So code that

@@ -1,4 +1,4 @@
-//! Queues of outgoing bytes for sessions and edges, and their schedulers.
+//! Queues of outgoing bytes for clients' sessions and for connections to other brokers (*edges*), and their schedulers.
 
 pub mod claims;
 pub mod inbox;

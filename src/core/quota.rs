@@ -1,4 +1,4 @@
-//! Shares of a broker: how much rate, memory and processor time a tenant or a stranger may use.
+//! Resource quotas of a broker: the message rate, memory, connections and processor time that a tenant or an unauthenticated peer may use.
 
 pub mod busy_poll;
 pub mod handshakes;

@@ -1,7 +1,7 @@
 //! The header `Glocal-Sender`, which names the verified publisher of a message. Only brokers write it.
 //!
-//! Clients differ in how they read a block. They ignore case, trim names, end a line at a lone carriage return, or join a line that
-//! begins with a space to the one before it. So every line that any of them could take for this header is removed.
+//! Clients differ in how they read a header block. They ignore case, trim names, end a line at a lone carriage return, or join a
+//! line that begins with a space to the one before it. So every line that any of them could take for this header is removed.
 
 use crate::access::identity::Principal;
 use crate::guard::{Guard, off};

@@ -1,6 +1,8 @@
-//! Subjects that address one particular store of a tenant (a site, or the home by the name `home`), and their translation.
+//! Parses and translates the JetStream subjects that address one particular stream store of a tenant: its main store (the *home*,
+//! by the name `home`), or a further one (a *site*).
 //!
-//! Each has a canonical form without the store's name, the *home's form*. Policy decides about that form, and the store gets it. So every rule holds at every site.
+//! Each subject has a canonical form without the store's name, the *home's form*. Policy decides about that form, and the store
+//! gets it. So every rule holds at every site.
 //!
 //! | form for the store `plant` | home's form |
 //! | --- | --- |

@@ -1,4 +1,4 @@
-//! Routing table of a tenant: it finds the local sessions and remote brokers that want a name.
+//! A tenant's routing table, which finds the local sessions and remote brokers that subscribe to a subject.
 //!
 //! Each tenant has its own table. A published table is immutable. The control half builds the next one with structural sharing,
 //! so a new subscription copies one path and not the whole table. Filters without wildcards are found by one map look-up; the

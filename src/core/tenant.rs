@@ -1,4 +1,4 @@
-//! Tenants of this node, each with its routing table and counters.
+//! The run-time state of this broker's tenants, such as the routing table and the counters of each.
 //!
 //! A session holds only its own tenant's handle, so ordinary code cannot match names of another tenant. [`Tenants`] is immutable
 //! and is replaced as a whole when the bundle changes. A tenant keeps its number and its handle until the node ends. The number

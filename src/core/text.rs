@@ -1,4 +1,4 @@
-//! Text at the boundary of the program: files as editors save them, hexadecimal digits, and users' text in shells and terminals.
+//! Helpers for text input and output: decoding of text files, hexadecimal digits, and quoting for shells and terminals.
 
 mod decode;
 mod hex;

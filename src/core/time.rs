@@ -1,4 +1,4 @@
-//! Time as a value.
+//! Types for monotonic and wall-clock time, which callers pass in as arguments.
 //!
 //! The core never reads a clock. [`Time`] is monotonic, in microseconds from an arbitrary start chosen by the caller;
 //! [`UnixTime`] is wall-clock seconds, used only where certificates and bundles carry dates.

@@ -1,4 +1,4 @@
-//! A file that gets its name only when it is complete.
+//! Writes a file atomically: a *draft* has a temporary name, and gets its final name only when it is complete.
 
 use std::fs::{File, Permissions};
 use std::io::{self, ErrorKind, Write};

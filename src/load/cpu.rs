@@ -1,4 +1,4 @@
-//! CPU and memory of processes, from `/proc`.
+//! Reads the CPU time and resident memory of processes from `/proc`, for benchmarks.
 
 use std::fs;
 

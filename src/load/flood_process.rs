@@ -1,5 +1,7 @@
-//! Flood in its own process. The parent controls it over standard input and output. The child prints `ready` once its messages
-//! arrive. It floods after `go`, answers `read` with a line of totals, and ends when its input ends.
+//! Runs a benchmark's *flood*, a publisher at full speed, in a child process.
+//!
+//! The parent controls it over standard input and output. The child prints `ready` once its messages arrive. It floods after `go`,
+//! answers `read` with a line of totals, and ends when its input ends.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};

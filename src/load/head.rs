@@ -1,4 +1,4 @@
-//! Header of a measured message, and the count of arrivals.
+//! Encodes the header that a benchmark puts into each payload, and uses it to count arrivals, losses and latencies at the subscriber.
 //!
 //! A payload begins with [`HEAD_BYTES`] bytes, little-endian: `mark u16 · flow u16 · number u32 · due u64`. A flow is one
 //! publisher in one phase; numbers begin at 0 and have no gaps; `due` is the moment at which the message should

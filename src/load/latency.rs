@@ -1,4 +1,4 @@
-//! Latencies: an HDR histogram in nanoseconds, as text, as JSON and as a plot.
+//! Records latencies in an HDR histogram of nanoseconds, and formats them as text, as JSON and as a plot.
 
 use std::time::Duration;
 

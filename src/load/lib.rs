@@ -1,4 +1,4 @@
-//! Load for brokers, and measurements: the shared part of `glocal bench` and of the programs in `tests/bench`.
+//! Load generators and measurements for message brokers: the shared part of `glocal bench` and of the programs in `tests/bench`.
 //!
 //! Rates are open loop: a latency counts from the moment a message was due, even if it was sent later. Every published message is
 //! counted as arrived, lost, repeated or out of order. Messages that this side drops are counted separately. [`watch`] detects if

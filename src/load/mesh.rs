@@ -1,4 +1,4 @@
-//! Connections to brokers of a mesh, in the native protocol and in that of NATS, and measurements over them.
+//! Connects benchmarks to Glocal brokers, in the native protocol or in that of NATS. The submodules have the measurements.
 
 mod ends;
 pub mod flood;

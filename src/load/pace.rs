@@ -1,5 +1,5 @@
-//! Schedules of messages (open loop). They follow the clock and not the answers. So one late message does not hide the delay of
-//! those after it (coordinated omission).
+//! Paces a benchmark's messages at a fixed rate (open loop). The schedule follows the clock and not the responses, so one late
+//! message does not hide the delay of those after it (coordinated omission).
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 

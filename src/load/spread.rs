@@ -1,4 +1,4 @@
-//! Results of several rounds: medians and ranges, as text and as JSON.
+//! Summarizes several rounds of a benchmark as medians and ranges, in text and in JSON.
 
 use serde_json::{Map, Value, json};
 

@@ -1,5 +1,5 @@
-//! Latency of one tenant's messages at a low, steady rate, alone and during floods of other tenants. Every protocol uses the same
-//! measurement.
+//! Measures how well tenants are isolated: the latency of one tenant's messages at a low, steady rate, alone and while other
+//! tenants flood the brokers. Every protocol uses the same measurement.
 //!
 //! Latencies count from the moment a message was due. The publisher follows the clock on its own thread. Its subscriber and the
 //! floods run on other threads or in another process, so their work does not delay the publisher. The remaining delay by the load

@@ -1,5 +1,5 @@
-//! Check that the load program gets the processor in time. A thread sleeps for a millisecond at a time and records how late it
-//! wakes. Latencies that are no longer than this delay say nothing about a mesh.
+//! Detects when the load generator itself is short of CPU time. A thread sleeps for a millisecond at a time and records how late it
+//! wakes. Latencies that are no longer than this delay say nothing about the brokers.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};

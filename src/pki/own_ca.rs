@@ -1,4 +1,4 @@
-//! Verification of clients, whose tenant may have its own CAs.
+//! Verifies the certificates of clients, including those that a tenant has issued with its own CA.
 //!
 //! No root of the fabric certifies such a CA, so [`verify`] refuses all its certificates, as brokers' and as anybody else's. Only
 //! [`verify_client`] knows it. That function reads the leaf's `O=`, and uses the CAs in the section of this one tenant.

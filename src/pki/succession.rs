@@ -1,4 +1,4 @@
-//! Links between the roots of a fabric.
+//! Verifies the rollover of a root CA, so that whoever trusts the old root can trust the new one.
 //!
 //! When a fabric replaces its root, the old root signs the key of the new one. This certificate is a *link* (RFC 4210 section 4.4 calls
 //! it `NewWithOld`). Whoever trusts the old root can verify it, so links may come from anybody. A link allows a further CA below it. The CA

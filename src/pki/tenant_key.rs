@@ -1,6 +1,8 @@
-//! Keys of sealed tenants: their copies in a section, and the cryptography of frames.
+//! Cryptography for *sealed* tenants, whose payloads only certain brokers may read. It generates the tenant key, wraps it for each
+//! of these brokers, and encrypts frames.
 //!
-//! A lane's key comes from HKDF-SHA256. Frames use AES-256-GCM, with the counter as the nonce.
+//! The key of a lane (one broker's queue for one message class) comes from HKDF-SHA256. Frames use AES-256-GCM, with the counter as
+//! the nonce.
 
 use std::fmt;
 use std::sync::Arc;

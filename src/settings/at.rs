@@ -1,4 +1,4 @@
-//! Values with their positions, and their conversion to checked ones.
+//! Pairs each value of a settings file with its line and key, so that a failed conversion is reported at the right place.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! From the bytes of a file of settings to its text.
+//! Decodes the bytes of a settings file into text, from UTF-8, UTF-16 or Latin-1.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Errors and warnings that the readers of one file collect.
+//! Collects the errors and warnings about one settings file, so that all are reported at once.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

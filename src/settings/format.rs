@@ -1,4 +1,4 @@
-//! The key `format`, which gives the version of a file's layout.
+//! Checks the key `format` of a settings file, which gives the version of its layout, and refuses the files of later releases.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
-//! Parsers for the files of the mesh: the configuration of a node and the plan of a fabric in TOML, and Cresco's
-//! `key=value` lines.
+//! Parsers for Glocal's settings files: a broker's configuration and the *plan* (the description of all brokers and tenants) in
+//! TOML, and the `key=value` files of Cresco, Glocal's predecessor.
 //!
 //! The parsers turn the text of a file into an owned tree with line numbers. They collect all errors, so that they are
 //! reported at once. Errors about duplicate keys contain the key. A [`Reader`] takes checked values from the tree, key by key.

@@ -1,4 +1,4 @@
-//! Parser for Cresco's files of `key=value` lines: `.ini`, and `.properties` as `java.util.Properties` reads them.
+//! Parses the `key=value` files of Cresco, Glocal's predecessor: `.ini`, and `.properties` as `java.util.Properties` reads them.
 //!
 //! Both forms have the separators `=` and `:`, and continue a line that ends in `\`. Only `.properties` has escapes, and
 //! white space as a separator. Only `.ini` has comments behind values, as in Apache Commons Configuration, which Cresco uses.

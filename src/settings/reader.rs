@@ -1,4 +1,5 @@
-//! The reader of tables, for plans and configurations. It reports all mistakes at once, each with its place and key.
+//! Reads typed values from the tables of a parsed settings file. It reports all mistakes at once, including unknown keys, each with
+//! its place and key.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

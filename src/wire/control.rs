@@ -1,4 +1,6 @@
-//! Control frames: `len u32 (bytes after it) · kind u8 · 0[3]`, then a bincode body under a size limit.
+//! Encodes and decodes the control frames of Glocal's native protocol, such as handshakes, subscriptions and acknowledgements.
+//!
+//! A frame is `len u32 (bytes after it) · kind u8 · 0[3]`, then a bincode body under a size limit.
 //!
 //! [`Control`] has one variant per kind, and each kind has one public struct as its body. Each field is checked when it
 //! is encoded and when it is decoded. A body must be consumed to its last byte. Any change of a body needs a new kind.

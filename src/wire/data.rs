@@ -1,5 +1,5 @@
-//! Data frames: a fixed little-endian prefix of 16 bytes, then optional numbers, extensions, name, reply subject,
-//! headers and payload.
+//! Encodes and decodes data frames, which carry the messages in Glocal's native protocol. A frame has a fixed little-endian prefix
+//! of 16 bytes, then optional numbers, extensions, name (the subject), reply subject, headers and payload.
 //!
 //! ```text
 //! len u32 (bytes after it) · kind u8 · flags u8 · class u8 · hops u8 · name_len u16 · reply_len u16 · headers_len u16

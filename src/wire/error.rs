@@ -1,4 +1,4 @@
-//! Errors of this crate. Errors of a peer and our own have different types.
+//! Errors of decoding and encoding native frames. A peer's malformed input and our own mistakes have different types.
 
 use glocal_core::limits::TARGETS_MAX;
 

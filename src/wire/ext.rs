@@ -1,4 +1,5 @@
-//! Extensions of data frames: a list of `type u8 · len u16 · value`, little-endian.
+//! Decodes the extensions of data frames: optional fields, such as a message's sender and target brokers. They are a list of
+//! `type u8 · len u16 · value`, little-endian.
 //!
 //! [`ExtBlock`] is validated once, when its frame is decoded. The same pass fills the typed [`ExtFields`]. Each
 //! extension appears at most once, and only in its kinds of frames. A client therefore cannot set an origin, a target

@@ -1,8 +1,9 @@
-//! Encoding and decoding of the frames and slices of the Glocal mesh.
+//! Encodes and decodes Glocal's wire formats: the native protocol of clients and brokers, NATS, MQTT, and the file of signed rules
+//! (the *bundle*).
 //!
-//! There are two kinds of frames: control frames with a bincode body under a size limit, and data
-//! frames with a fixed prefix. Relays decode data frames without allocation and rewrite them with one copy. The data
-//! streams of a bridge consist of slices.
+//! The native protocol has two kinds of frames: control frames with a bincode body under a size limit, and data frames with a fixed
+//! prefix. Relays decode data frames without allocation and rewrite them with one copy. The data streams between two brokers
+//! consist of slices, which multiplex the frames of many tenants.
 //!
 //! Sizes are checked first. No input from a peer can cause a panic or an allocation beyond a named limit. All encoded
 //! frames can be decoded. This crate does no I/O and uses no clock or randomness. Callers decide if a frame is allowed

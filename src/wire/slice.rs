@@ -1,5 +1,7 @@
-//! Slices of a bridge's data streams:
-//! `lane u32 · len u32 · flags u8 (1 open, 2 reset) · 0[3]`, little-endian, then `len` bytes. An open slice begins with
+//! Encodes and decodes *slices*, the chunks that multiplex many *lanes* on one QUIC stream between brokers. A lane carries the
+//! frames of one tenant and message class.
+//!
+//! A slice is `lane u32 · len u32 · flags u8 (1 open, 2 reset) · 0[3]`, little-endian, then `len` bytes. An open slice begins with
 //! `class u8 · tenant_len u8 · tenant`, which `len` includes; a reset slice is empty. A lane for granted messages is opened with
 //! flags 1 and 8. A probe (flag 4, lane 0) has 8 bytes, its number.
 //!

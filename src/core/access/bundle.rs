@@ -1,4 +1,5 @@
-//! The signed bundle as a checked value.
+//! Types and checks of the *bundle*, the signed rules that all brokers enforce. It consists of a *head*, which every broker holds,
+//! and one *section* for each tenant.
 //!
 //! The node verifies bytes and signatures. This module takes the verified contents and answers which CAs may issue which leaves,
 //! which edges may carry which tenants, and which certificates are revoked. An unknown name is refused.

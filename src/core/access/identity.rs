@@ -1,4 +1,4 @@
-//! Identity of a peer with a validated certificate.
+//! The authenticated identity (*principal*) of a client or broker, taken from its verified certificate.
 //!
 //! [`leaf_name`] reads the parsed attributes of a subject, never a printed DN. The caller has verified the chain of the
 //! leaf. The issuer comes from the verified path, not from the presented chain. The names in the certificate override

@@ -1,5 +1,5 @@
-//! Names that clients may write besides raw and qualified ones: Cresco's flat names, names without a class, and names that all
-//! tenants share.
+//! Translates alternative forms of subjects into Glocal's own: the flat names of Cresco (Glocal's predecessor), names without a
+//! message class, and names that all tenants share.
 //!
 //! `Naming::translate` turns them into ordinary names before anything else looks at them. So policy decides about qualified
 //! names only, and every broker uses the same name for a message, in whatever mode it runs.

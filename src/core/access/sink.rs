@@ -1,4 +1,5 @@
-//! Rights of tenants on names of other tenants, as Cresco writes them in `broker_cross_tenant_sinks`.
+//! Parses and matches *sinks*: permissions of tenants on the subjects of other tenants. They have the syntax of
+//! `broker_cross_tenant_sinks` in Cresco, Glocal's predecessor.
 //!
 //! A sink is `src->dst[:write|read|any]`. `src` is a pattern for tenant ids, `dst` one for destination names. In both,
 //! `*` stands for any characters, also dots, and `?` for exactly one. Example: `*->T.billing.*:write` lets every tenant

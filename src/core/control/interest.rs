@@ -1,4 +1,5 @@
-//! Interest of all tenants: the filters of subscribers. Brokers with a publisher of a tenant request them.
+//! Exchanges *interest*, the filters of a tenant's subscribers, with other brokers. A broker with a publisher of the tenant
+//! requests the list of each *origin*, a broker with subscribers.
 //!
 //! The view of a tenant is complete if all neighbours have sent their known presence, and every reachable origin has sent its
 //! list. An origin with an incomplete list here receives all messages and filters them itself.

@@ -1,4 +1,5 @@
-//! State that all parts of the control half read: this broker's edges, the topology, the routing tables and the clock.
+//! State that all parts of the control plane read: this broker's *edges* (connections to other brokers), the topology, the routing
+//! tables and the current time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Presence of all tenants: the brokers that have subscribers, and the excluded edges. Neighbours exchange it in the tenant's own
-//! lanes.
+//! Exchanges *presence* with neighbouring brokers: for each tenant, which brokers have subscribers, and which connections between
+//! brokers exclude the tenant. The records travel in the tenant's own queues (*lanes*).
 
 use std::collections::{BTreeMap, BTreeSet};
 

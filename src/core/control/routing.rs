@@ -1,4 +1,5 @@
-//! Routes of every tenant, kept in step with the topology.
+//! Keeps every tenant's routes to other brokers up to date as the topology changes. Tenants that may use the same connections share
+//! their routes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

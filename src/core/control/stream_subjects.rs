@@ -1,4 +1,5 @@
-//! Subjects of the streams at other brokers, as this broker remembers them.
+//! Remembers the subjects of streams that other brokers store. During a network partition (a *cut*), they show whether a publish
+//! has missed a stream.
 //!
 //! The interest of a home ends with the last publisher here, and with a restart. The subjects of its streams must outlast both:
 //! only they tell a publisher in a cut that its message has missed a stream. The node keeps them on disk.

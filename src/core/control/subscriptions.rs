@@ -1,4 +1,4 @@
-//! Subscriptions of the sessions here, and the tenants that each of them reaches.
+//! Registry of the subscriptions of this broker's clients, with the tenants whose messages each subscription receives.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Routing tables of all tenants, and the copies that have changed since the last commit.
+//! Holds the routing tables of all tenants. Changes go to working copies, which the next commit publishes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

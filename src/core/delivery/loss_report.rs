@@ -1,4 +1,4 @@
-//! End-to-end loss reports for unacknowledged classes: `live` and `tele`.
+//! Counts the messages that are lost between two brokers, end to end, in the classes without acknowledgements: `live` and `tele`.
 //!
 //! A broker that crashes, or a bridge that fails, loses the messages that it holds, and a crashed broker also loses its
 //! counters. So the broker at which messages entered counts the copies in its lanes for each other broker. From time to

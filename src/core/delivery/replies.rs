@@ -1,4 +1,5 @@
-//! Reply routes: the way back to requesters at other brokers, by reply subject.
+//! Remembers, by reply subject, the route back to requesters at other brokers. The number of these routes is limited, and unused
+//! ones expire.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,4 +1,5 @@
-//! Limits for changes of a section by the tenant's own administrators.
+//! Limits on the requests with which a tenant's administrators change its access rules: their size, their rate, and the number of
+//! administrators. The *re-signer* is the broker that signs these changes into the fabric's rules, the *bundle*.
 
 /// Maximum number of administrators of one tenant: people or programs that an operator has named.
 pub const ADMINISTRATORS_MAX: usize = 64;

@@ -1,4 +1,4 @@
-//! Limits of requests under another tenant's grant.
+//! Limits of *calls*: requests that a client sends to another tenant, which has granted it that right.
 
 /// Time for the answer to a call, in milliseconds.
 pub const CALL_MS: u64 = 30_000;

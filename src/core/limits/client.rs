@@ -1,4 +1,4 @@
-//! Limits of clients, and of measurements with them.
+//! Limits of the client library, of the commands that use it, and of the load generators.
 
 /// Bytes a client buffers for its connection before publishers wait: a quarter second at 4 MB/s, and enough to batch.
 pub const CLIENT_OUTBOX_BYTES_MAX: usize = 1024 * 1024;

@@ -1,4 +1,4 @@
-//! Limits for the time in which brokers are out of reach.
+//! Limits on what a broker remembers and reports about unreachable brokers during a network partition (a *cut*).
 
 /// Time for which a broker remembers the subscribers of an unreachable one, in milliseconds: a day. Until then, their messages
 /// count as lost.

@@ -1,4 +1,4 @@
-//! Limits for joining a fabric, and for the renewal of certificates.
+//! Limits for enrolment, in which a broker or client gets its certificate with a token, and for the renewal of certificates.
 
 /// Longest validity of a token, in seconds. A token is a password that people paste into chats and scripts.
 pub const TOKEN_SECONDS_MAX: i64 = 30 * 86_400;

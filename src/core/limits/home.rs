@@ -1,4 +1,5 @@
-//! Limits for the messages between a tenant's home and its clients.
+//! Limits of the JetStream traffic between clients and their *home*, the broker that stores their tenant's streams. They bound
+//! queued requests and responses, pull requests, and subscriptions to push consumers (*listeners*).
 
 /// Maximum size of one tenant's messages of one class that wait for its home, in bytes. Above it, their publishers wait.
 pub const HOME_QUEUE_BYTES_MAX: usize = 4 * 1024 * 1024;

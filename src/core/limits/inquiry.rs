@@ -1,4 +1,4 @@
-//! Limits for reports about sessions, and for traces.
+//! Limits of *inquiries*, the diagnostic requests that a broker answers: reports about clients' sessions, and traces of a subject's route.
 
 /// Maximum number of inquiries of one tenant that wait at one broker. Those of its administrators have a queue of their own.
 pub const INQUIRIES_WAITING_MAX: usize = 16;

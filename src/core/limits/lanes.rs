@@ -1,4 +1,5 @@
-//! Limits for the data streams of a bridge, and for the lanes in them.
+//! Limits of the QUIC streams that carry messages between two brokers, and of the *lanes* in them. A lane holds the messages of one
+//! tenant and class.
 
 /// Largest slice of one lane on a bridge, in bytes.
 pub const SLICE_BYTES_MAX: usize = 16 * 1024;

@@ -1,4 +1,4 @@
-//! Limits that keep the whole process within a node's `memory_bytes`.
+//! Limits that keep a broker's whole process within its configured `memory_bytes`.
 
 /// Memory that is set aside for one session beside its reservation, in bytes. Its client can make it hold this much even without
 /// room: a TLS record and the beginning of an operation as input, and one step of output.

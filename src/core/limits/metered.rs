@@ -1,4 +1,4 @@
-//! Timing of metered edges, whose links are paid by the byte.
+//! Intervals and time-outs that reduce the traffic on *metered edges*: connections between brokers that are paid by the byte.
 
 /// Idle time after which the dialler sends a keep-alive, in milliseconds. Many NATs forget a port after 30 s, and a lost packet
 /// must be repeated before that.

@@ -1,4 +1,4 @@
-//! Limits of `glocal migrate` and `glocal proxy`.
+//! Limits of `glocal migrate` and `glocal proxy`, the commands for the move from a nats-server to Glocal.
 
 /// Size of the messages in one request of a migration, in bytes: small enough not to delay the tenant's other requests.
 pub const MIGRATION_BATCH_BYTES: usize = 256 * 1024;

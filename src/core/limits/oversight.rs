@@ -1,4 +1,5 @@
-//! Limits of the brokers' reports to their controller, and of the record of changes.
+//! Limits of the health reports that brokers send to their *controller* (the broker that manages the fabric), and of the audit log
+//! of changes.
 
 /// Maximum number of problems in a broker's report. It has the critical ones first, and counts the others.
 pub const HEALTH_PROBLEMS_MAX: usize = 16;

@@ -1,4 +1,5 @@
-//! Limits of the operators' page, and of the survey of queues that it shares with the metrics.
+//! Limits of the operators' status page in the browser, and of the scan of consumers' backlogs (the *survey*) that it shares with
+//! the metrics.
 
 /// Time within which a one-time key must be used, in milliseconds: enough to set up a tunnel.
 pub const PAGE_KEY_MS_MAX: u64 = 10 * 60 * 1000;

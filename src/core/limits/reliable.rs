@@ -1,4 +1,4 @@
-//! Limits of messages that are kept until they are acknowledged.
+//! Limits of reliable delivery between brokers: congestion windows, retransmission time-outs, and memory for unacknowledged messages.
 
 use super::EDGE_LANE_BYTES_MAX;
 

@@ -1,4 +1,5 @@
-//! Limits of sites, and of the copies between a tenant's stores.
+//! Limits of *sites* (a tenant's further stream stores, each on one broker), and of the mirrors and sources that copy streams
+//! between stores.
 
 use super::MAX_PAYLOAD_BYTES_CEILING;
 

@@ -1,4 +1,4 @@
-//! Limits of tunnels, which carry the packets of a bridge over TCP, and of the ports that choose a service by ALPN.
+//! Limits of tunnels, which carry the QUIC packets between two brokers over TCP, and of the ports that choose a service by ALPN.
 
 /// Largest packet in a tunnel, in bytes: the largest UDP payload on Ethernet with IPv6.
 pub const TUNNEL_PACKET_BYTES_MAX: u16 = 1_452;

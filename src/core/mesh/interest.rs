@@ -1,4 +1,5 @@
-//! Interest of subscribers, per tenant and broker.
+//! Tracks *interest*: the subject filters that a tenant's subscribers have at each broker. The broker with the subscribers is the
+//! *origin* of its list of filters.
 //!
 //! Local filters are reference-counted, so ten thousand equal subscriptions are one entry. Other brokers receive the
 //! list only on request: a broker with a publisher of the tenant pulls the list of each origin, and then receives its

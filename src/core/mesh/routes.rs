@@ -1,4 +1,4 @@
-//! Routes: the next hop towards every broker over one set of edges.
+//! Computes shortest-path routes: the next hop towards every broker, over a given set of *edges* (connections between brokers).
 //!
 //! The bundle lists the edges and the tenants that each may carry. The topology knows which edges are up, and their costs. Routes
 //! are computed once for each distinct set of usable edges, and shared by all tenants with that set. Every edge costs at least 1,

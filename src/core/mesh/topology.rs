@@ -1,4 +1,4 @@
-//! Topology: the state and cost of all edges of the fabric.
+//! Link-state protocol between brokers. It tracks whether each *edge* (a connection between two brokers) is up, and its cost.
 //!
 //! The bundle defines the edges. The two brokers of an edge announce its state in signed records, which flood over the control
 //! streams of bridges and name no tenant. A broker accepts a state if both signatures are good, and passes it on once. A broker

@@ -1,4 +1,5 @@
-//! Messages in the queues of a session store, and the mark on their live copies.
+//! Encodes the messages that are queued for stored MQTT sessions. It also marks the directly routed (*live*) copy of such a
+//! message, so that sessions which get it from the store ignore that copy.
 //!
 //! The encoding is stored, and travels between stores. All numbers are big-endian.
 

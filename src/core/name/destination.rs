@@ -1,4 +1,5 @@
-//! Classes and destinations.
+//! Parses subjects, message classes, and *destinations*: subjects that are qualified with their tenant and class, as in
+//! `T.<tenant>.<class>.<raw>`.
 
 use std::borrow::Cow;
 use std::fmt;

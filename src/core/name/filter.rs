@@ -1,4 +1,4 @@
-//! Filters of subscriptions.
+//! Parses and compares the subject filters of subscriptions, in which `*` matches one token and a final `>` one or more.
 
 use std::fmt;
 use std::sync::Arc;

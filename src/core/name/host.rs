@@ -1,4 +1,4 @@
-//! Network addresses of clients and brokers, by name.
+//! Parses and validates host names, IP addresses and `host:port` pairs, without resolving them.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Tenant ids, region and agent labels, node ids, queue group names.
+//! Validated identifiers: the names of tenants, regions, clients (*agents*), brokers (*nodes*) and queue groups.
 
 use std::cmp::Ordering;
 use std::fmt;

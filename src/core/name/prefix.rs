@@ -1,4 +1,4 @@
-//! Beginnings of the names of the JetStream protocol, in the form that they have at a home.
+//! Prefixes of the subjects of the JetStream protocol, in their form without a domain.
 
 /// Beginning of all names of the JetStream protocol.
 pub const STREAMS_PREFIX: &str = "$JS.";

@@ -1,4 +1,4 @@
-//! Names of sites.
+//! The validated name of a *site*, a further stream store of a tenant. NATS clients use it as a JetStream domain.
 
 use std::borrow::Borrow;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Tokens of a name.
+//! Splits subjects into their dot-separated tokens, and matches them against filters with wildcards.
 
 use super::words::find_dot;
 

@@ -1,4 +1,5 @@
-//! Limits how many lists of subscribers exist at once while their tenant is out of memory. Further messages wait in order.
+//! Limits how many messages are fanned out at once while their tenant is out of memory, because each needs a list of its
+//! subscribers. Further messages wait in order.
 //!
 //! The list of a message's subscribers is kept until all of them have the message, which may take many turns. Without
 //! memory, [`UNCHARGED_LISTS_MAX`] lists of one queue may exist at once, and the next messages wait.

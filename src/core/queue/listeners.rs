@@ -1,6 +1,7 @@
-//! Subscriptions of one session to the deliver subjects of push consumers.
+//! Tracks one session's subscriptions to the deliver subjects of JetStream push consumers (*listeners*), so that the broker that
+//! stores the streams (the *home*) learns of them.
 //!
-//! The control half adds and removes them. The session's task tells the home.
+//! The control plane adds and removes them. The session's task tells the home.
 
 use std::collections::{BTreeMap, BTreeSet};
 

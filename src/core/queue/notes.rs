@@ -1,6 +1,7 @@
-//! Notes: events for the machine of a session, not for its client.
+//! A bounded queue of *notes*: events such as acknowledgements and refusals, which an MQTT session's state machine handles itself
+//! and does not send to its client.
 //!
-//! The machines of other protocols pass such events on as frames. That of MQTT must act on them, also while its client reads nothing.
+//! The state machines of other protocols pass such events on as frames. That of MQTT must act on them, also while its client reads nothing.
 
 use bytes::Bytes;
 

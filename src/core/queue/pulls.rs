@@ -1,4 +1,5 @@
-//! Pulls of one session, as its own broker counts them.
+//! Tracks the open JetStream pull requests of one session, at the broker to which the client is connected. The *home*, which stores
+//! the streams and serves the pulls, may be another broker.
 //!
 //! A home forgets its pulls when it restarts, and it cannot see a worker leave or fall behind. The session's broker can. So it
 //! notes what each inbox still expects, and how many delivered bytes it has not credited to the home yet.

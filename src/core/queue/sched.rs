@@ -1,4 +1,5 @@
-//! Fair scheduling of queued frames.
+//! Fair scheduling of outgoing frames among tenants and message classes, on connections to clients and to other brokers (*edges*).
+//! Frames wait in *lanes*, one bounded queue for each tenant and class.
 //!
 //! There are two levels of deficit-weighted round robin, both in bytes. [`Hdwrr`] shares an edge among tenants by their
 //! weights. `ClassQueue` shares the part of one tenant among its four classes, so a tenant does not get a larger part

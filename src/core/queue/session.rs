@@ -1,4 +1,4 @@
-//! Sessions as routing sees them: queues for frames, and the subscriptions that lead to them.
+//! The handles through which routing reaches a connected client: its identity, its queue of outgoing frames, and its subscriptions.
 
 use core::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! Memory limits for queues: one pool for the node, and in it an account for each tenant.
+//! Accounts for the memory of queued messages and limits it: one pool for the broker, and in it an account for each tenant.
 //!
 //! Lanes limit the memory of one session or edge. They do not limit the number of sessions that stop reading, or of
 //! edges that a tenant fills. So each *holder* charges its memory to its tenant's account, in steps of

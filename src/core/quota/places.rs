@@ -1,4 +1,4 @@
-//! Limits for the connections of a broker: for handshakes, for sessions, and for one tenant.
+//! Derives from a broker's file descriptors and memory how many connections it accepts: handshakes, sessions, and sessions of one tenant.
 
 use crate::limits::{
     DESCRIPTORS_SPARE, HANDSHAKES_MAX, NODE_BYTES_PER_SESSION, SESSIONS_MAX, SESSIONS_PER_FREE_PLACE,

@@ -1,4 +1,4 @@
-//! Fair order of tenants on the processor.
+//! Shares processor time fairly among tenants, by choosing whose work gets the next *turn* (a short time slice).
 //!
 //! Connections with work to do, and requests to the control task, wait in the queue of their tenant. Only a fixed
 //! number of them run at once: each needs a free place. The place goes to the waiting tenant that has used the least

@@ -1,4 +1,4 @@
-//! Counter for the work of one turn on the processor.
+//! Counts the estimated CPU work in one *turn*, a tenant's time slice, so that long operations know when to yield.
 //!
 //! The core and the engine have no clock, so they count units of about 10 ns. The costs of operations are in
 //! [`crate::limits`]. A turn ends at the first operation after its budget is spent, and later turns do the rest. The

@@ -1,4 +1,5 @@
-//! One tenant key at one member: the keys that it derives for its own lanes, and those of the other members' lanes.
+//! Derives the keys that encrypt a tenant's frames between brokers from one tenant key. Each sending broker has a key and a counter
+//! for each *lane*, its queue for one message class.
 
 use std::sync::{Arc, OnceLock};
 

@@ -1,4 +1,4 @@
-//! Search in the routing table: from a name to sessions, queue groups and next hops.
+//! Looks a subject up in the routing table, and collects the sessions, queue groups and next hops that get its messages.
 
 use std::collections::BTreeSet;
 use std::hash::Hash;

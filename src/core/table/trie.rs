@@ -1,4 +1,4 @@
-//! Persistent trie of filters with wildcards, and a map of the filters without.
+//! The routing table's index of subject filters: a persistent trie for those with wildcards, and a map for those without.
 
 use std::sync::Arc;
 

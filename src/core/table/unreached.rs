@@ -1,4 +1,4 @@
-//! Subscribers and streams that want a name, but are out of reach.
+//! The part of a routing result that lists the subscribers and streams that match a subject, but are at unreachable brokers.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Subscriptions that match a name, but whose agents may not read it.
+//! Counts the messages that are withheld from subscriptions which match a subject, but whose clients may not read it.
 //!
 //! A search notes them once in its result. Each message then adds a fixed number of sums to the counters.
 //!

@@ -1,4 +1,4 @@
-//! Checks before a measurement: both connections are of one tenant, the payload fits, and a first message arrives.
+//! Checks the publisher and the subscriber before a benchmark: both belong to one tenant, the payload fits, and a first message arrives.
 
 use std::time::{Duration, Instant};
 

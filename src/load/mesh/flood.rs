@@ -1,4 +1,4 @@
-//! Floods: tenants that publish as fast as the system accepts messages, each to its own subscriber.
+//! Generates and measures *floods*: tenants that publish as fast as the brokers accept messages, each to its own subscriber.
 //!
 //! In `live` and `tele` a publisher waits only for its own connection. In `ctrl` and `bulk` it also waits for acknowledgements,
 //! with at most [`BENCH_WINDOW_BYTES`] in flight. Messages that a full buffer of the subscriber drops are counted separately.

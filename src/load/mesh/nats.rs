@@ -1,5 +1,5 @@
-//! Connection in the NATS text protocol over mutual TLS. It is as lean as the native client, so that its own cost does not
-//! distort the measurement.
+//! A NATS client for benchmarks, over mutual TLS. It is as lean as the native client, so that its own cost does not distort the
+//! measurement.
 //!
 //! It checks that the broker belongs to the fabric, as the native client does. Its send buffer is bounded. It drops nothing: a
 //! full subscription stops reading.

@@ -1,4 +1,4 @@
-//! Requests at a fixed rate (open loop), or with a fixed number in flight (closed loop).
+//! Measures request-reply latency, at a fixed rate (open loop) or with a fixed number of requests in flight (closed loop).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

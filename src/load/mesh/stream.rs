@@ -1,4 +1,5 @@
-//! Numbered messages of several publishers to one subject, at a fixed rate or as fast as brokers accept them, and their arrivals.
+//! Publishes numbered benchmark messages from several publishers to one subject, and counts their arrivals. They are sent at a
+//! fixed rate, or as fast as brokers accept them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! Encoded form of heads and sections. One list of fields defines how a type is both written and read.
+//! Binary encoding of the types in a *bundle*, the fabric's signed rules. One list of fields defines how a type is both written and read.
 
 use bincode::de::Decoder;
 use bincode::enc::Encoder;

@@ -1,4 +1,5 @@
-//! Requests of tenants' administrators and their answers: see `glocal_core::access::bundle::TenantRequest`.
+//! Encodes the signed requests with which a tenant's administrators read and change its rules, and the responses. See
+//! `glocal_core::access::bundle::TenantRequest`.
 
 use bincode::{Decode, Encode};
 use glocal_core::access::bundle::{TenantAnswer, TenantRequest};

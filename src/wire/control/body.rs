@@ -1,4 +1,5 @@
-//! Bodies of control frames of clients and bridges.
+//! Bodies of the basic control frames, for clients' sessions and for *bridges* (connections between brokers): handshakes,
+//! subscriptions, acknowledgements and errors.
 
 use bincode::{Decode, Encode};
 

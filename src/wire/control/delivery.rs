@@ -1,4 +1,5 @@
-//! Bodies about the delivery of messages. All travel inside [`super::Routed`].
+//! Bodies of the control frames with which brokers acknowledge messages, or report that they were lost or undeliverable. All travel
+//! inside [`super::Routed`].
 
 use bincode::{Decode, Encode};
 

@@ -1,4 +1,4 @@
-//! Valid ranges of the fields of control bodies.
+//! Checks that the fields of control frames are within their valid ranges, on encoding and on decoding.
 
 use glocal_core::limits::{
     ALLOWED_SET_MACS_MAX, BUNDLE_DIGESTS_MAX, BUNDLE_PART_BYTES_MAX, BUNDLE_TRANSFER_BYTES_MAX, CERTIFICATE_BYTES_MAX,

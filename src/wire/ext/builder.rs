@@ -1,4 +1,4 @@
-//! Encoder of extensions.
+//! Encodes the extensions (optional fields) of a data frame into a reusable buffer.
 
 use glocal_core::limits::{EXT_BYTES_MAX, QUEUE_GROUP_BYTES_MAX, TARGETS_MAX};
 use smallvec::SmallVec;

@@ -1,4 +1,4 @@
-//! Lists of numbers in extensions, little-endian.
+//! Borrowed views of the lists of little-endian numbers in the extensions of data frames.
 
 /// A list of numbers of `N` bytes each, never empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Decoders of the bodies of packets.
+//! Decodes the bodies of the MQTT packets that a client sends.
 
 use glocal_core::limits::MQTT_FILTERS_MAX;
 

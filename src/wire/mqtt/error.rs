@@ -1,4 +1,4 @@
-//! Errors of a client's packets, and the reason codes of MQTT 5.
+//! Errors in a client's MQTT packets, and the reason codes of MQTT 5.
 
 /// Reason to end the connection of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

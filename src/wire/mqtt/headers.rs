@@ -1,4 +1,4 @@
-//! Properties of a message as headers, and back.
+//! Converts the MQTT 5 properties of a message to NATS-style headers, and back.
 //!
 //! A user property is a header of its own name. All other facts have headers that begin with `Glocal-Mqtt-`. A byte that a header
 //! cannot have there becomes `%XX`, and so does a `%` that would look like such an escape. A text that this encoding would not have

@@ -1,4 +1,4 @@
-//! Topics as raw names, and back.
+//! Converts MQTT topics and topic filters to Glocal's subjects (*names*), and subjects back to topics.
 //!
 //! | topic | name |
 //! | --- | --- |

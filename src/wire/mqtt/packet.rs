@@ -1,4 +1,4 @@
-//! Packets of a client.
+//! Types for the decoded MQTT packets that a client sends.
 
 use super::error::MqttError;
 use super::properties::Properties;

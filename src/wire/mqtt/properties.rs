@@ -1,4 +1,4 @@
-//! Properties of MQTT 5 (section 2.2.2).
+//! Reads, validates and writes the properties of MQTT 5 packets (section 2.2.2).
 
 use bytes::BufMut as _;
 

@@ -1,4 +1,4 @@
-//! Data types of MQTT (MQTT 5, section 1.5).
+//! Reads and writes MQTT's basic data types, such as strings and variable byte integers (MQTT 5, section 1.5).
 
 use bytes::BufMut;
 

@@ -1,4 +1,4 @@
-//! The client's side of the protocol: decodes a server's operations and encodes a client's.
+//! The client's side of the NATS protocol: it decodes a server's operations and encodes a client's.
 //!
 //! This module is for tests and load programs, which need a client independent of other projects. It has the guarantees
 //! of [`super`], but accepts all sizes from a server up to one limit.

@@ -1,4 +1,4 @@
-//! Options of a client in CONNECT.
+//! Decodes the JSON options that a NATS client sends in CONNECT.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Encoder of a server's operations, without INFO and `-ERR`.
+//! Encodes the operations that a NATS server sends, except INFO and `-ERR`.
 
 use bytes::BytesMut;
 

@@ -1,4 +1,4 @@
-//! Runs the checks of the fuzz target on its corpus and on mutations of it.
+//! Runs the checks of the NATS codec's fuzz target on its corpus and on mutations of it.
 //!
 //! Long run: `GLOCAL_FUZZ_INPUTS=10000000 cargo test --release -p glocal-wire nats::fuzz -- --nocapture`.
 

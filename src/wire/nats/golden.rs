@@ -1,4 +1,4 @@
-//! Compares the lines of clients and servers with `golden.txt`.
+//! Tests the NATS codec against the recorded lines of clients and servers in `golden.txt`.
 //!
 //! `in <name> <bytes> => <operations>` is a client's input with the decoded operations. `out <name> <bytes>` is encoded
 //! output. Bytes are escaped. After adding a line, run the test with `GLOCAL_GOLDEN_WRITE=1` to write the file. A new

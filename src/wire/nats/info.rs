@@ -1,4 +1,4 @@
-//! Description of a server in INFO.
+//! Encodes INFO, in which a NATS server describes itself to a client.
 
 use bytes::{BufMut, BytesMut};
 use serde::{Serialize, Serializer};

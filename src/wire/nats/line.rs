@@ -1,4 +1,4 @@
-//! Lines of the protocol: names, arguments, sizes, and the message after a line.
+//! Splits the lines of the NATS protocol into operation names, arguments and sizes, and finds the message after a line.
 
 use super::{NatsError, NatsLimits};
 

@@ -1,4 +1,4 @@
-//! Errors for clients, sent as `-ERR`.
+//! Encodes the errors that NATS clients receive as `-ERR`.
 //!
 //! Clients react to the text. nats-py closes for good on any text without "permissions violation", except "stale
 //! connection", after which it reconnects. Every refusal of a single operation therefore begins with "Permissions

@@ -1,8 +1,9 @@
-//! Changes of a section by administrators of its tenant, without the fabric's operator.
+//! Requests with which a tenant's administrators change its *section* (its part of the signed rules) without the fabric's operator,
+//! and the checks of these requests.
 //!
-//! The operator names the administrators in the plan. They may change only the [`TenantPart`], which belongs to the tenant itself. A
-//! request cannot express any other change. The re-signer verifies each request, signs the changed section, and spreads it like every
-//! newer bundle.
+//! The operator names the administrators in the plan. They may change only the [`TenantPart`], which belongs to the tenant itself.
+//! A request cannot express any other change. The re-signer (the broker that renews the signed rules) verifies each request, signs
+//! the changed section, and spreads it like every newer bundle.
 //!
 //! A change names the digest of the section that it replaces. Each change gives the section another revision, so this digest was in
 //! force only once. A request therefore takes effect at most once, and never undoes the change of another administrator.

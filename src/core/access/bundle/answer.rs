@@ -1,8 +1,9 @@
-//! Revocations in an answer to an administrator.
+//! Shortens the list of revoked certificates in a response to a tenant's administrator, so that the response keeps to its size limit.
 //!
-//! The operator can revoke far more certificates than fit into an answer. A change only adds revocations, so an answer may leave some
-//! out. It then ends with a *marker*: a revocation by serial number whose issuer is no key, and whose number counts the missing
-//! entries. The commands of all releases can decode such an answer. They send the marker back, and the re-signer ignores it.
+//! The operator can revoke far more certificates than fit into a response (an *answer*). A change only adds revocations, so an
+//! answer may leave some out. It then ends with a *marker*: a revocation by serial number whose issuer is no key, and whose number
+//! counts the missing entries. The commands of all releases can decode such an answer. They send the marker back, and the re-signer
+//! ignores it.
 
 use super::{Revocation, Section, TenantAnswer, TenantPart};
 use crate::access::identity::KeyId;

@@ -1,4 +1,5 @@
-//! Checked bundle: a head and its sections, with indexes for lookups.
+//! Validates a *bundle*, the fabric's signed rules, and indexes it for lookups. It is assembled from the *head*, which all brokers
+//! hold, and the tenants' *sections* that this broker has.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;

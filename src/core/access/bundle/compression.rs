@@ -1,4 +1,4 @@
-//! The switch for compression between a tenant's stores.
+//! A tenant's setting in the signed rules that says whether its stream stores may compress the data that they send each other.
 
 use super::extensions::COMPRESSION;
 use super::{Extension, Section};

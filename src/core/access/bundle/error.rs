@@ -1,4 +1,4 @@
-//! Errors in the contents of a bundle.
+//! Validation errors of a *bundle*, the fabric's signed rules. Each names the invariant that the contents break.
 
 use crate::access::identity::KeyId;
 use crate::name::{Label, NodeId, TenantId};

@@ -1,4 +1,5 @@
-//! Extensions of a section, and the first of them: the tenant's own CAs.
+//! Typed extensions of a *section*, one tenant's part of the signed rules. This module also encodes two of them: the tenant's own
+//! CAs, and the brokers that do not serve it.
 //!
 //! A broker refuses a section with a critical extension that it does not know. It keeps other unknown extensions, also when it signs.
 //!

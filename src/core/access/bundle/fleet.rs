@@ -1,4 +1,4 @@
-//! Rules for fleets: one rule confines many clients, each to its own names.
+//! Access rules for fleets of devices: one rule confines many clients, each to its own subjects.
 //!
 //! Such a rule selects its clients by a prefix, or has the *placeholders* `{agent}` and `{region}` as tokens of its filter. So
 //! `allow write readings.{agent} by press-*` lets `press-7` write `readings.press-7`. Names in certificates are labels, and a label

@@ -1,4 +1,5 @@
-//! Bundle that a running broker holds: the signed head, the sections that it lists, and older sections that await a successor.
+//! Tracks which parts of the *bundle*, the fabric's signed rules, are in force at a running broker. These are the signed *head*,
+//! the tenants' *sections* that it lists, and older sections whose new version has not arrived.
 //!
 //! The caller verifies signatures and digests. This module keeps the original bytes, and decides which sections are in force and
 //! which may be sent over an edge.

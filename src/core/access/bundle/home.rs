@@ -1,4 +1,5 @@
-//! Home of a tenant's streams: one broker, or a cell of brokers that share a database.
+//! The entry in the signed rules that names a tenant's *home*, which stores its streams. A home is one broker, or a *cell* of
+//! brokers that share a database.
 //!
 //! The plain form of a section has room for one broker. A cell puts its first broker there, and all of them into a critical
 //! extension. So a broker that does not know cells refuses the section, and other sections keep their bytes.

@@ -1,4 +1,6 @@
-//! Metered edges. The head has no room for further fields, so the section of each tenant names those among its edges.
+//! Records in the signed rules which *edges* (connections between brokers) are metered, that is, paid by the byte.
+//!
+//! The common head of the rules has no room for further fields, so the section of each tenant names the metered ones among its edges.
 
 use std::collections::BTreeSet;
 

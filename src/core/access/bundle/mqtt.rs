@@ -1,4 +1,5 @@
-//! Terms on which the stores of a tenant keep its MQTT sessions. Only the fabric's operator sets them.
+//! A tenant's limits for stored MQTT sessions and retained messages. They are in the signed rules, and only the fabric's operator
+//! sets them.
 
 use std::fmt;
 

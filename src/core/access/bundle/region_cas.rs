@@ -1,4 +1,4 @@
-//! Certificates of region CAs, for devices that present only their own certificate.
+//! Carries the certificates of the regions' intermediate CAs in the signed rules, for devices that present only their leaf certificate.
 //!
 //! They grant nothing. A broker uses one as if the client had sent it, and still needs a path to a root and the issuer's entry.
 

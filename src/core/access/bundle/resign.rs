@@ -1,8 +1,10 @@
-//! Decision of the re-signer: when to sign the bundle again, and with which version.
+//! Decides when the *bundle*, the fabric's signed rules, must be signed again before it expires, and with which version. The broker
+//! that does this is the *re-signer*.
 //!
 //! This module signs nothing itself. A renewed head differs from the old one only in version and dates, and in sections that their
-//! tenants have changed (see [`super::TenantRequest`]). Its version is new: higher than that of the head in force, and than every version that was reserved for signing before. There is no renewal if a
-//! newer bundle is known that could not be taken, or if the clock is clearly wrong: it would undo the operator's decision.
+//! tenants have changed (see [`super::TenantRequest`]). Its version is new: higher than that of the head in force, and than every
+//! version that was reserved for signing before. There is no renewal if a newer bundle is known that could not be taken, or if the
+//! clock is clearly wrong: it would undo the operator's decision.
 
 use super::Head;
 use crate::limits::{RESIGN_RETRY_MS_MAX, RESIGN_RETRY_MS_MIN, RESIGN_SETTLE_SECONDS_MAX};

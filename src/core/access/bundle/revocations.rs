@@ -1,4 +1,4 @@
-//! Index of revoked certificates.
+//! Checks whether the fabric's signed rules revoke a certificate, with an index by serial number and by name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

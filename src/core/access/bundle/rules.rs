@@ -1,4 +1,5 @@
-//! Rules of a tenant's own section: allow and deny lists, grants, and owners of inboxes and reply subjects.
+//! Evaluates a tenant's access rules for subjects: allow and deny lists for its own clients, *grants* (permissions for other
+//! tenants), and the ownership of inboxes and reply subjects.
 
 use std::fmt;
 

@@ -1,4 +1,5 @@
-//! Sites: further stores of a tenant, each on one broker.
+//! Encodes a tenant's *sites* in the signed rules. A site is a further stream store on one broker, besides the tenant's main store,
+//! its *home*.
 //!
 //! They are in a critical extension, because a broker that does not know sites would store their messages at the home.
 //!

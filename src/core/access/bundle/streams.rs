@@ -1,4 +1,5 @@
-//! Home and quotas of a tenant's durable streams. Only the fabric's operator sets them.
+//! A tenant's settings for durable streams in the signed rules: its quotas, and its *home*, the broker that stores the streams.
+//! Only the fabric's operator sets them.
 
 use std::fmt;
 

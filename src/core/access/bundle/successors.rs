@@ -1,4 +1,5 @@
-//! Tenants that have the name of a removed tenant. Such a *successor* inherits nothing that administrators have signed.
+//! Keeps a new tenant that reuses the name of a removed one from inheriting its permissions. Such a *successor* inherits nothing
+//! that tenants' administrators have signed.
 //!
 //! Grants name their receiver, and the re-signer puts an administrator's grants back into each section of the operator. The operator
 //! may not know these grants, and the re-signer may miss the bundle without the tenant. So the operator lists the successors in

@@ -1,4 +1,5 @@
-//! Terms of a tenant on every edge, besides its weight: bandwidth caps and class weights. The bundle defines them.
+//! A tenant's bandwidth caps and the weights of its message classes, which apply on every connection between brokers. The fabric's
+//! signed rules define them.
 
 use std::fmt;
 

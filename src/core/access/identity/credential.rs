@@ -1,4 +1,5 @@
-//! Identity of a client, for checks long after its connection has ended.
+//! Compact encoding of a client's identity. It is stored with MQTT sessions and messages, so that permissions and revocations can
+//! be checked long after the connection has ended.
 
 use bytes::{Buf as _, BufMut as _};
 

@@ -1,5 +1,5 @@
-//! Temporary subscriptions to the interest of a tenant's home, by which a broker learns the [subjects of its
-//! streams](super::super::stream_subjects). They are called *surveys*.
+//! Fetches the [subjects of a tenant's streams](super::super::stream_subjects) from its *home*, the broker that stores them. A
+//! *survey* is a temporary subscription to the home's list of filters, which contains these subjects.
 //!
 //! A home announces its presence again when its subjects change, and each such record begins a survey. So the subjects are known at
 //! all brokers of the tenant, and a tenant whose streams stay the same causes no messages.

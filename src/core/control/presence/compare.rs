@@ -1,6 +1,9 @@
-//! Comparison of the known presence with neighbours: one digest for each edge. If it differs, one digest for each tenant in the
-//! tenant's own lane, and if that differs, the whole list. Floods leave nothing out, and bridges begin with whole lists.
-//! Differences are therefore errors, and this is the last resort against them.
+//! Anti-entropy for *presence*, the records of which brokers have subscribers of a tenant. Neighbours compare digests to repair
+//! differences.
+//!
+//! They first compare one digest for each edge. If it differs, they compare one for each tenant in the tenant's own lane, and if
+//! that differs, they send the whole list. Flooding leaves nothing out, and bridges begin with whole lists. Differences are
+//! therefore errors, and this is the last resort against them.
 //!
 //! The digest of an edge is a sum with one share for each tenant. A comparison computes only the shares that may have changed.
 

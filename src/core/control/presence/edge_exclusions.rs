@@ -1,4 +1,5 @@
-//! Excluded edges: the bundle allows them for a tenant, but one end does not, by its own configuration or its peer's.
+//! Announces the *edges* (connections between brokers) that a tenant cannot use although the signed rules allow it, because the
+//! configuration of one end excludes the tenant.
 //!
 //! Bundle and link state do not contain this. So the end announces it in the tenant's own lanes, and every broker of the tenant's
 //! mesh removes the edge from the tenant's routes. The statements are kept and sent like presence. A broker ignores statements

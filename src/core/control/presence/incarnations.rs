@@ -1,4 +1,5 @@
-//! Incarnations of other brokers.
+//! Checks records about other brokers' subscribers against these brokers' *incarnations*, numbers that grow with every start.
+//! Records of earlier incarnations are discarded.
 //!
 //! A broker signs its incarnation with its link key, and sends it to its neighbours when a bridge comes up. Statements in the
 //! lanes of a tenant are not signed, so a broker on the path could name another incarnation. A statement therefore counts only

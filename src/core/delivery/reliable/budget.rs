@@ -1,4 +1,5 @@
-//! Memory of one flow, charged to its tenant.
+//! Memory budget for reliable delivery between brokers. It charges a tenant for the messages that await an acknowledgement or have
+//! arrived out of order.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

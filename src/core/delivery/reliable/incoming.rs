@@ -1,4 +1,5 @@
-//! State of a target for every origin: the last delivered message, and messages that arrived out of order.
+//! Receiving side of reliable delivery between brokers: it restores the order of messages and drops duplicates. For each *origin*
+//! (sending broker), it keeps the last delivered position and the messages that arrived out of order.
 //!
 //! A message is delivered after its predecessor, even on different paths. Several readers may receive messages of one
 //! origin at once. While one of them has delivered a message that is not yet in the sessions' lanes, the others only

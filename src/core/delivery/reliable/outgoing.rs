@@ -1,4 +1,5 @@
-//! Messages that have entered at this broker, each stored until all its targets have acknowledged it.
+//! Sending side of reliable delivery between brokers. It keeps each message that has entered at this broker, and retransmits it
+//! until all its target brokers have acknowledged it.
 //!
 //! Copies for one target are sent in sequence, within its window. A copy is sent again after a time-out, after a change
 //! of the path, or after the target or a broker on the path has reported a loss. If a target begins a new incarnation

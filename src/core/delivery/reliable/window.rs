@@ -1,4 +1,4 @@
-//! Congestion window of one target, in bytes (RFC 5681), and its retransmission time-out (RFC 6298).
+//! Congestion window in bytes (RFC 5681) and retransmission time-out (RFC 6298) for reliable delivery to one target broker.
 //!
 //! There is one window for each origin, target, tenant and class. It doubles at first, then grows slowly, and is halved
 //! after a loss. It stops growing when round trips show a queue, so that it does not fill the lanes on its path. The

@@ -1,6 +1,6 @@
-//! Presence records and exclusion records, which every broker of a tenant's mesh holds. A presence record says whether a
-//! broker has any subscriber of the tenant. An exclusion record says that one end of an edge refuses the tenant there,
-//! although the bundle allows it.
+//! Records that tell all brokers of a tenant where its messages are wanted and may travel. A *presence* record says whether a
+//! broker has any subscriber of the tenant. An *exclusion* record says that one end of a connection between brokers refuses the
+//! tenant, although the signed rules allow it.
 //!
 //! Only the broker itself issues its records, with its incarnation and a growing sequence number. The newest record
 //! wins on any path, and only new records are passed on. A broker that receives an older record than it knows answers

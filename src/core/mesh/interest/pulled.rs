@@ -1,4 +1,5 @@
-//! Interest list of one origin, as another broker pulls it. If a message is missing, the list is requested again.
+//! Receiving side of the replication of *interest*, the filters of a tenant's subscribers. It keeps a copy of another broker's
+//! list, and requests the list again if an update is missing.
 
 use std::sync::Arc;
 

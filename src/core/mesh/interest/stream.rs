@@ -1,4 +1,5 @@
-//! Streams of interest at the origin: each broker that has requested one receives the list, then its changes.
+//! Sending side of the replication of *interest*, the filters of a tenant's subscribers at this broker. Each broker that has
+//! requested the list gets a stream of updates: first the list, then its changes.
 //!
 //! A stream consists of numbered messages. The first ones carry the list in order, mixed with changes that happen
 //! meanwhile. Later ones carry changes alone. The receiver acknowledges messages, and a window limits the number of

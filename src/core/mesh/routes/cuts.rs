@@ -1,4 +1,4 @@
-//! Brokers that a tenant would reach if all its edges were up, each with the edge at which the path to it ends.
+//! Finds the brokers that a network partition (a *cut*) makes unreachable for a tenant, each with the failed connection on the path to it.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Digests of the records of two neighbours, in 64 buckets, so that only different buckets are sent again.
+//! Digests with which two neighbouring brokers compare their link-state records. The records are hashed into 64 buckets, and only
+//! buckets that differ are sent again.
 //!
 //! They find differences between honest brokers. A broker with a false digest harms only itself.
 

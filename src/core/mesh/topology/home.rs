@@ -1,4 +1,5 @@
-//! Home records: the term in which a broker of a cell is active. They name no tenant.
+//! Announces which broker is active in a *cell*, a group of brokers that store streams in one database. A *home record* has the
+//! broker's *term*, the number of its takeover, and names no tenant.
 //!
 //! Each broker signs its own record. A broker of an older release skips the frame, so the records are in no digest: two digests
 //! would never agree. Instead, every broker sends the known records to a new neighbour, and repeats them with each digest.

@@ -1,4 +1,5 @@
-//! Observer records: one flag per broker, true if it has an observer of all tenants. They name no tenant.
+//! Announces which brokers have an *observer* of all tenants: a superuser's subscription that gets copies of their messages. The
+//! record is one flag per broker, and names no tenant.
 //!
 //! Each broker signs its own record. A broker with a publisher of a tenant pulls the interest of all observing brokers
 //! that it reaches for this tenant. Details of the observed tenants travel in their own lanes only.

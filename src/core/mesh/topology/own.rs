@@ -1,4 +1,5 @@
-//! Edges of this broker: agreement on an epoch with the peer, and announcements of the cost and of the end of a bridge.
+//! Announces the link state of this broker's own *edges*, its connections to neighbours. Both ends agree on an *epoch* (a number)
+//! for each new connection, and then announce its cost and its end.
 
 use std::collections::BTreeSet;
 

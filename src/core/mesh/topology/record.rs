@@ -1,4 +1,4 @@
-//! Signed records of the ends of an edge, and the exact bytes that they sign.
+//! Link-state records, in which two brokers announce the state of the connection (*edge*) between them, and the exact bytes that they sign.
 //!
 //! An edge is up if both ends have signed that, and down if either has. Both signatures are for one epoch of the edge,
 //! which is one bridge. No record names a tenant.

@@ -1,4 +1,4 @@
-//! Repeated checks of accepted records.
+//! Checks accepted link-state records again, and removes those whose certificate or date is no longer acceptable.
 //!
 //! A link key is accepted because of its certificate, and a record because of the key that signed it. The certificate
 //! can be revoked or expire later, and the clock that was used for a check of a date can turn out to be wrong. Then all

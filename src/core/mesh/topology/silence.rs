@@ -1,4 +1,4 @@
-//! Routes around an edge whose bridge is up, but whose peer does not answer.
+//! Routes around a neighbouring broker's connection (*edge*) that is still open, but on which the peer has stopped responding.
 //!
 //! A stalled link often returns within seconds, and keeps its queued messages if the bridge stays. So an end announces a
 //! silent edge as down only if its peer can be reached in another way. When the peer answers again, both ends agree on a

@@ -1,4 +1,5 @@
-//! Lanes of one tenant, one for each class. They share the tenant's part by deficit round robin in bytes.
+//! Schedules one tenant's outgoing queues (*lanes*), one for each message class. They share the tenant's bandwidth by deficit round
+//! robin in bytes.
 
 use bytes::Bytes;
 

@@ -1,4 +1,5 @@
-//! Hierarchical deficit-weighted round robin: tenants by weight, then each tenant's classes.
+//! Shares a connection between brokers (an *edge*) by hierarchical deficit-weighted round robin: first among tenants by weight,
+//! then among each tenant's message classes.
 //!
 //! As in DRR++ and fq_codel (RFC 8290), a newly backlogged tenant is served first, for one quantum, and then joins the
 //! tail of the round. Two rules are stricter here:

@@ -1,4 +1,4 @@
-//! Bounded FIFO queue of one class of one tenant.
+//! A *lane*: the bounded FIFO queue of outgoing frames for one tenant and one message class.
 
 use std::collections::VecDeque;
 use std::ops::AddAssign;

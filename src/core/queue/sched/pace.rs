@@ -1,4 +1,4 @@
-//! Token buckets for the bandwidth caps of one tenant on one edge.
+//! Token buckets that enforce one tenant's bandwidth caps on one connection between brokers (an *edge*).
 //!
 //! A cap is a bucket of bytes that is charged for sent bytes. A tenant or class that has used it up rests until the
 //! bucket holds a packet again, so that the edge does not wake up for every byte. Tokens and debt outlive the tenant's

@@ -1,4 +1,4 @@
-//! Egress of a session: its control frames, then its class lanes, as one byte stream.
+//! Merges the outgoing queues of a client's session into one byte stream: first its control frames, then its messages, scheduled by class.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

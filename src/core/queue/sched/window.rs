@@ -1,4 +1,5 @@
-//! Congestion control of a bridge: enough bytes in flight to keep the path busy, and no more.
+//! Congestion control for a *bridge*, the QUIC connection between two brokers. It keeps enough bytes in flight to keep the path
+//! busy, and no more.
 //!
 //! A path delays all packets alike, without regard to tenants. So the window is kept near `rate × least round trip`, and
 //! all other frames wait in the scheduler. The rate is the configured one of the edge, or the greatest recent delivery

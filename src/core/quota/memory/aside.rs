@@ -1,4 +1,4 @@
-//! Fixed memory reservations of the node itself: for handshakes, for the buffers of sessions, and for its store.
+//! Fixed memory reservations of the broker itself: for handshakes, for the buffers of sessions, and for its stream store.
 //!
 //! Their owners cannot wait for room, or give it up. So their worst case is set aside before they begin, and the limit for
 //! messages is lower by that much.

@@ -1,4 +1,4 @@
-//! Memory for large messages that a session is reading, or that wait for room.
+//! Charges a session's read buffer to its tenant's memory quota, while the session receives a large message or waits to queue it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,4 +1,4 @@
-//! Memory that its owner keeps until it ends: for sessions, subscriptions, and interest of other brokers.
+//! Reserves a tenant's long-lived memory: for sessions, subscriptions, and the filters of subscribers at other brokers.
 //!
 //! Such memory cannot be reclaimed. So it is reserved before anything is made, and a request without room is refused.
 //! Reservations take at most half of a node's memory; messages need the other half. A tenant may reserve as much as

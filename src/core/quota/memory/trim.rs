@@ -1,4 +1,4 @@
-//! Returns the unused capacity of collections.
+//! Shrinks collections that use little of their capacity, to free their memory.
 //!
 //! A collection is charged by its entries, but keeps the capacity of its largest size. A peer that fills one after the other
 //! would hold memory that nobody counts.

@@ -1,4 +1,5 @@
-//! Rate limits for publishes of a tenant and its sessions on one broker, from the bundle and the configuration.
+//! The values of the rate limits for publishes of a tenant and its sessions on one broker. They come from the fabric's signed rules
+//! and the broker's configuration.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Search for all filters that match a name. It can pause at any node, and continue there in the same table.
+//! Searches the trie for all filters that match a subject. The search can pause at any node, and continue there in the same table.
 
 use std::ops::ControlFlow;
 

@@ -1,4 +1,4 @@
-//! Connection to a NATS server: INFO, mutual TLS, CONNECT.
+//! Opens a benchmark's connection to a NATS server: INFO, mutual TLS and CONNECT.
 //!
 //! The client starts TLS at once, which every server accepts. Some servers first send INFO in clear text; it is skipped. No other
 //! clear text is read.

@@ -1,4 +1,5 @@
-//! Copies for one target broker: their sequence, their window, and their time-outs.
+//! The sender's state of reliable delivery for one target broker: the unacknowledged copies of messages in sequence, the congestion
+//! window and the retransmission time-outs.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! Totals over the queues of all tenants.
+//! The scheduler's running totals over the outgoing queues of all tenants, updated after each change of a queue.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The least round trip of a path: the time without a queue of the sender's own.
+//! Estimates a path's minimum round-trip time for congestion control: the time without a queue of the sender's own.
 //!
 //! It is measured afresh from time to time, because a path may become longer, and because other flows may keep a queue
 //! filled. The window is small meanwhile, so that the sender's own queue is not measured.

@@ -1,5 +1,5 @@
-//! Infers packet loss below a tunnel from head-of-line blocking. TCP hides each loss, but it delays the packets behind it for about a
-//! round trip.
+//! Infers packet loss from head-of-line blocking when QUIC is tunnelled over TCP. TCP hides each loss, but it delays the packets
+//! behind it for about a round trip.
 
 /// Shortest delay that counts as a stall, in microseconds. Shorter ones come from busy machines and delayed acknowledgements.
 const HOLD_UP_MICROS_MIN: u64 = 30_000;
