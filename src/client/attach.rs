@@ -1,4 +1,4 @@
-//! A client on a byte stream that leads to a session already, such as a pipe inside a broker.
+//! Runs a client over an existing byte stream that already leads to a broker's session, such as a pipe inside the broker.
 
 use std::sync::Arc;
 

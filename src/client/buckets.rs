@@ -1,7 +1,7 @@
-//! Buckets: streams that hold keys with values, or objects. `docs/BUCKETS.md` describes them.
+//! Creates, opens and manages *buckets*: key-value stores and object stores, each built on a stream. `docs/BUCKETS.md` describes them.
 //!
-//! Streams, subjects and headers are those of NATS clients (ADR-8 and ADR-20 of NATS), so that each can read what the
-//! other has stored. The home knows nothing of buckets.
+//! Streams, subjects and headers are those of NATS clients (ADR-8 and ADR-20 of NATS), so that each can read what the other has stored. The
+//! broker that stores the streams knows nothing of buckets.
 
 mod config;
 mod error;

@@ -1,4 +1,4 @@
-//! Connection setup: dial, `Hello`, `Welcome`.
+//! Opens a session with a broker: dials its addresses, sends the `Hello` frame, and waits for the broker's `Welcome`.
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::io;

@@ -1,4 +1,4 @@
-//! Name lookups for the addresses of brokers.
+//! Resolves the host names of brokers to IP addresses.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};

@@ -1,4 +1,5 @@
-//! Sessions in the NATS protocol at a broker's own port, for `glocal proxy`. So a context needs no second list of addresses.
+//! Opens a connection in the NATS protocol for `glocal proxy`. It uses the broker's native port, so that a client's saved settings (its
+//! *context*) need no second list of addresses.
 
 use std::fmt;
 use std::io;

@@ -1,4 +1,4 @@
-//! Single stored messages, read without a consumer.
+//! Reads single messages from a stream, without a consumer.
 
 use std::time::{Instant, SystemTime};
 

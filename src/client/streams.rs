@@ -1,4 +1,5 @@
-//! Durable streams, through the JetStream API of the tenant's home or of a site. `docs/STREAMS.md` describes the guarantees.
+//! Client of the JetStream API for durable streams. It talks to the tenant's *home*, the broker that stores its streams, or to a *site*, a
+//! further store. `docs/STREAMS.md` describes the guarantees.
 //!
 //! Every call waits for the home's answer, which follows the commit. No call is repeated silently.
 

@@ -1,4 +1,4 @@
-//! Publishes that have missed a broker, because it is out of reach.
+//! Reports publishes that have missed a broker because it was unreachable, as in a network partition.
 //!
 //! Subscribers in reach always get the message. The publish has *failed* if it has missed its stream, or if nobody has got it. A
 //! failure is reported like a refusal, with the code `unreachable`. Any other miss is an [`Event::Unreached`].

@@ -1,7 +1,10 @@
-//! The directory of a controller: an ordinary directory of `glocal fabric apply`, with its plan, tokens and reports.
+//! Reads and changes the controller's files on disk: the *plan* that describes the fabric, the CAs, and the *bundle* of signed rules that
+//! is made from the plan. Changes take a file lock, so they run one at a time.
 //!
-//! Commands and the controller change it in the same way, so it does not matter whether the controller runs. A change is an apply
-//! above the controller's bundle in force. The controller then reads the result like any bundle file.
+//! The directory is an ordinary output of `glocal fabric apply`, which also holds the plan, enrolment tokens and the reports of brokers.
+//!
+//! Commands and the controller change the directory in the same way, so it does not matter whether the controller runs. A change applies
+//! the plan, and signs a bundle that supersedes the one in force. The controller then reads the result like any bundle file.
 
 pub mod agents;
 pub mod configured;

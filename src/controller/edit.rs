@@ -1,6 +1,8 @@
-//! Changes of a plan by commands. They keep its comments and its order, and a second call changes nothing.
+//! Edits the *plan*, the TOML file that describes a fabric, for commands that add or remove brokers, tenants and links. Edits keep the
+//! file's comments and order, and repeating an edit changes nothing.
 //!
-//! Each change names `home` and `resigner`. With their defaults, a second broker would end all streams.
+//! A new tenant always gets an explicit `home`, the broker that stores its streams. A plan that gets a controller gets an explicit
+//! `resigner`, the broker that signs the rules, and names its existing homes. The defaults of both keys depend on the plan's brokers.
 
 use glocal_core::access::bundle::{Bundle, Home, Site};
 use glocal_core::listener::{Listener, PORT_DEFAULT};

@@ -1,4 +1,5 @@
-//! A broker's calls to the controller that its certificate names: for its bundle, its addresses and its next certificate.
+//! Runs in an ordinary broker, and calls the controller that its certificate names. It fetches the broker's *bundle* (the signed rules),
+//! the addresses that it dials, and its next certificate.
 //!
 //! A failed call stops nothing. A broker never fetches configuration, so its site can always narrow the rules.
 

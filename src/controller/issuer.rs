@@ -1,4 +1,4 @@
-//! Decisions about certificates: who gets one, with which names and dates.
+//! Issues and renews the certificates of brokers and clients. It decides who gets one, and with which names and dates.
 //!
 //! Only the public key comes from a request. Names come from a token or from the old certificate, and hosts from the plan. No
 //! certificate leaves that the bundle would refuse.

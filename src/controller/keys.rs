@@ -1,4 +1,5 @@
-//! Warnings about the keys of the fabric.
+//! Warns the operator of a root certificate that expires soon, of a root key on a reachable machine, and of an unfinished replacement of
+//! the CAs (*rekey*).
 
 use glocal_core::access::identity::certificate_facts;
 use glocal_core::limits::AUTHORITY_WARNING_SECONDS;

@@ -1,7 +1,8 @@
-//! The controller of a fabric, and the brokers that follow it.
+//! The *controller* is the broker that enrols other brokers and clients with tokens, renews their certificates, and gives each broker its
+//! *bundle* of signed rules. This crate has both its server and the brokers' calls to it.
 //!
-//! The controller is the re-signer with the fabric's directory. It enrols brokers and agents with tokens, renews their
-//! certificates, and gives each broker its bundle. Messages depend on it only where it is a broker on their way.
+//! The controller is also the *re-signer*, which signs the bundle again before it expires, and it has the fabric's directory with the CAs
+//! and the plan. Messages depend on it only where it is a broker on their way.
 //!
 //! This crate is internal to Glocal. Each module uses only those before it:
 //!

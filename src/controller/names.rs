@@ -1,4 +1,5 @@
-//! Holders of certificates, and the names that a token gives.
+//! Names of certificate *holders* (brokers and clients), including those that an enrolment token assigns. It also generates opaque tenant
+//! ids, and names for links between brokers.
 
 use std::fmt;
 

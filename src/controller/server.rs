@@ -1,4 +1,6 @@
-//! HTTP on `enroll_port`, on a thread of its own. A flood here takes at most one core, and no turn of any session.
+//! The controller's HTTP server on `enroll_port`, for enrolment, renewals and the requests of brokers and administrators.
+//!
+//! It runs on a thread of its own, so a flood here takes at most one core, and no time slice of any session.
 //!
 //! A connection carries one request. Until its sender is known as a broker or an administrator, it holds a place in a pool of
 //! handshakes, and has the time of a handshake. All work on the disk goes through the [`queues`].

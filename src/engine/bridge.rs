@@ -1,4 +1,5 @@
-//! Bridges: the protocol machines of one connection to another broker, from its handshake to its lanes.
+//! State machines of a *bridge*, the live connection between two brokers. They cover the handshake, the forwarding of messages, failure
+//! detection and reconnects.
 
 pub mod allowance;
 pub mod dedicated;

@@ -1,4 +1,5 @@
-//! Driver of the control half: commands in, tables and frames out.
+//! Runs the broker's control plane (the *control half*). It applies commands such as subscribe, publishes the resulting routing tables, and
+//! queues frames for clients and other brokers.
 //!
 //! One task owns it. It applies a batch of commands, publishes the tables once, and only then puts the answers into the
 //! sessions' lanes. So a client that reads "subscribed" is subscribed. Records for other brokers go into the tenant's

@@ -1,4 +1,5 @@
-//! Inquiries: questions about a tenant, and the answers of one broker. `docs/PROTOCOL.md` describes their JSON.
+//! Answers *inquiries*: diagnostic requests to one broker about a tenant, such as for its busiest sessions or for the route of a message.
+//! `docs/PROTOCOL.md` describes their JSON.
 //!
 //! A broker answers only from its own state, and asks no other broker. The asker goes from broker to broker, and joins the answers.
 //! Each broker decides for itself what the asker may see ([`Asker`]).

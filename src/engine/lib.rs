@@ -1,4 +1,5 @@
-//! Protocol machines of the Glocal mesh, without I/O: client sessions, bridges, and the owner of control state.
+//! State machines of a Glocal broker, without I/O: client sessions, connections to other brokers (*bridges*), message delivery, and the
+//! control plane.
 //!
 //! This crate joins the decisions of `glocal-core` to the codecs of `glocal-wire`. Bytes of a session or a bridge
 //! stream go in. Encoded frames appear in the lanes of other sessions and edges. The node and the simulator move the

@@ -1,4 +1,5 @@
-//! Messages that pass through this broker.
+//! The protocol-independent form of a message that passes through this broker. Submodules identify its sender, look up its subscribers, and
+//! encode it.
 
 pub(crate) mod asked;
 pub(crate) mod cache;

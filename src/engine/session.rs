@@ -1,4 +1,5 @@
-//! Sessions: the protocol machines of native, NATS and MQTT clients, and the session of the home.
+//! State machines of client sessions in the native, NATS and MQTT protocols, and the internal sessions through which the broker and its
+//! stream store publish.
 //!
 //! All dialects parse their frames, and leave subscribing and publishing to [`client`].
 

@@ -1,4 +1,5 @@
-//! State that all sessions and bridges of one node share: policy, brokers, links and counters.
+//! State that all client sessions and peer connections of one broker share: the access policy, the known brokers, the links to them, and
+//! counters.
 
 pub mod caller;
 pub(crate) mod calls;

@@ -1,4 +1,4 @@
-//! Test helpers: three brokers in a line, clients that exchange frames, and a peer that forges lanes.
+//! Test helpers: three brokers in a line, clients that exchange frames, and a peer broker that sends forged traffic.
 
 use std::sync::Arc;
 

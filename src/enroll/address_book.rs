@@ -1,4 +1,5 @@
-//! Recipients of sealed messages by name.
+//! Looks up a client's public keys by its name at the controller, and caches them, so that messages can be encrypted (*sealed*) for that
+//! client.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

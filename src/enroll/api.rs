@@ -1,4 +1,4 @@
-//! Routes and JSON documents of the controller besides EST. `docs/ENROLMENT.md` describes them.
+//! Paths and JSON documents of the controller's HTTP API, except those of EST (RFC 7030). `docs/ENROLMENT.md` describes them.
 //!
 //! Readers ignore unknown fields, so a later release can add some.
 

@@ -1,4 +1,5 @@
-//! The roots and the CA that a controller has now. After a rekey they differ from those of a holder.
+//! Fetches the controller's current root and CA certificates, and updates the trusted roots of a broker or client (a *holder*). The two
+//! differ after a *rekey*, a replacement of the fabric's CAs.
 //!
 //! A holder adds a root that one of its own has signed. It drops a root that has signed a successor as soon as the controller no longer
 //! lists it. The other roots in its file stay, such as a partner's.

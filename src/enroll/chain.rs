@@ -1,4 +1,4 @@
-//! A certificate with its CA, and the time of its renewal.
+//! A certificate chain of a broker or client, and the time at which its renewal is due.
 
 use glocal_client::ConnectOptions;
 use glocal_core::access::identity::{KeyId, LeafName, certificate_facts, leaf_name, put_leaf_first};

@@ -1,4 +1,4 @@
-//! HTTP calls to a controller. Each has a connection of its own.
+//! HTTP client for the *controller*, the broker that enrols machines and renews their certificates. Each call has a connection of its own.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The file of a certificate that is renewed. It may be read-only, or mounted into a container by itself.
+//! Writes a renewed certificate to its file, atomically if possible. The file may be read-only, or mounted into a container by itself.
 
 use std::fs::OpenOptions;
 use std::io::{self, ErrorKind, Write as _};

@@ -1,4 +1,4 @@
-//! The first certificate of a machine.
+//! Enrols a machine: makes its private key, and exchanges a token for its first certificate at the controller.
 
 use glocal_client::dial::Proxy;
 use glocal_client::{ConnectOptions, PemSource};

@@ -1,4 +1,5 @@
-//! Renewal of a certificate. Key and names stay, so only one file changes. After a rekey, the file of the roots may change, too.
+//! Renews a certificate at the controller. Key and names stay, so only one file changes. After a *rekey*, a replacement of the fabric's
+//! CAs, the file of the roots may change, too.
 
 use std::path::Path;
 use std::time::Duration;

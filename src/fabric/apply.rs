@@ -1,4 +1,5 @@
-//! Applying a plan to a directory. Missing files are made, matching files are kept, and conflicts are refused.
+//! Generates the keys, certificates, configurations and signed rules (*bundles*) of a fabric in a directory, from the *plan* that describes
+//! it. Missing files are made, matching files are kept, and conflicts are refused.
 //!
 //! All files are prepared in memory first. Nothing is written if any file conflicts. A second apply of the same plan
 //! makes nothing. Only bundles, unedited configurations and certificates that are renewed on request are ever replaced.

@@ -1,4 +1,4 @@
-//! Renewal of the certificates that the root has signed: those of region CAs and of bundle keys.
+//! Renews the certificates that the root has signed: those of the regions' CAs, and of the keys that sign the *bundle*, the fabric's rules.
 //!
 //! Keys and the start of validity stay. So all leaves and bundles stay valid under the new certificates.
 

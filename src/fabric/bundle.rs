@@ -1,4 +1,5 @@
-//! Making, signing, narrowing and verifying the fabric bundle.
+//! Makes, signs and verifies the *bundle*: the rules that brokers enforce, with a *head* for all brokers and one *section* for each tenant.
+//! It also narrows a bundle to the sections that one broker needs.
 //!
 //! Signatures cover the stored bytes of the head, and its digests those of the sections. Nothing is encoded again for a
 //! comparison.

@@ -1,4 +1,4 @@
-//! Issuing a single leaf without a plan, into new files.
+//! Issues a single leaf certificate with its key into new files, without applying a fabric's plan.
 //!
 //! Existing files are never overwritten. A leaf that the given bundle refuses is not written.
 

@@ -1,4 +1,5 @@
-//! Fabric plans, certificates and signed bundles of the Glocal mesh.
+//! Generates the certificates, configurations and signed rules (*bundles*) of a *fabric*, a network of Glocal brokers, from the *plan* that
+//! describes it.
 //!
 //! [`apply()`] turns one readable [`Plan`] into a PKI, a signed bundle and a directory for each broker and agent. A
 //! plan with any mistake changes nothing. Only bundles, unedited configurations and, on request, old certificates are

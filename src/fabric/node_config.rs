@@ -1,4 +1,4 @@
-//! Configuration files of brokers, made from a plan.
+//! Generates each broker's `node.toml` from the fabric's plan, and detects whether an existing file was edited by hand.
 
 use std::fmt::Write;
 

@@ -1,4 +1,5 @@
-//! The own CAs of tenants: their files, and their place in a section.
+//! Reads and checks the certificates of the CAs that tenants run themselves, and adds them to each tenant's *section*, its part of the
+//! signed rules.
 
 use std::collections::BTreeMap;
 

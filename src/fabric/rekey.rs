@@ -1,4 +1,5 @@
-//! Replacement of a fabric's keys: the CAs of its regions, its bundle keys, and on request its root.
+//! Carries out a *rekey*, the replacement of a fabric's keys: the CAs of its regions, the keys that sign its rules (the *bundle*), and on
+//! request its root.
 //!
 //! Each of the three steps changes its files together, and the next apply signs the result. No step follows by a timer.
 //!

@@ -1,4 +1,5 @@
-//! All stores that each tenant has had, from which the generations of its sites follow.
+//! Remembers which brokers have stored each tenant's streams, as its main store (*home*) or a further one (*site*). From this history it
+//! derives a site's *generation*, a number that grows when a store moves.
 //!
 //! A broker keeps a tenant's streams when it ceases to be its home or site, and it serves them only in their own generation. So a
 //! store that comes to a broker gets a generation above all that the broker has had, and above its own last one. The broker then waits

@@ -1,4 +1,4 @@
-//! One request as its handler sees it, and the state of its connection.
+//! The context that a handler gets for one HTTP request: its checked path, query and body, and the state of its connection.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! `If-Match` and `If-None-Match` (RFC 9110, 13). Keys and objects have entity tags. All other resources only exist or do not.
+//! Evaluates conditional HTTP requests: `If-Match` and `If-None-Match` (RFC 9110, 13). Keys and objects in buckets have entity tags. All
+//! other resources only exist or do not.
 
 use aws_lc_rs::digest::{Context, SHA256};
 use glocal_client::Condition;

@@ -1,4 +1,5 @@
-//! One connection: HTTP/1.1 on one side, and a client of its session on the other.
+//! Serves one HTTP/1.1 connection. Its requests are carried out by a Glocal client that is attached to the connection's session in the
+//! broker.
 
 use std::convert::Infallible;
 use std::future::ready;

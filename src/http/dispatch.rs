@@ -1,4 +1,5 @@
-//! The steps that all requests share: head, origin, route, query, body.
+//! Takes each HTTP request through the common steps before its handler runs: it checks headers and origin, finds the route, and reads query
+//! and body.
 
 use std::sync::Arc;
 use std::time::Duration;

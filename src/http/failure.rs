@@ -1,4 +1,5 @@
-//! Errors as HTTP clients get them. A text never repeats a subject, so it is the same for foreign and missing names.
+//! The errors that HTTP clients get, in the form of the JetStream API. A text never repeats a subject, so it is the same for other tenants'
+//! subjects and for missing ones.
 
 use std::time::Duration;
 

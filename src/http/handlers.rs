@@ -1,4 +1,4 @@
-//! Handlers of the routes. Each turns one call into requests of the session's client.
+//! Handlers of the HTTP routes. Each turns one HTTP request into operations of the Glocal client that belongs to the connection.
 
 pub(crate) mod buckets;
 pub(crate) mod keys;

@@ -1,4 +1,4 @@
-//! Headers of HTTP and of messages. Names of HTTP ignore case, and those of messages do not.
+//! Translates between HTTP headers and the headers of messages. Names of HTTP headers ignore case, and those of messages do not.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Flow control for the pipe from the session to the HTTP connection. Messages wait before a gate, in the session's lanes, until their
-//! tenant has memory for them.
+//! Flow control for the pipe from the broker's session to an HTTP connection. A *gate* holds messages back in the session's send queues
+//! (*lanes*) until their tenant has memory for them.
 //!
 //! **An answer** that collects more than one pipe full needs memory for the largest answer, once.
 //!

@@ -1,4 +1,4 @@
-//! Size of JSON before it is parsed. Seven bytes of text can become an object of 600 bytes.
+//! Bounds the memory that a JSON body will need, before it is parsed. Seven bytes of text can become an object of 600 bytes.
 
 use glocal_core::limits::HTTP_JSON_OBJECT_VALUES;
 

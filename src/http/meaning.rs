@@ -1,4 +1,5 @@
-//! Headers that change the meaning of a request. On every route, such a header works or is refused.
+//! Refuses HTTP headers that would change the meaning of a request, if its route does not support them. Such a header is never silently
+//! ignored.
 //!
 //! `conditions`, `range` and `digest` handle those that all routes know.
 

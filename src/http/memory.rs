@@ -1,4 +1,4 @@
-//! Memory of bodies, which counts for the connection's tenant.
+//! Charges the memory of HTTP request and response bodies to the connection's tenant.
 //!
 //! Memory is reserved before a body is read, and a request without room is refused. The size of an answer is known only
 //! when it exists. So it is charged afterwards, and a client that does not read it loses its connection in a shortage.

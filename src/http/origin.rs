@@ -1,4 +1,5 @@
-//! Requests of web pages. A browser presents its client certificate for every page, so a page's origin must be listed.
+//! Checks the `Origin` of requests from web pages, and answers CORS preflights. A browser presents its client certificate for every page,
+//! so a page's origin must be listed.
 
 use hyper::HeaderMap;
 use hyper::header::{self, HeaderValue, ORIGIN};

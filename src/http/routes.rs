@@ -1,4 +1,4 @@
-//! The table of all routes.
+//! The table of all routes of the HTTP API, and the lookup of a request's route in it.
 
 use std::sync::LazyLock;
 

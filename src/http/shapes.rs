@@ -1,4 +1,4 @@
-//! JSON in requests and answers. The comments here are the descriptions in the OpenAPI document.
+//! The types of the JSON bodies in HTTP requests and responses. Their comments are the descriptions in the OpenAPI document.
 
 pub(crate) mod jetstream;
 

@@ -1,4 +1,4 @@
-//! Settings of buckets, and the streams that they stand for.
+//! Settings of key-value and object buckets, and their translation to and from the settings of the underlying stream.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,4 +1,4 @@
-//! Errors of buckets.
+//! Errors of operations on key-value and object buckets.
 
 use glocal_core::jetstream::ErrorKind;
 

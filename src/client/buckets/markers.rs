@@ -1,4 +1,4 @@
-//! Removes the markers that deleted keys and objects leave for watchers. They count for the size of their bucket.
+//! Removes the tombstones (*markers*) that deleted keys and objects leave for watchers. They count for the size of their bucket.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Mirrors of buckets. A mirror answers reads from its own store, also while its origin is out of reach. Changes go to the origin.
+//! Creates and opens *mirrors*, the read replicas of key-value and object buckets. A mirror serves reads from its own store, also while the
+//! original bucket (its *origin*) is unreachable. Changes go to the origin.
 //!
 //! A value that a mirror has was once the origin's. An absence or a list is true only if the mirror is complete.
 

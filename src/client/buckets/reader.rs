@@ -1,4 +1,5 @@
-//! Reads the messages of a bucket in order, each once, across restarts of the home and of the client's broker.
+//! Reads the messages of a key-value or object bucket in order, each once. It continues after a restart of the client's broker, or of the
+//! *home*, the broker that stores the bucket.
 //!
 //! The reader pulls from a consumer of its own, without acknowledgements, and keeps its position itself. The consumer
 //! numbers its deliveries. After a missing number or an error, the reader makes a new consumer at its position. It

@@ -1,4 +1,5 @@
-//! Recognises server certificates that no fabric has issued. A device that inspects TLS presents such a certificate.
+//! Recognises server certificates that no Glocal deployment (*fabric*) has issued. A middlebox that inspects TLS presents such a
+//! certificate.
 
 use glocal_core::access::identity::leaf_name;
 use glocal_core::limits::FOREIGN_ISSUER_BYTES_MAX;

@@ -1,4 +1,4 @@
-//! The request `CONNECT`, and the proxy's answer.
+//! Sends the HTTP `CONNECT` request to a proxy, and reads the proxy's response.
 
 use std::io;
 

@@ -1,4 +1,5 @@
-//! Recipients and accepted senders. Both are agents: the certificate of a broker is never one.
+//! The recipients and the accepted senders of end-to-end encrypted messages, identified by their certificates. Both are *agents* (clients):
+//! the certificate of a broker is never accepted.
 
 use std::fmt;
 

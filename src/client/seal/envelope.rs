@@ -1,4 +1,5 @@
-//! The bytes of an envelope. `docs/PROTOCOL.md` has the layout.
+//! Encodes and decodes the *envelope*, the signed and encrypted payload of an end-to-end encrypted message. `docs/PROTOCOL.md` has the
+//! layout.
 //!
 //! The signature is inside the encryption, and covers the head with the recipients. So a recipient cannot pass a message on as if
 //! it were sealed for somebody else. Each envelope has a key of its own, so the nonce is constant.

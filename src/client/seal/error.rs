@@ -1,4 +1,4 @@
-//! Errors of sealing and opening. They contain no payloads.
+//! Errors of encrypting (*sealing*) and decrypting (*opening*) messages end to end. They contain no payloads.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Protection against repeated messages. An id is kept for as long as the time of its message is accepted.
+//! Replay protection for end-to-end encrypted messages. A message's id is remembered for as long as its timestamp would be accepted.
 //!
 //! Each id is charged to its sender and to the sender's tenant. The more these hold, the more room they must leave free. So one
 //! sender gets at most eight ninths of the room, a tenant with any number of keys sixteen seventeenths, and the rest is for others.

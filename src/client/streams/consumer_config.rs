@@ -1,4 +1,4 @@
-//! Settings of a consumer.
+//! Settings of a JetStream consumer, a named read position in a stream.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};

@@ -1,4 +1,4 @@
-//! Names of a tenant's stores.
+//! Checks and formats the names of a tenant's stream stores: `home` for the main store, or the name of a *site*, a further store.
 
 use glocal_core::name::SiteName;
 

@@ -1,4 +1,5 @@
-//! The newest certificates of each agent, in `recipients/<tenant>/<region>/<name>.pem`. Senders of sealed messages ask for them.
+//! Stores the newest certificates of each client (*agent*), in `recipients/<tenant>/<region>/<name>.pem`. Senders of end-to-end encrypted
+//! messages ask for them.
 //!
 //! A file has one leaf for each key. Revocations do not touch it: every lookup compares it with the bundle.
 //!

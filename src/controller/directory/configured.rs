@@ -1,4 +1,4 @@
-//! Warns when a broker's own `node.toml` no longer matches the settings that the plan has for it.
+//! Warns when a broker's own `node.toml` no longer matches its settings in the *plan*, the file that describes the fabric.
 //!
 //! Only a first join or `glocal init` copies them. A broker never fetches configuration, so each later change needs a step at its site.
 

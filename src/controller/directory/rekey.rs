@@ -1,4 +1,5 @@
-//! The steps of a rekey in the controller's directory, and the record of the holders that have followed it.
+//! Carries out a *rekey*, the replacement of the fabric's CAs and signing keys, in the controller's files. It also records which brokers
+//! and clients (*holders*) have switched to the new CAs.
 //!
 //! `rekeyed/<epoch>/<key id>` exists once a holder has a certificate of the new CA. It says `root` if the holder also has the newest root.
 

@@ -1,4 +1,4 @@
-//! Records of tokens, in `tokens/<SHA-256 of the secret>/`. The secret itself is never stored.
+//! Stores enrolment tokens and their uses on disk, in `tokens/<SHA-256 of the secret>/`. The secret itself is never stored.
 //!
 //! `token.json` has the terms. Each use is one file, `<key id>.use`, with its certificate. It appears atomically, so a token is
 //! used exactly if its certificate exists. `issued/<key id>.pem` then marks the key for all other tokens. If the token gives its own

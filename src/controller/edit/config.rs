@@ -1,4 +1,4 @@
-//! The change of a broker's configuration that makes it the controller.
+//! Edits a broker's configuration file so that the broker becomes the *controller*, which enrols machines and signs the fabric's rules.
 
 use std::path::Path;
 

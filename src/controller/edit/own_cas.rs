@@ -1,4 +1,4 @@
-//! Files of tenants' own CAs. A controller keeps copies, because every later change reads them again.
+//! Copies the certificates of tenants' own CAs into the controller's directory, because every later change of the fabric reads them again.
 
 use std::path::Path;
 

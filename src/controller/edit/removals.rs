@@ -1,4 +1,4 @@
-//! Finds the parts of a fabric that a new plan would remove.
+//! Lists the parts of a fabric that would be removed by a new version of its *plan*, the file that describes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

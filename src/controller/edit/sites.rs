@@ -1,4 +1,5 @@
-//! Edits the key `tenants` of brokers in a plan, which limits a broker to the tenants that the operator has named for it.
+//! Edits the key `tenants` of brokers in the *plan*, the file that describes a fabric. The key limits a broker to the tenants that the
+//! operator has named for it.
 
 use std::collections::BTreeSet;
 

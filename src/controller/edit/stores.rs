@@ -1,4 +1,5 @@
-//! Edits the tables `[[tenant.site]]` of a plan, which give a tenant further stores.
+//! Adds, changes and removes a tenant's *sites*, its further stream stores. They are the tables `[[tenant.site]]` of the *plan*, the file
+//! that describes a fabric.
 
 use glocal_core::name::{NodeId, SiteName, TenantId};
 use glocal_fabric::diff::some;

@@ -1,4 +1,5 @@
-//! A broker's roots and certificate: their use in calls to the controller, and their replacement after a rekey.
+//! Loads the root certificates and the certificate with which a broker calls the controller. It replaces them after a *rekey*, a
+//! replacement of the fabric's CAs.
 
 use glocal_client::{ConnectOptions, PemSource};
 use glocal_enroll::{Authorities, Chain, EnrollError, replace_file, request_renewal, with_proxy};

@@ -1,4 +1,5 @@
-//! Suspends a broker's long polling of its controller while the broker is behind a metered edge.
+//! Suspends a broker's long polling of its controller while the broker is behind a *metered edge*, a link to another broker on which
+//! traffic is kept to a minimum.
 //!
 //! Each open request for the bundle costs a handshake, and a NAT forgets it. So such a broker *rests* while the mesh does the same
 //! work: bridges bring each new head, and show a controller that has restarted or is lost. The controller sees the broker there, too.

@@ -1,4 +1,4 @@
-//! The list of enrolled clients.
+//! Lists the clients that have got a certificate from the controller, for one tenant or for all.
 
 use glocal_core::access::identity::{KeyId, LeafName, ends_soon};
 use glocal_core::name::{Label, TenantId};

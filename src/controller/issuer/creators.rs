@@ -1,4 +1,4 @@
-//! Checks that the administrator who has made a token still has its rights. The token ends with them.
+//! Checks that the administrator who has made an enrolment token still has its rights. The token ends when they end.
 
 use glocal_core::access::identity::{KeyId, LeafName};
 use glocal_core::name::{NodeId, TenantId};

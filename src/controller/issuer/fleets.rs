@@ -1,4 +1,5 @@
-//! Warnings about the names of tokens and clients in a tenant with rules for fleets.
+//! Warns of client names and enrolment tokens that a tenant's *fleet rules* do not confine, or do not tell apart. Such an access rule gives
+//! each device its own subjects, derived from its name.
 
 use std::collections::BTreeMap;
 

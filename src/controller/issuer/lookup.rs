@@ -1,4 +1,4 @@
-//! The certificates of an agent, for senders of sealed messages.
+//! Looks up the valid certificates of a client (*agent*), for senders that encrypt messages to it end to end.
 
 use std::collections::BTreeSet;
 

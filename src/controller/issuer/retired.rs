@@ -1,4 +1,4 @@
-//! Certificates of a CA that a rekey has retired.
+//! Decides whether a certificate may be renewed although its CA was retired by a *rekey*, a replacement of the fabric's CAs.
 //!
 //! The thief of that CA can make any certificate, so its signature proves nothing. A holder crosses over to the new CA only if the
 //! controller has recorded its key with its name, when a token was used or in a file of the plan. The record decides about revocations,

@@ -1,4 +1,5 @@
-//! Lists the brokers and agents that still lack the certificates of the last rekey, and would be locked out when it finishes.
+//! Lists the brokers and clients that still lack the certificates of the last *rekey*, a replacement of the fabric's CAs. They would be
+//! locked out when the rekey finishes.
 
 use std::collections::BTreeSet;
 

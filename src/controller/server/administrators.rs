@@ -1,4 +1,5 @@
-//! Requests of a tenant's administrators. The tenant comes from the certificate.
+//! Handles the HTTP requests of a tenant's administrators, such as those to create enrolment tokens or list clients. The tenant comes from
+//! the caller's certificate.
 //!
 //! Each administrator has one request at a time, and the administrators of a tenant take turns. Nothing that they share waits for a
 //! peer, so one that sends or reads slowly cannot keep another from revoking it.

@@ -1,4 +1,4 @@
-//! The certificates of an agent, for other agents of its tenant.
+//! Handles the HTTP request with which a client (*agent*) fetches the certificates of another client of its tenant.
 
 use glocal_core::name::NodeId;
 use glocal_enroll::Chain;

@@ -1,4 +1,5 @@
-//! The bundle and addresses of a broker, and the brokers of an agent.
+//! Handles the HTTP requests with which a broker fetches its *bundle* (the signed rules) and its peers' addresses, and a client fetches the
+//! addresses of its brokers.
 //!
 //! Brokers also pass bundles on, but a section crosses only the edges of its tenant. So each broker keeps one request open here,
 //! which is answered when its files change. A broker with a metered edge asks for an answer at once, and then rests.

@@ -1,4 +1,5 @@
-//! The operations of EST (RFC 7030), and the description of a token.
+//! Handles the HTTP requests of EST (Enrollment over Secure Transport, RFC 7030), and the request that tells what an enrolment token is
+//! for.
 
 use bytes::Bytes;
 use glocal_core::limits::ENROLL_REQUEST_BYTES_MAX;

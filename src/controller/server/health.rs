@@ -1,4 +1,5 @@
-//! The reports of brokers about their problems. They stay in memory, and only the operator's tools show them.
+//! Receives the health reports in which brokers tell the controller their problems. They stay in memory, and only the operator's tools show
+//! them.
 
 use std::time::Duration;
 

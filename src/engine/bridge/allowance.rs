@@ -1,4 +1,5 @@
-//! Tenants that a live bridge carries, while the bundle or the configuration changes at either end.
+//! Renegotiates which tenants a *bridge*, the live connection between two brokers, may carry when the signed rules or the configuration
+//! change at either end.
 //!
 //! After a change, an end sends its set of allowed tenants again: as codes under a key of the connection, with a
 //! generation. An end accepts the tenants in both sets, and sends for those of them that the peer has confirmed. So a

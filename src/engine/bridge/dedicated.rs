@@ -1,4 +1,5 @@
-//! Tenants that a dedicated edge carries: of those that both ends allow, the ones with a connection of their own.
+//! Tracks which tenants can be routed over a *dedicated edge*, a link between two brokers with a separate connection for each tenant. Both
+//! ends must allow the tenant, and its connection must be up.
 //!
 //! When the bridge comes up, all allowed tenants count as carried for [`TENANT_CONNECTION_MS_MAX`], while their connections are
 //! opened. In this time their lanes fill within the limits, and no view of the mesh counts as complete. After that, or when its

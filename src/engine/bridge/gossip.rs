@@ -1,4 +1,7 @@
-//! Exchange of newer bundles between neighbours: one machine per bridge, on its control stream.
+//! Spreads newer versions of the *bundle*, the fabric's signed rules, between neighbouring brokers. A bundle has a *head* for all brokers,
+//! and one *section* for each tenant.
+//!
+//! Each connection between brokers runs one such state machine on its control stream.
 //!
 //! Each end announces its head. The end with the older head requests the newer one. Ends with the same head offer each other the
 //! sections that may cross this edge, and request those that they lack. Heads and sections are sent as they were signed, and the

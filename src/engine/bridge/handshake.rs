@@ -1,4 +1,5 @@
-//! Handshake of a bridge: hellos, allowed sets, and the resulting tenants.
+//! Handshake of a *bridge*, the connection between two brokers. The ends check each other's hello, and agree on the tenants that the
+//! connection may carry.
 //!
 //! Neither side reveals tenants that the other one may not know: allowed tenants are compared as codes under a key of the
 //! TLS connection, which the node computes. The effective set has the tenants that both sides and the bundle allow.

@@ -1,5 +1,5 @@
-//! The receiving half of a bridge: reads the slices of one data stream and passes messages on to sessions and next
-//! hops.
+//! Reads one data stream from another broker, and passes its messages on to local sessions and to next hops. The stream interleaves pieces
+//! of *lanes*, the queues of one tenant and delivery class each.
 //!
 //! Frames carry no tenant. All frames in a lane belong to the tenant that the lane was opened for, and this broker
 //! checks its own effective tenant set before it routes them. Frames that the peer may not send are skipped and

@@ -1,4 +1,5 @@
-//! The sending half of a bridge: slices in scheduler order, each on the stream of its lane.
+//! Writes queued frames to the data streams towards another broker. The scheduler picks the next piece (*slice*) among the *lanes*, the
+//! queues of one tenant and class each. Each slice goes on the stream of its lane.
 //!
 //! Small parts are copied into one buffer. QUIC walks a stream's unacknowledged pieces for every packet, so thousands
 //! of small pieces cost several times as much as one more copy.

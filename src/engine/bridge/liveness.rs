@@ -1,4 +1,4 @@
-//! Detection of silent and dead peers, and of data streams that a peer does not read.
+//! Failure detector for the connection to another broker. It detects a silent or dead peer, and data streams that the peer does not read.
 //!
 //! A peer is *silent* if it has sent nothing for max(1 s, 4 × RTT), and *dead* after max(5 s, 10 × RTT). QUIC sends
 //! keep-alives on an idle connection, so a count of received frames and the clock are enough. A data stream is dead if a

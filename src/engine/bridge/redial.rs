@@ -1,4 +1,5 @@
-//! Pauses before an edge is dialled again: back-off with jitter. Also the choice of the transport that is tried first.
+//! Computes the back-off, with jitter, before a broker reconnects to another broker. It also chooses which transport to try first: UDP or a
+//! tunnel.
 
 use glocal_core::limits::{
     DIAL_MS_MAX, DUPLICATE_NODE_MS, METERED_RETRY_DIVISOR, METERED_RETRY_MS_MAX, REDIAL_MS_MAX, REDIAL_MS_MIN,

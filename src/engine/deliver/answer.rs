@@ -1,4 +1,5 @@
-//! Answers to [calls](glocal_core::call): the only messages that pass from one tenant into another.
+//! Delivers the replies to [calls](glocal_core::call): requests to another tenant, the *owner*, which has granted access. These replies are
+//! the only messages that pass from one tenant into another.
 //!
 //! An answer is a message of the owner until it reaches the caller's broker. That broker hands it to the one session that has asked,
 //! under the reply subject that this session has given. The owner chooses nothing but headers and payload.

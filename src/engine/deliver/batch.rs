@@ -1,4 +1,4 @@
-//! Batches: the frames that one read buffer produces, collected per target.
+//! Collects the outgoing frames that one read buffer of input produces, grouped by the session or neighbouring broker that gets them.
 //!
 //! A small message is copied into the chunk of each target. A large payload is copied once and shared by all targets.
 //! `Batch::push` locks each target once, appends its frames, and wakes it at most once.

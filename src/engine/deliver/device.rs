@@ -1,4 +1,5 @@
-//! Messages that a broker sends for an MQTT session: requests to the home, and takeovers of sessions at other brokers.
+//! Sends the broker's own messages on behalf of an MQTT session: requests to the tenant's *home* (the broker that stores its streams), and
+//! takeovers of sessions at other brokers.
 //!
 //! They have the session as their true sender, and reach no subscriber. The client chooses neither their names nor their targets,
 //! so it needs no right for them. The home checks its rights on the retained messages themselves.

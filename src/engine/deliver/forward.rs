@@ -1,4 +1,4 @@
-//! Copies of a message for other brokers: one for each edge that leads to some of them.
+//! Forwards a message to other brokers. It groups them by next hop, and makes one copy for each *edge*, the link to a neighbouring broker.
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::{TARGETS_BYTES_MAX, TARGETS_MAX};

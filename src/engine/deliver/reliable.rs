@@ -1,4 +1,5 @@
-//! Acknowledged delivery: connects the flows of `glocal_core::delivery::reliable` with real messages.
+//! Acknowledged delivery between brokers, for the classes `ctrl` and `bulk`. This module applies the state machines of
+//! `glocal_core::delivery::reliable` to real messages and queues.
 //!
 //! - A message of a session here is stored by `crate::deliver::publish`.
 //! - A message of another broker is delivered in sequence (`arrive`) and acknowledged once it is in all lanes

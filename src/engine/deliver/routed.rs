@@ -1,4 +1,4 @@
-//! Routed control frames: from one broker to another within a tenant, over any number of hops.
+//! Sends and forwards *routed* control frames, which go from one broker to another on behalf of a tenant, over any number of hops.
 //!
 //! They travel in the lanes of the tenant, count against its limits, and use only edges that allow it. Most use the
 //! `ctrl` lane. A frame that must stay behind messages of another class uses the lane of that class. Brokers on the

@@ -1,4 +1,5 @@
-//! Brokers that a message has missed, and the notice about them to its publisher.
+//! Records the unreachable brokers that a message has missed, as in a network partition (*cut*), and builds the notice that tells its
+//! publisher.
 //!
 //! A cut never refuses a publish: subscribers in reach get the message, and every other copy is counted as a drop. Only clients that
 //! ask for it get a notice, because released ones would take the frame for an error.

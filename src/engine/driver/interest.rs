@@ -1,4 +1,5 @@
-//! Conversion between frames and the records and messages about presence and interest.
+//! Encodes and decodes the frames with which brokers tell each other where a tenant has subscribers (*presence*), and with which filters
+//! (*interest*).
 
 use bytes::BytesMut;
 use glocal_core::control::{Message, Outgoing};

@@ -1,4 +1,4 @@
-//! Frees expired calls and reply routes in small pieces, one tenant after the other.
+//! Frees expired reply routes and *calls* (open requests to other tenants) in small pieces, one tenant after the other.
 //!
 //! It only frees memory, since an expired entry is never used.
 

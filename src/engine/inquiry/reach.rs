@@ -1,4 +1,5 @@
-//! Brokers that a tenant reaches from this broker, and the edges at which its mesh is cut.
+//! Reports which of a tenant's brokers are reachable from this broker, and at which *edges* (links between brokers) the network is
+//! partitioned.
 //!
 //! The tenant's routes decide which brokers are reached. The edges only explain why the others are not. A broker belongs to the
 //! tenant if one of its edges allows the tenant, or if its region may have agents of the tenant. Other brokers are never named.

@@ -1,4 +1,5 @@
-//! One broker's step in the way of a message that is not sent.
+//! Computes this broker's step of a *trace*: a dry run that shows where a published message would go, or why it would stop. No message is
+//! sent.
 //!
 //! A step asks the policy, searches the table, and reads the routes and lanes that a publish uses. It changes and counts nothing.
 //! Every broker asks the policy again, so an agent learns only about names to which it may publish. It gets the number of subscribers,

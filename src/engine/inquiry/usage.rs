@@ -1,4 +1,4 @@
-//! Reports about the busiest tenants, agents and sessions.
+//! Builds the usage reports that list the busiest tenants, clients (*agents*) and sessions of a broker.
 //!
 //! A broker sorts and cuts its lists before it makes any text, so a report costs little more than one pass over the samples.
 

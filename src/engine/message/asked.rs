@@ -1,4 +1,7 @@
-//! Reply subjects of the requests that MQTT sessions send to stores. They say which session and which request an answer is for.
+//! Builds and parses the reply subjects of an MQTT session's requests to a message store. The subject tells which request a response
+//! belongs to.
+//!
+//! Publishes of other protocols use them, too, while they wait for the store of MQTT sessions.
 
 use glocal_core::mqtt::ANSWER_PREFIX;
 

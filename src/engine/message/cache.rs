@@ -1,7 +1,9 @@
-//! Cache of decisions about names, for one session or one lane of a bridge.
+//! Bounded cache for the results of lookups by subject (*name*), such as its subscribers and the decision of policy. Each client session
+//! has one, and so has the traffic of each tenant and class from other brokers.
 //!
-//! It has at most [`CACHE_ENTRIES_MAX`] entries and [`CACHE_BYTES_MAX`] bytes, charged to the tenant. When it is full
-//! or the tenant has no memory left, it evicts as few entries as necessary, since evicting thousands would take long.
+//! It has at most [`CACHE_ENTRIES_MAX`] entries, plus one on trial, and [`CACHE_BYTES_MAX`] bytes, charged to the tenant. When it is full
+//! or the tenant has no memory left, it evicts entries one by one, but only a few, since evicting thousands would take long. If the new
+//! entry still does not fit, it removes all entries, and frees them over several time slices (*turns*).
 //!
 //! Many names are used only once, such as reply subjects. So from [`CACHE_ENTRIES_AT_ONCE`] entries on, a new name stays only
 //! if it was seen before. Otherwise the next new name replaces it (as in `TinyLFU`, Einziger and Friedman 2014). Some names

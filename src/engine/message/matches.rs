@@ -1,4 +1,5 @@
-//! Cached matches: the subscribers of the names that one session or one lane of a bridge uses.
+//! Looks up the subscribers of a subject, and caches the result. A cache belongs to one client session, or to the traffic of one tenant and
+//! class from other brokers.
 //!
 //! A match that is not cached is searched for in the table. A long search takes several turns.
 //!

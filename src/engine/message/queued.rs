@@ -1,4 +1,5 @@
-//! Finds out which MQTT sessions get a message from a session store instead of directly.
+//! Describes which MQTT sessions get a message from the store of persistent sessions instead of directly, and marks the direct copy
+//! accordingly.
 
 use glocal_core::hash::fnv1a;
 use glocal_core::mqtt::message::Mark;

@@ -1,4 +1,4 @@
-//! Records: messages in the lanes of an MQTT session.
+//! Encodes *records*, the intermediate form in which messages wait in the send queues (*lanes*) of an MQTT session.
 //!
 //! A packet depends on the moment at which it is sent: on a free packet id, on the time that the message has waited, and on the
 //! connection that has resumed the session. So publishers write records, and the session's own machine turns them into packets.

@@ -1,4 +1,4 @@
-//! Sealing and opening of one relayed message.
+//! Encrypts (*seals*) and decrypts (*opens*) one message between brokers, so that the brokers that relay it cannot read it.
 //!
 //! Headers and payload are encrypted. The tag also covers every other field that a target uses, except the order of `ctrl` and
 //! `bulk` (`Step::back`), with which a relay can only cause a loss. Tenant, origin and lane select the derived key. Names stand for

@@ -1,5 +1,7 @@
-//! Messages that the node itself publishes in a tenant: advisories about the tenant's sessions
-//! (`T.<tenant>.ctrl.advisory.<event>[.<region>.<agent>]`), and the advisories and republished messages of its streams.
+//! Queues the messages that the broker itself publishes in a tenant: *advisories* (event notifications) about sessions and streams, and the
+//! messages that streams republish.
+//!
+//! Advisories about sessions have the subject `T.<tenant>.ctrl.advisory.<event>[.<region>.<agent>]`.
 //!
 //! One such message can have as many copies as the tenant has subscriptions. So its author only queues it. An [`AdvisoryPublisher`] publishes
 //! the queue in order and in the tenant's own turns, as a client would: through the same policy and routing, with pauses in the

@@ -1,8 +1,9 @@
-//! Client sessions of all protocols: subscriptions, publishes and refusals.
+//! The part of a client session that the native, NATS and MQTT protocols share. It checks each publish and subscription against the access
+//! policy, and then carries it out.
 //!
-//! The protocol machines (such as [`crate::session::native`]) turn bytes into calls of `Client`, and results into bytes. The
-//! principal is fixed before the first byte, and the client cannot change it. Policy decides about each publish and
-//! subscription. A refusal is counted and logged here, once, and the session continues.
+//! The state machine of each protocol (such as [`crate::session::native`]) turns bytes into calls of `Client`, and results into bytes. The
+//! *principal*, the authenticated identity, is fixed before the first byte, and the client cannot change it. A refusal is counted and
+//! logged here, once, and the session continues.
 
 use std::sync::Arc;
 

@@ -1,5 +1,8 @@
-//! Session of a store in one tenant: it subscribes to the subjects of streams, announces deliver subjects, sends answers, and asks
-//! for the messages of its copies. A site has the same port as a home.
+//! Connects a tenant's stream store to the broker's routing through an internal session, the *port*. The tenant's main store (*home*) and
+//! its further stores (*sites*) use the same kind of port.
+//!
+//! A port subscribes to the subjects of streams, announces the deliver subjects of consumers, sends responses, and requests messages for
+//! sources and mirrors.
 //!
 //! The home never waits for room. Answers without room wait in an outbox for their broker and lane, so a slow broker delays no
 //! other.

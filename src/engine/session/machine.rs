@@ -1,4 +1,4 @@
-//! Interface between the node and a client protocol. One trait lets one pump move the bytes of all protocols.
+//! The trait that the state machine of each client protocol implements, so that one I/O loop in the broker can serve all protocols.
 
 use std::fmt;
 use std::sync::Arc;

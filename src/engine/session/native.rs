@@ -1,4 +1,5 @@
-//! Protocol machine of one native session: bytes in, effects out.
+//! State machine of one client session in Glocal's native protocol. It reads the client's bytes, and returns responses and other effects
+//! for the caller to carry out.
 //!
 //! It translates frames to calls of [`crate::session::client`], and results to frames. A refusal is answered and leaves the
 //! session open. A protocol error ends the session.

@@ -1,5 +1,7 @@
-//! Tracks the JetStream pull requests of one session at its own broker, for flow control and clean-up. It runs in the session's task, so
-//! the tenant pays for it.
+//! Tracks the JetStream pull requests of one session, for flow control and clean-up. It runs at the session's own broker, while the streams
+//! are at the tenant's *home* broker.
+//!
+//! It runs in the session's task, so the tenant pays for it.
 //!
 //! - **Credit.** The mesh delivers in order, so one full session would block its whole tenant on this broker. Each pull therefore
 //!   names a window, and the home sends more only after the session has written earlier deliveries.

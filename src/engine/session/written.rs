@@ -1,4 +1,4 @@
-//! Counts of messages taken from the lanes of a session: written to its client, or lost with the connection.
+//! Counts the messages taken from a session's send queues, as either written to its client or lost with the connection.
 
 use std::sync::Arc;
 

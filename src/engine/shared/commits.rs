@@ -1,4 +1,4 @@
-//! Publishes of the native protocol whose acknowledgement waits for the commit of a session store.
+//! Table of the native protocol's publishes whose acknowledgement waits until the store of persistent MQTT sessions has committed them.
 //!
 //! Each has a *ticket*, which the store's answer names. An MQTT session keeps such a list itself.
 //!

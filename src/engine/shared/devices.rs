@@ -1,4 +1,5 @@
-//! Table of client ids: the MQTT sessions of this broker, connected or parked.
+//! Table of this broker's MQTT sessions by client id. It has the connected ones, and the *parked* ones, which wait for their client to
+//! reconnect.
 //!
 //! A session's key consists of its tenant, agent and client id. So no agent can take over the session of another one. A new
 //! connection that finds its key in use claims it, and looks again until the session is parked or has ended.

@@ -1,4 +1,5 @@
-//! State of acknowledged delivery: messages that wait for acknowledgements or for their turn.
+//! State of acknowledged delivery between brokers: sent messages that wait for acknowledgements, and received ones that wait for delivery
+//! in order.
 //!
 //! [`crate::deliver::reliable`] connects this state to the lanes and to other brokers.
 //!

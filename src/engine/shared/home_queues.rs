@@ -1,4 +1,5 @@
-//! Messages that wait for the home on this broker. A tenant has a queue only while it has such messages.
+//! Input queues of this broker's stream store (the *home*), for messages to store, API requests and acknowledgements. A tenant has a queue
+//! only while it has such messages.
 //!
 //! The tenant's streams wait until their republished messages are published, and one of these may be for another stream. If it waited
 //! for room here, both would wait in a circle. So such messages exceed the limit of a queue, and make its other publishers wait.

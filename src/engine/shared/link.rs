@@ -1,4 +1,5 @@
-//! Links: an edge with its queues.
+//! A *link* holds the outgoing queues towards one neighbouring broker. Messages wait in *lanes*, one for each tenant and class, and name
+//! brokers and senders by short numbers (*handles*).
 //!
 //! Frames in a lane refer to brokers and senders by handle. A link announces each handle in the lane before the first
 //! frame that uses it. The announcement is queued under the same lock and is never dropped, so the receiver can resolve

@@ -1,4 +1,4 @@
-//! Link state on the control stream of a bridge: conversion between topology messages and frames.
+//! Encodes, decodes and queues the link-state messages with which brokers tell their neighbours which connections between brokers are up.
 
 use std::collections::VecDeque;
 

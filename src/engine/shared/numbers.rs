@@ -1,4 +1,4 @@
-//! Numbers of sessions and senders.
+//! Allocates the numeric ids of sessions and senders, and the unguessable tickets of requests to other tenants.
 //!
 //! Clients see the numbers of sessions, so these must not depend on other tenants. Each tenant counts in a block of its own, at a
 //! place that a secret chooses: 48392000001, 48392000002, and so on. Numbers are unique in one run of a broker. They stay below 2⁵³, so

@@ -1,4 +1,5 @@
-//! Unanswered publishes of MQTT sessions that have ended with a refusal.
+//! Remembers the unacknowledged publishes of MQTT sessions that have ended with a refusal, so that a retransmission in the next session
+//! skips the steps that are done.
 //!
 //! A refusal ends a connection of MQTT 3.1.1. Paho then sends its unanswered messages again, with the DUP flag, although it asks for
 //! a clean session. So the broker remembers for a while which parts of these publishes are done.

@@ -1,4 +1,4 @@
-//! The ports of a broker as fields of a JSON object.
+//! Serializes and deserializes the listening ports of a broker as fields of a JSON object.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Text as people paste it: with quotes, marks of mail and chat, broken lines and invisible characters.
+//! Cleans up an enrolment token that a person has pasted. It removes quotes, marks of mail and chat, line breaks and invisible characters.
 
 /// Text without its white space and marks.
 pub(super) struct Pasted {

@@ -1,4 +1,5 @@
-//! Compares existing files with the plan and makes the missing ones in memory.
+//! First phase of applying a *plan*, the description of a fabric: compares the existing files with the plan, and makes the missing ones in
+//! memory.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

@@ -1,4 +1,5 @@
-//! The key `away_days`: the longest cut that a broker and its agents outlast, and the lifetimes that follow from it.
+//! Derives the minimum lifetimes of certificates and of the *bundle* (the signed rules) from the plan's key `away_days`: the longest
+//! network partition (*cut*) that a broker and its clients must outlast.
 //!
 //! A cut can begin at the worst moment, just before a renewal. The re-signer renews the bundle when half of its validity is left.
 //! The holder of a certificate renews it when at least three tenths are left. Each of these rests must last as long as the cut.

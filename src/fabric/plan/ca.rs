@@ -1,4 +1,4 @@
-//! The key `ca` of a tenant, which names the CAs that issue its agents.
+//! Parses and checks the key `ca` of a tenant in a fabric's plan. It names the CAs that may issue certificates to the tenant's clients.
 
 use std::path::PathBuf;
 

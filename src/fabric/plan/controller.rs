@@ -1,4 +1,7 @@
-//! The controller of a plan, and the brokers that join through it.
+//! Checks that the *controller* in a fabric's plan, the broker that enrols machines, also signs the rules, and that brokers marked `join`
+//! can join through it.
+//!
+//! It also checks that no tenant's name equals a tenant's id or another tenant's name, since commands could not tell them apart.
 
 use glocal_settings::Reader;
 

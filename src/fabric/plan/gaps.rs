@@ -1,4 +1,5 @@
-//! Brokers of a tenant that have no path to its *centre*: its home, or otherwise its first broker.
+//! Warns of *gaps* in a fabric's plan: brokers of a tenant that have no path to its *centre*. The centre is the broker that stores its
+//! streams, or otherwise its first broker.
 //!
 //! A plan may split a tenant on purpose, so a gap is only a warning. Its repair never gives the tenant to a further broker.
 

@@ -1,4 +1,7 @@
-//! The key `home` of a tenant, and the keys of a broker of a cell.
+//! Parses and checks where a fabric's plan stores each tenant's streams. The key `home` names one broker, or a *cell* of brokers that share
+//! a PostgreSQL database.
+//!
+//! It also reads the keys that connect a broker of a cell to its database.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! The table `mqtt` of the plan and of a tenant. A key of the tenant overrides that of the plan.
+//! Parses the table `mqtt` in a fabric's plan, which configures stored MQTT sessions for all tenants or for one. A key of the tenant
+//! overrides that of the plan.
 
 use glocal_core::access::bundle::MqttTerms;
 use glocal_settings::Reader;

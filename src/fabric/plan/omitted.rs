@@ -1,4 +1,5 @@
-//! Keys that a plan leaves out. Their defaults can depend on the directory to which the plan is applied.
+//! Records which keys a fabric's plan leaves out, so that their defaults can be filled in later. These can depend on the directory to which
+//! the plan is applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! The part of the bundle that a tenant's administrators may change, as a TOML file for `glocal tenant`.
+//! Parses and writes the TOML file for `glocal tenant`. It holds the part of the signed rules (the *bundle*) that a tenant's administrators
+//! may change.
 //!
 //! Its tables are those of a plan, without the keys that name the tenant. The file cannot express anything else.
 

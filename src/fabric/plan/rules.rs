@@ -1,4 +1,5 @@
-//! The tables `[[rule]]`, and the names in them and in grants: a filter, or a topic of MQTT.
+//! Parses the access rules of clients, the tables `[[rule]]`, in a fabric's plan. It also parses the subject filters or MQTT topics in
+//! rules and in grants to other tenants.
 
 use glocal_core::access::bundle::{AgentRule, Fleet, PlaceholderError};
 use glocal_core::name::{Label, RawFilter};

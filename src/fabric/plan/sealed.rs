@@ -1,4 +1,4 @@
-//! The key `sealed_at` of a tenant, which names the brokers that may see its payloads.
+//! Parses and checks the key `sealed_at` of a tenant in a fabric's plan. It names the only brokers that may decrypt the tenant's payloads.
 
 use glocal_core::limits::SEAL_MEMBERS_MAX;
 use glocal_core::name::NodeId;

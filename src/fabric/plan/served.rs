@@ -1,4 +1,4 @@
-//! The key `tenants` of a broker, and the brokers that serve a tenant.
+//! Decides which brokers of a fabric's plan serve a tenant, and parses the key `tenants` with which a broker is limited to some tenants.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! The ports that serve tunnels, native sessions and enrolment together: `single_port`, and the controller's `enroll_port`.
+//! Chooses the addresses of a broker's *shared* TCP ports, which serve tunnels between brokers, native sessions and enrolment together:
+//! `single_port`, and the controller's `enroll_port`.
 
 use glocal_core::listener::Listener;
 use glocal_core::name::HostPort;

@@ -1,4 +1,4 @@
-//! The tables `[[tenant.site]]`: further stores of a tenant, each on one broker.
+//! Parses and checks the tables `[[tenant.site]]` in a fabric's plan. A *site* is a further store for a tenant's streams, on one broker.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! Brokers whose loss splits a tenant: the cut vertices of its edges (Hopcroft and Tarjan, 1973).
+//! Finds the single points of failure in a fabric's plan: brokers whose loss would partition a tenant. They are the cut vertices of the
+//! tenant's graph of brokers (Hopcroft and Tarjan, 1973).
 //!
 //! Only a tenant's *sites* count, which here are the brokers of its regions and of its stores. A relay that is cut off harms nobody.
 

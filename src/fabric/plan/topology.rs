@@ -1,4 +1,5 @@
-//! Brokers and edges of a plan: each broker has its own ports and directory, and each edge can be dialled.
+//! Parses the brokers of a fabric's plan, and the links (*edges*) between them. It checks that each broker has its own ports and directory,
+//! and that each edge can be dialled.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

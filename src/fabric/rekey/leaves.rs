@@ -1,4 +1,5 @@
-//! Finds the certificates of brokers and agents in a fabric's directory, and replaces their keys in a rekey.
+//! Finds the certificates of brokers and clients in a fabric's directory, and replaces their keys in a *rekey*, the replacement of the
+//! fabric's CAs.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Whole buckets of both kinds.
+//! HTTP handlers that create and delete key-value and object buckets, and list their contents.
 
 use bytes::Bytes;
 use futures_util::stream::{empty, try_unfold};

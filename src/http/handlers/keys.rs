@@ -1,4 +1,4 @@
-//! Keys of key-value buckets. The `ETag` of a key is its revision with a digest of its value.
+//! HTTP handlers that read, write and delete the keys of key-value buckets. The `ETag` of a key is its revision with a digest of its value.
 
 use std::time::Duration;
 

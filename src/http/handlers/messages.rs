@@ -1,4 +1,4 @@
-//! Stored messages, read without a consumer.
+//! HTTP handlers that list, read and delete the messages in a stream, without a consumer.
 
 use glocal_client::{Class, ErrorKind, Message, Publish, StreamError};
 use glocal_core::limits::{DIRECT_GET_BYTES_MAX, HTTP_BATCH_MAX};

@@ -1,4 +1,4 @@
-//! Messages that need no stream: publishes, requests, and subscriptions as server-sent events.
+//! HTTP handlers for messages that need no stream: publishes, requests, and subscriptions as server-sent events.
 
 use std::future::ready;
 use std::sync::Arc;

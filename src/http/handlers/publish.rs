@@ -1,4 +1,4 @@
-//! Publishes that a stream stores.
+//! HTTP handlers that publish one message or a list of messages to a stream, and confirm that they are stored.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The steps that reads of keys and of objects share: conditions, range, and the headers that describe the bytes.
+//! The steps that HTTP reads of keys and of objects share: conditional requests, byte ranges, and the response headers that describe the
+//! contents.
 
 use std::ops::Range;
 

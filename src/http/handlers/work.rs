@@ -1,4 +1,4 @@
-//! Routes of workers: pulls and acknowledgements.
+//! HTTP handlers with which workers pull messages from a stream's consumer, and acknowledge them.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Stores the chunks of one put in order, with many of them in flight.
+//! Uploads the chunks of one object to its bucket's stream in order, with many of them in flight.
 //!
 //! A chunk has no number: its place is its position in the stream. If one is refused or gets no answer, later ones may
 //! still be stored. So the writer keeps all unconfirmed chunks. After an outage, it deletes what follows the last

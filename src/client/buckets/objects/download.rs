@@ -1,4 +1,4 @@
-//! Reads an object, and compares it with its description.
+//! Downloads an object from a bucket chunk by chunk, and verifies its size and SHA-256 against its metadata.
 
 use std::fmt;
 use std::ops::Range;

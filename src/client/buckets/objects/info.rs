@@ -1,4 +1,5 @@
-//! Descriptions of objects, and their JSON. Any client of the tenant can write one, so it is checked like all input.
+//! The metadata (*description*) of an object in a bucket, and its JSON. Any client of the tenant can write a description, so it is checked
+//! like all input.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;

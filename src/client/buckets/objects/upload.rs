@@ -1,4 +1,4 @@
-//! Writes an object: first its chunks, then its description.
+//! Uploads an object to a bucket: first its chunks, then its metadata, which makes the object visible.
 
 use std::fmt;
 use std::time::SystemTime;

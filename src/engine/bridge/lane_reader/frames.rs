@@ -1,4 +1,6 @@
-//! Frames of one lane, in their order. Announcements and records are processed here, messages in [`super::relay`].
+//! Decodes and dispatches, in order, the frames that another broker sends in one *lane*: the traffic of one tenant and class.
+//!
+//! Announcements and records are processed here, messages in [`super::relay`].
 
 use bytes::{Buf, Bytes};
 use glocal_core::count::Drop as DropReason;

@@ -1,5 +1,6 @@
-//! Fast path for relayed messages: a cache of routes with prepared frames. A frame with the same extensions and name as an earlier one has
-//! the same targets, so it is forwarded without being decoded.
+//! Fast path for messages from another broker: a cache of routes with frame templates.
+//!
+//! A frame with the same extensions and subject as an earlier one has the same targets, so it is forwarded without being decoded.
 
 use std::sync::Arc;
 

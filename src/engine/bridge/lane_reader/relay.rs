@@ -1,4 +1,4 @@
-//! Relayed messages: for this broker, for other brokers, or both.
+//! Handles a message that arrives from another broker: delivers it to local subscribers, forwards it to further brokers, or both.
 
 use std::sync::Arc;
 

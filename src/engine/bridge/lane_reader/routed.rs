@@ -1,4 +1,5 @@
-//! Routed control frames: for this broker, or forwarded to another one.
+//! Handles a control frame that travels between two brokers over several hops: accepts it if it is for this broker, and otherwise forwards
+//! it.
 
 use std::sync::Arc;
 

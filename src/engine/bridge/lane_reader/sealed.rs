@@ -1,4 +1,5 @@
-//! Sealed frames for which this broker is a target.
+//! Decrypts the *sealed* messages that are addressed to this broker. Their first broker has encrypted them, so that relays cannot read
+//! them.
 //!
 //! A frame that does not open is dropped and counted. The bridge stays, because any broker on the way may have changed the frame.
 

@@ -1,4 +1,4 @@
-//! Prepared copies: frame templates for the plain messages of one route.
+//! Fast path of message delivery: frame templates, called *prepared copies*, for repeated small messages that take the same route.
 //!
 //! A route prepares one copy for each target ([`Prepared::new`]). A *plain* message has no reply subject and no time to
 //! live, its payload is small, and its class is not acknowledged. [`Batch::send`] writes such a message into each

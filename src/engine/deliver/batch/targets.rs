@@ -1,4 +1,4 @@
-//! Targets of a batch, each with its collected frames.
+//! Per-target buffers of a batch of outgoing frames. A target is a client's session or a link to another broker.
 
 use std::sync::Arc;
 

@@ -1,4 +1,7 @@
-//! Copies of a sealed tenant's message, at its origin. Each frame is sealed for its own targets, also when it is retransmitted.
+//! Encrypts the copies of a message for other brokers if its tenant is *sealed*, which means that only chosen brokers may read its
+//! payloads.
+//!
+//! This happens at the broker at which the message enters. Each frame is sealed for its own targets, also when it is retransmitted.
 
 use std::sync::Arc;
 

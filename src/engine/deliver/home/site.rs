@@ -1,4 +1,4 @@
-//! Choice among the stores of a tenant with sites.
+//! Chooses which of a tenant's stream stores gets a message: its *home*, the main store, or a *site*, a further store on another broker.
 //!
 //! One store takes each publish: the site at which it enters, if a stream there has the subject, and otherwise the home. Plain subjects
 //! of buckets mean the home here: a NATS session has given those of a site's own bucket the site's form.

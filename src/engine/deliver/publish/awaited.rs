@@ -1,4 +1,4 @@
-//! Acknowledgement and replies that a publisher waits for.
+//! Tracks the acknowledgement and the replies that a publisher waits for, while its message goes to other brokers in several parts.
 //!
 //! Other brokers may answer the first part of a message before the last part is sent. So both stay open until
 //! [`Awaited::close`], and the publisher gets no result that covers only some parts.

@@ -1,5 +1,6 @@
-//! Third step of a publish: collects the copies in the batch. Copies for other brokers that may have to be sent again are also
-//! stored; [`crate::deliver::reliable`] takes care of them from then on.
+//! Third step of a publish: adds a copy of the message for each receiver to the batch of outgoing frames.
+//!
+//! Copies for other brokers that may need a retransmission are also stored; [`crate::deliver::reliable`] takes care of them from then on.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Second step of a publish in a reliable class: makes sure that every receiver has room before any of them gets a copy.
+//! Second step of a publish with acknowledged delivery: checks that every receiver's queue or send window has capacity before any receiver
+//! gets a copy.
 //!
 //! The room is taken when the copies are queued. So a publish that fails here has nothing to give back.
 

@@ -1,4 +1,5 @@
-//! Messages of reliable classes that have reached their target: queued in sequence for the sessions, or stored.
+//! Receiving side of acknowledged delivery between brokers. It queues arriving messages for local sessions in sequence, and buffers those
+//! that cannot be delivered yet.
 //!
 //! A message is delivered only if all lanes of its subscribers have room; observers never delay it. Two readers may
 //! bring messages of one origin. While one reader delivers, the other one only stores its messages, and `flush`

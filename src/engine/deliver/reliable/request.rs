@@ -1,5 +1,7 @@
-//! Requests in unacknowledged classes. They are stored for a moment, in case a target has no subscriber left. Another
-//! member of the queue group is then chosen. If there is none, the requester is informed.
+//! Redirects a request of an unacknowledged class if its target broker has no subscriber left. The request is kept for a moment, so that
+//! another member of the queue group can get it.
+//!
+//! If there is no other member, the requester is informed.
 //!
 //! Interest takes time to cross the mesh, and a member may leave meanwhile. The target then answers with
 //! [`glocal_wire::control::Unserved`]. Other `live` and `tele` messages are not stored: without a subscriber, the

@@ -1,4 +1,5 @@
-//! Everything after the first attempt: retransmission, choice of other targets, and reports of other brokers.
+//! Retransmits the messages that other brokers have not acknowledged, and chooses other targets for them if necessary. It also handles the
+//! acknowledgements and refusals of those brokers.
 //!
 //! `tick` visits only tenants whose flows have work. It sends overdue messages again, also over a new path, and gives
 //! up targets that stay out of reach. A target's presence, bridge or answers show when it has restarted. Its plain

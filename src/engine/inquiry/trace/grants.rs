@@ -1,4 +1,7 @@
-//! Grants in a trace. Their holder learns its rights, and nothing about the owner's subscribers.
+//! Explains *grants*, the permissions that one tenant gives to another, in a *trace*, the dry run of a publish.
+//!
+//! The holder of a grant learns its rights, and nothing about the subscribers of the granting tenant. An administrator learns which grants
+//! let other tenants read the subject or send requests to it.
 
 use glocal_core::access::bundle::Grant;
 use glocal_core::limits::{CALL_MS, TRACE_LISTED_MAX};

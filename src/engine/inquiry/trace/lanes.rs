@@ -1,4 +1,4 @@
-//! State of the lanes that a traced message would enter.
+//! Describes the send queues (*lanes*) that a message would enter, for a *trace*, the dry run of a publish.
 
 use std::collections::BTreeSet;
 

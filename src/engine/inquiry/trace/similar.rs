@@ -1,4 +1,4 @@
-//! Filters in a tenant's table that a mistyped subject may have been meant for.
+//! Finds subscription filters that resemble a subject, so that a *trace*, the dry run of a publish, can point out a likely typing error.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;

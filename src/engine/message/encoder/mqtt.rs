@@ -1,4 +1,5 @@
-//! MQTT: one [record](crate::message::record) for all matching subscriptions of a session. Answers become notes for its machine.
+//! Encodes deliveries to an MQTT session: one [record](crate::message::record) for all of its matching subscriptions. Results of operations
+//! become *notes*, events for the session's state machine.
 
 use bytes::{Bytes, BytesMut};
 use glocal_core::deny::Deny;

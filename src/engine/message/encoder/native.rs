@@ -1,4 +1,4 @@
-//! Native protocol: one frame names all subscriptions of a session.
+//! Encodes deliveries and responses in Glocal's native client protocol. One frame names all matching subscriptions of a session.
 
 use std::borrow::Cow;
 

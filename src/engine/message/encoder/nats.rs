@@ -1,4 +1,4 @@
-//! NATS protocol: one message for each subscription.
+//! Encodes deliveries and responses in the NATS protocol, which needs one message for each matching subscription.
 
 use std::borrow::Cow;
 

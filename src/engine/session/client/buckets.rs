@@ -1,4 +1,5 @@
-//! Buckets of the site at which a NATS client is connected.
+//! Redirects a NATS client's key-value and object operations to the buckets of the local *site*, a tenant's further stream store on this
+//! broker. Such a bucket hides the one of the same name in the main store (*home*).
 //!
 //! NATS clients write keys and objects with plain subjects, whatever their domain, so such a publish must reach a site's own
 //! bucket. A client without a domain must then read that bucket, too. So all plain names of such a bucket get the site's form, as

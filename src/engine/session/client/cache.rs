@@ -1,4 +1,5 @@
-//! Decision cache of a session. An entry has the decision of policy about a name, the subscribers, and the prepared copies.
+//! Caches, for each subject that a session publishes to, the decision of the access policy, the subscribers, and the frame templates
+//! (*prepared copies*).
 //!
 //! A decision holds for one policy epoch and one generation of its tenant's table. Its key is the class and the name,
 //! byte for byte as the client wrote it.

@@ -1,4 +1,5 @@
-//! [Calls](glocal_core::call) of a session: its requests under another tenant's grant.
+//! Opens and withdraws the [calls](glocal_core::call) of a session: its requests to another tenant that has granted access. That tenant
+//! sees a substitute reply subject.
 
 use std::sync::Arc;
 

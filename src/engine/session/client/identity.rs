@@ -1,4 +1,5 @@
-//! Identity of a session, and the log lines of its refusals and permits.
+//! The authenticated identity of a client session. It also counts and logs the operations that the access policy refuses, and can log those
+//! that it allows.
 
 use core::net::SocketAddr;
 use std::sync::Arc;

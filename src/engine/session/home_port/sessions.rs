@@ -1,4 +1,5 @@
-//! Part of a port that serves the store of MQTT sessions: it enters the store's interests into the routing table.
+//! Enters the filters for which the store of MQTT sessions wants messages, its *interests*, into the routing table. This is a part of the
+//! *port*, the store's internal session.
 //!
 //! The interest of persistent sessions is announced, so that other brokers send their messages also while the clients are away. That
 //! of other stores stays here: it concerns only the messages that enter at this broker.

@@ -1,4 +1,5 @@
-//! Transport for sources and mirrors: sends their requests to the store of their origin, and matches the answers.
+//! Transport for stream replication. It sends the requests of sources and mirrors (*copies*) to the store that has their origin stream, and
+//! matches the responses.
 //!
 //! A request is never queued here, because its copy repeats it. An answer counts only if it comes from the broker that was asked
 //! last for its store, and is addressed to this port.

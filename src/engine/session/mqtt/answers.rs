@@ -1,4 +1,7 @@
-//! Publishes of QoS 1 and 2 that wait for their answer. Answers keep the order of the publishes.
+//! Tracks an MQTT client's publishes of QoS 1 and 2, and decides when each gets its acknowledgement (`PUBACK` or `PUBREC`) or its refusal.
+//! These *answers* are sent in the order of the publishes.
+//!
+//! In the table, a *store* keeps streams, and the *session store* keeps persistent MQTT sessions.
 //!
 //! | the message | is acknowledged |
 //! | --- | --- |
@@ -7,13 +10,16 @@
 //! | has missed a stream that may store it | never |
 //! | is in no stream | when all reachable brokers with subscribers have it |
 //!
-//! Two waits end after [`MQTT_PATIENCE_MS_MAX`], because their result would be an acknowledgement in a cut, too: that for a home
-//! whose known streams lack the topic, and at a session store that for other brokers.
+//! Two waits end after [`MQTT_PATIENCE_MS_MAX`], because a network partition would lead to an acknowledgement, too. One is the wait for the
+//! *home*, the broker that stores the tenant's streams, if its known streams lack the topic. The other is the wait for other brokers, if
+//! this broker has a session store.
 //!
-//! A retained message also waits for the home, but only for a while: a home out of reach must not stop a site.
+//! A retained message also waits for the home, but only for a while: an unreachable home must not stop a *site*, a broker with a further
+//! store of the tenant.
 //!
-//! A publish that gets no answer leaves a note of its parts that are done, for its repeat. In MQTT 3.1.1, a refusal ends the
-//! connection only when the stores have answered the publishes behind it, because a clean session would miss these answers.
+//! A publish that is not acknowledged leaves a note of the steps that are done, so that its retransmission skips them. In MQTT 3.1.1, a
+//! refusal ends the connection only when the stores have responded to the later publishes, because a clean session would miss these
+//! responses.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,4 +1,5 @@
-//! Session without a connection: its will, its queue while it is parked, and its end.
+//! Runs an MQTT session after its connection has ended. It publishes the will, queues messages while a persistent session is *parked*
+//! (waiting in memory for its client), and ends the session.
 //!
 //! A parked session empties its lanes at once, so it never makes a publisher wait. It keeps the messages of QoS 1 and 2 that fit
 //! into its queue, and counts all others as dropped.

@@ -1,4 +1,4 @@
-//! `CONNECT`: its checks, the registration of the client id, and `CONNACK`.
+//! Handles the MQTT `CONNECT` packet: checks it, registers the client id, and responds with `CONNACK`.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Reasons for the end of a connection, and for the refusal of an operation.
+//! Reasons for ending an MQTT connection or refusing an operation, and their MQTT reason codes.
 
 use glocal_core::deny::Deny;
 use glocal_wire::mqtt::{Code, MqttError};

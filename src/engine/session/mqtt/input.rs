@@ -1,4 +1,4 @@
-//! Packets of a client after its `CONNECT`.
+//! Decodes and dispatches the MQTT packets that a client sends after its `CONNECT`.
 
 use glocal_core::limits::{MQTT_RECEIVE_MAX, WORK_OPERATION, WORK_PING};
 use glocal_core::time::Time;

@@ -1,4 +1,4 @@
-//! Messages of a client in the form of the mesh: a `PUBLISH`, or a will.
+//! Translates an MQTT `PUBLISH` or will into the broker's own form of a message: subject, reply subject and headers.
 
 use glocal_core::deny::Deny;
 use glocal_core::limits::HEADERS_BYTES_MAX;

@@ -1,4 +1,4 @@
-//! Narrowing of a filter to the allow rules of its client.
+//! Narrows an MQTT topic filter to the subjects that the tenant's allow rules let the client read.
 //!
 //! A client that may read only `user1.>` can subscribe to `#`, as with Mosquitto. Routes, shares and stores then learn `user1.>`, and
 //! never `>`. Otherwise each device of a fleet would draw all messages of its tenant to its broker.

@@ -1,4 +1,5 @@
-//! Events from other tasks: results of publishes, refusals, and takeovers.
+//! Handles the events (*notes*) that other tasks send to an MQTT session: results of publishes, refusals, and session takeovers. It then
+//! writes the acknowledgements that are due.
 
 use bytes::Bytes;
 use glocal_core::deny::{Access, Deny};

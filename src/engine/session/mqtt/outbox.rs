@@ -1,4 +1,5 @@
-//! Deliveries of a session: packets for records, those that the client has not acknowledged, and those that wait.
+//! Encodes the messages for an MQTT client as packets. It tracks the deliveries that the client has not acknowledged, and those that wait
+//! to be sent.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,5 @@
-//! Prevents loss and duplicates just after a session has moved from memory into the session store.
+//! Prevents loss and duplicates just after an MQTT session has moved from memory into the *session store*, which keeps persistent sessions
+//! on disk.
 //!
 //! Other stores learn its filters a moment later. Until then they mark the live copies that they queue for other sessions, but queue
 //! nothing for this one. So for [`MQTT_OVERLAP_MS`], the session takes all live copies from other brokers directly, which

@@ -1,4 +1,4 @@
-//! State of disconnected persistent sessions.
+//! Holds the state of *parked* MQTT sessions: persistent sessions that wait in memory for their client to reconnect.
 //!
 //! The table of client ids stores an index into this map, so that it does not depend on [`State`].
 

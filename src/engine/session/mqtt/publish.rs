@@ -1,4 +1,4 @@
-//! `PUBLISH` of a client.
+//! Handles an MQTT client's `PUBLISH` packet: publishes the message, and has it retained if the client asks for that.
 
 use std::sync::Arc;
 

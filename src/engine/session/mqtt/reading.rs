@@ -1,4 +1,4 @@
-//! Fetches the retained messages for new subscriptions from the tenant's home, page by page.
+//! Fetches the retained messages for new MQTT subscriptions, page by page, from the *home*, the broker that stores the tenant's streams.
 //!
 //! The session asks the home for one page of each subscription at a time, for many subscriptions at once. It cannot know the size
 //! of an answer, and expects that of the last ones. It discards a page for which it has no room, and asks for it again later.

@@ -1,4 +1,5 @@
-//! Subscriptions at a broker with a session store. They are in the routing table, for live messages, and in the store.
+//! Keeps an MQTT session's subscriptions registered in two places: in the routing table, for live messages, and in the broker's store of
+//! persistent sessions.
 
 use glocal_core::limits::{MQTT_FILTERS_MAX, MQTT_NARROWED_MAX, MQTT_NARROWED_PACKET_MAX, WORK_SUBSCRIPTION};
 use glocal_core::mqtt::stored::{Request, StoreState, Subscription};

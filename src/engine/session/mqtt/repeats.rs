@@ -1,4 +1,5 @@
-//! Publishes that a client sends again, because it has got no answer. A repeat does only what is missing.
+//! Recognises *repeats*: MQTT publishes that a client retransmits because it has got no acknowledgement. A repeat does only the steps that
+//! the first attempt has not done.
 //!
 //! A publish is a repeat if it has the packet id and the fingerprint of an unanswered one, and the DUP flag. Within one session,
 //! QoS 2 needs no flag. In doubt a message is new, because a duplicate does less harm than a loss.

@@ -1,4 +1,4 @@
-//! Shared subscriptions: their queue groups, and the messages that a member hands on when it leaves.
+//! Maps MQTT shared subscriptions to queue groups, and passes a leaving member's undelivered messages on to another member.
 //!
 //! A member hands on what it holds at the end of its connection, and again at the end of its session. A persistent session keeps
 //! what no connected member takes. A delivery of QoS 2 that has begun is never handed on (MQTT 5, section 4.8.2).

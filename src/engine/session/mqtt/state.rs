@@ -1,4 +1,4 @@
-//! State of one session. It passes from connection to connection.
+//! State of one MQTT session. It passes to the next connection when the client resumes the session.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};

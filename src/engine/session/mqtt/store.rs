@@ -1,4 +1,5 @@
-//! A session at a broker with a session store: its opening, the store's events, and its end.
+//! Connects an MQTT session to the broker's *session store*, which keeps persistent sessions on disk. It opens the stored session, handles
+//! the store's events, and releases or ends the session.
 //!
 //! A persistent session belongs to the store. A connection borrows it, and keeps nothing of it afterwards. A clean session is known to
 //! the store from its first subscription on, and works without the store if that fails.

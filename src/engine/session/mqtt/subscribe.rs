@@ -1,4 +1,4 @@
-//! `SUBSCRIBE` and `UNSUBSCRIBE`. Each is answered when it has taken effect.
+//! Handles the MQTT packets `SUBSCRIBE` and `UNSUBSCRIBE`. Each is acknowledged when it has taken effect.
 //!
 //! A filter of MQTT becomes several filters of names, with consecutive subscription numbers, see [`SIDS_PER_FILTER`].
 

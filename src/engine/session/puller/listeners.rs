@@ -1,4 +1,5 @@
-//! Messages to the home about a session's listeners.
+//! Tells the broker that stores a tenant's streams (its *home*) about a session's *listeners*: its subscriptions to the deliver subjects of
+//! JetStream push consumers.
 //!
 //! A listener is a pull that never ends. The broker repeats its notice, so the home can forget a listener that it does not hear of.
 //! Notices above the tenant's rate wait.

@@ -1,4 +1,5 @@
-//! Connections of a session to the stores at which it pulls or listens: the home, and sites. Each has its own window and credit.
+//! Tracks a session's connection to each stream store from which it consumes: the tenant's main store (*home*) and its further ones
+//! (*sites*). Each has its own flow control window and credit.
 
 use glocal_core::home::{CREDIT_SUBJECT, HomeGroup};
 use glocal_core::home_broker::HomeBroker;

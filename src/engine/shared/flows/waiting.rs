@@ -1,4 +1,4 @@
-//! Publishers that wait for an acknowledgement.
+//! Tracks a publisher that waits for its acknowledgement, and combines the results of a message's copies into that one acknowledgement.
 
 use std::sync::Arc;
 

@@ -1,5 +1,7 @@
-//! Defaults that depend on the directory. A default never takes a tenant's streams away, and never gives a running fabric a
-//! re-signer.
+//! Fills in the defaults of a fabric's *plan* that depend on earlier applies: each tenant's *home*, which stores its streams, and the
+//! *re-signer*, which renews the signed rules.
+//!
+//! A default never takes a tenant's streams away, and never gives a running fabric a re-signer.
 //!
 //! The file `bundle/default-homes` lists the tenants, one per line, that got their home when the plan had only one broker.
 

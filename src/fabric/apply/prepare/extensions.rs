@@ -1,4 +1,5 @@
-//! Warnings about the extensions of sections: brokers that cannot read them, and own CAs that end.
+//! Warns of the effects of optional features (*extensions*) in a tenant's *section*, its part of the signed rules. Older brokers may be
+//! unable to read them, and a tenant's own CA may expire.
 
 use glocal_core::access::bundle::{Bundle, Section};
 

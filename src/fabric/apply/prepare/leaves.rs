@@ -1,4 +1,5 @@
-//! Certificates of brokers and agents: their issue, their age and their renewal.
+//! Issues and renews the leaf certificates of brokers and clients (*agents*) when a fabric's plan is applied, and warns of old or revoked
+//! ones.
 //!
 //! A renewal certifies the key of the old certificate again, so it needs only the key of the CA. A revoked certificate is never
 //! renewed, because its key may be stolen.

@@ -1,4 +1,5 @@
-//! Tenants that leave the plan, and later tenants with their names. These inherit neither certificates nor grants.
+//! Records the tenants that are removed from a fabric's plan, so that a later tenant with the same name inherits neither their certificates
+//! nor their grants.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! Certificates that the new revocations of a plan hit.
+//! Finds the known certificates that the new revocations in a fabric's plan match (*hit*), and warns of revocations that look like
+//! mistakes.
 //!
 //! A revocation with a misspelt name is valid, and revokes nothing. Certificates can be issued elsewhere, so a revocation without
 //! a hit is only a warning.

@@ -1,4 +1,5 @@
-//! Keys of sealed tenants.
+//! Keeps or replaces the encryption keys of *sealed* tenants, whose payloads only chosen brokers (the *members*) may read, for the next
+//! version of the signed rules.
 //!
 //! A tenant keeps the key of the newest bundle while its members and their leaf keys stay. In every other case it gets a new one:
 //! the signer cannot decrypt the old key, and a key that was replaced must never return.
