@@ -1,4 +1,4 @@
-//! Requests to the JetStream API of the NATS server, and their answers.
+//! Sends requests to the JetStream API of the NATS server that is being migrated, and parses the responses.
 
 use std::collections::BTreeMap;
 

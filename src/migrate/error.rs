@@ -1,4 +1,4 @@
-//! Reasons why a migration stops.
+//! Defines the errors that stop a migration from a NATS server.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! Streams and consumers as the NATS server describes them.
+//! Parses the NATS server's descriptions of its JetStream streams and consumers, and derives the facts that a migration needs.
 
 use std::fmt;
 use std::ops::RangeInclusive;

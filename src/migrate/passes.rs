@@ -1,4 +1,5 @@
-//! Passes over the streams of an account.
+//! Copies the streams of a NATS account into Glocal in repeated passes. The copies stay *closed* to clients until the last pass has
+//! compared them with the server's streams.
 //!
 //! Messages never change, and a pass reads them in order. So a closed stream has each message that the server still has up to
 //! the last copied one, and perhaps some that the server has deleted since. Both sides are equal exactly if their numbers of

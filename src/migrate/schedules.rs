@@ -1,4 +1,4 @@
-//! Finds the schedules that have ended on the server, or will.
+//! Finds the scheduled messages of a stream that have ended on the NATS server, or will, because they would run on in Glocal.
 //!
 //! nats-server has no request for that. It cancels a schedule when another message gets its subject, and keeps the schedule's own
 //! message (`storeRawMsg` in its `filestore.go`). It also lets limits and times to live delete a schedule. The tenant does neither:

@@ -1,4 +1,4 @@
-//! Names and counts the state of streams, messages and consumers that does not move as it is.
+//! Lists and counts the state of streams, messages and consumers that a migration from a NATS server does not carry over unchanged.
 
 mod consumer_counts;
 

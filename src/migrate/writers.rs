@@ -1,5 +1,5 @@
-//! Tells the messages of clients from those that the server writes by itself: results of schedules, markers, and events. These go
-//! on in the tenant, so a move does not wait for their end. The command's own requests cause events, too.
+//! Distinguishes the messages of clients from those that the NATS server writes by itself: results of schedules, markers, and events.
+//! These continue in Glocal, so a migration does not wait for their end. The command's own requests cause events, too.
 
 use glocal_client::Headers;
 use glocal_core::home::EVENT_PREFIX;

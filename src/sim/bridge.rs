@@ -1,4 +1,5 @@
-//! Bridge of the simulation: bytes with delay on sixteen streams in each direction, until it breaks.
+//! Simulates a *bridge*, the connection between two brokers. It carries bytes with a delay on sixteen streams in each direction,
+//! until it breaks.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

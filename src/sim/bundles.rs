@@ -1,5 +1,8 @@
-//! Simulation of bundle changes: brokers joined by control streams with delay, a fabric that signs newer versions at random
-//! times, operators that install them on some brokers, and malicious peers that send false bundles.
+//! Simulates how brokers spread new *bundles*, the signed rules that they enforce. A bundle has a *head* for all brokers, and a
+//! *section* for each tenant.
+//!
+//! The brokers are joined by control streams with delay. The fabric signs newer versions at random times, operators install them on
+//! some brokers, and malicious peers send false bundles.
 //!
 //! Each bridge runs the engine's own [`Gossip`] and [`Allowance`]. Messages are tokens of a tenant. The oracle knows every
 //! section that was ever signed, and checks these invariants:

@@ -1,4 +1,5 @@
-//! Requests under a grant, and their oracle. Each tenant lets the next one call `b.>`.
+//! Simulates requests from one tenant to another under a *grant*, the other tenant's permission, and checks their responses. Each
+//! tenant lets the next one call `b.>`.
 //!
 //! Every subscriber of the owner answers, each with a reply subject of its own. These invariants always hold:
 //!

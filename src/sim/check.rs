@@ -1,4 +1,5 @@
-//! Invariants of the simulation at rest: every table is correct, all queues are empty, and all messages are accounted for.
+//! Checks the invariants that hold once the simulation is idle: every routing table is correct, all queues are empty, and all
+//! messages are accounted for.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

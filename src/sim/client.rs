@@ -1,4 +1,4 @@
-//! Client of the simulation: its session at the broker, bytes in transit, and expected answers.
+//! Simulates one client, with its session at the broker, the bytes in transit, and the responses that it expects.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

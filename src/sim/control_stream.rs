@@ -1,4 +1,4 @@
-//! Control streams of bridges: link-state frames between neighbours, with delay.
+//! Simulates the control stream between neighbouring brokers, which carries the link-state frames for routing, with a delay.
 
 use bytes::Bytes;
 use glocal_engine::driver::Command;

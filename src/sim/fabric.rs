@@ -1,4 +1,5 @@
-//! Fabrics of brokers that are joined by edges, and the start of one broker.
+//! Builds the topology of a simulated *fabric*, a set of brokers with the connections (*edges*) between them, and starts a broker in
+//! it.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Failover in simulated time: a publisher and a subscriber with more than one path between them, a fault on the path in use, and
-//! the time until a message arrives over another path. The goal is less than two seconds.
+//! Measures failover in simulated time. It breaks the path in use between a publisher and a subscriber, and times the first message
+//! that arrives over another path. The goal is less than two seconds.
 
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;

@@ -1,4 +1,5 @@
-//! Slow link shared by a tenant that floods it and a tenant that sends few messages.
+//! Tests fair scheduling on a slow simulated link: one tenant floods it, and the test measures the delay of another tenant's few
+//! messages.
 
 use glocal_core::name::Class;
 use glocal_core::quota::rate::TokenBucket;

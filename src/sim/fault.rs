@@ -1,5 +1,5 @@
-//! Faults of the simulation: bridges that fall silent in one or both directions, partitions, and frozen brokers. No end is
-//! notified. As in a node, an end detects a fault by the silence of its peer.
+//! Injects faults into the simulation: connections between brokers that fall silent in one or both directions, partitions, and frozen
+//! brokers. No end is notified. As in a real broker, an end detects a fault by the silence of its peer.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,5 @@
-//! Scale test of interest: a million filters on one broker, ten million in a mesh, their cost, and their effect on other tenants.
+//! Measures subscription filters at scale: the cost of a million on one broker and of ten million in a mesh of brokers, and their
+//! effect on other tenants.
 //!
 //! Brokers are the engine's drivers. Subscriptions pass policy, and traffic between brokers travels as bytes in lanes. The caller
 //! supplies a [`Gauge`] that measures time and memory, because the simulation has no clock.

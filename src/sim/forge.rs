@@ -1,5 +1,5 @@
-//! Malicious peer on the control stream of its own edge. It sends link state that is unsigned, signed by the wrong end, old or
-//! far ahead, and keys of other brokers (attacks 29 and 30). It has only its own key.
+//! Simulates a malicious broker that forges routing information on the control stream to its neighbour. It sends link state that is
+//! unsigned, signed by the wrong end, old or far ahead, and keys of other brokers (attacks 29 and 30). It has only its own key.
 
 use glocal_core::limits::INCARNATION_AHEAD_MS_MAX;
 use glocal_core::mesh::topology::{

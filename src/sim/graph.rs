@@ -1,4 +1,4 @@
-//! Graphs of brokers, and the cheapest paths in them.
+//! Generates the topologies of simulated brokers, such as rings and random graphs, and computes the cheapest paths in them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};

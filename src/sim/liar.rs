@@ -1,4 +1,5 @@
-//! Malicious peer that sends invalid lanes on its own edge (attacks 12 and 28). They must have no effect.
+//! Simulates a malicious broker that sends its neighbour forged *lanes*, the flows of one tenant's messages (attacks 12 and 28). They
+//! must have no effect.
 
 use bytes::{Bytes, BytesMut};
 use glocal_core::name::Class;

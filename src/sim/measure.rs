@@ -1,4 +1,5 @@
-//! Clock and memory gauge of the command, and its report on filters: results first, then one line per goal.
+//! Implements `glocal-sim --filters`, which measures the time and memory that many subscription filters cost, with the real clock and
+//! memory of the process. It prints the results, then one line for each performance goal, and fails if a goal is missed.
 
 use std::fs;
 use std::process::ExitCode;

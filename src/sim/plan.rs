@@ -1,4 +1,4 @@
-//! Plan of a simulation: brokers, edges and tenants, drawn from the seed.
+//! Generates the setup (*plan*) of a simulation from its seed: the brokers, the connections (*edges*) between them, and the tenants.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Run of one seed: phases with changes and faults, then a rest with checks, then a phase without changes and faults in which
-//! every message must reach exactly the right subscriptions.
+//! Runs the simulation for one seed. Phases with changes and faults come first, then checks of the idle system, and then a phase
+//! without changes and faults, in which every message must reach exactly the right subscriptions.
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::name::Class;

@@ -1,7 +1,7 @@
-//! Parser of the bytes in one direction of one bridge.
+//! Parses and checks the bytes that one simulated broker sends to another, like a wiretap.
 //!
-//! It shares no code with the engine, so that a bug in the engine is not repeated here. It checks that every lane belongs to a
-//! tenant that may cross, and counts the complete messages.
+//! It shares no code with the engine, so that a bug in the engine is not repeated here. It checks that every *lane* (the flow of one
+//! tenant and class) belongs to a tenant that may cross, and counts the complete messages.
 
 use std::collections::BTreeMap;
 

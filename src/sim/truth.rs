@@ -1,4 +1,5 @@
-//! Expected link state and routes when there are no more faults, from a computation that is independent of the engine.
+//! Checks the link state and routes of simulated brokers once faults have stopped, against a computation that is independent of the
+//! engine.
 
 use glocal_core::limits::LINK_DIGEST_MS;
 use glocal_core::mesh::routes::BrokerIndex;

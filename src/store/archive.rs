@@ -1,4 +1,4 @@
-//! Format of an export. Numbers are big-endian.
+//! Reads and writes the encrypted file into which a tenant's streams are exported. Numbers are big-endian.
 //!
 //! ```text
 //! file     "glocal-streams-2" · random id 16 · record …

@@ -1,4 +1,4 @@
-//! The two databases below the encryption, behind one interface.
+//! Puts the two databases for encrypted rows behind one interface: the embedded files, and PostgreSQL.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Files of the store, and the space on their disk.
+//! Manages the files of the embedded store, and a reserve of disk space that lets deletions go on when the disk is full.
 //!
 //! The database copies each page that it changes, so it needs free space even to delete. A reserve file holds such space. A write
 //! that finds the disk full takes a piece of the reserve and tries again. Pieces are small, because other programs can take them, too.

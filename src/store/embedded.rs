@@ -1,4 +1,5 @@
-//! Rows of all tenants in the files of `state_dir`. This module sees only encrypted values.
+//! Implements the embedded database, which keeps the rows of all tenants' streams in files under `state_dir`. This module sees only
+//! encrypted values.
 //!
 //! Each tenant has a [head](crate::heads), which names the *space* of its rows: a number in front of their keys. One small commit can therefore
 //! replace or drop all rows of a tenant.

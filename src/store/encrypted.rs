@@ -1,4 +1,5 @@
-//! Tenants in a database: terms, generations, and the encryption of each value.
+//! Encrypts each stored value with its tenant's data key, and checks that this broker may write the tenant. A *term* numbers each
+//! period of ownership, and a *generation* each move of the tenant to another broker.
 //!
 //! Each read and commit takes the tenant's data keys from the same snapshot as its rows, so no cache can be out of date after a
 //! rotation, an import or a failed commit. Every change of the database holds the lock of the [`Writer`]; reads never do. The other

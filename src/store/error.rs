@@ -1,4 +1,4 @@
-//! Errors of the store, and their meaning for each operation of a home.
+//! Defines the errors of the store, and converts them into those of opening a tenant, reading and committing.
 
 use std::error::Error;
 use std::io;

@@ -1,4 +1,5 @@
-//! Tables that say whose rows a space holds.
+//! Stores each tenant's *head*: the metadata record with its data keys and the number of its *space*, the range of keys that holds
+//! its rows. Another table lists the spaces that are to be deleted.
 //!
 //! The values of rows are authenticated, but a head is not. One flipped bit in it could make a tenant look empty. So each head
 //! has a checksum in a second table, and a tenant that is in only one of the two is damaged, not absent.

@@ -1,4 +1,4 @@
-//! Lists of keys, and encryption with AES-256-GCM-SIV (RFC 8452).
+//! Holds lists of encryption keys, reads and creates key files, and encrypts values with AES-256-GCM-SIV (RFC 8452).
 //!
 //! An encrypted value is `version u8 · key id u32 · nonce 12 · ciphertext · tag 16`. Nonces are random. The id is the start of the
 //! key's SHA-256 hash. The associated data says where a value belongs, so a value that was moved does not decrypt.

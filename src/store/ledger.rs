@@ -1,4 +1,5 @@
-//! Live bytes of each segment: the entries to which rows point. They decide which segments are compacted and deleted.
+//! Counts the live bytes in each *segment*, a file with large values. An entry is live while a row points to it. The counts decide
+//! which segments are compacted and deleted.
 //!
 //! Each checkpoint counts the pointers that it adds and removes. A count that is too low would delete messages. So each count has a
 //! checksum, and a segment without a sound count is kept for ever.

@@ -1,4 +1,5 @@
-//! Limits of the log, the memtable, the segments and a cell. Those that a home knows, too, are in [`glocal_core::limits`].
+//! Defines the limits of the write-ahead log, the memtable, the files with large values, and the PostgreSQL backend. Those that the
+//! stream logic needs, too, are in [`glocal_core::limits`].
 
 use glocal_stream::load::{LARGE_VALUE_BYTES, SEPARATED_BYTES};
 

@@ -1,4 +1,7 @@
-//! Threads of a store: two for commits, one for checkpoints, one for maintenance, two for the lease and for vacuums in a cell, and a few of the runtime's blocking threads for reads.
+//! Gives a broker its stream store, and runs the store's blocking work on threads.
+//!
+//! There are two threads for commits, one for checkpoints, and one for maintenance. With PostgreSQL, two more serve the lease and the
+//! vacuums. Reads use a few of the runtime's blocking threads.
 
 use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};

@@ -1,4 +1,4 @@
-//! Master key, which encrypts the data keys of all tenants.
+//! Loads and checks the file with the master key, which encrypts the data keys of all tenants.
 //!
 //! The file is read again before a tenant is opened and before data keys are stored. So a repaired file needs no restart, and no new
 //! data key depends on a master key that exists only in memory. Open tenants continue with the last usable content of the file.

@@ -1,4 +1,5 @@
-//! Changes since the last checkpoint, in the order of their keys. This module knows no files.
+//! Implements the *memtable*, which holds the changes since the last checkpoint in memory, in the order of their keys. This module
+//! knows no files.
 //!
 //! A row of the memtable replaces a stored row with its key. A deleted range hides stored rows, but not those of the memtable: they
 //! were written after it.

@@ -1,4 +1,5 @@
-//! The two [memtables](crate::memtable) of a store, as readers see them.
+//! Combines a store's two [memtables](crate::memtable), which hold the changes that no checkpoint has stored yet, into one view for
+//! readers.
 //!
 //! Commits change the *active* one. A checkpoint *freezes* it, and stores it while a new one takes the commits.
 

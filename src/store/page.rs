@@ -1,4 +1,4 @@
-//! The header and the pages of redb's file format 3. This module does no I/O.
+//! Parses the header and the pages of a redb database in file format 3, and computes their checksums. This module does no I/O.
 //!
 //! The header has the checksums of the roots, and each page those of its children. A page does not name its table, so only its parent
 //! tells how to read it.

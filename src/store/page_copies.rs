@@ -1,4 +1,5 @@
-//! Second copies of the database's shared pages, in `state_dir/streams.copies`. This module sees only encrypted values.
+//! Keeps spare copies of the database pages that several streams need, in `state_dir/streams.copies`, to repair damaged ones. This
+//! module sees only encrypted values.
 //!
 //! A page is *shared* if more than one stream needs it, see [`crate::tree`]. Its loss would stop a tenant or all of them. Such pages are
 //! few, so each checkpoint appends those that it has changed:

@@ -1,4 +1,5 @@
-//! Rows of all tenants in the PostgreSQL database of a *cell*. This module sees only encrypted values.
+//! Keeps the rows of all tenants' streams in PostgreSQL. The brokers that share this database for failover are a *cell*. This module
+//! sees only encrypted values.
 //!
 //! One broker of the cell is active, and the others stand by: see [`lease`]. A commit is one statement, which adds a row to the log.
 //! Readers merge the [memtable](crate::memtable) with the table of rows, and a [checkpoint] moves it there. `schema.sql` has the layout.

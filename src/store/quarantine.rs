@@ -1,4 +1,5 @@
-//! Quarantine of damaged pages: checkpoints leave out the rows that the database cannot change there.
+//! Quarantines damaged pages of the embedded database, so that checkpoints go on. They leave out the rows that the database cannot
+//! change on these pages.
 //!
 //! A commit is answered before its rows reach their pages. If one page then failed each checkpoint, the log would fill up and stop all
 //! tenants. So a page at which a change has failed is quarantined. Changes to it are *held*: they stay in the memtable, and each

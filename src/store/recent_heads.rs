@@ -1,4 +1,5 @@
-//! Changes of [heads](crate::heads) and of the list of garbage since the last checkpoint.
+//! Holds the changes of metadata since the last checkpoint: those of tenants' records ([heads](crate::heads)), and those of the list
+//! of key ranges (*spaces*) that are to be deleted.
 //!
 //! They are rows of a space of their own, so that the log and the memtable take them like any other commit. A checkpoint moves them into
 //! their tables. Numbers are big-endian.

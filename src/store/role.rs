@@ -1,4 +1,5 @@
-//! Role of this broker for its store: sole owner of embedded files, or active or standby in a cell.
+//! Defines the role of this broker for its store: sole owner of embedded files, or active or standby among the brokers that share a
+//! PostgreSQL database (a *cell*).
 
 /// Role of a broker for its store. After each change, all that the broker has read from the store is out of date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,5 @@
-//! Files in `state_dir/streams.values` with the large values of messages. This module sees only encrypted values.
+//! Reads and writes *segments*: the files in `state_dir/streams.values` that hold the large values of messages outside the database.
+//! This module sees only encrypted values.
 //!
 //! The database would write such a value more than twice, and store it in twice its size. So its row has only a pointer.
 //!

@@ -1,4 +1,5 @@
-//! Reads, which merge the memtable with the tables and follow pointers into segments. This module sees only encrypted values.
+//! Reads a consistent snapshot of the embedded store. A read merges the changes in memory (the *memtable*) with redb's tables, and
+//! follows pointers into the files with large values (*segments*). This module sees only encrypted values.
 //!
 //! If redb meets a damaged page, the read is repeated by a [walk](crate::tree). That read ends before the first key that the page may
 //! have held and that the memtable does not replace. So a damaged page fails no read that does not need it.

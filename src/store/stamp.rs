@@ -1,4 +1,5 @@
-//! Stamps, which show that database, log and segments belong together.
+//! Defines *stamps*: marks which show that the database, the write-ahead log and the files with large values (*segments*) belong
+//! together.
 //!
 //! A database from a backup would take the segments beside it for dead, and start the log again. So the database has a [`Lineage`],
 //! and the log and each segment have a block with a stamp:

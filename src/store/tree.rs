@@ -1,4 +1,4 @@
-//! Walks through the pages of one checkpoint, without redb and its cache.
+//! Traverses the B-tree pages of redb's file as of one checkpoint, without redb and its cache, so that reads can pass damaged pages.
 //!
 //! redb can only fail at a damaged page. A walk passes it, and learns from its parent exactly which addresses it has held. Reads,
 //! the [quarantine](crate::quarantine) and the [copies of pages](crate::page_copies) build on that.

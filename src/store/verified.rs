@@ -1,4 +1,4 @@
-//! Verification of each page that redb reads from its file. redb itself compares no checksum then.
+//! Verifies the checksum of each page that redb, the embedded database, reads from its file. redb itself compares no checksum then.
 //!
 //! Encryption reveals a damaged value, but not an older one. A lost write leaves a well-formed page whose values decrypt. Only the
 //! checksum in its parent shows that it is not the page that was written.

@@ -1,4 +1,5 @@
-//! Version of a store. It covers the tables, the log, the segments, the encryption of values, and the encoding of rows.
+//! Checks and upgrades the format version of the embedded store. It covers the tables, the log, the segments, the encryption of
+//! values, and the encoding of rows.
 //!
 //! The table `format` of `streams.redb` holds the version. A database without this table has version 1.
 //!

@@ -1,4 +1,4 @@
-//! Verification of stored rows, for an operator's check of a whole store.
+//! Finds damaged and missing rows among a tenant's stored streams, for an operator's check of a whole store.
 
 mod outline;
 mod row_counter;

@@ -1,4 +1,5 @@
-//! Time of a tenant, for the age of its messages and for delays that survive a restart.
+//! Keeps a tenant's clock, which measures the age of stored messages and the delays that survive a restart. It follows the wall
+//! clock, but ignores small steps backwards.
 
 use glocal_core::limits::{CLOCK_AHEAD_NS_MAX, CLOCK_TRUSTED_NS_MIN};
 use glocal_core::time::Time;

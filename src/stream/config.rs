@@ -1,4 +1,4 @@
-//! Configurations of streams and consumers, as clients write and read them.
+//! Parses and validates the JetStream configurations of streams and consumers, in the JSON form that clients write and read.
 //!
 //! A configuration is checked once, and its defaults are filled in. The result is returned to clients, who may send it back.
 

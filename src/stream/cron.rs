@@ -1,4 +1,5 @@
-//! Patterns of cron as nats-server reads them: second, minute, hour, day of the month, month, and day of the week.
+//! Parses the cron patterns of scheduled messages, and finds their next time. As in nats-server, the fields are second, minute, hour,
+//! day of the month, month, and day of the week.
 
 use std::ops::{Range, RangeInclusive};
 

@@ -1,4 +1,5 @@
-//! Commit cycles of a home: the broker that stores the streams of some tenants.
+//! Schedules the stream operations of all tenants at their *home*, the broker that stores their streams, and groups their changes
+//! into commits. Each tenant has a *keeper*, the state machine that decides its operations.
 //!
 //! [`Home`] passes operations to the keepers of their tenants, reads missing rows, and collects changes for commits on two [`Track`]s. It
 //! does no I/O: the caller carries out its [`Action`]s and reports the results.

@@ -1,4 +1,4 @@
-//! Keys of stored rows.
+//! Defines and encodes the keys of *rows*, the key-value pairs in which a tenant's streams, consumers and MQTT sessions are stored.
 
 use bytes::BufMut as _;
 use glocal_core::limits::SCATTERED_ROW_WEIGHT;

@@ -1,4 +1,5 @@
-//! Estimate of the work that changes cause in a checkpoint. The home's throttle and the store's memtable must agree on it.
+//! Estimates the work that changed rows cause in a checkpoint of the store. The write throttle and the store's memtable must agree on
+//! this estimate.
 
 use std::ops::{AddAssign, SubAssign};
 

@@ -1,4 +1,5 @@
-//! Protocol with which a source or mirror (the *copy*) reads a stream of any store of its tenant (the *origin*).
+//! Defines the replication protocol, with which a source or mirror (the *copy*) reads a stream (the *origin*) in any store of its
+//! tenant.
 //!
 //! Each message that the origin still holds is copied once and in order. A restore of either end can repeat messages, but skips
 //! none in silence. Requests and answers may be lost, late or repeated.

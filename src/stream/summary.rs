@@ -1,4 +1,5 @@
-//! Summaries: rows that tell a search how many messages of a span match a filter, without a look at the index.
+//! Builds and reads *summaries*: stored rows that tell a search how many messages in a fixed range of sequences (a *span*) match a
+//! subject filter, without a look at the index.
 //!
 //! A summary sorts the messages of [`SPAN`] sequences into a few *groups*, and counts each group. With few subjects, each subject
 //! is a group. With many, the positions that have the most different tokens are left *blank*, until few patterns remain:

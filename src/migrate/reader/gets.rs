@@ -1,4 +1,4 @@
-//! Reads by gets, which leave no trace on the server.
+//! Reads a stream on the NATS server with JetStream's get requests, which leave no trace there.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

@@ -1,4 +1,4 @@
-//! Reads through a temporary consumer without acknowledgements.
+//! Reads a stream on the NATS server through a temporary pull consumer without acknowledgements.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;

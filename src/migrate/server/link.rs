@@ -1,4 +1,5 @@
-//! One connection to the NATS server, with one subscription for all answers. Only its caller reads and writes.
+//! Implements one client connection to the NATS server, with one subscription for all responses. It has no task of its own: only its
+//! caller reads and writes.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;

@@ -1,4 +1,4 @@
-//! Logins of nats-server: passwords, tokens, and NKeys with or without a JWT.
+//! Authenticates to the NATS server with a password, a token, or an NKey with or without a JWT.
 
 use std::fmt;
 

@@ -1,4 +1,5 @@
-//! TLS to the NATS server. Its certificate is not of the fabric, so the usual rules of the web apply.
+//! Configures TLS for the connection to the NATS server. Its certificate is not from Glocal's own CAs, so the usual rules of the web
+//! PKI apply.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

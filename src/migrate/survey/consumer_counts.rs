@@ -1,4 +1,5 @@
-//! Compares the messages that each consumer gets after the move with those that it has not finished.
+//! Predicts how a migration changes each consumer's backlog. It compares the messages that the consumer gets in Glocal with those
+//! that it has not finished on the NATS server.
 //!
 //! The server tells how many messages are open, but not which. So a consumer moves to its acknowledged floor, and the difference
 //! is the number of its messages behind that floor, less the open ones.

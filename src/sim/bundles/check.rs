@@ -1,4 +1,5 @@
-//! Invariants of the bundle simulation after a rest.
+//! Checks that all simulated brokers end with the newest *bundle* of signed rules once changes have stopped, and that each connection
+//! carries exactly the allowed tenants.
 
 use super::{World, key};
 use crate::oracle::{Violation, ensure};

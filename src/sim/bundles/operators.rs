@@ -1,4 +1,4 @@
-//! Actions of operators in the bundle simulation: they install files on brokers and change configurations.
+//! Simulates operators who install files with signed rules (*bundles*) on brokers, and change the brokers' configurations.
 
 use std::collections::BTreeSet;
 

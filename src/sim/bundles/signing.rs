@@ -1,4 +1,5 @@
-//! Signing in the bundle simulation. The fabric sometimes signs two bundles with the same version.
+//! Simulates the signing of new versions of the *bundle*, the rules that brokers enforce. It sometimes signs two bundles with the
+//! same version.
 
 use std::sync::Arc;
 

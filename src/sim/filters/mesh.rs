@@ -1,7 +1,8 @@
-//! Mesh with many filters: traffic between brokers, their memory, and the time until a publisher's broker knows all filters.
+//! Measures many subscription filters in a mesh of simulated brokers: the traffic between them, their memory, and the time until a
+//! publisher's broker knows all filters.
 //!
-//! Every tenant has subscribers at some of the brokers. Two brokers have none: one of them gets publishers, the other must hold
-//! presence only.
+//! Every tenant has subscribers at some of the brokers. Two brokers have none: one of them gets publishers, the other must hold only
+//! *presence*: which brokers have subscribers of a tenant, without their filters.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

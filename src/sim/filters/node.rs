@@ -1,4 +1,4 @@
-//! One broker with a million filters: memory, matching time, and the effect of other tenants.
+//! Measures one simulated broker with a million subscription filters: its memory, its matching time, and the effect of other tenants.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! One message for subscribers at many brokers. Counts the copies on each edge.
+//! Publishes one message to subscribers at many simulated brokers, and counts its copies on each connection between brokers.
 
 use super::net::Net;
 use super::peer::{Peer, Protocol};

@@ -1,4 +1,4 @@
-//! Brokers with bridges between them, and a clock.
+//! Connects the simulated brokers of a deterministic load, carries the bytes between them, and keeps their clock.
 
 use bytes::Bytes;
 use glocal_core::queue::sched::Drops;

@@ -1,4 +1,4 @@
-//! Allow rules that confine each pair of the load to its own names.
+//! Builds the access rules for a deterministic load. They confine each pair of a publisher and a subscriber to its own subjects.
 
 use std::sync::Arc;
 

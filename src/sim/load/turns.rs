@@ -1,4 +1,5 @@
-//! Cost of single turns of a broker for arbitrary input of clients. Runs an [`Input`] on two brokers with one edge, turn by turn.
+//! Measures the cost of each *turn*, the work that a broker does without a pause, for arbitrary input of clients. It runs an
+//! [`Input`] on two connected brokers, turn by turn.
 //!
 //! A [`Meter`] receives every turn and runs it, so it can read a clock or count instructions. Equal inputs have equal turns, in
 //! the same order.

@@ -1,4 +1,5 @@
-//! Checkpoint: one transaction of redb that stores the frozen memtable, and so frees its part of the log.
+//! Runs the checkpoints of the embedded store. Each is one redb transaction that stores the frozen memtable, and so frees its part of
+//! the write-ahead log.
 //!
 //! A checkpoint holds the lock of the other files only for work in memory, so commits continue meanwhile.
 //!

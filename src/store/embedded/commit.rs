@@ -1,4 +1,4 @@
-//! Commits: the choice between the log and a checkpoint.
+//! Writes a commit to the embedded store: normally to the write-ahead log, and otherwise directly to the database as a checkpoint.
 //!
 //! A commit is a checkpoint itself only if it creates the store, if the disk is full, or if it finds no room even after the running
 //! checkpoint. All other commits then wait for it.

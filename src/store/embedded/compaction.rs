@@ -1,4 +1,5 @@
-//! Return of the space of deleted messages: empty segments are deleted, and sparse ones are emptied first. This needs no key.
+//! Reclaims the disk space of deleted messages in *segments*, the files with large values. Empty segments are deleted, and sparse
+//! ones are emptied first. This needs no encryption key.
 //!
 //! A compaction copies the live entries of one segment to a segment of survivors, and commits their new pointers. It never deletes
 //! anything itself: only a count of 0 in the [ledger](crate::ledger) does. So a segment with damage stays.

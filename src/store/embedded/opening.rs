@@ -1,4 +1,4 @@
-//! Creating, upgrading and opening the files of a store.
+//! Creates, upgrades and opens the files of the embedded store, and recovers them after a crash.
 //!
 //! Opening replays the log, and makes a checkpoint before anybody can read. So a record that the kernel shows after a kill or a failed
 //! sync is either on stable storage afterwards, or was never seen.

@@ -1,4 +1,5 @@
-//! Check that log and segments belong to the database, before opening changes any of them. See [`crate::stamp`].
+//! Checks that the write-ahead log and the files with large values (*segments*) belong to the database, before opening changes any of
+//! them. See [`crate::stamp`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Changes of the tables in the transaction of a [checkpoint](super::checkpoint).
+//! Writes changed rows and tenants' metadata to redb's tables, within the transaction of a [checkpoint](super::checkpoint).
 
 use std::ops::Bound;
 

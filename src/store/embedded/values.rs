@@ -1,5 +1,5 @@
-//! Writing of large values to [segments](crate::segment). It takes no turn as the writer, and holds the lock of the files only to borrow
-//! a segment and to give it back.
+//! Writes large values to [segments](crate::segment), the files beside the database. This does not take the writer's lock, and holds
+//! the lock of the files only to borrow a segment and to give it back.
 
 use std::sync::Arc;
 

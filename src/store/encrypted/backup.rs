@@ -1,4 +1,5 @@
-//! Parts of `glocal backup` and `glocal restore`: the list of a store's tenants, and their return into a new store.
+//! Implements the store's part of `glocal backup` and `glocal restore`: it lists the stored tenants, and restores them into a new
+//! store.
 
 use std::io::Read;
 

@@ -1,4 +1,4 @@
-//! Search for damage in a whole store, for an operator.
+//! Reads and decrypts all rows of a running store, to report damaged and missing ones to an operator.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,7 @@
-//! Commits of the home. Each encrypts its values and writes the large ones before its turn as the writer, so that a commit in the other
-//! track need not wait for this work. In its turn it finds out if the result still holds.
+//! Commits batches of tenants' changes to the encrypted store.
+//!
+//! A commit encrypts its values and writes the large ones before it takes the writer's lock, so this work does not block the other
+//! running commit. Under the lock, it checks that this broker still owns each tenant, and encrypts again if the keys have changed.
 
 use std::collections::HashMap;
 use std::sync::Arc;

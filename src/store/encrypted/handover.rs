@@ -1,4 +1,5 @@
-//! Hands a cell's store over to another broker, and discards the state in memory after a takeover.
+//! Hands the store over to another broker of its *cell*, the brokers that share one PostgreSQL database. After a takeover, it
+//! discards the state in memory.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

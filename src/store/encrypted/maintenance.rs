@@ -1,4 +1,5 @@
-//! Key rotation and erasure. Each takes effect with one commit. A maintenance job does the rest, in small steps between commits.
+//! Rotates encryption keys, and erases tenants. Each takes effect with one commit. A maintenance job does the rest, in small steps
+//! between commits.
 //!
 //! These jobs follow from the stored heads and garbage, so they continue after a restart.
 

@@ -1,4 +1,4 @@
-//! Export and import of one tenant, while the home runs.
+//! Exports and imports the streams of one tenant while the broker runs.
 //!
 //! An export holds no long snapshot, because the file would grow with every commit meanwhile. It copies the rows in steps, and after
 //! each step the changes that were committed since the step before. Applied in this order, they give the state at the export's end.

@@ -1,4 +1,4 @@
-//! Address of a cell's database, and the files that a connection to it needs.
+//! Parses the URL of the PostgreSQL database, and reads the files that a connection to it needs, such as the password.
 
 use std::fmt;
 use std::fs::File;

@@ -1,4 +1,4 @@
-//! Checkpoints of a cell.
+//! Runs the checkpoints in PostgreSQL, which move the changes from the memtable into the table of rows.
 //!
 //! A *move* stores the frozen memtable beside the commits, with the functions of `moving.sql`. It takes no number, so a database that
 //! has lost it would pass every [`FencingToken`]. Therefore readers keep the frozen memtable until the next commit has found the move stored.

@@ -1,4 +1,4 @@
-//! One connection to the database. It blocks its thread.
+//! Opens one connection to PostgreSQL, and runs statements on it. Each call blocks its thread.
 //!
 //! Each step of connecting has a time limit of its own, so a silent address takes no time from the next one.
 //! A statement is never cancelled, because that would end its wait for a synchronous standby. Its connection is dropped instead.

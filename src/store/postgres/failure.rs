@@ -1,4 +1,4 @@
-//! Failures of statements and connections, with the next step for the operator.
+//! Classifies the failures of PostgreSQL statements and connections, and adds advice for the operator to their messages.
 
 use glocal_stream::store::report;
 use tokio_postgres::Row;

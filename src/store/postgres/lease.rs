@@ -1,4 +1,5 @@
-//! Decisions about the lease and the takeover. This module has no I/O and no clock.
+//! Elects the active broker among those that share a PostgreSQL database, by a lease that a standby takes over when it has expired.
+//! This module has no I/O and no clock.
 //!
 //! Each write of the active broker raises the *beat* in the owner row. The broker may answer for [`LEASE_MS`] after it *sent* its last
 //! successful write. A standby takes over if it has seen the same beat for [`TAKEOVER_MS`], and only if the row still has that beat. It

@@ -1,4 +1,5 @@
-//! Connections that are not in use, and the repetition of statements. Safety needs no session state, so a pooler may stand in between.
+//! Pools the connections to PostgreSQL, and retries statements after transient failures. Safety needs no session state, so an
+//! external pooler may stand in between.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Reads, which merge the memtable with the table of rows.
+//! Reads rows from PostgreSQL, and merges them with the *memtable*, the changes in memory since the last checkpoint.
 //!
 //! The memtable is that of the snapshot, but the table may have a later checkpoint. So each row is as it was at some moment of the read.
 //! No such row has a key that the snapshot's head lacks, because the change of a head waits for the older snapshots.

@@ -1,4 +1,4 @@
-//! Search for the schema with the tables of a cell.
+//! Finds the PostgreSQL schema that has the store's tables.
 //!
 //! The role's `search_path` can change at any time. If it alone chose the tables, two brokers could each be active in a set of their own.
 

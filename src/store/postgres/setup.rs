@@ -1,4 +1,4 @@
-//! Creation of the tables, and the checks that a broker may use them.
+//! Creates the store's tables in PostgreSQL, and checks that a broker may use them.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Text of the statements, with the settings that they pin.
+//! Builds the SQL statements that call the store's functions in PostgreSQL, with the session settings that they pin.
 //!
 //! A role, a database or another client of a pooler can change any setting of a session. So each statement sets those on which safety
 //! depends, for its own transaction. They last until its commit has waited for the standby.

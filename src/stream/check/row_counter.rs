@@ -1,8 +1,8 @@
-//! Search for rows that are missing.
+//! Detects missing rows of a tenant's stored streams, by comparing the rows that list or count each other.
 //!
 //! A missing row has no value that could fail to decrypt. But the rows of a stream name each other: the index lists the messages, and
-//! the state counts messages and subjects. The tenant counts the messages of all its streams. The home goes on while the rows are
-//! read, so a difference is only a [`Discrepancy`]. A second look at its few rows, all at one moment, settles it.
+//! the state counts messages and subjects. The tenant counts the messages of all its streams. The broker keeps running while the rows
+//! are read, so a difference is only a [`Discrepancy`]. A second look at its few rows, all at one moment, settles it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
-//! Changes of an export that make up for the rows of damaged pages.
+//! Adjusts the export of a tenant's streams for rows that were lost with damaged database pages.
 //!
-//! After an import, nothing would show that these rows have existed. A stream would lack the messages of a lost block of its index, and a
-//! bucket would deny the keys of lost subjects. So the export tells the next home to build both again.
+//! After an import, nothing would show that these rows have existed. A stream would lack the messages of a lost block of its index,
+//! and a bucket would deny the keys of lost subjects. So the export tells the importing broker to build both again.
 
 use std::collections::{BTreeMap, BTreeSet};
 

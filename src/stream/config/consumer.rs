@@ -1,4 +1,4 @@
-//! Configuration of a consumer.
+//! Defines and validates the configuration of a JetStream consumer, and fills in its defaults.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Settings that have no effect here. Each one is refused if results would be wrong without it, and otherwise named in the answer.
+//! Finds the settings of a stream or consumer that have no effect in Glocal. Each one is refused if results would be wrong without
+//! it, and otherwise named in the response.
 
 use glocal_core::limits::{UNKNOWN_SETTING_CHARS_MAX, UNKNOWN_SETTINGS_MAX};
 use serde::Serialize;

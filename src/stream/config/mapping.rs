@@ -1,4 +1,5 @@
-//! The settings `subject_transform` and `republish` of a stream.
+//! Parses a stream's settings `subject_transform` and `republish`. The first rewrites the subjects of incoming messages, and the
+//! second publishes stored messages again.
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::name::RawFilter;

@@ -1,4 +1,5 @@
-//! Entry of `sources` or `mirror`: the stream to copy, its store, and the messages to take.
+//! Parses and validates an entry of a stream's `sources` or `mirror`. The entry names the stream to replicate (the *origin*), its
+//! store, and the messages to take.
 
 use glocal_core::jetstream::{ApiError, ErrorKind, is_name};
 use glocal_core::limits::{CONFIG_FILTERS_MAX, STREAM_FILTER_TOKENS_MAX};

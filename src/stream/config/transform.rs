@@ -1,4 +1,7 @@
-//! Filters with the subjects that their messages get: in a source or mirror, by `subject_transform`, or by `republish`.
+//! Parses and applies subject transforms: rules that select messages by a filter, and can rewrite their subjects. For example, the
+//! filter `orders.*` with the destination `eu.$1` turns `orders.new` into `eu.new`.
+//!
+//! Sources, mirrors, and the stream settings `subject_transform` and `republish` use these rules.
 
 use std::borrow::Cow;
 use std::num::NonZero;

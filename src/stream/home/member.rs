@@ -1,4 +1,5 @@
-//! State of one tenant in a home: its state machine, and the queue of its operations from their arrival to their commit.
+//! Holds the state of one tenant at the broker that stores its streams: its state machine, and the queue of its operations from their
+//! arrival to their commit.
 
 use std::collections::{BTreeSet, VecDeque};
 

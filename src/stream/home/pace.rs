@@ -1,4 +1,4 @@
-//! Pace of commits. A lone client waits only for the disk, and many clients share each sync.
+//! Paces the commits to the stream store, so that many clients share each disk sync, while a lone client waits only for the disk.
 //!
 //! Each operation in a commit moves the earliest start of the next one a little, like a token bucket. A client that awaits each
 //! answer is slower than that, so it never waits. Under heavy load the commits would follow each other without a pause, and their

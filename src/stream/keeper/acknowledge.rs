@@ -1,4 +1,4 @@
-//! Acknowledgements.
+//! Handles the JetStream acknowledgements with which workers finish, reject or extend the delivery of a message.
 //!
 //! The latest delivery of a message can change its state in every way. An earlier delivery can only finish it: a worker that
 //! prefetches is always some deliveries behind, and would otherwise never finish anything. A *fence* takes that right away.

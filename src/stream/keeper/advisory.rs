@@ -1,4 +1,4 @@
-//! Advisories: messages under `$JS.EVENT.ADVISORY.` that report events of streams and consumers to the tenant.
+//! Publishes JetStream advisories: messages under `$JS.EVENT.ADVISORY.` that report events of streams and consumers to the tenant.
 //!
 //! A stream with such subjects stores the advisories of its own store. An event arises in the middle of a step, which must not
 //! miss a row any more. So the advisory waits in memory for the next step.

@@ -1,10 +1,10 @@
-//! Expiry of a mirror's messages despite clock skew between the mirror and its origin.
+//! Expires the messages of a mirror despite clock skew between the mirror and its *origin*, the stream that it replicates.
 //!
-//! These have the times of the origin, whose clock may differ from the mirror's by any amount. So a message expires only when both
-//! clocks say so. Each batch has the origin's clock, and in a cut the monotonic clock carries it on.
+//! Its messages have the times of the origin, whose clock may differ from the mirror's by any amount. So a message expires only when
+//! both clocks say so. Each batch has the origin's clock, and during a network partition the monotonic clock carries it on.
 //!
-//! After a start in a cut, a mirror has only its own clock. It notes the latest end of a message that it has expired. If the origin's
-//! clock is then still before that, the mirror is not current, and copies its origin again.
+//! After a start during a partition, a mirror has only its own clock. It notes the latest end of a message that it has expired. If
+//! the origin's clock is then still before that, the mirror is not current, and copies its origin again.
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{CLOCK_AHEAD_NS_MAX, COPY_IDLE_MS, MIRROR_EARLY_NS_MAX};

@@ -1,4 +1,4 @@
-//! Read-ahead: on a cache miss, also reads the rows that the next steps will need.
+//! Implements read-ahead for the cache of stored rows: a cache miss also reads the rows that the next operations will need.
 //!
 //! A publish to a bucket needs the row of its subject, and then the block of the index with the message that it replaces. These rows
 //! lie anywhere. One read for each would limit a tenant to a few thousand keys per second.

@@ -1,4 +1,4 @@
-//! Builds the JSON answers and status messages of the JetStream API.
+//! Builds the JSON responses and status messages of the JetStream API.
 
 use bytes::Bytes;
 use glocal_core::jetstream::{ApiError, ErrorKind, StatusLine};

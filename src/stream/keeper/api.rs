@@ -1,4 +1,4 @@
-//! Requests of the JetStream API: their subjects, and the checks that all of them share.
+//! Dispatches the requests of the JetStream API by their subjects, and makes the checks that all of them share.
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::mqtt::{PAGE_REQUEST, RETAIN_REQUEST};

@@ -1,4 +1,4 @@
-//! Runs long requests in the background, so that they do not block the tenant's queue.
+//! Runs long JetStream requests in the background, so that they do not block the tenant's queue of operations.
 //!
 //! A tenant's streams share one queue, so a long request at its front would stop them all. A request that can bear changes
 //! between its steps therefore leaves the queue after one quantum, and continues as timed work. Later operations overtake it.

@@ -1,4 +1,5 @@
-//! Atomic batches: messages of one stream that are stored whole or not at all, together with the jobs in their `Glocal-Acks`.
+//! Implements JetStream's atomic batches: messages of one stream that are stored all or not at all. The same commit acknowledges the
+//! deliveries (*jobs*) that their `Glocal-Acks` headers name.
 //!
 //! The messages wait in memory until one has `Nats-Batch-Commit`. They are then checked in several steps, between which nothing else
 //! runs. One step appends them all, so one commit has them all. A restart forgets the open batches, and their publishers get an error.

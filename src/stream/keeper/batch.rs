@@ -1,4 +1,4 @@
-//! Direct gets of several messages: those from a sequence on, or the last one of each subject.
+//! Serves JetStream direct gets for several messages: those from a sequence on, or the last one of each subject.
 //!
 //! The job collects the messages, and the last step sends them all. So a refusal never follows a part of the answer, and the last
 //! messages of several subjects are those of one moment.

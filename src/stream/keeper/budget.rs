@@ -1,11 +1,12 @@
-//! Rate limits for the work that a tenant causes without a publish.
+//! Applies a tenant's rate limits to the work of its streams that no publish has paid for, such as redeliveries, gets and heartbeats.
 //!
 //! A publish has paid at its broker for being stored, and for one delivery to each consumer that exists. All further messages are
 //! charged here, at the tenant's rates. Each kind of [`Work`] has buckets of its own, so a job that fails again and again delays
 //! neither gets nor heartbeats.
 //!
 //! Work is paid afterwards, and its owner then pauses until the debt is gone. The debt includes that of all earlier owners, so
-//! consumers and schedules take turns without a queue. Copies are too many for that, so they pay before, see [`Budget::await_turn`].
+//! consumers and schedules take turns without a queue. Sources and mirrors are too many for that, so they pay before, see
+//! [`Budget::await_turn`].
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Streams and consumers of a tenant, by number, name and subject. The catalog is always in memory.
+//! Holds a tenant's streams and consumers, and looks them up by number, name or subject. This *catalog* is always in memory.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

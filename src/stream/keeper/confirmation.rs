@@ -1,4 +1,4 @@
-//! Answer to a publish that was stored: JetStream's `PubAck`.
+//! Encodes JetStream's `PubAck`, the acknowledgement of a publish that was stored.
 
 use bytes::Bytes;
 use serde::Serialize;

@@ -1,4 +1,4 @@
-//! State of one consumer: its position, its open messages and its waiting pulls.
+//! Holds the state of one JetStream consumer: its position, its unfinished (*open*) messages and its waiting pull requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Requests about consumers.
+//! Handles the JetStream API requests that create, update, inspect and delete consumers.
 
 use std::num::NonZero;
 use std::sync::Arc;

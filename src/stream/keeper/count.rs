@@ -1,4 +1,5 @@
-//! Counts of matching messages that stay exact while the stream changes between their steps.
+//! Counts the messages of a stream that match subject filters. A count takes several steps, and stays exact while the stream changes
+//! between them.
 //!
 //! A count covers the sequences from `from` to before `next`. It moves `next` to take in new messages, and `from` to leave out
 //! old ones. A deletion between the two lowers it at once.

@@ -1,4 +1,4 @@
-//! Counters: streams in which the last message of a subject is the sum of all its increments.
+//! Implements JetStream counters: streams in which the last message of a subject is the sum of all its increments.
 //!
 //! A publish has the header `Nats-Incr` and no payload, and the home stores `{"val":"<sum>"}`. A stream with sources adds up the
 //! counters of its origins. It keeps their last values in a header, so a message that is missed or repeated does no harm.

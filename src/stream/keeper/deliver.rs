@@ -1,4 +1,5 @@
-//! Work of a consumer: deliveries to waiting pulls, and the ends of leases.
+//! Delivers a consumer's messages to waiting pull requests. It also redelivers a message when its *lease*, the time that a worker has
+//! to acknowledge it, has expired.
 
 use glocal_core::jetstream::{ErrorKind, StatusLine};
 use glocal_core::limits::{ACK_PENDING_MAX, LEASE_MS_MIN, PACED_PULL_MS_MAX, STREAM_RETRY_MS};

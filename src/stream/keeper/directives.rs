@@ -1,4 +1,5 @@
-//! Headers that ask the store for something. This is their only parser, so the gate checks the same values that take effect.
+//! Parses the message headers that instruct a stream, such as `Nats-TTL` and `Nats-Rollup`. This is their only parser, so the
+//! authorisation in `gate` checks the same values that take effect.
 
 use glocal_core::home::{ACKS_HEADER, BATCH_COMMIT_HEADER, BATCH_ID_HEADER, BATCH_SEQUENCE_HEADER, PATH_HEADER};
 use glocal_core::jetstream::ApiError;

@@ -1,4 +1,5 @@
-//! The name of a site in the answers of its store. NATS clients know it as a JetStream domain.
+//! Handles the name of a *site*, a tenant's further stream store on one broker, in subjects and responses. NATS clients know this
+//! name as a JetStream domain.
 //!
 //! The keeper gets all subjects in the form that they have at the home. The subjects that it gives to clients must lead back to it.
 

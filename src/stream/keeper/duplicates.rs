@@ -1,4 +1,5 @@
-//! Scopes of message ids: the senders whose messages an id can turn into duplicates.
+//! Deduplicates publishes by their message id, and limits the scope of each id: the senders whose messages it can turn into
+//! duplicates.
 //!
 //! A duplicate is confirmed and not stored. So whoever uses an id first can suppress a later message, and an id must reach no further
 //! than its sender's right to write.

@@ -1,4 +1,4 @@
-//! Messages that end by time: by `max_age` of their stream, or by their own `Nats-TTL`.
+//! Deletes stored messages that have expired, by the `max_age` of their stream or by their own `Nats-TTL`.
 //!
 //! A message with a time to live has its end in [`Entry::due_ns`], and a row among the schedules with the value [`EXPIRES`]. If the
 //! last message of a subject expires, a *marker* can take its place, so that watchers of a bucket learn of it.

@@ -1,4 +1,5 @@
-//! Credit-based flow control of deliveries to a session, and the other messages that its broker sends about its pulls.
+//! Applies credit-based flow control to the deliveries from consumers to a client's session. It also handles the other control
+//! messages that the client's broker sends about its pull requests.
 //!
 //! The mesh delivers in order, so a full session would block its whole tenant on its broker. The keeper therefore sends a
 //! session at most its window, and continues when the broker gives credit. Pulls from a broker of an older release have no window.

@@ -1,4 +1,5 @@
-//! Authorisation and charging of every message that enters a stream or leaves the store. This is *the gate*.
+//! Authorises every message that enters a stream or leaves the store, and charges it to the tenant's rate limits. The code calls this
+//! module *the gate*.
 //!
 //! A stream appends only an [`Admission`], and a stored message is read only as [`Locked`], without access to its payload. Only this
 //! module makes the one and opens the other. Each of its functions decides three things:

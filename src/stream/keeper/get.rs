@@ -1,4 +1,4 @@
-//! Requests for stored messages. `batch` has those for several messages.
+//! Serves the JetStream requests that get one stored message, without a consumer. `batch` has those for several messages.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

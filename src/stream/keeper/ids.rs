@@ -1,4 +1,5 @@
-//! Message ids of the duplicate window. All are in memory. Their rows are independent of those of their messages.
+//! Remembers the message ids in each stream's duplicate window, for the deduplication of publishes. All ids are in memory. Their rows
+//! are independent of those of their messages.
 
 use std::collections::BTreeMap;
 use std::num::NonZero;

@@ -1,4 +1,4 @@
-//! State that an operation keeps between its steps.
+//! Holds the progress of a long stream operation, such as a purge, between the short steps in which it runs.
 
 use glocal_core::home::subjects_collide;
 use glocal_core::jetstream::ApiError;

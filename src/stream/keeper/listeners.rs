@@ -1,4 +1,4 @@
-//! Listeners: sessions that subscribe to the deliver subject of a push consumer.
+//! Tracks *listeners*: the client sessions that subscribe to the deliver subject of a JetStream push consumer.
 //!
 //! The home announces each deliver subject. The broker of a session that subscribes to exactly this subject sends `$JS.FC.LISTEN`,
 //! repeats it, and sends `$JS.FC.LEAVE` at the end. The listener is then *bound* to each consumer with its subject and queue group:

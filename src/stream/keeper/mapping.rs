@@ -1,5 +1,5 @@
-//! Chooses the client with whose rights `subject_transform` and `republish` act. Both act with the rights of the agent that has set them,
-//! and end when that agent loses them. The gate checks this for each message.
+//! Chooses the client (*agent*) with whose rights a stream's `subject_transform` and `republish` act. Both act with the rights of the
+//! client that has set them, and end when that client loses them. `gate` checks this for each message.
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::name::RawFilter;

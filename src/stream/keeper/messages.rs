@@ -1,4 +1,4 @@
-//! Appending and deleting of single messages. These functions keep index, usage and consumers consistent.
+//! Appends single messages to a stream and deletes them, and keeps the index, the usage and the consumers consistent with that.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Streams that an administrator brings from another server, with their sequences and times.
+//! Handles the `MIGRATE` requests, with which an administrator imports streams from a nats-server with their sequences and times.
 //!
 //! Such a stream is *closed* until `MIGRATE.OPEN`. Clients find neither its name nor its subjects, and none of its rules deletes
 //! anything, because all deletions come from the other server. An open stream never closes again, so nobody can choose the

@@ -1,4 +1,5 @@
-//! Mirrors: streams with the sequences and times of their origin, so that the revisions of keys stay valid.
+//! Stores and deletes the messages of *mirrors*: replicas that keep the sequences and times of their origin stream, so that the
+//! revisions in a key-value bucket stay valid.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;

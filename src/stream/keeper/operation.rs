@@ -1,4 +1,5 @@
-//! Messages that a keeper gets, and those that it sends.
+//! Defines the input and output of a *keeper*, the state machine of one tenant's streams: the operations that it gets, the rights of
+//! their senders, and the messages that it sends.
 
 use std::fmt;
 use std::sync::Arc;

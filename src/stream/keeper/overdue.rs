@@ -1,4 +1,4 @@
-//! Messages whose time is over, and that their stream has not deleted yet.
+//! Keeps readers from getting messages that have expired, but that their stream has not deleted yet.
 //!
 //! A stream deletes one message in each step. After a long stop of the home, or with a lowered `max_age`, that takes a while. A reader
 //! must not get such a message meanwhile, so its own steps delete it first.

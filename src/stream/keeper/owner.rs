@@ -1,4 +1,4 @@
-//! Ids of streams and consumers, and of the other owners of timed work.
+//! Defines the ids of streams, consumers and sources, and of the other parts of a tenant that can own background work.
 
 use crate::key::{Key, Kind};
 

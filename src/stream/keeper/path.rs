@@ -1,4 +1,5 @@
-//! Headers that only stores write, and the path of a copied message.
+//! Prevents loops in replication by recording the streams that a message has passed. It also handles the other headers that only
+//! stores write.
 //!
 //! A source adds its origin to the header `Glocal-Path`, and skips a message that has passed its own stream. So two streams can
 //! copy each other, and each has every message once. A stream that republishes a message adds itself.

@@ -1,4 +1,4 @@
-//! Messages that wait for consumers: their number, and the place of the next one.
+//! Tracks the messages that each consumer has yet to deliver: their number, and the place of the next one.
 //!
 //! One row has these two figures for the consumers in a block of numbers. It overrides their position rows, so a publish or a
 //! deletion writes one row for up to [`PENDING_BLOCK`] consumers. Stores of earlier releases have only the position rows.

@@ -1,4 +1,4 @@
-//! Conversion between the keeper's state and stored rows.
+//! Loads the state of a tenant's streams and consumers from stored rows, and turns its changes into rows for the next commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Priority groups: rules by which a consumer chooses among its waiting pulls.
+//! Implements JetStream's priority groups: rules by which a consumer chooses among its waiting pull requests.
 //!
 //! A pin is not stored. After a restart of the home, the worker that had it gets the status 423, and all workers compete again.
 

@@ -1,4 +1,4 @@
-//! Results of work that may take several steps.
+//! Defines the results and errors of one *step*, a short piece of the work on a tenant's streams.
 //!
 //! Work that is not complete after a step returns [`Progress::More`]. The next step calls the same functions again from the
 //! top, and they continue from the state in the rows or in the [`super::job::Job`].

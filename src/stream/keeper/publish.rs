@@ -1,4 +1,4 @@
-//! Publishes to streams, with the conditions in their headers.
+//! Handles a publish to a stream: checks the conditions in its headers, and stores or refuses the message.
 
 use bytes::Bytes;
 use glocal_core::home::STREAMS_PREFIX;

@@ -1,4 +1,4 @@
-//! Pull requests of consumers: their checks, and their queue while they wait for messages.
+//! Validates the pull requests of JetStream consumers, and queues them while they wait for messages.
 
 use std::collections::VecDeque;
 use std::fmt;

@@ -1,4 +1,5 @@
-//! Work of a push consumer besides that of a pull consumer: copies, heartbeats, flow control, and changes of its deliver subject.
+//! Adds what a JetStream push consumer needs beyond a pull consumer: delivery to several subscribers (*listeners*), heartbeats, flow
+//! control, and changes of its deliver subject.
 //!
 //! With a queue group, each message goes to one listener. Without one, it goes to all, and the slowest sets the speed.
 //!

@@ -1,4 +1,4 @@
-//! The setting `republish`: each stored message is published once more, under another subject.
+//! Implements the stream setting `republish`, which publishes each stored message once more, under another subject.
 //!
 //! Above the tenant's rate, such messages wait in the *outbox*. While that is full, the gate admits no further messages to streams that
 //! republish. A republished message leaves with the rights of the store. So a stream that takes it obeys none of its headers.

@@ -1,4 +1,5 @@
-//! Publishes that acknowledge jobs: the header `Glocal-Acks`.
+//! Implements the header `Glocal-Acks`, with which a worker publishes a result and atomically acknowledges the deliveries (*jobs*)
+//! that it came from.
 //!
 //! One step stores the result and finishes its jobs, so one commit has all of it or nothing. These acknowledgements are always
 //! fenced: of two workers with the same job, only the one with the latest delivery stores a result.

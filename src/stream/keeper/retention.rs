@@ -1,4 +1,5 @@
-//! Deletion of messages by limit, age, acknowledgement and request, and of the rows that they leave behind.
+//! Enforces the retention of streams. It deletes messages by limit, age, acknowledgement and request, and then the rows that they
+//! leave behind.
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::UNSUMMARIZED_MESSAGES_MAX;

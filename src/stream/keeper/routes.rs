@@ -1,4 +1,4 @@
-//! Consumers by filter, so that a message visits only those that it concerns.
+//! Indexes a stream's consumers by their subject filters, so that a message visits only the consumers that it matches.
 //!
 //! Filters with their wildcards at the same positions have one *shape*. A subject has one hash for each shape, made from its
 //! tokens at the other positions, and a filter matches if it has this hash (tuple space search). So a subject needs one look-up

@@ -1,4 +1,4 @@
-//! Scheduled messages.
+//! Implements JetStream's scheduled messages, which a stream publishes at a later time, once or repeatedly.
 //!
 //! A message with the header `Nats-Schedule` is stored like any other, and replaces the earlier messages of its subject. When it
 //! is due, a copy is stored under the subject in `Nats-Schedule-Target`. Deleting the message cancels the schedule.

@@ -1,4 +1,4 @@
-//! The list of a stream's schedules: `$JS.API.STREAM.SCHEDULES.<stream>`.
+//! Lists the scheduled messages of a stream in pages, for the request `$JS.API.STREAM.SCHEDULES.<stream>`.
 //!
 //! Pages follow the sequences. Unlike the times of schedules, these do not change between two pages.
 

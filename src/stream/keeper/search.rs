@@ -1,4 +1,7 @@
-//! Searches in the index that take several steps, and the filters of requests.
+//! Searches a stream's index for the first, the last or all messages that match subject filters. A search runs in short steps and
+//! keeps its position between them, so that other work can run meanwhile.
+//!
+//! This module also parses the filter in a request, and checks that a client may read the messages of a filter.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

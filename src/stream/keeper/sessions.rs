@@ -1,4 +1,5 @@
-//! The session store: persistent MQTT sessions, their queues, the retained messages, and the peer sessions between stores.
+//! Stores a tenant's persistent MQTT sessions, their queues and the retained messages. This *session store* also exchanges MQTT
+//! messages with the tenant's stores on other brokers, its *peers*.
 //!
 //! ```text
 //!   publisher ──► retained table ──► fan-out ──► queue of a client ──► its connection

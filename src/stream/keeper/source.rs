@@ -1,5 +1,5 @@
-//! Receiving side of replication: the state of a tenant's *copies*. There is one for a mirror, and one for each source and each site that
-//! it stands for.
+//! Implements the receiving side of stream replication. A *copy* is the state for one replicated stream, its *origin*. A mirror has
+//! one copy, and a source has one for each *site* (a further store of the tenant) that it stands for.
 //!
 //! A copy asks its origin by the [protocol](crate::protocol). Only the row of a copy is stored. After a restart each copy asks
 //! again from its position, without any client.

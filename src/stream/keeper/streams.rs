@@ -1,4 +1,4 @@
-//! Requests about streams.
+//! Handles the JetStream API requests that create, update, inspect, list and delete streams.
 
 use std::collections::BTreeMap;
 use std::num::NonZero;

@@ -1,4 +1,4 @@
-//! Rows that count the messages of each subject.
+//! Maintains the rows that count a stream's messages for each subject. Limits per subject, roll-ups and look-ups by subject use them.
 //!
 //! Most streams need none. A stream gets them with its first limit, roll-up or request by subject. The rows follow the index:
 //! [`Keeper::record_next`] adds one message at a time, and deletes older messages that exceed the subject's limit.

@@ -1,4 +1,4 @@
-//! Usage of a tenant: its limit for memory, and the figures that the tenant and the operator can read.
+//! Enforces the memory limit of a tenant's streams, and reports their usage to the tenant and the operator.
 
 use glocal_core::jetstream::{API_LEVEL, ApiError};
 use serde::Serialize;

@@ -1,7 +1,8 @@
-//! Walks over the matching messages of a stream. All searches and counts consist of them.
+//! Iterates over the messages of a stream that match subject filters. All searches and counts consist of such *walks*.
 //!
-//! A walk asks the summary of each span that it enters at the span's beginning. It passes the span if nothing matches, or if its
-//! visitor needs only the number of matches. It scans the index everywhere else, so a summary may be missing or damaged.
+//! A walk asks the summary of each span (a fixed range of sequences) that it enters at the span's beginning. It passes the span if
+//! nothing matches, or if its visitor needs only the number of matches. It scans the index everywhere else, so a summary may be
+//! missing or damaged.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 

@@ -1,4 +1,4 @@
-//! Encoding of the batches of messages and deletions that an origin sends to a source or mirror.
+//! Encodes the replication batches of messages and deletions that a stream sends to a source or mirror.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;

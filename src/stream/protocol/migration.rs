@@ -1,4 +1,5 @@
-//! Requests with which `glocal migrate` fills a closed stream.
+//! Encodes the requests with which `glocal migrate` fills a stream with the messages from a nats-server. The stream is *closed* to
+//! clients meanwhile.
 
 use std::ops::RangeInclusive;
 

@@ -1,4 +1,4 @@
-//! Facts about an origin that follow the contents of a batch.
+//! Encodes the *outlook*, an optional trailer of a replication batch with the state of the replicated stream (the *origin*).
 //!
 //! Release 0.6.0 refuses a batch with them. So the origin adds them only if the number of the request has
 //! [`Request::TAKES_OUTLOOK`](super::Request::TAKES_OUTLOOK), which an origin of that release takes for a part of the number.

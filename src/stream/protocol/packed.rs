@@ -1,4 +1,4 @@
-//! Compression of the batches between stores, with Zstandard (RFC 8878).
+//! Compresses the replication batches between stores with Zstandard (RFC 8878).
 //!
 //! A *packed* batch is its unpacked size, and one frame. Each batch is packed alone, so a loss affects no other one, and no state is
 //! shared between tenants.

@@ -1,4 +1,5 @@
-//! Answers as messages of the mesh: whole batches, parts of large ones, and refusals.
+//! Splits large replication batches into messages that brokers can carry, and reassembles them. It also recognises whole batches and
+//! refusals.
 //!
 //! After the version, a payload has the size of its batch and its own offset in it. A size of 0 stands for a whole batch, which
 //! follows at once. The parts of a batch have its checksum in front of their contents, so parts of two batches never mix.

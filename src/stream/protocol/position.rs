@@ -1,4 +1,4 @@
-//! Replication cursor: how far a source or mirror has read its origin.
+//! Defines the replication cursor, which says how far a source or mirror has read the stream that it replicates (its *origin*).
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;

@@ -1,4 +1,4 @@
-//! Encoding of the requests that a source or mirror sends to its origin.
+//! Encodes the replication requests that a source or mirror sends to the stream that it replicates (its *origin*).
 
 use glocal_core::jetstream::is_name;
 use glocal_core::limits::{CONFIG_FILTERS_MAX, COPY_CREATOR_BYTES_MAX, RAW_BYTES_MAX};

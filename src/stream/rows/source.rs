@@ -1,4 +1,4 @@
-//! Row of a source or mirror.
+//! Encodes the stored replication state of a source or mirror.
 
 use crate::codec::{Read, Write};
 use crate::protocol::Position;

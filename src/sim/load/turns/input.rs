@@ -1,4 +1,5 @@
-//! Input of clients, as a value with a text form.
+//! Describes what simulated clients send in a measurement of a broker's work. Such an *input* can be parsed, printed, generated at
+//! random and mutated.
 //!
 //! An input is a list of steps, `SESSION TIMES OPERATION [+ OPERATION…]`, separated by `;`. A session is the protocol, the number
 //! of its broker and its own number: `nats0.1`. All operations of a step are repeated together. An operation is a verb, a name

@@ -1,4 +1,4 @@
-//! Settings of priority groups.
+//! Validates the settings of JetStream's priority groups, by which a consumer chooses among its waiting pull requests.
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::{PIN_NS_DEFAULT, PRIORITY_GROUP_BYTES_MAX};

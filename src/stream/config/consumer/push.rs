@@ -1,4 +1,4 @@
-//! Settings of push consumers.
+//! Validates the settings of JetStream push consumers, which send their messages to a subject without pull requests.
 
 use glocal_core::home::is_for_home;
 use glocal_core::jetstream::{ApiError, ErrorKind};

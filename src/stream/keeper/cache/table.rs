@@ -1,4 +1,4 @@
-//! Rows of the cache by their keys, with the changes that commits have yet to store.
+//! Holds the rows of the write-back cache by their keys, and tracks the changes that commits have yet to store.
 //!
 //! A hash table finds a row. Only the rows that are searched in order also have a place in a tree. Messages need none, because their
 //! index is searched instead, and a tree would cost each of them more than its encryption.

@@ -1,4 +1,5 @@
-//! Headers that a message loses when it enters a stream, because they would act there beyond the rights of its sender.
+//! Removes the headers that a message must lose when it enters a stream, because they would act there beyond the rights of its
+//! sender.
 //!
 //! The stream itself obeys only the headers of a publish. But its mirrors repeat roll-ups, and its readers take other headers
 //! for facts about the stream.

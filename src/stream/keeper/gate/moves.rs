@@ -1,4 +1,5 @@
-//! Messages that the store itself puts into a stream: dead letters, redrives, scheduled messages, copies, markers and advisories.
+//! Authorises the messages that the store itself puts into a stream: dead letters and their redrives, scheduled and replicated
+//! messages, expiry markers, and advisories.
 
 use std::sync::Arc;
 

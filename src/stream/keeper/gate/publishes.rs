@@ -1,4 +1,5 @@
-//! Messages that an operation brings: publishes of clients, republished messages, and those of a migration.
+//! Authorises incoming messages and their headers before they enter a stream: publishes of clients, republished messages, and those
+//! of a migration.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Messages that leave the store: to the sender of a request, to a worker, to a copy, or to the subscribers of another subject.
+//! Authorises each read of a stored message: for the sender of a request, a consumer's worker, a source or mirror, or the subscribers
+//! of another subject.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! `MIGRATE.STORE`: applies a batch to a closed stream, one message or deletion in each step.
+//! Handles `MIGRATE.STORE`, which applies a batch from a nats-server to a stream that is being migrated. Each step applies one
+//! message or deletion.
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::FIRST_SEQUENCE_MAX;

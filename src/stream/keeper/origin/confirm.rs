@@ -1,4 +1,5 @@
-//! Advances the consumer of a source or mirror over confirmed messages, and counts the messages that it has missed.
+//! Advances the consumer that feeds a source or mirror (the *copy*) over acknowledged messages. It also counts the messages that the
+//! copy has *missed*, because they were deleted before they were sent.
 //!
 //! The consumer counts each matching message that stops being pending, because it was confirmed or deleted. With the pending ones,
 //! that gives the number of all matching messages so far. A position says how many of them the copy has got or missed. Those that

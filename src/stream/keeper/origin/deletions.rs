@@ -1,4 +1,4 @@
-//! Deletions for the mirror of a bucket.
+//! Records the deletions in a key-value bucket or object store, and reports them to its mirror, which repeats them.
 //!
 //! The consumer stores a few ranges that contain all deleted sequences, and may contain messages, too. A *report* takes these
 //! ranges, and names each gap that the index has in them. It can be sent any number of times. The next report begins when the

@@ -7,7 +7,7 @@
 //! in the life B. The copy continues after 30, although the stream has a message 50 again.
 //!
 //! A stream remembers [`LIVES_MAX`] lives besides those of a position, so a copy continues from a backup of that age. The consumer of
-//! a copy also keeps the last ones in which it has served, so no number of starts during a cut makes the copy repeat a message.
+//! a copy also keeps the last ones in which it has served, so no number of starts during a partition makes the copy repeat a message.
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{LIVES_MAX, RESUMPTIONS_MAX};

@@ -1,4 +1,5 @@
-//! Adds facts about the origin to a replication batch: its clock, its epochs (*lives*), and the messages that a restore has left.
+//! Adds facts about the replicated stream (the *origin*) to a replication batch: its clock, its epochs (*lives*), and the messages
+//! that a restore has left.
 //!
 //! A copy knows how many messages it lacks, but not their sequences. All of them belong to the lives that its position names. The
 //! origin counts its messages of these lives after the position. If there are fewer, a restore has lost the others.

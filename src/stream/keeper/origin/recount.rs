@@ -1,4 +1,5 @@
-//! Missed messages of a copy whose origin has lost its count, as after a restore or the deletion of its consumer.
+//! Estimates how many messages a source or mirror (the *copy*) has missed, when the replicated stream (the *origin*) has lost its own
+//! count. That happens after a restore, or after the deletion of the copy's consumer.
 //!
 //! Deleted messages have left no subject, so the origin sees only *gaps*: sequences after the copy's position without a message.
 //! Without filters, each gap is a missed message. With filters, the position's [`Horizon`] says how many messages matched up to the

@@ -1,4 +1,5 @@
-//! Rights of the agent for which a copy acts. Rules are the same in all stores, so the origin can check those of both ends.
+//! Checks the rights of the client on whose behalf a source or mirror replicates a stream. Rules are the same in all stores, so the
+//! sending end can check the rights for both ends.
 
 use std::sync::Arc;
 

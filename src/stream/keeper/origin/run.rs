@@ -1,4 +1,5 @@
-//! State of one replication run: the next batch, and the window of unconfirmed ones. It is not stored.
+//! Holds the state of one *run*, the series of replication batches that a request of a source or mirror starts: the next batch, and
+//! the window of unacknowledged ones. It is not stored.
 
 use std::collections::VecDeque;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Fills the batches for a source or mirror, with one message in each step, and sends them.
+//! Fills the replication batches for a source or mirror, with one message in each step, and sends them.
 
 use std::sync::Arc;
 

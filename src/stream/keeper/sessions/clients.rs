@@ -1,4 +1,4 @@
-//! Sessions of clients: their beginning, their time without a connection, and their end.
+//! Manages the life of an MQTT client's session in the store: its start, its time without a connection, and its end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

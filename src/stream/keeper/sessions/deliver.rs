@@ -1,4 +1,4 @@
-//! Deliveries from the queue of a client to its connection.
+//! Queues messages for an MQTT client, and sends them to its connection as far as its window allows.
 
 use bytes::Bytes;
 use glocal_core::count::Drop as DropReason;

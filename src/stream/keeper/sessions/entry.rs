@@ -1,4 +1,4 @@
-//! Entries of queues. Each is the value of one row, and begins with the time of its message.
+//! Encodes the entries in the queues of MQTT sessions. Each is the value of one row, and begins with the time of its message.
 //!
 //! The rest of an entry for a peer travels unchanged, see [`super::peers`].
 

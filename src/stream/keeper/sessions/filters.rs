@@ -1,4 +1,5 @@
-//! The filters that the sessions of a store hold: those of its clients, and the demands of its peers.
+//! Indexes the MQTT subscription filters of a store: those of its own clients, and those that the tenant's other stores (*peers*) ask
+//! for.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

@@ -1,4 +1,4 @@
-//! Calls between the keeper and its session store.
+//! Connects the store of MQTT sessions to the *keeper*, the state machine of a tenant's streams, which owns and calls it.
 //!
 //! The store is taken out of the keeper while it works, so that it can use the keeper's rows and streams.
 

@@ -1,4 +1,4 @@
-//! Background work of the session store: sending, applying the entries of other stores, timers, and cleaning up.
+//! Runs the background work of the store of MQTT sessions: sending, applying the entries of other stores, timers, and cleaning up.
 
 use std::collections::BTreeSet;
 

@@ -1,11 +1,12 @@
-//! Peer sessions: the queues that a site and the home keep for each other.
+//! Forwards MQTT messages reliably between a tenant's main store (the *home*) and its further stores on other brokers (*sites*). A
+//! site and the home each keep a durable queue for the other, called a *peer session*.
 //!
-//! Each end reads the other one's queue as a copy reads its origin. It asks with its committed position, and the answers are
-//! batches, each of which names the position that it follows. A position commits together with all that its entry causes. So an
-//! entry has its effect once and in order, whatever is lost, repeated or killed.
+//! Each end reads the other one's queue as a mirror reads the stream that it replicates. It sends its committed position, and the
+//! responses are batches, each of which names the position that it follows. A position commits together with all that its entry
+//! causes. So an entry has its effect once and in order, even if messages are lost or retransmitted, or a broker is killed.
 //!
 //! The queue also carries the filters of its store, so a filter arrives before the later messages of its client. A digest at the
-//! beginning of each run finds lists that differ, as after a restore.
+//! beginning of each run of batches finds lists that differ, as after a restore.
 //!
 //! # Retained messages
 //!

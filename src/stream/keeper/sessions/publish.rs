@@ -1,4 +1,5 @@
-//! New messages: publishes at this broker, wills that a killed broker has left, and retained messages that come in other ways.
+//! Takes new messages into the store of MQTT sessions: publishes at this broker, wills that a killed broker has left, and retained
+//! messages from other brokers or protocols.
 
 use bytes::Bytes;
 use glocal_core::access::identity::{Credential, LeafName};

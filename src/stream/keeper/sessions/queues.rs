@@ -1,4 +1,4 @@
-//! The queues of all sessions. Each entry is a row, and only the counts are in memory.
+//! Keeps the message queues of all MQTT sessions in a store. Each entry is a stored row, and only the counts are in memory.
 //!
 //! ```text
 //!   first           cursor       sent            trimmed                next

@@ -1,4 +1,5 @@
-//! Figures of the session store, for the operator and the tenant. A report reads no rows.
+//! Reports statistics of a tenant's MQTT sessions, such as backlogs and drops, to the operator and the tenant. A report reads no
+//! rows.
 
 use std::cmp::Reverse;
 use std::sync::Arc;

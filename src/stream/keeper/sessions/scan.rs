@@ -1,4 +1,5 @@
-//! Retained messages for a new subscription of a client, or for a new filter of a site.
+//! Finds and queues the retained MQTT messages for a client's new subscription, or for a new filter of a *site*, a further store of
+//! the tenant.
 //!
 //! A scan appends them to the session's queue a few at a time. It leaves out the values that have changed since it began, because
 //! the queue has those as news. So the last message of each topic is always the present one.

@@ -1,4 +1,5 @@
-//! Changes of filters, and their consequences for the peers and for the broker's routing table.
+//! Applies MQTT's `SUBSCRIBE` and `UNSUBSCRIBE` to sessions in the store. It passes the changed filters on to the tenant's other
+//! stores and to the broker's routing table.
 
 use glocal_core::limits::{MQTT_STEP_ITEMS_MAX, MQTT_STORED_FILTER_BYTES};
 use glocal_core::mqtt::stored::{Attachment, Event, Notice, Subscription};

@@ -1,4 +1,5 @@
-//! The retained messages of a store, in the stream [`RETAINED_STREAM`], and the part of them that each agent has written.
+//! Keeps the table of retained MQTT messages in the stream [`RETAINED_STREAM`], and limits the share of it that each client (*agent*)
+//! may fill.
 //!
 //! The header [`WRITER_HEADER`] of each message names its agent and its connection. The sizes of the agents are not stored. They
 //! grow with each write, and a count of the whole table corrects them when one is near its limit.

@@ -1,4 +1,5 @@
-//! Storing of the batches that a copy has got: one message in each step, together with the position after it.
+//! Stores the replication batches that a source or mirror has received: one message in each step, together with the position after
+//! it.
 //!
 //! A source ignores the ids, conditions and roll-ups of its messages. They have had their effect at the origin, and here they
 //! would let one site stop the copy or delete the messages of another.

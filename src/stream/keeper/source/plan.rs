@@ -1,4 +1,5 @@
-//! Copies that the configuration of a stream asks for: the checks of a request, and their creation and removal.
+//! Validates the `sources` and `mirror` in a stream's configuration, and creates or removes the replication state (a *copy*) for each
+//! stream that they name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Purges that clients send to the mirror of a bucket or object store.
+//! Handles the purges that clients send to the mirror of a key-value bucket or object store. It forwards them to the replicated
+//! stream (the *origin*), or refuses them.
 //!
 //! The mirror would never get purged messages again, so it deletes nothing for a client. NATS clients purge one subject where they
 //! read: the chunks of an object that they have deleted or replaced, or a deleted key. The mirror passes such a purge on to its

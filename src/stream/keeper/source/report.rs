@@ -1,4 +1,4 @@
-//! State of copies for clients and operators. It reads no rows.
+//! Reports the replication state of sources and mirrors to clients and operators. It reads no rows.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;

@@ -1,7 +1,7 @@
-//! Requests of a copy, and the answers of its origin until they are stored.
+//! Sends the replication requests of a source or mirror (the *copy*), and buffers the responses until they are stored.
 //!
-//! Answers do not wait in the queue of operations, and nothing slows their sender but its window. So an answer without room is
-//! dropped, and the copy asks for it again.
+//! Responses do not wait in the queue of operations, and nothing slows their sender but its window. So a response that does not fit
+//! into the buffer is dropped, and the copy asks for it again.
 
 use bytes::Bytes;
 use glocal_core::jetstream::{ApiError, ErrorKind};

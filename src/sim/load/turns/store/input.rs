@@ -1,4 +1,5 @@
-//! Input of a home, as a value with a text form.
+//! Describes the JetStream operations in a measurement of a broker's work on streams. Such an *input* can be parsed, printed,
+//! generated at random and mutated.
 //!
 //! An input is the word `store` and a list of steps, `TIMES VERB [OPTION=NUMBER…]`, separated by `;`:
 //! `store 1 stream republish=1 ; 2000 sub ; 1000 pub size=1`. A step concerns the first stream or consumer, or with `each=1` the one

@@ -1,4 +1,5 @@
-//! Messages that a client sends for the steps of an input.
+//! Builds the JetStream requests, publishes and acknowledgements that a simulated client sends for each step of a measurement's
+//! input.
 
 use glocal_core::limits::ATOMIC_BATCH_MESSAGES_MAX;
 use glocal_core::mqtt::{PAGE_REQUEST, PageRequest, RETAIN_REQUEST, Retained, Unread};

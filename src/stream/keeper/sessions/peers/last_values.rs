@@ -1,4 +1,5 @@
-//! The last retained message of each topic in the queue of a peer. At a site, these are also its pending writes.
+//! Tracks the last retained MQTT message of each topic in the queue for another store. At a *site* (a tenant's further store), these
+//! are also the writes that the main store has yet to take.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Appends messages to the queue for another store, and slows their publishers while that queue is long.
+//! Appends MQTT messages to the queue for another store of the tenant, and slows their publishers while that queue is long.
 
 use std::collections::VecDeque;
 

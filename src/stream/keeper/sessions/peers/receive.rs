@@ -1,4 +1,5 @@
-//! The end of a peer session that reads the other store's queue: it asks, joins the parts of batches, and finds losses.
+//! Reads the queue of MQTT messages that another store of the tenant keeps for this one. It requests batches, reassembles their
+//! parts, and detects losses.
 
 use std::collections::VecDeque;
 

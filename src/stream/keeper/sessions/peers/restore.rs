@@ -1,4 +1,5 @@
-//! Retained values after one end of a peer session has come back from a backup.
+//! Reconciles retained MQTT messages between a tenant's main store (the *home*) and a further one (a *site*), after either was
+//! restored from a backup.
 //!
 //! A store knows that it was restored when its peer confirms entries that it has no record of sending. A store that only receives
 //! values can know it, too, because it answers each batch that has one with an entry of its own.

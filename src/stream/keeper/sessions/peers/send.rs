@@ -1,4 +1,5 @@
-//! The end of a peer session that has the queue: it answers requests with batches, within a window.
+//! Sends the MQTT messages that are queued for another store of the tenant. It responds to that store's requests with batches, within
+//! a flow control window.
 
 use std::collections::VecDeque;
 

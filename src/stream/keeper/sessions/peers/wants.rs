@@ -1,4 +1,4 @@
-//! Synchronises the subscription filters that two stores hold for each other.
+//! Synchronises the MQTT subscription filters that two stores of a tenant hold for each other.
 
 use std::ops::Bound;
 

@@ -1,4 +1,5 @@
-//! Requests and batches of peer sessions. They use the subjects of copies, and begin with a byte that no copy sends.
+//! Encodes the requests and batches with which two stores of a tenant exchange MQTT messages. They use the subjects of stream
+//! replication, and begin with a byte that no source or mirror sends.
 
 use bytes::Bytes;
 
