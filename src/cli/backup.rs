@@ -1,4 +1,4 @@
-//! `glocal backup` and `glocal restore`. docs/FORMATS.md has the format.
+//! `glocal backup` saves a broker's files and streams, and `glocal restore` brings them back. docs/FORMATS.md has the format.
 //!
 //! A backup is a sequence of *parts*: the broker's files, an export for each tenant, and the list. It lies in a directory with a file
 //! for each part, or passes a pipe as one stream. The list comes last and names all other parts, so without it there is no backup.

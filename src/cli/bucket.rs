@@ -1,4 +1,5 @@
-//! Parts that `glocal kv` and `glocal object` share: the buckets themselves, and advice about errors.
+//! Code that `glocal kv` and `glocal object` share: managing *buckets*, the streams that hold keys or files, and advice about
+//! errors.
 
 use std::process::ExitCode;
 use std::time::Duration;

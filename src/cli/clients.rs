@@ -1,4 +1,4 @@
-//! `glocal clients`: lists the clients that the controller has enrolled.
+//! `glocal clients`: lists the clients that the *controller*, the broker that issues certificates, has enrolled.
 
 use std::process::ExitCode;
 

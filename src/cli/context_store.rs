@@ -1,4 +1,4 @@
-//! The saved contexts on disk, and the connection options that they stand for.
+//! Stores *contexts*, the command line's named connection settings, on disk, and turns them into connection options.
 //!
 //! A context is a TOML file that only its owner can read. It contains paths, never keys. Files are replaced atomically,
 //! so a reader never sees a partial one.

@@ -1,4 +1,5 @@
-//! Changes of a running fabric on its controller's machine, and their way to the brokers.
+//! Shared code of the commands that change a running fabric. They run on the machine of the *controller*, the broker that manages
+//! the fabric, sign the change there, and wait for the brokers to get it.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

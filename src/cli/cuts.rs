@@ -1,4 +1,4 @@
-//! Words for messages and requests that have missed a broker in a cut.
+//! Error messages for publishes and requests that could not reach a broker because of a network partition (*cut*).
 
 use anyhow::anyhow;
 use glocal_client::{Client, Denied, Unreached, UnreachedTotals};

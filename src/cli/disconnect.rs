@@ -1,4 +1,4 @@
-//! `glocal disconnect`: ends one session.
+//! `glocal disconnect`: closes one client's connection to a broker.
 
 use std::process::ExitCode;
 

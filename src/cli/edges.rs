@@ -1,4 +1,4 @@
-//! `glocal edges`: the edges of a broker on this machine.
+//! `glocal edges`: shows the *edges* of a broker on this machine, its links to other brokers, with their state, queues and losses.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,5 @@
-//! Fields of a JSON value, for tables and for `--json`. Reports of the operators' socket are structs, see [`super::socket`].
+//! Helpers that turn the fields of a JSON value into table cells, and tidy it for `--json`. Reports of the operators' socket are
+//! structs, see [`super::socket`].
 
 use serde_json::Value;
 

@@ -1,4 +1,5 @@
-//! `glocal forward`: a client with two contexts that moves the messages of a stream to another tenant, in any fabric.
+//! `glocal forward`: moves the messages of a stream to another tenant, in any fabric. It is a client with two connections, each
+//! with its saved settings (*context*).
 //!
 //! The [`source`] pulls from a durable consumer, the [`route`] decides what crosses, and the [`target`] publishes it. Both work at the
 //! same time, with a bounded [`queue`] between them. A message is acknowledged only after the receiver's confirmation. The command

@@ -1,4 +1,4 @@
-//! Next steps for a client that uses the names of another tenant.
+//! Hints for failed requests to another tenant's subjects, which need a *grant*: a permission from that tenant.
 
 use glocal_client::{Client, Denied};
 use glocal_core::deny::Deny;

@@ -1,4 +1,5 @@
-//! The proxy of a context or of a join: its flags, its defaults from the environment, and the keys that save it.
+//! HTTP proxy settings of a saved connection (*context*) or of `glocal join`: their flags, their defaults from the environment, and
+//! the keys that save them.
 //!
 //! No saved URL has a password, so no command can print one.
 

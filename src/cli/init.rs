@@ -1,4 +1,5 @@
-//! `glocal init`: makes a fabric with one broker, which is its controller, and starts it.
+//! `glocal init`: creates a new fabric with one broker, and starts it. That broker is the *controller*, through which other
+//! machines join.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, TcpListener, UdpSocket};

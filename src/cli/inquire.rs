@@ -1,4 +1,5 @@
-//! The two ways to ask brokers about a tenant: the socket of this machine's broker, and the fabric with a client's certificate.
+//! Sends *inquiries*, diagnostic requests about a tenant, for commands such as `glocal sessions` and `glocal trace`. They go to the
+//! socket of this machine's broker, or to any broker over a client connection.
 
 mod inquirer;
 

@@ -1,4 +1,4 @@
-//! The broker of this machine: its directory, its configuration, its user and its start.
+//! Locates and starts the broker that is installed on this machine: its directory, its configuration and its user.
 //!
 //! With the package's service, the directory is `/var/lib/glocal`, and the configuration is in `/etc/glocal`. Otherwise all files are
 //! in one directory, which can be moved.

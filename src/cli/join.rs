@@ -1,4 +1,4 @@
-//! `glocal join`: makes this machine a broker or a client of a fabric.
+//! `glocal join`: uses a token to enrol this machine in a fabric, as a broker or as a client.
 
 use std::io::Read as _;
 use std::process::ExitCode;

@@ -1,4 +1,4 @@
-//! `glocal kv`: buckets of keys with values, in the format of NATS clients.
+//! `glocal kv`: key-value buckets, compatible with those of NATS clients.
 
 use std::process::ExitCode;
 use std::time::Duration;

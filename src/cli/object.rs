@@ -1,4 +1,4 @@
-//! `glocal object`: buckets of files of any size, in the format of NATS clients.
+//! `glocal object`: object stores, which are buckets for files of any size, compatible with those of NATS clients.
 
 use std::process::ExitCode;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! The controller's knowledge of a tenant's brokers, for the commands of its administrators.
+//! Asks the *controller*, the broker that manages the fabric, which of a tenant's brokers have received a change. The commands of
+//! tenants' administrators wait with it.
 
 use std::time::{Duration, Instant};
 

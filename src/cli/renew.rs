@@ -1,4 +1,4 @@
-//! `glocal renew`: renews the certificates of saved contexts.
+//! `glocal renew`: renews the client certificates of saved connections (*contexts*).
 
 use std::process::ExitCode;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The renewal of a certificate that every command does before it connects.
+//! Renews a command's client certificate before the command connects, if the renewal is due.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Retries of calls to the controller, and advice about their errors.
+//! Retries calls to the *controller*, the broker that enrols machines and renews certificates, and adds advice to their errors.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! `glocal revoke`: ends all certificates of a client or a broker, or those in a tenant's CRL.
+//! `glocal revoke`: revokes all certificates of a client or a broker, or those in a tenant's CRL.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

@@ -1,4 +1,5 @@
-//! `glocal seal` and `glocal open`: sealed messages in files. Neither connects to a broker.
+//! `glocal seal` and `glocal open`: encrypt a payload for its recipients and sign it (*seal* it), and decrypt it again. They work
+//! on files, and neither connects to a broker.
 
 use std::io::Read as _;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! The flags `--to`, `--open` and `--from`, shared by the commands that send and receive.
+//! End-to-end encryption (*sealing*) of payloads in the commands that send and receive: the flags `--to`, `--open` and `--from`.
 //!
 //! With these flags, a command never sends or prints a payload that is not sealed.
 

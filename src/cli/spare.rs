@@ -1,4 +1,5 @@
-//! Copies of certificates whose own files are read-only, in `renewed/` beside the contexts. Commands renew and use the copy.
+//! Keeps writable copies of read-only client certificates, in `renewed/` beside the saved connections (*contexts*). Commands renew
+//! and use the copy.
 //!
 //! A copy is named after the fingerprint of its original, so a new certificate in the original's place ends its use.
 

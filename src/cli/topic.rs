@@ -1,4 +1,4 @@
-//! Topics and filters of MQTT in flags. They have the names that the broker gives them.
+//! Parses MQTT topics and filters in flags, and maps them to subjects as the broker does.
 
 use glocal_core::name::{RawFilter, RawName};
 use glocal_wire::mqtt::names::{TopicError, filters_of, name_into, topic_into, topic_warning};

@@ -1,7 +1,8 @@
-//! `glocal trace`: shows the way of a message without sending it.
+//! `glocal trace`: shows the route that a message would take through the brokers, without sending it.
 //!
-//! The first broker names the next edges and the target brokers behind them. The command asks the broker at the end of each edge in the
-//! same way. If one does not answer, or only relays a sealed tenant, the command asks its targets directly.
+//! The first broker names the next *edges*, its links to other brokers, and the target brokers behind them. The command asks the
+//! broker at the end of each edge in the same way. If one does not answer, or only relays a sealed tenant, the command asks its
+//! targets directly.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;

@@ -1,4 +1,4 @@
-//! Accept loops that the ports of clients, brokers and operators share. This file has that of TCP.
+//! Accepts incoming connections for the ports of clients, brokers and operators. This file has the shared code for TCP.
 
 pub(crate) mod quic;
 pub mod single_port;

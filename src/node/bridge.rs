@@ -1,7 +1,9 @@
-//! Bridges: the live QUIC connection of an edge, from either side.
+//! Runs a *bridge*: the live QUIC connection between two brokers that the configuration links by an *edge*. Both the dialling and
+//! the accepting broker use this code.
 //!
-//! The ALPN, the certificate and the configured edge decide the type of a connection. A bridge is up only after both ends
-//! have exchanged hellos and allowed sets. From then on, both ends check every lane against the effective set.
+//! The ALPN, the certificate and the configured edge decide the type of a connection. A bridge is up only after both ends have
+//! exchanged hellos and the sets of tenants that they allow. From then on, both ends check every *lane*, the traffic of one tenant
+//! and class, against the *effective set*: the tenants that the signed bundle and both ends allow.
 
 mod accept;
 mod allowed;

@@ -1,4 +1,8 @@
-//! State that the sessions of all clients share: parked MQTT sessions, expiring certificates, and the limit of busy polling.
+//! Keeps the broker-wide state about clients that no single connection owns.
+//!
+//! - `parking` limits the MQTT sessions that stay in memory while their clients are disconnected.
+//! - `ending` tracks the clients whose certificates expire soon, for warnings.
+//! - `polling` limits how many connections busy-poll for input at once.
 
 pub mod ending;
 pub mod parking;

@@ -1,4 +1,4 @@
-//! Requests to the control task.
+//! Queues of requests to the *control task*, the one task that owns subscriptions and routing.
 //!
 //! Requests of sessions have the lowest priority. Tenants take turns ([`Turns`]), so a tenant with a flood of requests
 //! delays only its own sessions.

@@ -1,4 +1,5 @@
-//! State that the crate `glocal-controller` writes, and that the node shows in its reports and metrics.
+//! State about the *controller*, the broker that enrols machines and renews certificates. The crate `glocal-controller` writes it,
+//! and this crate shows it in reports and metrics.
 
 pub mod brokers;
 pub mod enrolment;

@@ -1,4 +1,5 @@
-//! Carries out the effects of a client's operations, in the same way for every protocol.
+//! Performs the I/O that a client's operations have asked for: it passes on messages, log lines, advisories, replies and routing
+//! commands. All client protocols share this code.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,7 +1,9 @@
-//! Task of the home: it serves the streams of all tenants whose section names this broker, as their home or as a site.
+//! The task that serves JetStream streams. It does so for each tenant whose *home* (main store) or *site* (further store) this
+//! broker is, according to the tenant's signed rules.
 //!
-//! [`Home`] makes the decisions. This task gives it the messages from the mesh, carries out its actions on the store, and sends its
-//! answers. It waits for neither the store nor the control task: their work runs as jobs, whose results are further input.
+//! [`Home`] makes the decisions. This task gives it the messages from the mesh of brokers, carries out its actions on the store,
+//! and sends its answers. It waits for neither the store nor the control task: their work runs as jobs, whose results are further
+//! input.
 //!
 //! A tenant is opened by its first message. Those with stored rows are also opened in the background, because their streams may have
 //! timed work. So a tenant without streams costs nothing.

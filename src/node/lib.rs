@@ -1,7 +1,7 @@
 //! The Glocal broker: all code of one node that uses sockets, files, clocks and cryptography.
 //!
-//! It moves bytes between connections and the machines of `glocal-engine`, which make the decisions. Sessions and bridges
-//! meet only in `glocal-core`. No tenant is ever read from a message.
+//! It moves bytes between connections and the state machines of `glocal-engine`, which make the decisions. Sessions (connections of
+//! clients) and bridges (connections between brokers) meet only in `glocal-core`. No tenant is ever read from a message.
 //!
 //! This crate is internal to Glocal. Each folder uses only those before it:
 //!

@@ -1,4 +1,4 @@
-//! Sockets, and the parts of QUIC and TLS that sessions and bridges share.
+//! Sockets, and the QUIC and TLS code that connections of clients (*sessions*) and between brokers (*bridges*) share.
 
 pub mod arrivals;
 pub(crate) mod congestion;

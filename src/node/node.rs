@@ -1,4 +1,4 @@
-//! A running node: its ports, its tasks and its shutdown.
+//! Runs a broker (*node*): opens its ports, starts its tasks, and shuts it down.
 
 mod ports;
 

@@ -1,4 +1,4 @@
-//! The operator's view: the local socket, metrics, health routes, the web page, logs, and the service manager.
+//! Interfaces for operators: the local Unix socket, metrics, health checks, the web page, logs, and notifications for systemd.
 
 pub mod admin;
 pub mod backup;

@@ -1,4 +1,4 @@
-//! The machine: clocks, random numbers, file descriptors, users, and the files in `state_dir`.
+//! Access to the operating system: clocks, random numbers, file descriptors, users, and the files in `state_dir`.
 
 pub mod clock;
 pub mod descriptors;

@@ -1,8 +1,9 @@
-//! Updates a running node: newer bundles from files, operators or peers, and the node's own configuration.
+//! Updates a running broker without a restart. It applies its own changed configuration, and newer *bundles* (the fabric's signed
+//! rules) from files, operators or other brokers.
 //!
 //! Every update is read, verified and prepared before anything changes. A refused update has no effect. A newer bundle is stored,
-//! and then applied to all connections: sessions and bridges are checked again. An edge stops carrying removed tenants at once,
-//! and carries added ones when both ends agree. Only one update runs at a time.
+//! and then applied to all connections: those of clients and of brokers are checked again. An *edge*, a link between two brokers,
+//! stops carrying removed tenants at once, and carries added ones when both ends agree. Only one update runs at a time.
 //!
 //! This folder has the actions of the [`Reloader`]. Its state is part of the [`Context`].
 

@@ -1,4 +1,5 @@
-//! State of the updates of a running node: the bundle and configuration in force, the watched files, and the refusals.
+//! State of a running broker's reloads: the configuration and the signed rules (*bundle*) in force, the watched files, and the
+//! refused updates.
 //!
 //! The actions that change this state are in [`crate::reload`], because they need the whole context.
 

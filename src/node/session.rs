@@ -1,7 +1,7 @@
-//! Sessions: move bytes between one client's stream and its machine.
+//! Runs a *session*, the connection of one client: moves bytes between its stream and the state machine of its protocol.
 //!
-//! One task per session reads and writes, so a client that does not read delays only itself. The task continues to read
-//! while a write waits. Messages for the client wait in the session's bounded lanes.
+//! One task per session reads and writes, so a client that does not read delays only itself. The task continues to read while a
+//! write waits. Messages for the client wait in the session's bounded queues (*lanes*).
 
 mod device;
 pub(crate) mod listener;

@@ -1,4 +1,5 @@
-//! Start of a node. Everything is read and checked before the first port is opened. Each error names its file or key.
+//! Prepares the start of a broker: reads and checks all its files before the first port is opened. Each error names its file or
+//! configuration key.
 
 mod check;
 mod edges;

@@ -1,8 +1,9 @@
-//! Trust: roots, the signed bundle, verification of certificates, and the TLS configurations.
+//! Decides whom a broker trusts. It verifies certificates against the roots and the *bundle*, the fabric's signed rules, and builds
+//! the TLS configurations.
 //!
-//! [`Trust`] is immutable. Each trust epoch has one value, which all listeners and diallers use. A change of the bundle
-//! creates a new value, and existing connections are checked against it. Every principal comes from a chain that webpki
-//! has verified and that the bundle admits. Its issuer is taken from the verified path, not from the presented chain.
+//! [`Trust`] is immutable. Each *trust epoch*, the time between two changes, has one value, which all listeners and diallers use. A
+//! change of the bundle creates a new value, and existing connections are checked against it. Every principal comes from a chain
+//! that webpki has verified and that the bundle admits. Its issuer is taken from the verified path, not from the presented chain.
 //! Names come from the certificate only. A bad certificate never counts as a missing one.
 
 mod chain_cache;

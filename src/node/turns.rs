@@ -1,8 +1,9 @@
-//! Processor turns for the connections of clients. [`glocal_core::quota::turns`] decides the order.
+//! Shares the processor fairly among tenants, by polling their clients' connections in short time slices (*turns*).
+//! [`glocal_core::quota::turns`] decides the order.
 //!
-//! The task of each connection is wrapped. Every event for it passes through a waker of this module, which puts the
-//! connection into the queue of its tenant. The runtime is woken only when the connection gets a place. Its own queue
-//! therefore stays short, and a tenant with many busy connections cannot fill it.
+//! The task of each connection is wrapped. Every event for it passes through a waker of this module, which puts the connection into
+//! the queue of its tenant. The runtime is woken only when the connection gets one of the few places for connections that may run.
+//! Its own queue therefore stays short, and a tenant with many busy connections cannot fill it.
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};

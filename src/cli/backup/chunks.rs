@@ -1,4 +1,5 @@
-//! Framing of the parts in a stream, whose sizes are not known in advance.
+//! Frames the parts of a backup that passes a pipe as one byte stream. Their sizes are not known in advance, so they are sent in
+//! chunks.
 //!
 //! ```text
 //! part    length u8 · name · (length u32 · bytes) … · END or ABANDONED

@@ -1,5 +1,5 @@
-//! Finds and reads the files of a broker: those that its configuration names, those in `state_dir`, and all below a controller's
-//! directory. It knows only the files to leave out, so a backup also has those that a later release adds.
+//! Collects the files of a broker for a backup: those that its configuration names, those in `state_dir`, and all below a
+//! controller's directory. It knows only the files to leave out, so a backup also has those that a later release adds.
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read as _};

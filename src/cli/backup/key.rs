@@ -1,4 +1,4 @@
-//! The key of backups: a file in the form of a master key, or its text in a variable.
+//! Reads the key that encrypts backups: from a file in the form of the store's master key, or from an environment variable.
 
 use std::path::PathBuf;
 

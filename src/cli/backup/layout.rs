@@ -1,4 +1,4 @@
-//! The paths of a backup's files on the new machine, and the configuration that names them.
+//! Chooses where a restore puts a backup's files on the new machine, and adapts the paths in the configuration.
 //!
 //! A restore writes only into the broker's directory and beside the configuration. So a backup of the package's service also starts
 //! in a container, and the reverse. Only the paths that would lead elsewhere are changed in the configuration.

@@ -1,4 +1,5 @@
-//! The list of a backup: a line with the version, a line of JSON, and a line that authenticates both.
+//! The *list* of a backup: the index that names all its parts. It has a line with the version, a line of JSON, and a line that
+//! authenticates both.
 //!
 //! A part begins with its version and a random id, and these authenticate all its further bytes. So the list needs no hash of a part:
 //! its first bytes and its size tell it from the part of any other backup.

@@ -1,4 +1,4 @@
-//! `glocal restore`: makes a broker again from its backup, while it does not run.
+//! `glocal restore`: rebuilds a broker from its backup. The broker must not be running.
 
 use std::collections::BTreeSet;
 use std::io::IsTerminal as _;

@@ -1,4 +1,5 @@
-//! A directory with backups. Each one is a directory `<region>-<broker>-<time>` in it, and gets this name only when it is finished.
+//! Manages a directory with several backups, and deletes old ones. Each backup is a directory `<region>-<broker>-<time>` in it, and
+//! gets this name only when it is finished.
 
 use std::fs::{File, TryLockError};
 use std::io::ErrorKind;

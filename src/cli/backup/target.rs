@@ -1,4 +1,4 @@
-//! The directory that a restore fills.
+//! Checks and fills the directory into which a backup is restored, so that an interrupted restore can be continued.
 //!
 //! The file `restoring` has the backup's id from the first write until the last one. No broker starts meanwhile, so no import can
 //! delete a message that a client has got confirmed. The streams come first: only after them is a piped backup known to be sound, and

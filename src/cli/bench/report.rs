@@ -1,4 +1,4 @@
-//! Options and output that the modes share.
+//! Options and output that the subcommands of `glocal bench` share.
 
 use std::process::ExitCode;
 

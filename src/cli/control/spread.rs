@@ -1,4 +1,4 @@
-//! The way of a change to the brokers, and the report about it.
+//! Waits until the brokers have fetched a change of the fabric's signed rules (*bundle*), and reports those that have not.
 
 use std::process::ExitCode;
 use std::time::Instant;

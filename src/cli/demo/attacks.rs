@@ -1,4 +1,5 @@
-//! Attacks of the threat model that can be tried on a single machine. The numbers are those of its catalogue.
+//! The attacks that `glocal demo` tries: those of the threat model that work on a single machine. The numbers are those of the
+//! model's catalogue.
 //!
 //! Each attack must be refused for the expected reason. Any other failure of an attempt is a failed step.
 

@@ -1,4 +1,5 @@
-//! Leaving the fabric to the user: contexts for all clients, and commands to copy.
+//! `glocal demo --keep`: leaves the brokers running, saves the connection settings (*contexts*) of all clients, and prints commands
+//! to try.
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;

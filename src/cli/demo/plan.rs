@@ -1,4 +1,4 @@
-//! The fabric of the demo: its plan, clients and files.
+//! Defines the brokers, tenants and clients of `glocal demo`, and writes their files from a *plan*, the description of a fabric.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

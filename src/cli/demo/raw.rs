@@ -1,5 +1,5 @@
-//! Clients for attacks, which the client library does not support: any certificate or none, any ALPN protocol, any
-//! frame.
+//! Low-level clients for the demo's attacks. Unlike the client library, they can use any certificate or none, any ALPN protocol,
+//! and any frame.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

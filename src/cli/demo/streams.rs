@@ -1,4 +1,5 @@
-//! A work queue across the fabric: a job that kills its workers, a second tenant with the same names, and the file on disk.
+//! Demo of a work queue across brokers: a job that kills its workers, a second tenant with the same names, and the encryption of
+//! the file on disk.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Ordinary traffic of tenants across the fabric. No message reaches another tenant.
+//! Demo of ordinary messaging across brokers. It checks that no message reaches another tenant.
 
 use std::time::{Duration, Instant};
 

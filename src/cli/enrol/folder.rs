@@ -1,4 +1,5 @@
-//! The folder of one device. It is made under a hidden name, so it is either missing or complete.
+//! Reads and writes the folder in which `glocal enrol` keeps one device's key and certificate. The folder is made under a hidden name, so
+//! it is either missing or complete.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,5 @@
-//! `glocal fabric adopt`: gives a fabric with copied files a controller.
+//! `glocal fabric adopt`: gives a fabric whose files were copied by hand a *controller*, the broker that enrols machines and renews
+//! certificates.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};

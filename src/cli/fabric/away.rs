@@ -1,4 +1,5 @@
-//! `glocal fabric away`: shows or sets how long a broker may be cut off.
+//! `glocal fabric away`: shows or sets for how many days a broker may be disconnected from the fabric before its certificate or its
+//! signed rules expire.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,5 @@
-//! Warnings before a change of a running fabric, about effects that the plan alone does not show.
+//! Warns of side effects before a change of a running fabric, such as messages left behind in a store that is removed. The *plan*,
+//! the file that describes the fabric, does not show these.
 
 use glocal_controller::single_port_warning;
 use glocal_core::listener::Listener;

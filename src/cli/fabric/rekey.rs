@@ -1,4 +1,4 @@
-//! `glocal fabric rekey`: replaces the keys of a running fabric.
+//! `glocal fabric rekey`: rotates the CA keys and signing keys of a running fabric, and optionally its root.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

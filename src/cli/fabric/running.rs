@@ -1,4 +1,5 @@
-//! The commands of `glocal fabric` that change a running fabric, on its controller's machine.
+//! The commands of `glocal fabric` that change a running fabric, such as `add` and `remove`. They run on the machine of the
+//! *controller*, the broker that manages it.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

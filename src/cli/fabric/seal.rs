@@ -1,4 +1,5 @@
-//! `glocal fabric seal`: sets the brokers that may see a tenant's payloads, replaces its key, or ends its sealing.
+//! `glocal fabric seal`: manages a tenant's *sealing*, the encryption of its payloads between brokers. It sets the brokers that may
+//! see the payloads, replaces the key, or ends the sealing.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,5 @@
-//! The consumer of a forward. It is made if it is missing, and never taken from another purpose without `--update`.
+//! Finds or creates the durable consumer that keeps the position of `glocal forward`. It never takes over a consumer with another
+//! purpose without `--update`.
 
 use std::time::SystemTime;
 

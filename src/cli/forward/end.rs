@@ -1,4 +1,4 @@
-//! One end of a forward: a context with its connection.
+//! One of the two connections of `glocal forward`, to the source or to the receiver, with its saved settings (*context*).
 //!
 //! The client does not reconnect by itself, because a message must not follow one that a lost connection has taken with it. Each new
 //! connection reads the context, its certificate and its roots again.

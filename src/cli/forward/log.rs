@@ -1,4 +1,4 @@
-//! Events of a forward, as lines for people or as JSON.
+//! Prints the events of `glocal forward`, as lines for people or as JSON.
 //!
 //! The receiver chooses the texts of its refusals. So their length and their number are limited here, and they are escaped.
 

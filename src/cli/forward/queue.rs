@@ -1,4 +1,5 @@
-//! Messages that are leased at the source, and that the receiver has not confirmed. The source adds them, and the target removes them.
+//! The bounded queue of `glocal forward`: messages that were pulled (*leased*) from the source stream, and that the receiver has
+//! not confirmed. The source adds them, and the target removes them.
 //!
 //! The source pulls only while there is room, so memory does not grow with the backlog. It also stops while the oldest message is near
 //! the end of its lease. So a slow receiver causes no second delivery, and no lease must be prolonged.

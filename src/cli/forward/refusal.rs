@@ -1,4 +1,5 @@
-//! Meaning of the receiver's refusals. Only a fault of the message itself makes a dead letter. Everything else may pass.
+//! Classifies the errors with which the receiver of `glocal forward` refuses a message. Only a fault of the message itself makes a
+//! dead letter. Every other error counts as temporary.
 
 use anyhow::anyhow;
 use glocal_client::{Client, Denied, ErrorKind, PublishError, RequestError, StreamError};

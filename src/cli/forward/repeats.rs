@@ -1,4 +1,5 @@
-//! Keeps the order after a break.
+//! Keeps the order of messages when `glocal forward` resumes after an interruption: redeliveries (*repeats*) must cross before new
+//! messages.
 //!
 //! A kill, a lost connection or a crash of the store can leave messages leased that nobody has. The store would give newer ones
 //! first. So the source waits until all leases are over: the store then repeats these messages, oldest first.

@@ -1,8 +1,8 @@
-//! Decides which messages cross, and under which name, with which headers and with which id. It does no I/O.
+//! Decides which messages `glocal forward` passes on, and with which subject, headers and id. It does no I/O.
 //!
-//! **Loops.** Each forward adds a *mark* to the header `Glocal-Forwarded`: a hash of the fabric, the tenant and the name that the
-//! message leaves. A message never goes to a place and name whose mark it has. The name counts, too, so an answer that copies the
-//! headers of its request may go back.
+//! **Loops.** Each forward adds a *mark* to the header `Glocal-Forwarded`: a hash of the fabric, the tenant and the subject that
+//! the message leaves. A message never goes to a place and subject whose mark it has. The subject counts, too, so a reply that
+//! copies the headers of its request may go back.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Pulls the messages of the stream into the queue, in their order.
+//! The reading side of `glocal forward`: pulls the messages of the stream into the queue, in their order.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,4 +1,5 @@
-//! Publishes the queue at the receiver, with many messages in flight, and acknowledges each confirmed one.
+//! The writing side of `glocal forward`: publishes the queued messages at the receiver, many at a time, and acknowledges each
+//! confirmed one at the source.
 //!
 //! After a failure it begins again with the first unconfirmed message alone. The window grows by one with each confirmation, as in
 //! the slow start of TCP. So a receiver that refuses gets one message for each attempt, and a slow link gets little at first.

@@ -1,4 +1,4 @@
-//! A broker in the background, for machines without the service.
+//! Starts a broker as a background process, on machines without the package's system service.
 //!
 //! The command waits for one byte on the broker's standard output. So it returns only when all ports are open, and learns at once of
 //! a failed start.

@@ -1,4 +1,5 @@
-//! The join of a client: a context, and the lines for libraries of NATS and MQTT.
+//! `glocal join` for a client (*agent*): saves its connection settings as a *context*, and prints example lines for NATS and MQTT
+//! libraries.
 
 use std::path::Path;
 use std::process::ExitCode;

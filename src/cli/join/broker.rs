@@ -1,4 +1,4 @@
-//! The join of a broker: its files, its configuration and its start.
+//! `glocal join` for a broker: writes its files and its configuration, and starts it.
 //!
 //! The file with the token's id is written last. Until then, the key has a name of its own, and the command can be repeated.
 

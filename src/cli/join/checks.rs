@@ -1,4 +1,5 @@
-//! Checks of the paths that a machine needs after its join. The join itself has used only TCP to the token's address.
+//! Checks the network paths that a machine needs after `glocal join`, and warns of blocked ones. The join itself has used only TCP
+//! to the token's address.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -1,4 +1,5 @@
-//! Keys and certificates of clients that have joined, in `keys/<context>/` beside the contexts.
+//! Stores the keys and certificates that `glocal join` gets for clients, in `keys/<context>/` beside the saved connections
+//! (*contexts*).
 //!
 //! A key is first made in a hidden folder that is named after its token. The folder gets its context's name when it is complete. So
 //! an interrupted join finds its key again, and a repeated one finds its result. Only the holder of the [`Turn`] makes and stores a key.

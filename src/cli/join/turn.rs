@@ -1,4 +1,4 @@
-//! One join at a time in a directory. Two would take each other's key, or the same name.
+//! A file lock that lets only one `glocal join` at a time work in a directory. Two would take each other's key, or the same name.
 
 use std::fs::{File, TryLockError};
 

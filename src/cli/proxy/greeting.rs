@@ -1,4 +1,5 @@
-//! The first line in each direction, which is all that the proxy reads and changes. No I/O happens here.
+//! Checks and rewrites the NATS `INFO` and `CONNECT` lines for `glocal proxy`. These first lines in each direction are all that the
+//! proxy reads and changes. No I/O happens here.
 
 use std::net::SocketAddr;
 

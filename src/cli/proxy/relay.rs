@@ -1,4 +1,4 @@
-//! One client of the proxy: its greeting, and then its bytes in both directions.
+//! Serves one NATS client of `glocal proxy`: exchanges `INFO` and `CONNECT`, and then relays bytes between the client and a broker.
 
 use std::io;
 use std::net::SocketAddr;

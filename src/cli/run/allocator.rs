@@ -1,5 +1,5 @@
-//! Settings of jemalloc and of the GNU C library. Both read them from the environment at the start of a process, so the broker
-//! restarts itself in the same process.
+//! Tunes the broker's memory allocator, jemalloc, and the GNU C library. Both read their settings from the environment at the start
+//! of a process, so the broker restarts itself in the same process.
 //!
 //! The allocator is jemalloc because it keeps least of the memory that earlier floods have freed. With 16 threads and 48 MiB of queued
 //! messages, a broker grew by 79 MiB with jemalloc, by 151 MiB with mimalloc and by 164 MiB with glibc, which both keep freed memory for

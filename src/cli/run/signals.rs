@@ -1,4 +1,4 @@
-//! Signals of a broker.
+//! Handles the Unix signals of a broker: SIGTERM and SIGINT stop it, and SIGHUP reloads it.
 //!
 //! The handlers are installed before anything else, so that no signal ends a broker during its start. Early signals are
 //! processed after the start.

@@ -1,4 +1,4 @@
-//! Decides against which rows `glocal sessions` and `glocal top` propose a command.
+//! Decides for which rows `glocal sessions` and `glocal top` suggest a command that disconnects or revokes a client.
 //!
 //! People on call copy these commands, and a revocation cannot be taken back. So there is none against the asker, and none against a row
 //! that only comes first because everybody is quiet.

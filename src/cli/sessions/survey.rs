@@ -1,4 +1,4 @@
-//! Collects the reports of all brokers that a way leads to.
+//! Collects and merges the session reports of all brokers that can be asked, for `glocal sessions` and `glocal top`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! The part of `glocal status` about backups, and at a controller about the other brokers.
+//! Prints the part of `glocal status` about backups. At the *controller*, which manages the fabric, it also prints the health of
+//! the other brokers.
 
 use glocal_node::controller::brokers::{BrokerState, BrokerStatus};
 use glocal_node::os::last_backup::LastBackup;

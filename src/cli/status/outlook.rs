@@ -1,4 +1,4 @@
-//! Lines of `glocal status` about a site: the time for which it can go on without its link.
+//! Prints the forecast in `glocal status` for a *site*, a tenant's further stream store: how long it can work without its link.
 
 use glocal_core::time::UnixTime;
 use glocal_node::ops::protocol::status::{Outlook, SiteOutlook};

@@ -1,4 +1,4 @@
-//! `glocal stream check`: verifies the store of a home, and names damaged and missing rows.
+//! `glocal stream check`: verifies a broker's stream store, and lists damaged and missing rows.
 
 use std::io;
 use std::process::ExitCode;

@@ -1,4 +1,5 @@
-//! `glocal stream confirm`: ends the warning of a home that has started without its store.
+//! `glocal stream confirm`: accepts that a broker has started without its earlier stream store, and so ends the warning about
+//! missing streams.
 
 use std::process::ExitCode;
 

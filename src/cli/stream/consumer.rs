@@ -1,4 +1,5 @@
-//! Choice of a consumer, and the commands `glocal stream seek` and `pause`.
+//! `glocal stream seek` and `pause` move and pause a stream's consumer. This module also has the arguments with which commands
+//! select a consumer.
 
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime};

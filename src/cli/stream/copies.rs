@@ -1,4 +1,4 @@
-//! Sources and mirrors on the command line: their flags, and their state.
+//! Parses the flags for sources and mirrors, with which a stream copies another one, and shows their state.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

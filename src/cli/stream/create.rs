@@ -1,6 +1,6 @@
 //! `glocal stream create`: makes the missing parts of a stream or work queue. Repeating the command changes nothing.
 //!
-//! A queue takes three requests. If one fails, the command takes back the earlier ones.
+//! A queue takes three requests. If one fails, the command undoes the earlier ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;

@@ -1,4 +1,4 @@
-//! Search for the sequence of a damaged message. The error of the home does not contain it.
+//! Finds the sequence number of a damaged message in a stream, because the broker's error does not contain it.
 
 use anyhow::anyhow;
 use glocal_client::StreamError;

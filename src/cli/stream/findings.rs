@@ -1,4 +1,4 @@
-//! Descriptions of the damaged and missing rows that a check or an export has found.
+//! Describes the damaged and missing rows that a check or an export has found in a stream store.
 
 use glocal_core::text::shell_word;
 use glocal_node::ops::protocol::streams::{Exported, Finding};

@@ -1,4 +1,5 @@
-//! Requests to the tenant's home or to a site, and advice about their errors.
+//! Sends the JetStream requests of commands to the tenant's *home*, the broker that stores its streams, or to a *site*, a further
+//! store. It adds advice to their errors.
 
 use std::cell::Cell;
 use std::process::ExitCode;

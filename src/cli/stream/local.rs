@@ -1,4 +1,4 @@
-//! Finds out whether the broker of a command is a site of its tenant, and which sites have devices.
+//! Finds out, for hints, whether a command's broker is a *site* (a further stream store) of its tenant, and which sites serve MQTT.
 
 use std::time::Duration;
 

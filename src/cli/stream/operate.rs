@@ -1,4 +1,5 @@
-//! `glocal stream rotate`, `erase`, `export` and `import`: commands of the operator of a home or a site, over the operators' socket.
+//! `glocal stream rotate`, `erase`, `export` and `import`: operators' commands for a broker's stream store, sent over its Unix
+//! socket.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};

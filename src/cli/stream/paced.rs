@@ -1,4 +1,4 @@
-//! A large file that reaches the disk in small parts.
+//! Writes a large file, such as an export, and syncs it in small parts. One large sync would stall a stream store on the same disk.
 
 use std::fs::File;
 use std::io::{self, Write};

@@ -1,4 +1,5 @@
-//! Standard output as a pipe. A write only fills the buffer of the kernel, which is lost if the reader ends.
+//! Waits until the reader of a pipe on standard output has taken all bytes. A write only fills the buffer of the kernel, which is
+//! lost if the reader ends.
 
 use std::io;
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! Leases of `glocal stream pull`: they last while the output is blocked, and their answers survive a restart of the home.
+//! Pulls and acknowledges messages for `glocal stream pull`. It extends their *leases*, the deadlines for acknowledgements, while
+//! the output is blocked, and repeats acknowledgements across a restart of the store.
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Accepts bridges that other brokers dial.
+//! Accepts and authenticates the QUIC connections that other brokers dial. Each becomes a *bridge*, the connection between two
+//! brokers, or an extra connection for one tenant beside a bridge.
 
 mod tunnels;
 

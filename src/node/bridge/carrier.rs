@@ -1,4 +1,4 @@
-//! Transport below a bridge's QUIC connection: UDP, or a TCP tunnel.
+//! Transport below the QUIC connection between two brokers: UDP, or a TCP tunnel.
 
 use std::sync::Arc;
 

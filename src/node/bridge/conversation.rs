@@ -1,4 +1,4 @@
-//! Exchange of frames on the control stream of a bridge that is up.
+//! Handles the control frames between two brokers, such as link state and probes, once their connection (*bridge*) is up.
 //!
 //! Three parts run concurrently. One reads frames, one answers the peer's probes, and one does the slow work. A busy control task
 //! therefore delays no answer to a probe, in either direction.

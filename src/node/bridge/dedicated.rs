@@ -1,8 +1,9 @@
-//! Connections of single tenants beside the bridge of a dedicated edge.
+//! Manages the connections of a *dedicated edge*: a link between two brokers on which each tenant has a QUIC connection of its own,
+//! beside the main one, the *bridge*.
 //!
-//! The bridge itself carries no lanes of tenants. The end that dialled it opens a further connection for each tenant that
-//! both ends allow. Its first frame proves that the dialler also holds the bridge. It carries only lanes of that tenant.
-//! It may end while the bridge and the other connections go on. All of them end with the bridge.
+//! The bridge itself carries no *lanes*, the queues of tenants' messages. The end that dialled it opens a further connection for
+//! each tenant that both ends allow. Its first frame proves that the dialler also holds the bridge. It carries only lanes of that
+//! tenant. It may end while the bridge and the other connections go on. All of them end with the bridge.
 //!
 //! [`TenantConnections`] belongs to the task of the bridge, and admits connections. Each connection has a task of its
 //! own, which runs only after it was admitted.

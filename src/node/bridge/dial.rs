@@ -1,4 +1,5 @@
-//! Keeps the bridge of one edge up, with jittered pauses between attempts.
+//! Dials the broker at the other end of each *edge*, a configured link between two brokers. It dials again whenever the connection
+//! is down, with jittered pauses between attempts.
 
 mod addresses;
 pub(super) mod tunnel;

@@ -1,8 +1,8 @@
-//! Detection of two brokers that hold and dial one edge under one name.
+//! Detects two running brokers with the same name, which compete for one *edge*, a link to this broker.
 //!
 //! With two keys, this is plain at once. With one key, as after a copy of a directory, the later start takes the edge like any
 //! restart. The earlier one then dials again. A broker that has restarted with its clock set back does the same, so the earlier
-//! incarnation counts as a duplicate only if the holder has answered since its first dial.
+//! *incarnation* (run of the broker) counts as a duplicate only if the holder has answered since its first dial.
 
 use super::Candidate;
 use super::ended::Ended;

@@ -1,4 +1,4 @@
-//! Reasons why a bridge or a tenant's connection ends, and their conversion from the errors of QUIC and of the handshake.
+//! Reasons why a connection between two brokers ends or fails to come up, and their conversion from QUIC and handshake errors.
 
 use std::io;
 

@@ -1,7 +1,9 @@
-//! Applies changes of the allowed sets and of the bundle on a live bridge.
+//! Applies changes to a live connection between two brokers (*bridge*): new sets of allowed tenants, and new versions of the
+//! *bundle*, the fabric's signed rules.
 //!
-//! This runs in the task of the control stream. A set is applied before it is announced, so the peer never sends lanes
-//! that are not accepted yet. Heads and sections of a bundle are verified exactly as at the start of the node.
+//! This runs in the task of the control stream. A set is applied before it is announced, so the peer never sends messages of a
+//! tenant that is not accepted yet. A bundle's head (its common part) and sections (one for each tenant) are verified exactly as at
+//! the start of the node.
 
 use std::sync::{Arc, Weak};
 

@@ -1,4 +1,5 @@
-//! Detects silent and dead peers, and half-dead peers that answer but do not read a data stream.
+//! Checks the liveness of a connection to another broker. It detects silent and dead peers, and *half-dead* ones, which respond but
+//! do not read a data stream.
 //!
 //! [`Path::watch`] uses the clock and the frames that QUIC has received. QUIC sends and answers keep-alives in a task of
 //! its own, so neither a blocked write nor a busy control task delays the decision, at either end.

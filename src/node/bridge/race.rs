@@ -1,4 +1,5 @@
-//! Dials that overlap, so that an address without an answer costs little time (RFC 8305, section 5).
+//! Races overlapping attempts to connect to another broker, so that an unresponsive address costs little time (Happy Eyeballs, RFC
+//! 8305, section 5).
 
 use std::pin::pin;
 use std::time::Duration;

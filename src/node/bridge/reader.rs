@@ -1,4 +1,5 @@
-//! Reads the data streams of a bridge. Each stream has a task of its own, which never waits for a subscriber.
+//! Reads messages from the QUIC data streams of another broker, and delivers them. Each stream has a task of its own, which never
+//! waits for a subscriber.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Threads of bridges, separate from the threads of sessions.
+//! A separate async runtime for *bridges*, the connections between brokers, so that they share no threads with client sessions.
 //!
 //! A bridge must react to acknowledgements several times in a millisecond. On the threads of busy sessions, it would wait
 //! for all of them each time, and use only a fraction of its path. On threads of its own, the system wakes it as soon as

@@ -1,4 +1,4 @@
-//! Writes the data streams of a bridge, in the order of the scheduler.
+//! Writes queued messages to the QUIC data streams towards another broker, in the order that the scheduler chooses.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;

@@ -1,4 +1,5 @@
-//! Limits the number and the memory of each tenant's disconnected MQTT sessions.
+//! Limits the number and the memory of each tenant's *parked* MQTT sessions: those that stay in memory until their clients
+//! reconnect.
 //!
 //! This limit is separate from that of connections. Otherwise the parked sessions of a tenant at its limit would keep their own
 //! devices from returning.

@@ -1,4 +1,5 @@
-//! Busy polling of sessions: it limits the number of polled sessions, and requests further polls from the runtime.
+//! Busy polling of client connections: after a response, a session may poll briefly for the next request instead of sleeping, which
+//! lowers latency. This module schedules these polls, and limits how many sessions poll at once.
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Checks across keys, and assembly of the checked configuration.
+//! Validates the rules that involve several configuration keys, and assembles the checked configuration.
 
 use std::collections::HashSet;
 use std::net::{IpAddr, SocketAddr};

@@ -1,4 +1,4 @@
-//! Converts one raw value to a checked value, by the kind of its key.
+//! Parses and validates the raw value of one configuration key, according to the key's kind.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,5 @@
-//! Keys of Cresco that have no meaning here. They cause notes and not errors, so Cresco's files can be used unchanged.
+//! Configuration keys of Cresco, Glocal's predecessor, that have no meaning here. They cause notes and not errors, so Cresco's
+//! files can be used unchanged.
 
 /// Patterns for keys of Cresco, by the reason for which they are ignored. They are in lower case; a final `*` stands for
 /// any characters.

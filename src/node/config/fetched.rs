@@ -1,4 +1,5 @@
-//! Files in `state_dir` that a broker has got from its controller. They complete the configuration.
+//! Completes the configuration with files in `state_dir` that came from the *controller*, the broker that manages the fabric: the
+//! addresses of other brokers, and a renewed certificate.
 
 use std::collections::BTreeMap;
 use std::path::Path;

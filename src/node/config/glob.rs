@@ -1,4 +1,5 @@
-//! Patterns for tenant ids, with which a configuration narrows the tenants of an edge.
+//! Glob patterns for tenant ids, such as `acme-*`. With them, a configuration narrows the tenants of an *edge*, a link to another
+//! broker.
 
 use std::fmt;
 

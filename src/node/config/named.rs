@@ -1,4 +1,5 @@
-//! The paths that a configuration names. They follow from the table of keys, so a backup misses no file of a new key.
+//! Lists the file paths that a configuration refers to, for backups. The paths follow from the table of keys, so a backup misses no
+//! file of a new key.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! Checked values, and tables of them.
+//! Holds the validated values of configuration keys, with their sources, and looks them up by key and type.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

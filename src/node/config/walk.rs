@@ -1,4 +1,4 @@
-//! Reads every key of the table of keys from the file, the environment and the overrides.
+//! Reads every known configuration key from the file, the environment and the `-D` overrides, and reports unknown keys.
 
 use std::collections::BTreeMap;
 

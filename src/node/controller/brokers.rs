@@ -1,4 +1,5 @@
-//! The controller's view of the other brokers: their last calls and their last reports. It is empty at any other broker.
+//! Tracks the last call and the last health report of every other broker at the *controller*, the broker that manages the fabric.
+//! At any other broker, the list is empty.
 //!
 //! All of it is in memory, so no broker can keep the disk busy with it. After a restart, the controller's directory says which brokers
 //! have called before. They send their reports again, or count as silent.

@@ -1,4 +1,5 @@
-//! State of enrolment and renewal. The crate `glocal-controller` does this work beside the node, which only reports it.
+//! Warnings and counters of certificate enrolment and renewal. The crate `glocal-controller` does this work beside the node, which
+//! only reports it.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,6 +1,7 @@
-//! The report that a broker sends to its controller: its problems, its release, and the age of its backup.
+//! The health report that a broker sends to its *controller*, the broker that manages the fabric: its problems, its release, and
+//! the age of its backup.
 //!
-//! The sender may be hostile. So only the texts of problems are free, [`Health::bounded`] makes them short and printable, and
+//! The sender may be hostile. So only the texts of problems are free-form, [`Health::bounded`] makes them short and printable, and
 //! nothing but their display depends on them.
 
 use std::collections::BTreeMap;

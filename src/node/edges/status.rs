@@ -1,4 +1,7 @@
-//! State of each edge for logs, `status` and metrics. It shows the last attempt, with codes that scripts can test.
+//! Records the status of each *edge*, a configured link to another broker: whether its QUIC connection (*bridge*) is up, why the
+//! last attempt failed, and its counters.
+//!
+//! Logs, `glocal status` and metrics show this status. Each kind of failure has a stable code that scripts can test.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Count of the open tunnels. Each takes memory and a file descriptor, so a peer may hold only as many as its edges can need.
+//! Counts and limits the open *tunnels*, TCP connections that carry QUIC between brokers. Each takes memory and a file descriptor,
+//! so a peer may hold only as many as its links to this broker can need.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

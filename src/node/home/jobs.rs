@@ -1,4 +1,5 @@
-//! Actions of the home, and the jobs that carry them out on the store and in the control task.
+//! Carries out the actions of the *home*, the state machine that serves streams. Work on the store and in the control task runs as
+//! asynchronous jobs, whose results go back to the home.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Turns the tenants' stored counts into monotonic counters for metrics.
+//! Turns the statistics that are stored with each tenant's streams into monotonic counters for metrics.
 //!
 //! A tenant's counts are stored with its rows. They fall when the rows are erased or replaced, when a commit fails, and when a
 //! delivery is taken back. The ledger adds only the growth above the highest count that it has seen. So work that is repeated

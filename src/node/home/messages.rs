@@ -1,4 +1,4 @@
-//! Passes messages from the mesh to the home, and its answers back.
+//! Passes routed messages to the *home*, the state machine that serves streams, and sends its responses and deliveries back.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Retry timers for tenants whose outgoing messages could not all be sent yet.
+//! Schedules retries for tenants whose outgoing messages from the stream store could not all be sent yet.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,9 @@
-//! Failover in a cell: the home follows the store between active and standby, announces its term, and answers only while it holds the
-//! lease.
+//! Failover in a *cell*, a group of brokers that serve streams from one PostgreSQL database. This broker follows its store between
+//! active and standby, announces its *term* (the number of its takeover), and responds only while it holds the lease.
 //!
 //! Another broker may take the database over as soon as the lease has ended. An answer from this broker's memory could then be
-//! stale. So the lease is checked *after* the home has decided, and the actions wait until it is renewed in the same term. With
-//! the embedded store, the role never changes and the lease never ends.
+//! stale. So the lease is checked *after* the *home*, the state machine of streams, has decided, and the actions wait until it is
+//! renewed in the same term. With the embedded store, the role never changes and the lease never ends.
 
 use std::time::Duration;
 

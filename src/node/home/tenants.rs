@@ -1,4 +1,5 @@
-//! Tenants whose home or site this broker is, as the bundle names them, and their subscriptions.
+//! Opens and closes the tenants whose streams this broker stores, as the signed rules (*bundle*) assign them, and subscribes to the
+//! subjects of their streams.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,8 @@
-//! Tenants with stored rows that the home has not opened yet.
+//! Loads the tenants that have stored data in the background, so that the *home*, which serves their streams, misses no message
+//! meanwhile.
 //!
-//! The home opens them in the background, which takes about 20 s for 100,000. Meanwhile nobody knows the subjects of their streams.
-//! So their tables are marked: the home gets every message that a stream could store, and the first one opens its tenant.
+//! Opening 100,000 tenants takes about 20 s. Meanwhile nobody knows the subjects of their streams. So their routing tables are
+//! marked: the home gets every message that a stream could store, and the first one opens its tenant.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Connects a bridge's [`SendWindow`] to QUIC. The window is the congestion controller, and it limits the writes.
+//! Congestion control for QUIC connections between brokers. It makes [`SendWindow`] quinn's congestion controller, and limits the
+//! writes by it.
 //!
 //! quinn owns the controller, so the controller and the writing task share their account in [`SharedWindow`].
 

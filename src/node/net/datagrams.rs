@@ -1,4 +1,5 @@
-//! Gives quinn each packet of a client in an allocation of its own.
+//! Wraps the UDP socket for QUIC clients, so that quinn gets each packet in an allocation of its own. This bounds the memory that a
+//! client can hold.
 //!
 //! quinn copies all that one read has brought into one allocation: up to 64 KiB of datagrams (receive offload), each with several
 //! packets (RFC 9000, section 12.2). Data that arrives out of order keeps this allocation, but counts only with the size of its

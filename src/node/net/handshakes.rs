@@ -1,4 +1,5 @@
-//! Unfinished handshakes. Each holds a place in the pool of [`glocal_core::quota::handshakes`], and ends if a new connection takes this place.
+//! Limits the number of unfinished TLS and QUIC handshakes. Each holds a *place* in the pool of [`glocal_core::quota::handshakes`],
+//! and ends if a new connection evicts it.
 //!
 //! The pool closes a handshake only while the broker waits for its peer, unless the peer's network holds most places.
 //! Each step of a handshake therefore runs in a future that records when it begins to wait, and when data for it has

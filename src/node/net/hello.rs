@@ -1,4 +1,4 @@
-//! Looks at the hello of a TLS client without consuming it.
+//! Peeks at a TLS ClientHello to find its ALPN protocols, without consuming it.
 //!
 //! The bytes stay in the kernel. So a slow hello holds no buffer here, and any thread can begin the handshake afterwards.
 

@@ -1,4 +1,4 @@
-//! Reads a socket for TLS, in a few large chunks or with little memory.
+//! A read buffer between a client's socket and TLS. It reads large chunks for a busy client, and uses little memory for any other.
 //!
 //! rustls reads 4 KiB at a time from its socket, which means one system call for a dozen small messages. For a client
 //! that sends much, this layer reads more at once. It returns all buffered bytes before it reads the socket again.

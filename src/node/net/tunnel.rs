@@ -1,4 +1,4 @@
-//! Tunnels: the packets of one QUIC connection in a byte stream, which is TLS over TCP.
+//! *Tunnels* carry the packets of one QUIC connection between brokers in TLS over TCP, for networks that block UDP.
 //!
 //! Each tunnel has a QUIC endpoint of its own. The endpoint reads the stream, and one task writes it. No packet is dropped while the
 //! stream lasts: if its queue is full, QUIC waits. The connection and the stream end together, whichever ends first.

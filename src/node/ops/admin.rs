@@ -1,4 +1,5 @@
-//! Operators' socket: a Unix socket in `state_dir`. [`super::protocol`] has its requests and answers.
+//! Serves the operators' socket: a Unix socket in `state_dir`, through which commands such as `glocal status` reach the broker.
+//! [`super::protocol`] has its requests and responses.
 //!
 //! Each user that can open the socket is an operator, but policy still checks every request.
 

@@ -1,4 +1,5 @@
-//! Forecast for a site without its link: how long its quotas, its disk, its bundle and its certificate will last.
+//! Forecasts how long a *site*, a tenant's further stream store, can work while it is disconnected: until its quotas or its disk
+//! are full, or its signed rules (*bundle*) or its certificate expire.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! The problems in a broker's status. `glocal status` and the report to the controller both take them from here, so a new one
-//! reaches the controller by itself.
+//! Derives the list of problems from a broker's status. `glocal status` and the health report to the *controller*, which manages
+//! the fabric, both take them from here. So a new kind of problem reaches the controller without further code.
 
 use super::outlook::SOON_S;
 use super::protocol::status::{Outlook, Status, WaitingCopy};

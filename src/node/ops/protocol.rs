@@ -1,4 +1,5 @@
-//! Protocol of the operators' socket, for the broker and the command line alike.
+//! Protocol of the operators' Unix socket, through which commands reach a broker on the same machine. The broker and the command
+//! line share these types.
 //!
 //! A connection carries one [`Request`] as a line of text. The broker answers with one line of JSON: the report that the request
 //! names, or a [`Refusal`].

@@ -1,4 +1,4 @@
-//! Reads the time: monotonic microseconds since the node's start. No other module does so.
+//! The broker's clock, in monotonic microseconds since its start, and a stopwatch for the processor time of a piece of work.
 
 use std::cell::Cell;
 use std::time::Instant;

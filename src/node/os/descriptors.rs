@@ -1,4 +1,4 @@
-//! File descriptors of the process, and the number of connections that they allow.
+//! Raises the process's limit of file descriptors, and computes how many client connections it allows.
 
 use glocal_core::quota::places::Places;
 use rustix::process::{Resource, getrlimit, setrlimit};

@@ -1,5 +1,5 @@
-//! Timers with a precision of a tenth of a millisecond. The runtime's own timers have a precision of a millisecond. With
-//! them, a shaped edge would either waste a part of its link, or queue data for a millisecond in the link.
+//! Timers with a precision of a tenth of a millisecond. The runtime's own timers have a precision of a millisecond. With them, a
+//! rate-limited connection between brokers would either waste a part of its link, or queue data for a millisecond in the link.
 //!
 //! On Linux, a timer is a `timerfd` that the runtime polls beside its sockets, so no other thread has to wake. On other
 //! systems, or if the `timerfd` fails, the runtime's timers are used.

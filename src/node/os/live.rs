@@ -1,4 +1,4 @@
-//! Values that a running node can replace, such as its configuration.
+//! A shared handle to a value that a running broker can replace atomically, such as its configuration.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Source of all random numbers: session ids, NATS client ids and pauses between dials.
+//! Unpredictable 64-bit numbers, for example for session ids, NATS client ids and the jitter between dials.
 
 /// Returns 64 unpredictable bits.
 pub(crate) fn rand_u64() -> u64 {

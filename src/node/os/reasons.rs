@@ -1,4 +1,4 @@
-//! Reasons with stable codes, for log fields and metric labels.
+//! A macro that declares an enum of reasons with stable codes, for log fields and metric labels.
 
 /// Declares an enum of reasons, with the code of each one.
 macro_rules! reasons {

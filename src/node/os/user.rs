@@ -1,4 +1,4 @@
-//! Users of this machine, in words for the record of changes.
+//! Describes the Unix user behind this process or a local socket, for the audit log.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,5 @@
-//! Reports to operators about tenants that await newer sections (`glocal_core::access::bundle::Holding`).
+//! Tells operators which tenants still wait for their newer *section*, the tenant's part of the signed rules
+//! (`glocal_core::access::bundle::Holding`).
 
 use std::collections::BTreeSet;
 use std::fmt;

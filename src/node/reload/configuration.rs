@@ -1,4 +1,4 @@
-//! Reloads the files of a node: its configuration, its certificate and its bundle.
+//! Reloads the files of a running broker: its configuration, its certificate and its *bundle*, the fabric's signed rules.
 
 use std::sync::Arc;
 

@@ -1,5 +1,8 @@
-//! Applies new roots, and a renewed certificate of this node, while it runs. New handshakes use it at once. It also certifies the node's
-//! link key, for which bridges are dialled again. Sessions stay open.
+//! Applies new root certificates, and this broker's renewed certificate, while it runs. New handshakes use the certificate at once,
+//! and client sessions stay open.
+//!
+//! The certificate also certifies the *link key*, with which this broker signs link state. Connections to other brokers are dialled
+//! again for that.
 
 use std::sync::Arc;
 

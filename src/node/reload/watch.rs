@@ -1,5 +1,5 @@
-//! Checks that run every second: changed files, outdated sections, the renewal of the bundle's signature, and
-//! changes by tenants.
+//! Checks every second whether the broker must update itself: for changed files, for tenants' outdated rules, for a due renewal of
+//! the signature on the fabric's rules (*bundle*), and for changes by tenants.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Reasons why a bundle or a section was refused. Each reason is counted, and logged at most once a minute.
+//! Reasons why a broker has refused a *bundle*, the fabric's signed rules, or a *section*, one tenant's part of it. Each reason is
+//! counted, and logged at most once a minute.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,5 @@
-//! State of the re-signer: its key, its attempts, and the changes of tenants that wait for its signature.
+//! State of the *re-signer*, the broker that signs the fabric's rules again before they expire: its key, its attempts, and the
+//! changes of tenants that wait for its signature.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;

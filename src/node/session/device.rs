@@ -1,8 +1,8 @@
-//! The connection of an MQTT client.
+//! Runs the connection of an MQTT client.
 //!
 //! It reads like any session, but its output differs: packet ids and the client's Receive Maximum decide which message may leave.
-//! So the machine empties the lanes itself when the stream has room, and the pump only writes the machine's packets. When the
-//! connection ends, the same task goes on as the session's [`Remainder`].
+//! So the MQTT state machine empties the session's queues (*lanes*) itself when the stream is writable, and the pump only writes
+//! the machine's packets. When the connection ends, the same task goes on as the session's [`Remainder`].
 
 mod remainder;
 

@@ -1,5 +1,5 @@
-//! Listeners for clients: TLS over TCP, and QUIC. A client holds one of a limited number of places until its certificate
-//! is verified.
+//! Listeners for clients: TLS over TCP, and QUIC. A client holds one of a limited number of handshake slots (*places*) until its
+//! certificate is verified.
 
 pub(crate) mod carrier;
 pub(crate) mod http;

@@ -1,4 +1,4 @@
-//! Byte pump of one session: reads and writes one stream in one task. Neither direction waits for the other.
+//! Reads and writes the byte stream of one client connection in one task. Neither direction waits for the other.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;

@@ -1,4 +1,4 @@
-//! Input of one session that was read but not processed yet.
+//! Read buffer of one client connection, for input that is not processed yet. Its size adapts to the client's traffic.
 
 use std::io;
 use std::pin::pin;

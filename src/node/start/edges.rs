@@ -1,4 +1,4 @@
-//! Completion of a configuration's edges from the bundle.
+//! Completes the configured *edges*, this broker's links to other brokers, from the *bundle*, the fabric's signed rules.
 
 use glocal_core::access::bundle::{Bundle, EdgeEntry};
 use glocal_core::limits::{EDGE_BYTES_DEFAULT, EDGE_LANE_BYTES_MAX};

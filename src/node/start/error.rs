@@ -1,4 +1,4 @@
-//! Errors of a start. Each names its configuration key or its file.
+//! Errors that keep a broker from starting. Each names its configuration key or its file.
 
 use std::error::Error;
 use std::path::PathBuf;

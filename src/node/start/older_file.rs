@@ -1,7 +1,8 @@
-//! Decides if a bundle file that is older than the bundle in force counts as refused, at the start and at each reload.
+//! Decides if a file with an older *bundle* (the fabric's signed rules) than the one in force counts as refused, at the start and
+//! at each reload.
 //!
-//! Such a file is normal: the re-signer renews bundles, and neighbours pass on newer ones. It counts as refused only if the operator
-//! expects contents from it that are not in force.
+//! Such a file is normal: one broker, the *re-signer*, renews bundles, and neighbours pass on newer ones. It counts as refused only
+//! if the operator expects contents from it that are not in force.
 
 use glocal_core::access::bundle::{Holding, Standing};
 use glocal_core::time::UnixTime;

@@ -1,4 +1,5 @@
-//! Bundles on disk: the configured file, and the newest known bundle in `state_dir`.
+//! Finds the newest *bundle*, the fabric's signed rules, on disk. It combines the configured file with the copy that the broker
+//! keeps in `state_dir`.
 
 use std::path::{Path, PathBuf};
 

@@ -1,5 +1,5 @@
-//! Detects which MQTT queues for other stores have dropped messages recently, for `glocal status`. A store only counts all that a queue has
-//! ever dropped.
+//! Detects which queues of MQTT messages for a tenant's stores at other brokers have dropped messages recently, for
+//! `glocal status`. A store itself only keeps each queue's total of drops.
 
 use std::collections::BTreeMap;
 

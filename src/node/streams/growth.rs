@@ -1,6 +1,7 @@
-//! Measures how fast the stores of a site grow, to forecast when its quotas and its disk will be full.
+//! Measures how fast the data of a *site*, a tenant's further stream store, grows, to forecast when its quotas and its disk will be
+//! full.
 //!
-//! Only the store's own sizes count, so another program that fills the disk shortens the room, but is no growth.
+//! Only the store's own sizes count, so another program that fills the disk reduces the free space, but does not count as growth.
 
 use std::collections::BTreeMap;
 

@@ -1,11 +1,13 @@
-//! Tenants whose streams may be lost, because this home or site has started without the store that it once had.
+//! Tracks the tenants whose streams may be lost, because this broker has started without the store that it once had as their *home*
+//! (main store) or *site* (further store).
 //!
 //! Such a broker has an empty store, and would confirm publishes that no stream stores. There are three signs: the broker is a controller
 //! whose fabric is older than its `state_dir`, its controller knows that it has run before, or the master key is still in `state_dir`.
 //! The file `missing-streams` then lists the tenants, one in each line, until the operator has imported, erased or confirmed each one.
 //! Until then, their publishes fail unless a known stream takes them. An empty file says that no streams are missing.
 //!
-//! A first start in a cut cannot ask the controller. The file `unasked-streams` lists the tenants until the controller has answered.
+//! A first start in a network partition cannot ask the controller. The file `unasked-streams` lists the tenants until the
+//! controller has answered.
 //!
 //! The list also ends when the operator puts the store back. [`NO_STORE_FILE`] tells this store from one that the home has created.
 

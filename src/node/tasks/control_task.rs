@@ -1,4 +1,5 @@
-//! Task that owns the control half.
+//! The *control task*: the one task that owns the broker's control plane. It applies changes of subscriptions and topology, and
+//! publishes the routing tables.
 //!
 //! It works in short rounds. A round first serves the requests that are not from sessions. Then the tenants take turns with the
 //! requests of their sessions. At the end of a round, the task publishes the tables, sends the answers, and lets other tasks run.

@@ -1,11 +1,13 @@
-//! Starts a new incarnation of the node while it runs. There are three reasons: the
-//! fabric knows a later incarnation of this node, a new certificate must certify its link key, or neighbours refuse the
-//! incarnation because the clock was far ahead when it began.
+//! Gives a running broker a new *incarnation*: the number, normally raised at each start, by which other brokers tell its runs
+//! apart.
 //!
-//! If the disk of a broker was wiped and its clock was set back, it starts with an incarnation that other brokers
-//! consider over. They then treat all its edges as down. The broker detects this when it receives a record of its own,
-//! signed by its own leaf key, with a later incarnation. It stores a still later one, ends all bridges, switches the
-//! control half, and dials again. Sessions stay open. `glocal_core::mesh::topology::Incarnations` decides when this happens.
+//! There are three reasons: the fabric knows a later incarnation of this node, a new certificate must certify its *link key* (which
+//! signs its link state), or neighbours refuse the incarnation because the clock was far ahead when it began.
+//!
+//! If the disk of a broker was wiped and its clock was set back, it starts with an incarnation that other brokers consider over.
+//! They then treat all its edges as down. The broker detects this when it receives a record of its own, signed by its own leaf key,
+//! with a later incarnation. It stores a still later one, ends all bridges, switches the control plane, and dials again. Sessions
+//! stay open. `glocal_core::mesh::topology::Incarnations` decides when this happens.
 
 use glocal_core::mesh::topology::{Incarnations, NextIncarnation};
 use glocal_core::time::UnixTime;

@@ -1,4 +1,5 @@
-//! The file with the subjects of streams at other brokers. After a restart in a cut, it tells which messages miss a stream.
+//! Saves the subjects of streams at other brokers in a file. After a restart during a network partition, the broker then still
+//! knows which messages fail to reach a stream.
 //!
 //! Each line has the id of a tenant, a colon, and its subjects. For a tenant without a line, every subject counts as
 //! stored. So a file that cannot be read or written is dropped, and publishers are warned too often instead of too rarely.

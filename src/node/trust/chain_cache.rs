@@ -1,4 +1,4 @@
-//! Cache of verified chains. Handshakes, sessions and reloads do not have to verify the same signatures again.
+//! Cache of verified certificate chains. Handshakes, sessions and reloads do not have to verify the same signatures again.
 
 use std::sync::Arc;
 

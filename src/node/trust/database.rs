@@ -1,4 +1,5 @@
-//! Certificates for the database of a cell. They come from CAs outside the fabric, and that of the server must name the host.
+//! TLS certificates for the PostgreSQL database that the brokers of a *cell* share as their stream store. The certificates come
+//! from CAs outside the fabric, and that of the server must name the host.
 
 use std::path::Path;
 

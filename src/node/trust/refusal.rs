@@ -1,4 +1,4 @@
-//! Deny reasons in rustls errors, and counters of refused handshakes.
+//! Carries the reason for refusing a certificate through rustls and quinn errors, and counts refused handshakes.
 
 use std::fmt;
 use std::sync::Arc;

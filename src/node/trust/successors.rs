@@ -1,4 +1,5 @@
-//! The file in `state_dir` with the roots that have replaced the configured ones, and the links that prove this.
+//! Reads the file in `state_dir` with the root certificates that have replaced the configured ones, and the *links*, certificates
+//! that prove each replacement.
 //!
 //! Every reader verifies the links again ([`glocal_pki::succession`]), so the file adds no trust of its own. A broker's `fabric_root`
 //! never has to change, and may be read-only.

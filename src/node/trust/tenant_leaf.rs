@@ -1,7 +1,9 @@
-//! Certificates for the connections of single tenants on dedicated edges.
+//! Loads and verifies the certificates that a broker may use for one tenant on a *dedicated edge*: a link between two brokers with
+//! a QUIC connection for each tenant.
 //!
-//! Such a certificate contains the name of a broker and has the same issuers as the broker's own, but its `O` is the
-//! tenant. It is valid only for this tenant's connection beside an existing bridge. It cannot open a bridge or a session.
+//! Such a certificate contains the name of a broker and has the same issuers as the broker's own, but its `O` is the tenant. It is
+//! valid only for this tenant's connection beside an existing *bridge*, the edge's main connection. It cannot open a bridge or a
+//! session.
 
 use std::sync::Arc;
 

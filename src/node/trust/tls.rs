@@ -1,4 +1,5 @@
-//! Configurations for TLS and QUIC. They can outlive a trust epoch, because their verifiers use the current one.
+//! Builds the TLS and QUIC configurations of listeners and diallers. They stay valid when roots or rules change, because their
+//! verifiers always use the current ones.
 //!
 //! Only TLS 1.3 is used, with one provider that prefers post-quantum key exchange. The only exception is `mqtt_tls12`.
 //! Resumption and early data are disabled, because a ticket would outlive a revocation. Windows, streams and migration of

@@ -1,4 +1,4 @@
-//! Verifier for rustls that uses [`Trust`].
+//! Verifies peers' certificates for rustls, with the current [`Trust`].
 //!
 //! The port decides the type of a connection: clients on native ports, and brokers on the bridge port. A dialler accepts
 //! one broker only. Host names are never compared. The URI SAN identifies a broker.

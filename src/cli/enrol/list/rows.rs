@@ -1,4 +1,4 @@
-//! Splits a list into rows and cells, whatever its separator is.
+//! Splits the text or CSV file of `glocal enrol` into rows and cells, and detects its separator.
 
 use csv_core::{ReadFieldResult, ReaderBuilder};
 

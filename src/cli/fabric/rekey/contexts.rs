@@ -1,4 +1,5 @@
-//! The contexts on the controller's machine. Their keys have lain beside the fabric's, so a rekey replaces them, too.
+//! Gives new keys to the saved client identities (*contexts*) on the controller's machine during `glocal fabric rekey`. Their keys
+//! were stored beside the fabric's, so they are replaced, too.
 
 use glocal_fabric::issue::read_certificates;
 use glocal_fabric::pki::{self, PublicKey};

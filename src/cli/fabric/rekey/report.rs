@@ -1,4 +1,4 @@
-//! The state of a rekey, for people and as JSON.
+//! Reports the progress of `glocal fabric rekey`, as text and as JSON: which brokers and clients still depend on the old keys.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

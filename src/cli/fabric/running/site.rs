@@ -1,4 +1,4 @@
-//! `glocal fabric add site`: gives a tenant a further store, or changes its quotas.
+//! `glocal fabric add site`: gives a tenant a *site*, a further stream store on one broker, or changes the site's quotas.
 
 use std::process::ExitCode;
 

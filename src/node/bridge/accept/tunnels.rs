@@ -1,4 +1,4 @@
-//! Accepts tunnels that other brokers dial, and the one connection inside each.
+//! Accepts *tunnels* from other brokers: TLS connections over TCP, each of which carries one QUIC connection.
 
 use std::fmt::Display;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Admission of connections of single tenants that the other end of a bridge opens.
+//! Verifies a QUIC connection that another broker has opened for a single tenant, and attaches it to the *bridge*, the main
+//! connection to that broker.
 
 use std::sync::Arc;
 

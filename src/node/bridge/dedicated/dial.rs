@@ -1,4 +1,5 @@
-//! Keeps the connection of one tenant up, on the side that dialled the bridge.
+//! Dials one tenant's own QUIC connection to another broker, and dials again whenever it is down. This runs at the broker that
+//! dialled the *bridge*, their main connection.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,5 @@
-//! Moves frames from the edge's scheduler to the tenants' connections.
+//! Moves outgoing frames from the scheduler to the tenants' connections, on a link between two brokers (*edge*) that has a QUIC
+//! connection for each tenant.
 //!
 //! One scheduler serves the whole edge, so weights apply when its rate or memory is scarce. It skips a tenant that has no
 //! connection, or whose connection has not written its last batch yet. Each connection therefore runs at the speed of its

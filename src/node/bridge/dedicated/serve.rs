@@ -1,4 +1,5 @@
-//! Service of one admitted tenant connection: lanes of that tenant in both directions, and repeated checks of its certificate.
+//! Runs one tenant's own QUIC connection between two brokers, once it is admitted. It carries that tenant's messages in both
+//! directions, and checks the peer's certificate again at intervals.
 
 use std::sync::Arc;
 use std::time::Duration;

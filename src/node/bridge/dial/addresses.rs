@@ -1,4 +1,4 @@
-//! One dial of an edge: the order of its transports, and the races of their addresses.
+//! Makes one attempt to connect to another broker. It orders the transports, UDP and TCP tunnels, and races the addresses of each.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

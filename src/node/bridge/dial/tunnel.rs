@@ -1,4 +1,5 @@
-//! Opens a tunnel, directly or through the proxy, and then the connection inside it.
+//! Connects to another broker through a *tunnel*: it opens TLS over TCP, directly or through the HTTP proxy, and then QUIC inside
+//! it.
 
 use std::fmt::Display;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Queues from the scheduler of a dedicated edge to the tenants' connections.
+//! Queues of outgoing data, from the scheduler to each tenant's connection on a *dedicated edge*: a link between two brokers with a
+//! QUIC connection for each tenant.
 
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::TENANT_BATCHES_MAX;

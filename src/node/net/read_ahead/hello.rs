@@ -1,4 +1,4 @@
-//! Finds the size of records that a TLS client asks for. rustls does not show these extensions of the hello.
+//! Finds the maximum TLS record size that a client asks for in its ClientHello. rustls does not expose these extensions.
 
 use bytes::Buf as _;
 

@@ -1,4 +1,4 @@
-//! Packets in a byte stream. Each has its length before it, as a big-endian `u16`.
+//! Frames QUIC packets in the byte stream of a TCP tunnel. Each has its length before it, as a big-endian `u16`.
 
 use std::io;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! The TCP connection of a tunnel, whose congestion control follows the link.
+//! The TCP connection that tunnels QUIC between two brokers. It switches its congestion control between Cubic and BBR.
 //!
 //! Cubic adds no delay of its own, but takes each lost packet for congestion. BBR fills a lossy link, but needs a queue in
 //! the socket, and nearly stops for 200 ms every 10 s. So a tunnel uses BBR only while its send window sees losses.

@@ -1,4 +1,4 @@
-//! The socket that QUIC sees in a tunnel.
+//! A virtual UDP socket for quinn, whose packets travel in the byte stream of a TCP tunnel.
 
 use std::fmt;
 use std::io::{self, IoSliceMut};

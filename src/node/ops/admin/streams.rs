@@ -1,4 +1,5 @@
-//! Commands of operators about stored streams. [`crate::ops::protocol::streams`] has their forms.
+//! Carries out operators' commands on stored streams, such as export, import, check and key rotation.
+//! [`crate::ops::protocol::streams`] has their types.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;

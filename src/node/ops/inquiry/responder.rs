@@ -1,6 +1,7 @@
-//! Responder for inquiries that arrive over the mesh. A queue has a task only while it has requests, so idle tenants cost nothing.
+//! Responds to *inquiries*, diagnostic requests about a tenant, that arrive as messages from clients of any broker. A queue has a
+//! task only while it has requests, so idle tenants cost nothing.
 //!
-//! An answer takes the way of a home's answers: to the session that asked, and to no other subscriber of its reply subject.
+//! A response is routed like those of the stream store: to the session that asked, and to no other subscriber of its reply subject.
 
 use std::future::poll_fn;
 use std::sync::Arc;

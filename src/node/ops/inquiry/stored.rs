@@ -1,4 +1,4 @@
-//! The MQTT sessions of this broker's stores in a report.
+//! Adds the persistent MQTT sessions that this broker stores to a report about sessions.
 
 use glocal_core::keys::TenantKey;
 use glocal_core::mqtt::stored::StoreState;

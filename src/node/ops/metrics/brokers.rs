@@ -1,4 +1,5 @@
-//! Metrics of backups, and at a controller those of the other brokers. No label has a word that one of these has chosen.
+//! Metrics of this broker's backups. The *controller*, which manages the fabric, also exports the health of the other brokers. No
+//! label contains text that one of those brokers has chosen.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,5 @@
-//! Metrics of copies and of sites. Everybody who reaches the listener can read them, so no label names a stream.
+//! Metrics of stream sources and mirrors (*copies*), and of *sites*, a tenant's further stream stores. Everybody who reaches the
+//! listener can read them, so no label names a stream.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Problems that need the operator's attention, each with its cause and the next command.
+//! Builds the web page's list of problems that need the operator's attention, each with its cause and the next command.
 //!
 //! Of each kind, the page lists the [`PAGE_PROBLEMS_MAX`] largest and counts the others. So one cause with a thousand victims hides no
 //! other cause.

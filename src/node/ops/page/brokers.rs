@@ -1,4 +1,4 @@
-//! Table of the other brokers, at their controller.
+//! Builds the web page's table of the other brokers. Only the *controller*, to which they report, has rows.
 
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! Values of the last minutes: a total, and its largest parts.
+//! Time series for a chart on the operators' web page: a total over the last minutes, and its largest parts.
 
 use std::collections::{BTreeMap, VecDeque};
 

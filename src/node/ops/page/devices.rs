@@ -1,4 +1,4 @@
-//! Table of the MQTT sessions in this broker's stores.
+//! Builds the web page's table of the MQTT sessions that this broker stores.
 
 use glocal_core::tenant::Tenants;
 use glocal_engine::inquiry::usage::Stored;

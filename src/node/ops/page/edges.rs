@@ -1,4 +1,4 @@
-//! Brokers and edges of the fabric, and the load of this broker's own edges.
+//! Builds the web page's map of brokers and its table of *edges*, the links between them, with the load of this broker's own edges.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Checks of each request to the operators' port and to the page, and the headers that confine the page in a browser.
+//! Guards the operators' HTTP port and web page: checks the host, origin and secret of requests, and sets the browser's security
+//! headers.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,4 @@
-//! Drops and refusals of the last minutes. The broker's counters only grow, so this finds out when they did.
+//! Tracks recent drops and refusals for the operators' web page. The broker's counters only grow, so this finds out when they grew.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Table of the consumers on this broker.
+//! Builds the web page's table of the stream consumers on this broker, with their backlogs.
 
 use glocal_core::tenant::Tenants;
 use glocal_stream::home::Survey;

@@ -1,4 +1,4 @@
-//! Samples of the broker's counters, for rates and charts. All browsers share them.
+//! Samples the broker's counters for the rates and charts of the operators' web page. All browsers share the samples.
 
 use std::sync::Arc;
 

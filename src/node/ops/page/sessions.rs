@@ -1,4 +1,4 @@
-//! Table of this broker's sessions, and the chart of its busiest agents.
+//! Builds the web page's table of this broker's client sessions, and the chart of its busiest clients (*agents*).
 
 use glocal_core::access::identity::Principal;
 use glocal_core::limits::PAGE_ROWS_MAX;

@@ -1,4 +1,4 @@
-//! The answer of `/page/state`: everything that the page shows at one time.
+//! Builds the response to `/page/state`: everything that the operators' web page shows at one time.
 
 use serde_json::{Value, json};
 

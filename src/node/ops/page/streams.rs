@@ -1,4 +1,4 @@
-//! Tables of the streams and buckets on this broker, and of their copies.
+//! Builds the web page's tables of the streams and buckets on this broker, and of their sources and mirrors (*copies*).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Tables of the page. The broker searches, sorts and cuts them, so an answer is small however many rows there are.
+//! Searches, sorts and truncates the tables of the operators' web page. The broker does this, so a response is small however many
+//! rows there are.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;

@@ -1,4 +1,4 @@
-//! Traffic of the tenants on this broker.
+//! Computes each tenant's traffic rates on this broker, and builds the web page's table of tenants.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Report of `glocal edges`.
+//! JSON types of the report for `glocal edges`: a broker's links to other brokers (*edges*), and its unacknowledged messages.
 
 use serde::{Deserialize, Serialize};
 

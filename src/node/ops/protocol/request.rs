@@ -1,4 +1,4 @@
-//! Requests on the operators' socket, and their lines.
+//! Requests on the operators' Unix socket, and their encoding as lines of text.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,4 +1,4 @@
-//! Report of `glocal status`.
+//! JSON types of the report for `glocal status`: the state of one broker.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Commands of operators about stored streams, and their answers.
+//! Types of operators' commands on stored streams, such as export and import, and of the responses on the operators' socket.
 //!
 //! Exports pass through the socket, so the broker never opens a path that a request names. The bytes of an import follow its request
 //! line. An export and the progress of a check come before the answer, as [`Interim`] lines.

@@ -1,4 +1,4 @@
-//! Report about a node's edges and unacknowledged messages.
+//! Builds the report for `glocal edges`: this broker's links to other brokers (*edges*), and its unacknowledged messages.
 
 use std::sync::Arc;
 

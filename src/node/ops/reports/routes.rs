@@ -1,4 +1,4 @@
-//! Report about the edges of the fabric and the routes of the tenants, as a node knows them.
+//! Builds the report for `glocal routes`: the links between brokers (*edges*) and each tenant's routes, as this broker knows them.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Report about the whole node.
+//! Builds the report for `glocal status`: the state of the whole broker.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Describes an administrator's change of a section in words, for the audit log.
+//! Describes in words, for the audit log, which rules, grants and revocations a tenant's administrator has added or removed.
 
 use std::collections::BTreeSet;
 

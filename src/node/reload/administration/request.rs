@@ -1,4 +1,5 @@
-//! One request of a tenant's administrator. It is believed for its signature alone, and not for the way on which it came.
+//! Authenticates and answers one request of a tenant's administrator to read or change the tenant's rules. Only its signature
+//! authenticates it, not the connection on which it came.
 
 use std::sync::Arc;
 

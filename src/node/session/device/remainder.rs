@@ -1,6 +1,8 @@
-//! An MQTT session after its connection: it publishes the will, stays parked, or passes to a new connection.
+//! Runs an MQTT session after its connection has ended: it publishes the will, waits in memory for its client (is *parked*), or
+//! passes to a new connection.
 //!
-//! It has no socket and no buffers. It keeps the certificate of its last connection, and ends when the bundle no longer admits that.
+//! It has no socket and no buffers. It keeps the certificate of its last connection, and ends when the signed rules (*bundle*) no
+//! longer admit that.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;

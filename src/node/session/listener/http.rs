@@ -1,7 +1,7 @@
 //! Listener for HTTP clients.
 //!
-//! A connection is a native session on a pipe, and `glocal-http` is the client at its other end. Both run in one task,
-//! so the tenant's turns pay for all the work. The session decides how long the connection lives.
+//! A connection is a native session on a pipe, and `glocal-http` is the client at its other end. Both run in one task, so all the
+//! work counts against the tenant's share of the processor. The session decides how long the connection lives.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

@@ -1,4 +1,5 @@
-//! Listener for NATS clients. One port supports both orders of the handshake, always with TLS.
+//! Listener for NATS clients, always with TLS. One port supports both orders of the handshake: TLS first, or the server's INFO
+//! first.
 //!
 //! The first byte shows that a client begins with TLS. A client that waits receives INFO in clear text, and must then
 //! begin with TLS. The broker reads no other bytes in clear text.

@@ -1,4 +1,5 @@
-//! QUIC on a metered edge: rare keep-alives, and no probes for larger packets.
+//! QUIC settings for a *metered edge*, a link between brokers that is paid by the byte: rare keep-alives, and no path MTU
+//! discovery.
 //!
 //! quinn fixes the timers of a connection before its handshake, when the accepter does not know the edge yet. So the dialler asks
 //! for these timers with a mark in the connection id of its first packet. The handshake authenticates that id (RFC 9000,

@@ -1,4 +1,5 @@
-//! Problems of the other brokers, at their controller. A broker's own words appear only in the cause, never in a command.
+//! Finds problems of the other brokers for the web page of the *controller*, to which they report. A broker's own words appear only
+//! in the cause, never in a command.
 
 use std::cmp::Reverse;
 

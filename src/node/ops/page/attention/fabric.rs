@@ -1,4 +1,4 @@
-//! Problems of edges and of other brokers.
+//! Finds problems for the operators' web page in the links between brokers (*edges*), and lists unreachable brokers.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! Problems of copies, and of a site's room.
+//! Finds problems for the operators' web page: stalled sources and mirrors, and *sites* (a tenant's further stream stores) that run
+//! out of space.
 
 use glocal_stream::keeper::{CopyReport, CopyState};
 

@@ -1,4 +1,4 @@
-//! Problems of the store, of queues and of quotas for streams.
+//! Finds problems for the operators' web page in the stream store, in consumers and in storage quotas.
 
 use glocal_core::keys::TenantKey;
 use glocal_core::name::SiteName;

@@ -1,4 +1,5 @@
-//! Drops and refusals of the last minutes, and limits for memory and sessions that are nearly reached.
+//! Finds problems for the operators' web page: recent drops and refusals, and limits for memory and sessions that are nearly
+//! reached.
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::Deny;

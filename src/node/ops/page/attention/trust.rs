@@ -1,4 +1,4 @@
-//! Problems of the certificate, the bundle and the broker's files.
+//! Finds problems for the operators' web page in certificates, in the signed rules (*bundle*) and in the broker's files.
 
 use glocal_core::access::bundle::BundleState;
 use glocal_core::text::shell_word;

@@ -1,4 +1,4 @@
-//! Keeps the TLS records for a device as small as its hello has asked.
+//! Keeps the TLS records for an MQTT device as small as its ClientHello has asked.
 //!
 //! rustls does not negotiate their size, and cannot change it after the handshake. But no record spans two writes, so small writes
 //! give small records. The handshake itself stays in whole messages, because many versions of mbedTLS cannot join their parts.

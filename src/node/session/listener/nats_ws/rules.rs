@@ -1,4 +1,4 @@
-//! Rules of RFC 6455 for the frames that a client sends.
+//! Validates the WebSocket frames that a client sends, by the rules of RFC 6455.
 
 /// Maximum payload of a control frame in bytes (section 5.5).
 pub(super) const CONTROL_BYTES: usize = 125;
