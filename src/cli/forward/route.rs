@@ -1,4 +1,5 @@
-//! Decides which messages `glocal forward` passes on, and with which subject, headers and id. It does no I/O.
+//! Decides which messages `glocal forward` copies from a stream to another organisation, and with which subject, headers and id.
+//! It does no I/O.
 //!
 //! **Loops.** Each forward adds a *mark* to the header `Glocal-Forwarded`: a hash of the fabric, the tenant and the subject that
 //! the message leaves. A message never goes to a place and subject whose mark it has. The subject counts, too, so a reply that

@@ -5,10 +5,11 @@
 
 use glocal_core::mqtt::ANSWER_PREFIX;
 
-/// Question of a session to a store.
+/// Request whose response a session awaits: from the store of streams, or from the *session store*, which queues messages for
+/// persistent MQTT sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Asked {
-    /// The publish with this number waits for its commit.
+    /// The publish with this number waits until a stream has stored it.
     Commit(u64),
     /// The publish with this number is retained. With 0, no publish waits for that.
     Retain(u64),
@@ -18,9 +19,9 @@ pub(crate) enum Asked {
     Queued(u64),
     /// The same for a publish that later ones must not overtake. With 0, it has no acknowledgement.
     Ordered(u64),
-    /// The attachment with this number opens a session. Only a refusal comes this way.
+    /// The connection with this number opens its stored session. The store responds to this subject only if it refuses.
     Open(u64),
-    /// The publish of another protocol with this [ticket](crate::shared::commits) waits for the session store.
+    /// A publish of another protocol waits for the session store. [This number](crate::shared::commits) identifies it.
     Ticket(u64),
 }
 
