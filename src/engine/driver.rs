@@ -103,7 +103,7 @@ pub enum Command {
         /// Edge.
         edge: EdgeKey,
     },
-    /// A record has arrived over an edge.
+    /// A presence record, which tells where a tenant has subscribers, has arrived over an edge.
     Record {
         /// Edge.
         edge: EdgeKey,
@@ -392,7 +392,8 @@ impl Driver {
         self.answers.push((session, denied.into()));
     }
 
-    /// Notes that a peer has fallen silent, or answers again. Routes without a detour stay, but the home must lease no job over them.
+    /// Notes that a peer has fallen silent, or answers again. Routes without an alternative stay, but the home must not deliver messages of
+    /// consumers over them.
     fn set_silent(&mut self, edge: EdgeKey, is_silent: bool) {
         self.control.topology_mut().set_silent(edge, is_silent);
         if self.shared.link(edge).is_some_and(|link| link.set_silent(is_silent)) {

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "kebab-case")]
 pub enum Question {
-    /// The other brokers of the tenant. The answer is a [`reach::Reach`].
+    /// The brokers of the tenant. The answer is a [`reach::Reach`].
     Brokers,
     /// The busiest sessions. The answer is a [`usage::Report`].
     Usage(usage::Query),

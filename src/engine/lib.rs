@@ -16,7 +16,7 @@
 //! | [`shared`] | state that all tasks of a node share: policy, links, stored messages, queues of the home |
 //! | [`deliver`] | copies of a message for sessions, other brokers and the home; the path of a publish |
 //! | [`driver`] | owner of the control state: commands in, tables and frames out |
-//! | [`session`] | protocol machines of native and NATS clients, and the session of the home |
+//! | [`session`] | protocol machines of native, NATS and MQTT clients, and the session of the home |
 //! | [`bridge`] | protocol machines of a connection to another broker |
 //! | [`inquiry`] | reports about sessions, and traces of messages |
 

@@ -94,7 +94,7 @@ impl<'m> Message<'m> {
         self.tenant.counters().class(self.destination.class())
     }
 
-    /// Returns true if a subscriber may take the header that a store has written for the sender: the stored one, or none.
+    /// Returns true if the header `Glocal-Sender` stays as a store has sent it: with the original publisher, or absent.
     pub(crate) fn keeps_stored_sender(&self) -> bool {
         match self.shown {
             // Any reader can push a message to the subject of a service, to which its author has never written.

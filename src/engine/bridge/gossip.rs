@@ -323,7 +323,7 @@ impl Gossip {
         self.request(digests);
     }
 
-    /// Queues a request. An earlier one that is still queued has ended: it was answered unread, or its time is over.
+    /// Queues a request. An earlier one that is still queued has ended: the peer has answered it before it was sent, or it has timed out.
     fn request(&mut self, digests: Vec<[u8; 32]>) {
         self.out.retain(|control| !matches!(control, Control::BundleGet(_)));
         self.out.push_back(BundleGet { digests }.into());

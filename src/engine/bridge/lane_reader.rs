@@ -184,7 +184,7 @@ pub struct LaneReader {
     deliverer: Deliverer,
     /// Queue of lanes that need more turns for data that has arrived.
     behind: VecDeque<u32>,
-    /// Queue of its lanes for lists of subscribers that cannot be charged.
+    /// Queue in which the lanes wait if their tenant has no memory for a list of subscribers.
     lists: Arc<Claims>,
 }
 

@@ -51,8 +51,9 @@ impl Redial {
         self.pause_ms = if lived_ms >= DIAL_MS_MAX { REDIAL_MS_MIN } else { (self.pause_ms * 2).min(REDIAL_MS_MAX) };
     }
 
-    /// Returns the next pause of a metered edge, after an attempt or a bridge that lasted for `lived_ms`. It grows with the outage, also
-    /// if the peer is silent, because each dial is paid for. So a short outage ends as soon as on other edges.
+    /// Returns the next pause of a metered edge, after an attempt or a bridge that lasted for `lived_ms`. It grows with the length of the
+    /// outage, also if the peer is silent, because each dial costs money. After a short outage, the edge reconnects as quickly as other
+    /// edges.
     pub fn metered_pause_ms(&mut self, lived_ms: u64, random: u64) -> u64 {
         self.failing_ms = if lived_ms >= UDP_SHORT_LIFE_MS { 0 } else { self.failing_ms.saturating_add(lived_ms) };
         let longest_ms = (self.failing_ms / METERED_RETRY_DIVISOR).min(METERED_RETRY_MS_MAX);
@@ -61,8 +62,9 @@ impl Redial {
         pause_ms
     }
 
-    /// Notes the end of a bridge over UDP. Some firewalls pass a handshake and drop what follows, so returns true if dials begin to
-    /// prefer the tunnel. Only silence counts: a peer that restarts or refuses says nothing about the path.
+    /// Notes the end of a bridge over UDP. Returns true if dials begin to prefer the tunnel. That follows several short-lived bridges,
+    /// because some firewalls pass a handshake and drop what follows. Only silence counts: a peer that restarts or refuses says nothing
+    /// about the path.
     pub fn udp_ended(&mut self, fell_silent: bool, began: Time, now: Time) -> bool {
         if now >= began.plus_millis(UDP_SHORT_LIFE_MS) {
             self.short_lives = 0;

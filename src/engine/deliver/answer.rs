@@ -22,12 +22,13 @@ use crate::message::Message;
 use crate::shared::Shared;
 use crate::shared::calls::Call;
 
-/// Returns true if messages to `name` use the tenant's lanes for granted messages. A tenant without calls gets no second share by it.
+/// Returns true if messages to `name` use the tenant's lanes for granted messages. Only answers do, and only if the tenant grants requests.
+/// Otherwise it could use such names to get the extra bandwidth of these lanes.
 pub(crate) fn is_granted(tenant: &Tenant, name: &str) -> bool {
     is_answer(name) && tenant.section().grants.iter().any(|grant| grant.request)
 }
 
-/// Returns the other broker that waits for an answer. Brokers that the tenant has never reached look like missing ones.
+/// Returns the other broker that waits for an answer. A broker that the tenant has never reached is treated as one that does not exist.
 #[cold]
 pub(crate) fn broker(shared: &Shared, routes: &Routes, name: &str) -> Option<BrokerIndex> {
     let broker = shared.brokers().index(&AnswerName::parse(name)?.broker)?;

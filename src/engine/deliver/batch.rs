@@ -135,7 +135,7 @@ impl Batch {
         let encoder = encoder::of(session);
         let copied = message.payload.len().min(SHARED_PAYLOAD_BYTES_MIN);
         // Reliable classes need room, but observers never slow a publisher. Neither do lossy subscriptions, whose copies take the
-        // `live` lane. A store is no publisher, and waits for them.
+        // `live` lane. Answers of a store keep their class, so the store waits also for lossy subscriptions.
         let mut class = message.destination.class();
         if class.is_reliable() && message.shown.is_none() && taking.iter().all(|sub| sub.is_lossy()) {
             class = Class::Live;

@@ -52,7 +52,8 @@ pub(crate) struct HomeCopy {
     pub(crate) is_away: bool,
     /// True if the home is cut off, and the subjects of its streams are not known here.
     pub(crate) is_presumed: bool,
-    /// True if the home gets the copy only because its interest is in doubt. In a cut, the name would count as not stored.
+    /// True if the home gets the copy only because this broker's list of its filters is not in sync. No known stream has the name, so in a
+    /// cut it would count as not stored.
     pub(crate) is_guess: bool,
     pub(crate) taker: Taker,
 }
@@ -114,7 +115,8 @@ impl HomeCopy {
         Some(Self { is_away: true, is_presumed: true, taker: Taker::Lost, ..missed })
     }
 
-    /// Returns the copy for a message that no site stores because it has entered there.
+    /// Returns the copy for the home, or for the store or broker that the name addresses. It ignores the streams of the site at which the
+    /// message enters.
     #[inline]
     pub(crate) fn from_anywhere(shared: &Shared, tenant: &Tenant, name: RawName<'_>, found: &Match) -> Option<Self> {
         let is_request = is_for_home(name.as_str());
@@ -154,7 +156,7 @@ impl HomeCopy {
         };
         let is_away = match group {
             HomeGroup::Serves => home_broker.is_standby(),
-            // The home cannot read its streams, as before the import of a move. One of them has stored this name.
+            // The home cannot read its streams, as before the import of a migration. One of them has stored this name.
             HomeGroup::Unknown => found.is_stored_far,
         };
         let is_unlisted = found.far_streams != FarStreams::Unknown && !found.is_stored_far;
@@ -163,8 +165,8 @@ impl HomeCopy {
     }
 }
 
-/// Returns the group of a message for a home without an active broker in reach. The subjects of the last one still count if they are
-/// known, so that their messages are refused or counted even if they have subscribers.
+/// Returns the group of a message for a home without an active broker in reach. The subjects of the last active broker still count if they
+/// are known, so that their messages are refused or counted even if they have subscribers.
 fn group_for_refusal(shared: &Shared, cell: &Home, found: &Match) -> HomeGroup {
     if found.is_stored_far {
         return HomeGroup::Serves;
@@ -257,7 +259,7 @@ pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: 
         session.retry();
         return Ok(true);
     }
-    // Only the session's broker still knows the rest of such pulls.
+    // The home has lost count of these pulls. So this broker replaces the status with a timeout that names their unfilled part.
     let replaced = moved.map(|pulls| timeout(pulls.lock().rest(inbox.as_str())));
     let message = &Message { headers: replaced.as_ref().map_or(message.headers, String::as_bytes), ..*message };
 

@@ -70,7 +70,7 @@ impl Publisher<'_> {
 
     /// Returns true if the acknowledgement of `message` waits for the copy that the home gets in `class`.
     fn awaits_home(&self, message: &Message<'_>, class: Class) -> bool {
-        // Released clients expect no acknowledgement that waits for another class.
+        // Clients of earlier releases expect no acknowledgement that waits for another class.
         let own = message.destination.class();
         own == class || (self.session.hears_of_cuts() && (own.is_reliable() || message.reply.is_empty()))
     }
@@ -369,7 +369,7 @@ fn publish_to_sessions(
     }
     let commits = &publisher.shared.devices.commits;
     let part = publisher.awaits_sessions().then(|| progress.awaited.add_part(publisher)).flatten();
-    // Only the home's own answer counts for a copy that it has got.
+    // The wait must not end early if it includes the home's acknowledgement of its own copy.
     let may_end_early = queued.is_far() && !progress.reached.pending;
     let ticket = part.map(|part| commits.add(part, may_end_early.then(|| message.tenant.key()), now));
     entering
@@ -398,7 +398,7 @@ fn publish_to_home(
     let commit = publisher.number.filter(|_| is_mqtt).map(|number| Asked::Commit(number).reply_subject());
     let reply = if is_mqtt { commit.as_deref().unwrap_or_default().as_bytes() } else { message.reply };
     if home.taker == Taker::Lost {
-        // The sender of a request misses the answer of its stream.
+        // The sender of a request notices the loss itself, because no stream answers.
         progress.has_missed_home = is_mqtt || reply.is_empty();
         return Ok(());
     }

@@ -2,7 +2,7 @@
 //! publisher.
 //!
 //! A cut never refuses a publish: subscribers in reach get the message, and every other copy is counted as a drop. Only clients that
-//! ask for it get a notice, because released ones would take the frame for an error.
+//! ask for it get a notice, because clients of earlier releases would take the frame for an error.
 
 use glocal_core::mesh::routes::{BrokerIndex, Routes};
 use glocal_core::table::{FarStreams, Match};
@@ -42,7 +42,8 @@ impl Missed {
         }
     }
 
-    /// Returns the brokers that are out of reach when a message is published. `requester` is the one of a reply.
+    /// Returns the brokers that are out of reach when a message is published. For a reply, `requester` is the broker of the request, if it
+    /// is out of reach.
     pub(crate) fn at_origin(found: &Match, home: Option<&HomeCopy>, requester: Option<BrokerIndex>) -> Option<Self> {
         let home = home.filter(|home| home.is_away);
         let subscribed = found.unreached.as_deref();
@@ -78,7 +79,8 @@ impl Missed {
         Self { is_stream, is_sent: true, ..Self::one(broker) }
     }
 
-    /// Notes the copy of a session store. Its receivers may be all the subscribers behind the cut.
+    /// Accounts for the copy that a session store has queued. It may reach all subscribers behind the cut later, so their loss is only
+    /// presumed.
     pub(crate) fn queued(self, queued: Queued) -> Self {
         let is_presumed = self.is_presumed || (queued.is_far() && !self.is_stream);
         Self { is_delivered: self.is_delivered || queued.is_wanted(), is_presumed, ..self }

@@ -62,7 +62,7 @@ const fn sum(sum: Sum) -> wire::InterestSum {
     wire::InterestSum { digest: sum.digest, count: sum.count }
 }
 
-/// Encodes a change. An added interest with several members of a queue group is repeated for each step of their number.
+/// Encodes a change. For an added interest, the number of equal entries encodes the number of queue group members, see `Members::step`.
 fn changes(change: &Change) -> impl Iterator<Item = wire::InterestChange> + use<> {
     let interest = &change.interest;
     let entry = wire::InterestChange {
@@ -75,13 +75,13 @@ fn changes(change: &Change) -> impl Iterator<Item = wire::InterestChange> + use<
     std::iter::repeat_n(entry, if change.add { usize::from(change.members.step()) } else { 1 })
 }
 
-/// Decodes a pull.
+/// Decodes another broker's request for this broker's interest.
 pub(crate) const fn pull(body: &wire::InterestPull) -> Pull {
     let have = Sum { digest: body.have.digest, count: body.have.count };
     Pull { stream: body.stream, taken: body.taken, have, end: body.end }
 }
 
-/// Decodes a message of a stream. Returns `None` if an interest in it is invalid.
+/// Decodes an update of another broker's interest. Returns `None` if an interest in it is invalid.
 pub(crate) fn update(body: &wire::InterestUpdate) -> Option<Update> {
     let mut changes = Vec::new();
     // The number of members is encoded as repetitions of the same entry.

@@ -195,7 +195,7 @@ impl Tracer<'_> {
         Ok(step)
     }
 
-    /// Says so in the first step if the probe names an agent without a session here. Rules apply to any name, even a mistyped one.
+    /// Adds a warning to the first step if the probe names an agent without a session here. Rules apply to any name, even a mistyped one.
     pub fn doubt_publisher(&self, probe: &Probe, bundle: &Bundle, step: &mut Step) {
         let is_asked = probe.agent.is_some() && probe.targets.is_none();
         let Some(publisher) = self.publisher(probe).ok().filter(|_| is_asked) else { return };

@@ -1,7 +1,6 @@
 //! Encoders of frames for sessions and brokers.
 //!
-//! [`of`] returns the encoder for the protocol of a session. Nothing else in the engine distinguishes these protocols.
-//! Frames for brokers come from [`encode_relay`].
+//! [`of`] returns the encoder for the protocol of a session. Frames for brokers come from [`encode_relay`].
 
 use std::sync::Arc;
 

@@ -3,8 +3,8 @@
 //!
 //! A match that is not cached is searched for in the table. A long search takes several turns.
 //!
-//! Everything that stays between two turns is charged to the tenant, except short lists. If the tenant has no memory for a list,
-//! the list needs a [`Claim`] from the end of its first turn until it is dropped.
+//! Everything that stays between two turns is charged to the tenant, except short lists of subscribers. If the tenant has no memory for a
+//! list, the list needs a [`Claim`], a place in a queue of such lists, from the end of its first turn until it is dropped.
 
 use std::sync::Arc;
 
@@ -110,8 +110,8 @@ impl<V: Value> MatchCache<V> {
         self.entries.get(place).map(|entry| (entry, held.is_none())).ok_or_else(|| Pause::Turn.into())
     }
 
-    /// Reserves memory for the rest of a paused search. If there is none, the search ends, and begins again when it may
-    /// go on without. Then it returns false.
+    /// Reserves memory for the rest of a paused search. Returns false if there is none and the search's claim is not due. The search is
+    /// then dropped, and begins again when the claim is due.
     fn keep_search(&mut self) -> bool {
         let room = self.search.begun.as_ref().map_or(0, |begun| begun.room);
         let is_kept = self.entries.keep_room(room) || self.is_due();

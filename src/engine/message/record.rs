@@ -7,12 +7,12 @@ use bytes::{Buf as _, BufMut, BytesMut};
 use glocal_core::limits::MQTT_NARROWED_MAX;
 use glocal_wire::mqtt::{Options, Qos, names};
 
-/// Number of subscription numbers that each filter of a client has. It needs several, because `a/#` is two filters of names, and each of
-/// these can be narrowed. The first number is a multiple of this one.
+/// Size of the block of subscription numbers for one MQTT topic filter. A filter needs several, because `a/#` is two subject filters, and
+/// the allow rules can split each of these. A block begins at a multiple of this size.
 pub(crate) const SIDS_PER_FILTER: u32 = 128;
 const _: () = assert!(2 * MQTT_NARROWED_MAX <= SIDS_PER_FILTER as usize);
 
-/// Options and identifier of a subscription, as its tag. The subscription to a session's own name has an empty tag.
+/// Options and identifier of a subscription, as its tag. The subscription for takeover messages has an empty tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tag {
     pub(crate) options: Options,

@@ -89,7 +89,7 @@ pub(crate) struct Sender {
     pub(crate) info: AnnounceSender,
     text: String,
     is_local: bool,
-    /// Created for the first check by a home.
+    /// Parsed from `info` at the first use.
     principal: OnceLock<Option<Arc<Principal>>>,
 }
 
@@ -113,7 +113,7 @@ impl Sender {
         Arc::new(Self { origin, text: text(&info), info, is_local: false, principal: OnceLock::new() })
     }
 
-    /// Returns the principal for checks by a home.
+    /// Returns the principal that the announced names describe.
     ///
     /// # Errors
     /// [`Deny::Unidentified`] if the announced names are malformed.

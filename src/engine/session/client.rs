@@ -143,7 +143,7 @@ pub(crate) struct Outgoing<'m> {
     pub(crate) ttl_ms: Option<u32>,
     /// Client's own number for the message, which its acknowledgement repeats.
     pub(crate) number: Option<u64>,
-    /// Parts that an earlier publish of the same message has done.
+    /// Receivers that have the message from an earlier attempt.
     pub(crate) done: Done,
     /// Present for the publish of an MQTT client at a session store.
     pub(crate) mqtt: Option<&'m MqttFacts<'m>>,
@@ -197,7 +197,7 @@ pub(crate) struct Published {
     pub(crate) pending: bool,
     /// True if the tenant's home or a site was given a copy.
     pub(crate) is_at_home: bool,
-    /// True if the home has got that copy only because its interest is in doubt, while its known streams lack the name.
+    /// True if the home has got that copy only because this broker's list of its filters is not in sync. No known stream has the name.
     pub(crate) is_guess: bool,
     /// Receivers of the copy that the session store was given.
     pub(crate) queued: Option<Queued>,
@@ -214,7 +214,7 @@ pub(crate) struct Client {
     cache: MatchCache<Resolution>,
     /// Time since which a publish waits for room.
     waiting: Option<Time>,
-    /// True if the session must wait when its removed lists of subscribers are dropped.
+    /// True if a wait was postponed to free lists of subscribers first. The next publish then waits.
     owes_wait: bool,
     /// Current publish, if its copies need more than one turn.
     begun: Option<Progress>,
@@ -332,7 +332,7 @@ impl Client {
     /// copies. Returns false if this is not possible now. Then the caller must use [`Self::offer`]. The rate limiter may already
     /// have charged or reserved the message.
     ///
-    /// This function and its steps are always inlined. Otherwise that depends on whether both dialects share a codegen unit, and a
+    /// This function and its steps are always inlined. Otherwise that depends on whether the dialects share a codegen unit, and a
     /// small message can cost a third more.
     #[inline(always)]
     pub(crate) fn offer_plain(
@@ -464,7 +464,7 @@ impl Client {
         while self.cache.settle(&mut Work::default()) {}
     }
 
-    /// Ends a publish that was charged, but refused before [`Self::offer`]. The next one is charged separately.
+    /// Ends the current publish, so that the next one is charged separately. [`Self::offer`] does this itself.
     pub(crate) fn done(&mut self) {
         self.quota.limiter.done();
         self.cache.abandon();

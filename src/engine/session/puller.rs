@@ -142,7 +142,7 @@ impl Puller {
         self.follow_stores(now, batch);
         self.give_credit(now, batch);
         if self.pulls.lock().take_given_up() {
-            // A home that is stopping gives up each repetition, too.
+            // The review is delayed, because a home that is stopping gives up each repeated pull, too.
             self.review_at(now.plus_millis(PULL_REPEAT_MS));
         }
         if self.reviewed.is_none() && self.reviews_at.take_if(|time| *time <= now).is_some() {

@@ -39,7 +39,7 @@ impl Caller {
     }
 
     /// Checks that the sender is a store of the tenant: a session without a name and a certificate, at a broker that the bundle names
-    /// as home or site. That broker lets no client use the names of copies.
+    /// as home or site. That broker lets no client use the subjects of stream replication.
     ///
     /// # Errors
     /// The reason for refusing.
@@ -95,7 +95,7 @@ impl Caller {
         Arc::clone(self.tenant.table().far_subjects())
     }
 
-    /// Returns the part of a filter's names that the tenant's rules let the sender use. They give other tenants nothing.
+    /// Returns the part of a filter's names that the tenant's rules let the sender use. A sender of another tenant gets none.
     #[must_use]
     pub fn extent(&self, access: Access, filter: &RawFilter) -> Extent {
         let principal = self.check_own().and_then(|()| self.sender.principal());
@@ -140,7 +140,7 @@ impl Caller {
         let destination = Destination::of(self.tenant.id(), Class::Ctrl, RawName::parse(message.name.as_bytes())?);
         let policy = shared.policy();
         let permit = policy.authorize(&author, Write(destination))?;
-        // The reply subject of a guest is that of a call, which its own broker has made.
+        // An author of another tenant has not chosen the reply subject: its own broker has made it for a call.
         if message.reply.is_empty() || author.tenant() != self.tenant.id() {
             return Ok(());
         }

@@ -2,7 +2,8 @@
 //!
 //! Each has a *ticket*, which the store's answer names. An MQTT session keeps such a list itself.
 //!
-//! A message that the store keeps for other stores is safe in a cut. So its acknowledgement waits only briefly for its live copies.
+//! A message that the store has queued for other brokers' stores survives a network partition. So its acknowledgement waits only briefly
+//! for the direct delivery to other brokers.
 
 use std::collections::BTreeMap;
 

@@ -72,7 +72,7 @@ struct Table {
     entries: HashMap<SessionKey, Entry>,
     /// Sessions by their numbers, for the answers of stores.
     sessions: HashMap<u64, Arc<SessionHandle>>,
-    /// Tenants whose home knows no retained messages, each with the time at which it is asked again.
+    /// Tenants whose home is of a release without retained messages, each with the time at which it is asked again.
     old_homes: HashMap<TenantKey, Time>,
 }
 
@@ -109,7 +109,8 @@ impl Devices {
         Ok(())
     }
 
-    /// Returns the claim on a key. A note may be older than the connection that has resumed the session, so only this counts.
+    /// Returns the claim on a key. The result overrides a `Note::Claimed`, which may be older than the connection that has resumed the
+    /// session.
     pub(crate) fn claim(&self, key: &SessionKey) -> Option<Claim> {
         self.table.lock().entries.get(key)?.claim
     }
@@ -164,7 +165,7 @@ impl Devices {
         woken.iter().for_each(|session| session.retry());
     }
 
-    /// Returns true if a tenant has a home that is not known to lack retained messages.
+    /// Returns true if a tenant has a home, unless that home has recently shown that it does not support retained messages.
     pub(crate) fn retains(&self, tenant: &Tenant, now: Time) -> bool {
         tenant.section().streams.is_some()
             && self.table.lock().old_homes.get(&tenant.key()).is_none_or(|again| now >= *again)

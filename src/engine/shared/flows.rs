@@ -42,8 +42,8 @@ mod waiting;
 
 pub(crate) use waiting::{CompositeAck, Waiting};
 
-/// Stored message. One from a session here is kept until its targets have it, and one from another broker until its
-/// turn.
+/// Message that is buffered (*stored*) in memory. One from a session here is kept until its targets have it, and one from another broker
+/// until it can be delivered in order.
 #[derive(Clone, Debug)]
 pub(crate) struct StoredMessage {
     pub(crate) sender: Arc<Sender>,
@@ -195,7 +195,7 @@ pub(crate) struct Flow {
     pub(crate) incoming: Mutex<Incoming<Arc<StoredMessage>>>,
     /// Deliveries of messages in `incoming`, by origin and its incarnation. It is locked after `incoming`.
     pub(crate) deliveries: Mutex<HashMap<(BrokerIndex, u64), StoredDelivery>>,
-    /// Queue of these deliveries for lists of subscribers that cannot be charged.
+    /// Queue in which these deliveries wait if the tenant has no memory for their lists of subscribers.
     pub(crate) lists: Arc<Claims>,
     /// Sessions that wait for room.
     pub(crate) waiters: Mutex<Vec<Arc<SessionHandle>>>,
@@ -342,7 +342,8 @@ impl Reliable {
         self.incarnations.read().get(&broker).copied().unwrap_or(0)
     }
 
-    /// Returns the flows for one key of a tenant, to add work. The first call makes them. Both keys use the same memory accounts.
+    /// Returns the flows for one key of a tenant, to add work. The first call makes them. The tenant's own key and its key for granted
+    /// messages use the same memory accounts.
     pub(crate) fn flows(&self, tenant: TenantKey) -> Arc<Flows> {
         if let Some(flows) = self.active.read().get(&tenant) {
             return Arc::clone(flows);

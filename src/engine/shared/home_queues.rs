@@ -66,7 +66,7 @@ pub struct Request {
     pub mqtt: Option<Arc<stored::Request>>,
 }
 
-/// Answer of a store to the request of a copy.
+/// Answer of a store to the request of a *copy*: a source or mirror that replicates one of its streams.
 #[derive(Debug)]
 pub struct StreamCopyAnswer {
     /// Tenant.
@@ -98,7 +98,7 @@ pub struct News {
     pub tenants: Vec<TenantKey>,
     /// True if routes have changed.
     pub is_rerouted: bool,
-    /// The first answers for each tenant's copies, in their order. They pass the queues of publishers, and take no room there.
+    /// The first answers for each tenant's copies, in their order. They bypass the queues of publishers, and take no room there.
     pub copied: Vec<StreamCopyAnswer>,
 }
 
@@ -225,9 +225,9 @@ struct Queued {
 /// Limit of a queue for one arrival.
 #[derive(Clone, Copy)]
 enum Room<'r> {
-    /// That of all publishers. The session waits for it, if there is one.
+    /// Limit that all publishers share. The session, if there is one, waits for room.
     Shared(Option<&'r Arc<SessionHandle>>),
-    /// That for the messages of the tenant's streams.
+    /// Limit for the broker's internal sessions, which republish the messages of the tenant's streams.
     Own(&'r Arc<SessionHandle>),
     Unlimited,
 }
@@ -286,7 +286,7 @@ impl Queues {
         self.0.with(|tenants| tenants.ports.insert(tenant, session));
     }
 
-    /// Returns that session. It may have ended.
+    /// Returns the session that was last noted for a tenant's site. It may have ended.
     pub(crate) fn port_of(&self, tenant: TenantKey) -> Option<u64> {
         self.0.with(|tenants| tenants.ports.get(&tenant).copied())
     }

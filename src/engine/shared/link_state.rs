@@ -101,10 +101,10 @@ fn state_to_wire(edge: String, state: LinkState) -> Control {
     }
 }
 
-/// Converts a frame to a message. Returns the frame if it does not belong to link state.
+/// Converts a frame to a message.
 ///
 /// # Errors
-/// Name of the field that cannot be parsed.
+/// The outer error is the frame itself, if it does not belong to link state. The inner one names the field that cannot be parsed.
 pub fn from_wire(control: Control) -> Result<Result<LinkMessage, &'static str>, Box<Control>> {
     let neighbour = |message| Ok(Ok(LinkMessage::Neighbour(message)));
     match control {

@@ -1,8 +1,9 @@
-//! Remembers the unacknowledged publishes of MQTT sessions that have ended with a refusal, so that a retransmission in the next session
-//! skips the steps that are done.
+//! Deduplicates the publishes that an MQTT 3.1.1 client retransmits in a new session, after the broker has disconnected it.
 //!
-//! A refusal ends a connection of MQTT 3.1.1. Paho then sends its unanswered messages again, with the DUP flag, although it asks for
-//! a clean session. So the broker remembers for a while which parts of these publishes are done.
+//! MQTT 3.1.1 has no negative acknowledgement, so the broker rejects a publish by closing the connection. The client library Paho then
+//! retransmits its unacknowledged publishes with the DUP flag, although it asks for a clean session. So the broker remembers for a while
+//! who already has each of these messages: subscribers, a stream, the store of retained messages, or the queues of persistent sessions. The
+//! retransmission (*repeat*) skips those receivers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ const CLIENT_BYTES: usize = 768;
 /// Memory of one publish, in bytes.
 pub(crate) const PUBLISH_BYTES: usize = 48;
 
-/// Parts of a publish that a repeat must leave out.
+/// Receivers that already have the message of a publish. Its retransmission skips them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Done {
     /// True if the subscribers in reach have the message.
@@ -42,7 +43,7 @@ impl Done {
 /// Packet id of a publish, and the fingerprint of its message.
 pub(crate) type PublishKey = (u16, u64);
 
-/// Clients by their tenant, and by their agent and the client id that they have sent.
+/// Unacknowledged publishes of ended sessions: by tenant, and then by agent and the client id that the client has sent.
 #[derive(Debug, Default)]
 pub(crate) struct Repeats(Mutex<HashMap<TenantKey, HashMap<SessionKey, Client>>>);
 
@@ -72,7 +73,7 @@ impl Repeats {
         is_known
     }
 
-    /// Removes a publish, and returns its parts that are done.
+    /// Removes a publish, and returns the receivers that already have its message.
     pub(crate) fn take(&self, tenant: &Tenant, key: &SessionKey, publish: PublishKey, now: Time) -> Option<Done> {
         let mut tenants = self.0.lock();
         let clients = tenants.get_mut(&tenant.key())?;

@@ -144,7 +144,7 @@ struct Entry {
 impl SessionRegistry {
     /// Adds a session.
     pub fn enter(&self, tenant: TenantKey, handle: &Arc<SessionHandle>, now: Time) {
-        // A new tenant joins the rhythm of its asker, so that it is in the next report.
+        // A new tenant's first interval begins at the last request for samples, so that the tenant is in the next report.
         let read_at = self.asked_at(Some(tenant), now).unwrap_or(now);
         let new = || Members { open: BTreeMap::new(), ended: Vec::new(), read_at, sample: None };
         let members = Arc::clone(self.tenants.lock().entry(tenant).or_insert_with(|| Arc::new(Mutex::new(new()))));

@@ -45,7 +45,7 @@ pub struct Incoming {
     pub peer: Arc<Principal>,
     pub(super) carries: Carries,
     pub(super) lanes: AtomicUsize,
-    /// Bytes of partial frames and announced handles.
+    /// Bytes of partial frames, waiting frames and announced handles.
     pub(super) held_bytes: AtomicUsize,
     refusals: AtomicU64,
     /// Time of the last arrival.

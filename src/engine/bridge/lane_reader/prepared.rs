@@ -157,7 +157,7 @@ impl Lane {
         self.route_cache.put((relay.fixed, relay.middle), route, bytes);
     }
 
-    /// Prepares the copies for local sessions and for other brokers. Returns `None` if there are queue groups.
+    /// Prepares the copies for local sessions and for other brokers. Returns `None` if that is not possible, as with queue groups.
     fn prepare(&mut self, incoming: &Incoming, message: &Message<'_>, targets: &[Addressed]) -> Option<Prepared> {
         let shared = &incoming.shared;
         if targets.iter().any(|target| !target.groups.is_empty()) {

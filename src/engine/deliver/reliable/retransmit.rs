@@ -63,7 +63,8 @@ pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) -> bool {
     is_behind
 }
 
-/// Acknowledges the publishes that a session store has committed, and that have waited too long for other brokers. Each gets a warning.
+/// Acknowledges the publishes that a session store has committed, and that have waited too long for other brokers. A client that wants
+/// notices about missed brokers is first told of the slowest one.
 fn end_late_publishes(shared: &Shared, now: Time) {
     while let Some((waiting, tenant)) = shared.devices.commits.take_late(now) {
         let Some(composite) = &waiting.composite else { continue };

@@ -112,7 +112,7 @@ fn record<'r>(delivery: &Delivery<'r, 'r>, ids: &'r mut Ids) -> Option<Record<'r
     })
 }
 
-/// Passes a message for the session's own name to its machine, if the true sender is the same agent.
+/// Passes a takeover message for the session's client id to its machine, if the true sender is the same agent.
 fn note_takeover(delivery: &Delivery<'_, '_>) {
     let Delivery { session, subs, message, .. } = *delivery;
     if !subs.iter().any(|sub| sub.tag().is_empty()) || message.payload.len() > 2 * MQTT_CLIENT_ID_BYTES_MAX {

@@ -100,7 +100,7 @@ impl Resolution {
         let home = home.filter(|home| match home.group {
             HomeGroup::Serves => true,
             HomeGroup::Unknown if home.taker == Taker::Lost => true,
-            // A NATS client misses the answer of its stream. An MQTT client would take the subscribers' acknowledgement for it.
+            // A NATS client notices that no stream answers. An MQTT client would mistake the subscribers' acknowledgement for a commit.
             HomeGroup::Unknown if is_mqtt => {
                 home.is_away || home.broker == shared.own || found.far_streams == FarStreams::Unknown
             }
@@ -150,7 +150,7 @@ impl Resolution {
         }
     }
 
-    /// Returns the size in bytes of its other memory, including prepared copies.
+    /// Returns the approximate size in bytes of its heap memory, including prepared copies.
     fn bytes(&self) -> usize {
         /// Approximate size of one prepared copy.
         const COPY_BYTES: usize = 160;

@@ -56,7 +56,7 @@ impl Client {
         }
     }
 
-    /// Adds the command that subscribes the session to its own name, with the number 0.
+    /// Adds the command that subscribes the session to the `name` for its takeover messages, with the number 0.
     ///
     /// # Errors
     /// The reason for the refusal.

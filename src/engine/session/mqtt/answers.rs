@@ -53,7 +53,7 @@ pub(super) struct Answers {
     unanswered: BTreeMap<u16, (u64, Done)>,
     /// True if a refusal ends the last connection, or has ended it.
     has_refused: bool,
-    /// Packet ids of QoS 2 that a refusal has freed since the last look.
+    /// Packet ids of QoS 2 that a refusal has freed since the last `take_freed`.
     freed: Vec<u16>,
 }
 
@@ -65,7 +65,7 @@ pub(super) struct Sent {
     pub(super) is_duplicate: bool,
     /// Fingerprint of the message, or 0 if the client cannot repeat it.
     pub(super) fingerprint: u64,
-    /// Parts that an earlier session has done.
+    /// Receivers that have the message from an earlier session.
     pub(super) done: Option<Done>,
 }
 
@@ -74,7 +74,7 @@ struct Pending {
     id: u16,
     qos: Qos,
     fingerprint: u64,
-    /// Parts that this attempt or an earlier one has done. [`Self::result`] adds the store's.
+    /// Receivers that have the message from this attempt or an earlier one. [`Self::result`] adds the stream.
     done: Done,
     /// Number of the repeat that has taken this publish over, or 0.
     heir: u64,
@@ -88,7 +88,7 @@ struct Pending {
     /// True until the message is published or refused. Notes about it may come earlier.
     is_open: bool,
     awaits_brokers: bool,
-    /// True if that wait is a short one.
+    /// True if the wait for other brokers ends after `MQTT_PATIENCE_MS_MAX`.
     is_impatient: bool,
     store: Store,
     awaits_queues: bool,
@@ -96,14 +96,14 @@ struct Pending {
     refusal: Option<Box<Refusal>>,
 }
 
-/// Part of a store in a publish.
+/// State of a publish at the store of streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Store {
     Awaited,
     /// The home has a copy, although none of its known streams has the name.
     Guessed,
     Committed,
-    /// It has not answered about such a copy in time.
+    /// The home has not answered about a `Guessed` copy in time.
     Unheard,
     /// No stream has the name.
     None,
@@ -181,8 +181,8 @@ impl Answers {
         self.is_open().then_some(self.answered + self.pending.len() as u64)
     }
 
-    /// Returns the parts of a publish that earlier attempts have done, or will do. Returns `None` if one on this connection waits
-    /// for its answer.
+    /// Returns the receivers that earlier attempts of a publish have reached, or will reach. Returns `None` if an attempt on this
+    /// connection waits for its answer.
     fn earlier(&mut self, sent: Sent) -> Option<Done> {
         let Sent { id, qos, is_duplicate, fingerprint, done } = sent;
         let is_unreleased = qos == Qos::Two && !self.unreleased.insert(id);
@@ -207,7 +207,7 @@ impl Answers {
         Some(if is_unreleased { Done::ALL } else { noted.or(done).unwrap_or_default() })
     }
 
-    /// Returns the parts of the current publish that earlier attempts have done.
+    /// Returns the receivers that earlier attempts of the current publish have reached.
     pub(super) fn done(&self, number: Option<u64>) -> Done {
         number.and(self.pending.back()).map(|last| last.done).unwrap_or_default()
     }

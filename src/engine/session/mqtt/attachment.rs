@@ -11,7 +11,7 @@ use crate::message::asked::Asked;
 use crate::shared::Shared;
 use crate::shared::caller::Caller;
 
-/// Period in which the store knows the connection. It ends when this is dropped.
+/// Attachment of the connection to the store, also called a *period*. It ends when this is dropped.
 #[derive(Debug)]
 pub(super) struct Attached {
     shared: Arc<Shared>,
@@ -31,7 +31,8 @@ pub(super) struct Attached {
     gives_up_at: Time,
 }
 
-/// Messages of a session that clean sessions get from the store. Later ones must not overtake them on the direct way.
+/// Publishes of this session that reach even clean sessions through the store, as retained ones do. Later publishes must not overtake them
+/// by direct delivery.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ViaStore {
     /// Number of those that the store has not answered.
@@ -54,7 +55,8 @@ pub(super) struct Stored {
     pub(super) retries_at: Option<Time>,
     /// True if the session is on disk.
     pub(super) is_persistent: bool,
-    /// True if the plan stored no sessions when the connection began. A stored session of the client is then from before that.
+    /// True if the tenant's plan did not enable stored sessions when the connection began. A stored session of the client is then left over
+    /// from an earlier plan.
     pub(super) began_without_key: bool,
     /// True if the store has the will of the connection.
     pub(super) has_will: bool,
@@ -64,7 +66,7 @@ pub(super) struct Stored {
     /// Number that tells the connection from others of its client.
     pub(super) connection: u32,
     pub(super) connected_at: Time,
-    /// Number of its publishes, up to the limit of greetings.
+    /// Number of the connection's publishes, up to 255. The first ones are *greetings*, which a slow link between stores never drops.
     pub(super) published: u8,
     /// True if it has a will or has retained a message. Its messages with QoS 0 then keep their order with these.
     pub(super) is_ordered: bool,

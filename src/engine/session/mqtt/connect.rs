@@ -86,7 +86,7 @@ impl MqttSession {
         begun.map(|()| true)
     }
 
-    /// Returns true for a device of another region, at a broker that never reaches its streams. All its readings would be acknowledged
+    /// Returns true for a device of another region, at a broker that never reaches its streams. All its publishes would be acknowledged
     /// as messages that no stream wants.
     fn is_astray(&self, tenant: &Tenant) -> bool {
         let shared = &self.identity.shared;

@@ -44,7 +44,7 @@ pub(super) struct Entry {
     pub(super) has_packet_id: bool,
 }
 
-/// Part of the session store in a delivery.
+/// State that the session store keeps for a delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kept {
     /// It has none.
@@ -109,12 +109,12 @@ pub(super) struct Outbox {
     unanswered_bytes: usize,
     /// Number of the last entries of `unanswered` that the current connection has not got.
     unsent: usize,
-    /// Memory that the tenant grants one holder, as of the last look. `None` if there is no shortage.
+    /// Memory that the tenant grants one holder, as of the last `set_room`; `None` before that. `usize::MAX` if there is no shortage.
     room_bytes: Option<usize>,
     last_id: u16,
     /// Number of the lowest packet ids that belong to the session store.
     stored_ids: u16,
-    /// True while deliveries from the time before the store are unanswered. Its entries could have their packet ids.
+    /// True while deliveries from before the session was stored are unanswered. The store's entries could collide with their packet ids.
     is_draining: bool,
     /// News for the session store.
     acknowledgements: Vec<Acknowledgement>,

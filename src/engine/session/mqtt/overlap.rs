@@ -45,7 +45,7 @@ impl Overlap {
         !self.is_running
     }
 
-    /// Returns true if the entries of all its messages have had time to come, on a connection of this age.
+    /// Returns true if the store has had time to deliver its copies of these messages to the connection that began at `connected_at`.
     pub(super) fn is_stale(&self, connected_at: Time, now: Time) -> bool {
         now >= connected_at.max(self.until).plus_millis(MQTT_REPEAT_MS_MAX)
     }

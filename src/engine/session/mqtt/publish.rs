@@ -42,7 +42,7 @@ pub(super) enum Attempt {
 }
 
 impl State {
-    /// Publishes a message without answer, flag and property, if its copies are prepared. Returns false otherwise.
+    /// Publishes a message of QoS 0 without retain flag and properties, if its copies are prepared. Returns false otherwise.
     #[inline]
     pub(super) fn publish_plain(&mut self, publish: &Publish<'_>, now: Time, effects: &mut Effects) -> bool {
         let body = Body { payload: publish.payload, ..Body::default() };
@@ -54,7 +54,7 @@ impl State {
             && self.client.offer_plain(&self.identity, None, &self.name, body, now, effects)
     }
 
-    /// Returns true if the current message of QoS 0 needs no place among the earlier ones in a session store.
+    /// Returns true if the current message of QoS 0 may bypass the session store, because it need not stay in order with messages there.
     fn may_pass_store(&mut self) -> bool {
         let is_free = self.store.published >= MQTT_GREETINGS_MAX && self.store.via_store.ends_at().is_none();
         self.store.state == StoreState::Off || (is_free && self.client.is_unqueued(&self.name))

@@ -20,10 +20,11 @@ use crate::message::record::Record;
 use crate::message::sender::Sender;
 use crate::session::client::{Effects, Identity};
 
-/// Returns the queue group of a share, which is its name and its filter of names.
+/// Returns the queue group of a shared subscription: `<name>/<filter>` if the filter has wildcards. If that is too long, a hash replaces
+/// the filter, and the name is cut as far as needed.
 ///
-/// Filters without wildcards never overlap, so their group has the share's name alone. Clients of other protocols, and members at
-/// brokers of earlier releases, know it by that name.
+/// Filters without wildcards never overlap, so their group is the share's name alone, with the prefix `%24` if the topic begins with `$`.
+/// Clients of other protocols, and members at brokers of earlier releases, know it by that name.
 pub(super) fn group_of(name: &str, filter: &[u8]) -> String {
     /// Size of a slash and a hash.
     const HASH_BYTES: usize = 17;
@@ -85,7 +86,8 @@ impl State {
         matches!(self.phase, Phase::Away { since, .. } if at <= since.plus_millis(PUBLISHER_WAIT_MS_MAX))
     }
 
-    /// Gives a message of a share to another member. Returns true if that has worked, or if the message has expired.
+    /// Gives a message of a share to another member. Returns true if that has worked. For an expired message it returns `is_last`: the
+    /// message is dropped only if the session ends.
     fn hand_on(&self, record: &Record<'_>, arrival: Arrival, is_last: bool, now: Time, effects: &mut Effects) -> bool {
         let (Some(share), Some(leaving)) = (record.share, &self.leaving) else { return false };
         let mut headers = if share.has_sender { None } else { sender::without(record.headers) };

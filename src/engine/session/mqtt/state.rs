@@ -75,7 +75,7 @@ pub(super) struct State {
     pub(super) reading: Reading,
     /// Time of the next look at lanes that the client does not empty.
     pub(super) looks_at: Option<Time>,
-    /// Memory of the three parts above that hold messages.
+    /// Memory of `outbox`, `reading`, `answers` and `overlap`.
     charge: Charge,
 }
 
@@ -87,7 +87,7 @@ pub(super) enum Phase {
     /// The session has no connection.
     Away {
         since: Time,
-        /// Time of the next attempt for a will that waits. With [`Time::IMMEDIATELY`], there is work now.
+        /// Time of the next attempt for work that waits, such as the will. With [`Time::IMMEDIATELY`], there is work now.
         retries_at: Option<Time>,
     },
 }

@@ -85,7 +85,7 @@ impl State {
         !effects.more
     }
 
-    /// Begins a period with the store, and gives it the session's subscriptions.
+    /// Attaches the connection to the store, and gives the store the session's subscriptions.
     pub(super) fn attach(&mut self, is_clean: bool, now: Time) {
         let has_missed_values = self.store.retries_at.take().is_some();
         self.store.attempt += 1;
@@ -119,13 +119,14 @@ impl State {
         if self.peer.is_persistent() {
             self.outbox.leave_ids_to_store();
         }
-        // An open session keeps its group until the store has answered.
+        // A session that was stored so far counts as persistent until the store has answered.
         let is_persistent = self.peer.is_persistent() || self.store.is_persistent;
         self.register_subscriptions(has_missed_values, now);
         self.handle().set_taker(if is_persistent { Takers::Persistent } else { Takers::All });
     }
 
-    /// Gives the store a session from memory. If its client was told that it had none, the old queue must not follow newer messages.
+    /// Gives the store a session from memory. If the client connected before the plan enabled stored sessions, its old stored session ends,
+    /// so that the old queue does not follow newer messages.
     fn hand_over(&mut self, now: Time) {
         let ends_old = std::mem::take(&mut self.store.began_without_key);
         self.attach(ends_old || !self.peer.is_persistent(), now);
@@ -241,7 +242,7 @@ impl State {
 
     fn on_opened(&mut self, Opened { is_present, is_persistent, subscriptions, releasing }: Opened) {
         if let Phase::Greeting(greeting) = &mut self.phase {
-            // A parked part of a stored session is no session by itself.
+            // For a stored session, only the store decides Session Present. Its parked state in memory is not enough.
             greeting.is_present = is_present || (greeting.is_present && !self.store.is_persistent);
         }
         self.store.is_persistent = is_persistent;
@@ -255,9 +256,9 @@ impl State {
         }
     }
 
-    /// Ends the period after a fault of the store. A client that may have a stored session must connect again.
+    /// Detaches the connection after a fault of the store. A client that may have a stored session must connect again.
     fn detach(&mut self, reason: &str, now: Time, effects: &mut Effects) {
-        // A parked session has a period only while it is handed over, which then begins again.
+        // A parked session is attached only while it is handed over, which then begins again.
         self.store.is_persistent &= !matches!(self.phase, Phase::Away { .. });
         if self.store.is_persistent || matches!(self.phase, Phase::Greeting(_)) {
             self.end.get_or_insert(MqttEnd::refused(Code::ServerUnavailable, reason));

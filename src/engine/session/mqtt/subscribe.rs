@@ -119,7 +119,7 @@ impl State {
         if new.filters.is_empty() {
             return Err(Deny::NotInAllowList);
         }
-        // The store's search for retained messages hides topics with `$` by the last filter.
+        // Filters with a leading wildcard come last: the store's search for retained messages uses the last one to hide topics with `$`.
         new.filters.sort_unstable();
         new.filters.sort_by_key(|filter| matches!(filter.tokens().next(), Some("*" | ">")));
         let filters: Arc<[RawFilter]> = new.filters.into();
@@ -135,7 +135,7 @@ impl State {
         Ok((sid, has_job.then(|| Job::new(text, sid, filters, tag, now))))
     }
 
-    /// Returns the first number for a new filter. The number 0 belongs to the session's own name.
+    /// Returns the first number for a new filter. The number 0 belongs to the subscription for takeover messages.
     fn free_sid(&mut self) -> u32 {
         loop {
             self.last_sid = self.last_sid.wrapping_add(SIDS_PER_FILTER);

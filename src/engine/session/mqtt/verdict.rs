@@ -32,7 +32,7 @@ struct Error {
 }
 
 impl Verdict {
-    /// Reads an answer of the session store. Returns true, too, if the message is queued although it is not retained.
+    /// Reads an answer of the session store. The flag is true if the message is queued although it is not retained.
     pub(super) fn of_sessions(payload: &[u8]) -> (Self, bool) {
         let mut verdict = Self::read(payload);
         let Self::Refused(_, refusal) = &mut verdict else { return (verdict, false) };
