@@ -121,18 +121,18 @@ impl Account {
         Ok(stream.seen_from(&self.link().await?.greeting))
     }
 
-    /// Returns the consumers that move with a stream, by name.
+    /// Returns the consumers that move with a stream, sorted by name.
     pub(crate) async fn consumers(&mut self, stream: &Stream) -> Result<Vec<Consumer>, MigrateError> {
         let mut consumers = self.all_consumers(stream).await?;
         consumers.retain(|consumer| consumer.purpose() == Purpose::Workers);
         Ok(consumers)
     }
 
-    /// Returns all consumers of a stream, by name.
+    /// Returns all consumers of a stream, sorted by name.
     pub(crate) async fn all_consumers(&mut self, stream: &Stream) -> Result<Vec<Consumer>, MigrateError> {
         let mut consumers: Vec<Consumer> = match stream.link_bytes_max {
             None => self.list(&format!("CONSUMER.LIST.{}", stream.name()), MIGRATION_CONSUMERS_BYTES_MAX).await?,
-            // A page of that list has 256 consumers, whatever their size.
+            // A page of `CONSUMER.LIST` has up to 256 consumers, whatever their size, so it may be too large for the link.
             Some(_) => self.consumers_one_by_one(stream.name()).await?,
         };
         consumers.sort_by(|one, other| one.name.cmp(&other.name));

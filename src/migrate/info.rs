@@ -89,7 +89,7 @@ pub(crate) struct StreamState {
 }
 
 impl StreamState {
-    /// Returns the sequences from the first message to the last one. Without messages, it is the empty range behind the last one.
+    /// Returns the sequences from the first message to the last one. Without messages, it is the empty range after the last one.
     pub(crate) const fn sequences(&self) -> RangeInclusive<u64> {
         let first = if self.messages == 0 { self.last_seq.saturating_add(1) } else { self.first_seq };
         first..=self.last_seq

@@ -91,7 +91,7 @@ pub struct MovedConsumer {
     pub consumer: String,
     /// Number of messages that it had not finished on the server.
     pub unfinished: u64,
-    /// Number of messages that it gets here. Finished messages behind an unfinished one are among them.
+    /// Number of messages that it gets here. Finished messages after an unfinished one are among them.
     pub pending: u64,
 }
 
@@ -276,14 +276,15 @@ impl Migration {
             let there = &stream.state;
             let surplus = cancelled.iter().filter(|seq| **seq >= there.first_seq).count() as u64;
             let wanted = there.messages.saturating_sub(surplus);
-            // Equal numbers prove something only if no message can have left between the state and its reading. A server that
-            // writes by itself always has new ones.
+            // Equal counts prove equal contents only if the server has deleted no new message between reporting its state and the copy.
+            // It is not enough to wait for a pass that copies nothing, because a server that writes by itself always has new messages.
             let has_read_all = copied == 0 || copied == length(&there.unread_after(last_before));
             let begins_alike = wanted == 0 || here.first_seq == there.first_seq || cancelled.contains(&there.first_seq);
             if has_read_all && here.messages == wanted && begins_alike {
                 return Ok(Some(with_contents(stream, &here)));
             }
-            // Times to live end all the time and anywhere. The store ends the last ones itself when it opens the stream.
+            // Messages with a time to live keep expiring anywhere in the stream. The store expires the surplus itself when it opens the
+            // stream.
             let only_expires = before.is_some() && stream.has("allow_msg_ttl") && here.messages > wanted;
             let has_changed = before.as_ref() != Some(there);
             if copied == 0 && only_expires && has_changed {
@@ -292,8 +293,9 @@ impl Migration {
             if !has_changed && copied == 0 {
                 return Err(differs(&stream, &here));
             }
-            // Each request of this command is an event, for which a tight limit deletes one that it has not read yet. A schedule
-            // that runs after the last copied message would be deleted without its result.
+            // Each request of this command adds an event to a stream that stores events, and a tight limit then deletes one that is not
+            // copied yet. So the last pass accepts the copy. With schedules it must not: one that runs after the last copied message
+            // would be deleted without its result.
             if pass == LAST_PASSES && stores_events(&stream) && !stream.has("allow_msg_schedules") {
                 self.delete_surplus(&stream, here, 0).await?;
                 let here = self.target.begin(&stream).await?.state;

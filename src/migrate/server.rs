@@ -34,7 +34,7 @@ pub enum SetupError {
 pub struct Server {
     host: String,
     port: u16,
-    /// Login. That in the address, if it has one.
+    /// Login. `parse` takes it from the address, if that has one.
     pub login: Login,
     /// Settings of TLS.
     pub tls: Tls,

@@ -28,7 +28,7 @@ pub struct Note {
 pub enum NoteKind {
     /// Messages that are delivered and unfinished. Their delays, leases and counts of deliveries end.
     Open,
-    /// Messages that the consumer gets although it is through with them. The server tells only their number.
+    /// Messages that the consumer gets again, although it has finished or skipped them. The server tells only their number.
     Repeated,
     /// Workers that lose their pin.
     Pinned,

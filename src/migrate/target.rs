@@ -50,7 +50,7 @@ struct Placed {
 #[derive(Debug)]
 pub(crate) struct Target {
     streams: Streams,
-    /// The same access without a site. It adds no header to a publish, so a payload may have the largest size.
+    /// Like `streams`, but bound to no site. So it adds no header to a publish, and a payload may have the largest size.
     anywhere: Streams,
     /// Largest message of the fabric, in bytes.
     payload_bytes_max: usize,
@@ -125,7 +125,7 @@ fn failure(about: &str, source: StreamError) -> MigrateError {
     MigrateError::Store { about: printable(about.as_bytes()), source: Box::new(source) }
 }
 
-/// Sends batches, some of them ahead of the answers.
+/// Sends batches to a closed stream, with several requests in flight.
 pub(crate) struct Sender<'t> {
     target: &'t Target,
     stream: &'t str,

@@ -23,7 +23,8 @@ pub(crate) async fn count_published(account: &mut Account, stream: &Stream, afte
         result => result?,
     };
     let (mut of_server, mut of_clients) = (0, 0);
-    // Only the first messages of another stream are worth reading: they may be events that some stream republishes.
+    // Unless the server itself writes to this stream, reading ends once a client's message is found. Those before it may be events that
+    // some stream republishes.
     while writes_itself || of_clients == 0 {
         let messages = reader.next(account).await?;
         if messages.is_empty() {
@@ -34,7 +35,7 @@ pub(crate) async fn count_published(account: &mut Account, stream: &Stream, afte
         of_clients += (messages.len() - own) as u64;
     }
     reader.close(account).await?;
-    // Messages that are already deleted count for the writer that the stream's settings suggest.
+    // Messages that were not read, such as deleted ones, count as the server's if it writes to this stream, and otherwise as the clients'.
     Ok(if writes_itself { of_clients } else { all.saturating_sub(of_server) })
 }
 

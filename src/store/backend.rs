@@ -107,7 +107,7 @@ impl Backend {
         }
     }
 
-    /// Runs the checkpoint that [`Lag::is_due`] announces. It needs no turn as the writer.
+    /// Runs the checkpoint that [`Lag::is_due`] announces. It may run beside the writer.
     pub(crate) fn move_frozen(&self) {
         match self {
             Self::Embedded(files) => files.move_frozen(),

@@ -200,7 +200,8 @@ impl DataFile {
         self.file.read_exact_at(out, offset)
     }
 
-    /// Asks the kernel to drop the file from its cache. It keeps pages that were read in units too large for small writes.
+    /// Asks the kernel to drop the file from its cache. After a large read, the cache would keep it in large units, and each small
+    /// write would make a whole unit dirty.
     pub(crate) fn evict(&self) {
         let _ = rustix::fs::fadvise(&self.file, 0, None, Advice::DontNeed);
     }

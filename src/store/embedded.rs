@@ -8,7 +8,7 @@
 //! the memtable with the tables of `streams.redb`. A [checkpoint] moves it into the tables, while a new one takes the [commits](commit).
 //! Large values are in [segments](crate::segment), whose dead space a [compaction] gives back.
 //!
-//! Locks are taken in the order of the fields of [`Embedded`]: the database, the other files, the view.
+//! The main locks of [`Embedded`] are taken in this order: the database, the other files, the view.
 //!
 //! **After any failed write,** the state in memory counts for nothing, and the store is [opened](opening) again from its files.
 
@@ -89,7 +89,7 @@ struct Files {
     appender: Option<Appender>,
     /// The same for checkpoints.
     spill: Option<Appender>,
-    /// Counter of each segment's [`Batch`]es.
+    /// Reference count for each segment, which its [`Batch`]es share.
     pins: BTreeMap<u64, Arc<()>>,
     logged: Logged,
     checkpoint: Checkpoint,

@@ -68,7 +68,7 @@ struct Tenant {
     is_owned: bool,
     /// False if the database certainly has nothing of this tenant.
     may_have_head: bool,
-    /// True if a commit was refused because of a damaged page, until `own` has told so.
+    /// True if a commit was refused because of a damaged page, until `own` has reported that.
     has_met_damage: bool,
 }
 
@@ -221,7 +221,7 @@ impl EncryptedStore {
         result
     }
 
-    /// Ends the turn of an operator's command, and waits for the checkpoint that stores its heads.
+    /// Releases the writer's lock after an operator's command, and waits for the checkpoint that stores its heads.
     fn conclude(&self, writer: FairMutexGuard<'_, Writer>) {
         drop(writer);
         self.tables.await_checkpoint();

@@ -1,10 +1,11 @@
-//! Stores each tenant's *head*: the metadata record with its data keys and the number of its *space*, the range of keys that holds
-//! its rows. Another table lists the spaces that are to be deleted.
+//! Defines a tenant's *head*, and stores the heads in redb, the embedded database. A head is the metadata record that leads to a
+//! tenant's rows: it has the tenant's encryption keys, and the number of its *space*. That number is the prefix of all its rows' keys.
 //!
-//! The values of rows are authenticated, but a head is not. One flipped bit in it could make a tenant look empty. So each head
-//! has a checksum in a second table, and a tenant that is in only one of the two is damaged, not absent.
+//! Encryption reveals damage in the value of a row, but of a head only the data keys are encrypted. One flipped bit elsewhere in it
+//! could make a tenant look empty. So each head has a checksum in a second table, and a tenant that is in only one of the two tables is
+//! damaged, not absent.
 //!
-//! Nothing is deleted because a head is missing. A space is swept only if the table `garbage` lists it.
+//! A third table, `garbage`, lists the spaces whose rows are to be deleted, as after an erasure. A missing head alone deletes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -20,13 +21,13 @@ const CHECKSUMS: TableDefinition<&str, u64> = TableDefinition::new("checksums");
 /// Spaces whose rows must be deleted, each with the complement of its number as a checksum.
 const GARBAGE: TableDefinition<u64, u64> = TableDefinition::new("garbage");
 
-/// State of one tenant in the store.
+/// Metadata record of one tenant in the store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TenantHead {
     pub(crate) space: u64,
     /// Generation of the home for which the rows were created or imported.
     pub(crate) generation: u32,
-    /// True after an export for a move.
+    /// True if the tenant was closed for a move to another broker. It can then be exported, but is not served.
     pub(crate) is_closed: bool,
     /// True while rows may be encrypted with an old data key.
     pub(crate) is_rotating: bool,
@@ -51,7 +52,7 @@ impl TenantHead {
     }
 }
 
-/// Entry of one tenant.
+/// Result of looking up a tenant's head and verifying its checksum.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Entry {
     #[default]
@@ -98,7 +99,7 @@ fn find(
         entry => return Ok(entry),
     }
 
-    // The damaged name of another tenant may have misled the search. It cannot mislead a walk.
+    // The damaged name of another tenant may have misled the search in the B-tree. It cannot mislead a full scan.
     let checksum = walk_to(checksums, tenant)?.map(|checksum| checksum.value());
     let Some(stored) = walk_to(heads, tenant)? else { return Ok(Entry::of(tenant, None, checksum)) };
     let head = catch_unwind(AssertUnwindSafe(|| TenantHead::from_stored(stored.value())));
@@ -123,7 +124,7 @@ fn name_of(name: &AccessGuard<'_, &'static str>) -> String {
     catch_unwind(AssertUnwindSafe(|| name.value().to_owned())).unwrap_or_else(|_| char::REPLACEMENT_CHARACTER.into())
 }
 
-/// The tables after one commit.
+/// Read-only view of the tables of heads, checksums and garbage.
 #[derive(Debug)]
 pub(crate) struct Heads {
     heads: ReadOnlyTable<&'static str, StoredHead<'static>>,
@@ -192,7 +193,7 @@ impl Heads {
     }
 }
 
-/// The tables in a transaction that changes them.
+/// The same three tables in a write transaction.
 pub(crate) struct HeadsMut<'t> {
     heads: Table<'t, &'static str, StoredHead<'static>>,
     checksums: Table<'t, &'static str, u64>,
@@ -226,8 +227,9 @@ impl<'t> HeadsMut<'t> {
     /// Adds checksums and garbage to the heads of format version 1, where every space without a head was garbage. `filled` are
     /// the spaces with rows.
     ///
-    /// A head may be damaged already. If rows lack a head while a head lacks rows or shares them, that head gets no checksum, and
-    /// all rows stay.
+    /// A head may already have a damaged number of its space. So if a head with data keys names an empty space, or one that another
+    /// head names too, no space becomes garbage. If there are also rows without a head, that head gets no checksum unless it is closed,
+    /// and so counts as damaged.
     pub(crate) fn upgrade(&mut self, filled: &BTreeSet<u64>) -> Result<(), redb::Error> {
         let mut heads = Vec::new();
         let mut owners = BTreeMap::<u64, usize>::new();

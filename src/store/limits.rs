@@ -3,14 +3,15 @@
 
 use glocal_stream::load::{LARGE_VALUE_BYTES, SEPARATED_BYTES};
 
-/// Unit in which a disk writes, in bytes. A power cut can destroy all of a block, so no write shares one with answered data.
+/// Unit in which a disk writes, in bytes. A power cut can destroy all of a block, so no write shares one with acknowledged data.
 pub(crate) const BLOCK_BYTES: usize = 4096;
 /// Longest time that a change stays in the memtable, in milliseconds. The space of deleted messages returns only afterwards.
 pub(crate) const MEMTABLE_MS_MAX: u64 = 30_000;
 /// Multiple of a full memtable from which the commits of a cell wait for the running checkpoint. The home slows large writers before that.
 pub(crate) const MEMTABLE_OVERFILL: u64 = 2;
-/// The same for the rows of an embedded store, whose log limits the bytes. A commit counts as one memtable at most. The home's throttle
-/// lets about half as much pass, and the pages that the checkpoint copies fit the reserve.
+/// Multiple of a full memtable's rows from which the commits of an embedded store wait for the running checkpoint. Its log limits the
+/// bytes. A commit counts as one memtable at most. The home's throttle lets about half as many rows pass, and the pages that the
+/// checkpoint copies fit the reserve of disk space.
 pub(crate) const LOGGED_MEMTABLES_MAX: u64 = 6;
 /// Size of the rows above which a start does not compact the database, in bytes: all tenants would wait for it.
 pub(crate) const START_COMPACTION_BYTES_MAX: u64 = 128 * 1024 * 1024;
@@ -70,7 +71,8 @@ impl Limits {
     };
 
     /// Returns the limits of a cell that may use this much memory. A row costs PostgreSQL far more than redb, and most jobs of a queue
-    /// end before a large memtable is full. The memory holds both memtables, the buffers of their commits, and the statement of a move.
+    /// end before a large memtable is full. The memory holds both memtables, the buffers of their commits, and the statement of a
+    /// checkpoint.
     pub(crate) const fn of_cell(memory_bytes: usize) -> Self {
         let memtable_bytes = memory_bytes as u64 / 8;
         Self { memtable_bytes, memtable_rows: memtable_bytes / 128, log_bytes: memory_bytes / 4, ..Self::DEFAULT }

@@ -388,7 +388,8 @@ fn vacuum(encrypted: &EncryptedStore) {
     }
 }
 
-/// Runs maintenance jobs until the store is dropped. They take at most a quarter of the time, however busy the home is.
+/// Runs maintenance jobs until the store is dropped. The pause after a step is three times as long as the step, up to `STORE_RETRY_MS`,
+/// however busy the home is.
 fn tend(encrypted: &EncryptedStore, end: &Receiver<()>, checkpoints: &SyncSender<()>) {
     let rest = Duration::from_millis(STORE_RETRY_MS);
     let mut pause = Duration::ZERO;

@@ -11,8 +11,8 @@
 //! that follows it. The next generation can begin before that checkpoint has ended, so its id follows from the id and the number of the
 //! records before it. Records with other ids mean nothing.
 //!
-//! A record is synced before the next one is written. So a crash can tear only the last one, which was not answered. A sound record
-//! after a bad one shows that the bad one was answered, and is damaged.
+//! A record is synced before the next one is written. So a crash can tear only the last one, which was not acknowledged. A sound record
+//! after a bad one shows that the bad one was acknowledged, and is damaged.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -117,7 +117,7 @@ impl Log {
         self.end = 0;
     }
 
-    /// Begins the next generation, and returns its id. The last one keeps its place until [`Self::release`].
+    /// Begins the next generation, and returns its id. The previous one keeps its place until [`Self::release`].
     pub(crate) fn turn(&mut self) -> u64 {
         self.id = successor(self.id, self.records);
         self.records = 0;
@@ -125,7 +125,8 @@ impl Log {
         self.id
     }
 
-    /// Frees the place of the last generation. The checkpoint with this stamp must be on stable storage. The next sync stores the stamp.
+    /// Frees the place of the previous generation. The checkpoint with this stamp must be on stable storage. The next sync stores the
+    /// stamp.
     pub(crate) fn release(&mut self, stamp: Stamp) -> Result<(), StoreError> {
         self.tail = self.start;
         let written = self.file.write((self.file_bytes - BLOCK_BYTES) as u64, &stamp.encode());
@@ -141,7 +142,7 @@ impl Log {
         self.end - self.start >= self.ring_bytes() / 2
     }
 
-    /// Returns true if the generation has taken half of the room that the last one has left.
+    /// Returns true if the generation has taken half of the room that the previous one has left.
     pub(crate) const fn is_crowded(&self) -> bool {
         self.end - self.start >= self.ring_bytes().saturating_sub(self.start - self.tail) / 2
     }

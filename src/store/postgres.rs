@@ -119,7 +119,7 @@ pub(crate) struct View {
     pub(crate) master_id: Bytes,
     /// Highest space that had rows when the store was opened.
     pub(crate) last_space: u64,
-    /// Counter of the copies since a head was last replaced.
+    /// Reference count that all clones of the view share since a head was last replaced.
     readers: Arc<()>,
     /// Kinds of rows that the version of the database allows.
     kinds: Kinds,
@@ -365,7 +365,7 @@ impl Postgres {
         Ok(())
     }
 
-    /// Runs a statement that stores the commit with the number of `token`. Returns the position after it.
+    /// Runs a statement that stores the commit with the number of `token`. Returns the token for the next commit.
     fn submit(
         &self,
         token: FencingToken,

@@ -4,10 +4,11 @@
 //! checksum in its parent shows that it is not the page that was written.
 //!
 //! redb reaches each page through its parent, so this module notes the checksums of the children of each page that it lets through.
-//! A page that redb writes has a checksum of its own instead: its parent need not be complete yet.
+//! For a page that redb writes, it notes the checksum of the written bytes instead, because the parent need not be complete yet.
 //!
-//! redb never gets a damaged page, so no checkpoint can give one a new checksum. It gets the page's [copy](crate::page_copies), or the read
-//! unwinds. An error would make redb refuse all further work.
+//! redb does not get a damaged page, so no checkpoint can give one a new checksum. It gets the page's [copy](crate::page_copies), or
+//! the read unwinds. An error would make redb refuse all further work. The exception is a leaf of the table `heads` without a copy:
+//! each of its records has a checksum in another table.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -109,7 +109,7 @@ impl Cron {
     fn has_day(self, date: Date) -> bool {
         let of_month = self.days.has(date.day().into());
         let of_week = self.weekdays.has(date.weekday().number_days_from_sunday().into());
-        // As in every cron, two fields of days that both name some mean either.
+        // As in every cron, if both the day of the month and the day of the week are restricted, a match of either is enough.
         let is_day = if self.days.is_any || self.weekdays.is_any { of_month && of_week } else { of_month || of_week };
         is_day && self.months.has(u8::from(date.month()).into())
     }

@@ -1,14 +1,15 @@
 //! Schedules the stream operations of all tenants at their *home*, the broker that stores their streams, and groups their changes
 //! into commits. Each tenant has a *keeper*, the state machine that decides its operations.
 //!
-//! [`Home`] passes operations to the keepers of their tenants, reads missing rows, and collects changes for commits on two [`Track`]s. It
-//! does no I/O: the caller carries out its [`Action`]s and reports the results.
+//! [`Home`] passes operations to the keepers of their tenants, reads missing rows, and collects changes for commits on two [`Track`]s.
+//! It does no I/O: the caller carries out its [`Action`]s and reports the results. A *step* is one unit of a keeper's work, and a
+//! *cycle* is all steps for one commit.
 //!
 //! - An answer leaves only after all earlier changes of its tenant are stored. Heartbeats and refusals do not wait.
 //! - A consumer's setting can exempt its changes from that rule, for at most [`UNSYNCED_MS_MAX`].
 //! - Tenants share the cycles by weight. The cost of a step is known only afterwards, so the order is that of [`Turns`].
 //! - A tenant that waits for rows delays no other tenant. A tenant without work is never visited.
-//! - While the store is behind, only the tenants that fill it wait.
+//! - While the store's checkpoints lag behind its commits, only the tenants that fill it wait.
 //! - A tenant whose republished messages, advisories or answers pile up waits until they have left. None of them is dropped.
 //! - After a failed commit, its tenants begin again with their stored rows.
 
@@ -50,7 +51,7 @@ use pace::CommitPace;
 pub use survey::Survey;
 use throttle::Throttle;
 
-/// Time for which a sparse commit beside a backlog keeps the cycles and turns of backlogs short, in milliseconds.
+/// Time for which the backlog track keeps its cycles and turns short after both tracks were in use at once, in milliseconds.
 const SHARING_MS: u64 = 1000;
 
 /// Work for the caller of [`Home::poll`].
@@ -173,8 +174,9 @@ impl Home {
         }
     }
 
-    /// Gives a tenant's store its own rights, through which it finds those of the agents on whose behalf it works. Without them, it
-    /// refuses copies, mappings, and new schedules and dead letters when they are due.
+    /// Gives a tenant's store its own rights. Through them it looks up the rights of the clients on whose behalf it works. Without
+    /// them, it refuses the work of sources, mirrors, `subject_transform` and `republish`, and new schedules and dead letters when they
+    /// are due.
     pub fn set_rights(&mut self, tenant: TenantKey, store: Arc<dyn Rights>) {
         if let Some(member) = self.member(tenant) {
             member.keeper.set_rights(store);
@@ -202,7 +204,8 @@ impl Home {
         }
     }
 
-    /// Says if the way to such a store begins with a metered edge. It has effect when the copies ask anew.
+    /// Says if the route to a site of a tenant, or with `None` to its home, begins with a metered edge. It has effect when the copies
+    /// ask anew.
     pub fn set_metered(&mut self, tenant: TenantKey, site: Option<&SiteName>, is_metered: bool) {
         if let Some(member) = self.member(tenant) {
             member.keeper.set_metered(site, is_metered);

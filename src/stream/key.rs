@@ -9,7 +9,7 @@ use glocal_core::limits::SCATTERED_ROW_WEIGHT;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Kind {
-    /// The tenant's data keys, encrypted with the master key. Only the encryption in front of the store uses this row.
+    /// Reserved for the store's own metadata in its log, such as a tenant's encrypted data keys. No keeper uses this kind.
     Keys = 0,
     /// Usage, counters and next numbers of the tenant.
     Tenant = 1,
@@ -33,7 +33,7 @@ pub enum Kind {
     Message = 10,
     /// Message to be published or deleted later: `a` is the time, `b` its sequence.
     Schedule = 11,
-    /// Pending messages of the consumers in a block of numbers: `a` is the block.
+    /// Counts of pending messages for a block of consecutively numbered consumers: `a` is the block.
     Pending = 12,
     /// Subjects of the messages in a span of sequences, with counts: `a` is the span.
     Summary = 13,

@@ -6,9 +6,9 @@
 //!
 //! # Position
 //!
-//! The copy stores a [`Position`] in the same commit as the messages of a batch. Only the origin makes and reads positions. A
-//! request leaves after the commit of the position in it, so it also confirms all messages up to there: a work queue or a stream
-//! with retention by interest deletes them only then.
+//! The copy stores a [`Position`] in the same commit as the messages of a batch. The origin makes the positions. The copy only adjusts
+//! them, as when it has stored a part of a batch. A request leaves after the commit of the position in it, so it also confirms all
+//! messages up to there: a work queue or a stream with retention by interest deletes them only then.
 //!
 //! # Requests and batches
 //!
@@ -56,9 +56,9 @@
 //! Only messages that match the `filters` are sent. `start` applies to a request without a position. After a restart a start
 //! time applies again, but a start sequence does not: it has named a message of the lost history.
 //!
-//! `lag` is the number of matching messages after a batch. `missed` is the number of matching messages that the origin has
-//! deleted before it could send them. The copy adds it up in the commit of the batch, so each such message counts once.
-//! If the origin has lost its count, it may not know if deleted messages have matched. The outlook has their number. The count
+//! `lag` is the number of matching messages after a batch. `missed` is the number of matching messages that the origin has deleted
+//! before it could send them. The copy adds it up in the commit of the batch, so each such message counts once. If the origin has lost
+//! its count, it may not know if deleted messages have matched. The *outlook*, a trailer of the batch, has their number. The count
 //! begins with the first request, or at a start sequence. A source gets no schedules, only the messages that they publish.
 //!
 //! # Restarts

@@ -25,7 +25,7 @@ pub(crate) use source::{OriginKey, SourceRow};
 pub(crate) const INDEX_BLOCK: u64 = 64;
 /// Number of sequences in a row of open messages.
 pub(crate) const OPEN_BLOCK: u64 = 1024;
-/// Number of consumers' numbers in a row of pending messages.
+/// Number of consecutively numbered consumers that share a row of pending messages.
 pub(crate) const PENDING_BLOCK: u32 = 64;
 
 /// Defines a row that consists of numbers.
@@ -94,17 +94,18 @@ pub(crate) struct StreamRow {
     /// Lives that have ended before the first of these.
     #[serde(default, skip_serializing_if = "Lives::is_empty")]
     pub(crate) earlier_lives: Lives,
-    /// Lives of each origin that the position of its copy has no room for, by the number of the copy. Each copy has an entry once its
-    /// lag counts only messages of the lives in its position, which release 0.6.0 has not ensured.
+    /// Epochs (*lives*) of each origin that do not fit into the position of its source or mirror, by the number of that copy. An entry
+    /// also shows that the copy's lag counts only messages of the lives in its position. Release 0.6.0 has not ensured that.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) origin_lives: BTreeMap<u32, Lives>,
     /// Number of messages that each copy may have missed besides those that its row counts, by the number of the copy.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) maybe_missed: BTreeMap<u32, u64>,
-    /// Latest end of a message that this mirror has expired without contact to its origin, or 0.
+    /// Latest expiry time among the messages that this mirror has expired without contact to its origin, or 0.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) expired_ns: u64,
-    /// For the retained messages of MQTT: true if a session store has run since their last change without one.
+    /// For the stream of MQTT's retained messages: true if the store of MQTT sessions follows its changes. Otherwise that store must
+    /// compare the values when it starts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_followed: bool,
     /// True if a copy has asked for this stream of a site. Until then, the stream deletes nothing for lack of interest.
@@ -128,7 +129,7 @@ pub(crate) struct Migration {
     pub(crate) origin: String,
     /// Last sequence when the stream was opened to clients, or `None` while it is closed.
     pub(crate) opened_at: Option<u64>,
-    /// Time of that sequence. The other server has published all that its schedules had due until then.
+    /// Time of that sequence. The other server has run all schedules that were due until then.
     pub(crate) served_ns: u64,
 }
 
@@ -306,7 +307,7 @@ pub(crate) fn decode_pending(value: &[u8]) -> Option<Vec<(u32, Pending)>> {
 pub(crate) struct Open {
     /// Number of deliveries so far.
     pub(crate) deliveries: u32,
-    /// Number of the latest delivery. Only this one can be acknowledged.
+    /// Number of the latest delivery. An earlier one can at most finish the message, and only if the consumer is not fenced.
     pub(crate) delivery: u64,
     /// Hash of the subject, if the consumer delivers each subject in order. Otherwise 0.
     pub(crate) lane: u32,

@@ -181,7 +181,8 @@ pub enum CommitError {
     /// Certainly nothing was stored: the disk is full.
     #[error("the disk is full")]
     Full,
-    /// Certainly nothing was stored: this broker is not the writer of these tenants any more, or has called `own` again.
+    /// Certainly nothing was stored: this broker is not the writer of these tenants any more, or has called `own` again. It is also the
+    /// error if their keys or rows are unusable. The next `own` then tells the reason.
     #[error("another term has begun for {} tenants", .0.len())]
     Deposed(Vec<TenantId>),
     /// Certainly nothing was stored, for another reason.

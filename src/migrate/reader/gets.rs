@@ -57,7 +57,7 @@ impl Gets {
         unread: &RangeInclusive<u64>,
     ) -> Result<Vec<Message>, MigrateError> {
         match self.round(account, stream.name(), unread).await {
-            // If the promise is wrong, each new attempt would end the link again.
+            // If a message exceeds the promised size, each new attempt would close the leaf node's link again.
             Err(MigrateError::Interrupted(_) | MigrateError::NoJetStream) if self.kind.is_promised => {
                 Err(MigrateError::LinkLost(printable(stream.name().as_bytes())))
             }
@@ -65,7 +65,8 @@ impl Gets {
         }
     }
 
-    /// Asks for the next message from each of the first unread sequences on. So a gap of any length costs one round.
+    /// Sends one get for each of the first unread sequences. Each asks for the first message at or after its sequence, so a gap of any
+    /// length costs one round.
     async fn round(
         &mut self,
         account: &mut Account,

@@ -60,7 +60,7 @@ impl Pulls {
             "headers_only": wanted == Wanted::Headers,
             "inactive_threshold": CONSUMER_IDLE_NS.min(idle_ns_max),
             "mem_storage": true,
-            // With retention by interest, the server demands the stream's number, for which 0 stands.
+            // With retention by interest, the server demands as many replicas as the stream has. The value 0 means that.
             "num_replicas": u8::from(stream.is_log()),
         });
         let body = json!({ "stream_name": stream.name(), "config": config });
@@ -75,7 +75,7 @@ impl Pulls {
         stream: &Stream,
         unread: &RangeInclusive<u64>,
     ) -> Result<Vec<Message>, MigrateError> {
-        // The size of a whole pull is the only bound for the size of one message that the server takes.
+        // A pull cannot limit the size of one message, only that of all its messages together.
         let bytes_max = (2 * account.read_bytes()).min(stream.link_bytes_max.unwrap_or(u64::MAX));
         match self.pull(account, stream, self.batch_max, bytes_max).await {
             // Mostly, the next message alone is larger.

@@ -1,8 +1,12 @@
-//! Chooses how to read a stream without harm to the server.
+//! Chooses how a migration reads a stream from the NATS server without harm to it: through a temporary consumer, or by JetStream's get
+//! requests.
 //!
-//! A temporary consumer is fastest. In a work queue it would take jobs, and with retention by interest it holds messages while it
-//! exists, so those streams are read by gets. But the answer to a get is larger than its message, and a server ends the link of a
-//! leaf on which more than its `max_payload` arrives. So across such a link, gets need a bound for the size of all messages.
+//! A consumer is fastest, but in a work queue it would take jobs, so a work queue is always read by gets. With retention by interest, a
+//! consumer holds messages while it exists, so gets come first there, too.
+//!
+//! The answer to a get is larger than its message, and a server closes a leaf node's link on which more than its `max_payload` arrives.
+//! So across such a link, gets need a bound for the size of every message. If the stream's total size gives none that fits, a stream
+//! with retention by interest is read through a consumer after all.
 
 use glocal_core::limits::{MIGRATION_ENVELOPE_BYTES, MIGRATION_GETS_MAX};
 

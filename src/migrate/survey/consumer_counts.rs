@@ -1,8 +1,8 @@
 //! Predicts how a migration changes each consumer's backlog. It compares the messages that the consumer gets in Glocal with those
 //! that it has not finished on the NATS server.
 //!
-//! The server tells how many messages are open, but not which. So a consumer moves to its acknowledged floor, and the difference
-//! is the number of its messages behind that floor, less the open ones.
+//! The server tells how many messages are *open* (delivered and unacknowledged), but not which. So in Glocal the consumer starts at its
+//! acknowledgement floor, and gets the finished messages after that floor again: all that were delivered, less the open ones.
 
 use std::ops::RangeInclusive;
 
@@ -23,7 +23,7 @@ pub(super) struct ConsumerCounts<'s> {
 struct MovedConsumer<'s> {
     consumer: &'s Consumer,
     filters: Vec<RawFilter>,
-    /// Sequences among which it gets messages that it does not need.
+    /// Sequences among which it may get messages that it does not need.
     doubtful: RangeInclusive<u64>,
     start_ns: u64,
     /// Number of messages among these that it needs.
@@ -52,7 +52,7 @@ impl<'s> ConsumerCounts<'s> {
     }
 
     pub(super) fn add(&mut self, message: &Message) {
-        // The copy refuses such a message, and names it.
+        // The pass that copies refuses a message with an invalid subject, and names it.
         let Ok(subject) = RawName::parse(message.subject.as_bytes()) else { return };
         let (mut is_matched, mut is_given) = (false, false);
         for place in self.places.iter_mut().filter(|place| place.matches(subject)) {
@@ -90,7 +90,7 @@ impl<'s> MovedConsumer<'s> {
             true => (stream.state.last_seq, consumer.num_ack_pending.saturating_add(consumer.num_pending)),
             false => (consumer.delivered_seq(), consumer.num_ack_pending),
         };
-        // The forecast refuses a consumer with another filter.
+        // The dry run refuses a consumer with a filter that does not parse.
         let filters = consumer.filters().filter_map(|text| RawFilter::parse(text.as_bytes()).ok()).collect();
         let start_ns = since.and_then(time_ns).unwrap_or(0);
         Self { consumer, filters, doubtful: start..=end, start_ns, needed, given: 0 }

@@ -99,7 +99,7 @@ impl Embedded {
             // No other commit waits, and the first head shows which master key the store has.
             changes.is_checkpoint = true;
         }
-        // No compaction can meet these values before their pointers, because it needs the turn of the writer.
+        // No compaction can meet these values before their pointers, because it needs the writer's lock.
         self.separate(&mut changes.edits)?;
         if !self.log(changes)? {
             self.commit_after_checkpoint(changes)?;
@@ -150,7 +150,7 @@ impl Embedded {
         files.log.has_room(edits)
             && (files.logged.rows < LOGGED_MEMTABLES_MAX * self.limits.memtable_rows
                 || !self.view.lock().memtable.is_overfull(&self.limits))
-            // A full disk must not be promised more than the reserve can keep.
+            // On a full disk, the log must not acknowledge more changes than a checkpoint can store with the reserve.
             && !self.is_full()
             // Only a checkpoint changes the version.
             && files.layout.is_in_use

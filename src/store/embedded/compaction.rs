@@ -156,7 +156,7 @@ impl Embedded {
         Ok(())
     }
 
-    /// Returns the next live entries of a segment, and the offset behind them unless the segment ends there.
+    /// Returns the next live entries of a segment, and the offset after them unless the segment ends there.
     fn find_live(&self, Pass { segment, mut offset }: Pass) -> Result<(Vec<Entry>, Option<u64>), StoreError> {
         let step_bytes = self.limits.compaction_step_bytes;
         let mut live = Vec::new();
@@ -197,7 +197,7 @@ impl Embedded {
         let mut survivors = match compactor.survivors.take() {
             Some(survivors) => survivors,
             None => {
-                // The file is created in the turn, so that no opening can give its number away.
+                // The file is created under the writer's lock, so that no opening can give its number away.
                 let guard = writer()?;
                 let (number, stamp) = self.with_files(|files| (files.ledger.begin(), files.stamper.last()))?;
                 let empty = Appender::create(&self.disk, number)?;

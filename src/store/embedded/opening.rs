@@ -199,7 +199,7 @@ impl Embedded {
 
     /// Creates the other files, and then changes the version. Until that commit, the older release can still use the database.
     fn upgrade(&self, database: &Database, pages: &Verified, from: u64) -> Result<(), StoreError> {
-        // These would count as dead.
+        // The upgraded database would take existing segments for dead, and delete them.
         if self.has_segments()? {
             let path = self.path.display();
             return Err(StoreError::Corrupted(format!(

@@ -34,7 +34,7 @@ impl EncryptedStore {
         let head = with_keys(head, tenant, &keys, &master)?;
         self.tables.write(&[(tenant.clone(), head)], Vec::new())?;
 
-        // A rotation that is under way must begin again: the rows behind it have a key that is old now.
+        // A rotation that is under way must begin again: the rows that it has passed have a key that is old now.
         writer.maintenance.retain(|job| !matches!(job, MaintenanceJob::Rotate(other) if other.tenant == *tenant));
         writer.maintenance.push_back(MaintenanceJob::Rotate(Rotation::new(tenant.clone())));
         writer.stalled.remove(tenant);

@@ -54,7 +54,7 @@ pub(super) fn after(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
-/// A copy costs the same for any number of tenants.
+/// Heads and garbage in memory. Its collections are persistent, so a clone costs the same for any number of tenants.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Catalog {
     pub(crate) heads: RedBlackTreeMapSync<String, Entry>,

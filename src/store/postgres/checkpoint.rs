@@ -1,7 +1,8 @@
 //! Runs the checkpoints in PostgreSQL, which move the changes from the memtable into the table of rows.
 //!
-//! A *move* stores the frozen memtable beside the commits, with the functions of `moving.sql`. It takes no number, so a database that
-//! has lost it would pass every [`FencingToken`]. Therefore readers keep the frozen memtable until the next commit has found the move stored.
+//! A *move* stores the frozen memtable beside the commits, with the functions of `moving.sql`. It uses up no commit number, so no
+//! [`FencingToken`] would reveal that the database has lost it. Therefore readers keep the frozen memtable until the next commit has
+//! found the move stored.
 //!
 //! A commit is a checkpoint itself only if it changes the catalog or the master key, or if the memtables have no room for it.
 

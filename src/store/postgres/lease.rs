@@ -91,7 +91,7 @@ impl Lease {
         }
     }
 
-    /// Returns the position of this broker, if it is the owner as far as it knows.
+    /// Returns the token of this broker, if it is the owner as far as it knows.
     pub(crate) const fn fencing_token(&self) -> Option<FencingToken> {
         if let LeaseState::Holding(token, _) = self.state { Some(token) } else { None }
     }
@@ -157,7 +157,7 @@ impl Lease {
         }
     }
 
-    /// Takes the success of a renewal or commit. `token` is the position after it.
+    /// Takes the success of a renewal or commit. `token` has the number of the next commit.
     pub(crate) fn on_written(&mut self, token: FencingToken, sent: Time) {
         if let LeaseState::Holding(held, last_sent) = &mut self.state
             && held.term == token.term

@@ -1,7 +1,7 @@
 //! Reads rows from PostgreSQL, and merges them with the *memtable*, the changes in memory since the last checkpoint.
 //!
 //! The memtable is that of the snapshot, but the table may have a later checkpoint. So each row is as it was at some moment of the read.
-//! No such row has a key that the snapshot's head lacks, because the change of a head waits for the older snapshots.
+//! The data keys in the snapshot's head decrypt every such row, because the change of a head waits for the older snapshots.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;

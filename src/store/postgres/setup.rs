@@ -15,7 +15,7 @@ use crate::edit::Kinds;
 use crate::limits::STATEMENT_MS_MAX;
 use crate::{Keys, StoreError};
 
-/// Version of the tables and functions that this release uses.
+/// Version of the tables and functions in a new database.
 const VERSION: i32 = 1;
 /// Version of the same tables once they have had a row of a source or mirror, which releases before 0.6.0 cannot read.
 const WITH_SOURCES: i32 = 2;

@@ -5,10 +5,10 @@
 
 /// Calls of `set_config` for every transaction.
 ///
-/// - The only sign of a cancelled wait for the standby is a warning.
-/// - With `local`, a commit does not wait for the standby, and with `remote_write` not for its disk. The functions refuse `off`.
-/// - A refusal that ends the session would leave the outcome in doubt.
-/// - The functions forbid all other scans.
+/// - `client_min_messages`: the only sign of a cancelled wait for the standby is a warning.
+/// - `synchronous_commit`: `local` does not wait for the standby, and `remote_write` not for its disk. The functions refuse `off`.
+/// - `exit_on_error`: an error that ends the session would leave the outcome in doubt.
+/// - `enable_indexscan`: the functions forbid all other scans.
 pub(super) const PINS: &str = "pg_catalog.set_config('client_min_messages', 'warning', true), \
      pg_catalog.set_config('synchronous_commit', CASE pg_catalog.current_setting('synchronous_commit') \
        WHEN 'off' THEN 'off' WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true), \

@@ -31,7 +31,7 @@ pub enum DeliverPolicy {
     New,
     /// The message with a given sequence.
     ByStartSequence,
-    /// The first message after a given time.
+    /// The first message at or after a given time.
     ByStartTime,
     /// The last message of each subject.
     LastPerSubject,
@@ -182,8 +182,8 @@ impl ConsumerConfig {
     /// Keys of the metadata that are settings.
     pub(crate) const METADATA: [&str; 4] = [DEAD_LETTER_KEY, ORDER_KEY, FENCED_KEY, SYNC_KEY];
 
-    /// Removes the order from the metadata of an update of this configuration, if `written` changes only the setting for it.
-    /// The metadata would otherwise override that change.
+    /// Removes `ORDER_KEY` from the metadata of an update that changes `max_ack_pending_per_subject` to `written`, but keeps the old
+    /// value of that key. The key sets the same limit, and would otherwise override the change.
     pub(crate) fn yield_order(&self, written: Option<&Value>, update: &mut Map<String, Value>) {
         let is_changed = written.is_some_and(|max| max.as_i64().unwrap_or(0) != self.max_ack_pending_per_subject);
         if let Some(metadata) = update.get_mut("metadata").and_then(Value::as_object_mut)

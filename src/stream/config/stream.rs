@@ -472,7 +472,7 @@ impl StreamConfig {
         }
     }
 
-    /// Returns the names of the settings in a request that a seal has overridden.
+    /// Returns the names of the settings in a request that `sealed` has overridden.
     pub(crate) fn replaced(&self, settings: &Map<String, Value>) -> Vec<&'static str> {
         if self.sealed { replaced(settings, self, &["max_age", "allow_rollup_hdrs"]) } else { Vec::new() }
     }

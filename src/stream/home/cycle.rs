@@ -114,7 +114,7 @@ pub(super) struct Unconfirmed {
 /// Work that was done for the next commit.
 #[derive(Debug, Default)]
 pub(super) struct Cycle {
-    /// Tenants with changes.
+    /// Tenants with changes, or with operations or answers that wait for a commit.
     pub(super) tenants: BTreeSet<TenantKey>,
     pub(super) operations: usize,
     pub(super) cost: u64,

@@ -110,7 +110,7 @@ impl Member {
         self.unsent.bytes() > HOME_UNSENT_BYTES_MAX.min(self.keeper.memory_bytes_max / 4)
     }
 
-    /// Returns true if the tenant has work, and no backlog. An atomic batch counts as one, because a single step stores it.
+    /// Returns true if the tenant has work, and no backlog. Atomic batches count towards the backlog, because a single step stores each.
     pub(super) fn is_sparse(&self, now: Time) -> bool {
         !self.has_turn
             && self.queue_bytes + self.keeper.atomic_bytes() <= SPARSE_BYTES_MAX
@@ -170,7 +170,7 @@ impl Member {
         Some(since.plus_millis(2 * COMMIT_SLOW_MS))
     }
 
-    /// Refuses the waiting operations for which `refuses` returns true, if their senders get an error. All others stay, and
+    /// Refuses the waiting operations for which `refuses` returns true, if their senders can be sent an error. All others stay, and
     /// their senders wait when the queue is full. Returns the refusals.
     pub(super) fn refuse(&mut self, refuses: impl Fn(&Operation) -> bool) -> Vec<Answer> {
         let mut refusals = Vec::new();

@@ -1,9 +1,9 @@
 //! Write throttle for the tenants that fill the store faster than its checkpoints empty it.
 //!
-//! While the store is behind, it has a fixed room left. A tenant is held when it has taken a part of the room that is still free, as with
-//! dynamic thresholds in the buffers of switches (Choudhury and Hahne, 1998).
+//! While the checkpoints lag behind, the store has a fixed capacity (*room*) left. A tenant is paused (*held*) when it has taken a
+//! fixed fraction of the room that is still free, as with dynamic thresholds in the buffers of switches (Choudhury and Hahne, 1998).
 //!
-//! That part is known to be exceeded only after a commit, and one atomic batch can be far larger. So the track of backlogs stops as a
+//! That fraction is known to be exceeded only after a commit, and one atomic batch can be far larger. So the track of backlogs stops as a
 //! whole when it has taken half of the room. Any number of floods thus leaves room for small tenants.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,7 @@ pub(super) struct Throttle {
     /// Room that the sparse track has taken.
     sparse_total: u64,
     backlog_total: u64,
-    /// The latter without the values that went straight to a segment.
+    /// `backlog_total` without the values that went straight to a segment.
     backlog_logged: u64,
     held: BTreeSet<TenantKey>,
 }

@@ -1,6 +1,6 @@
 //! Encodes the *outlook*, an optional trailer of a replication batch with the state of the replicated stream (the *origin*).
 //!
-//! Release 0.6.0 refuses a batch with them. So the origin adds them only if the number of the request has
+//! Release 0.6.0 refuses a batch with an outlook. So the origin adds it only if the number of the request has
 //! [`Request::TAKES_OUTLOOK`](super::Request::TAKES_OUTLOOK), which an origin of that release takes for a part of the number.
 
 use super::Lives;
@@ -9,10 +9,10 @@ use crate::codec::{Read, Write};
 /// State of the origin when it made a batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Outlook {
-    /// Time by which the origin's messages expire, in nanoseconds since 1970.
+    /// Time of the clock by which the origin expires its messages, in nanoseconds since 1970.
     pub(crate) clock_ns: u64,
-    /// Upper bound for the matching messages after the request's position that were stored in the lives which this position names.
-    /// Only the first batch of a run has it.
+    /// Upper bound for the matching messages after the request's position that the origin still has from the epochs (*lives*) in that
+    /// position. If the copy awaits more, a restore has lost the rest. Only the first batch of a run has it.
     pub(crate) kept: Option<u64>,
     /// Number of deleted messages of which the origin cannot tell if they have matched the filters. Only a first batch has some.
     pub(crate) gaps: u64,

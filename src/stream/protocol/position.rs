@@ -24,7 +24,8 @@ pub struct Position {
     pub(crate) erased: Erased,
 }
 
-/// History of a stream up to a sequence, as one run of its keeper has known it.
+/// Epoch in the history of a stream, up to the sequence `end`. A new one begins with the first message after the stream's rows were
+/// read, as after a start or a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Life {
     pub(crate) id: u64,

@@ -52,7 +52,8 @@ pub enum Want {
         /// Number of newest messages that stay.
         keep: u64,
     },
-    /// The home's consent that the agent `creator` gives a site's stream the subjects in `filters`. Releases up to 0.6.0 refuse it.
+    /// A site's question to the home whether the client `creator` may give a stream of that site the subjects in `filters`. Releases up
+    /// to 0.6.0 refuse it.
     Claim,
 }
 
