@@ -16,7 +16,7 @@
 //!
 //! | topic | files |
 //! | --- | --- |
-//! | input and output | `operation`, `api`, `answers`, `headers`, `directives`, `advisory` |
+//! | input and output | `operation`, `api`, `answers`, `headers`, `directives`, `advisory`, `confirmation`, `keys`, `removal` |
 //! | work in steps | `progress`, `job`, `aside`, `agenda`, `owner` |
 //! | state and its rows | `catalog`, `consumer`, `persist`, `cache`, `ahead`, `damage`, `resumption` |
 //! | requests about streams and consumers | `streams`, `consumers`, `patch`, `strict` |
@@ -24,7 +24,7 @@
 //! | storing several | `atomic`, `fast` |
 //! | delivering it | `routes`, `pending`, `pull`, `priority`, `deliver`, `push`, `listeners`, `flow` |
 //! | finishing it | `acknowledge`, `dead`, `retention` |
-//! | sources and mirrors | `source`, `mirror`, `path` |
+//! | sources and mirrors | `source`, `mirror`, `path`, `aging` |
 //! | reading without a consumer | `get`, `batch`, `latest`, `held_gets` |
 //! | serving sources and mirrors; the name of a site | `origin`, `domain` |
 //! | retained messages and sessions of MQTT | `retained`, `sessions` |
@@ -237,14 +237,14 @@ pub(crate) struct Keeper {
     pub(crate) is_full: bool,
     /// Arrival of the oldest operation that is not decided. A lease that ends later waits, because its acknowledgement may wait too.
     pub(crate) undecided_since: Option<Time>,
-    /// True if timed work must wait while an operation does, because it could republish faster than the streams take that.
+    /// True if waiting operations go before timed work, which could otherwise republish messages faster than streams store them.
     pub(crate) prefers_operations: bool,
     /// Losses since the start.
     pub(crate) lost: Lost,
     pub(crate) output: Output,
     catalog: Catalog,
     sources: Sources,
-    /// `None` if the tenant's MQTT sessions are in memory, and while the session store works.
+    /// Store of MQTT sessions. It is `None` if the tenant's sessions are not stored, and while it is taken out for a call.
     sessions: Option<Box<Sessions>>,
     cache: Cache,
     ids: Ids,
@@ -258,7 +258,7 @@ pub(crate) struct Keeper {
     job: Option<Box<Job>>,
     aside: Aside,
     rescan: Option<Box<Rescan>>,
-    /// Rows that the running read has besides the missing ones, in order.
+    /// Keys that the running read of the store fetches ahead, besides the missing range. They are sorted.
     ahead: Vec<Key>,
     /// Acknowledged deliveries by number.
     finished: BTreeMap<u64, Finished>,
@@ -454,7 +454,7 @@ impl Keeper {
         if operation.is_request() {
             self.requests.refused += 1;
         }
-        // Nobody tells this publisher, or that of a retained will, so the log and the metrics must.
+        // A publisher without a reply subject, or that of a retained will, never learns of the refusal. So log and metrics count it.
         if (operation.is_message() && operation.reply.is_none()) || *operation.subject == *RETAIN_REQUEST {
             self.lost.refused += 1;
         }

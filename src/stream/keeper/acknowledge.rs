@@ -1,7 +1,8 @@
 //! Handles the JetStream acknowledgements with which workers finish, reject or extend the delivery of a message.
 //!
 //! The latest delivery of a message can change its state in every way. An earlier delivery can only finish it: a worker that
-//! prefetches is always some deliveries behind, and would otherwise never finish anything. A *fence* takes that right away.
+//! prefetches is always some deliveries behind, and would otherwise never finish anything. With a *fence*, an earlier delivery cannot
+//! even do that. The consumer's configuration or the header `Glocal-Tell: stale` asks for one.
 
 use bytes::Bytes;
 use glocal_core::jetstream::StatusLine;
@@ -84,7 +85,8 @@ fn delay_ns(text: &[u8]) -> Option<u64> {
 }
 
 impl Keeper {
-    /// Handles an acknowledgement. An invalid one gets no answer, because some clients take any answer for success.
+    /// Handles an acknowledgement. An invalid one gets no answer, because some clients take any answer for success. It gets a status
+    /// only if it has `Glocal-Tell: stale`, or if its subject names no consumer that takes acknowledgements from clients here.
     pub(super) fn acknowledge(&mut self, operation: &Operation) -> Result<Progress, StepError> {
         if !operation.rights.is_own() {
             return Ok(Progress::Done(()));
@@ -283,7 +285,8 @@ impl Keeper {
         self.set_open(id, seq, Some(open))
     }
 
-    /// Ends the pulls of a requester that has gone. Cancels the delivery with the subject `reply`, which does not count.
+    /// Ends the pulls of a requester that has gone. Cancels the delivery with the reply subject `reply`, and does not count it as an
+    /// attempt.
     pub(crate) fn undelivered(&mut self, to: &Address, reply: &str) {
         if !self.is_open() {
             return;

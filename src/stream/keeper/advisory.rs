@@ -30,7 +30,7 @@ impl Advisories {
         self.bytes
     }
 
-    /// Returns false if `waiting_max` wait already.
+    /// Queues an advisory. Returns false if its stream already has `waiting_max` waiting ones.
     fn push(&mut self, advisory: Admission, waiting_max: usize) -> bool {
         let waiting = self.waiting.entry(advisory.stream()).or_default();
         let has_room = waiting.len() < waiting_max;

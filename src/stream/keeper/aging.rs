@@ -4,7 +4,8 @@
 //! both clocks say so. Each batch has the origin's clock, and during a network partition the monotonic clock carries it on.
 //!
 //! After a start during a partition, a mirror has only its own clock. It notes the latest end of a message that it has expired. If
-//! the origin's clock is then still before that, the mirror is not current, and copies its origin again.
+//! the origin's clock is still before that at the next contact, the mirror is not current. If the difference is large, an empty
+//! mirror or that of a bucket copies its origin again.
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{CLOCK_AHEAD_NS_MAX, COPY_IDLE_MS, MIRROR_EARLY_NS_MAX};
@@ -57,13 +58,14 @@ impl Keeper {
         Ok(())
     }
 
-    /// Takes the clock of a copy's origin. A mirror that has expired messages long before that time begins again.
+    /// Takes the clock of a copy's origin. A mirror that has expired messages far too early by this clock begins again, if it is
+    /// empty or mirrors a bucket.
     pub(super) fn hear_clock(&mut self, id: SourceId, ns: u64) -> Result<(), ApiError> {
         let stream = self.catalog.stream(id.stream)?;
         if stream.row.config.mirror.is_none() {
             return Ok(());
         }
-        // The agenda has the next expiry by the clock before.
+        // The timer of the next expiry was computed from the earlier estimate of this clock.
         if ns.min(self.clock.ns).saturating_sub(self.aging_ns(stream)) >= 1_000_000_000 {
             self.agenda.wake(Owner::Stream(id.stream), self.now);
         }
@@ -78,7 +80,7 @@ impl Keeper {
                 self.cache.touch(id.stream.key(Kind::Stream, 0, 0));
             }
         } else if early_ns > MIRROR_EARLY_NS_MAX && (source.mirrors_bucket() || stream.state.messages == 0) {
-            // Other mirrors may have the only copy of a message.
+            // Any other mirror is not emptied, because it may have the only copy of a message.
             self.void_position(id);
         }
         Ok(())

@@ -210,7 +210,7 @@ impl Keeper {
     }
 
     pub(super) fn batch_key(&self, stream: StreamId, id: &str, operation: &Operation) -> Result<BatchKey, ApiError> {
-        // The open batches of a guest would take the owner's memory, and its places.
+        // Open batches of another tenant's client would use up this tenant's memory, and its limit of open batches.
         match operation.rights.author() {
             Author::Agent(name) if operation.rights.is_own() => {
                 Ok(BatchKey(stream, self.catalog.hash([name, " ", id].concat())))
@@ -235,7 +235,7 @@ impl Keeper {
         if !config.allow_atomic {
             return Err(ErrorKind::NoAtomicBatches.into());
         }
-        // A device would take the answer to a waiting message for a confirmation.
+        // An MQTT client would take the answer to a waiting message for proof that it is stored.
         if operation.is_of_device() {
             return Err(ApiError::unsupported_header(BATCH_ID_HEADER));
         }

@@ -36,7 +36,7 @@ pub(super) enum Work {
     Heartbeat,
 }
 
-/// Amount of work. A part of 0 neither counts nor waits.
+/// Amount of work. If a field is 0, the buckets of that unit are neither charged nor waited for.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Amount {
     pub(super) messages: u64,
@@ -213,7 +213,8 @@ impl Keeper {
         self.budget.charge(work, Some(to), amount, self.now)
     }
 
-    /// Notes that the last message of a stream is a dead letter or was redriven. Such messages could go round for ever.
+    /// Makes the deliveries of a stream count as repeats up to its last message, which the store itself has put there: a dead letter,
+    /// or a redriven or republished message, or an advisory. Such messages could go round for ever.
     pub(super) fn note_moved(&mut self, stream: StreamId) {
         let Some(state) = self.state(stream).ok().filter(|_| self.budget.is_limited()) else { return };
         for consumer in self.catalog.consumers_of_mut(stream) {

@@ -51,7 +51,7 @@ pub(super) struct Spared {
     pub(super) end: u64,
     pub(super) messages: u64,
     pub(super) bytes: u64,
-    /// Sequence behind the messages that only `max_age` has passed over, because they live for ever.
+    /// Sequence after the messages that only `max_age` has passed over, because they live for ever.
     pub(super) ageless_end: u64,
 }
 
@@ -81,7 +81,7 @@ impl Stream {
         self.row.config.subjects_in(&self.filters)
     }
 
-    /// Returns the maximum number of messages of one subject. A closed stream has none.
+    /// Returns the maximum number of messages of one subject. No limit applies while a migration fills the stream.
     pub(super) fn subject_limit(&self) -> Option<u64> {
         limit(self.row.config.max_msgs_per_subject).filter(|_| !self.row.is_closed())
     }

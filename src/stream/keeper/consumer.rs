@@ -165,7 +165,8 @@ impl Consumer {
         now.plus_micros((self.row.config.lease_ns(deliveries) / 1000).max(LEASE_MS_MIN * 1000))
     }
 
-    /// Returns the time until which a last lease goes on. Late acknowledgements show that workers are behind, not dead.
+    /// Returns the time until which the lease of a message's last allowed delivery is extended. Late acknowledgements show that
+    /// workers are behind, not dead.
     pub(super) fn grace_end(&self, open: Open) -> Option<Time> {
         let is_last_lease = matches!(open.phase, Phase::Leased(_)) && self.row.config.is_last(open.deliveries);
         if is_last_lease { Some(self.lease_end(open.deliveries, self.late_at?)) } else { None }

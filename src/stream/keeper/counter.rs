@@ -106,7 +106,7 @@ impl Keeper {
         Ok(Progress::Done(counter.and_then(|counter| counter.take_over(message, origin, subject_at_origin)).is_some()))
     }
 
-    /// Returns the stored value of a subject, or `None` if its last message is none.
+    /// Returns the stored value of a subject, or `None` if its last message is not a counter.
     fn counter(&mut self, stream: StreamId, subject: &str) -> Result<Progress<Option<Counter>>, StepError> {
         done!(self.record_next(stream)?);
         let row = self.subject(stream, subject)?;

@@ -107,7 +107,8 @@ impl Keeper {
             (LISTEN_SUBJECT, ..) => self.listen(operation),
             (LEAVE_SUBJECT, ..) => self.leave(operation),
             (_, Some(from), Some(names)) => self.end_pulls_of(from, names),
-            // A client's answer has no reply subject, so its stream may have the name `END`. Nobody waits for a refusal.
+            // A client's answer to flow control has no reply subject. So it gets here even if its stream has the name `END`, and
+            // nobody waits for a refusal.
             _ => drop(self.take_answer(operation)),
         }
     }

@@ -44,7 +44,7 @@ pub(super) fn value_in<'l>(line: &'l [u8], name: &str) -> Option<&'l [u8]> {
     rest.trim_ascii_start().strip_prefix(b":").map(<[u8]>::trim_ascii)
 }
 
-/// Removes a sender that no store has written.
+/// Removes the header `Glocal-Sender`, whoever has written it.
 pub(super) fn without_sender(block: Bytes) -> Bytes {
     sender::without(&block).map_or(block, Bytes::from)
 }

@@ -118,7 +118,7 @@ impl Job {
         if self.done < filters.len() { Progress::More } else { Progress::Done(false) }
     }
 
-    /// Notes the subject of the next searches. Returns true if it is another one than before: its searches then start anew.
+    /// Notes the stream or consumer of the next searches. Returns true if it is another one than before: its searches then start anew.
     pub(super) fn turn_to(&mut self, owner: Owner) -> bool {
         if self.searched == Some(owner) {
             return false;

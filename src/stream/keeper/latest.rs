@@ -1,6 +1,6 @@
 //! Finds the last message of each subject in a stream, for `deliver_policy: last_per_subject` and for gets with `multi_last`.
 //!
-//! Such a consumer begins behind the last message of its stream, and first delivers the sequences that a scan has *chosen*. They
+//! Such a consumer begins after the last message of its stream, and first delivers the sequences that a scan has *chosen*. They
 //! are not stored. Those that are left lie between `delivered` and `looked` of its position, so a new scan finds them again.
 
 use std::collections::{BTreeMap, BTreeSet};

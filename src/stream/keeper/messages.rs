@@ -14,7 +14,7 @@ use crate::rows::{Entry, INDEX_BLOCK, Pending, StateRow};
 
 /// Number of messages that a reader in sequence asks the store for.
 pub(super) const READ_AHEAD: u64 = 256;
-/// Size for which a new message may need one step to delete older ones. No stored message is smaller.
+/// Lower bound for the size of a stored message. So a new message evicts at most one older message for each this many bytes.
 const BYTES_PER_TRIM: u64 = 30;
 
 impl Keeper {

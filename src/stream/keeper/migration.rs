@@ -115,7 +115,7 @@ impl Keeper {
             return Ok(Progress::Done(self.put_new_stream(row, filters)?));
         };
 
-        // An attempt that has ended between its consumers and the opening has left places that are out of date.
+        // An earlier attempt may have created consumers, and stopped before `OPEN`. Their positions are out of date.
         let consumer = self.catalog.consumers_of(stream).next().map(|consumer| consumer.id);
         if let Some(consumer) = consumer {
             self.delete_consumer(consumer)?;

@@ -199,7 +199,7 @@ impl Keeper {
 }
 
 impl Stream {
-    /// Returns true for the mirror of a bucket or object store that has such subjects.
+    /// Returns true for the mirror of a bucket or object store whose subjects overlap `wanted`.
     pub(super) fn mirrors_bucket(&self, wanted: &RawFilter) -> bool {
         let Some(subjects) = self.row.config.mirror.as_ref().and_then(|origin| origin.bucket_subjects()) else {
             return false;
@@ -209,7 +209,8 @@ impl Stream {
 }
 
 impl Consumer {
-    /// Returns true if the consumer stays when its mirror is reset. Another copy must notice that, so its consumer goes.
+    /// Returns true if the consumer stays when its mirror is reset. The consumer of a downstream source or mirror does not, because
+    /// that copy must notice the reset.
     fn outlives_history(&self) -> bool {
         self.row.config.is_durable() && !self.is_transient && self.row.copy.is_none()
     }

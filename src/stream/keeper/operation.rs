@@ -25,7 +25,8 @@ pub enum Author<'r> {
 
 /// Rights of the agent that sent a message.
 ///
-/// If `is_own` or a method that begins with `may` returns false, that counts as a refusal, and is logged. The other methods only ask.
+/// If `is_own`, `is_store`, `is_administrator` or a method that begins with `may` returns false, that counts as a refusal, and is
+/// logged. The other methods only ask.
 pub trait Rights: Send + Sync {
     /// Returns true if the agent belongs to the tenant. Agents of other tenants can only publish.
     fn is_own(&self) -> bool;
@@ -122,7 +123,7 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// Returns the size of the operation for the order of tenants.
+    /// Returns the size with which the operation counts in its tenant's queue, in bytes.
     pub fn bytes(&self) -> u64 {
         const OVERHEAD: usize = 64;
         (self.subject.len() + self.headers.len() + self.payload.len() + self.mqtt_bytes() + OVERHEAD) as u64

@@ -39,7 +39,7 @@ impl Keeper {
             ["CONSUMER", "CREATE", name, _] | ["CONSUMER", "DURABLE", "CREATE", name] if !self.is_queue(name) => {
                 (name, None)
             }
-            // Clients ask for this before they do anything else, and a number of stored messages is true in any case.
+            // Clients ask for this before anything else, so the wait is limited. The answer correctly counts what is still stored.
             ["STREAM" | "CONSUMER", "INFO", name, _] => (name, Some(EXPIRY_WAIT_MS_MAX)),
             _ => return Ok(Progress::Done(())),
         };

@@ -33,7 +33,8 @@ pub(super) struct Receipt {
 pub(super) struct Prepared {
     pub(super) admission: Admission,
     pub(super) counter: Option<Box<Counter>>,
-    /// Size of the publish, if its sender must not learn that of the sum from a limit.
+    /// Size of the publish itself, if its sender may not read the counter. Limits then apply to this size, so that a refusal does not
+    /// reveal the size of the sum.
     blind_shape: Option<Shape>,
     pub(super) rollup: Option<Rollup>,
     id: Option<Scoped>,
@@ -67,7 +68,8 @@ pub(super) enum Rollup {
 }
 
 impl Keeper {
-    /// Stores a message, or refuses it. Messages that no stream stores get no answer: they may be requests for other subscribers.
+    /// Stores a message, or refuses it. A message that no stream stores may be a request for other subscribers. So it is answered
+    /// only if it comes from an MQTT session, or is for a missing bucket of a tenant with sites.
     pub(super) fn publish(&mut self, operation: &Operation) -> Result<Progress, StepError> {
         // Only the store itself writes to the streams of advisories.
         let is_publish = !operation.subject.starts_with(STREAMS_PREFIX);
@@ -108,7 +110,7 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
-    /// Stores one message, and finishes its jobs.
+    /// Stores one message, and finishes the deliveries (*jobs*) that its header `Glocal-Acks` names.
     pub(super) fn store(
         &mut self,
         stream: StreamId,
@@ -126,7 +128,7 @@ impl Keeper {
         let id = self.id_of(&publish)?;
         if let Some(id) = id {
             if let Some(seq) = self.repeated(stream, id, &*operation.rights)? {
-                // Another job may have had the same result. This one must not return for ever.
+                // Another job may have published the same result. This job is finished, too, or it would be redelivered for ever.
                 self.finish_jobs(&results)?;
                 return Ok(Progress::Done(Receipt { seq, is_duplicate: true, total: None }));
             }
@@ -155,7 +157,7 @@ impl Keeper {
         Ok(Progress::Done(receipt))
     }
 
-    /// Completes the rows of subjects, if a full subject refuses new messages.
+    /// Settles a stream with `discard: new` and a limit per subject, because the check for room needs the exact count of a subject.
     pub(super) fn settle_for_room(&mut self, stream: StreamId) -> Result<Progress, StepError> {
         let config = &self.catalog.stream(stream)?.row.config;
         if config.discard == Discard::New && config.max_msgs_per_subject > 0 {

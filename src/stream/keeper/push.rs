@@ -67,7 +67,8 @@ impl Consumer {
 }
 
 impl Keeper {
-    /// Follows a delivery of `bytes` bytes, which is the last answer. Its listener has moved to the back of the queue.
+    /// Does the work of a push consumer after a delivery of `bytes` bytes. That delivery must be the last answer in the output, and
+    /// its listener the last one in the queue.
     pub(super) fn after_push(&mut self, id: ConsumerId, bytes: u64) -> Result<(), ApiError> {
         let consumer = self.catalog.consumer_mut(id)?;
         let config = &consumer.row.config;
@@ -156,8 +157,9 @@ impl Keeper {
         self.tell_listeners(id, &status, "")
     }
 
-    /// Sends a status to all listeners, behind their messages. Unlike the heartbeat of a pull, it waits for the commit of these
-    /// messages: a client that has not got the delivery that a heartbeat names takes it for lost.
+    /// Sends a status to the listeners, after their messages. One without `reply` skips congested brokers. Unlike the heartbeat of a
+    /// pull, it waits for the commit of these messages: a client that has not got the delivery that a heartbeat names takes it for
+    /// lost.
     fn tell_listeners(&mut self, id: ConsumerId, status: &str, reply: &str) -> Result<(), ApiError> {
         for pull in &self.catalog.consumer(id)?.pulls.queue {
             if !self.flow.is_congested(pull.to.origin) || !reply.is_empty() {
@@ -194,7 +196,8 @@ impl Keeper {
         Ok(true)
     }
 
-    /// Ends the leases that the listeners of an old deliver subject hold. A last lease goes on, because its end gives up.
+    /// Ends the leases that the listeners of an old deliver subject hold. The lease of a last allowed delivery continues, because its
+    /// end would give the message up.
     fn end_leases(&mut self, id: ConsumerId) -> Result<(), ApiError> {
         let consumer = self.catalog.consumer_mut(id)?;
         self.cache.visit(4 * consumer.open().len());

@@ -4,8 +4,8 @@
 //! first message after the rows were read: a *resumption*. A reader that had seen this sequence at an earlier time knows that the
 //! stream was replaced.
 //!
-//! A writer has only a revision. So if the keeper itself sees its rows go back, key-value buckets skip the revisions that they have
-//! given out.
+//! A writer to a key-value bucket knows only a revision (a sequence), and not its time. So if the keeper itself sees its rows go
+//! back, buckets skip the revisions that they have given out.
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::RESUMPTIONS_MAX;

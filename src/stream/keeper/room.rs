@@ -93,7 +93,7 @@ impl Shares {
 }
 
 impl Catalog {
-    /// Keeps the shares true. The caller changes the stream afterwards, so that it has `bytes` bytes.
+    /// Updates the division of a site's quota. It must be called before the size of a stream changes to `bytes`.
     pub(super) fn resize(&mut self, id: StreamId, bytes: u64) {
         let (Some(shares), Some(stream)) = (&mut self.shares, self.streams.get(&id)) else { return };
         if stream.row.config.mirror.is_some() {
@@ -163,7 +163,7 @@ impl Keeper {
     }
 
     /// Keeps the mirrors of a site out of the room of its own streams. An origin still has what a mirror lacks, but a refused
-    /// reading is lost.
+    /// publish, such as a sensor's reading, is lost.
     ///
     /// That room is the sum of their `max_bytes`, and at least a quarter of the quota if one has none. Mirrors always have a quarter.
     /// Streams that have never stored a message claim at most half, and one whose limit is above that counts as one without.

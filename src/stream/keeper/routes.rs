@@ -1,8 +1,13 @@
 //! Indexes a stream's consumers by their subject filters, so that a message visits only the consumers that it matches.
 //!
-//! Filters with their wildcards at the same positions have one *shape*. A subject has one hash for each shape, made from its
-//! tokens at the other positions, and a filter matches if it has this hash (tuple space search). So a subject needs one look-up
-//! for each shape of its stream, whether 1,000 consumers have the filters `orders.<n>.>` or `orders.*.<n>`.
+//! The method is tuple space search. The *shape* of a filter is its number of tokens and the positions of its wildcards. The index
+//! has the filters of each shape under the hash of their literal tokens. To match a subject, it hashes the subject's tokens at the
+//! same positions, and looks that hash up, once for each shape. For example, the filters `orders.*.1` to `orders.*.1000` have one
+//! shape, so the subject `orders.eu.7` needs one look-up: that of the hash of `orders` and `7`.
+//!
+//! After an update of its filters, a consumer can have unfinished (*open*) messages that the new filters do not match. It has
+//! *inherited* them, and is listed as an *heir*, so that the deletion of such a message still reaches it. Every consumer that is
+//! loaded or updated with open messages counts as an heir.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher as _;
@@ -44,7 +49,8 @@ impl Shape {
         shape
     }
 
-    /// Returns the hash of a subject or filter, or `None` if its number of tokens does not fit.
+    /// Returns the hash of the tokens of a subject or filter at this shape's literal positions, or `None` if its number of tokens
+    /// does not fit the shape.
     fn hash(self, text: &str, mut hasher: SipHasher13) -> Option<Hash> {
         let mut tokens = text.as_bytes().split(|byte| *byte == b'.');
         for position in 0..self.length {
@@ -61,9 +67,9 @@ impl Shape {
 
 #[derive(Debug, Default)]
 pub(super) struct Routes {
-    /// Hash of each filter with the number of its consumer.
+    /// Filters by stream and shape, each as its hash and the number of its consumer.
     shapes: BTreeMap<(StreamId, Shape), BTreeSet<(Hash, u32)>>,
-    /// Consumers by their [`Consumer::inherited`] sequence, if they have one.
+    /// Heirs, each as its stream, its [`Consumer::inherited`] sequence and its number.
     heirs: BTreeSet<(StreamId, u64, u32)>,
 }
 
@@ -89,14 +95,14 @@ impl Routes {
         self.disinherit(consumer);
     }
 
-    /// Notes that the open messages of a consumer may not match its filters.
+    /// Lists a consumer as an heir if it has open messages, because they may not match its filters.
     pub(super) fn inherit(&mut self, consumer: &mut Consumer) {
         let Some((&last, _)) = consumer.open().last_key_value() else { return };
         consumer.inherited = last;
         self.heirs.insert((consumer.id.stream, last, consumer.id.number));
     }
 
-    /// Notes that all open messages of a consumer match its filters.
+    /// Removes a consumer from the heirs.
     pub(super) fn disinherit(&mut self, consumer: &Consumer) {
         self.heirs.remove(&(consumer.id.stream, consumer.inherited, consumer.id.number));
     }
@@ -123,7 +129,7 @@ impl Routes {
     }
 }
 
-/// Returns shape and hash of each filter of a consumer. No filter is the same as `>`.
+/// Returns shape and hash of each filter of a consumer. A consumer without filters counts as one with the filter `>`.
 fn hashes(consumer: &Consumer, hasher: SipHasher13) -> impl Iterator<Item = (Shape, Hash)> {
     let all = consumer.filters.is_empty().then_some(">");
     let filters = consumer.filters.iter().map(|filter| filter.as_str()).chain(all);

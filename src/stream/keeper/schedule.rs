@@ -174,7 +174,7 @@ impl Keeper {
 
         let author = self.author_of(key)?;
         let copy = self.admit_scheduled(stream, message, author.as_deref(), target, headers, next_ns.is_some());
-        // The only copy of a message replaces it, so it needs no room.
+        // The last copy of a schedule replaces the schedule itself, so it needs no room.
         let allowance = match next_ns {
             None => Allowance { replaces_message: true, ..Allowance::credit(u64::MAX) },
             Some(_) => Allowance::default(),

@@ -86,7 +86,7 @@ impl Keeper {
     /// Returns the last matching message.
     ///
     /// Rows are read only forwards. So this searches ever longer parts at the end of the stream until one has a match, and then
-    /// halves the rest behind the latest match. No part is passed twice, and a long part ends at its first match.
+    /// halves the rest after the latest match. No part is passed twice, and a long part ends at its first match.
     pub(super) fn find_last(
         &mut self,
         stream: StreamId,

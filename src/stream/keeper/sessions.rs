@@ -193,7 +193,7 @@ impl Sessions {
     }
 }
 
-/// Takes a refusal for a result. It comes from a damaged row, and timed work has nobody to refuse.
+/// Turns a refusal into `None`. Such an error comes from a damaged row, and timed work has no client to tell.
 fn tolerate<T>(result: Result<T, StepError>) -> Result<Option<T>, MissingRows> {
     match result {
         Ok(value) => Ok(Some(value)),

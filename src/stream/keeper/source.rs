@@ -110,7 +110,8 @@ impl Run {
         self.number & Request::METERED != 0
     }
 
-    /// Returns the number of messages that are not stored yet, as the latest batch with the lives of the first one knows it.
+    /// Returns the number of messages that are not stored yet: those in the waiting batches, plus the lag in the last of them. It
+    /// stops before a batch that names other epochs (*lives*) of the origin than the first one does.
     fn lag(&self) -> u64 {
         let Some(first) = self.batches.front() else { return 0 };
         let batches = self.batches.iter().take_while(|batch| batch.position.has_lives_of(&first.position));
@@ -165,7 +166,8 @@ impl Source {
         }
     }
 
-    /// Returns true for the row that keeps the creator of a source for all sites. It never asks.
+    /// Returns true for the *template* of a source for all sites: a row that keeps the creator for the copies of the single sites. It
+    /// never sends a request.
     pub(super) fn is_template(&self) -> bool {
         self.row.origin.store == ALL_SITES
     }

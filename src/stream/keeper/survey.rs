@@ -1,8 +1,9 @@
 //! Measures the backlog of a tenant's consumers for the operator, and finds those that are stuck. Such a *survey* reads no rows and
 //! changes none.
 //!
-//! Messages cost nothing for it. Instead, each survey notes how many messages a consumer has finished, and compares this with the
-//! last one. So the time without progress is as exact as surveys are frequent, and begins again when the tenant is opened.
+//! Surveys add no work to the path of a message. Instead, each survey notes how many messages a consumer has finished, and compares
+//! this with the last one. So the time without progress is as exact as surveys are frequent, and begins again when the tenant is
+//! opened.
 
 use std::cmp::Reverse;
 

@@ -52,7 +52,8 @@ pub struct Totals {
 /// Numbers of publishes and acknowledgements that were dropped without an answer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lost {
-    /// Publishes without a reply subject that a limit or a rule has refused.
+    /// Refused publishes without a reply subject, messages of abandoned batches, and refused messages of the store itself, such as
+    /// advisories.
     pub refused: u64,
     /// Operations that met a store that was unusable or full.
     pub unavailable: u64,

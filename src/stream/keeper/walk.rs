@@ -75,7 +75,7 @@ impl<'f> Walk<'f> {
         Ok(progress.map(|()| found))
     }
 
-    /// Moves a cursor behind the last sequence, or to the first message that the visitor does not pass.
+    /// Moves a cursor past the last sequence, or to the first message that the visitor does not pass.
     pub(super) fn run(
         &self,
         cache: &mut Cache,
@@ -147,7 +147,7 @@ impl<'f> Walk<'f> {
         Ok(if is_passed { Move::To(span_last + 1) } else { Move::Scan(span_last) })
     }
 
-    /// Plans the move into a span that has no sound summary, as have none up to the sequence `until`. Writes it if possible.
+    /// Plans the move into a span without a sound summary, and writes the summary if possible. No span up to the sequence `until` has one.
     fn plan_without_summary(&self, cache: &mut Cache, span: u64, until: u64) -> Result<Move, StepError> {
         let first = cache.entries(self.spans.stream, span * SPAN, until)?.first().map_or(until + 1, |entry| entry.seq);
         if first / SPAN > span {

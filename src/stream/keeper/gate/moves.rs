@@ -72,7 +72,7 @@ impl Keeper {
             facts.push((Header::DeadRedrive.name(), "denied"));
         }
         let headers = if self.catalog.stream(stream)?.row.config.stores_sender() {
-            // Readers of this stream trust that the sender has written to its subject, and the author has not.
+            // Readers of this stream trust that the named sender has written to the message's subject. The original publisher has not.
             let mover = agent.and_then(|agent| agent.sender());
             facts.extend(mover.as_deref().map(|mover| (SENDER_HEADER, mover)));
             facts.push((Header::DeadSender.name(), sender::read(&message.headers).unwrap_or_default()));

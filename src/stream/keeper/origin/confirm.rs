@@ -113,7 +113,7 @@ impl Consumer {
 }
 
 impl Keeper {
-    /// Moves the consumer of a copy back to a sequence, if it stands behind it.
+    /// Moves the consumer of a copy back to a sequence, if it has passed that sequence.
     pub(super) fn move_back(&mut self, id: ConsumerId, after: u64) -> Result<Progress, StepError> {
         let consumer = self.catalog.consumer(id)?;
         if consumer.position.looked <= after {

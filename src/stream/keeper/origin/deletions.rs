@@ -32,7 +32,7 @@ impl Deletions {
         (is_open || is_confirmed) && (erased.count == 0 || self.erased.iter().any(covers))
     }
 
-    /// Counts a deletion of the keeper that has read the rows at `since_ns`.
+    /// Counts a deletion. Each start has its own count, which `since_ns` names: the time at which the rows were read.
     fn count(&mut self, since_ns: u64) {
         if let Some(last) = self.erased.last_mut().filter(|last| last.since_ns == since_ns) {
             last.count += 1;
@@ -79,7 +79,7 @@ impl Consumer {
         true
     }
 
-    /// Returns the count of deletions for a position. The commit of the note about that precedes the batch.
+    /// Returns the latest count of deletions for a position, and marks it as sent. That mark is committed before the batch leaves.
     pub(super) fn serve_erased(&mut self, cache: &mut Cache) -> Erased {
         let Some(deletions) = self.row.copy.as_mut().map(|row| &mut row.deletions) else { return Erased::default() };
         let Some(&erased) = deletions.erased.last() else { return Erased::default() };

@@ -2,7 +2,7 @@
 //!
 //! A *life* is an epoch of a stream: a new one begins with the first message after its rows were read from the store.
 //!
-//! Only one run of a keeper ever appends to a life. So two histories with a common life are equal up to the lower of their two
+//! A life is never continued after a restart or a restore. So two histories with a common life are equal up to the lower of their two
 //! ends of it. For example, a backup has the life A up to 30, and the copy has A up to 50. The restored stream stores 31 to 90
 //! in the life B. The copy continues after 30, although the stream has a message 50 again.
 //!
@@ -90,7 +90,7 @@ impl Keeper {
         Ok(self.catalog.hash(numbers.as_flattened()).high)
     }
 
-    /// Notes that a batch names the present life. The commit of this note precedes the batch.
+    /// Records at the consumer that a batch names the present life. This record is committed before the batch leaves.
     pub(super) fn serve_life(&mut self, id: ConsumerId, life: u64) -> Result<(), ApiError> {
         let Some(row) = &mut self.catalog.consumer_mut(id)?.row.copy else { return Ok(()) };
         if row.served != life {
@@ -100,7 +100,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Makes the life in which a copy stands the last one that its consumer forgets. The next batches may never arrive.
+    /// Makes the consumer remember the life of the copy's position longer than any other. The copy needs it again if the next batches
+    /// never arrive.
     pub(super) fn keep_life(&mut self, id: ConsumerId, from: Continuation) -> Result<(), ApiError> {
         let present = self.lives(id.stream)?.last().map(|life| life.id);
         let Some(life) = from.life.filter(|life| Some(life.id) != present) else { return Ok(()) };
@@ -112,8 +113,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Lets the consumers that have served in a stream's present life keep its end, and the stream its oldest life. The
-    /// stream begins the next life then.
+    /// Prepares the end of a stream's present life. The consumers that have sent batches in it remember its last sequence. If the
+    /// list of lives for positions is full, its oldest one moves to the stream's earlier lives.
     pub(in crate::keeper) fn end_life(&mut self, stream: StreamId) -> Result<(), ApiError> {
         let lives = self.lives(stream)?;
         let (Some(&oldest), Some(&life)) = (lives.first(), lives.last()) else { return Ok(()) };

@@ -1,5 +1,5 @@
-//! Adds facts about the replicated stream (the *origin*) to a replication batch: its clock, its epochs (*lives*), and the messages
-//! that a restore has left.
+//! Adds the *outlook* to a replication batch at the sending end. It has facts about the replicated stream (the *origin*): its clock,
+//! its epochs (*lives*), and the number of messages that a restore has left.
 //!
 //! A copy knows how many messages it lacks, but not their sequences. All of them belong to the lives that its position names. The
 //! origin counts its messages of these lives after the position. If there are fewer, a restore has lost the others.
@@ -58,7 +58,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Begins the count for a run whose consumer stands at its beginning. Returns `None` if the copy has no use for it.
+    /// Begins to compute `Outlook::kept`, once the consumer is at the beginning of its run. Returns `None` if the copy has no use for it.
     pub(super) fn first_kept(&self, id: ConsumerId, from: Continuation) -> Result<Option<Kept>, ApiError> {
         let consumer = self.catalog.consumer(id)?;
         let position = consumer.run.as_ref().and_then(|run| run.position.as_ref()).filter(|_| from.restart.is_none());

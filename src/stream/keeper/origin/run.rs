@@ -1,5 +1,8 @@
-//! Holds the state of one *run*, the series of replication batches that a request of a source or mirror starts: the next batch, and
-//! the window of unacknowledged ones. It is not stored.
+//! Holds the sending end's state of one *run*: the series of replication batches that a stream (the *origin*) sends in response to a
+//! request of a source or mirror (the *copy*).
+//!
+//! The state has the next batch (the *draft*) and the flow control window of unacknowledged batches. It is not stored. The *mark* of
+//! a position is its digest.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -28,7 +31,7 @@ pub(in crate::keeper) struct Run {
     pub(super) number: u64,
     mode: Mode,
     pub(in crate::keeper) to: Address,
-    /// Agent of the latest request.
+    /// Client on whose behalf the copy reads, as the latest request names it.
     pub(super) creator: Arc<Creator>,
     /// Beginning of the run, until the first batch has left.
     pub(super) from: Option<Continuation>,
@@ -38,12 +41,13 @@ pub(in crate::keeper) struct Run {
     pub(super) confirmed: u64,
     /// Place of the next batch. It is unknown until the consumer stands at the beginning of the run.
     pub(super) cursor: Option<Cursor>,
-    /// Count for the outlook of the first batch.
+    /// Count of the messages that the origin still has of those that the copy awaits. From it, the first batch shows the copy how
+    /// many a restore has lost.
     pub(super) kept: Option<Kept>,
     pub(super) draft: Draft,
     pub(super) window: Window,
     pub(super) packer: Packer,
-    /// Time at which the latest request gets a batch in any case, unless it has got one.
+    /// Deadline for the next batch, which leaves then even if it is empty. It is `None` if no batch is owed.
     pub(super) answers_at: Option<Time>,
     /// Earliest time for a batch that is not full.
     pub(super) lingers_until: Time,
@@ -67,7 +71,7 @@ pub(super) struct Cursor {
     pub(super) uncounted: u64,
     /// Number of deleted messages of which nobody knows if they have matched.
     pub(super) gaps: u64,
-    /// Search for these two numbers, until it has ended.
+    /// Search that computes `uncounted` and `gaps`, while it runs.
     pub(super) recount: Option<Recount>,
 }
 
@@ -107,7 +111,7 @@ pub(super) struct Window {
     size_bytes: usize,
     /// Limit that the copy has asked for.
     asked_bytes: usize,
-    /// Largest encoding that was confirmed in time lately, in bytes, and the time until which that counts.
+    /// Encoded size of the largest batch that was recently confirmed in time, in bytes, and the time at which this estimate expires.
     carried_bytes: usize,
     carried_until: Time,
 }
@@ -178,7 +182,7 @@ impl Run {
         self.lingers_until = now.plus_millis(if has_messages { linger_ms } else { 0 });
         self.answers_at = None;
         if self.is_metered() && !self.window.under_way.is_empty() {
-            // A copy that rests would not miss this batch. The next one shows it the loss.
+            // An idle copy on a metered edge would not notice the loss of this batch. The next one reveals it.
             self.answers_at = Some(now.plus_millis(2 * COPY_IDLE_MS));
         }
     }

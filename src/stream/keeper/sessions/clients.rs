@@ -31,8 +31,8 @@ pub(super) struct StoredWill {
     pub(super) connection: u32,
     /// Time at which that connection has begun.
     pub(super) connected_ns: u64,
-    /// Time at which the store publishes the will, if the connection was in an earlier life of the store. Otherwise it publishes
-    /// its will itself.
+    /// Time at which the store publishes the will, if the connection began before the store was last started. Otherwise it is `None`,
+    /// and the connection publishes its will itself.
     pub(super) due: Option<Time>,
 }
 
@@ -245,7 +245,7 @@ impl Sessions {
         }
     }
 
-    /// Ends a session, after a will that only this store still knows.
+    /// Ends a session. If its will is left to the store, it publishes the will first.
     fn end_with_will(&mut self, keeper: &mut Keeper, number: Number) -> Result<Progress, MissingRows> {
         if self.clients.get(&number).is_some_and(|client| client.will_due().is_some()) {
             self.publish_will(keeper, number)?;

@@ -18,11 +18,12 @@ pub(super) enum Audience {
     All,
     /// The message is no news, but the present value of its topic. Subscribers get it with the retain flag if it changes the table.
     Value,
-    /// A value whose live copy has no mark. Subscribers get it only if it has waited, because they may then have missed that copy.
+    /// A retained value that subscribers also get by direct routing (its *live* copy). A store gives it to them only if it has waited
+    /// in a peer's queue, because they may then have missed that copy.
     Silent,
 }
 
-/// Demand of a store for the messages of a filter. Each one includes those before it.
+/// Demand of a store for the messages of a filter. Each variant includes the messages of those before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Want {
     #[default]

@@ -91,7 +91,8 @@ impl Sessions {
         self.fan_outs.push_front(fan_out);
     }
 
-    /// Returns true if a session that this store has taken over gets a message directly, or has got it before.
+    /// Returns true if a session that this store has taken over gets a message by direct routing (its *live* copy), or has got it so
+    /// before.
     fn has_live_copy(&self, keeper: &Keeper, number: Number, fan_out: &FanOut, message: &Message<'_>) -> bool {
         let live_until = self.clients.get(&number).map_or(Time::IMMEDIATELY, |client| client.live_until);
         if let Some(arrived_at) = fan_out.arrived_at {

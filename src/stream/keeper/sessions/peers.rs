@@ -60,17 +60,17 @@ pub(super) struct Peer {
     pub(super) has_refused: bool,
     pub(super) has_ended: bool,
     is_unreachable: bool,
-    /// The run in which it reads this store's queue.
+    /// State of the series of batches (the *run*) in which it reads this store's queue.
     sending: Option<Sending>,
     receiving: Receiving,
     /// Its filters, and their digest.
     wanted: BTreeSet<RawFilter>,
     digest: u64,
-    /// Those of them that its present list has not named yet.
+    /// While it sends the complete list of its filters: those in `wanted` that the list has not named yet.
     unlisted: BTreeSet<RawFilter>,
     /// Progress of a list of this store's filters.
     listing: Option<Listing>,
-    /// True if its view of these filters must be checked.
+    /// True if it must be sent a digest of this store's filters, to compare with those that it knows.
     pub(super) needs_check: bool,
     /// Sequence after the last check in the queue.
     checked: u64,

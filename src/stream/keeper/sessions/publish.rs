@@ -115,7 +115,7 @@ impl Sessions {
         self.begin_fan_out(keeper, fan_out);
     }
 
-    /// Makes one step towards publishing the will of a connection that has ended with the broker.
+    /// Makes one step towards publishing the will of a connection that was open when the broker stopped.
     pub(super) fn publish_will(&mut self, keeper: &mut Keeper, number: Number) -> Result<(), MissingRows> {
         let Some(stored) = self.clients.get(&number).and_then(|client| client.will.clone()) else { return Ok(()) };
         let will = Message::decode(&stored.will.message).filter(|will| keeper.may_pass_on(will, stored.connected_ns));

@@ -134,7 +134,7 @@ impl Queues {
         self.bytes
     }
 
-    /// Returns a queue for a change of its row. A session gets its queue with the first one.
+    /// Returns a queue for a change of its row. It creates the queue if the session has none.
     pub(super) fn change(&mut self, cache: &mut Cache, number: Number) -> &mut Queue {
         cache.touch(row_key(number));
         self.all.entry(number).or_default()

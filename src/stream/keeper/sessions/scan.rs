@@ -37,7 +37,8 @@ pub(super) struct Scans {
     pace: Pace,
 }
 
-/// Limit for entries that the store makes itself. The next ones follow when these are sent, so they never crowd out a message.
+/// Pacing of the entries that the store makes itself. After a group of them, the next group waits until this one is sent, so they
+/// never crowd out a message.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     entries: usize,
@@ -95,7 +96,7 @@ impl Sessions {
         scan.is_some_and(|scan| !scan.has_begun)
     }
 
-    /// Makes one step of a session's first scan. It is done if the scan must wait, too.
+    /// Makes one step of a session's first scan. It also returns `Done` if the scan must wait.
     pub(super) fn scan(&mut self, keeper: &mut Keeper, number: Number) -> Result<Progress, MissingRows> {
         let cursor = self.queues.get(number).map_or(0, |queue| queue.cursor);
         let is_absent = self.clients.get(&number).is_some_and(|client| client.attachment.is_none());

@@ -49,7 +49,7 @@ pub(super) struct Write<'m> {
 #[derive(Clone, Debug)]
 pub(super) enum Outcome {
     Changed,
-    /// The table has this value of another table already.
+    /// Nothing has changed: the table already has this value from another store, or has no value to delete.
     Same,
     /// The message is the will of a connection, and a later connection of its client has retained the present value.
     Stale,
@@ -70,7 +70,7 @@ pub(super) struct Value {
 pub(super) struct Search {
     /// The filters with [`RETAINED_PREFIX`].
     filters: Vec<RawFilter>,
-    /// The filter without it that may have a leading wildcard.
+    /// The last filter, without the prefix. If it begins with a wildcard, the search hides the topics that begin with `$`.
     shown: Option<RawFilter>,
     cursor: u64,
     /// Last sequence of the search. Later values reach the subscriber as news.

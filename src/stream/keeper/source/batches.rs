@@ -61,7 +61,7 @@ impl Source {
         Ok((run.batches.front().ok_or_else(ApiError::bad_request)?, run.done))
     }
 
-    /// Keeps the first batch from being compared with the lag that it has set itself.
+    /// Removes `kept` from the first batch. A second check of this batch would compare it with the lag that the batch itself has set.
     fn forget_kept(&mut self) {
         if let Some(outlook) = self.run_mut().and_then(|run| run.batches.front_mut()?.outlook.as_mut()) {
             outlook.kept = None;
@@ -157,7 +157,7 @@ impl Keeper {
         Ok(false)
     }
 
-    /// Returns the number of messages that the origin had left for a copy, and that its first batch shows to be gone with a history.
+    /// Returns the number of messages in a copy's lag that the origin has lost by a restore or replacement, as the first batch shows.
     fn lost_by_origin(&self, id: SourceId) -> Result<u64, ApiError> {
         let source = self.sources.source(id)?;
         let (batch, _) = source.current()?;
@@ -311,7 +311,7 @@ impl Keeper {
         Ok(Progress::Done(Some(self.now.plus_millis(COPY_ROOM_MS))))
     }
 
-    /// Moves the position behind the next message of the first batch.
+    /// Moves the position past the next message of the first batch.
     fn pass_message(&mut self, id: SourceId, outcome: &Outcome) -> Result<(), ApiError> {
         self.open_batch(id)?;
         self.cache.touch(id.key());

@@ -45,7 +45,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Gives a copy the entries in the stream's row of the one whose position it takes over.
+    /// Moves the remembered lives and the count of possibly missed messages from the copy `former` to its successor.
     pub(super) fn inherit_entries(&mut self, former: SourceId, id: SourceId) -> Result<(), ApiError> {
         let row = &mut self.catalog.stream_mut(id.stream)?.row;
         if let Some(lives) = row.origin_lives.remove(&former.number) {

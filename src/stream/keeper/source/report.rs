@@ -34,7 +34,7 @@ pub enum CopyState {
     Missing,
     /// A limit of its stream, the tenant's quota or the disk refuses the next message.
     Full,
-    /// The origin refuses it, mostly because its creator has lost a right.
+    /// The origin or the copy's own store refuses it, mostly because its creator has lost a right.
     Refused,
     /// The origin is a mirror of the copy's own stream.
     Loop,

@@ -57,7 +57,8 @@ impl Sessions {
         values.by_seq.insert(seq, value);
     }
 
-    /// Notes a new entry as the last value of its topic. The one before it leaves the queue if only that role has kept it there.
+    /// Notes a new entry as the last value of its topic. The previous one leaves the queue if it is unsent, and was kept only because
+    /// it was the last value.
     pub(super) fn note_last_value(&mut self, keeper: &mut Keeper, number: Number, seq: u64, value: LastValue) {
         let old_seq = self.peers.get(&number).and_then(|peer| peer.last_values.seq_of(&value.name));
         if let Some(old_seq) = old_seq

@@ -14,10 +14,10 @@ use super::super::{Number, Sessions, percent_of};
 use super::last_values::LastValue;
 use crate::keeper::{Answer, Keeper};
 
-/// Answers to publishers that wait until the peer has confirmed more than they have added.
+/// Delayed acknowledgements to publishers. Each waits until the peer has confirmed twice the size of its message, or until a deadline.
 #[derive(Debug, Default)]
 pub(super) struct Held {
-    /// Each with the value of `confirmed_bytes` and the time from which it may leave.
+    /// Each answer with the value of `confirmed_bytes` that releases it, and its deadline.
     answers: VecDeque<(u64, Time, Answer)>,
     pub(super) confirmed_bytes: u64,
 }

@@ -29,7 +29,7 @@ pub(super) struct Receiving {
     /// Parts of the next batch, and their number.
     joined: Vec<u8>,
     parts: u64,
-    /// Each with its entries, while these are packed. A step of its own unpacks them, in the tenant's turn.
+    /// Complete batches, each with its compressed entries until a step of its own unpacks them, in the tenant's turn.
     batches: VecDeque<(Batch, Option<Packed>)>,
     /// Unpacked size of these batches, and size of the parts, in bytes.
     pub(super) bytes: u64,

@@ -143,7 +143,7 @@ impl Sessions {
         }
     }
 
-    /// Appends the next entries of a peer's list, or a check that is due. It is done if it must wait, too.
+    /// Appends the next entries of a peer's list, or a check that is due. It also returns `Done` if the list must wait.
     pub(in crate::keeper::sessions) fn list_filters(&mut self, keeper: &mut Keeper, number: Number) -> Progress {
         let peer = self.peers.get_mut(&number).filter(|peer| peer.sending.is_some());
         let (Some(peer), Some(queue)) = (peer, self.queues.get(number)) else { return Progress::Done(()) };
