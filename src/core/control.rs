@@ -570,7 +570,8 @@ impl Control {
         self.presence.take_outgoing()
     }
 
-    /// Returns true if tables have entries of void lists of interest. Then the next [`Self::commit`] is due at once.
+    /// Returns true if tables still have entries of replaced or ended (*void*) lists of interest. Then the next [`Self::commit`] is
+    /// due at once.
     pub fn has_void(&self) -> bool {
         self.mesh.tables.has_void()
     }

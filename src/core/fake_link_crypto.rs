@@ -33,7 +33,7 @@ impl FakeLinkCrypto {
     }
 }
 
-/// Returns the FNV-1a hash of some bytes, and zeros.
+/// Returns the FNV-1a hash of some bytes, padded with zeros.
 fn hash<const N: usize>(bytes: impl Iterator<Item = u8>) -> [u8; N] {
     let mut out = [0; N];
     for (slot, byte) in out.iter_mut().zip(fnv1a(bytes).to_le_bytes()) {

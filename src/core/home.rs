@@ -1,7 +1,7 @@
 //! Reserved subjects and queue groups that route JetStream traffic to a tenant's *home*, the broker that stores its streams.
 //!
 //! The bundle names the home, so requests for it need no subscription, and no subscription attracts them. Only the subjects of
-//! streams are interest. It has a reserved queue group, and counts only if it comes from the bundle's home.
+//! streams are announced like subscriptions, in a reserved queue group. They count only if the bundle's home announces them.
 //!
 //! A [site](crate::site) uses the same groups. It never announces its subjects, so it stores only the messages that enter there.
 
@@ -16,7 +16,8 @@ use crate::site::{Addressed, home_form};
 /// Beginning of the names of pulls. `<stream>.<consumer>` follows.
 pub const PULL_PREFIX: &str = "$JS.API.CONSUMER.MSG.NEXT.";
 
-/// Name of a credit. Its payload is the number of bytes that have left the session's window.
+/// Name of the flow-control message that gives the home credit. Its payload is the number of bytes that have left the session's
+/// window.
 pub const CREDIT_SUBJECT: &str = "$JS.FC.CREDIT";
 
 /// Beginning of the names that end the pulls with the same reply subject. `<stream>.<consumer>` follows.

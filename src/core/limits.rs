@@ -270,7 +270,8 @@ pub const PUBLISHER_IDLE_MS: u64 = 60_000;
 /// Maximum number of queue groups without a member that one answer to a request names. Further ones are only counted, and no
 /// other member is chosen for them.
 pub const UNSERVED_GROUPS_MAX: usize = 256;
-/// Maximum number of `live` and `tele` requests that are kept for one tenant for a second choice. The oldest are dropped first.
+/// Maximum number of `live` and `tele` requests that are kept for one tenant, so that they can be redirected to another member of a
+/// queue group. The oldest are dropped first.
 pub const REQUESTS_KEPT_MAX: usize = 4_096;
 /// Maximum size of these requests, in bytes.
 pub const REQUESTS_BYTES_MAX: usize = 1024 * 1024;
@@ -331,7 +332,8 @@ pub const EDGE_BURST_MS: u64 = 1;
 pub const PACKET_OVERHEAD_BYTES: usize = 76;
 /// Longest burst of acknowledgements that is added to a send window, in microseconds of the rate: a time slice of a busy machine.
 pub const SEND_BURST_MICROS_MAX: u64 = 5_000;
-/// The same while the rate does not need more, in microseconds of it. Each addition delays other traffic.
+/// The same limit while the delivery rate stays high without a larger addition, in microseconds of the rate. Each addition delays
+/// other traffic.
 pub const SEND_BURST_MICROS_MIN: u64 = 500;
 /// Smallest send window of one bridge, in packets: fewer would wait for each other's acknowledgements.
 pub const SEND_WINDOW_PACKETS_MIN: u64 = 8;
@@ -406,7 +408,8 @@ pub const BUNDLE_AWAIT_SECONDS_MAX: i64 = 86_400;
 pub const BUNDLE_SWITCH_SECONDS_MAX: i64 = 5;
 /// Time for which a section may be awaited before a broker logs it, in seconds: neighbours pass sections on within moments.
 pub const BUNDLE_AWAIT_NOTICE_SECONDS: i64 = 10;
-/// Memory for earlier heads whose sections await successors, in bytes: thousands of ordinary heads, six of the largest.
+/// Memory for earlier heads whose sections await successors, in bytes: thousands of ordinary heads, or six that list the maximum
+/// number of tenants.
 pub const BUNDLE_EARLIER_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Bytes of a head or section in one control frame of a bridge: small enough that probes never wait for long.
 pub const BUNDLE_PART_BYTES_MAX: usize = 32 * 1024;
@@ -454,7 +457,7 @@ pub const BUSY_POLL_US_MAX: u64 = 1_000;
 pub const BUSY_POLL_SESSIONS_MAX: usize = 4;
 /// Number of consecutive quick messages after which a client is polled.
 pub const BUSY_POLL_QUICK_MIN: u32 = 2;
-/// The same number after several polls in vain. At most one dialogue in 64 then costs a window of polling in vain.
+/// Highest value to which polls in vain raise that number. At most one dialogue in 64 then costs a window of polling in vain.
 pub const BUSY_POLL_QUICK_MAX: u32 = 64;
 /// DENY lines per second that the sessions of one tenant log. All are counted. The same limit holds for ALLOW lines.
 pub const DENY_LOGS_PER_SECOND: u32 = 20;

@@ -51,14 +51,14 @@ pub const ESCAPED_DOLLAR: &str = "%24";
 /// First token of all these names, and the token below an agent's inbox that has its sessions.
 const TOKEN: &str = "$MQTT";
 
-/// Returns the name that rules see.
+/// Returns the name against which access rules are matched: without `RETAINED_PREFIX`.
 #[inline]
 #[must_use]
 pub fn ruled_name(name: &str) -> &str {
     name.strip_prefix(RETAINED_PREFIX).unwrap_or(name)
 }
 
-/// Returns the filter that rules see.
+/// Returns the filter against which access rules are matched. One for retained messages becomes a filter for their names.
 #[must_use]
 pub fn ruled_filter(filter: &RawFilter) -> Cow<'_, RawFilter> {
     let retained = (filter.tokens().next() == Some(TOKEN)).then(|| retained_names(filter)).flatten();

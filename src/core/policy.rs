@@ -512,7 +512,7 @@ fn is_only_own(name: RawName<'_>) -> bool {
 
 /// Checks the deny rules for a name as it addresses a store. They can keep an agent from one site.
 fn check_site_form(section: &Section, principal: &Principal, name: RawName<'_>) -> Result<(), Deny> {
-    // The site in an acknowledgement is at the place where rules have the stream.
+    // Acknowledgements are skipped: their site is the token at which rules expect the name of the stream.
     let has_site = Addressed::parse(name.as_str()).is_some_and(|addressed| !addressed.is_acknowledgement());
     if has_site && section.denying_rule(principal, true, name).is_some() { Err(Deny::DenyList) } else { Ok(()) }
 }

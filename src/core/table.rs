@@ -57,7 +57,8 @@ pub struct Table {
 }
 
 impl Table {
-    /// Returns the generation, which grows by one with every change. Cached matches are valid for one generation.
+    /// Returns the generation, which grows with each published table whose searches may have other results. Cached matches are valid
+    /// for one generation.
     pub const fn generation(&self) -> u64 {
         self.generation
     }

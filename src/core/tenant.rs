@@ -255,7 +255,7 @@ impl TenantState {
         &self.memory
     }
 
-    /// Returns the queue of its sessions for lists of subscribers that cannot be charged.
+    /// Returns the queue in which publishes of its sessions wait when the tenant has no memory for their lists of subscribers.
     pub const fn claims(&self) -> &Arc<Claims> {
         &self.claims
     }

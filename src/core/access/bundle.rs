@@ -88,7 +88,7 @@ pub enum TenantIdForm {
     Opaque,
 }
 
-/// Contents of a head, which every broker of the fabric holds. Superusers are the only tenants that it names.
+/// Contents of a head, which every broker of the fabric holds. It names no tenants except superusers and the brokers' own.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Head {
     /// The fabric's name.

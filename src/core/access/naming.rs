@@ -175,7 +175,7 @@ impl Naming {
         if self.mode == NamingMode::Strict { Err(Deny::FlatName) } else { Ok(Translated::new(text, form)) }
     }
 
-    /// Adds the class to `T.<tenant>.<name>`. The name has no class if its third token is none.
+    /// Adds the class to `T.<tenant>.<name>`. A name whose third token is a class or a wildcard stays unchanged.
     fn add_class<'t>(&self, name: &'t str, class: &str) -> Result<Translated<'t>, Deny> {
         let mut parts = name.splitn(3, '.').skip(1);
         let (Some(tenant), Some(rest)) = (parts.next(), parts.next()) else {

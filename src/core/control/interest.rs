@@ -1,5 +1,5 @@
 //! Exchanges *interest*, the filters of a tenant's subscribers, with other brokers. A broker with a publisher of the tenant
-//! requests the list of each *origin*, a broker with subscribers.
+//! *follows* each *origin*, a broker with subscribers: it requests the list of that broker, and then gets its changes.
 //!
 //! The view of a tenant is complete if all neighbours have sent their known presence, and every reachable origin has sent its
 //! list. An origin with an incomplete list here receives all messages and filters them itself.
@@ -7,10 +7,11 @@
 //! A broker without a publisher follows only the tenant's home and sites, while a subscription may listen to a push consumer. So it
 //! learns the deliver subjects.
 //!
-//! It also follows the home after each of its presence records ([`survey`]), and keeps the lists of brokers that are cut off.
+//! It also follows the home after each presence record of the home ([`survey`]), and keeps the lists of brokers that are cut off.
 //!
-//! Of a cell, all brokers are followed. The list of one that begins a term is requested again: its new subjects may still be on
-//! their way when the term is known, and until they have come, nobody may be told that there are no responders.
+//! If the home is a cell, all its brokers are followed. When one of them takes over (begins a *term*), its list is requested again.
+//! The news of the term may overtake the subjects of its streams, and until these have arrived, nobody may be told that there are no
+//! responders.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -113,7 +114,7 @@ impl Following {
         }
     }
 
-    /// Notes the broker of the home, and doubts the list of a broker that has begun a term there.
+    /// Notes the broker of the home, and marks its list as incomplete if it has begun a new term.
     fn follow_home_broker(&mut self, home_broker: Option<HomeBroker>) {
         let before = std::mem::replace(&mut self.home_broker, home_broker);
         if let Some(HomeBroker { broker, term: Some(1..) }) = home_broker

@@ -125,7 +125,7 @@ impl Mesh {
         self.edges.get_mut(&edge).filter(|state| state.up)
     }
 
-    /// Returns the metered edges to a broker. Only these tell that it knows the long intervals of their timing.
+    /// Returns the metered edges to a broker. Only such an edge shows that the broker knows the long intervals of metered edges.
     pub(super) fn metered_edges(&self, broker: BrokerIndex) -> impl Iterator<Item = &EdgeState> {
         let name = self.topology.brokers().name(broker);
         self.edges.values().filter(move |state| state.edge.is_metered() && Some(state.edge.peer()) == name)

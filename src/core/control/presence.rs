@@ -56,7 +56,7 @@ impl TenantPresence {
     }
 }
 
-/// Change of a broker: it has its first subscribers of a tenant, or no longer any.
+/// Change of a broker's presence record for a tenant: a newer record has arrived, or the known one has become void.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Moved {
     pub(super) tenant: TenantKey,

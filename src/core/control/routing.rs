@@ -55,7 +55,8 @@ impl Routing {
         self.regroup(mesh, |_| true)
     }
 
-    /// Stops missing brokers that have been out of reach for too long; to be called about once a second.
+    /// Updates the routes in which a broker has been unreachable for so long that messages are no longer kept or counted as lost for
+    /// it. Must be called about once a second.
     pub(super) fn stop_missing(&mut self, mesh: &mut Mesh) -> Vec<TenantKey> {
         let now = mesh.now;
         self.regroup(mesh, |group| group.routes.is_outdated(now))
@@ -146,7 +147,7 @@ fn usable(mesh: &Mesh, presences: &Presences, tenant: TenantKey) -> Option<(Usab
         return Some((Usable { allowed: usize::MAX, own, excluded: BTreeSet::new() }, all));
     }
     let Carried { edges, number } = mesh.carried.get(&tenant)?;
-    // Of its own edges a broker knows better.
+    // Announced exclusions of this broker's own edges are ignored, because it knows their state directly.
     let is_own = |edge: &Label| mesh.topology.ends(edge).is_some_and(|ends| ends.contains(&mesh.topology.own()));
     let excluded = presences.excluded(tenant).filter(|edge| !is_own(edge)).collect();
     Some((Usable { allowed: *number, own, excluded }, Arc::clone(edges)))
@@ -182,7 +183,8 @@ fn planned<'m>(
     mesh.topology.edges().filter(move |(name, ..)| is_open(name)).map(|(name, ends, _)| (name, ends))
 }
 
-/// By the bundle: an edge that is down or excluded now may have been in use when something was sent.
+/// Returns the brokers from which messages can arrive over each edge of this node. Edges that are down or excluded count, too,
+/// because they may have been in use when a message was sent.
 fn behind_edges(mesh: &Mesh, allowed: &BTreeSet<Label>, carrying: &BTreeSet<EdgeKey>) -> Behind {
     let may = |(key, state): &(&EdgeKey, &EdgeState)| !state.up || carrying.contains(*key);
     let own = mesh.edges.iter().filter(may).map(|(key, _)| *key).collect();

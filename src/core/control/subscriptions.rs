@@ -45,7 +45,7 @@ impl SubRecord {
     }
 }
 
-/// The tenants that a subscription reaches. Nearly always it is one tenant; more take a place of their own.
+/// The tenants that a subscription reaches. Nearly always it is one tenant; a list of more is allocated separately.
 #[derive(Clone, Debug)]
 pub(super) enum Reach {
     /// One tenant, and true if the subscription is announced to other brokers.
@@ -112,7 +112,8 @@ impl Subscriptions {
     pub(super) fn add(&mut self, mut sub: Subscription, reach: Reach, tenants: &Tenants) -> Result<SubRecord, Deny> {
         let session = Arc::clone(sub.session());
         let subs = self.sessions.entry(session.id()).or_default();
-        // A home reads no refusal, so it would lose the subject for good. The tenant's quotas limit its subscriptions.
+        // The broker's own sessions are exempt: a home ignores refusals, and would lose a stream's subject for good. The tenant's
+        // quotas limit its subscriptions.
         let is_full = subs.len() >= SESSION_SUBSCRIPTIONS_MAX && session.principal().role() != Role::Internal;
         if is_full || subs.contains_key(&sub.sid()) {
             return Err(Deny::Limit);

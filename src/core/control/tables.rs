@@ -84,7 +84,7 @@ impl Tables {
         self.pending.get(&tenant).map(&read).or_else(published)
     }
 
-    /// Returns the routes of a tenant as of the last change of an edge.
+    /// Returns the routes in a tenant's newest table, published or not.
     pub(super) fn routes(&self, tenant: TenantKey) -> Arc<Routes> {
         self.read(tenant, |table| Arc::clone(table.routes())).unwrap_or_default()
     }

@@ -82,8 +82,8 @@ impl Sent {
         self.copies
     }
 
-    /// Takes the answer of the target in `incarnation`: it has `received` copies after a question with `copies`.
-    /// Returns the number of newly lost copies, or `None` if the answer is impossible.
+    /// Takes the answer of the target in `incarnation`: `received` copies have arrived, of the `copies` that were sent before the
+    /// question. Returns the number of newly lost copies, or `None` if the answer is impossible.
     pub fn answer(&mut self, incarnation: u64, copies: u64, received: u64) -> Option<u64> {
         if copies > self.copies || received > self.copies {
             return None;

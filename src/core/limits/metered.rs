@@ -27,7 +27,7 @@ pub const METERED_UDP_TRIAL_MS: u64 = 3_600_000;
 pub const METERED_RETRY_MS_MAX: u64 = 50_000;
 /// Ratio of the time for which dials have failed to the pause before the next one.
 pub const METERED_RETRY_DIVISOR: u64 = 8;
-/// Pause of a full copy for each byte that its next request brings again, in milliseconds. That is 2 MB a day.
+/// Pause of a copy whose stream is full, for each byte that its next request fetches again, in milliseconds. That is 2 MB a day.
 pub const METERED_FULL_MS_PER_BYTE: u64 = 40;
 /// Longest such pause, in milliseconds. Until its end, the copy's lag is outdated.
 pub const METERED_FULL_MS_MAX: u64 = 3_600_000;

@@ -20,14 +20,16 @@ pub const MQTT_UNANSWERED_MAX: u16 = 1024;
 pub const MQTT_UNANSWERED_BYTES_MAX: usize = 1024 * 1024;
 /// Longest wait for the answer of a stream, in milliseconds. The publish is then refused.
 pub const MQTT_COMMIT_MS_MAX: u64 = 30_000;
-/// Longest wait for brokers whose answer decides nothing, in milliseconds. A cut that is not noticed yet must not stop a publisher.
+/// Longest wait of a publish for brokers without whose answer it is acknowledged all the same, in milliseconds. A cut that is not
+/// noticed yet must not stop a publisher.
 pub const MQTT_PATIENCE_MS_MAX: u64 = 1_000;
 /// Longest wait of a native publish for other brokers if a session store keeps it for them, in milliseconds. Commands wait longer.
 pub const MQTT_QUEUED_ACK_MS_MAX: u64 = 3_000;
 /// Time for which a session that a store has taken over takes the live copies from other brokers, in milliseconds. Its filters reach the other
 /// stores meanwhile.
 pub const MQTT_OVERLAP_MS: u64 = 30_000;
-/// Messages of that time that have come on one way only, and that the session remembers. It may get further ones twice.
+/// Maximum number of messages of that time that the session remembers to detect their second copy, live or from the store. It may get
+/// further ones twice.
 pub const MQTT_OVERLAP_IDS_MAX: usize = 65_536;
 /// Longest wait for the home to store a retained message, in milliseconds. The publish is then acknowledged without that.
 pub const MQTT_RETAIN_MS_MAX: u64 = 5_000;

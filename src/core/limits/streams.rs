@@ -118,7 +118,8 @@ pub const LOST_LOG_MS: u64 = 60_000;
 pub const HOME_TURN_BYTES_MAX: u64 = 32 * 1024;
 /// Cost of one such turn while tenants with little work share the home with a backlog, in bytes. Their sessions then run sooner.
 pub const HOME_SHARED_TURN_BYTES_MAX: u64 = 8 * 1024;
-/// Size of the waiting operations, and cost in one commit, up to which a tenant takes the track for little work, in bytes.
+/// Size of the waiting operations, and cost in one commit, up to which a tenant counts as having little work, in bytes. Such tenants
+/// have their own sequence of commits, a *track*.
 pub const SPARSE_BYTES_MAX: u64 = 16 * 1024;
 /// Maximum size of the messages in one commit of a cell while that track is in use, in bytes: its commits wait for such a statement.
 pub const CELL_SHARED_COMMIT_BYTES_MAX: u64 = 256 * 1024;
@@ -174,7 +175,8 @@ pub const EXPIRY_WAIT_MS_MAX: u64 = 1000;
 pub const RESUMPTIONS_MAX: usize = 8;
 /// Number of starts and imports before these that a stream remembers for its copies: one a day for almost three years. Each takes 16 bytes.
 pub const LIVES_MAX: usize = 1024;
-/// Number of lives that a stream remembers of all its origins together. Each takes 14 bytes of its row.
+/// Number of such starts and imports (*lives*) that a copying stream remembers of all its origins together. Each takes 14 bytes of
+/// its row.
 pub const ORIGIN_LIVES_MAX: usize = 32 * 1024;
 /// Longest time for which a mirror waits until its origin expires what the mirror has expired, in nanoseconds. A slow link can delay a batch as long.
 pub const MIRROR_EARLY_NS_MAX: u64 = 60_000_000_000;

@@ -114,7 +114,7 @@ pub struct Hop {
 pub struct EdgeTargets {
     /// The next hop.
     pub edge: Arc<Edge>,
-    /// Target brokers, by name.
+    /// Target brokers, in the order in which they were given.
     pub brokers: Vec<BrokerIndex>,
 }
 
@@ -172,7 +172,8 @@ impl Routes {
         self.terms.get(&broker).copied()
     }
 
-    /// Takes over missed brokers from the routes `before`. A broker that has become unreachable is missed for [`MISSED_MS_MAX`].
+    /// Takes over missed brokers from the routes `before`. A broker that has become unreachable counts as *missed* (expected back
+    /// soon) for [`MISSED_MS_MAX`].
     #[must_use]
     pub fn after(mut self, before: &Self, now: Time) -> Self {
         // Brokers that were missed before come first, so that they keep the time of their loss.
@@ -251,8 +252,8 @@ impl Routes {
         contains(&self.behind.from, edge, origin)
     }
 
-    /// Returns true if this node can reach `origin` without the peer of `edge`. Only then may it announce the interest of
-    /// `origin` there. The peer checks the same with [`Self::is_behind`].
+    /// Returns true if this node can reach `origin` without the peer of `edge`. Only then may it pass the presence records of
+    /// `origin` on to that peer. The peer checks the same with [`Self::is_behind`].
     #[must_use]
     pub(crate) fn may_announce(&self, edge: EdgeKey, origin: BrokerIndex) -> bool {
         contains(&self.behind.without, edge, origin)

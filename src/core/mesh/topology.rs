@@ -193,7 +193,7 @@ struct Changes {
     edges: bool,
     /// True if an observer record of another broker has changed.
     observers: bool,
-    /// True if other brokers may be behind silent edges than before.
+    /// True if the set of brokers behind silent edges may have changed.
     silences: bool,
     /// Other brokers whose key was added or removed.
     keys: BTreeSet<BrokerIndex>,
@@ -407,7 +407,7 @@ impl Topology {
         std::mem::take(&mut self.changes.keys)
     }
 
-    /// Returns true if the state of any edge has changed since the last call.
+    /// Returns true if the state of any edge, or the key or term of any broker, has changed since the last call.
     pub(crate) const fn take_changed(&mut self) -> bool {
         std::mem::replace(&mut self.changes.edges, false)
     }

@@ -29,7 +29,7 @@ pub(crate) fn count_dots(bytes: &[u8]) -> usize {
     usize::try_from(in_words).unwrap_or(usize::MAX) + in_rest
 }
 
-/// Returns true if a text has a word or more, all its bytes are graphic ASCII, and none of its tokens is empty.
+/// Returns true if a text has at least eight bytes, all its bytes are graphic ASCII, and none of its tokens is empty.
 #[inline]
 pub(super) fn is_plain(bytes: &[u8]) -> bool {
     let Some(last) = bytes.last_chunk::<WORD_BYTES>() else { return false };

@@ -60,7 +60,8 @@ pub(super) struct Notes {
 }
 
 impl Notes {
-    /// Adds a note, unless too many wait. Each wait for a note has a time limit, so a lost one is never taken for a success.
+    /// Adds a note. An answer or a takeover with contents is dropped if too many bytes wait; other notes are always added. Each wait
+    /// for a note has a time limit, so a lost one is never taken for a success.
     pub(super) fn push(&mut self, note: Note) {
         let is_crowded = self.bytes >= MQTT_PAGES_BYTES_MAX;
         let note = match note {

@@ -41,7 +41,7 @@ pub struct GroupMatch {
     pub name: QueueGroup,
     /// Members on this broker.
     pub locals: SmallVec<[Arc<Subscription>; 1]>,
-    /// Brokers with members, nearest first, then by name.
+    /// Brokers with members, nearest first, then by number.
     pub remotes: SmallVec<[RemoteMembers; 1]>,
     /// One of the unreachable brokers with members.
     unreached_at: Option<BrokerIndex>,
@@ -102,17 +102,18 @@ pub struct Match {
     pub homes: Vec<(Option<BrokerIndex>, HomeGroup)>,
     /// Interest of this broker's store of MQTT sessions.
     pub queued: Interest,
-    /// True if this broker has not read the subjects of its streams yet, so that [`Self::homes`] has it for every name.
+    /// True if this broker has not read the subjects of its streams yet, so that [`Self::homes`] lists this broker whatever the name
+    /// is.
     pub is_unopened: bool,
     /// True if the store on this broker has lost its streams, so that any name may be that of a missing one.
     pub has_lost_streams: bool,
-    /// True if a stream at another broker has stored the name, as far as this broker remembers.
+    /// True if the name matches a subject of a stream at another broker, as far as this broker remembers.
     pub is_stored_far: bool,
     /// Knowledge about the streams at another broker.
     pub far_streams: FarStreams,
     /// True if a responder matched. Observers are not responders.
     pub responders: bool,
-    /// True if there is a plain subscriber at another broker among the responders.
+    /// True if another broker gets the message for a plain subscriber that is no observer, or because its filters are not known here.
     pub far_responders: bool,
     /// True if the tenant's view of the mesh was complete.
     pub in_sync: bool,
@@ -482,7 +483,9 @@ impl<'t> Search<'t> {
         if table.is_unopened() {
             matched.homes.push((None, HomeGroup::Serves));
         }
-        // A list comes into doubt when its renewal waits on a slow edge. Its lossy subscribers must not slow publishers from then on.
+        // This comes before the unsynced brokers are added to `responding`. On a slow edge, a late renewal of its list of filters
+        // makes a broker unsynced. If its known subscribers are all lossy, it must stay in `lossy`, so that it does not slow
+        // publishers.
         if !matched.lossy.is_empty() {
             responding.sort_unstable();
             matched.lossy.sort_unstable();

@@ -16,7 +16,7 @@ const WAYS: usize = 4;
 const WAY_BITS: u32 = 2;
 /// Maximum number of entries in a bucket. It is small because each change copies the bucket.
 const BUCKET_ENTRIES: usize = 8;
-/// Number of entries below which a branch becomes a bucket again. The gap to the limit above avoids frequent conversions.
+/// Number of entries at or below which a branch becomes a bucket again. The gap to the limit above avoids frequent conversions.
 const MERGE_ENTRIES: usize = BUCKET_ENTRIES / 2;
 
 /// Key with a text.

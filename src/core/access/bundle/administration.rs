@@ -150,7 +150,7 @@ impl Section {
         }
     }
 
-    /// Returns the section with another tenant's part, in a fixed order. Its own revocations stay in force.
+    /// Returns the section with its `TenantPart` replaced, and with grants and rules sorted. Its earlier revocations stay in force.
     #[must_use]
     pub fn with_part(&self, part: TenantPart, revision: u64) -> Self {
         let TenantPart { mut grants, mut rules, owner_only_replies, revocations: new } = part;

@@ -32,7 +32,8 @@ impl Bundle {
     /// Returns addresses of other brokers that serve `tenant`, for a client that is connected to `here`. They are those that the
     /// tenant's edges reach, nearest first. At most [`OTHER_BROKERS_MAX`] brokers are considered.
     ///
-    /// A site has no others, and is not among them: a client that failed over would store its messages elsewhere.
+    /// Returns none if `here` is one of the tenant's sites, and never returns a site: a client that failed over would store its
+    /// messages elsewhere.
     pub fn addresses_elsewhere<'b>(
         &'b self,
         here: &'b NodeId,

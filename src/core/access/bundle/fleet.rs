@@ -182,7 +182,8 @@ impl<'r> Filled<'r> {
         !self.skips(name.as_str()) && tokens::matches(self.tokens(), name.tokens())
     }
 
-    /// A filter with a leading wildcard counts as covered. Each of its messages is checked by [`Self::matches`].
+    /// If `other` begins with a wildcard, the special names that it matches are ignored here. Each of its messages is checked by
+    /// [`Self::matches`].
     pub(crate) fn covers(self, other: &RawFilter) -> bool {
         !self.skips(other.as_str()) && tokens::covers(self.tokens(), other.tokens())
     }

@@ -53,7 +53,7 @@ impl Home {
         matches!(self, Self::Cell(_))
     }
 
-    /// Returns true if a broker can store the streams. One with a database serves only cells, and others only themselves.
+    /// Returns true if a broker can store the streams. It must belong to the home, and have a database exactly if the home is a cell.
     #[must_use]
     pub fn is_served_by(&self, broker: &NodeId, has_database: bool) -> bool {
         self.is_cell() == has_database && self.contains(broker)

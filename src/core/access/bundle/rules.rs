@@ -255,7 +255,7 @@ impl Section {
     }
 }
 
-/// Returns the name that rules see.
+/// Returns the name against which rules are matched: that of a retained MQTT message loses its prefix.
 #[inline]
 pub(crate) fn ruled(name: RawName<'_>) -> Result<RawName<'_>, Deny> {
     let ruled = ruled_name(name.as_str());

@@ -17,8 +17,8 @@ pub struct Credential {
 }
 
 impl Credential {
-    /// Returns the encoded credential of a principal: four texts after one byte of length, and then issuer and start of its
-    /// certificate, if they are known.
+    /// Returns the encoded credential of a principal: tenant, region, agent and serial number, each after one byte of length, and
+    /// then issuer and start of its certificate, if they are known.
     #[must_use]
     pub fn encode(principal: &Principal) -> Vec<u8> {
         let Principal { tenant, region, agent, serial, issuer, not_before, .. } = principal;

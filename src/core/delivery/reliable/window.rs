@@ -13,7 +13,7 @@ use crate::limits::{
 /// Round trips that a message may take on a bridge that loses packets. It waits one more for each repetition of an earlier packet.
 const LOSSY_ROUND_TRIPS: u64 = 3;
 
-/// Round trip up to which a window grows by one slice in each, in microseconds.
+/// Unit of round-trip time for the window's growth, in microseconds. The growth is proportional to the square of the whole units.
 const SHORT_WAY_MICROS: u64 = 50_000;
 
 /// Congestion window of one target.

@@ -2,12 +2,12 @@
 //!
 //! Because of the steps a large group is not announced again each time a member comes or goes.
 
-/// Number of steps. The last one stands for 235 members and more.
+/// Number of steps. The last one stands for 235 members, and is used for every count from 212 on.
 const STEPS: u8 = 24;
 /// Number of steps that are exact. Each later one stands for a quarter more than the previous one.
 const EXACT: u8 = 8;
 
-/// Number of members of a queue group with one filter, exact up to 8 and then within an eighth.
+/// Number of members of a queue group with one filter, exact up to 8, then within an eighth, and capped at 235.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Members(u8);
 

@@ -102,7 +102,8 @@ impl Pulled {
         self.since = now;
         self.retry_ms = if self.retry_ms == 0 { INTEREST_RETRY_MS } else { self.retry_ms * 2 };
         self.retry_ms = self.retry_ms.min(INTEREST_RETRY_MS_MAX);
-        // The origin can confirm only a list without large groups. The sum of any other one must not fit.
+        // The checksum omits the sizes of queue groups. If a group has several members, an impossible checksum requests the whole
+        // list.
         let no_list = Sum { digest: 0, count: u64::MAX };
         let have = if self.list.large_groups > 0 { no_list } else { self.list.sum() };
         Pull { have, ..self.state() }
@@ -253,7 +254,7 @@ impl Pulled {
 /// Applies changes to a list until it is full, and adds those that the table needs to `taken`.
 fn apply(list: &mut List, changes: Vec<Change>, filters_max: usize, taken: &mut Taken) {
     let more_bytes = changes.iter().filter(|change| change.add).map(|change| change.interest.held_bytes()).sum();
-    // Without memory, only removals are taken.
+    // Without memory, only the removals before the first addition are applied.
     let filters_max = if list.reserve(more_bytes) { filters_max } else { 0 };
     for Change { add, interest, members } in changes {
         if add && list.len() >= filters_max {

@@ -256,7 +256,7 @@ impl Streams {
         }
     }
 
-    /// Ends the stream of a broker that has left the fabric.
+    /// Ends the stream of a broker whose incarnation has changed.
     pub(crate) fn forget(&mut self, puller: BrokerIndex) {
         self.streams.remove(&puller);
     }

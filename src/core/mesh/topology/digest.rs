@@ -9,10 +9,10 @@ use crate::hash::fnv1a;
 /// Number of buckets in a digest.
 pub const BUCKETS: usize = 64;
 
-/// Digest of all records of one broker.
+/// Digest of the link keys, edge states and observer records that one broker knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Digest {
-    /// Hash of all records.
+    /// Hash of all these records.
     pub root: u64,
     /// Hash of each bucket. Empty if only `root` is sent.
     pub buckets: Vec<u64>,

@@ -40,7 +40,7 @@ impl Incarnations {
     }
 
     /// Notes that an incarnation must end, because its link key is certified by a certificate that the broker no longer
-    /// has. It replaces the last one, which is greater if the clock was ahead.
+    /// has. The value replaces that of the last call, which may be greater if the clock was ahead.
     pub const fn leave(&mut self, incarnation: u64) {
         self.over = incarnation;
     }

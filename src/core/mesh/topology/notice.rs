@@ -102,7 +102,7 @@ impl Topology {
         }
         let bytes = SilenceNotice::signed_bytes(&self.fabric, &edge, epoch, self.incarnation, number);
         let end = Consent { incarnation: self.incarnation, signature: self.crypto.sign(&bytes) };
-        // The peer would get the notice only after the silence.
+        // The notice is not sent over this edge, because the peer would get it only after the silence.
         self.adopt_notice(place, SilenceNotice { edge, epoch, by, number, end }, key);
     }
 

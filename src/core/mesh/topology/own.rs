@@ -29,7 +29,7 @@ impl Topology {
         }
     }
 
-    /// Returns the brokers that edges which are up join with this one, for whatever tenants.
+    /// Returns the brokers that this one reaches over edges that are up, whatever tenants these carry.
     #[must_use]
     pub fn reached(&self) -> BTreeSet<BrokerIndex> {
         let links = self.edges().filter_map(|(_, [a, b], cost)| Some(Link { a, b, cost: cost?, own: None }));

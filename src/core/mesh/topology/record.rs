@@ -1,7 +1,7 @@
 //! Link-state records, in which two brokers announce the state of the connection (*edge*) between them, and the exact bytes that they sign.
 //!
 //! An edge is up if both ends have signed that, and down if either has. Both signatures are for one epoch of the edge,
-//! which is one bridge. No record names a tenant.
+//! which is one bridge. The *lesser* end is the broker with the lesser name. No record names a tenant.
 
 use super::{HomeRecord, Observer, SilenceNotice};
 use crate::name::{Label, NodeId};

@@ -49,7 +49,7 @@ impl Topology {
         }
         self.changes.edges = true;
         self.changes.keys.insert(broker);
-        // Neighbours may know by now what is true.
+        // The next tick compares digests, because neighbours may have valid records of that broker by now.
         self.compared = None;
     }
 

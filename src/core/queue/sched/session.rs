@@ -241,8 +241,8 @@ impl SessionLanes {
         self.overflowed
     }
 
-    /// Queues a frame in the lane of its class; where a full lane follows the rule of its class. A refused frame is dropped. Reliable messages
-    /// must ask for room before, see [`Self::ask`]. Copies for observers need not.
+    /// Queues a frame in the lane of its class. A full `live` lane drops its oldest frames, and other full lanes refuse the new one.
+    /// A refused frame is dropped. Reliable messages must ask for room before, see [`Self::ask`]. Copies for observers need not.
     pub fn push(&mut self, class: Class, frame: QueuedFrame, now: Time) -> Pushed {
         // A stuck session is about to be closed, so it gets no room beyond its limits.
         let frame = if frame.admitted && self.is_stuck(now) { frame.admitted(false) } else { frame };

@@ -2,7 +2,7 @@
 //!
 //! Such memory cannot be reclaimed. So it is reserved before anything is made, and a request without room is refused.
 //! Reservations take at most half of a node's memory; messages need the other half. A tenant may reserve as much as
-//! is left free after it (dynamic thresholds, Choudhury and Hahne 1998): one tenant gets half of the memory, the next
+//! is left free after it (dynamic thresholds, Choudhury and Hahne 1998): one tenant gets half of the reservable memory, the next
 //! one half of the rest, and there is always room for one more. [`TENANT_RESERVED_BYTES_MIN`] are always free for every
 //! tenant. Queues need some seconds to make room, so while they exceed their memory, only light tenants can reserve more.
 

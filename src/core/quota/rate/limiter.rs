@@ -1,9 +1,10 @@
 //! Rate limiter of one session. It takes tokens from the session's own buckets and from those of its tenant.
 //!
 //! Every message is charged once, even if the session tries it several times. Messages of classes without
-//! acknowledgements are granted or refused at once. Messages of reliable classes wait: their tokens are reserved, and
-//! the session learns the exact time at which they are valid. So a waiting session gets its turn, however many other
-//! sessions send requests. When a session ends or limits change, reserved and unused tokens are returned.
+//! acknowledgements are granted or refused at once, unless a stream may store them or they acknowledge a stored one. All other
+//! messages wait: their tokens are reserved, and the session learns the exact time at which they are valid. So a waiting session gets
+//! its turn, however many other sessions send requests. When a session ends or limits change, reserved and unused tokens are
+//! returned.
 
 use std::sync::Arc;
 
