@@ -29,7 +29,7 @@ pub fn log(by: &str, at: UnixTime, items: &[String]) -> usize {
     count
 }
 
-/// Logs one item of this moment.
+/// Logs a change of one item, with the current time.
 pub fn log_now(by: &str, what: String) {
     log(by, unix_now(), &[what]);
 }
@@ -41,7 +41,7 @@ pub struct Removals(Mutex<BTreeMap<TenantId, Recent>>);
 #[derive(Debug, Default)]
 struct Recent {
     logged: usize,
-    /// Those without a line, by client and stream. `None` stands for the streams that exceed the limit.
+    /// Sums of the removals that got no log line of their own, by client and stream. `None` stands for the streams that exceed the limit.
     sums: BTreeMap<(String, Option<String>), Sum>,
 }
 

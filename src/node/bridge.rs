@@ -75,8 +75,8 @@ struct Dialled {
 }
 
 impl Candidate {
-    /// Time limit for the peer's hello, and again for its allowed set. It is shorter on the side that dialled, because
-    /// that side can retry, unless the way is long.
+    /// Time limit for the peer's hello, and again for its allowed set. It is shorter on the side that dialled, because that side
+    /// can retry. There it grows with the round-trip time.
     fn handshake_timeout(&self) -> Duration {
         let longest = Duration::from_millis(HANDSHAKE_MS_MAX);
         if self.dialled.is_none() {
@@ -130,14 +130,15 @@ async fn hold_edge(
         Ok(taken) => taken,
         Err(ended) => return ended,
     };
-    // The previous bridge of the edge was cancelled. It releases the turn when it has ended.
+    // The previous bridge of the edge was cancelled. It releases the lock `turn` when it has ended.
     let turn = tokio::select! {
         biased;
         () = cancel.cancelled() => None,
         turn = status.turn.lock() => Some(turn),
     };
     let ended = match turn {
-        // The peer believes the greater of the incarnations in hello and link key. After a clock was ahead, that is the old one.
+        // The hello may have the old incarnation. The peer uses the greater of those in hello and link key, which is the old one if
+        // this broker's clock was ahead.
         Some(_) if context.shared.incarnation() != own_incarnation => {
             Ended::new(Failure::Closed, "this broker has begun a new incarnation during the handshake")
         }

@@ -149,7 +149,7 @@ pub struct Config {
     pub unknown_edges: Vec<EdgeConfig>,
     /// Addresses that the controller has named for the edges that this node dials.
     pub fetched_addresses: BTreeMap<Label, HostPort>,
-    /// Addresses of tunnels that it has named for them.
+    /// Addresses of tunnels that the controller has named for these edges.
     pub fetched_tunnels: BTreeMap<Label, HostPort>,
 }
 

@@ -51,7 +51,7 @@ struct Task {
     /// Role of the store in which the home has read its rows.
     role: Role,
     roles: watch::Receiver<Role>,
-    /// Term that the mesh was told last, or 0.
+    /// Term (number of the takeover in a cell) that was last announced to the mesh, or 0.
     announced_term: u64,
     is_announcing_term: bool,
     /// True while a job waits until the store has caught up.
@@ -60,22 +60,22 @@ struct Task {
     withheld: Vec<Action>,
     /// Tenants whose home or site names this broker, but does not fit its store, each with the reason.
     unfit: Vec<(TenantKey, &'static str)>,
-    /// List of brokers that names this one.
+    /// The cell, a list of brokers, that names this one.
     cell: Option<bundle::Home>,
-    /// Ports for the refusals of tenants that are not served here.
+    /// Internal sessions (*ports*) that send the refusals for tenants that are not served here.
     refusing: BTreeMap<TenantKey, Port>,
     ledger: Ledger,
     served: BTreeMap<TenantKey, Box<Served>>,
     /// Tenants with messages in the queues of the mesh.
     backlog: BTreeSet<TenantKey>,
-    /// Tenants with pulls from other brokers, or with copies. They follow the routes.
+    /// Tenants with pulls from other brokers, or with sources or mirrors (*copies*). They must learn of changed routes.
     routed: BTreeSet<TenantKey>,
     retries: Retries,
     /// Tenants whose subjects are being read or subscribed to.
     opening: BTreeSet<TenantKey>,
     /// Tenants with stored rows that are opened next.
     unopened: BTreeSet<TenantKey>,
-    /// Tenants that have left `unopened`, and whose tables are still marked.
+    /// Tenants that have left `unopened`, and whose routing tables are still marked as unopened.
     marked: BTreeSet<TenantKey>,
     /// Number of running listings of the store's tenants, and of markings that are not in force yet.
     listings: usize,
@@ -218,7 +218,7 @@ impl Task {
     fn on_joined(&mut self, done: Result<Done, JoinError>) {
         match done.map_err(JoinError::try_into_panic) {
             Ok(done) => self.on_done(done),
-            // The home would wait for the result for ever.
+            // Pass the panic on, because the home would otherwise wait for the result for ever.
             Err(Ok(panic)) => std::panic::resume_unwind(panic),
             Err(Err(_runtime_ends)) => {}
         }

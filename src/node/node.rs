@@ -148,7 +148,7 @@ impl Node {
         &self.context
     }
 
-    /// Returns when the node must end because its control half or its home has failed. Otherwise it never returns.
+    /// Returns when the node must end because its control task or its task for streams (*home*) has failed. Otherwise it never returns.
     pub async fn broken(&self) {
         self.broken.cancelled().await;
     }
@@ -179,7 +179,7 @@ impl Node {
     }
 }
 
-/// Starts the control half and the home, and waits until the home has subscribed to its streams. Returns a token that is cancelled
+/// Starts the control task and the home, and waits until the home has subscribed to its streams. Returns a token that is cancelled
 /// if one of them fails.
 async fn start_owners(
     context: &Context,
@@ -192,7 +192,7 @@ async fn start_owners(
     if let Some(file) = SubjectsFile::restore(&context.config().state_dir, driver.control_mut()) {
         context.tasks.spawn(file.run(Arc::clone(&unwritten), context.stop.clone()));
     }
-    // The control half must outlive all other tasks, because they send commands to it while they end.
+    // The control task must outlive all other tasks, because they send commands to it while they end.
     let control = control_task::run(driver, queue, context.clock, unwritten, CancellationToken::new());
     tokio::spawn(watch("the control half", control, broken.clone()));
     context.tasks.spawn(watch("the home of streams", home::run(context.clone(), requests), broken.clone()));

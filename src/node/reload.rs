@@ -136,7 +136,8 @@ impl Held {
         pieces: Vec<Piece>,
         complete: bool,
     ) -> Result<bool, Refused> {
-        // This comes first, because a stranger's version must not stop the re-signer.
+        // This comes first, because the version of a bundle from an unlisted signer must not raise `newest_seen`, which would stop
+        // the re-signer.
         let is_listed = check_signer(&signed, &context.trust().signers(), unix_now());
         is_listed.map_err(|error| Refused::new(BundleRefusal::of_file(&error), error))?;
         let standing = self.holding.standing(&signed.head, &signed.digest);

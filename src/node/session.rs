@@ -67,9 +67,9 @@ enum End<P: std::fmt::Display + std::fmt::Debug> {
     Ours(Deny),
 }
 
-/// Runs one session until either side ends it. The time limit for its hello starts at `began`. `place` is the place of its
-/// handshake. The transport uses `transport_bytes` of additional memory. The state of the session is boxed. Otherwise each
-/// future that passes it on would reserve memory for it during the whole session.
+/// Runs one session until either side ends it. The time limit for its hello starts at `began`. `place` is the slot of its
+/// handshake. The transport uses `transport_bytes` of additional memory. The state of the session is boxed. Otherwise each future
+/// that passes it on would reserve memory for it during the whole session.
 pub(crate) fn run<S, M>(
     context: Context,
     stream: S,
@@ -100,7 +100,7 @@ where
     drop(place);
     let listing = Listing::new(&session.context, presence.tenant.key(), session.machine.id());
     let end = session.serve(began).await;
-    // The queue of a client that reads is short, and not worth a word in the log.
+    // Log the messages that are lost in closing only if the client had stopped reading. Otherwise they are few.
     let was_blocked = session.pump.is_blocked();
     let dropped = session.dropped();
     session.close(&end).await;
@@ -179,7 +179,8 @@ where
         })
     }
 
-    /// Greets the client, and takes a place with `bytes` of memory. From then on, the tenant pays for the connection.
+    /// Greets the client, counts it against the limits for sessions, and reserves `bytes` of memory. From then on, the tenant pays
+    /// for the connection.
     fn admit(&mut self, bytes: usize) -> Result<Presence, Deny> {
         let principal = self.machine.principal();
         self.context.counters.sessions_opened.add(1);
@@ -219,7 +220,7 @@ where
         let principal = self.machine.principal();
         if self.context.logs_connection(principal) {
             let (why, agent) = (end.to_string(), principal.agent().map(tracing::field::display));
-            // The cause is in the last clause, so each one is cut by itself.
+            // Escaping truncates long texts, and the cause is in the last clause. So each clause is escaped separately.
             let clauses: Vec<_> = why.splitn(5, ": ").map(|clause| Escaped(clause.as_bytes()).to_string()).collect();
             let why = clauses.join(": ");
             tracing::info!(session = self.machine.id(), remote = %self.remote, tenant = %principal.tenant(), agent,
@@ -309,7 +310,7 @@ where
         }
     }
 
-    /// Does the work for the session's pulls.
+    /// Does the work for the session's *pulls*, its requests for messages from consumers of streams.
     fn tend(&mut self, now: Time) {
         if self.machine.handle().is_some_and(|handle| handle.pulls().is_some()) {
             self.tends_at = self.machine.tend(now, &mut self.effects);
@@ -572,7 +573,7 @@ const fn probe_due(last_input: Time, pings: u32) -> Time {
 /// prevents all clients from connecting to one neighbour at once.
 const fn spread(lame_duck_ms: u64, session: u64) -> u64 {
     let half = lame_duck_ms / 2;
-    // The low bits of the products of consecutive numbers have no pattern (Knuth's multiplicative hash).
+    // Knuth's multiplicative hash spreads consecutive session numbers evenly. The shift drops its low bits, which have a pattern.
     half + (session.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 11) % (lame_duck_ms - half + 1)
 }
 

@@ -52,7 +52,7 @@ pub struct Prepared {
     pub trust: Live<Trust>,
     /// Shared state of the engine.
     pub shared: Arc<Shared>,
-    /// Driver of the control half.
+    /// Driver of the control plane, which the control task runs.
     pub driver: Driver,
     /// Clock of the node.
     pub clock: Clock,
@@ -218,7 +218,7 @@ pub(crate) fn check_tenant_leaves(config: &Config, now: UnixTime) -> Result<(), 
     Ok(())
 }
 
-/// Returns the sections in force. If all tenants share names here and the bundle says nothing about these, no edge carries them.
+/// Returns the sections in force. If shared names are configured and the bundle has no section for them, adds one that no edge carries.
 pub(crate) fn sections(config: &Config, bundle: &Bundle, now: UnixTime) -> Vec<Arc<Section>> {
     let mut sections: Vec<_> = bundle.sections_at(now).collect();
     let has_shared = sections.iter().any(|section| section.tenant.is_shared());
@@ -228,8 +228,8 @@ pub(crate) fn sections(config: &Config, bundle: &Bundle, now: UnixTime) -> Vec<A
     sections
 }
 
-/// Returns the names that clients may write here. Also returns configured shared names that have an owner in this bundle, and
-/// that are therefore not shared.
+/// Returns the rules for the names that clients may use here. Also returns configured shared names that have an owner in this
+/// bundle, and that are therefore not shared.
 fn naming(config: &Config, bundle: &Bundle) -> (Naming, Vec<String>) {
     let shared = config.broker_shared_destinations.iter().map(|name| name.name().as_str().to_owned());
     let regions = bundle.head().nodes.iter().map(|entry| entry.node.region().clone());
@@ -256,7 +256,7 @@ pub(crate) fn policy(epoch: u64, tenants: Arc<Tenants>, config: &Config, bundle:
     Policy::new(epoch, tenants).naming(naming).sinks(config.broker_cross_tenant_sinks.clone())
 }
 
-/// Creates the shared state and the control half.
+/// Creates the shared state and the driver of the control plane.
 fn assemble(
     config: &Config,
     live: &Live<Trust>,

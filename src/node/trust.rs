@@ -275,7 +275,8 @@ impl Trust {
         (begins > now).then_some(begins)
     }
 
-    /// Returns advice about this node's certificate before its start, and in the last third of its validity.
+    /// Returns advice about this node's certificate before its start, and from the last third of its validity on. With a
+    /// controller, the advice begins in the last quarter.
     pub(crate) fn identity_remark(&self, now: UnixTime) -> Option<String> {
         if let Some(begins) = self.identity_ahead(now) {
             return Some(format!(

@@ -145,7 +145,7 @@ impl Connection {
         self.state.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 
-    /// Ends a turn. The place was given to `admitted`.
+    /// Ends a turn. `admitted` is the payer at its start, to which the place was given.
     fn finish(self: &Arc<Self>, admitted: Payer, nanos: u64, has_ended: bool) {
         let is_woken = if has_ended {
             self.state.store(GONE, Ordering::Release);

@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::net::handshakes::{HandshakeSlot, Handshakes};
 use crate::net::quic_driver::Driver;
 
-/// Returns the next connection, with one of at most `places_max` places. Returns `None` when `until` is cancelled.
+/// Returns the next connection, with one of at most `places_max` handshake slots (*places*). Returns `None` when `until` is cancelled.
 pub(crate) async fn accepted(
     context: &Context,
     endpoint: &quinn::Endpoint,

@@ -45,7 +45,7 @@ pub(super) struct Follower<'b> {
     pieces: Vec<Piece>,
     /// Version of this end's bundle for which the peer's claim of a newer one was accepted once.
     excused: Option<(u64, u64)>,
-    /// Timing for which this end has asked in its dial; `None` if the peer has dialled.
+    /// True if this end has asked for a metered edge in its dial; `None` if the peer has dialled.
     asked_metered: Option<bool>,
 }
 
@@ -160,7 +160,7 @@ impl<'b> Follower<'b> {
         Ok(())
     }
 
-    /// Ends the bridge if the bundle wants another timing than that of its dial. A connection cannot change its timers.
+    /// Ends the bridge if the edge has become metered since the dial, or is no longer metered. A connection cannot change its timers.
     fn check_timing(&self, holding: &Holding) -> Result<(), Ended> {
         match self.asked_metered {
             Some(asked) if asked != holding.bundle().is_metered(self.link.edge().name()) => {
@@ -229,7 +229,7 @@ impl<'b> Follower<'b> {
         self.gossip.has_next()
     }
 
-    /// Applies both sets here.
+    /// Applies the sets of tenants that the edge sends and accepts, to the tenants' connections and to the routes.
     async fn apply(&mut self) {
         let command = self.apply_to_connections();
         self.context.control.apply(vec![command]).await;

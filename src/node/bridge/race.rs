@@ -32,8 +32,9 @@ where
 
 /// Tries UDP, and a tunnel when UDP has failed or has had its head start. Returns a success, or both errors.
 ///
-/// A change of the transport needs a new bridge, so the tunnel must not win only because the peer or the link has returned between two packets of
-/// UDP. Therefore UDP is repeated while the tunnel waits, and gets a last attempt of `grace` when the tunnel is ready.
+/// A later change of the transport needs a new connection, so the tunnel must not win only because the peer or the network came
+/// back between two UDP attempts. Therefore UDP is repeated while the tunnel waits, and gets a last attempt of `grace` when the
+/// tunnel is ready.
 pub(super) async fn udp_first<T, E, U>(
     udp: impl Fn() -> U,
     tunnel: impl Future<Output = Result<T, E>>,

@@ -28,7 +28,7 @@ impl BridgeRuntime {
     pub fn start(threads: usize) -> std::io::Result<Self> {
         let processors = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let threads = if threads > 0 { threads } else { (processors / 2).max(1) };
-        // A single thread runs the tasks and waits for the end.
+        // With one thread, the thread that waits for the stop signal also runs the tasks.
         let mut builder = if threads > 1 { Builder::new_multi_thread() } else { Builder::new_current_thread() };
         builder.thread_name("bridges").event_interval(EVENT_INTERVAL).enable_all();
         if threads > 1 {

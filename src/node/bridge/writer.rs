@@ -62,7 +62,7 @@ pub(super) async fn run(context: &Context, connection: &quinn::Connection, link:
     }
 }
 
-/// Returns the end of a connection that was not configured as a bridge.
+/// Returns the reason to end a connection that lacks the congestion controller of bridges.
 pub(super) fn without_window() -> Ended {
     Ended::new(Failure::Closed, "the connection has no send window")
 }

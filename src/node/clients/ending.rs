@@ -1,7 +1,8 @@
 //! Tracks the clients whose certificates expire soon, for warnings.
 //!
-//! The certificate of the connection counts, so a program that has not loaded its renewed file is among them. The open connections
-//! are in the session registry. Many devices connect only for a moment, so the broker also remembers the clients of the last day.
+//! It checks the certificate that a connection has presented, so it also finds a program that has not loaded its renewed file. The
+//! open connections are in the session registry. Many devices connect only for a moment, so the broker also remembers the clients
+//! of the last day.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -46,7 +46,8 @@ fn addresses(file: &Path) -> Option<BTreeMap<Label, HostPort>> {
     format::after_version_line(&text, format::FIRST).ok()?.lines().map(entry).collect()
 }
 
-/// A certificate that has begun ranks above one from a clock that was ahead. Otherwise the later end decides.
+/// Returns the key and the rank of a file's leaf certificate. One whose validity has begun ranks above one that was issued while a
+/// clock was ahead. Otherwise the later expiry ranks higher.
 fn key_and_rank(file: &Path) -> Option<(KeyId, (bool, UnixTime))> {
     let now = UnixTime::of_millis(unix_ms());
     let text = glocal_core::access::pem::certificates(&read_bounded(file, PEM_BYTES_MAX).ok()?).ok()?.to_string();

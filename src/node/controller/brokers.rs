@@ -20,7 +20,7 @@ pub struct Brokers(Mutex<BTreeMap<NodeId, Known>>);
 
 #[derive(Debug)]
 struct Known {
-    /// State by the directory alone.
+    /// State according to the controller's directory alone.
     planned: BrokerState,
     /// Start of its last call since the controller's start.
     called: Option<Time>,
@@ -94,7 +94,7 @@ impl Brokers {
         known.health.take_if(|_| !sends_reports);
     }
 
-    /// Notes that a broker rests after its present call.
+    /// Notes that a broker *rests* after its present call: it suspends its long polling, because it has a metered edge.
     pub fn note_rest(&self, node: &NodeId, now: Time) {
         if let Some(known) = self.0.lock().get_mut(node) {
             known.reached = Some(now);

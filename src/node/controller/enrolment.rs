@@ -25,7 +25,7 @@ pub struct Enrolment {
     /// Current problems, by the work that has them.
     warnings: Mutex<BTreeMap<&'static str, String>>,
     is_settling: AtomicBool,
-    /// Incarnation of this broker's controller, or 0 while that takes no reports of problems.
+    /// Incarnation of this broker's controller, or 0 while the controller accepts no health reports.
     pub health_to: AtomicU64,
     /// Present once this broker's controller has started.
     pub releases: OnceLock<Box<dyn Releases>>,

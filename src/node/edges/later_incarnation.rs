@@ -10,7 +10,7 @@ pub struct LaterIncarnation(watch::Sender<Reports>);
 pub(crate) struct Reports {
     /// Latest incarnation of this node that other brokers know.
     pub(crate) later: u64,
-    /// Latest incarnation that the node must leave.
+    /// Latest incarnation that the node must replace with a new one.
     pub(crate) over: u64,
     /// Latest incarnation that a neighbour has refused because it lies too far in the future.
     pub(crate) refused: u64,

@@ -36,7 +36,7 @@ reasons! {
         Silent = "silent",
         /// The peer broke the protocol, or sent data that the edge does not allow.
         Fault = "fault",
-        /// The peer closed the bridge.
+        /// One of the two ends closed the bridge.
         Closed = "closed",
         /// Another running broker has the same name.
         DuplicateNode = "duplicate-node",
@@ -78,7 +78,7 @@ pub struct ConnectionState {
     pub failure: Option<Failure>,
     /// Description of the failure, or of the silence.
     pub detail: String,
-    /// Time of the last change between up and down.
+    /// Time at which it came up or went down, or at which the kind of its failure changed.
     pub since: Time,
     /// True if this side dialled the current bridge.
     pub dialled: bool,

@@ -32,7 +32,7 @@ pub(super) enum Done {
     Subscribed(TenantKey, Vec<Answer>),
     /// Other brokers know them, too.
     Announced(TenantKey, Vec<Answer>),
-    /// The interests of a session store are in force, so these answers may leave.
+    /// The routing table has the filters of an MQTT session store, so these answers may be sent.
     Interested(TenantKey, Vec<(Attachment, Event)>),
     TermAnnounced,
     Nothing,

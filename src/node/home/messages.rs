@@ -22,7 +22,7 @@ use crate::context::Context;
 impl Task {
     /// Returns true if a tenant's messages can be taken: the home has room for them, or they are refused.
     pub(super) fn has_room(&self, tenant: TenantKey) -> bool {
-        // Refusals that wait for the processor have no other limit.
+        // Take nothing while earlier refusals wait to be sent, because nothing else bounds their queue.
         let is_behind = self.refusing.get(&tenant).is_some_and(Port::is_behind);
         !is_behind && (self.home.has_room(tenant) || !self.served.contains_key(&tenant) || !self.may_answer())
     }
@@ -37,7 +37,7 @@ impl Task {
         }
     }
 
-    /// Tells the home of the brokers with pulls, and of the origins of copies, that were lost or found.
+    /// Tells the home about changed routes to brokers with pulls, and to the origins of sources and mirrors (*copies*).
     pub(super) fn follow_routes(&mut self) {
         for tenant in std::mem::take(&mut self.routed) {
             let Some(served) = self.served.get_mut(&tenant) else { continue };
@@ -72,7 +72,7 @@ impl Task {
             // The tenant may have got another home since the messages were queued.
             let is_served = self.served.contains_key(&tenant) || self.open(tenant);
             let is_answering = is_served && self.may_answer();
-            // The home dates each operation by the backlog, so that no lease ends while its acknowledgement is queued.
+            // Tell the home when the oldest queued message arrived, so that no lease expires while its acknowledgement is queued.
             self.home.set_backlog(tenant, since);
             self.batch.work.begin();
             for arrival in arrivals {

@@ -21,14 +21,14 @@ use crate::streams::store_mismatch;
 impl Task {
     /// Returns true if no other broker can have changed the rows that the home has read.
     pub(super) fn may_answer(&self) -> bool {
-        // In this order, because the lease may already be that of a later term.
+        // Check the lease before the role, because the lease may already be that of a later term.
         self.context.streams.store().may_answer() && *self.roles.borrow() == self.role
     }
 
     /// Lets the home decide, and returns the actions that may be carried out.
     pub(super) fn allowed_actions(&mut self, now: Now) -> Vec<Action> {
         let mut allowed = self.home.take_settled();
-        // A home that decides nothing more needs no limit for withheld answers.
+        // The home is not polled while actions are withheld, so their list needs no limit.
         if self.withheld.is_empty() {
             self.withheld = self.home.poll(now);
         }
@@ -55,13 +55,14 @@ impl Task {
         }
     }
 
-    /// Tells the mesh a new term, once this broker wants the messages of all stored tenants. Tells it when the term has ended.
+    /// Announces a new term to the mesh, once this broker's routing tables accept the messages of all stored tenants. Also
+    /// announces the end of the term.
     pub(super) fn announce_term(&mut self) {
         let term = match self.role {
             Role::Active { term } if self.listings == 0 || term == self.announced_term => term,
             Role::Active { .. } | Role::Standby | Role::Embedded => 0,
         };
-        // Two jobs could overtake each other.
+        // Only one announcement runs at a time, because two jobs could overtake each other.
         if term == self.announced_term || self.is_announcing_term {
             return;
         }
@@ -74,7 +75,7 @@ impl Task {
         });
     }
 
-    /// Applies the commands that close the ports of tenants. After a term, they wait for [`CELL_LINGER_MS`].
+    /// Applies the commands that close the ports of tenants. On a standby, they first wait for [`CELL_LINGER_MS`].
     pub(super) fn close_ports(&mut self, closings: Vec<(TenantKey, Command)>) {
         if closings.is_empty() {
             return;
@@ -105,7 +106,7 @@ impl Task {
             }
             unfit.extend(store_mismatch(&store, has_database).map(|reason| (tenant.key(), reason)));
         }
-        // A broker that no list names would hold the database, and get no messages.
+        // A broker that no cell lists must not take the database over, because it would get no messages.
         self.context.streams.store().set_candidate(cell.is_some());
         self.cell = cell;
         if unfit != self.unfit

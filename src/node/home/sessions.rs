@@ -14,7 +14,7 @@ use glocal_stream::keeper::SessionsReport;
 
 use super::{Done, Task};
 
-/// Changes of one session store's interests on their way into the routing table.
+/// Changes of one session store's subscription filters (*interests*) on their way into the routing table.
 #[derive(Default)]
 pub(super) struct Interests {
     commands: Vec<Command>,
@@ -39,7 +39,8 @@ impl Task {
         section.mqtt().is_some() && self.store_in(&section).is_some()
     }
 
-    /// Makes publishers wait for the sessions of the tenants that are not open yet, and frees those of all other tenants.
+    /// Marks the MQTT session stores that are not open yet as opening, so that publishers wait for them. Turns off those that this
+    /// broker does not serve.
     pub(super) fn review_session_stores(&self) {
         for tenant in self.context.shared.tenants().iter() {
             if !self.stores_sessions(tenant) {

@@ -170,7 +170,7 @@ impl Task {
             })
         });
         self.home.set_rights(key, rights_of(&self.context, &served.port));
-        // The store admits rows by generation, so it must be asked again.
+        // The store checks the generation of a tenant's rows when it opens them, so they must be opened again.
         if served.generation != generation || has_switched {
             served.generation = generation;
             self.reopen(key);
@@ -194,7 +194,7 @@ impl Task {
         }
     }
 
-    /// Subscribes to the subjects of a tenant's streams. If they cannot be read, known ones stay.
+    /// Subscribes to the subjects of a tenant's streams. If they cannot be read, the subscriptions to known subjects stay.
     pub(super) fn subscribe(&mut self, tenant: TenantKey, subjects: Subjects) {
         let of_bundle = self.context.shared.tenants().by_key(tenant).cloned();
         if let Some(of) = of_bundle.filter(|of| matches!(subjects, Subjects::Unreadable) && self.stores_sessions(of)) {

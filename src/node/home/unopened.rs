@@ -29,7 +29,7 @@ impl Task {
             .iter()
             .filter(|tenant| tenant.section().store_at(node).is_some_and(|store| store.terms.generation > 1));
         stored.extend(moved.map(|tenant| tenant.key()));
-        // So is one whose streams are lost, so that publishers learn of that.
+        // A tenant whose streams are lost is opened, too, so that publishers learn of the loss.
         let lost = tenants.iter().filter(|tenant| self.context.streams.missing.has(tenant.id()));
         stored.extend(lost.map(|tenant| tenant.key()));
         stored.sort_unstable();
@@ -39,8 +39,8 @@ impl Task {
         self.listings -= 1;
     }
 
-    /// Marks the tenants whose site this broker is, without waiting for the list of the store. Until then, their publishes would go
-    /// to the home.
+    /// Marks the tenants whose site this broker is, without waiting for the store's list of tenants. Without the mark, their
+    /// publishes would go to their main store meanwhile.
     pub(super) fn mark_sites(&mut self) {
         let shared = &self.context.shared;
         let is_site =
@@ -51,7 +51,7 @@ impl Task {
         }
     }
 
-    /// Marks those of some tenants that are served here and not open. [`Self::on_marked`] follows.
+    /// Marks the routing tables of the given tenants that are served here and not open yet. [`Self::on_marked`] follows.
     fn mark(&mut self, mut stored: Vec<TenantKey>) {
         self.listings += 1;
         // A message may have begun to open a tenant meanwhile. Its subjects are just as unknown.
@@ -66,7 +66,7 @@ impl Task {
         });
     }
 
-    /// Notes that the marks are in force. From now on, no message for a stream can pass the home.
+    /// Notes that the marks are in force. From now on, no message for a stream can bypass the home.
     pub(super) fn on_marked(&mut self, tenants: Vec<TenantKey>) {
         self.listings -= 1;
         for tenant in tenants {

@@ -1,7 +1,7 @@
 //! Congestion control for QUIC connections between brokers. It makes [`SendWindow`] quinn's congestion controller, and limits the
 //! writes by it.
 //!
-//! quinn owns the controller, so the controller and the writing task share their account in [`SharedWindow`].
+//! quinn owns the controller, so the controller and the writing task share their count of the bytes in flight in [`SharedWindow`].
 
 use std::any::Any;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -59,7 +59,7 @@ struct SharedWindow {
     packet_bytes: AtomicU64,
     /// Configured rate in bytes per second; 0 if there is none.
     configured: AtomicU64,
-    /// Flag of the connection's tunnel, if it has one.
+    /// True while the link of the connection's tunnel loses many packets. Unset without a tunnel.
     tunnel_is_lossy: OnceLock<Arc<AtomicBool>>,
     is_idle: AtomicBool,
     was_idle: AtomicBool,
@@ -159,7 +159,7 @@ impl Controller for Measuring {
     }
 
     fn on_congestion_event(&mut self, _now: Instant, _sent: Instant, _is_persistent: bool, lost_bytes: u64) {
-        // quinn reports a router's mark as a loss of no bytes.
+        // quinn reports a router's ECN mark as a loss of no bytes.
         if lost_bytes == 0 { self.window.on_marked() } else { self.window.on_lost(lost_bytes) }
     }
 

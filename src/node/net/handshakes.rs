@@ -120,8 +120,8 @@ impl HandshakeSlot {
         self.remote
     }
 
-    /// Records that the peer has sent data. From now on, it has [`HANDSHAKE_ANSWER_MS`] for each answer before an equal
-    /// new connection may take its place.
+    /// Records that the peer has sent data. From now on, it has [`HANDSHAKE_ANSWER_MS`] for each answer before a new connection
+    /// from a network with equally many places may evict it.
     pub fn on_data(&self) {
         self.peer.has_answered.store(true, Ordering::Relaxed);
     }

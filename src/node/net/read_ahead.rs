@@ -25,7 +25,8 @@ pub(crate) const AHEAD_BYTES: usize = 64 * 1024;
 /// Number of bytes after which a small buffer pauses at the end of a record. TLS would otherwise read on until its caller's buffer
 /// is full, and keep the last record until the next read.
 const PAUSE_BYTES: usize = 4 * 1024;
-/// Number of bytes in one read from which a large buffer stays for the next read. No cache of the allocator has pieces of its size.
+/// Minimum number of bytes in one read for which a large buffer is kept for the next read. The allocator caches no blocks of that
+/// buffer's size.
 const BUSY_BYTES: usize = 16 * 1024;
 
 /// Byte stream of a session.
@@ -40,7 +41,7 @@ pub(crate) trait Transport: AsyncRead + AsyncWrite + Unpin + Send {
     fn rest(&mut self) {}
 }
 
-/// QUIC has windows instead.
+/// QUIC limits its buffers with flow control windows, so it needs none of these methods.
 impl Transport for tokio::io::Join<quinn::RecvStream, quinn::SendStream> {}
 
 impl Transport for Box<tokio_rustls::server::TlsStream<ReadAhead<tokio::net::TcpStream>>> {

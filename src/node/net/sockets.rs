@@ -27,7 +27,7 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-/// Returns the next step after this error of opening a port, with its separator, or an empty text.
+/// Returns advice to append to the message of an error in opening a port, or an empty text.
 #[must_use]
 pub fn advice(error: &io::Error) -> &'static str {
     match error.kind() {

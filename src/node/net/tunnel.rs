@@ -118,7 +118,7 @@ async fn carry(
 ) {
     let mut writing = pin!(write(output, &socket));
     tokio::select! {
-        // It cannot end before `finish`.
+        // The writer cannot end before `Socket::finish`.
         () = &mut writing => return,
         () = unused.cancelled() => {}
         () = socket.ended() => {}

@@ -53,7 +53,7 @@ fn named(file: &Path, overrides: &[(String, String)]) -> Result<Named, StoreErro
     config::named(&text, file, overrides, config::environment()).map_err(faulty)
 }
 
-/// Embedded store of a broker that does not run. Its threads have the user of the first call. Dropping it closes the files.
+/// Embedded store of a broker that does not run. Its threads run as the user who makes the first call. Dropping it closes the files.
 #[derive(Debug)]
 pub struct OfflineStore(Local);
 
@@ -73,7 +73,7 @@ impl OfflineStore {
         self.0.blocking()?.restore_rows(&tenant, standing, key, input)
     }
 
-    /// Gives a tenant the state that its export lacks.
+    /// Restores the state that a tenant's export lacks, such as that it was closed or erased.
     ///
     /// # Errors
     /// The store cannot be written.

@@ -94,7 +94,7 @@ async fn metrics_page(State(context): State<Context>, headers: HeaderMap) -> Res
 /// A node whose certificate has expired is not ready.
 ///
 /// Nor is a home that refuses the streams of a tenant, or a broker of a cell that could not serve its streams. A standby is ready.
-/// The query `exclude=streams` leaves these checks out, for a probe that takes all clients away from a broker that is not ready.
+/// The query `exclude=streams` leaves these checks out, for a readiness probe whose failure would divert all clients from the broker.
 async fn ready(State(context): State<Context>, uri: Uri) -> Response {
     if context.lame_duck.is_cancelled() {
         return (StatusCode::SERVICE_UNAVAILABLE, "leaving\n").into_response();

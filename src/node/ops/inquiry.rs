@@ -76,7 +76,7 @@ pub(crate) async fn usage_of(
         .await
 }
 
-/// Returns this broker's step of a message, for the operator.
+/// Returns this broker's step in the trace of a message, for the operator.
 ///
 /// # Errors
 /// A text for the operator.

@@ -199,7 +199,7 @@ impl NodeCollector {
         counters(e, "handshakes_refused", "Refused certificates", happened(refused))
     }
 
-    /// Adds the sums over all tenants whose home this broker is.
+    /// Adds this broker's state in its cell, if it belongs to one.
     fn cell(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let Some(cell) = self.context.streams.store().cell_status() else { return Ok(()) };
         let is_active = cell.role != glocal_store::Role::Standby;

@@ -72,7 +72,7 @@ fn report(context: &Context, sizes: &Sizes) -> Outlook {
     let mut growth = context.streams.growth.lock();
     let now = context.clock.now();
     if let Some(open) = &sizes.sites {
-        // Rows that are read again may be those of an import.
+        // Forget the sizes of tenants whose rows are not read: an import may replace them, which is no growth.
         growth.tenants.retain(|tenant, _| open.get(tenant).is_some_and(Option::is_some));
     }
     let tenants = context.shared.tenants();
@@ -108,7 +108,7 @@ fn site(context: &Context, tenant: &Tenant, sizes: &Sizes, growth: &mut Growth, 
     let open = sizes.sites.as_ref().map(|sites| sites.get(&tenant.key()).copied());
     let rate =
         open.flatten().flatten().and_then(|bytes| growth.tenants.entry(tenant.key()).or_default().note(now, bytes));
-    // A tenant with rows is opened at the start.
+    // A tenant with rows is opened at the start, so one that is not open stores nothing.
     let stored_bytes = open.and_then(|open| open.unwrap_or(Some(0)));
     let room_bytes = quota_bytes.saturating_sub(stored_bytes.unwrap_or(0));
     Some(SiteOutlook {

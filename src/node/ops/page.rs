@@ -5,7 +5,7 @@
 //! | `GET /`, `GET /page/FILE` | | the files of `web/`. They are the same on all brokers, and contain no data |
 //! | `POST /page/secret` | a key | a secret, see [`crate::page_keys`] |
 //! | `GET /page/state` | a secret | problems, charts, the map and one table |
-//! | `GET /page/trace` | a secret | this broker's step of a message's way |
+//! | `GET /page/trace` | a secret | this broker's step in the trace of a message |
 //!
 //! Keys and secrets travel in `Authorization`, and not in a cookie: browsers send a cookie to all ports of a host, and add it to the
 //! requests of other sites. The page keeps its secret in `sessionStorage`, which belongs to one origin and one tab.

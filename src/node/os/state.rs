@@ -116,7 +116,7 @@ fn load<T>(path: PathBuf, wrong: &str, parse: impl Fn(&str) -> Option<T>) -> Res
     parsed.map(Some).map_err(|source| StateError { path, what: "cannot be read".to_owned(), source: Some(source) })
 }
 
-/// Stores numbers, also on a full disk. A broker without streams has no reserve.
+/// Stores numbers, also on a full disk. A broker without streams has no reserved disk space, so the file is then overwritten in place.
 fn store(dir: &Path, name: &str, text: &str) -> Result<(), StateError> {
     let path = dir.join(name);
     let write = || match glocal_files::replace(&path, text.as_bytes(), SECRET) {

@@ -46,7 +46,7 @@ impl Administration {
 fn serves(bundle: &Bundle, context: &Context, tenant: &TenantId) -> bool {
     bundle.head().resigner.as_ref() == Some(&context.shared.node)
         && bundle.section(tenant.as_str()).is_some_and(|section| {
-            // Such a tenant's administrators use the controller's port.
+            // The administrators of a tenant that is sealed against this node use the controller's port instead.
             !section.administrators.agents.is_empty() && !section.is_sealed_against(&context.shared.node)
         })
 }

@@ -45,7 +45,7 @@ const FAILURES: usize = Fault::ALL.len() + ResignHold::ALL.len();
 pub struct Resigner {
     pub(crate) signer: BundleSigner,
     pub(crate) administration: Administration,
-    /// Number of bundles that were signed and applied.
+    /// Number of renewals that were signed and applied. Bundles with changes of tenants do not count.
     pub signed: Counter,
     failures: [Counter; FAILURES],
     tries: Mutex<Tries>,
@@ -150,7 +150,7 @@ pub(crate) struct Administration {
     pub(crate) responders: Mutex<BTreeSet<TenantId>>,
     pub(crate) served: Mutex<Served>,
     pub(crate) waiting: Mutex<Vec<Waiting>>,
-    /// Changes that each tenant may still make, in seconds of `TENANT_CHANGE_SECONDS`.
+    /// Rate limit of each tenant's changes. A bucket gains one token a second, and a change costs `TENANT_CHANGE_SECONDS` tokens.
     pub(crate) rates: Mutex<BTreeMap<TenantId, TokenBucket>>,
     /// Earliest time of the next bundle with changes.
     pub(crate) not_before: Mutex<Time>,

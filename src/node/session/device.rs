@@ -30,7 +30,7 @@ use crate::net::read_ahead::Transport;
 use crate::trust::PeerChain;
 use crate::turns;
 
-/// Runs one connection, and then the rest of its session. `place` is the place of its handshake.
+/// Runs one connection, and then the rest of its session. `place` is the slot of its handshake.
 pub(super) fn run<S: Transport>(
     context: Context,
     stream: S,
@@ -231,7 +231,7 @@ impl<S: Transport> Device<S> {
         session.advise(now);
     }
 
-    /// Splits the session into the end of its connection, which frees the socket and the place, and the rest.
+    /// Splits the session into a future that closes the connection and frees its session slot, and the state that outlasts the connection.
     fn part(
         self,
         end: &End<MqttEnd>,

@@ -1,5 +1,5 @@
 //! Listeners for clients: TLS over TCP, and QUIC. A client holds one of a limited number of handshake slots (*places*) until its
-//! certificate is verified.
+//! session is admitted or refused.
 
 pub(crate) mod carrier;
 pub(crate) mod http;
@@ -150,7 +150,7 @@ async fn tls_handshake(
     let chain = PeerChain::new(tls.peer_certificates().unwrap_or_default());
     // Many HTTP clients name no protocol.
     let settled = tls.alpn_protocol().or(alpn.filter(|alpn| *alpn == ALPN_HTTP));
-    // A proxy's session has the role of a native one, and only the ports of these offer its protocol.
+    // A NATS session of `glocal proxy` has the role of a native one. Only the ports of native sessions offer its ALPN.
     let settled = if settled == Some(ALPN_NATS) { Some(ALPN_NATIVE) } else { settled };
     if let Err(reason) = require_alpn(settled, alpn) {
         refused(context, place, reason);

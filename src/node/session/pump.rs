@@ -173,7 +173,7 @@ impl<S: Transport> Pump<S> {
         self.is_large
     }
 
-    /// Returns the messages that the lanes have dropped since the last call.
+    /// Returns the list of messages that the lanes have dropped, and that are not counted yet.
     pub(super) const fn drops(&mut self) -> &mut Drops {
         &mut self.drops
     }

@@ -19,7 +19,7 @@ const SLACK_BYTES: usize = 2 * 1024;
 /// Additional memory for large batches, including the data that the stream reads ahead.
 pub(super) const LARGE_READ_BYTES: usize = 2 * LARGE_BATCH_BYTES + AHEAD_BYTES;
 
-/// Read buffer. Its memory is no larger than the first operation needs.
+/// Read buffer. It grows beyond its usual size only as far as the first operation needs.
 #[derive(Debug)]
 pub(super) struct ReadBuffer {
     bytes: BytesMut,
@@ -29,8 +29,8 @@ pub(super) struct ReadBuffer {
     needs: usize,
     /// Number of bytes to read before processing.
     batch: usize,
-    /// True if the last read filled a record of a large batch. The next one will probably follow soon, so the memory stays. The
-    /// session has reserved it.
+    /// True if batches are large, and the last read brought at least a full TLS record. The next one will probably follow soon, so
+    /// the memory stays. The session has reserved it.
     is_busy: bool,
 }
 
@@ -68,7 +68,7 @@ impl ReadBuffer {
         2 * self.batch
     }
 
-    /// Returns the memory that the buffer may use without a reservation: a batch after an operation that lacks one record.
+    /// Returns the memory that the buffer may use without a reservation: its usual size and one more TLS record.
     const fn free(&self) -> usize {
         self.space() + RECORD_BYTES
     }

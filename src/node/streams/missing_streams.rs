@@ -115,7 +115,7 @@ pub(crate) fn detect(config: &Config, bundle: &Bundle) -> io::Result<()> {
     let has_store = has(STORE_FILE) || has("streams.log") || has_segments || config.stream_store.is_some();
     let has_orphaned_key = !has_store && has("stream-key");
     if has(FILE) {
-        // An empty list stays only while it answers a sign that would come back.
+        // An empty list stays only while a master key lacks its store, which the next start would take for a loss again.
         let is_done = !has_orphaned_key && read(&file)?.is_empty();
         return if is_done { glocal_files::remove(&file) } else { Ok(()) };
     }

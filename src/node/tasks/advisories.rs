@@ -23,7 +23,7 @@ pub(crate) async fn run(context: Context) {
 /// Gives a publisher turns until its queue is empty.
 async fn publish_queue(context: Context, mut publisher: AdvisoryPublisher) {
     turns::pay_as(publisher.tenant());
-    // The first turn was given to an unknown client.
+    // The first turn was scheduled as that of an unknown client. End it, so that the work waits for the tenant's turn.
     turns::pause().await;
     let mut effects = Effects::default();
     loop {

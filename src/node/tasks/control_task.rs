@@ -26,7 +26,7 @@ const SETTLE_MS: u64 = 1_500;
 /// Interval of [`Driver::tick`], in milliseconds.
 const SWEEP_MS: u64 = 1_000;
 
-/// Runs the control half until `stop` is cancelled.
+/// Runs the control task until `stop` is cancelled.
 pub(crate) async fn run(
     driver: Driver,
     mut queue: ControlQueue,

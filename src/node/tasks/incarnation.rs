@@ -17,7 +17,8 @@ use crate::context::Context;
 use crate::os::state;
 use crate::trust::{NodeLinkCrypto, admit_by};
 
-/// Longest pause between two decisions, in milliseconds. They depend on the wall clock, whose correction wakes no task.
+/// Pause between two decisions while no new incarnation is needed, in milliseconds. They depend on the wall clock, whose correction
+/// wakes no task.
 const LOOK_MS: u64 = 1_000;
 
 /// Starts a new incarnation whenever a report requires one, until the node ends.
@@ -102,7 +103,7 @@ async fn begin(context: &Context, incarnation: u64) -> Result<(), BeginError> {
     let trust = context.trust();
     let crypto = NodeLinkCrypto::make(&context.shared.fabric, trust.identity(), incarnation, admit)?;
 
-    // While this task holds the turns of all edges, no bridge runs.
+    // While this task holds the lock `turn` of every edge, no bridge runs.
     let statuses = context.edges.list();
     let end_bridges = || {
         for status in &statuses {
@@ -116,7 +117,7 @@ async fn begin(context: &Context, incarnation: u64) -> Result<(), BeginError> {
     }
     let begun = NewIncarnation { incarnation, crypto: Box::new(crypto), now: context.clock.now() };
     context.control.apply(vec![Command::Change(Change::NewIncarnation(Box::new(begun)))]).await;
-    // Bridges that wait for a turn have sent a hello with the previous incarnation.
+    // Bridges that wait for that lock have sent a hello with the previous incarnation.
     end_bridges();
     context.bridges.later_incarnation.forget_after(incarnation);
     if context.trust().identity().chain() != trust.identity().chain() {

@@ -40,7 +40,7 @@ pub(crate) struct Unwritten {
 }
 
 impl Unwritten {
-    /// Takes the changes of the control half.
+    /// Takes the changes of the control plane.
     pub(crate) fn collect(&self, control: &mut Control) {
         let changes = control.take_stream_subjects();
         if !changes.is_empty() {
@@ -70,7 +70,7 @@ pub(crate) struct SubjectsFile {
 }
 
 impl SubjectsFile {
-    /// Gives the stored subjects to the control half. Returns `None` if the file must stay as it is, because a later release wrote it.
+    /// Gives the stored subjects to the control plane. Returns `None` if the file must stay as it is, because a later release wrote it.
     pub(crate) fn restore(state_dir: &Path, control: &mut Control) -> Option<Self> {
         let path = state_dir.join(FILE);
         let read = read(&path);
@@ -84,7 +84,7 @@ impl SubjectsFile {
         for (tenant, subjects) in read.iter().flatten() {
             control.restore_stream_subjects(tenant, subjects);
         }
-        // The control half reports the tenants that it has taken as changes, so the others leave the file.
+        // The control plane reports each tenant that it has accepted as a change, so the next write drops all others from the file.
         Some(Self { path, tenants: Tenants::new(), written: read.ok() })
     }
 
@@ -126,7 +126,7 @@ impl SubjectsFile {
         let path = self.path.clone();
         let tenants = self.tenants.clone();
         let write = move || {
-            // The old file must not outlive its truth.
+            // If the write fails, remove the old file, because it is out of date.
             glocal_files::replace(&path, text(&tenants).as_bytes(), SECRET)
                 .inspect_err(|_| drop(glocal_files::remove(&path)))?;
             std::io::Result::Ok(tenants)

@@ -114,7 +114,7 @@ pub(crate) fn mqtt_server_config(
     let builder = rustls::ServerConfig::builder_with_provider(provider).with_protocol_versions(&versions)?;
     let mut config = verifying_server(builder, ServerCertificates::new(trust), trust, Expected::Device);
     config.require_ems = oldest != OldestTls::V12WithoutEms;
-    // rustls counts the header of a record, but not its encryption.
+    // The limit of rustls includes the header of a record, but not the bytes that encryption adds.
     config.max_fragment_size = Some(MQTT_RECORD_BYTES_MAX - RECORD_CIPHER_BYTES);
     Ok(Arc::new(config))
 }

@@ -31,7 +31,7 @@ pub(super) struct PeerVerifier {
 /// Peers that a verifier accepts.
 #[derive(Debug)]
 pub(super) enum Expected {
-    /// Clients on native ports. They need a certificate, unless an anonymous tenant is configured.
+    /// Clients on the native, NATS and HTTP ports. They need a certificate, unless an anonymous tenant is configured.
     Client,
     /// Clients on `mqtt_port`, with the same rules.
     Device,

@@ -124,7 +124,7 @@ impl<'d> Dial<'d> {
         Ok(self.candidate(connection, carrier)?)
     }
 
-    /// Counts an attempt, and returns its settings.
+    /// Counts an attempt, and returns its QUIC configuration.
     fn begin(&self) -> Result<quinn::ClientConfig, Ended> {
         self.status.dials.add(1);
         let config = bridge_client_config(&self.context.trust, self.configured.peer.clone());
@@ -147,7 +147,7 @@ fn grace(tunnelled: &Candidate) -> Duration {
     (3 * tunnelled.connection.rtt()).clamp(least, Duration::from_millis(DIAL_MS_MAX))
 }
 
-/// Returns the last failure with an answer, or else the last one. `otherwise` is the reason if there is none.
+/// Returns the most informative failure, and the last one among equals. `otherwise` is the reason if there is none.
 fn most_telling(failed: Vec<Failed>, otherwise: &str) -> Failed {
     let telling = failed.into_iter().max_by_key(|failed| weight(&failed.ended));
     telling.unwrap_or_else(|| Ended::new(Failure::Unreachable, otherwise).into())
@@ -163,7 +163,7 @@ fn of_both([of_udp, of_tunnel]: [Failed; 2]) -> Failed {
     Failed { ended, ..of_udp }
 }
 
-/// An answer of the peer tells more than one of a proxy, and that more than none.
+/// Ranks a failure by how informative it is: an answer of the peer, then one of a proxy or a TLS inspector, then no answer.
 const fn weight(ended: &Ended) -> u8 {
     match ended.failure {
         Failure::Unreachable => 0,

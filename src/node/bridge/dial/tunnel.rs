@@ -26,7 +26,7 @@ pub(super) fn is_proxied(config: &Config, address: &HostPort) -> bool {
     config.proxy.as_ref().is_some_and(|proxy| proxy.serves(address.host(), address.port()))
 }
 
-/// Connects to `peer` through a new tunnel. `inner` and `name` are those for UDP.
+/// Connects to `peer` through a new tunnel. `inner` and `name` are the QUIC configuration and the server name, as for a dial over UDP.
 pub(in super::super) async fn connect(
     context: &Context,
     peer: &NodeId,

@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// Congestion control of a link without and with losses, each with the effect of its lack.
+/// Congestion control algorithms for links without and with losses, each with the effect on tunnels if the kernel refuses it.
 const FOR_CLEAN_LINKS: (&str, &str) = ("cubic", "may add delay");
 const FOR_LOSSY_LINKS: (&str, &str) = ("bbr", "are slow on a link that loses packets");
 

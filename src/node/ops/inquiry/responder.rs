@@ -93,7 +93,7 @@ fn refuse(context: &Context, tenant: &Tenant, inquiry: &Inquiry) -> Refusal {
     Refusal::new(RefusalCode::Role, "only the tenant's administrators and superusers may ask this")
 }
 
-/// Encodes a report. Its lists are halved until it fits into one message.
+/// Encodes a report. Its lists of sessions and agents are halved until it fits into one message, or until they have one row.
 fn fitted(context: &Context, mut report: Report) -> Bytes {
     loop {
         let payload = serde_json::to_vec(&report).unwrap_or_default();
@@ -106,7 +106,7 @@ fn fitted(context: &Context, mut report: Report) -> Bytes {
     }
 }
 
-/// Sends an answer. Without room, it waits until the port gives it up.
+/// Sends an answer. If its queue is full, retries until the answer is sent or the port gives it up.
 async fn send(context: &Context, tenant: &Tenant, port: &mut Port, answer: Response) {
     let shared = &context.shared;
     let mut effects = Effects::default();

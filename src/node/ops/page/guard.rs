@@ -94,7 +94,7 @@ pub(super) fn refuse(context: &Context, status: StatusCode, text: &str) -> Respo
 /// Returns true if a request has the marks of a browser.
 ///
 /// After DNS rebinding, a page asks its own origin without TLS. The browser then sends neither `Origin` nor `Sec-Fetch-Site`, and
-/// the page can switch `Referer` off. It can only change `Accept-Language`, for which runtimes of JavaScript send `*`.
+/// the page can switch `Referer` off. It can change `Accept-Language`, but not remove it. Runtimes of JavaScript send `*` there.
 fn is_from_browser(headers: &HeaderMap) -> bool {
     let has_browser_name = text_of(headers, header::USER_AGENT).starts_with("Mozilla/");
     OF_BROWSERS.iter().any(|name| headers.contains_key(*name))
@@ -113,7 +113,7 @@ fn text_of(headers: &HeaderMap, name: HeaderName) -> &str {
 }
 
 /// Returns true if `Host` names this machine. Other names are refused, because their owners can point them at any address (DNS
-/// rebinding). The port is free, so that a tunnel may have another one.
+/// rebinding). Any port is accepted, because an SSH tunnel may use another one.
 fn is_own_host(host: &str, local: Option<IpAddr>) -> bool {
     let Some(authority) = host.parse::<Authority>().ok().filter(|_| !host.contains('@')) else { return false };
     let name = authority.host();

@@ -61,7 +61,7 @@ pub(super) struct Charts {
 }
 
 impl Sampler {
-    /// Takes rare samples until the node ends.
+    /// Takes samples at long intervals, also while no page is open, until the node ends.
     pub(super) async fn run(self: Arc<Self>, context: Context) {
         let sampling = async {
             // The first sample is soon, so that the charts of a new broker have a line.

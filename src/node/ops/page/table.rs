@@ -16,7 +16,7 @@ pub(super) struct Query {
     pub(super) table: String,
     /// Text that a row must contain, in any case.
     pub(super) find: String,
-    /// Name of the column to sort by. Text rises, and numbers fall.
+    /// Name of the column to sort by. Text is sorted in ascending order, and numbers in descending order.
     pub(super) sort: String,
     pub(super) reverse: bool,
     /// Number of rows, up to [`PAGE_ROWS_MAX`].

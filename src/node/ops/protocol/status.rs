@@ -31,7 +31,7 @@ pub struct Status {
     /// Refused files, and a bundle that cannot be stored. The broker tries them again. Empty in a report for one tenant.
     #[serde(default)]
     pub pending: Vec<String>,
-    /// Advice in the last third of the validity of the broker's certificate, and after it.
+    /// Advice if the broker's certificate is not valid yet, expires soon, or has expired.
     pub certificate: Option<String>,
     /// Problems of the controller, or of the contact to it. Empty in a report for one tenant.
     #[serde(default)]

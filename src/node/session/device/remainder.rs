@@ -51,7 +51,8 @@ impl Drop for Listed {
     }
 }
 
-/// The place that pays for a remainder. So a tenant has a limited number of them, also while their wills wait for its rate.
+/// The slot that a remainder occupies: that of its connection, or one for parked sessions. So a tenant has a limited number of
+/// remainders, also while their wills wait for its rate limit.
 pub(super) enum Reservation {
     Connection(Arc<Presence>),
     Parked { _ticket: Ticket },
@@ -72,7 +73,7 @@ pub(super) struct Remainder {
 impl Remainder {
     /// Tells the machine that its connection has ended.
     pub(super) fn begin(&mut self, disconnect_kind: DisconnectKind) {
-        // After the next step, a new connection may have set its own address.
+        // Clear the address first. After `part`, a new connection may have set its own.
         if let Some(listed) = &self.listed {
             listed.handle.reconnect_from(None);
         }

@@ -88,7 +88,7 @@ struct Pipe {
 }
 
 impl Pipe {
-    /// Gives the true reason for the log, if the other end has given its client up.
+    /// Fails if the HTTP end of the pipe has given up a client that does not read, so that the log has the true reason.
     fn check(&self) -> io::Result<()> {
         if self.has_stalled.load(Ordering::Relaxed) {
             return Err(io::Error::other("the client does not read its answers"));
@@ -125,7 +125,8 @@ impl AsyncWrite for Pipe {
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
-    /// Waits for the last answer, too. It thus gets the time that a session has for its last frames, and no more.
+    /// Also waits until the last HTTP answer is written. That answer thus gets the time that a session has for its last frames, and
+    /// no more.
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.stream).poll_shutdown(cx))?;
         Pin::new(&mut self.served).poll(cx).map(|_| Ok(()))

@@ -42,7 +42,8 @@ pub(crate) fn start(context: &Context, listener: TcpListener, handshakes: &Hands
 }
 
 async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, place: Box<HandshakeSlot>) {
-    // MQTT has no probe of the broker, and a client may turn its own off. A failure leaves only such a client undetected.
+    // An MQTT broker cannot ping, and a client may turn its keep-alive off. If this call fails, only the loss of such a client goes
+    // undetected.
     let _ = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(TCP_PROBE_AFTER));
     let timeout = Duration::from_millis(MQTT_HANDSHAKE_MS_MAX);
     let client = tls_handshake(&context, &acceptor, stream, &place, timeout, None).await;

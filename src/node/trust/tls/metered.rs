@@ -17,7 +17,7 @@ use crate::os::random::rand_u64;
 /// Beginning of the connection id. Eight random bytes follow.
 const MARK: &[u8] = b"metered1";
 
-/// Way of a connection's packets.
+/// Transport of a connection's packets.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Way {
     Udp,

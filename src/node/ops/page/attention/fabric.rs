@@ -18,7 +18,7 @@ pub(super) fn find(inputs: &Inputs<'_>, reached: &BTreeSet<&str>, attention: &mu
     let samples = inputs.samples;
     let ends = samples.edges.iter().flat_map(|edge| &edge.ends).map(String::as_str);
     let mut lost: BTreeSet<_> = ends.filter(|broker| !reached.contains(broker)).collect();
-    // The problem of the edge says this of a neighbour.
+    // Leave out neighbours, because the problem of their edge already says that they cannot be reached.
     lost.retain(|broker| samples.own_edges.values().all(|own| own.peer != *broker));
     if !lost.is_empty() {
         let names: Vec<_> = lost.iter().copied().take(NAMED).collect();

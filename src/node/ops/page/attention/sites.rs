@@ -13,7 +13,7 @@ const STALLED_MS: u64 = 60_000;
 
 pub(super) fn find(inputs: &Inputs<'_>, attention: &mut Attention) {
     let copies = &inputs.samples.survey.copies;
-    // Each state is one kind, so that a cut hides no refusal.
+    // Each state has its own limit of listed problems, so that copies behind a network partition hide no refused copy.
     for state in CopyState::ALL {
         let held = copies.iter().filter(|(_, copy)| copy.state == state && is_held_up(copy));
         attention.add_first(held, |(tenant, copy)| held_up(&Owner::of(inputs, *tenant), copy));
