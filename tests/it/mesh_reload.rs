@@ -419,6 +419,24 @@ async fn a_cap_for_each_tenant_of_an_edge_comes_and_goes_with_the_configuration(
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_metric_changes_the_cost_at_both_ends_and_keeps_the_bridge() {
+    let fabric = Fabric::new();
+    let (global, a, _b) = start(&fabric).await;
+    let file = fabric.config(REGION_A);
+    let text = std::fs::read_to_string(&file).unwrap();
+    let ups = a.edge(EDGE_A).ups.value();
+    std::fs::write(&file, format!("{text}\nmetric = 1000\n")).unwrap();
+    for node in [&a, &global] {
+        let has_cost = async || {
+            let known = node.0.context().control.inspect().await.edges;
+            known.iter().any(|edge| edge.name == EDGE_A && edge.cost > Some(1000)).then_some(())
+        };
+        eventually("the new cost", has_cost).await;
+    }
+    assert_eq!(a.edge(EDGE_A).ups.value(), ups);
+}
+
 /// A newer bundle adds a broker. Running brokers accept its signed link state without a restart, because they use the current
 /// bundle and not that of their start.
 #[tokio::test(flavor = "multi_thread")]

@@ -122,6 +122,8 @@ struct OwnEdge {
     /// `Some` on a metered bridge.
     last_digest: Option<LastDigest>,
     peer_metric: u32,
+    /// True if an end has changed its metric since the cost was announced. Then even a small difference is no jitter.
+    has_new_metric: bool,
     /// Epoch that both ends have agreed on, while the bridge is up.
     epoch: Option<u64>,
     /// First such epoch of the bridge.
@@ -303,7 +305,7 @@ impl Topology {
         let Some(known) = self.edges.get(place) else { return false };
         let Some(end) = known.ends.iter().position(|broker| *broker == self.own) else { return false };
         if let Some(own) = self.own_edges.get_mut(&key) {
-            own.metric = metric;
+            own.set_metric(metric);
             return true;
         }
         let edge = OwnEdge {
@@ -314,6 +316,7 @@ impl Topology {
             is_tunnelled: false,
             last_digest: None,
             peer_metric: 0,
+            has_new_metric: false,
             epoch: None,
             first_epoch: None,
             proposed: 0,

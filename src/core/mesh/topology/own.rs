@@ -154,7 +154,9 @@ impl Topology {
     fn on_propose(&mut self, key: EdgeKey, epoch: u64, metric: u32) -> Result<(), LinkError> {
         self.check_date(epoch)?;
         let Some(own) = self.own_edges.get_mut(&key) else { return Ok(()) };
-        own.peer_metric = metric.min(LINK_COST_MAX);
+        let metric = metric.min(LINK_COST_MAX);
+        own.has_new_metric |= own.epoch.is_some() && metric != own.peer_metric;
+        own.peer_metric = metric;
         let agreed = own.proposed.max(epoch);
         own.epoch = Some(agreed);
         own.first_epoch.get_or_insert(agreed);
@@ -226,7 +228,8 @@ impl Topology {
         let cost = own.cost();
         let state = self.edges.get(place).and_then(|edge| edge.state.clone());
         let Some(LinkState::Up { epoch, revision, cost: known, ends: [_, theirs] }) = state else { return };
-        let differs = cost.abs_diff(known) > 1 && u64::from(cost.abs_diff(known)) * 4 > u64::from(known);
+        let exceeds_jitter = cost.abs_diff(known) > 1 && u64::from(cost.abs_diff(known)) * 4 > u64::from(known);
+        let differs = exceeds_jitter || (own.has_new_metric && cost != known);
         let rests = announced.is_some_and(|announced| now < announced.plus_millis(LINK_COST_HOLD_MS));
         if own.epoch != Some(epoch) || !differs || rests {
             return;
@@ -235,6 +238,7 @@ impl Topology {
         if let Some(ours) = self.consent(place, epoch, LinkStatement::Cost { revision, cost }) {
             if let Some(own) = self.own_edges.get_mut(&key) {
                 own.cost_announced = Some(now);
+                own.has_new_metric = false;
             }
             self.adopt(place, LinkState::Up { epoch, revision, cost, ends: [ours, theirs] }, None);
         }
@@ -265,6 +269,16 @@ impl Topology {
 }
 
 impl OwnEdge {
+    /// Sets the configured metric. The peer learns of a change from a repeated proposal, which keeps the epoch and so the routes.
+    pub(super) fn set_metric(&mut self, metric: u32) {
+        if std::mem::replace(&mut self.metric, metric) == metric || !self.up {
+            return;
+        }
+        self.has_new_metric = true;
+        let message = NeighbourMessage::Propose { epoch: self.proposed, metric: self.metric() };
+        self.messages.push(LinkMessage::Neighbour(message));
+    }
+
     /// Returns the configured metric, with the addition for a tunnel.
     const fn metric(&self) -> u32 {
         self.metric.saturating_add(if self.is_tunnelled { TUNNEL_METRIC } else { 0 })

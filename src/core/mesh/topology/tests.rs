@@ -290,6 +290,23 @@ fn metrics_of_both_sides_count() {
     assert_eq!(mesh.nodes[0].as_ref().unwrap().edges().next().unwrap().2, Some(10));
 }
 
+#[test]
+fn a_changed_metric_of_either_side_counts_without_a_new_epoch() {
+    let mut mesh = Mesh::new(3, &[[0, 1], [1, 2]]);
+    (0..2).for_each(|edge| mesh.set(edge, true));
+    mesh.converge();
+    (0..crate::limits::LINK_RTTS).for_each(|_| mesh.node(0).measured(key(0), 100));
+    let epoch = mesh.node(0).own_edges[&key(0)].epoch;
+    for (step, (end, metric, cost)) in (1..).zip([(0, 1, 2), (1, 100, 101), (1, 99, 100), (1, 0, 2), (0, 0, 1)]) {
+        mesh.node(end).add_own(key(0), &label("e0"), metric);
+        mesh.run_until_idle();
+        mesh.pass(step * crate::limits::LINK_COST_HOLD_MS);
+        assert_eq!(mesh.node(2).edges().next().unwrap().2, Some(cost), "metric {metric} at end {end}");
+    }
+    assert_eq!(mesh.node(0).own_edges[&key(0)].epoch, epoch);
+    mesh.check();
+}
+
 /// Returns the signature of a broker in its first incarnation.
 fn consent(signer: &str, bytes: &[u8]) -> Consent {
     Consent { incarnation: 10, signature: FakeLinkCrypto::new(&node(signer), 10).sign(bytes) }
