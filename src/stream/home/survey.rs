@@ -103,7 +103,7 @@ impl Home {
         }
         survey.cut();
         survey.damaged = self.faults.damaged;
-        survey.lost = self.faults.lost.refused + self.faults.lost.unavailable;
+        survey.lost = self.faults().lost.total();
         survey.is_complete = true;
     }
 }
@@ -119,7 +119,7 @@ mod tests {
     use crate::keeper::Quota;
 
     #[test]
-    fn many_tenants_take_several_steps() {
+    fn many_tenants_take_several_steps_and_their_losses_count() {
         let memory = Arc::new(Account::new(Arc::new(Pool::new(MemoryBounds::of_node(1 << 30)))));
         let quota = Quota {
             bytes: 1,
@@ -134,11 +134,13 @@ mod tests {
         for number in 0..=u32::try_from(2 * SURVEY_STEP_ITEMS).unwrap() {
             home.set(TenantKey(number), quota, 1, &memory, 7);
         }
+        home.members.get_mut(&TenantKey(0)).unwrap().keeper.lost.refused = 3;
         let mut survey = Survey::default();
         let completed = [(); 3].map(|()| {
             home.survey(&mut survey, Now { time: Time(0), unix_ns: 0 });
             survey.is_complete()
         });
         assert_eq!(completed, [false, false, true]);
+        assert_eq!(survey.lost, 3);
     }
 }

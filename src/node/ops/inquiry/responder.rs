@@ -65,7 +65,10 @@ async fn answer(job: &Job<'_>, tenant: &Arc<Tenant>, inquiry: &Inquiry) -> Resul
     let Some(asker) = asker else { return Err(refuse(context, tenant, inquiry)) };
 
     let answer = match question {
-        Question::Usage(query) => return Ok(fitted(context, job.usage(Some(tenant), query).await?)),
+        Question::Usage(query) => {
+            let report = job.usage(Some(tenant), query).await?;
+            return Ok(fitted(report, context.shared.max_payload_bytes as usize));
+        }
         Question::Trace(probe) => encode(&job.trace(tenant, asker, probe).await?),
         Question::Disconnect { session, run } => {
             encode(&disconnect(context, Some(tenant), session, run.as_deref(), &inquiry.sender.to_string())?)
@@ -93,16 +96,17 @@ fn refuse(context: &Context, tenant: &Tenant, inquiry: &Inquiry) -> Refusal {
     Refusal::new(RefusalCode::Role, "only the tenant's administrators and superusers may ask this")
 }
 
-/// Encodes a report. Its lists of sessions and agents are halved until it fits into one message, or until they have one row.
-fn fitted(context: &Context, mut report: Report) -> Bytes {
+/// Encodes a report. Its lists of sessions and agents are halved until it has at most `bytes_max`, or until they have one row.
+fn fitted(mut report: Report, bytes_max: usize) -> Bytes {
     loop {
         let payload = serde_json::to_vec(&report).unwrap_or_default();
-        let rows = report.sessions.len().max(report.agents.len());
-        if payload.len() <= context.shared.max_payload_bytes as usize || rows <= 1 {
+        let rows = report.sessions.len().max(report.agents.len()).max(report.stored.len());
+        if payload.len() <= bytes_max || rows <= 1 {
             return payload.into();
         }
         report.sessions.truncate(rows / 2);
         report.agents.truncate(rows / 2);
+        report.stored.truncate(rows / 2);
     }
 }
 
@@ -118,4 +122,19 @@ async fn send(context: &Context, tenant: &Tenant, port: &mut Port, answer: Respo
         effects.flush(shared, context.clock.now());
     }
     context.control.apply_for(tenant.key(), Command::end_finished(&mut effects.batch).collect()).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use glocal_engine::inquiry::usage::Stored;
+
+    use super::*;
+
+    #[test]
+    fn a_long_list_of_stored_sessions_is_cut_to_the_size_of_a_message() {
+        let report = Report { stored: vec![Stored::default(); 100], ..Report::default() };
+        let payload = fitted(report, 1024);
+        let report: Report = serde_json::from_slice(&payload).unwrap();
+        assert!(payload.len() <= 1024 && !report.stored.is_empty());
+    }
 }
