@@ -25,13 +25,12 @@ use super::installation::{DirArgs, Installation};
 use super::output::complain;
 use super::{socket, usage};
 
+mod release;
 mod spread;
 
 /// Longest wait for the brokers, without `--wait`.
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(50);
-/// Major and minor number of the first release that reads the keys of [`Control::require_new_keys`].
-const RELEASE_OF_NEW_KEYS: (u32, u32) = (0, 6);
 
 /// Flags of all commands that change a running fabric.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -158,19 +157,14 @@ impl Control {
         Ok(self.directory.turn()?)
     }
 
-    /// Fails if the controller still runs a release that cannot read a plan with the tenants of a broker, sites or `away_days`.
-    pub(crate) fn require_new_keys(&self) -> anyhow::Result<()> {
-        let status = socket::ask::<Status>(&self.installation.socket(), &Request::Status(None));
-        // A controller that is stopped starts with this program.
-        status.map_or(Ok(()), |status| check_release(&status.version))
-    }
-
     /// Edits the plan, and applies it.
     pub(crate) fn edit(&self, edit: impl FnOnce(&mut Draft) -> anyhow::Result<()>) -> anyhow::Result<Changed> {
         let turn = self.turn()?;
         let mut draft = turn.draft().map_err(advised)?;
         edit(&mut draft)?;
-        turn.apply(Change { plan: Some(draft.text()), ..self.change() }).map_err(advised)
+        let text = draft.text();
+        self.check_release(&text)?;
+        turn.apply(Change { plan: Some(text), ..self.change() }).map_err(advised)
     }
 
     /// Runs a decision about tokens or certificates with the newest files.
@@ -238,16 +232,6 @@ impl Control {
     }
 }
 
-fn check_release(version: &str) -> anyhow::Result<()> {
-    let mut numbers = version.split('.').map(|number| number.parse::<u32>().ok());
-    let release = numbers.next().flatten().zip(numbers.next().flatten());
-    if release >= Some(RELEASE_OF_NEW_KEYS) {
-        return Ok(());
-    }
-    let error = anyhow::anyhow!("the controller still runs {version}, which could not read the changed plan");
-    Err(with_hint(error, "nothing was changed; restart the controller with this program, and try again"))
-}
-
 /// Adds the next step to an error of a change.
 pub(crate) fn advised(error: ChangeError) -> anyhow::Error {
     match error {
@@ -296,16 +280,6 @@ mod tests {
     use glocal_fabric::files::FileError;
 
     use super::*;
-
-    #[test]
-    fn only_a_controller_that_cannot_read_the_plan_is_refused() {
-        for version in [env!("CARGO_PKG_VERSION"), "0.6.0", "0.6.3", "0.10.0", "1.0.0-rc.1"] {
-            assert!(check_release(version).is_ok(), "{version}");
-        }
-        for version in ["0.5.0", "0.5.12", "0.1.0", "", "next"] {
-            assert!(check_release(version).is_err(), "{version}");
-        }
-    }
 
     #[test]
     fn the_hint_for_the_root_key_follows_the_kind_of_error() {

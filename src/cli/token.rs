@@ -252,8 +252,6 @@ pub(super) fn add_broker(id: &NodeId, args: &BrokerArgs, change: &ChangeArgs, js
 fn create_for_broker(control: &Control, id: &NodeId, args: &BrokerArgs, uses: u32) -> anyhow::Result<CreatedToken> {
     let purpose = Purpose { broker: true, name: id.to_string() };
     Issuer::check_terms(&purpose, uses, args.ttl.as_secs())?;
-    // A controller of 0.5.0 cannot read a plan that limits the tenants of a broker.
-    control.require_new_keys()?;
     let broker = args.ports.broker(id.clone(), args.hosts.clone());
     let has_joined = glocal_controller::directory::reports::read(&control.directory, id).is_some();
     let before = control.directory.applied()?;

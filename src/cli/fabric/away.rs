@@ -28,7 +28,7 @@ With copied files, set 'away_days' in the plan, and use 'glocal fabric apply --o
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
-    /// Longest cut, from 1 to 240 days. Without it, nothing changes.
+    /// Longest cut, from 1 to 240 days. Without it or --off, nothing changes.
     #[arg(value_name = "DAYS", value_parser = units::away)]
     away: Option<Away>,
     /// Removes the setting. Certificates that exist keep their dates.
@@ -46,7 +46,6 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
             let (lines, document) = describe(&control, &control.directory.applied()?)?;
             return output::print(args.common.json, &document, |out| out.lines(&lines));
         }
-        control.require_new_keys()?;
         let changed = control.edit(|draft| {
             draft.set_away(args.away);
             Ok(())

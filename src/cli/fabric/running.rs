@@ -324,9 +324,7 @@ pub(super) fn apply(file: Option<&Path>, options: Options, yes: bool, common: &C
         directory.add_own_cas(&own_cas.unwrap_or_default())?;
         let text = given.map_or_else(|| directory.edited_text(), Ok)?;
         let new = directory.parse(&text).map_err(advised)?;
-        if new.away.is_some() || new.tenants.iter().any(TenantPlan::has_sites) {
-            control.require_new_keys()?;
-        }
+        control.check_release(&text)?;
         // A controller that has just started may be about to learn of changes that the directory has missed.
         drop(control.turn()?);
         let list_lost = || {

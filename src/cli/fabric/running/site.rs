@@ -49,7 +49,6 @@ pub(in crate::cli::fabric) struct Args {
 pub(super) fn add(args: &Args) -> anyhow::Result<ExitCode> {
     let control = args.common.change.control()?;
     control.installation.as_owner(|| {
-        control.require_new_keys()?;
         let changed = control.edit(|draft| {
             let id = tenant_id(draft.before(), &args.tenant)?;
             let site = new_site(draft.before().tenant(id.as_str()), args)?;
