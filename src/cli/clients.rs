@@ -4,9 +4,10 @@ use std::process::ExitCode;
 
 use glocal_enroll::Chain;
 use glocal_enroll::api::{self, ClientInfo};
+use glocal_fabric::diff::some;
 
 use super::control::tenant_id;
-use super::output::{Out, note};
+use super::output::{Out, complain, note};
 use super::token::{Actor, ActorArgs, call};
 use super::usage;
 
@@ -74,5 +75,21 @@ pub(super) fn list(actor: &Actor, tenant: Option<&str>) -> anyhow::Result<Vec<Cl
                 Ok(issuer.clients(tenant.as_ref())?)
             })
         }),
+    }
+}
+
+/// Warns of the clients that their tenant's rules for fleets do not confine to names of their own. `advice` is for those without a rule.
+pub(super) fn warn_of_confinement<'c>(clients: impl Iterator<Item = &'c ClientInfo> + Clone, advice: &str) {
+    let unconfined = |client: &ClientInfo| Some(format!("{} ({})", client.name, client.unconfined.as_ref()?));
+    let free = some(clients.clone().filter_map(unconfined));
+    if !free.is_empty() {
+        complain("warning", &format!("no rule for a fleet confines {free}; {advice}"));
+    }
+    let twins = some(clients.filter_map(|client| Some(format!("{} and {}", client.name, client.twin.as_ref()?))));
+    if !twins.is_empty() {
+        complain(
+            "warning",
+            &format!("{{agent}} gives the same names to {twins}; choose another name, or add {{region}} to the rules"),
+        );
     }
 }

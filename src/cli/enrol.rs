@@ -178,23 +178,8 @@ fn usable<'f>(folders: &'f [Folder], clients: &[ClientInfo], report: &mut Report
 /// Warns of the devices that the tenant's rules for fleets do not confine to names of their own.
 fn warn_of_rules(folders: &[&Folder], clients: &[ClientInfo]) {
     let names: BTreeSet<_> = folders.iter().map(|folder| folder.agent()).collect();
-    let listed = || clients.iter().filter(|client| names.contains(client.name.as_str()));
-    let free = some(listed().filter_map(|client| Some(format!("{} ({})", client.name, client.unconfined.as_ref()?))));
-    if !free.is_empty() {
-        complain(
-            "warning",
-            &format!(
-                "no rule for a fleet confines {free}; before you hand out their folders, add a rule or revoke them"
-            ),
-        );
-    }
-    let twins = some(listed().filter_map(|client| Some(format!("{} and {}", client.name, client.twin.as_ref()?))));
-    if !twins.is_empty() {
-        complain(
-            "warning",
-            &format!("{{agent}} gives the same names to {twins}; choose another name, or add {{region}} to the rules"),
-        );
-    }
+    let listed = clients.iter().filter(|client| names.contains(client.name.as_str()));
+    clients::warn_of_confinement(listed, "before you hand out their folders, add a rule or revoke them");
 }
 
 /// Warns of names that are in use elsewhere. Two devices with one name can read each other's messages.

@@ -19,6 +19,7 @@ use glocal_fabric::plan::{parse_part, render_part};
 use glocal_wire::bundle::{SignedRequest, decode_answer};
 use serde_json::json;
 
+use super::clients::warn_of_confinement;
 use super::connect::{ConnectArgs, connect};
 use super::control::WaitArgs;
 use super::failure::{may_have_arrived, outcome_unknown, with_hint};
@@ -223,10 +224,15 @@ impl Desk {
         }
         let mut version = held.version;
         if applies && !lines.is_empty() {
-            if part.has_fleet_rules() && !held.part.has_fleet_rules() {
+            let has_fleet_rules = part.has_fleet_rules();
+            if has_fleet_rules && !held.part.has_fleet_rules() {
                 self.check_releases().await?;
             }
+            let has_new_rules = part.rules != held.part.rules;
             version = self.ask(Some(TenantChange { base: base.unwrap_or(held.digest), part })).await?.version;
+            if has_fleet_rules && has_new_rules {
+                self.warn_of_enrolled().await;
+            }
         }
         output::print(json, &json!({"version": version, "differences": lines}), |out| {
             out.lines(&lines)?;
@@ -237,6 +243,17 @@ impl Desk {
             }
         })?;
         Ok((if applies || lines.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }, version))
+    }
+
+    /// Warns of enrolled clients that the rules in force do not confine. Only the controller has their list.
+    async fn warn_of_enrolled(&self) {
+        let Way::Port(controller) = &self.way else { return };
+        let call = controller.get::<Vec<api::ClientInfo>>(api::CLIENTS);
+        if let Ok(Ok(clients)) = tokio::time::timeout(self.timeout, call).await {
+            warn_of_confinement(clients.iter(), "if these are devices, add a rule for them");
+        } else {
+            output::complain("note", "the clients were not checked; 'glocal clients --json' marks unconfined ones");
+        }
     }
 
     /// Asks all brokers of the tenant if they know rules for fleets. On its own port, the controller checks that by itself.

@@ -42,10 +42,12 @@ impl Issuer<'_> {
         Ok(warnings)
     }
 
-    /// Marks those among all clients of a tenant that its rules for fleets leave free, or do not tell apart.
+    /// Marks those among all clients of a tenant that its rules for fleets leave free, or do not tell apart. An administrator is
+    /// meant to be free.
     pub(super) fn note_confinement(&self, tenant: &TenantId, clients: &mut [ClientInfo]) {
         let section = self.bundle.section(tenant.as_str());
         let Some(section) = section.filter(|section| section.rules.iter().any(AgentRule::is_for_fleet)) else { return };
+        let administrators = Vec::from_iter(section.administrators.agents.iter().map(|id| format!("{tenant}/{id}")));
         let mut namesakes: BTreeMap<String, Vec<usize>> = BTreeMap::new();
         for (position, client) in clients.iter_mut().enumerate().filter(|(_, client)| client.state != "revoked") {
             let mut parts = client.name.rsplit('/');
@@ -54,7 +56,9 @@ impl Issuer<'_> {
             if own.iter().any(|rule| rule.ignores_region()) {
                 namesakes.entry(agent.unwrap_or_default().to_owned()).or_default().push(position);
             }
-            client.unconfined = open_accesses(section, &own).map(str::to_owned);
+            if !administrators.contains(&client.name) {
+                client.unconfined = open_accesses(section, &own).map(str::to_owned);
+            }
         }
         for positions in namesakes.values().filter(|positions| positions.len() > 1) {
             for (position, other) in positions.iter().zip(positions.iter().cycle().skip(1)) {

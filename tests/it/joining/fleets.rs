@@ -29,7 +29,9 @@ fn an_administrators_rule_waits_for_old_brokers_and_then_confines_each_device() 
     assert!(operator.remarks(1, &apply).contains("plant/b1 has not reported that its release knows rules for fleets"));
     let _broker = site.run_site();
     eventually_blocking("the new report", || std::fs::read_to_string(&report).unwrap().contains('8').then_some(()));
-    operator.ok(&[&apply[..], &["--wait"]].concat());
+    let _enrolled = ["oven-1", "press-6"].map(|name| hub.joined_agent(name));
+    let warned = operator.remarks(0, &[&apply[..], &["--wait"]].concat());
+    assert!(warned.contains("no rule for a fleet confines acme/hq/oven-1 (read and write); if"), "{warned}");
     // The operator's next change keeps the rule.
     operator.ok(&["fabric", "add", "tenant", "beta", "--regions", "hq"]);
     assert_eq!(operator.json(&["tenant", "show", "--json", "--context", "admin"])["rules"][0]["agent"], "press-*");
