@@ -16,22 +16,44 @@ use crate::own_ca;
 /// items. The contents of sections are compared if both bundles have them.
 #[must_use]
 pub fn diff(before: &Bundle, after: &Bundle) -> Vec<String> {
-    diff_to_partial(before, after, |_| true)
+    let mut lines = Vec::new();
+    heads(&mut lines, before.head(), after.head());
+    let (old, new) = (&before.head().revocations, &after.head().revocations);
+    if old != new {
+        lines.push(format!("~ revocations of nodes: {} -> {}", old.len(), new.len()));
+        revocations(&mut lines, "revocation of nodes", old, new);
+    }
+    tenants(&mut lines, before, after, |_| true, sections);
+    lines
 }
 
-/// Works as [`diff`] for a bundle `after` that may lack sections of its tenants. A section of `before` that it lacks is a
-/// difference only if `is_removed` returns true for it.
+/// Works as [`diff`], but leaves out revocations and the changes of administrators, which every apply keeps by itself.
+///
+/// `after` may lack sections of its tenants. A section of `before` that it lacks is a difference only if `is_removed` returns true for it.
 #[must_use]
-pub fn diff_to_partial(before: &Bundle, after: &Bundle, is_removed: impl Fn(&Section) -> bool) -> Vec<String> {
+pub fn diff_of_plans(before: &Bundle, after: &Bundle, is_removed: impl Fn(&Section) -> bool) -> Vec<String> {
     let mut lines = Vec::new();
-    let old = before.head();
-    let new = after.head();
-    changed(&mut lines, "fabric", &old.fabric, &new.fabric);
-    changed(&mut lines, "max payload", &old.max_payload_bytes, &new.max_payload_bytes);
+    heads(&mut lines, before.head(), after.head());
+    let compare = |lines: &mut Vec<String>, old: &Section, new: &Section| sections(lines, &with_kept(old, new), new);
+    tenants(&mut lines, before, after, is_removed, compare);
+    lines
+}
+
+/// Returns `old` with the revocations of `new`, and with its rules if an administrator has changed them since.
+#[must_use]
+pub fn with_kept(old: &Section, new: &Section) -> Section {
+    let revision = new.administrators.revision;
+    let kept = if revision > old.administrators.revision { old.with_part(new.part(), revision) } else { old.clone() };
+    Section { revocations: new.revocations.clone(), ..kept }
+}
+
+fn heads(lines: &mut Vec<String>, old: &Head, new: &Head) {
+    changed(lines, "fabric", &old.fabric, &new.fabric);
+    changed(lines, "max payload", &old.max_payload_bytes, &new.max_payload_bytes);
     let resigner = |head: &Head| head.resigner.as_ref().map_or("none".to_owned(), ToString::to_string);
-    changed(&mut lines, "re-signer", &resigner(old), &resigner(new));
-    set(&mut lines, "root", &old.roots, &new.roots);
-    set(&mut lines, "superuser", &old.superusers, &new.superusers);
+    changed(lines, "re-signer", &resigner(old), &resigner(new));
+    set(lines, "root", &old.roots, &new.roots);
+    set(lines, "superuser", &old.superusers, &new.superusers);
     let nodes = |head: &Head| -> BTreeMap<String, String> {
         let text = |issuers: &[KeyId]| join(issuers.iter().map(short));
         head.nodes
@@ -39,15 +61,21 @@ pub fn diff_to_partial(before: &Bundle, after: &Bundle, is_removed: impl Fn(&Sec
             .map(|n| (n.node.to_string(), format!("of {}, issued by {}{}", n.tenant, text(&n.issuers), n.clients)))
             .collect()
     };
-    map(&mut lines, "node", &nodes(old), &nodes(new));
+    map(lines, "node", &nodes(old), &nodes(new));
     let edges = |head: &Head| -> BTreeMap<String, String> {
         head.edges.iter().map(|e| (e.name.to_string(), format!("{} <-> {}", e.a, e.b))).collect()
     };
-    map(&mut lines, "edge", &edges(old), &edges(new));
-    if old.revocations != new.revocations {
-        lines.push(format!("~ revocations of nodes: {} -> {}", old.revocations.len(), new.revocations.len()));
-        revocations(&mut lines, "revocation of nodes", &old.revocations, &new.revocations);
-    }
+    map(lines, "edge", &edges(old), &edges(new));
+}
+
+/// `compare` appends the differences of a tenant that both bundles have.
+fn tenants(
+    lines: &mut Vec<String>,
+    before: &Bundle,
+    after: &Bundle,
+    is_removed: impl Fn(&Section) -> bool,
+    compare: impl Fn(&mut Vec<String>, &Section, &Section),
+) {
     let of = |bundle: &Bundle| -> BTreeMap<String, Arc<Section>> {
         bundle.sections().map(|section| (section.tenant.to_string(), Arc::clone(section))).collect()
     };
@@ -61,12 +89,11 @@ pub fn diff_to_partial(before: &Bundle, after: &Bundle, is_removed: impl Fn(&Sec
             None => {
                 lines.push(format!("+ tenant {tenant}: edges {}", join(section.edges.iter())));
                 let empty = Section::new(section.tenant.clone(), section.nonce);
-                extensions(&mut lines, &format!("tenant {tenant}"), &empty, section);
+                extensions(lines, &format!("tenant {tenant}"), &empty, section);
             }
-            Some(earlier) => sections(&mut lines, earlier, section),
+            Some(earlier) => compare(lines, earlier, section),
         }
     }
-    lines
 }
 
 /// Appends the differences between two versions of a tenant's section.

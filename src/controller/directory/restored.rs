@@ -87,7 +87,7 @@ impl Directory {
             .map(|entry| entry.node.to_string());
         let removed: Vec<_> = tenants.chain(brokers).collect();
         // A section that has not arrived looks like a removed tenant.
-        let mut differences = diff::diff_to_partial(&own, &newest, is_removed);
+        let mut differences = diff::diff_of_plans(&own, &newest, is_removed);
         let unknown = count_unknown_tenants(&own, &newest);
         if unknown > 0 {
             differences
@@ -127,14 +127,7 @@ fn has_same_plan(own: &Bundle, newest: &Bundle) -> bool {
         ..head.clone()
     };
     let is_same_section = |section: &Section| {
-        let Some(known) = own.section(section.tenant.as_str()) else { return false };
-        let revision = section.administrators.revision;
-        let known = if revision > known.administrators.revision {
-            known.with_part(section.part(), revision)
-        } else {
-            known.clone()
-        };
-        Section { revocations: section.revocations.clone(), ..known } == *section
+        own.section(section.tenant.as_str()).is_some_and(|known| diff::with_kept(known, section) == *section)
     };
     planned(own.head()) == planned(newest.head())
         && lineages(own.head()) == lineages(newest.head())

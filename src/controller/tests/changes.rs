@@ -183,6 +183,20 @@ fn a_restored_directory_names_a_removed_administrator_among_its_missed_changes()
 }
 
 #[test]
+fn a_restored_directory_asks_to_repeat_no_revocation() {
+    let fabric = Fabric::new();
+    let signed = fabric.directory.path("bundle/bundle.glocal");
+    let backup = std::fs::read(&signed).unwrap();
+    fabric.revoke("press", now());
+    let plan = fabric.directory.edited_text().unwrap();
+    fabric.apply(&plan.replace("id = \"acme\"", "id = \"acme\"\nweight = 2")).unwrap();
+    std::fs::rename(&signed, fabric.directory.path("../bundle.glocal")).unwrap();
+    std::fs::write(&signed, backup).unwrap();
+
+    assert_eq!(fabric.directory.missed(None).unwrap().unwrap().differences, ["~ tenant acme: weight: 1 -> 2"]);
+}
+
+#[test]
 fn a_restored_directory_counts_the_new_tenants_whose_rules_have_not_arrived() {
     let fabric = Fabric::new();
     let signed = fabric.directory.path("bundle/bundle.glocal");
