@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use glocal_core::count::Drop as DropReason;
 use glocal_core::time::UnixTime;
 use glocal_node::ops::protocol::Request;
 use glocal_node::ops::protocol::status::{AwaitedSection, ClassCounts, EdgeSummary, Status, TenantStatus};
@@ -108,7 +109,7 @@ fn show(out: &mut Out, status: &Status) -> anyhow::Result<()> {
     let tenants: Vec<_> = status.tenants.iter().flat_map(tenant_rows).collect();
     out.table(&["TENANT", "CLASS", "FILTERS", "PUBLISHED", "DELIVERED", "OUT", "IN", "DROPPED", "DENIED"], &tenants)?;
     let drops: Vec<_> = status.tenants.iter().flat_map(drop_rows).collect();
-    further_table(out, &["TENANT", "CLASS", "DISCARDED", "REASON"], &drops)?;
+    further_table(out, &["TENANT", "CLASS", "DISCARDED", "REASON", "REMARK"], &drops)?;
     further_table(out, brokers::HEADER, &status.brokers.iter().map(brokers::row).collect::<Vec<_>>())
 }
 
@@ -192,7 +193,9 @@ fn drop_rows(tenant: &TenantStatus) -> Vec<Vec<String>> {
     let mut rows = Vec::new();
     for class in &tenant.classes {
         for (reason, count) in &class.drops {
-            rows.push(vec![tenant.tenant.clone(), class.class.clone(), count.to_string(), reason.clone()]);
+            let is_harmless = DropReason::ALL.iter().any(|known| known.code() == reason && known.is_harmless());
+            let remark = if is_harmless { "nothing is lost" } else { "-" }.to_owned();
+            rows.push(vec![tenant.tenant.clone(), class.class.clone(), count.to_string(), reason.clone(), remark]);
         }
     }
     rows
@@ -204,10 +207,11 @@ mod tests {
 
     #[test]
     fn the_column_of_drops_is_a_number_and_the_reasons_have_their_own_rows() {
-        let drops = vec![("unsaid".to_owned(), 2)];
+        let drops = vec![("unsaid".to_owned(), 2), ("congested".to_owned(), 1)];
         let class = ClassCounts { class: "bulk".to_owned(), drops, ..ClassCounts::default() };
         let tenant = TenantStatus { tenant: "acme".to_owned(), classes: vec![class], ..TenantStatus::default() };
         assert_eq!(tenant_rows(&tenant)[0][7], "0");
-        assert_eq!(drop_rows(&tenant), [["acme", "bulk", "2", "unsaid"]]);
+        let expected = [["acme", "bulk", "2", "unsaid", "nothing is lost"], ["acme", "bulk", "1", "congested", "-"]];
+        assert_eq!(drop_rows(&tenant), expected);
     }
 }

@@ -50,10 +50,11 @@ impl Work<'_> {
                 some(extended.into_iter())
             ));
         }
-        if !interrupted.is_empty() {
+        // A single broker gets the whole bundle at once.
+        if !interrupted.is_empty() && last.head().nodes.len() > 1 {
             self.warnings.push(format!(
-                "the old rules of {} end a few seconds after a broker learns of this bundle. If the new ones have not \
-                 arrived there by then, the broker closes and refuses the tenant's sessions",
+                "a broker keeps the old rules of {} for a few seconds after it has learnt of this change. If a failing \
+                 link delays the new rules, that broker closes the tenant's sessions until they arrive",
                 some(interrupted.into_iter())
             ));
         }
