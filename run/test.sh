@@ -115,7 +115,7 @@ start_downloads() {
     # None of them may wait for a free place, because the build would wait, too.
     local JOBS_MAX=9
     is_missing python || start_job tests/clients/install.sh python
-    $QUICK || is_missing python || start_job tests/clients/install.sh http
+    if $COMPLETE && ! $QUICK; then start_job tests/clients/install.sh http; fi
     if $QUICK || is_missing python || is_missing node; then return 0; fi
     start_job tests/clients/install.sh javascript
     start_job tests/clients/install.sh mqtt
@@ -131,7 +131,8 @@ SWEEPS=(
     backlogged_tenants_share_by_weight a_lane_that_announced_too_much_forgets_and_goes_on
     shrinking_the_database_survives_a_power_cut_and_a_failed_sync every_allowed_message_size_reaches_every_subscriber_once
     a_node_numbers_a_bounded_number_of_tenants one_publish_crosses_each_edge_of_a_hundred_brokers_once
-    promises_hold_for_as_many_more
+    promises_hold_for_as_many_more copies_keep_their_guarantees_for_many_seeds a_full_session_gets_an_error_and_keeps_its_subscriptions
+    over_ten_seconds_shares_follow_the_weights_for_all_sizes_and_numbers a_large_operation_takes_its_own_size_and_one_read
 )
 # The tests of these crates have no sockets and no short deadlines, so they pass at a low priority.
 COMPUTING='package(glocal-core) | package(glocal-wire) | package(glocal-engine) | package(glocal-stream) | package(glocal-sim)'
@@ -193,9 +194,17 @@ LONG_ONLY=(isolation_matrix_test federation_ring_test dedicated_bridge_test nats
     memory_limit_test lifetimes_test streams_soak cross_global_test strict_mode_test)
 # Second suites of a feature. Only --complete runs them.
 SECOND_SUITES=(
-    enrolment_test    # beside join_test, and the module 'joining' of tests/it
-    nats_streams_test # beside streams_differential_test, nats_workers_test and examples_test
-    mqtt_judge_test   # beside mqtt_test
+    enrolment_test                    # beside join_test, and the module 'joining' of tests/it
+    nats_streams_test                 # beside streams_differential_test and examples_test
+    nats_workers_test                 # beside the same
+    mqtt_judge_test                   # beside mqtt_test
+    cell_commands_test lone_cell_test # beside cell_test
+    sites_differential_test           # beside sites_test, and the module 'sites'
+    buckets_test                      # beside the module 'mesh_buckets'
+    http_test                         # beside the tests of glocal-http, and the commands in HTTP.md
+    recovery_test                     # beside the commands in RECOVERY.md, and the module 'joining'
+    services_test                     # beside the commands in SERVICES.md, and the module 'isolation_matrix'
+    sealed_tenant_test                # beside the commands in SEALING.md, and the simulator
 )
 # The longest scripts start first, so that the run does not end with one of them alone.
 LONGEST=(enrolment_test http_test nats_streams_test page_test insider_test join_test nats_clients_test migrate_test cell_test sites_test)
