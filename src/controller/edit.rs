@@ -21,7 +21,7 @@ use crate::names::edge_name;
 mod config;
 mod own_cas;
 mod removals;
-mod sites;
+mod served;
 mod stores;
 
 /// Port that NATS clients expect.
@@ -229,11 +229,7 @@ impl Draft {
     pub fn meter_edge(&mut self, one: &NodeId, other: &NodeId) {
         let [one, other] = [one, other].map(ToString::to_string);
         let joins = |table: &Table, dial, accept| has(table, "dial", dial) && has(table, "accept", accept);
-        for table in tables(&mut self.document, "edge") {
-            if joins(table, &one, &other) || joins(table, &other, &one) {
-                set_value(table, "metered", true);
-            }
-        }
+        self.meter(|table| joins(table, &one, &other) || joins(table, &other, &one));
     }
 
     /// Makes the edges that a broker dials metered.
@@ -242,12 +238,20 @@ impl Draft {
     /// [`EditError`] if it dials none.
     pub fn meter_edges(&mut self, broker: &NodeId) -> Result<(), EditError> {
         let name = broker.to_string();
-        let mut dialled = tables(&mut self.document, "edge").filter(|table| has(table, "dial", &name)).peekable();
-        if dialled.peek().is_none() {
+        if self.meter(|table| has(table, "dial", &name)) == 0 {
             return Err(EditError(format!("{broker} dials no edge; set metered = true at its edge in the plan")));
         }
-        dialled.for_each(|table| set_value(table, "metered", true));
         Ok(())
+    }
+
+    /// Makes the chosen edges metered, and returns their number.
+    fn meter(&mut self, is_chosen: impl Fn(&Table) -> bool) -> usize {
+        let mut count = 0;
+        for table in tables(&mut self.document, "edge").filter(|table| is_chosen(table)) {
+            set_value(table, "metered", true);
+            count += 1;
+        }
+        count
     }
 
     /// Adds a tenant, or further regions, brokers and administrators of one. The edges between its brokers carry it.

@@ -12,9 +12,9 @@
 //! | modules | contents |
 //! | --- | --- |
 //! | [`limits`], [`time`], [`guard`], [`hash`], [`text`], [`mod@format`], [`listener`] | constants, and values without dependencies |
-//! | [`name`], [`headers`], [`home`], [`site`], [`mqtt`], [`inquiry`], [`jetstream`], [`keys`], [`deny`], [`count`] | vocabulary: names, keys, reasons and counters |
+//! | [`name`], [`headers`], [`home`], [`site`], [`mqtt`], [`inquiry`], [`call`], [`jetstream`], [`keys`], [`deny`], [`count`] | vocabulary: names, keys, reasons and counters |
 //! | [`quota`] | shares of rate, memory and processor time |
-//! | [`access`] | principals, the signed bundle, and rules about names |
+//! | [`access`], [`sender`] | principals, the signed bundle, and rules about names |
 //! | [`seal`] | keys and replay windows of a sealed tenant |
 //! | [`queue`] | lanes of sessions and edges, and their schedulers |
 //! | [`mesh`] | edges, topology, routes, and the interest of other brokers |

@@ -1,7 +1,8 @@
 //! Carries out a *rekey*, the replacement of a fabric's keys: the CAs of its regions, the keys that sign its rules (the *bundle*), and on
 //! request its root.
 //!
-//! Each of the three steps changes its files together, and the next apply signs the result. No step follows by a timer.
+//! A rekey has an *overlap*, in which both the old and the new keys are trusted. The operator starts each step, and no timer does. A step
+//! changes its files atomically, and the next `fabric apply` signs the result.
 //!
 //! While the root is replaced, each new key has two certificates in one file: by the old root, and by the new one. The first one counts.
 //! In the overlap that is the old root's, so brokers and clients that know only the old root notice nothing. [`finish`] reverses the order.

@@ -32,6 +32,8 @@ const AGAIN_PERCENT: u64 = 115;
 const PULL_BYTES: u64 = 72;
 /// Maximum traffic for one more filter and its acknowledgement at the receiving broker, in bytes.
 const ADDED_BYTES: u64 = 256;
+/// File that begins with the CPU time of this process, in nanoseconds.
+const SCHEDSTAT: &str = "/proc/self/schedstat";
 
 struct Process(Instant);
 
@@ -41,7 +43,7 @@ impl Gauge for Process {
     }
 
     fn cpu_nanos(&self) -> u64 {
-        let text = fs::read_to_string("/proc/self/schedstat").unwrap_or_default();
+        let text = fs::read_to_string(SCHEDSTAT).unwrap_or_default();
         text.split_whitespace().next().and_then(|nanos| nanos.parse().ok()).unwrap_or(0)
     }
 
@@ -78,6 +80,11 @@ impl Goals {
 /// Measures filters on one broker, or in a mesh if there are several brokers.
 pub(crate) fn filters(options: &Options) -> ExitCode {
     let gauge = Process(Instant::now());
+    // Zeros would meet every goal.
+    if gauge.resident_bytes() == 0 || fs::metadata(SCHEDSTAT).is_err() {
+        println!("broken: /proc does not show the memory and the CPU time of this process");
+        return ExitCode::FAILURE;
+    }
     let mut goals = Goals::default();
     let measured = if options.brokers > 1 {
         in_mesh(&gauge, options, &mut goals)

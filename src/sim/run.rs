@@ -1,5 +1,5 @@
 //! Runs the simulation for one seed. Phases with changes and faults come first, then checks of the idle system, and then a phase
-//! without changes and faults, in which every message must reach exactly the right subscriptions.
+//! without changes and faults, in which every message must reach exactly the right subscriptions, if the queues are large enough.
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::name::Class;
@@ -113,13 +113,13 @@ fn live(world: &mut World, steps: usize) -> Result<Report, Violation> {
     Ok(Report { trace: world.trace.hash(), stats: world.stats, failover })
 }
 
-/// Returns the number of copies of reliable classes for observers that were dropped for lack of room.
+/// Returns the number of copies that were dropped as `congested`, such as those for observers that found a full queue.
 fn left_out(world: &World) -> u64 {
     let tenants = world.counters.iter().flat_map(|tenants| tenants.iter());
     tenants.flat_map(|tenant| Class::ALL.map(|class| tenant.counters().class(class).drops(DropReason::Congested))).sum()
 }
 
-/// Publishes messages without changes and faults, and checks that exactly the right subscriptions receive them.
+/// Publishes messages without changes and faults. If the queues are large enough, checks that exactly the right subscriptions get them.
 fn calm(world: &mut World) -> Result<(), Violation> {
     let before = left_out(world);
     for client in world.clients.values_mut() {

@@ -1,4 +1,5 @@
-//! Waits until the brokers have fetched a change of the fabric's signed rules (*bundle*), and reports those that have not.
+//! Waits until the brokers have fetched a change of the fabric's signed rules (*bundle*), and reports those that have not. It also
+//! ends the enrolment tokens that the change has made invalid.
 
 use std::process::ExitCode;
 use std::time::Instant;
@@ -19,7 +20,7 @@ use serde_json::{Value, json};
 use super::{Control, LOOK, PATIENCE, WaitArgs};
 use crate::cli::output;
 
-/// The brokers that have a bundle.
+/// State of each broker after a change: whether it has the new bundle, and otherwise why not.
 #[derive(Default)]
 pub(crate) struct Spread {
     version: u64,
@@ -124,7 +125,7 @@ impl Spread {
         self.wait.require(self.version, &names(&self.lacking), &hint)
     }
 
-    /// Returns true if a broker may run with an older bundle. One that has not joined has no bundle, and a revoked one no edge.
+    /// Returns true if a broker may run with an older bundle. One that should join, but has not or is revoked, does not count.
     pub(crate) fn may_have_missed(&self, node: &NodePlan) -> bool {
         self.lacking.contains(&node.id) || (!node.join && self.absent.contains(&node.id))
     }

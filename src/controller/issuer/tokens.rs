@@ -242,7 +242,7 @@ impl Issuer<'_> {
     fn records(&self, tenant: Option<&TenantId>, removed: &Removed) -> Result<Vec<Record>, Refusal> {
         let mut records = tokens::list(self.directory)?;
         if let Some(tenant) = tenant {
-            // Only names of brokers have a slash.
+            // The owner of a broker's token is `<region>/<name>`, which equals no tenant's id.
             records.retain(|record| record.terms.owner() == tenant.as_str() && !record.terms.is_removed(removed));
         }
         Ok(records)

@@ -52,7 +52,7 @@ fn unknown_route() -> Refusal {
     Refusal::NotFound(format!("no such route; EST is at {}", est::PREFIX))
 }
 
-/// Answers with whole chains, because released joiners save an answer as it comes.
+/// Answers with whole chains, because `glocal join` of earlier releases saves the answer unchanged.
 async fn of_region(call: Call, region: Label, operation: &str) -> Result<Response, Refusal> {
     let chosen = operation.strip_prefix(est::ENROL).and_then(|rest| rest.strip_prefix('/'));
     let certificates = match (call.request.method().clone(), operation) {

@@ -1,5 +1,5 @@
-//! Queues that isolate the senders of HTTP requests to the controller from each other. Each runs one request at a time, in the order of
-//! arrival, so a flood in one queue takes at most one thread from the others.
+//! Shares the *controller*, the broker that issues certificates, fairly among the callers of its HTTP API. Each tenant and each broker
+//! has its own FIFO queues, and each queue runs one request at a time. So a flood in one queue takes at most one thread from the others.
 //!
 //! A request waits in its connection's task, and leaves the queue when the connection ends. A sender that has left therefore
 //! leaves no backlog. A sender is in a tenant's queue only after it has proved that it belongs there.

@@ -68,7 +68,8 @@ impl Numbers {
         Ticket(u128::from(high) << u64::BITS | u128::from(hasher.finish()))
     }
 
-    /// Returns a new sender handle, which only brokers see. Handles repeat after 2³² senders. A lane then announces the handle again.
+    /// Returns a new sender handle, which only brokers see. Handles repeat after 2³² senders, and a lane that still knows the old one
+    /// would take the new sender for it.
     pub(crate) fn sender(&self) -> u32 {
         self.sender.fetch_add(1, Ordering::Relaxed).wrapping_add(1)
     }

@@ -1,7 +1,5 @@
 //! Checks that the *controller* in a fabric's plan, the broker that enrols machines, also signs the rules, and that brokers marked `join`
 //! can join through it.
-//!
-//! It also checks that no tenant's name equals a tenant's id or another tenant's name, since commands could not tell them apart.
 
 use glocal_settings::Reader;
 
@@ -24,18 +22,6 @@ pub(super) fn check_controller(root: &Reader<'_>, plan: &Plan) {
             table.at_key("join").report("the controller has its keys in the fabric's directory; remove the key");
         } else if node.join && plan.controller().is_none() {
             table.at_key("join").report("needs a controller; 'glocal fabric adopt' gives a fabric one");
-        }
-    }
-}
-
-/// Reports names of tenants that commands could not tell apart.
-pub(super) fn check_tenant_names(root: &Reader<'_>, plan: &Plan) {
-    let mut taken: std::collections::BTreeSet<&str> = plan.tenants.iter().map(|tenant| tenant.id.as_str()).collect();
-    for (table, tenant) in root.tables("tenant").iter().zip(&plan.tenants) {
-        if let Some(name) = &tenant.name
-            && !taken.insert(name)
-        {
-            table.at_key("name").report(format!("'{}' is already a tenant's id or name", name.escape_debug()));
         }
     }
 }

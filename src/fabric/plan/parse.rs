@@ -20,7 +20,7 @@ use glocal_settings::{At, ConfigErrors, Findings, Location, Parsed, Problem, Rea
 
 use super::away::{Lifetimes, read_lifetimes};
 use super::ca::{check_own_cas, read_ca};
-use super::controller::{check_controller, check_tenant_names};
+use super::controller::check_controller;
 use super::homes::{check_homes, read_home, read_streams};
 use super::mqtt::read_mqtt;
 use super::names::{ReadName as _, label_name, namespace_name, node_name, tenant_name};
@@ -134,6 +134,23 @@ fn read_root(root: &Reader<'_>, source: PlanOrigin) -> Option<Plan> {
     warn_of_loopback(root, &plan);
     plan.warnings = root.at.findings().take_warnings();
     Some(plan)
+}
+
+/// Reports names of tenants that commands could not tell apart.
+fn check_tenant_names(root: &Reader<'_>, plan: &Plan) {
+    let tables = root.tables("tenant");
+    // Tables and tenants have the same order only if every table was valid.
+    if tables.len() != plan.tenants.len() {
+        return;
+    }
+    let mut taken: BTreeSet<&str> = plan.tenants.iter().map(|tenant| tenant.id.as_str()).collect();
+    for (table, tenant) in tables.iter().zip(&plan.tenants) {
+        if let Some(name) = &tenant.name
+            && !taken.insert(name)
+        {
+            table.at_key("name").report(format!("'{}' is already a tenant's id or name", name.escape_debug()));
+        }
+    }
 }
 
 /// Reads the tables of `[[key]]`, at most `most` of them. `read` must request all keys of a table before it returns.

@@ -71,8 +71,11 @@ async fn keep_dialled(context: Context, edge: EdgeKey) {
         } else {
             let dial = Dial::new(&context, status, &configured);
             let began = context.clock.now();
-            attempt(&dial, &mut redial).await;
+            let failure = attempt(&dial, &mut redial).await;
             let lived_ms = context.clock.now().micros_since(began) / 1000;
+            if let Some(failure) = failure {
+                redial.ended(failure == Failure::DuplicateNode, lived_ms);
+            }
             if dial.is_metered { redial.metered_pause_ms(lived_ms, rand_u64()) } else { redial.pause_ms(rand_u64()) }
         };
         let pause = Duration::from_millis(pause_ms);
@@ -90,15 +93,15 @@ fn configured(context: &Context, status: &EdgeStatus) -> Option<EdgeConfig> {
     config.edges.iter().find(|e| e.name == *edge.name() && e.peer == *edge.peer() && e.has_address()).cloned()
 }
 
-/// Dials once, and runs the connection as a bridge until it ends.
-async fn attempt(dial: &Dial<'_>, redial: &mut Redial) {
+/// Dials once, and runs the connection as a bridge until it ends. Returns the cause of its end, or `None` if this broker has given the
+/// attempt up.
+async fn attempt(dial: &Dial<'_>, redial: &mut Redial) -> Option<Failure> {
     let Dial { context, status, .. } = *dial;
-    let before = context.clock.now();
-    let dialled = Box::pin(dial.any(redial.prefers_tunnel(before)));
-    let Some(dialled) = context.stop.run_until_cancelled(dialled).await else { return };
+    let dialled = Box::pin(dial.any(redial.prefers_tunnel(context.clock.now())));
+    let dialled = context.stop.run_until_cancelled(dialled).await?;
     let Failed { ended, remote } = match dialled {
         // A late tunnel must not replace the bridge that the peer has dialled meanwhile.
-        Ok(candidate) if candidate.carrier.tunnel.is_some() && status.edge().is_up() => return,
+        Ok(candidate) if candidate.carrier.tunnel.is_some() && status.edge().is_up() => return None,
         Ok(candidate) if candidate.carrier.tunnel.is_some() => hold_tunnel(context, status, candidate, redial).await,
         Ok(candidate) => hold_udp(context, status, candidate, redial).await,
         Err(failed) => failed,
@@ -109,8 +112,7 @@ async fn attempt(dial: &Dial<'_>, redial: &mut Redial) {
     if ended.failure == Failure::DuplicateNode && !status.edge().is_up() {
         duplicate::note_refusal(context, status);
     }
-    let lived_ms = context.clock.now().micros_since(before) / 1000;
-    redial.ended(ended.failure == Failure::DuplicateNode, lived_ms);
+    Some(ended.failure)
 }
 
 /// Runs a bridge in a tunnel until it ends, or until one over UDP has replaced it and has ended, too.
