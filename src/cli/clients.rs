@@ -19,7 +19,8 @@ Examples:
   glocal clients --json | jq -r 'select(.renewed == null) | .name'
 
 Each row has the certificate that the client has got last. It is 'ending' in the last quarter of its life, for at most 60 days.
-A device may still use an older one: 'glocal status' names those at each broker. Clients of a tenant's own CA are not listed.";
+A device may still use an older one: 'glocal status' names those at each broker. Clients of a tenant's own CA are not listed.
+The state is 'unknown' while a restored controller lacks the tenant's newest rules.";
 
 /// Arguments of `glocal clients`.
 #[derive(Debug, clap::Args)]
@@ -29,7 +30,7 @@ pub(crate) struct Args {
     #[arg(long)]
     tenant: Option<String>,
     /// Shows only clients in these states.
-    #[arg(long, value_delimiter = ',', value_parser = ["valid", "ending", "expired", "revoked"])]
+    #[arg(long, value_delimiter = ',', value_parser = ["valid", "ending", "expired", "revoked", "unknown"])]
     state: Vec<String>,
     /// Prints one JSON object per client.
     #[arg(long)]

@@ -113,7 +113,7 @@ With --above and its file ('state/bundle.glocal' in its directory), apply adds t
         out: Option<PathBuf>,
         #[command(flatten)]
         options: ApplyArgs,
-        /// Also removes the parts of the running fabric that the plan lacks, such as tenants, brokers, edges and CAs.
+        /// Asks no question: confirms the plan after a restore, and removes the tenants, brokers, edges and CAs that it lacks.
         #[arg(short, long)]
         yes: bool,
         #[command(flatten)]

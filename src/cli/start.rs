@@ -20,6 +20,9 @@ broker in the foreground. If the broker is already running, the exit code is 0, 
 pub(crate) struct Args {
     #[command(flatten)]
     installation: DirArgs,
+    /// Changes nothing: the broker always runs in the background. 'init' and 'join' have this flag.
+    #[arg(long = "detach", hide = true)]
+    _detach: bool,
 }
 
 /// Runs the command.

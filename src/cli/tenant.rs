@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use glocal_client::{Client, ConnectOptions, Identity, Publish, RequestError};
 use glocal_core::access::bundle::{
-    FLEETS, Revocation, Section, TENANT_REQUESTS, TenantAnswer, TenantChange, TenantRequest,
+    AgentRule, FLEETS, Revocation, Section, TENANT_REQUESTS, TenantAnswer, TenantChange, TenantRequest,
 };
 use glocal_core::name::{Class, TenantId};
 use glocal_core::text::hex;
@@ -209,6 +209,7 @@ impl Desk {
         for warning in warnings {
             output::complain("warning", &warning.to_string());
         }
+        warn_of_one_access(&part.rules);
         let held = self.ask(None).await?;
         // Only the tenant's own part is compared.
         let before = Section::new(self.tenant.clone(), [0; 32]).with_part(held.part.clone(), 0);
@@ -295,6 +296,22 @@ impl Desk {
             }
         };
         answer.map_err(|refusal| anyhow::anyhow!("refused: {}", escape(refusal.as_bytes())))
+    }
+}
+
+/// Warns if the rules confine a fleet only in reading, or only in writing.
+fn warn_of_one_access(rules: &[AgentRule]) {
+    let allows = || rules.iter().filter(|rule| !rule.deny);
+    if !allows().any(AgentRule::is_for_fleet) {
+        return;
+    }
+    for (write, access) in [(false, "read"), (true, "write")] {
+        if !allows().any(|rule| rule.write == write) {
+            let text = format!(
+                "no allow rule has access = \"{access}\", so each device may {access} all names that no deny rule covers"
+            );
+            output::complain("warning", &text);
+        }
     }
 }
 

@@ -12,11 +12,14 @@ use glocal_core::limits::{AUTHORITY_WARNING_SECONDS, CERTIFICATE_AHEAD_SECONDS_M
 use glocal_core::listener::Listener;
 use glocal_core::time::{Time, UnixTime};
 use glocal_enroll::Chain;
+use glocal_fabric::diff::some;
 use glocal_fabric::issue::read_certificates;
 use glocal_fabric::pki::DAY_SECONDS;
 use glocal_fabric::{Plan, authorities};
 use glocal_node::config::Config;
+use glocal_node::context::Context;
 use glocal_node::os::state::with_reserve;
+use glocal_node::reload::awaited;
 use glocal_node::trust::unix_now;
 
 use crate::directory::{Change, ChangeError, reports};
@@ -60,6 +63,18 @@ fn renew(directory: &Directory) -> Result<(), ChangeError> {
     directory.turn()?.apply(Change::default()).map(drop)
 }
 
+/// Returns a warning if tenants have rules that are newer than the controller's, and that no neighbour can bring.
+fn lost_rules(context: &Context) -> Option<String> {
+    let lost = awaited(context).into_iter().filter(|section| section.from.is_empty());
+    let tenants = some(lost.map(|section| section.tenant));
+    (!tenants.is_empty()).then(|| {
+        format!(
+            "no neighbour has the newest rules of {tenants}, as after a restore, so the clients get no certificates. Run \
+             'glocal fabric apply', follow its hint, and repeat the latest revocations and changes of rules"
+        )
+    })
+}
+
 /// Runs until the node ends.
 pub(crate) async fn run(controller: Arc<Controller>) {
     let context = &controller.context;
@@ -92,10 +107,10 @@ pub(crate) async fn run(controller: Arc<Controller>) {
         if !in_force.ptr_eq(&compared) {
             compared = in_force;
             let missed = controller.decide(|issuer| Ok(issuer.directory.missed(None)?)).await.unwrap_or_default();
-            context
-                .controller
-                .enrolment
-                .set_warning("restore", missed.map(|missed| ChangeError::from(missed).to_string()));
+            let warning = missed.map(|missed| ChangeError::from(missed).to_string()).or_else(|| lost_rules(context));
+            context.controller.enrolment.set_warning("restore", warning);
+            // An apply ends the warning of a plan that is not applied.
+            next_warnings = now;
         }
         controller.explain_silent_edges();
         if now >= next_warnings {

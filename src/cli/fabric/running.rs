@@ -350,6 +350,9 @@ pub(super) fn apply(file: Option<&Path>, options: Options, yes: bool, common: &C
         // A script may change the configuration after the plan, so only a terminal asks about the port.
         let asks_about_port = warn_of_single_port(&control, &old, &new) && is_interactive();
         if (!lost.is_empty() || missed.is_some() || asks_about_port) && !yes {
+            if missed.is_some() {
+                note("the plan must repeat these changes; the apply undoes each one that it lacks");
+            }
             let undone = missed.as_ref().map(|missed| missed.undone_by(&new)).unwrap_or_default();
             confirm(&[lost.clone(), undone].concat())?;
         }

@@ -66,8 +66,9 @@ impl Log {
     /// Warns of filters that look like topics of MQTT. They are valid, but would match nothing that a device has published.
     pub(super) fn warn_of_topics(&self, filters: &[RawFilter]) {
         for filter in filters.iter().map(RawFilter::as_str).filter(|text| text.contains('/') && !text.contains('.')) {
-            let line =
-                format!("--filter takes names with dots, and '{filter}' is no topic of MQTT: write 'a/+/#' as 'a.*.>'");
+            let line = format!(
+                "--filter takes names with dots, so '{filter}' matches no topic of MQTT: write 'a/+/#' as 'a.*.>'"
+            );
             self.emit("warning", &line, json!({ "event": "warning", "filter": filter, "cause": line }));
         }
     }

@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use glocal_core::access::bundle::{Bundle, Head, Section};
+use glocal_core::name::Label;
 use glocal_fabric::{FileError, Plan, diff};
 
 use super::{Directory, read_bundle, reports};
@@ -93,11 +94,23 @@ impl Directory {
             differences
                 .insert(0, format!("+ tenants whose names and rules only other brokers have ({unknown} in all)"));
         }
+        for region in self.regions_without_ca(newest.head()) {
+            let text = format!(
+                "+ region {region}, whose CA is lost, so its brokers and clients must join again after the apply"
+            );
+            differences.insert(0, text);
+        }
         let has_finished_rekey = self.has_finished_rekey(newest.head())?;
         if has_finished_rekey {
             differences.insert(0, "the end of the rekey, which the next apply repeats by itself".to_owned());
         }
         Ok(Some(Missed { differences, removed, has_finished_rekey, newest }))
+    }
+
+    /// Returns the regions that have got their first broker after the backup. An apply gives each a new CA.
+    fn regions_without_ca<'h>(&self, head: &'h Head) -> BTreeSet<&'h Label> {
+        let regions = head.nodes.iter().map(|entry| entry.node.region());
+        regions.filter(|region| !self.path(format!("regions/{region}/ca.pem")).exists()).collect()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Lists the clients that have got a certificate from the controller, for one tenant or for all.
 
-use glocal_core::access::identity::{KeyId, LeafName, ends_soon};
+use glocal_core::access::identity::{LeafName, ends_soon};
 use glocal_core::name::{Label, TenantId};
 use glocal_enroll::api::ClientInfo;
 use glocal_fabric::inspect::{Certificate, inspect};
@@ -40,7 +40,10 @@ impl Issuer<'_> {
         }
         let certificates = read_certificates(&self.directory.path(format!("regions/{region}/ca.pem")))?;
         let ca = inspect(certificates.first().ok_or(PkiError::NoCertificate)?)?;
-        let is_trusted = self.trusts(tenant, ca.key_id);
+        // After a restore, the tenant's newest rules may still be missing.
+        let section = self.bundle.section(tenant.as_str());
+        // A tenant can replace the region CAs by its own.
+        let is_trusted = section.map(|section| section.issuers.iter().any(|issuer| issuer.key == ca.key_id));
         let retired = rekey::retired_cas(&self.directory.path(""), region)?;
         let mut cas = retired.iter().map(|der| inspect(der)).collect::<Result<Vec<_>, _>>()?;
         cas.push(ca.clone());
@@ -61,9 +64,14 @@ impl Issuer<'_> {
                 not_before: latest.not_before,
                 not_after: latest.not_after.min(ca.not_after),
             };
+            let state = match is_trusted {
+                Some(true) => self.state_of(&leaf, &cas),
+                Some(false) => "revoked",
+                None => "unknown",
+            };
             clients.push(ClientInfo {
                 name: format!("{tenant}/{agent}"),
-                state: if is_trusted { self.state_of(&leaf, &cas) } else { "revoked" }.to_owned(),
+                state: state.to_owned(),
                 expires: leaf.not_after.to_string(),
                 renewed: latest.is_renewal.then(|| latest.at.to_string()),
                 unconfined: None,
@@ -71,13 +79,6 @@ impl Issuer<'_> {
             });
         }
         Ok(clients)
-    }
-
-    /// Returns false if the tenant has replaced the region CAs by its own.
-    fn trusts(&self, tenant: &TenantId, ca: KeyId) -> bool {
-        self.bundle
-            .section(tenant.as_str())
-            .is_some_and(|section| section.issuers.iter().any(|issuer| issuer.key == ca))
     }
 
     /// `cas` are the region's CA and those that rekeys have retired. Their holders can still renew.

@@ -197,6 +197,36 @@ fn a_restored_directory_asks_to_repeat_no_revocation() {
 }
 
 #[test]
+fn a_restored_directory_names_a_region_whose_ca_is_lost() {
+    let fabric = Fabric::new();
+    let signed = fabric.directory.path("bundle/bundle.glocal");
+    let backup = std::fs::read(&signed).unwrap();
+    add_plant(&fabric);
+    std::fs::rename(&signed, fabric.directory.path("../bundle.glocal")).unwrap();
+    std::fs::write(&signed, backup).unwrap();
+    std::fs::remove_dir_all(fabric.directory.path("regions/plant")).unwrap();
+
+    let differences = fabric.directory.missed(None).unwrap().unwrap().differences;
+    assert!(differences[0].starts_with("+ region plant, whose CA is lost"), "{differences:?}");
+    assert!(!differences[1].starts_with("+ region"), "{differences:?}");
+}
+
+#[test]
+fn a_restored_directory_knows_no_state_of_clients_until_their_rules_have_arrived() {
+    let fabric = Fabric::new();
+    fabric.enrol(0, &fabric.token("acme/hq/press"), &key()).unwrap();
+    let signed = fabric.directory.path("bundle/bundle.glocal");
+    let backup = std::fs::read(&signed).unwrap();
+    fabric.revoke("other", now());
+    let mut newest = glocal_fabric::bundle::read(&signed).unwrap();
+    newest.sections.clear();
+    std::fs::write(fabric.directory.path("../bundle.glocal"), newest.encode().unwrap()).unwrap();
+    std::fs::write(&signed, backup).unwrap();
+
+    assert_eq!(fabric.after(0, |issuer| issuer.clients(None)).unwrap()[0].state, "unknown");
+}
+
+#[test]
 fn a_restored_directory_counts_the_new_tenants_whose_rules_have_not_arrived() {
     let fabric = Fabric::new();
     let signed = fabric.directory.path("bundle/bundle.glocal");

@@ -32,6 +32,7 @@ fn an_administrators_rule_waits_for_old_brokers_and_then_confines_each_device() 
     let _enrolled = ["oven-1", "press-6"].map(|name| hub.joined_agent(name));
     let warned = operator.remarks(0, &[&apply[..], &["--wait"]].concat());
     assert!(warned.contains("no rule for a fleet confines acme/hq/oven-1 (read and write); if"), "{warned}");
+    assert!(warned.contains("so each device may read all names"), "{warned}");
     // The operator's next change keeps the rule.
     operator.ok(&["fabric", "add", "tenant", "beta", "--regions", "hq"]);
     assert_eq!(operator.json(&["tenant", "show", "--json", "--context", "admin"])["rules"][0]["agent"], "press-*");

@@ -14,8 +14,8 @@ use crate::pki::BACKDATE_SECONDS;
 impl Work<'_> {
     /// Warns of the effects of the `next` bundle's extensions.
     pub(super) fn warn_of_extensions(&mut self, known: &Known, next: &Bundle) {
-        // A new fabric has no brokers yet.
-        if let Some(last) = known.last() {
+        // A new fabric has no brokers yet. The bundle in force can have extensions that the directory's lacks, from an administrator's rules.
+        if let Some(last) = known.bundles().max_by_key(|bundle| bundle.head().version) {
             self.warn_of_types(last, next);
         }
         for section in next.sections() {
