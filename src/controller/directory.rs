@@ -117,7 +117,7 @@ pub struct Change {
     pub is_upgraded: bool,
     /// True if the operator has seen the changes that the directory has [missed](Directory::missed).
     pub is_repair: bool,
-    /// True for a step of a rekey. It also signs from a restored directory, because a thief may have signed the bundles of the others.
+    /// True for a step of a rekey. It also signs from a restored directory, because a thief may have signed other brokers' bundles.
     pub is_rekey: bool,
 }
 
@@ -130,7 +130,7 @@ pub struct Changed {
     pub applied: Applied,
     /// Result for each file.
     pub events: Vec<Event>,
-    /// True if it revokes or removes anything. This covers the whole second of the change.
+    /// True if it revokes or removes anything. That also covers certificates and tokens from the rest of the same second.
     pub revokes: bool,
 }
 

@@ -1,7 +1,7 @@
 //! Runs in an ordinary broker, and calls the controller that its certificate names. It fetches the broker's *bundle* (the signed rules),
 //! the addresses that it dials, and its next certificate.
 //!
-//! A failed call stops nothing. A broker never fetches configuration, so its site can always narrow the rules.
+//! A failed call stops nothing. A broker never fetches configuration, so its local operator can always narrow the rules.
 
 mod credentials;
 mod health;
@@ -118,7 +118,8 @@ pub(crate) async fn ask_for_earlier_run(config: &Config, wait: &RefCell<Wait>) {
     }
 }
 
-/// Repeats the question of a first start that got no answer. It must precede the first report, which makes the answer yes.
+/// Asks again whether this broker has run before, if its first start got no answer. This must precede the broker's first report, because
+/// the controller takes any report as proof of an earlier run.
 async fn ask_again(context: &Context, controller: &Controller) -> Result<(), EnrollError> {
     let state_dir = context.config().state_dir.clone();
     if !missing_streams::is_unasked(&state_dir) {
@@ -139,7 +140,8 @@ fn controller_of_store(config: &Config) -> Option<Controller> {
     Controller::of(&credentials(config, &roots).ok()?).ok()
 }
 
-/// The controller may be renewing its own certificate, a clock may be set, and a copy of this broker may be stopped.
+/// Returns true for further errors that may end by themselves: the controller may renew its own certificate, somebody may set a clock, or
+/// stop a duplicate of this broker.
 const fn may_pass(error: &EnrollError) -> bool {
     matches!(error, EnrollError::Untrusted { .. } | EnrollError::NotValidYet { .. } | EnrollError::Duplicate(_))
 }
@@ -380,7 +382,7 @@ async fn fetch(context: &Context, fetched: &mut Fetched) -> Result<(), EnrollErr
     Ok(())
 }
 
-/// Returns true if the certificate is from a time when the fabric allowed only shorter cuts.
+/// Returns true if the certificate's lifetime is too short to outlast a network partition of `away_days`.
 fn is_short_lived(context: &Context, away_days: Option<u32>) -> bool {
     let Some((away, chain)) = away_days.and_then(Away::new).zip(own_chain(context)) else { return false };
     away.outlasts(chain.name().not_before, chain.name().not_after)

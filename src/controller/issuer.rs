@@ -109,10 +109,11 @@ impl Issuer<'_> {
         // The start of a certificate from a clock that was ahead does not tell when it was issued. So every revocation of its name
         // covers it.
         let issued = if name.not_before > self.now { UnixTime(0) } else { name.not_before };
-        // The dates are the only check that a renewal passes over.
+        // A renewal skips only the check of the old certificate's dates.
         self.admit(&LeafName { not_before: issued, not_after: self.now, ..name.clone() }, key_id(&ca)?)?;
 
-        // A revocation that is on its way to the controller covers all that start five minutes ago, and so this one, too.
+        // The start is dated back by up to five minutes, so a revocation that is still on its way to the controller covers the new
+        // certificate, too.
         let start = issued.max(UnixTime(self.now.0 - BACKDATE_SECONDS));
         let controller = self.plan.renewed_controller_address(glocal_pki::controller::of(old).as_ref());
         let request = self.request(&holder, crate::directory::tokens::days(self.directory, key.id())?)?;
@@ -121,8 +122,8 @@ impl Issuer<'_> {
         Ok((holder, chain))
     }
 
-    /// Returns the names in a leaf that `ca` has issued, or that may cross over to it. The peer's own copy of the CA's certificate may be
-    /// outdated.
+    /// Returns the names in a leaf that `ca` has issued, or in a leaf of a retired CA that may be renewed under `ca`. The peer's own copy
+    /// of the CA's certificate may be outdated.
     fn verify_for_renewal(&self, leaf: &CertificateDer<'static>, ca: &Ca) -> Result<LeafName, Refusal> {
         if self.is_by_retired_ca(leaf)? {
             self.check_provenance(leaf)?;
@@ -164,7 +165,8 @@ impl Issuer<'_> {
         self.admit(&leaf, key_id(&self.authority(&request.region)?)?)
     }
 
-    /// The plan's bound counts as it is now, so a lower one shortens each life from its next renewal on.
+    /// Returns the parameters of a holder's certificate. The present `leaf_days_max` caps `days`, so lowering it shortens each certificate
+    /// from its next renewal on.
     fn request(&self, holder: &Holder, days: Option<u32>) -> Result<LeafRequest, Refusal> {
         let (tenant, kind) = match holder {
             Holder::Agent(tenant, _) => (tenant.clone(), LeafKind::Agent),

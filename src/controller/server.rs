@@ -142,7 +142,8 @@ impl Controller {
         Err(Refusal::NotReady("it has just started, and waits up to a minute for a neighbour's bundle".to_owned()))
     }
 
-    /// Runs the decision of a request when it is the first of its queue. The queue waits until it has ended, even without the caller.
+    /// Runs the decision of a request when it is the first of its queue. The next request waits until the decision has ended, even if the
+    /// caller is dropped.
     async fn decide_in<T: Send + 'static>(
         self: &Arc<Self>,
         queue: Queue,

@@ -1,6 +1,6 @@
 //! Paths and JSON documents of the controller's HTTP API, except those of EST (RFC 7030). `docs/ENROLMENT.md` describes them.
 //!
-//! Readers ignore unknown fields, so a later release can add some.
+//! Readers ignore unknown fields, except in `NewToken`, so a later release can add some.
 
 mod ports;
 
@@ -52,7 +52,7 @@ pub struct Purpose {
 /// Answer of [`NODE`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFiles {
-    /// Value that changes whenever another field does. With it, the next request waits for a change.
+    /// Value that changes whenever another field does, except `has_run`. With it, the next request waits for a change.
     pub tag: String,
     /// Bundle file with the broker's sections, in base64.
     pub bundle: String,

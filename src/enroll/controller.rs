@@ -106,7 +106,7 @@ impl Controller {
         Self { address, tls: Arc::new(tls), secret: None, proxy: proxy.cloned() }
     }
 
-    /// Returns the proxy of its calls, even if the controller is one of the exceptions.
+    /// Returns the proxy of its calls, even if the controller's host is exempt from the proxy.
     #[must_use]
     pub const fn proxy(&self) -> Option<&Proxy> {
         self.proxy.as_ref()
@@ -209,7 +209,7 @@ impl Controller {
         let tcp = dial::connect(address.host(), address.port(), self.proxy.as_ref()).await;
         let tcp = tcp.map_err(|error| unreachable(error.into()))?;
 
-        // The handshake has a limit of its own, because a slow link can use up most of the first one.
+        // The handshake has a timeout of its own, because on a slow link the TCP connection can use up most of a shared one.
         let handshake = TlsConnector::from(Arc::clone(&self.tls)).connect(name, tcp);
         let connected = tokio::time::timeout(Duration::from_millis(HANDSHAKE_MS_MAX), handshake).await;
         let late = || io::Error::new(io::ErrorKind::TimedOut, "timed out in the handshake of TLS");

@@ -65,7 +65,7 @@ pub enum EnrollError {
         /// Start of the new certificate.
         begins: UnixTime,
     },
-    /// The certificate names no controller, or is not in a file.
+    /// The certificate cannot be renewed, for example because it names no controller, or is not in a file.
     #[error("the certificate cannot be renewed: {0}")]
     NotRenewable(&'static str),
     /// The recipient of a sealed message cannot be looked up, or has a key of the wrong kind.

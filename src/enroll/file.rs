@@ -7,10 +7,10 @@ use std::path::Path;
 
 use glocal_files::{Draft, SECRET};
 
-/// Replaces an existing file atomically. Its mode and owner stay, and so does a link to it.
+/// Replaces an existing file atomically. Its mode stays, and so does a symbolic link to it. Its owner stays if the system allows that.
 ///
 /// # Errors
-/// The error of the file system. The file is then unchanged.
+/// The error of the file system. The file is then unchanged, unless only the sync of its directory has failed.
 pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let path = path.canonicalize()?;
     let old = path.metadata()?;

@@ -75,7 +75,7 @@ impl Applicant {
         let controller = Controller::of_token(&token, proxy)?;
         let answer = controller.call(Method::GET, api::TOKEN, None).await?;
         let here = crate::now();
-        // Certificates are dated back by the same time that requests of administrators may differ.
+        // This is the clock skew allowed in requests of administrators. Certificates are dated back by the same time.
         if let Some(there) = answer.date
             && here.0.abs_diff(there.0) > TENANT_REQUEST_SECONDS_MAX.unsigned_abs()
         {

@@ -133,7 +133,7 @@ pub async fn renew_if_needed(options: &ConnectOptions) -> Result<Renewal, Enroll
 pub async fn renew(options: &ConnectOptions) -> Result<Chain, EnrollError> {
     let issuer = Chain::of(options)?.issuer();
     match replace_certificate(options).await {
-        // The renewal has worked, and the next check repeats the rest.
+        // A new issuer means a rekey. The renewal has worked, so a failure to update the roots is left to the next check.
         Ok(chain) if chain.issuer() != issuer => Ok(follow_rekey(options).await.ok().flatten().unwrap_or(chain)),
         Err(error @ EnrollError::Untrusted { .. }) => follow_rekey(options).await?.ok_or(error),
         result => result,

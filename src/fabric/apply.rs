@@ -1,8 +1,8 @@
 //! Generates the keys, certificates, configurations and signed rules (*bundles*) of a fabric in a directory, from the *plan* that describes
 //! it. Missing files are made, matching files are kept, and conflicts are refused.
 //!
-//! All files are prepared in memory first. Nothing is written if any file conflicts. A second apply of the same plan
-//! makes nothing. Only bundles, unedited configurations and certificates that are renewed on request are ever replaced.
+//! All files are prepared in memory first. Nothing is written if any file conflicts. A second apply of the same plan makes nothing. Only
+//! bundles, the state files in `bundle/`, unedited configurations and renewed certificates are ever replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -509,7 +509,8 @@ pub fn verify(envelope: &Envelope, roots: &Roots, now: UnixTime) -> Result<Bundl
     Ok(Bundle::assemble(head, decode_sections(envelope)?)?)
 }
 
-/// Decodes a bundle without verifying its signature, for display only. The digests of the sections are still checked.
+/// Decodes a bundle without verifying its signature, for display or for files that the caller trusts. The digests of the sections are still
+/// checked.
 ///
 /// # Errors
 /// [`BundleFileError`] for malformed contents.

@@ -70,7 +70,7 @@ pub struct Plan {
     pub leaf_days_max: u32,
     /// Validity of the bundle, in days.
     pub bundle_days: u32,
-    /// Longest cut that both must outlast, if the operator has chosen one.
+    /// Longest network partition (*cut*) that certificates and the bundle must outlast, if the operator has chosen one.
     pub away: Option<Away>,
     /// Broker that renews the bundle's signature by itself.
     pub resigner: Option<NodeId>,

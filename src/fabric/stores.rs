@@ -50,7 +50,7 @@ impl Stores {
         Some(())
     }
 
-    /// Returns the file. It is empty while `bundle/homes` says the same.
+    /// Returns the text of the file. It leaves out tenants that have had only one store, because `bundle/homes` has these.
     pub(crate) fn render(&self) -> String {
         let mut lines = Vec::new();
         for (tenant, History(stores)) in self.0.iter().filter(|(_, History(stores))| stores.len() > 1) {

@@ -1,4 +1,4 @@
-//! Atomic and durable changes of files. Only the store of streams has writes of its own.
+//! Atomic and durable changes of files. The store of streams has writes of its own.
 //!
 //! A file is written as a [`Draft`]: under a temporary name in its directory, and with its final mode from the start. The draft is
 //! synced and renamed, and then the directory is synced. So readers see the old file or the whole new one, also after a power cut,
@@ -45,8 +45,8 @@ pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     draft.replace()
 }
 
-/// Replaces the text of an existing small file in place, which needs no free space on most file systems. Spaces fill the rest of
-/// the old text. A disk writes its first sector as a whole, so only a power cut is safe: a reader at the same time may see a mix.
+/// Replaces the text of an existing small file in place, which needs no free space on most file systems. Spaces fill the rest of the old
+/// text. A disk writes one sector atomically, so a power cut leaves the old or the new text. A concurrent reader may see a mix.
 ///
 /// # Errors
 /// The error of the file system, or [`io::ErrorKind::FileTooLarge`] for more than one sector.

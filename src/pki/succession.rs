@@ -1,8 +1,8 @@
 //! Verifies the rollover of a root CA, so that whoever trusts the old root can trust the new one.
 //!
-//! When a fabric replaces its root, the old root signs the key of the new one. This certificate is a *link* (RFC 4210 section 4.4 calls
-//! it `NewWithOld`). Whoever trusts the old root can verify it, so links may come from anybody. A link allows a further CA below it. The CA
-//! of a region does not, so its thief cannot present it as one.
+//! When a fabric replaces its root, the old root signs the key of the new one. This certificate is a *link* (RFC 4210 section 4.4 calls it
+//! `NewWithOld`). Whoever trusts the old root can verify it, so links may come from anybody. The path length constraint of a link allows a
+//! further CA below it. That of a region's CA does not, so the thief of such a CA cannot present it as a link.
 
 use glocal_core::limits::PEM_CERTIFICATES_MAX;
 use rustls_pki_types::CertificateDer;

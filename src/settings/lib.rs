@@ -110,7 +110,7 @@ impl RawValue {
         number.ok_or(UnitError::Malformed)
     }
 
-    /// Describes the value for an error message. For a secret, only its type.
+    /// Describes the value for an error message. For a secret string or integer, only its type.
     #[must_use]
     pub fn describe(&self, secret: bool) -> String {
         match self {

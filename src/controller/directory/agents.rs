@@ -21,7 +21,8 @@ use glocal_fabric::{FileError, Plan, files, pki};
 use super::{Directory, lock, tokens, write};
 
 const RECIPIENTS: &str = "recipients";
-/// Least gain of validity for which a leaf is replaced, in seconds. An agent that renews in a loop must not keep the disk busy.
+/// Time by which a new leaf must outlast the stored one to replace it, in seconds. An agent that renews in a loop must not keep the disk
+/// busy.
 const GAIN_SECONDS: i64 = 60;
 /// Room for the first line of a file, in bytes.
 const FIRST_LINE_BYTES: usize = 256;

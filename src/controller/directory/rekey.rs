@@ -1,5 +1,5 @@
 //! Carries out a *rekey*, the replacement of the fabric's CAs and signing keys, in the controller's files. It also records which brokers
-//! and clients (*holders*) have switched to the new CAs.
+//! and clients (*holders*) have switched to the new CAs. During the *overlap*, both the old and the new CAs are accepted.
 //!
 //! `rekeyed/<epoch>/<key id>` exists once a holder has a certificate of the new CA. It says `root` if the holder also has the newest root.
 
@@ -74,7 +74,7 @@ impl Directory {
 }
 
 impl Turn<'_> {
-    /// Makes new CAs and bundle keys. [`Self::sign_rekey`] must follow this step, and each of the others.
+    /// Makes new CAs and bundle keys. [`Self::sign_rekey`] must be called after this and every later step of a rekey.
     ///
     /// # Errors
     /// [`ChangeError`].

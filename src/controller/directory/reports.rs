@@ -37,7 +37,7 @@ fn path(directory: &Directory, node: &NodeId) -> PathBuf {
     directory.path(format!("brokers/{node}.json"))
 }
 
-/// Returns the report of a broker, or `None` if it has never called. A damaged report is replaced at the next call.
+/// Returns the report of a broker, or `None` if its file is missing or damaged. A damaged report is replaced at the next call.
 #[must_use]
 pub fn read(directory: &Directory, node: &NodeId) -> Option<Report> {
     serde_json::from_slice(&std::fs::read(path(directory, node)).ok()?).ok()

@@ -1,12 +1,12 @@
 //! Stores enrolment tokens and their uses on disk, in `tokens/<SHA-256 of the secret>/`. The secret itself is never stored.
 //!
-//! `token.json` has the terms. Each use is one file, `<key id>.use`, with its certificate. It appears atomically, so a token is
-//! used exactly if its certificate exists. `issued/<key id>.pem` then marks the key for all other tokens. If the token gives its own
-//! life, `issued/<key id>.days` keeps this for renewals, also after the record has gone. The empty `issued/<key id>.exposed`
-//! marks a key that has lain on the controller's machine.
+//! `token.json` has the terms. Each use is one file, `<key id>.use`, with its certificate. It appears atomically, so a token is used
+//! exactly if its certificate exists. `issued/<key id>.pem` then makes all other tokens refuse the key. If the token sets the certificate's
+//! lifetime, `issued/<key id>.days` keeps it for renewals, also after the token is deleted. The empty `issued/<key id>.exposed` marks a key
+//! that has lain on the controller's machine.
 //!
-//! Two empty files mark the end of a token. `used` saves counting the uses, and may be missing. `ended` says that its administrator
-//! has lost its rights, so that the token does not come back with them.
+//! Two empty files mark the end of a token. `used` saves counting the uses, and may be missing. `ended` says that a rekey has ended the
+//! token, or that its administrator has lost its rights. The token stays ended if the administrator gets them back.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -244,7 +244,7 @@ impl Record {
         let _ = write(&self.path.join(USED), &[]);
     }
 
-    /// Returns true if the token has ended for good with the rights of its administrator.
+    /// Returns true if the token has ended for good: with the rights of its administrator, or in a rekey.
     pub(crate) fn is_marked_ended(&self) -> bool {
         self.path.join(ENDED).exists()
     }

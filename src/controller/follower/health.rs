@@ -14,7 +14,7 @@ use glocal_node::ops::problems;
 
 const LOOK: Duration = Duration::from_millis(HEALTH_LOOK_MS_MIN);
 const PAUSE_MAX: Duration = Duration::from_millis(glocal_core::limits::HEALTH_LOOK_MS_MAX);
-/// Ratio of the pause to the time of a look. A broker with many tenants looks less often.
+/// Ratio of the pause to the time that a health check takes. So a broker with many tenants checks less often.
 const PAUSE_FACTOR: u32 = 50;
 
 /// A report with its circumstances.

@@ -21,8 +21,8 @@ impl Issuer<'_> {
         Ok(self.record(secret)?.terms.purpose)
     }
 
-    /// Refuses a token that has ended, unless this key has used it. Takes no lock, and counts no uses of a large token. Returns the
-    /// token's tenant, or the name of its broker.
+    /// Refuses a token that has ended, unless this key has used it. Takes no lock, and counts the uses only of a single-use token. Returns
+    /// the token's tenant, or the name of its broker.
     ///
     /// # Errors
     /// [`Refusal`].
@@ -63,7 +63,7 @@ impl Issuer<'_> {
         from: &str,
         chosen: Option<&Label>,
     ) -> Result<(String, Chain), Refusal> {
-        // Without an open token, nobody makes others wait for the lock.
+        // This check comes before the lock, so a sender without a valid token cannot make others wait.
         self.screen(secret, key)?;
         let _turn = tokens::turn(self.directory)?;
         let record = self.record(secret)?;
@@ -122,7 +122,8 @@ impl Issuer<'_> {
         Ok(used)
     }
 
-    /// Checks a name as the creation and the state of a token for this one name would.
+    /// Returns the holder with the name that the sender has chosen. The name must fit the token's pattern, must not be an administrator's,
+    /// and must not have been revoked since the token was made.
     fn chosen_holder(&self, terms: &Terms, name: &Label) -> Result<Holder, Refusal> {
         let forbidden = |text: String| Err(Refusal::Forbidden(text));
         let pattern = &terms.purpose.name;

@@ -26,7 +26,7 @@ pub(super) enum TokenState {
     Open,
     Used,
     Expired,
-    /// Its name was revoked or removed after its creation, or its creator has lost its rights.
+    /// Its name was revoked or removed after its creation, its creator has lost its rights, or a rekey has ended it.
     Revoked,
 }
 
@@ -86,7 +86,7 @@ impl Issuer<'_> {
         let token = self.token(&holder, secret)?;
         let terms = Terms { purpose, uses, created: self.now.0, expires, by, extras };
         let record = tokens::create(self.directory, secret.digest(), terms)?;
-        // After a failure nobody learns the secret, so no token works without a record.
+        // After a failure nobody learns the secret, so no token works without an entry in the audit log.
         self.directory.record(&creation(&record))?;
         Ok(CreatedToken { token: token.to_string(), info: self.info(&record, &removed)?, warnings })
     }

@@ -36,7 +36,7 @@ impl Administrator {
     async fn of(call: &Call) -> Result<Self, Refusal> {
         let Self { tenant, place, .. } = Self::identify(call)?;
         let queues = &call.controller.queues;
-        // Requests wait as unknown peers, so an administrator with many of them displaces only its own network.
+        // A waiting request keeps its place in the pool of handshakes, so many of them evict only connections from the same network.
         let own_turn = queues.turn(Queue::Administrator(tenant.clone(), place)).await?;
         call.peer.turn.get_or_init(|| own_turn);
         call.peer.known.cancel();

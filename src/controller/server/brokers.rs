@@ -1,8 +1,8 @@
 //! Handles the HTTP requests with which a broker fetches its *bundle* (the signed rules) and its peers' addresses, and a client fetches the
 //! addresses of its brokers.
 //!
-//! Brokers also pass bundles on, but a section crosses only the edges of its tenant. So each broker keeps one request open here,
-//! which is answered when its files change. A broker with a metered edge asks for an answer at once, and then rests.
+//! Brokers also pass bundles on, but a section crosses only the edges of its tenant. So each broker keeps one request open here, which is
+//! answered when its files change. A broker with a metered edge asks for an answer at once, and then *rests*: it stops polling for a while.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -125,7 +125,8 @@ async fn note(call: &Call, node: NodeId) -> Result<(), Refusal> {
         }
         let stored = reports::read(issuer.directory, &node);
         let Some(report) = report.filter(|report| stored.as_ref() != Some(report)) else { return Ok(()) };
-        // Commands wait for this report. It can repeat only after another one, which has been paid for.
+        // Commands wait for the report of the newest version, so it is exempt from the rate limit. It can repeat only after a report of
+        // another version, which the limit has counted.
         let newest = issuer.bundle.head().version;
         let confirms = report.version == newest && stored.is_some_and(|stored| stored.version != newest);
         if confirms || controller.fetches.may_store(&node, controller.context.clock.now()) {

@@ -17,7 +17,7 @@ use super::Controller;
 const GAP_MS: u64 = 2_000;
 /// Time in which a running broker brings its edge up, in milliseconds: a dial without an answer, the longest pause, and a dial.
 const DIALLED_MS: u64 = 2 * glocal_core::limits::DIAL_MS_MAX + glocal_core::limits::REDIAL_MS_MAX;
-/// Number of changed reports of a broker that are stored at once, and the time for each further one in milliseconds.
+/// Rate limit for storing a broker's changed reports: the burst, and the interval between further ones in milliseconds.
 const STORED_BURST: u64 = 20;
 const STORED_INTERVAL_MS: u64 = 10_000;
 
@@ -33,7 +33,7 @@ struct Fetch {
     ended: Option<Time>,
     /// Start of the first of the requests that have followed each other without a gap.
     calling_since: Time,
-    /// Time at which the broker's stored reports are paid for, see [`Fetches::may_store`].
+    /// Time at which the rate limit of the broker's stored reports has its full burst again, see [`Fetches::may_store`].
     paid_at: Time,
 }
 
@@ -102,7 +102,7 @@ impl Drop for Open<'_> {
 }
 
 impl Controller {
-    /// Names UDP and its port at each own edge whose peer keeps calling, but sends no packet that arrives.
+    /// Adds a hint about the blocked port to the status of each own edge whose peer keeps calling, but from which no packet arrives.
     pub(crate) fn explain_silent_edges(&self) {
         let now = self.context.clock.now();
         for status in self.context.edges.list() {

@@ -9,13 +9,13 @@ use super::call::{Call, Response, json};
 use super::queues::Queue;
 use crate::issuer::Refusal;
 
-/// Pause after each report. The reports of one broker take turns, so it can cause at most two in a second.
+/// Pause before each report is read. The reports of one broker take turns, so it can cause at most two in a second.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// Takes the report of the broker that the certificate names.
 pub(super) async fn take(mut call: Call) -> Result<Response, Refusal> {
     let node = call.broker().map_err(Refusal::of_certificate)?;
-    // Requests wait as unknown peers, so a broker with many of them displaces only its own network.
+    // A waiting request keeps its place in the pool of handshakes, so many of them evict only connections from the same network.
     let _turn = call.controller.queues.turn(Queue::Health(node.clone())).await?;
     call.peer.known.cancel();
     tokio::time::sleep(PAUSE).await;

@@ -1,8 +1,8 @@
 //! Derives the minimum lifetimes of certificates and of the *bundle* (the signed rules) from the plan's key `away_days`: the longest
 //! network partition (*cut*) that a broker and its clients must outlast.
 //!
-//! A cut can begin at the worst moment, just before a renewal. The re-signer renews the bundle when half of its validity is left.
-//! The holder of a certificate renews it when at least three tenths are left. Each of these rests must last as long as the cut.
+//! A cut can begin at the worst moment, just before a renewal. The re-signer renews the bundle when half of its validity is left. The
+//! holder of a certificate renews it when at least three tenths are left. In both cases, the remaining validity must be as long as the cut.
 
 use glocal_core::limits::{BUNDLE_GRACE_SECONDS, LONG_LIFE_DAYS_MAX, VALIDITY_DAYS_MAX};
 use glocal_core::time::UnixTime;

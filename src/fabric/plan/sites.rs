@@ -79,7 +79,7 @@ pub(super) fn check_sites(plan: &Plan, named: &[Vec<At<'_, NodeId>>]) {
     }
 }
 
-/// Returns the reasons why a broker cannot be a site. It has no path to the broker `unreached` of the home.
+/// Returns the reasons why a broker cannot be a site. `unreached` is a broker of the home to which it has no path, if there is one.
 fn mistakes(plan: &Plan, tenant: &TenantPlan, broker: &NodeId, unreached: Option<&NodeId>) -> Vec<String> {
     let id = &tenant.id;
     let Some(node) = plan.node(broker) else { return Vec::new() };

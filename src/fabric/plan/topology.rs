@@ -263,7 +263,8 @@ fn edge_address(text: &str) -> Result<String, &'static str> {
     Ok(format!("{scheme}{address}"))
 }
 
-/// Returns the default address for dialling a node: its public address, its listen address, or its first host.
+/// Returns the default address for dialling a node: its public address, its listen address, or its first host, preferably not a loopback
+/// one.
 fn default_address(node: &NodePlan) -> Option<String> {
     if let Some(public) = node.public.get(&Listener::Bridge) {
         return Some(public.to_string());

@@ -48,7 +48,7 @@ struct Held {
 }
 
 impl Known {
-    /// Returns the bundle that the plan follows.
+    /// Returns the predecessor of the next bundle: that in the directory, or else the first given one.
     pub(super) fn last(&self) -> Option<&Bundle> {
         self.held().or(self.given.first())
     }
