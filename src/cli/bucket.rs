@@ -77,7 +77,7 @@ pub(super) struct Buckets<'h> {
 }
 
 impl Buckets<'_> {
-    /// Creates a bucket, or compares the existing one with the given settings. `more` has those of its kind.
+    /// Creates a bucket, or compares the existing one with the given settings. `more` has the settings that only this kind of bucket has.
     pub(super) async fn create(self, settings: Settings, more: BucketConfig) -> anyhow::Result<ExitCode> {
         let Settings { bucket, update, ttl, max_bytes, description, mirror } = settings;
         let config = BucketConfig { description, ttl, max_bytes, ..more };
@@ -185,7 +185,7 @@ impl Buckets<'_> {
         self.home.say(&json!({ "bucket": bucket }), &format!("deleted bucket {}", self.home.placed(bucket)))
     }
 
-    /// Removes the markers of a bucket. On a terminal, it asks first.
+    /// Removes the delete markers (tombstones) of a bucket. On a terminal, it asks first.
     pub(super) async fn compact(self, Compaction { bucket, older_than, yes }: Compaction) -> anyhow::Result<ExitCode> {
         confirm(self.home, &format!("the markers of {bucket}, and the history behind them"), yes)?;
         let streams = &self.home.streams;

@@ -215,7 +215,8 @@ fn each_error(error: &ConnectError) -> &[ConnectError] {
     }
 }
 
-/// Names the mistake in the names of a refused leaf. The broker's alert calls such a leaf of a tenant's own CA untrusted.
+/// Returns a hint if a refused client certificate has malformed names. If a tenant's own CA has issued it, the broker's TLS alert only says
+/// that it is untrusted.
 fn advice_on_names(options: &ConnectOptions, error: &ConnectError) -> Option<String> {
     each_error(error).iter().find(|error| matches!(error, ConnectError::RefusedCertificate { .. }))?;
     let chain = options.identity.as_ref()?.chain().ok()?;
@@ -227,7 +228,7 @@ fn advice_on_names(options: &ConnectOptions, error: &ConnectError) -> Option<Str
     ))
 }
 
-/// Names the CA that a refused leaf lacks. A leaf of a tenant's own CA needs none.
+/// Returns a hint if a refused client certificate was sent without its region's CA. One from a tenant's own CA needs no chain.
 fn advice_on_chain(options: &ConnectOptions, error: &ConnectError) -> Option<String> {
     each_error(error).iter().find(|error| matches!(error, ConnectError::RefusedCertificate { .. }))?;
     let chain = glocal_enroll::Chain::of(options).ok()?;
@@ -260,7 +261,7 @@ async fn advice_on_hosts(options: &ConnectOptions, error: &ConnectError) -> Opti
     ))
 }
 
-/// Names the issuer of a certificate that no fabric has issued.
+/// Names the issuer of a server certificate that no fabric has issued, such as that of a proxy that inspects TLS.
 async fn advice_on_inspection(options: &ConnectOptions, error: &ConnectError) -> Option<String> {
     let address = each_error(error).iter().find_map(|error| match error {
         ConnectError::Server { address, source: ServerError::Certificate(_) } => Some(address),

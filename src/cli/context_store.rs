@@ -115,7 +115,7 @@ impl Store {
         let one_line = |error: &toml::de::Error| error.to_string().lines().collect::<Vec<_>>().join(" ");
         let file = || format!("context file '{}'", path.display());
         let saved: Saved = table.try_into().map_err(|error| anyhow::anyhow!("{}: {}", file(), one_line(&error)))?;
-        // This keeps a password in the URL from every command that shows the context.
+        // This refuses a proxy URL with a password, so that no command can print one.
         saved.proxy().with_context(file)?;
         Ok(saved)
     }

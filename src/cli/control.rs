@@ -96,7 +96,7 @@ impl ChangeArgs {
         Ok(control)
     }
 
-    /// Works as [`Self::control`] without a check of the root's key. A repeated rekey still names that of the old root.
+    /// Works as [`Self::control`] without a check of the root's key. A repeated rekey command still passes the old root's key.
     pub(crate) fn control_of_rekey(&self) -> anyhow::Result<Control> {
         let control = self.control_at(self.installation.installation()?)?;
         if control.directory.exists() {

@@ -172,7 +172,7 @@ async fn play(story: &mut Story, folder: &Folder, keep: bool) -> anyhow::Result<
     Ok(good)
 }
 
-/// Waits for the brokers and their bridges. Returns false if a broker does not start.
+/// Waits for the brokers and their bridges. Returns false if a broker does not start, or a bridge does not connect.
 async fn bring_up(story: &mut Story, brokers: &mut Brokers) -> anyhow::Result<bool> {
     let mut good = true;
     for node in NODES {

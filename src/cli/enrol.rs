@@ -45,7 +45,7 @@ On the controller's machine, you act as the operator. Elsewhere, or with --conte
 
 Exit codes: 0 each device has its certificate, 1 some have not, 2 wrong usage or a faulty list.";
 
-/// Number of devices for one token. Each use of a token counts its earlier ones.
+/// Number of devices for one token. At each use of a token, the controller counts its earlier uses.
 const DEVICES_PER_TOKEN: usize = 500;
 /// Validity of such a token, in seconds.
 const TOKEN_SECONDS: u64 = 3_600;
@@ -86,7 +86,7 @@ pub(crate) struct Args {
 
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
-    // Only new devices need an actor.
+    // Only new devices need the rights of the operator or an administrator (the *actor*).
     let actor = args.actor.actor();
     let (tenant, region) = place(&args.place, actor.as_ref().ok())?;
     let names = read_names(args, &format!("{tenant}/{region}/"))?;
@@ -175,7 +175,7 @@ fn usable<'f>(folders: &'f [Folder], clients: &[ClientInfo], report: &mut Report
     Ok(usable)
 }
 
-/// Warns of the devices that the tenant's rules for fleets do not confine to names of their own.
+/// Warns of the devices that the tenant's rules do not confine to subjects of their own.
 fn warn_of_rules(folders: &[&Folder], clients: &[ClientInfo]) {
     let names: BTreeSet<_> = folders.iter().map(|folder| folder.agent()).collect();
     let listed = clients.iter().filter(|client| names.contains(client.name.as_str()));

@@ -1,9 +1,9 @@
 //! `glocal forward`: moves the messages of a stream to another tenant, in any fabric. It is a client with two connections, each
 //! with its saved settings (*context*).
 //!
-//! The [`source`] pulls from a durable consumer, the [`route`] decides what crosses, and the [`target`] publishes it. Both work at the
-//! same time, with a bounded [`queue`] between them. A message is acknowledged only after the receiver's confirmation. The command
-//! stores nothing itself: the consumer has its position, and the receiver's stream recognises a repeated message by its id.
+//! The [`source`] pulls from a durable consumer, the [`route`] decides what crosses, and the [`target`] publishes it. Source and target
+//! work at the same time, with a bounded [`queue`] between them. A message is acknowledged only after the receiver's confirmation. The
+//! command stores nothing itself: the consumer has its position, and the receiver's stream recognises a repeated message by its id.
 
 use std::pin::pin;
 use std::process::ExitCode;

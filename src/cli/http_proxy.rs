@@ -18,7 +18,7 @@ use super::{WithHint as _, usage};
 pub(crate) const PASSWORD_FILE: &str = "proxy.password";
 /// Value of `--proxy` that overrides the environment.
 const NONE: &str = "none";
-/// Exceptions of every proxy, unless the controller itself is on loopback.
+/// Hosts that every join dials without its proxy, unless the controller itself is on loopback.
 const LOOPBACK: &str = "localhost,127.0.0.0/8,::1";
 
 /// Flags of a proxy.

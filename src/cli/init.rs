@@ -356,7 +356,7 @@ fn first_context(control: &Control, keys: &Keys, plan: &Plan, node: &NodePlan) -
     let Some(tenant) = plan.tenants.first().filter(|tenant| tenant.administrators.contains(&place)) else {
         return Ok(None);
     };
-    // This call needs no network, so a new key loses nothing.
+    // This enrolment is local and makes a new token, so the key of an interrupted attempt need not be kept.
     keys.discard(&origin);
     let key = PublicKey::of(&pki::key_from_pem(&keys.key(&origin)?)?)?;
     let purpose = Purpose { broker: false, name: format!("{}/{place}", tenant.id) };

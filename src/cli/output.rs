@@ -102,7 +102,7 @@ fn stdout_error(error: io::Error) -> anyhow::Error {
 
 /// Returns true if standard output is a terminal.
 pub(crate) fn stdout_is_terminal() -> bool {
-    // Raw output asks for each message.
+    // The result is cached, because raw output needs it for each message.
     static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
     *IS_TERMINAL
 }
@@ -128,7 +128,7 @@ pub(crate) fn complain(kind: &str, text: &str) {
     };
 }
 
-/// Writes one plain line to standard error. Unprintable characters are escaped.
+/// Writes a plain text and a line end to standard error. Unprintable characters are escaped, except line feeds and tabs.
 pub(crate) fn note(text: &str) {
     let _ = writeln!(io::stderr(), "{}", printable_lines(text.as_bytes()));
 }

@@ -130,7 +130,7 @@ fn announce(args: &Args, address: SocketAddr, agent: &str) -> anyhow::Result<()>
 }
 
 async fn accept(listener: TcpListener, relay: Arc<Relay>) {
-    // Each client that has not sent `CONNECT` holds a place. It ends when its sender is dropped.
+    // One entry for each client that has not sent `CONNECT`. Dropping an entry evicts its client.
     let mut places: VecDeque<oneshot::Sender<()>> = VecDeque::new();
     loop {
         let stream = match listener.accept().await {

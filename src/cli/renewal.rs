@@ -71,7 +71,7 @@ pub(super) async fn after_rekey(options: &ConnectOptions) -> bool {
     }
 }
 
-/// Returns true while a client has the old and the new root of a rekey. It must drop the old one soon after the end.
+/// Returns true while a client has the old and the new root of a rekey. It must drop the old one soon after the rekey has finished.
 fn has_several_roots(options: &ConnectOptions) -> bool {
     let roots = options.root_certificates().unwrap_or_default();
     let has_cross_signed_ca = Chain::of(options).is_ok_and(|chain| chain.certificates().len() > 2);

@@ -236,7 +236,8 @@ fn check_target(own: &LeafName, tenant: &TenantId, place: &NodeId, force: bool) 
     anyhow::bail!("nothing was revoked")
 }
 
-/// Refuses a name that nobody has, if somebody has a similar one. Otherwise a script would believe that this one is revoked.
+/// Refuses a name that nobody has, if somebody has a similar one. Otherwise a script with a typing error would believe that the intended
+/// client is revoked.
 fn check_spelling(name: &str, tokens: &[TokenInfo], mut known: Vec<String>) -> anyhow::Result<()> {
     for token in tokens {
         known.push(token.purpose.name.clone());
@@ -257,7 +258,7 @@ fn check_spelling(name: &str, tokens: &[TokenInfo], mut known: Vec<String>) -> a
     Err(with_hint(error, "nothing was revoked; if the name is right, pass --force"))
 }
 
-/// Warns of ways back in. Returns the clients that the client's own tokens have enrolled.
+/// Warns of open tokens with which the client could join again. Returns the clients that the client's own tokens have enrolled.
 fn consequences(tokens: &[TokenInfo], name: &str, place: &NodeId) -> Vec<String> {
     let own = tokens.iter().filter(|token| token.enrolled.iter().any(|enrolled| enrolled == name));
     for token in own.filter(|token| token.state == "open") {

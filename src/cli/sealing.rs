@@ -78,7 +78,7 @@ impl Sealing {
     async fn recipients(&self) -> anyhow::Result<Vec<Recipient>> {
         let mut recipients = self.from_files.clone();
         for name in &self.names {
-            // Only these errors are worth a wait, and the general advice about a controller.
+            // Only transient errors are retried, and get the general advice about a controller.
             let found = when_ready(|| async {
                 match self.book.find(name).await {
                     Err(error) if error.is_transient() => Err(error),

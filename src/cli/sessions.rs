@@ -89,7 +89,7 @@ fn show(out: &mut Out, survey: &Survey, common: &Common) -> anyhow::Result<()> {
         if let Some((width, _)) = terminal {
             hides_columns |= narrow(&mut header, &mut rows, survey.sort, width);
         }
-        // Three tables of figures cannot be read without headers, even in a pipe.
+        // Several tables of figures cannot be read without headers, even in a pipe.
         if !rows.is_empty() && !stdout_is_terminal() {
             rows.insert(0, header.iter().map(ToString::to_string).collect());
         }

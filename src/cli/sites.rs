@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::stream::units::show_size;
 use super::usage;
 
-/// Returns the `given` name of a site, or that which it has, or that of its broker's region.
+/// Returns the `given` name of a site, or else its present name, or else the name of its broker's region.
 pub(crate) fn name_of(
     tenant: Option<&TenantPlan>,
     broker: &NodeId,

@@ -143,7 +143,7 @@ pub(super) fn revoke(
     })
 }
 
-/// The way to the re-signer.
+/// Connection to the *re-signer*, the broker that signs administrators' changes into the fabric's rules.
 enum Way {
     /// Requests over any broker of the tenant.
     Session(Client),

@@ -322,7 +322,8 @@ fn check_default_port(plan: &Plan) -> anyhow::Result<()> {
     ))
 }
 
-/// Tells the tenants of a broker, those that other brokers get because of it, and its dependence on the brokers that it dials.
+/// Prints the tenants that a new broker serves, those that its neighbours gain because of it, and those that the loss of a neighbour would
+/// partition.
 fn tell_place(before: &Plan, plan: &Plan, id: &NodeId) {
     note(&format!("{id} serves {}", join(tenants_of(plan, id).iter())));
     let splits = plan.splits();

@@ -85,7 +85,7 @@ async fn print(surveyor: &mut Surveyor, args: &Args) -> anyhow::Result<()> {
         }
         match surveyor.survey(args.order.query(None)).await {
             Ok(survey) => drop(sessions::print(&survey, &args.common)?),
-            // A recording must not end with the incident that it is for.
+            // A recording must go on during the outage that it is meant to capture.
             Err(error) if number > 0 => complain("warning", &format!("no report this time: {error:#}")),
             Err(error) => return Err(error),
         }
@@ -116,7 +116,7 @@ impl Drop for Terminal {
     }
 }
 
-/// Asks after each interval, and at once for another order.
+/// Requests a report after each interval, and at once when the sort order changes.
 async fn keep_asking(
     surveyor: &mut Surveyor,
     interval: Duration,

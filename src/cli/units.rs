@@ -27,7 +27,7 @@ pub(crate) fn days(text: &str) -> Result<u32, String> {
     days_up_to(text, VALIDITY_DAYS_MAX)
 }
 
-/// Parses the validity that a token gives. A number alone means days.
+/// Parses the validity of the certificates that a token issues. A number alone means days.
 pub(crate) fn long_life(text: &str) -> Result<u32, String> {
     days_up_to(text, LONG_LIFE_DAYS_MAX)
 }

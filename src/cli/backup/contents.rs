@@ -46,7 +46,7 @@ pub(super) struct SavedFile {
     pub(super) bytes: Bytes,
 }
 
-/// Everything but the streams.
+/// Contents of a backup, except the messages of its streams.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Contents {
     /// Random id of the backup, in hexadecimal. It is known once the part is read.
@@ -113,7 +113,7 @@ impl Contents {
         for file in &mut contents.files {
             file.bytes = take(file.length)?;
         }
-        // Whoever has broken into a broker may have its key of backups, and root restores them.
+        // The paths are not trusted: an intruder at the broker may have its backup key, and a restore can run as root.
         let mut places =
             contents.files.iter().map(|file| &file.place).chain(contents.paths.iter().map(|(_, place)| place));
         let is_confined = places.all(|place| match place {

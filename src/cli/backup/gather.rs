@@ -20,7 +20,7 @@ use super::contents::{Contents, Location, SavedFile};
 use super::list::LIST;
 use crate::cli::output::complain;
 
-/// Key of the master key's file.
+/// Configuration key that names the file with the store's master key.
 pub(super) const MASTER_KEY: &str = "stream_key_file";
 /// Default name of that file in `state_dir`.
 pub(super) const MASTER_KEY_FILE: &str = "stream-key";
@@ -29,7 +29,7 @@ const STORE_FILES: [&str; 5] = ["streams.redb", "streams.log", "streams.copies",
 /// Returns the files of a broker. `backup_key` is left out.
 pub(super) fn gather(inventory: &Inventory, created: i64, backup_key: Option<&Path>) -> anyhow::Result<Contents> {
     let mut found = Found::new(inventory, backup_key)?;
-    // A change of the fabric writes several files.
+    // The controller's directory is locked, because a change of the fabric writes several files.
     let directory = found.fabric.clone().map(|fabric| Directory::new(fabric, found.state.clone()));
     let _turn = directory.as_ref().map(Directory::turn).transpose()?;
 
@@ -111,7 +111,8 @@ impl Found {
         })
     }
 
-    /// The inner one of `state_dir` and the controller's directory decides. After `fabric adopt`, either can contain the other.
+    /// Returns the location of a file in the backup. If both `state_dir` and the controller's directory contain it, the inner one decides.
+    /// After `fabric adopt`, either can contain the other.
     fn place(&self, path: &Path) -> Location {
         let below = |directory: &Path| path.strip_prefix(directory).ok();
         let of_state = below(&self.state);
@@ -194,7 +195,7 @@ fn is_root_key(place: &Location, bytes: &[u8]) -> bool {
         || (path.starts_with(Path::new(FABRIC).join("root")) && String::from_utf8_lossy(bytes).contains("PRIVATE KEY"))
 }
 
-/// Returns the bytes of a file, after true if everybody may read it.
+/// Returns true if a file is world-readable, and its bytes.
 fn read(path: &Path) -> std::io::Result<(bool, Bytes)> {
     let file = std::fs::File::open(path)?;
     let is_public = file.metadata()?.permissions().mode() & 0o004 != 0;

@@ -8,7 +8,7 @@ use glocal_node::ops::protocol::streams::Keys;
 use crate::cli::failure::new_path;
 use crate::cli::{WithHint as _, usage};
 
-/// The image has no program that could put a file into a container.
+/// Environment variable with the key. It is for containers: the image has no program that could put a key file into one.
 const VARIABLE: &str = "GLOCAL_BACKUP_KEY";
 
 /// The flag that names the key.

@@ -67,13 +67,13 @@ pub(super) fn has_bytes(path: &Path, bytes: &[u8]) -> bool {
     has_length && std::fs::read(path).is_ok_and(|found| found == bytes)
 }
 
-/// Returns the name of a file after a hash of its path, because two directories may have the same name.
+/// Returns a file's name with a hash of its path as a prefix, because files in two directories may have the same name.
 fn unique_name(path: &Path) -> String {
     let hash = glocal_pki::sha256(path.as_os_str().as_encoded_bytes());
     format!("{}-{}", hex(hash.get(..4).unwrap_or_default()), path.file_name().unwrap_or_default().display())
 }
 
-/// Returns the other name of a key with the file of a secret. A configuration may have only one of the two.
+/// For a configuration key `NAME_file`, returns the key `NAME`, if that exists. A configuration may have only one of the two.
 fn other_name(key: &str) -> Option<&'static str> {
     KEYS.iter().map(|known| known.name).find(|name| key.strip_suffix("_file") == Some(name))
 }
@@ -98,7 +98,8 @@ fn set_in_toml(text: &str, key: &str, value: &str) -> Option<String> {
     Some(document.to_string())
 }
 
-/// Keys before the first section belong to the broker. A value with a line end or an escape has no safe form.
+/// Sets a key in a `key=value` file. It goes first, because keys before the first section belong to the broker. Returns `None` for a value
+/// with a line end, a backslash or a quote, which cannot be written safely.
 fn set_in_pairs(text: &str, key: &str, value: &str) -> Option<String> {
     let is_of_key = |line: &str| {
         let name = line.trim_start().split(['=', ':', ' ', '\t']).next();

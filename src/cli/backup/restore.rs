@@ -320,7 +320,7 @@ impl Outcome<'_> {
     }
 }
 
-/// Returns the tenants of a controller for which no other broker can bring back a revocation.
+/// Returns the tenants that only this controller serves. No other broker has their revocations from after the backup.
 fn unshared_tenants(directory: &Directory) -> Vec<String> {
     let Ok(plan) = directory.applied() else { return Vec::new() };
     let others = plan.nodes.iter().filter(|node| !node.is_controller());

@@ -166,7 +166,7 @@ struct Job<'a> {
 impl Job<'_> {
     /// Writes the backup into a directory with backups. Returns its list and its path.
     fn add_to(&self, shelf: &Shelf) -> anyhow::Result<(List, PathBuf)> {
-        // The name has only seconds.
+        // The time in a backup's name has only whole seconds, so the command waits until the name is free.
         let mut created = now();
         while shelf.path_at(created).exists() {
             std::thread::sleep(Duration::from_millis(100));
@@ -194,7 +194,7 @@ impl Job<'_> {
         let Self { args, inventory, state, key } = *self;
         let progress = progress(None);
         progress.set_message(format!("saving {FILES}"));
-        // Root would follow the links of the broker's user to any file.
+        // The files are read as the broker's user, because root would follow that user's symbolic links to any file.
         let key_file = args.key.key_file.as_deref().map(resolved);
         let contents = as_owner(state, || gather(inventory, created.0, key_file.as_deref()))?;
         let (files, ()) = sink.write(FILES, &progress, |out| contents.write(out, key))?;

@@ -71,7 +71,7 @@ impl Shelf {
         Ok(all.filter(|(prefix, _)| *prefix == self.prefix).map(|(_, path)| path).collect())
     }
 
-    /// Deletes the backups for which there are `keep` newer ones, and returns them. `newest` stays, whatever the clock has said.
+    /// Deletes the backups for which there are `keep` newer ones, and returns them. `newest` always stays, even if the clock was set back.
     pub(super) fn prune(&self, newest: &Path, list: &List, key: &Keys, keep: usize) -> anyhow::Result<Vec<PathBuf>> {
         let mut kept = Kept::default();
         kept.admits(list.is_whole(), keep);
@@ -87,7 +87,7 @@ impl Shelf {
             if (&older.broker, &older.fabric) != (&list.broker, &list.fabric) || kept.admits(older.is_whole(), keep) {
                 continue;
             }
-            // No half of a backup keeps its name.
+            // The backup is renamed first, so that an interrupted deletion leaves no partial backup under a valid name.
             let removed = glocal_files::rename(&path, &self.draft()).and_then(|()| self.discard_draft());
             removed.with_context(|| format!("the old backup '{}' cannot be deleted", path.display()))?;
             deleted.push(path);
@@ -113,7 +113,7 @@ impl Kept {
     }
 }
 
-/// Returns the backups in a directory, the newest first, each after the begin of its name.
+/// Returns the backups in a directory as pairs of `<region>-<broker>` and path. They are grouped by broker, the newest of each first.
 pub(super) fn backups_in(directory: &Path) -> anyhow::Result<Vec<(String, PathBuf)>> {
     let failed = || format!("'{}' cannot be read", directory.display());
     let mut backups = Vec::new();

@@ -15,7 +15,7 @@ pub(crate) enum Progress {
     Silent,
     /// A bar on a terminal.
     Bar(ProgressBar),
-    /// Lines.
+    /// Lines, with the time of the next one.
     Lines(Instant),
 }
 

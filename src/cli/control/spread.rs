@@ -119,7 +119,7 @@ impl Spread {
     }
 
     /// Fails if `--wait` is given, and a broker lacks the change.
-    /// `next` is the step after the repair of these brokers.
+    /// `next` ends the hint: it tells the user how to go on once these brokers are back.
     pub(crate) fn require(&self, next: &str) -> anyhow::Result<()> {
         let hint = format!("start or reconnect these brokers, or copy their bundles to them; {next}");
         self.wait.require(self.version, &names(&self.lacking), &hint)

@@ -1,4 +1,4 @@
-//! `glocal demo --keep`: leaves the brokers running, saves the connection settings (*contexts*) of all clients, and prints commands
+//! `glocal demo --keep`: leaves the brokers running, saves the connection settings (*contexts*) of its clients, and prints commands
 //! to try.
 
 use std::os::unix::ffi::OsStrExt as _;

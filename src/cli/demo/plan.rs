@@ -46,11 +46,11 @@ pub(super) const CAROL: Agent = agent("carol", "region-a", "tenantC");
 pub(super) const CHRIS: Agent = agent("chris", "global", "tenantC");
 pub(super) const CLEO: Agent = agent("cleo", "region-b", "tenantC");
 pub(super) const ADMIN: Agent = agent("admin", "global", SUPERUSER);
-/// All clients, in the order of their connections.
+/// All clients except those of the sealed tenant, in the order of their connections.
 pub(super) const AGENTS: [Agent; 9] = [ALICE, ANNA, AMOS, BOB, BERTA, CAROL, CHRIS, CLEO, ADMIN];
 /// Tenant that only the brokers of the two regions can read.
 pub(super) const SEALED: &str = "tenantS";
-/// Clients of the sealed tenant. They connect only for their own section.
+/// Clients of the sealed tenant. They connect only during their own part of the demo.
 pub(super) const SARA: Agent = agent("sara", "region-a", SEALED);
 pub(super) const SVEN: Agent = agent("sven", "region-b", SEALED);
 

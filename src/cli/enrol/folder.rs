@@ -29,7 +29,7 @@ pub(super) fn prepare(out: &Path) -> anyhow::Result<()> {
 }
 
 impl Folder {
-    /// Reads the folder of a device. Refuses one that has another device.
+    /// Reads the folder of a device. Refuses a folder with the certificate of another device.
     pub(super) fn open(out: &Path, tenant: &TenantId, region: &Label, name: Label) -> anyhow::Result<Self> {
         let path = out.join(name.as_str());
         let agent = format!("{tenant}/{region}/{name}");

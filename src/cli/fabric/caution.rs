@@ -46,7 +46,8 @@ pub(super) fn warn_of_backlogs(control: &Control, old: &Plan, new: &Plan) {
     }
 }
 
-/// Returns the copies of a tenant's home that are not current, if this broker is the home and tells them.
+/// Returns the sources and mirrors in a tenant's main store (*home*) that have not caught up. Returns `None` unless this broker is the home
+/// and reports them.
 fn copies_at_home(control: &Control, tenant: &TenantPlan) -> Option<Vec<WaitingCopy>> {
     let status: Status =
         socket::ask(&control.installation.socket(), &Request::Status(Some(tenant.id.to_string()))).ok()?;
@@ -57,7 +58,7 @@ fn copies_at_home(control: &Control, tenant: &TenantPlan) -> Option<Vec<WaitingC
 
 fn warn_of_backlog(site: &str, WaitingCopy { stream, origin, state, lag, .. }: &WaitingCopy) {
     let backlog = match lag {
-        // A source for all sites also waits for those without its origin.
+        // A source that copies from all sites also lists those that lack the origin stream. They have nothing to lose.
         0 if state == "missing" => return,
         0 => "may have messages".to_owned(),
         lag => format!("has at least {}", counted(*lag, "message")),

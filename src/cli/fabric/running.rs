@@ -281,7 +281,7 @@ fn edge_of(plan: &Plan, name: &str, peer: Option<&NodeId>) -> anyhow::Result<Lab
     Ok(edge.name.clone())
 }
 
-/// Tells what a removal cannot end.
+/// Prints a note about what outlasts a removal: a running broker, or a tenant's stored messages.
 fn tell_remains(plan: &Plan, kind: &str, name: &str) {
     if kind == "broker" {
         complain("note", &format!("stop {name}: until its bundle expires, it serves its own clients by the old rules"));

@@ -94,7 +94,8 @@ impl Wanted {
             let error = anyhow!("the consumer {} of {} could lose messages", self.name, self.title());
             return Err(Trouble::Lasting(with_hint(error, "give this forward its own with --consumer NAME")));
         }
-        // Two copies with different filters must not take the consumer from each other for ever.
+        // `--update` applies only once. Two running forwards with different filters would otherwise change the consumer back and forth for
+        // ever.
         self.may_update = false;
         self.used_in = Some(stream.created);
         Ok(Consumer { info, is_of_queue: stream.config.retention == Retention::WorkQueue })
@@ -147,7 +148,8 @@ impl Wanted {
     /// Returns the settings of a forward, on top of `base`.
     fn config(&self, base: ConsumerConfig, stream: &StreamInfo, to: &FabricTenant) -> ConsumerConfig {
         let limit = stream.json().pointer("/config/consumer_limits/max_ack_pending").and_then(Value::as_u64);
-        // Without a subject for dead letters, giving a message up would finish it. If no stream has this one, the letter stays in place.
+        // Without a dead-letter subject, giving a message up would count as its acknowledgement. If no stream stores this subject, the dead
+        // letter stays in its own stream.
         let letters = base.dead_letter_subject().map_or_else(|| format!("{}-dead", self.stream), str::to_owned);
         let mut config = base
             .description(&self.purpose)

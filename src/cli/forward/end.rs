@@ -1,6 +1,6 @@
 //! One of the two connections of `glocal forward`, to the source or to the receiver, with its saved settings (*context*).
 //!
-//! The client does not reconnect by itself, because a message must not follow one that a lost connection has taken with it. Each new
+//! The client does not reconnect by itself, because later messages would then overtake those that were lost with the connection. Each new
 //! connection reads the context, its certificate and its roots again.
 
 use std::cell::{Cell, Ref, RefCell};
@@ -169,7 +169,7 @@ fn load(context: &str, side: Side) -> anyhow::Result<ConnectOptions> {
     Ok(options)
 }
 
-/// Reads the place from the files of a context, so that it is known without a connection.
+/// Reads the fabric and the tenant from the files of a context, so that they are known without a connection.
 fn place_of(options: &ConnectOptions, into: Option<&TenantId>) -> anyhow::Result<FabricTenant> {
     options.check()?;
     let chain = options.identity.as_ref().context("it has no certificate")?.chain()?;

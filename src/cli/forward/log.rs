@@ -15,7 +15,7 @@ use crate::cli::output::{Out, complain, counted};
 
 /// Interval of the line about a backlog.
 const PROGRESS: Duration = Duration::from_secs(10);
-/// Average time between two causes of one notice, and the time for which it may save up.
+/// Rate limit for the causes that one notice prints: the average interval, and below it the burst, as a time.
 const CAUSE_INTERVAL: Duration = Duration::from_secs(10);
 const CAUSE_BURST: Duration = Duration::from_secs(100);
 /// Length at which a cause is cut, in characters.
@@ -50,7 +50,7 @@ pub(super) struct Notice<'l> {
     relief: String,
     /// Event that the user was last told, while the wait lasts.
     told: RefCell<Option<Value>>,
-    /// Time at which all lines so far are paid for.
+    /// State of the rate limit. Each printed cause moves this time on by one interval.
     paid_at: Cell<Instant>,
 }
 
@@ -157,7 +157,8 @@ impl Log {
 }
 
 impl Notice<'_> {
-    /// Tells the cause of a wait, unless the user knows it. The caller repeats its attempt, so a cause above the rate comes later.
+    /// Tells the cause of a wait, unless the user knows it. The caller repeats its attempt, so a cause that the rate limit suppresses is
+    /// printed later.
     pub(super) fn waits(&self, about: &str, error: &anyhow::Error) {
         let cause = shortened(&format!("{about}: {error:#}"));
         let hint = hint_of(error);

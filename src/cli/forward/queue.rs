@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::log::Log;
 
-/// Length of a lease. After a kill, the next copy waits so long.
+/// Length of a lease. If the command is killed, its next run waits this long.
 pub(super) const LEASE: Duration = Duration::from_secs(5);
 /// Longest wait of a pull for its first message.
 pub(super) const PULL_WAIT: Duration = Duration::from_secs(2);
@@ -48,7 +48,7 @@ pub(super) struct Queue {
     bytes: Cell<usize>,
     /// Number of messages that the target may have in flight. It is 0 while the target waits.
     window: Cell<usize>,
-    /// True if messages were given up, so that later ones must not overtake them.
+    /// True if queued messages were dropped unsent (a *gap*). The store delivers them again, and later ones must not overtake them.
     has_gap: Cell<bool>,
     /// Times and sequences of the last confirmed messages. If the source has lost their acknowledgements, they need not cross again.
     confirmed: RefCell<BTreeSet<(u64, u64)>>,
@@ -118,7 +118,7 @@ impl Queue {
         lease.pulled.deliveries > 1 && self.confirmed.borrow().contains(&lease.key())
     }
 
-    /// Waits until no message is left. The caller then knows of all gaps so far.
+    /// Waits until no message is left, and forgets any gap.
     pub(super) async fn emptied(&self) {
         while !self.is_empty() {
             self.freed.notified().await;
@@ -175,7 +175,8 @@ impl Queue {
         self.freed.notify_one();
     }
 
-    /// Leaves all messages to their stream if the first one has waited so long. None may be in flight.
+    /// Drops all queued messages if the first one has waited longer than `patience`. Their stream delivers them again. None may be in
+    /// flight.
     pub(super) fn abandon_after(&self, patience: Duration) {
         if self.age().is_some_and(|age| age > patience) {
             self.entries.take();

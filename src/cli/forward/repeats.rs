@@ -1,8 +1,9 @@
 //! Keeps the order of messages when `glocal forward` resumes after an interruption: redeliveries (*repeats*) must cross before new
 //! messages.
 //!
-//! A kill, a lost connection or a crash of the store can leave messages leased that nobody has. The store would give newer ones
-//! first. So the source waits until all leases are over: the store then repeats these messages, oldest first.
+//! A kill, a lost connection or a crash of the store can leave messages that are *leased*, delivered and unacknowledged, but that no
+//! process holds. The store would give newer ones first. So the source waits until all leases are over: the store then repeats these
+//! messages, oldest first.
 //!
 //! If the tenant's rate is used up, new messages still overtake the repeats. The source leaves those leased, and takes them in a
 //! further round. It pulls few at a time, so each round is shorter than the one before.
@@ -16,7 +17,7 @@ use super::queue::{LEASE, PULL_WAIT};
 
 /// Interval at which the source looks at a consumer whose leases it waits for.
 const GLANCE: Duration = Duration::from_millis(250);
-/// Number of pulls in a row without a repeat, after which the rest has expired, or another copy has it.
+/// Number of pulls in a row without a repeat, after which the rest has expired, or another running forward has it.
 const VAIN_PULLS: u32 = 5;
 
 /// Messages that must be delivered again before any new one may cross.
@@ -32,7 +33,7 @@ pub(super) struct Repeats {
     has_progress: bool,
     /// True if the present pull has brought a new message too early.
     is_paced: bool,
-    /// True if any pull has.
+    /// True if any pull has brought a new message too early.
     was_overtaken: bool,
 }
 
@@ -40,7 +41,7 @@ pub(super) struct Repeats {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Pull,
-    /// The tenant's rate needs time.
+    /// Wait, so that the tenant's rate limit allows further repeats.
     Pause,
     /// Messages that came too early are leased, so this round is over.
     Again {
@@ -70,7 +71,7 @@ impl Repeats {
             if info.delivered == delivered {
                 continue;
             }
-            // Another copy is at work, so there is no order to keep.
+            // Another forward uses this consumer, so there is no order to keep.
             if now >= old_pull_ends {
                 return Ok(Self::default());
             }

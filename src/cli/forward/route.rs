@@ -99,7 +99,8 @@ impl Route {
         let renamed = self.rename(subject)?;
         let marks = marks(headers.value(MARKS_HEADER), (from, subject), (to, &renamed))?;
 
-        // The time tells the lives of a stream apart. The hash hides how many messages the stream has for others.
+        // The time makes the id differ if the stream is deleted and created again. The hash hides how many messages the stream has for
+        // others.
         let id = digest::<16>(format!("{} {} {seq} {stored_ns} {renamed}", from.tenant, self.stream).as_bytes());
         let own = [("Nats-Msg-Id", id.as_str()), (MARKS_HEADER, marks.as_str())];
         let subject = if to.is_granted { format!("T.{}.bulk.{renamed}", to.tenant) } else { renamed };
@@ -200,7 +201,7 @@ fn marks(earlier: Option<&str>, from: (&FabricTenant, &str), to: (&FabricTenant,
         return Err(Stays::Skipped(LOOP));
     }
     let Some(earlier) = earlier else { return Ok(own.join("+")) };
-    // The own mark ends a loop in which a receiver changes the names itself.
+    // The mark of the sending side is checked, too. It ends a loop in which a receiver changes the subjects itself.
     let mut closing = to.0.all_marks(to.1).chain(from.0.all_marks(from.1));
     if closing.any(|mark| earlier.split([',', '+']).any(|known| known == mark)) {
         return Err(Stays::Skipped(LOOP));

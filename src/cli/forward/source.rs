@@ -39,7 +39,8 @@ pub(super) struct Source<'f> {
     backoff: Backoff,
     /// Creation time of the consumer that the user was last told of.
     announced: Option<SystemTime>,
-    /// True if the last run has waited for repeats in vain. Two copies could otherwise wait for each other's without end.
+    /// True if the last run has waited for repeats in vain. The next run then does not wait for them: two forwards on one consumer could
+    /// otherwise wait for each other's repeats without end.
     skips_repeats: bool,
 }
 
@@ -203,7 +204,8 @@ impl<'f> Source<'f> {
         Ok(true)
     }
 
-    /// Handles a message outside the filters. Only one that was open before the filters were changed is delivered again.
+    /// Handles a message outside the filters. A redelivery dates from before a change of the filters, and is skipped. Returns false for a
+    /// first delivery, which means that somebody has changed the consumer.
     async fn pass_unwanted(&self, run: &Run, lease: &Lease) -> bool {
         let is_earlier = lease.pulled.deliveries > 1;
         if is_earlier {

@@ -25,7 +25,7 @@ const SLOW_LINK: usize = 16 * 1024;
 /// must not get later ones after its restart.
 const LATE: Duration = Duration::from_millis(200);
 /// Time for which messages stay in memory while the receiver takes none. Then they are read again, because their owner may have
-/// deleted them, or another copy may have sent them.
+/// deleted them, or another running forward may have sent them.
 const HOLD: Duration = Duration::from_secs(30);
 
 /// The side of a forward that publishes.

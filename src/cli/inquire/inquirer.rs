@@ -23,7 +23,7 @@ pub(in crate::cli) struct Inquirer {
     timeout: Duration,
 }
 
-/// Reply subjects of a session in one tenant.
+/// Sends a session's inquiries about one tenant, and receives the answers on reply subjects of its own.
 pub(in crate::cli) struct Desk {
     client: Client,
     timeout: Duration,
@@ -170,7 +170,7 @@ impl Desk {
 
 /// Sends a request, and returns when its broker has taken it.
 async fn send(client: &Client, request: Result<Publish, String>) -> Result<(), String> {
-    // The asker reports each broker that does not answer, so a cut needs no words of its own.
+    // The caller reports each broker that does not answer, so the details of a network partition are ignored here.
     match client.publish_reporting(&request?).await.map_err(|error| error.to_string())?.0 {
         Published::Acknowledged { targets: 0 } => {
             Err("it does not take the question: it is of an older release, out of reach, or asked too often".to_owned())

@@ -37,8 +37,8 @@ pub(super) async fn renewal(enrolled: &Enrolled) -> Option<String> {
     ))
 }
 
-/// Makes each broker of a client that only a direct connection reaches an exception of the proxy. Such a broker is inside the local network.
-/// Returns a warning for each one that is out of reach in both ways.
+/// Dials a client's brokers through its proxy. A broker that only a direct connection reaches is added to the proxy's exceptions. Such a
+/// broker is inside the local network. Returns a warning for each one that is out of reach in both ways.
 pub(super) async fn brokers(way: &mut Way, controller: Option<HostPort>) -> Vec<String> {
     let Some(mut proxy) = way.proxy.take() else { return Vec::new() };
     let addresses = way.brokers.servers.iter().filter_map(|address| HostPort::parse(address).ok());
@@ -114,7 +114,7 @@ async fn udp_obstacle(listen: IpAddr, address: &HostPort) -> Option<String> {
     if targets.is_empty() {
         return Some(format!("this machine cannot resolve the host {host}"));
     }
-    // The probe has a socket of its own, which the broker's address does not confine.
+    // A broker that listens on loopback cannot dial other machines. The probe would not show this, because it has a socket of its own.
     let reasons: Option<Vec<_>> = targets.iter().map(|target| beyond_loopback(listen, target.ip())).collect();
     if let Some(reason) = reasons.and_then(|reasons| reasons.into_iter().next()) {
         return Some(format!("the token had no --host, so {reason}"));

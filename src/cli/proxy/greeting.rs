@@ -7,7 +7,8 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use glocal_core::text::printable;
 use serde_json::{Map, Value, json};
 
-/// Keys of `CONNECT` with a login. It is meant for the proxy, or for the server before it, so no broker gets it.
+/// Keys of `CONNECT` with a login. The login is meant for the proxy, or for the NATS server that the client used earlier, so no broker gets
+/// it.
 const LOGIN: [&str; 6] = ["user", "pass", "auth_token", "jwt", "nkey", "sig"];
 
 /// Reason why a client gets no session.

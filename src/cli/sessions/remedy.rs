@@ -35,7 +35,8 @@ impl Own {
         row.nodes.contains(&self.node) && row.session.as_ref().is_some_and(|session| session.id == self.session)
     }
 
-    /// Moves the asker's rows to the end, unless it does more than ask.
+    /// Moves the command's own session to the end of the list. Its client moves, too, unless the client's other sessions cause a notable
+    /// load.
     pub(super) fn step_back(&self, report: &mut Report, sort: Sort) {
         let asking = report.sessions.iter().find(|row| self.is_session(row)).map_or(0, |row| figure(row, sort));
         report.agents.sort_by_key(|row| self.is_agent(row) && figure(row, sort).saturating_sub(asking) < notable(sort));

@@ -63,7 +63,7 @@ impl Surveyor {
 
         let known = |desk: &Desk| (desk.tenant == first).then(|| reach.clone());
         let entry = inquirer.client.whoami().node.clone();
-        // The asker may take one row.
+        // One more row is requested, because the command's own session may occupy one.
         let longer = Query { limit: query.limit + 1, ..query };
         let asked = self.desks.values_mut().map(|desk| {
             let known = known(desk);

@@ -10,7 +10,7 @@ use crate::cli::inquire::Common;
 use crate::cli::output::counted;
 use crate::cli::stream::units::{show_duration, show_size};
 
-/// Number of columns with names. The others have figures, except for the filters of sessions.
+/// Number of leading columns that are shown even if the terminal is too narrow.
 const NAME_COLUMNS: usize = 2;
 
 /// One of the three lists of a report.

@@ -42,7 +42,7 @@ pub(super) fn show_origin(source: &Source) -> String {
     }
 }
 
-/// Returns the origin among `old` that the user means by `given`, with the settings that have no flag, or else `given`.
+/// Returns the origin in `old` with the name, site and filter of `given`, or else `given`. So an update keeps settings that have no flag.
 pub(super) fn kept<'s>(given: &'s Source, old: impl IntoIterator<Item = &'s Source>) -> Source {
     old.into_iter().find(|old| show_origin(old) == show_origin(given)).unwrap_or(given).clone()
 }
@@ -52,7 +52,7 @@ pub(crate) async fn warn_of_origins(home: &Home, stream: &str) {
     let ends_at = Instant::now() + FIRST_CONTACT;
     let is_undecided = |copy: &CopyInfo| copy.cause.is_none() && copy.last_contact.is_none();
     let mut latest = None;
-    // The stream is made, so a failure of this look is none of the command.
+    // The stream exists already, so the command succeeds even if this request fails.
     while let Ok(Ok(info)) = timeout_at(ends_at, home.streams.stream_info(stream)).await {
         if !latest.insert(info).copies().any(is_undecided) {
             break;

@@ -267,7 +267,8 @@ async fn make(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result
     Ok(())
 }
 
-/// Returns true if a work queue gets its consumer without any flag for it. That consumer would keep a source from the jobs.
+/// Returns true if a work queue gets its consumer without any flag for it. That consumer would prevent another stream's source from
+/// collecting the jobs.
 async fn needs_workers(home: &Home, args: &Args) -> bool {
     if !args.queue || args.no_consumer {
         return false;
@@ -275,7 +276,7 @@ async fn needs_workers(home: &Home, args: &Args) -> bool {
     if home.info_if_told(&args.stream).await.is_none() {
         return true;
     }
-    // The source of a site's queue may not have asked yet.
+    // A source that collects a site's queue may not have created its consumer yet.
     if args.update && home.site().is_some() {
         return false;
     }
@@ -422,7 +423,8 @@ fn warn_of_ignored(about: &str, metadata: &BTreeMap<String, String>) {
     }
 }
 
-/// Adds the next step to the refusal of a configuration. All its mistakes have one kind, so the window is checked here, too.
+/// Adds the next step to the refusal of a configuration. All invalid settings give the same kind of error, so this function finds out
+/// itself whether the duplicate window is the cause.
 fn advised(home: &Home, about: &str, config: &StreamConfig, error: StreamError) -> anyhow::Error {
     let age = config.max_age.filter(|age| !age.is_zero()).unwrap_or(Duration::MAX);
     let allowed =
@@ -460,7 +462,7 @@ impl Given {
         if let Some(subjects) = &self.subjects {
             config.subjects.clone_from(subjects);
             let schedules = format!("{}.>", schedules_of(&config.name));
-            // A subject with a leading wildcard leaves no room for that of schedules.
+            // A subject with a leading wildcard can overlap the subject for schedules, which is then left out.
             let has_room = !subjects.iter().any(|subject| collide(subject, &schedules));
             if has_room && (config.sources.is_empty() || config.allow_msg_schedules) {
                 config.subjects.push(schedules);

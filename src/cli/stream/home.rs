@@ -120,7 +120,8 @@ impl Home {
         self.is_in_vain.set(is_in_vain);
     }
 
-    /// Adds `--site` to the hint of an error: for the commands in it, or as the way to the site of the command's own broker.
+    /// Adds `--site` to the hint of an error. If the command uses a site, the commands in the hint need the flag, too. If it has named no
+    /// store and its own broker is a site, the hint proposes that site.
     async fn with_site_in_hint(&self, error: anyhow::Error) -> anyhow::Error {
         if let Some(site) = self.site() {
             let names_command = |hint: &str| {
@@ -163,7 +164,7 @@ impl Home {
         self.repeat(about, || self.streams.list(request, key)).await
     }
 
-    /// Sends a request, and again after each error that the command outlasts.
+    /// Sends a request. A reconnecting command retries it until an outage is over.
     pub(super) async fn repeat<T, F>(&self, about: &str, request: impl Fn() -> F) -> anyhow::Result<T>
     where
         F: Future<Output = Result<T, StreamError>>,

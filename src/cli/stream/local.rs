@@ -11,7 +11,7 @@ use glocal_engine::inquiry::{OwnSite, Question};
 /// Longest wait for the answer. It only improves a hint.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Returns the name of the site. Returns `None` if the broker is none, or does not say.
+/// Returns the name of the site at the client's broker. Returns `None` if that broker is not a site, or does not say.
 pub(super) async fn site_of_broker(client: &Client) -> Option<String> {
     ask(client, &client.whoami().node).await?.site
 }

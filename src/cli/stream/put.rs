@@ -118,7 +118,7 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
                 Err(error) if first_error.is_none() => {
                     failed.notify_one();
                     first_error = Some(advised(home, &args, &about, &subject, error).await);
-                    // The site of this broker would have taken the message without the flag.
+                    // The hint must not propose `--site`: the site of this broker would have taken the message without that flag.
                     home.set_in_vain(false);
                 }
                 Err(_) => {}

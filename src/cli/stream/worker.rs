@@ -41,7 +41,7 @@ impl<'w> Worker<'w> {
             while let Some(pulled) = pull.next().await? {
                 batch.push(pulled);
             }
-            // Without the home's word, nobody knows that the consumer has no message.
+            // An unanswered pull is a time-out. Only the store's answer shows that the consumer has no message.
             if pull.is_unanswered() { Err(StreamError::from(RequestError::Timeout)) } else { Ok(()) }
         };
         match pulled.await {
@@ -77,7 +77,7 @@ impl<'w> Worker<'w> {
         loop {
             tokio::time::sleep(self.lease() / 4).await;
             let waiting = batch.iter().skip(printed.get());
-            // The final answer reports a lease that has ended all the same.
+            // Errors are ignored here. If a lease has ended anyway, the final acknowledgement reports it.
             join_all(waiting.map(|pulled| streams.acknowledge(pulled, Acknowledgement::InProgress))).await;
         }
     }

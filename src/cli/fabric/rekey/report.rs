@@ -70,7 +70,7 @@ impl Report {
         Err(with_hint(error, "'glocal fabric rekey --status' says what each needs; --force finishes anyway"))
     }
 
-    /// Prints the state, with a row for each holder that is behind.
+    /// Prints the state, with a row for each broker or client that has not followed the rekey.
     pub(super) fn print(&self, json: bool) -> anyhow::Result<ExitCode> {
         output::print(json, &self.document(), |out| {
             out.line(&self.headline())?;
