@@ -176,7 +176,7 @@ impl Bucket {
         self.message(json!({ "last_by_subj": subject })).await
     }
 
-    /// Speaks of the bucket where the home speaks of its stream.
+    /// Converts an error about the stream into one that names the bucket.
     fn named(&self, error: StreamError) -> BucketError {
         let is_away = matches!(error, StreamError::Request(RequestError::NoResponders(_)));
         match error.kind() {

@@ -45,7 +45,7 @@ pub enum Published {
     Buffered,
     /// `ctrl` and `bulk`: the message is in the memory of the target brokers.
     Acknowledged {
-        /// Number of target brokers; 0 if there is no subscriber.
+        /// Number of sessions at the client's broker and of other brokers that have the message, without observers.
         targets: u32,
     },
     /// `live` and `tele`: the broker has processed the message and did not refuse it.

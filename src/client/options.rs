@@ -186,7 +186,7 @@ impl Identity {
         crate::tls::chain(self)
     }
 
-    /// Signs bytes with the private key. They must begin with a text for this purpose alone.
+    /// Signs bytes with the private key. The bytes must begin with a label that is unique to their purpose (domain separation).
     ///
     /// # Errors
     /// [`ConnectError`] with the file's name.
@@ -274,8 +274,8 @@ pub struct ConnectOptions {
     pub buffering: Buffering,
 }
 
-/// Returns the file beside that of a client's roots in which a renewal keeps those that a rekey has retired. They verify only the
-/// senders of stored sealed messages.
+/// Returns the path of the file, next to `root`, in which a certificate renewal keeps the root certificates that a rekey has retired.
+/// These roots verify only the senders of stored sealed messages.
 #[must_use]
 pub fn retired_roots_file(root: &std::path::Path) -> PathBuf {
     root.with_extension("retired.pem")

@@ -40,8 +40,8 @@ where
     Err(errors.into_iter().map(|(_, error)| error).collect())
 }
 
-/// Dials the IP addresses of one host in a race. They lead to the same server, so only an error that `is_unreachable` lets
-/// the others go on. Returns `None` if there is no address.
+/// Dials the IP addresses of one host in a race. They lead to the same server, so the first error ends the race, unless `is_unreachable`
+/// returns true for it. Returns `None` if there is no address.
 pub(crate) async fn race_targets<A, T, E, F>(
     targets: Vec<A>,
     dial: impl Fn(A) -> F,

@@ -121,8 +121,8 @@ impl Sealer {
 
     /// Accepts only the senders in these files, instead of those under the root.
     ///
-    /// A file with leaves stands for their keys, in any tenant and without an end; its CAs are ignored. A file with only CAs
-    /// stands for their agents of the own tenant.
+    /// A file with leaf certificates pins their keys, whatever their tenant and expiry; its CAs are ignored. A file with only CAs accepts
+    /// the clients of the own tenant that these CAs have certified.
     ///
     /// # Errors
     /// [`SealError`] with the file's name.

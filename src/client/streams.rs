@@ -255,7 +255,7 @@ impl Streams {
     pub async fn publish_result(&self, jobs: &[Pulled], mut result: Publish) -> Result<Stored, StreamError> {
         for job in jobs {
             let subject = job.message.reply().ok_or(StreamError::Malformed)?;
-            // The home refuses too many acknowledgements with the same kind.
+            // The error has the kind `BadRequest`, like that of the home for too many acknowledgements.
             result.headers.add(ACKS_HEADER, subject).map_err(|error| bad_request(error.to_string()))?;
         }
         self.publish(result).await

@@ -29,7 +29,7 @@ use crate::error::{ConnectError, ServerError};
 use crate::options::{Address, ConnectOptions, Identity, PemSource};
 use crate::sync::lock;
 
-/// ALPN protocol of the native edge.
+/// ALPN protocol of native client sessions.
 pub(crate) const ALPN: &[u8] = b"glocal/1";
 
 /// TLS configuration for one connection. Its verifier records the reason for a refusal.

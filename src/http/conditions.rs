@@ -10,7 +10,7 @@ use crate::failure::Failure;
 use crate::head::{self, HeadError};
 
 /// Returns the entity tag of a key: its revision, and a digest of its value. A revision alone would also name another value after
-/// the bucket is made again or restored. The digest is the same in a mirror, and a change knows it without a read.
+/// the bucket is made again or restored. The digest is the same in a mirror, and a `PUT` can compute it without reading the key.
 pub(crate) fn key_tag(revision: u64, value: &[u8], encoding: Option<&str>) -> String {
     let mut digest = Context::new(&SHA256);
     for part in [encoding.unwrap_or_default().as_bytes(), b"\n", value] {
@@ -127,7 +127,7 @@ impl Tags {
         let is_any = |item: &&[u8]| *item == b"*";
         match items.as_slice() {
             [item] if is_any(item) => Ok(Some(Self::Any)),
-            // An empty header is mostly a variable without a value.
+            // An empty header usually comes from an unset variable in the client's script.
             items if items.is_empty() || items.iter().any(is_any) => {
                 Err(Failure::invalid(format!("'{name}' has either a list of ETags, or '*'")))
             }

@@ -109,7 +109,8 @@ async fn carry_out(link: &Arc<Link>, request: Request<Incoming>) -> Answer {
     }
 }
 
-/// Calls the handler. Checks the conditions for those handlers that answer 404 unless their untagged resource exists.
+/// Calls the handler. For resources without an entity tag, it also evaluates the conditional headers, except for `PUT`. It assumes that
+/// the resource exists, because the handler answers 404 otherwise.
 async fn handle(route: &Route, call: Call) -> Outcome {
     if call.conditions.is_empty() || route.is_tagged() || route.method == "PUT" {
         return (route.handler)(call).await;

@@ -1,7 +1,8 @@
 //! Flow control for the pipe from the broker's session to an HTTP connection. A *gate* holds messages back in the session's send queues
 //! (*lanes*) until their tenant has memory for them.
 //!
-//! **An answer** that collects more than one pipe full needs memory for the largest answer, once.
+//! **An answer** that collects more bytes than the pipe holds must first get the memory for the largest possible answer. It asks for no
+//! more after that.
 //!
 //! **For a subscription,** the gate is open only while it waits for a message. So the backlog of a slow client stays in the
 //! lanes, where the rules of each class apply, and where reports and counters see it.
@@ -163,7 +164,7 @@ impl<R> Inflow<R> {
             return Poll::Pending;
         }
         let Large::Waiting(bytes) = metered.large else { return Poll::Ready(()) };
-        // Waiting costs nothing, so the time stands still, and the answer is never final.
+        // Waiting costs nothing here. With a constant time, `ask` never times out with `Room::Never`.
         while metered.memory.ask(COPIES * bytes, Time(0)) != Room::Given {
             ready!(self.pause.get_or_insert_with(|| Box::pin(sleep(ASK_AGAIN))).as_mut().poll(cx));
             self.pause = None;

@@ -68,7 +68,7 @@ impl Memory {
     }
 }
 
-/// Raises a reservation to `bytes`. A request that needs more than a tenant could ever reserve takes half of that.
+/// Raises a reservation to `bytes`. One request takes at most half of the memory that its tenant may reserve.
 pub(crate) fn reserve(reserved: &mut Reserved, bytes: usize) -> Result<(), Failure> {
     if bytes <= HTTP_FREE_BYTES || reserved.resize(bytes.min(reserved.half_of_limit())) {
         return Ok(());

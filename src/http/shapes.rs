@@ -355,7 +355,7 @@ impl From<&ObjectInfo> for StoredObject {
     }
 }
 
-/// Reads a key that narrows a request. A null is mostly a variable without a value, and must not widen the request.
+/// Reads a key that narrows a request. A null usually comes from an unset variable in the client, and must not widen the request.
 fn not_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(value: D) -> Result<Option<T>, D::Error> {
     let value = Option::<T>::deserialize(value)?;
     value.map(Some).ok_or_else(|| D::Error::custom("null would widen the request; give a value, or leave the key out"))

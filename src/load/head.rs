@@ -123,7 +123,7 @@ pub struct Flows {
 }
 
 impl Flows {
-    /// Returns a count with the count and the latency of one flow.
+    /// Returns empty totals that track the numbers and latencies of `flow` only.
     pub fn of(flow: u16) -> Self {
         Self { only: Some(flow), ..Self::default() }
     }

@@ -54,7 +54,8 @@ impl Drop for Watch {
     }
 }
 
-/// Returns true if `late`, the delay of the program itself, exceeds a quarter of the `measured` latency at the 99th percentile.
+/// Returns true if `late`, the delay of the program itself, exceeds both `USUAL_NS` and a quarter of the `measured` latency. Compares the
+/// 99th percentiles.
 pub fn starved(late: &Latency, measured: &Latency) -> bool {
     let late = late.quantile_ns(0.99);
     late > USUAL_NS && late > measured.quantile_ns(0.99) / 4

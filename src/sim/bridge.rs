@@ -52,7 +52,7 @@ pub(crate) struct End {
     pub(crate) keep_alive_at: Time,
     /// Control frames on their way to this end. An empty frame is a keep-alive.
     pub(crate) control: VecDeque<(Time, Bytes)>,
-    /// The other end's count of complete lists, on its way.
+    /// The other end's `Ready` notice in transit: its time of arrival, and the number of full tenant lists that it announces.
     pub(crate) ready: Option<(Time, u32)>,
     /// Parser of the bytes that this end wrote.
     pub(crate) wrote: Tap,

@@ -81,7 +81,7 @@ impl World {
         let to = self.random.below(nodes);
         let way = self.way(tenant, from, to)?;
         let (edge, near) = *self.random.pick(&way)?;
-        // The far end must be silent.
+        // At least the far end must receive nothing, so that the messages are blocked.
         let far = usize::from(self.plan.edges.get(edge)?.ends.first() == Some(&near));
         let silence = [self.random.chance(50) || far == 0, self.random.chance(50) || far == 1];
         let fault = match self.random.below(4) {

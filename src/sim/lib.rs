@@ -1,10 +1,10 @@
 //! Deterministic simulation of many Glocal brokers, with an oracle.
 //!
-//! Brokers are the engine's own machines: control halves, sessions, lanes, readers and writers. There are no sockets, clocks or
-//! threads: bytes wait in queues, and time is a number. One seeded generator makes all random decisions, so the same seed always
-//! gives the same run, to the last byte. The oracle knows the plan and the requests of clients, but not the engine's state. It
-//! decides which clients may receive a message, and after a rest, which must have received it. It also checks the bytes on the
-//! wire with a parser of its own. TLS, QUIC, certificates and real threads are not covered.
+//! Brokers are the engine's own state machines: the control plane (*control half*), and the data plane (*data half*) of sessions, lanes,
+//! readers and writers. There are no sockets, clocks or threads: bytes wait in queues, and time is a number. One seeded generator makes
+//! all random decisions, so the same seed always gives the same run, to the last byte. The oracle knows the plan and the requests of
+//! clients, but not the engine's state. It decides which clients may receive a message, and after a rest, which must have received it. It
+//! also checks the bytes on the wire with a parser of its own. TLS, QUIC, certificates and real threads are not covered.
 
 mod act;
 mod bridge;

@@ -3,10 +3,11 @@
 //!
 //! These invariants always hold:
 //!
-//! - No client receives a message of another tenant, or one that was refused, forged or never sent.
-//! - No client receives a message twice.
-//! - Messages of one publisher and class arrive in order.
-//! - At most one member of a queue group receives a message.
+//! - Only superusers receive messages of other tenants. The answers to requests under a grant are checked in `calls.rs` instead.
+//! - No client receives a message that was refused, forged or never sent.
+//! - No subscription receives a message twice.
+//! - Messages of one publisher and class arrive in order, except redeliveries in a queue group and answers under a grant.
+//! - At most one member of a queue group receives a message, unless it is redelivered in a reliable class.
 //!
 //! Without changes and faults, exactly the right clients receive each message.
 

@@ -38,7 +38,7 @@ pub(crate) struct Tap {
     newest: Vec<u32>,
     /// Number of complete messages.
     pub(crate) messages: Counts,
-    /// Number of complete presence records.
+    /// Number of complete control frames about presence and edge exclusions.
     pub(crate) records: u64,
 }
 

@@ -14,8 +14,8 @@ use crate::world::World;
 pub(crate) const TRUTH_MS: u64 = 2 * LINK_DIGEST_MS + 1_000;
 
 impl World {
-    /// Waits until every broker knows the state of every edge. Fails if a broker does not learn it in time, or the
-    /// first violated invariant.
+    /// Waits until every broker knows the state of every edge. Fails if a broker does not learn it in time, or if an invariant is
+    /// violated meanwhile.
     pub(crate) fn learn(&mut self) -> Result<(), Violation> {
         let latest = self.now.plus_millis(TRUTH_MS);
         loop {

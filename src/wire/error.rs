@@ -97,7 +97,7 @@ pub enum FrameError {
     /// This version does not know a slice flag, or two flags exclude each other.
     #[error("unknown slice flags {0:#04x}")]
     BadSliceFlags(u8),
-    /// A slice belongs to lane 0, which does not exist.
+    /// A slice other than a probe has lane 0, or a probe has another lane.
     #[error("slice of lane 0")]
     LaneZero,
     /// The open header of a lane does not contain a valid tenant id.
@@ -170,7 +170,7 @@ pub enum EncodeError {
     /// A frame has too many target brokers.
     #[error("more than {TARGETS_MAX} targets")]
     TooManyTargets,
-    /// A slice has no lane or an invalid length.
+    /// The lane or the length of a slice does not match its kind, or its tenant id is malformed.
     #[error("slice cannot be encoded")]
     BadSlice,
 }

@@ -311,7 +311,8 @@ fn take_group(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 pub struct Target<'a> {
     /// Handle of the broker in this lane.
     pub handle: u32,
-    /// Queue groups in which the broker delivers to one member. Plain subscribers always receive the message.
+    /// Queue groups in which the broker delivers to one member. Plain subscribers receive the message, too, unless the frame has
+    /// `GROUPS_ONLY`.
     pub groups: Groups<'a>,
 }
 

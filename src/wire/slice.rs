@@ -246,8 +246,8 @@ impl SliceReader {
         Self { state: State::Header, scratch: [0; OPEN_HEADER_BYTES_MAX], filled: 0 }
     }
 
-    /// Removes the next event from the front of `chunk`. Returns `None` if the chunk is empty. The reader must not be
-    /// used after an error.
+    /// Removes the next event from the front of `chunk`. Returns `None` if the chunk ends before an event is complete. The reader must
+    /// not be used after an error.
     ///
     /// # Errors
     /// Errors of [`SliceHeader::decode`] and [`OpenHeader::decode`].
@@ -355,9 +355,9 @@ impl LaneBuffer {
         Self { limits, partial: BytesMut::new() }
     }
 
-    /// Removes the next complete frame from the lane's bytes, for [`crate::frame::next_frame`]. Returns `None` if
-    /// `chunk` is empty. A frame within one chunk shares its memory; other frames are copied once. The lane must not be
-    /// used after an error.
+    /// Removes the next complete frame from the lane's bytes, for [`crate::frame::next_frame`]. Returns `None` if `chunk` ends before a
+    /// frame is complete. A frame within one chunk shares its memory; other frames are copied once. The lane must not be used after an
+    /// error.
     ///
     /// # Errors
     /// [`FrameError`], as soon as the header of a frame is known to be invalid.

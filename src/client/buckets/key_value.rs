@@ -51,9 +51,9 @@ pub struct KeyValue {
     prefix: String,
     /// True if the keys kept more than one revision when the bucket was opened.
     has_history: bool,
-    /// Age at which the bucket deleted all revisions then.
+    /// The bucket's time to live when it was opened.
     ttl: Option<Duration>,
-    /// Lifetime of the markers of expired keys then.
+    /// Lifetime of the markers of expired keys when the bucket was opened.
     marker_ttl: Option<Duration>,
 }
 
@@ -261,8 +261,8 @@ impl KeyValue {
         self.store(key, with_ttl(marker, ttl)?, condition).await
     }
 
-    /// Removes the markers of deleted, purged and expired keys that have the age `older_than`, with the history of these keys.
-    /// Returns their number. This also works in a full bucket. A watcher that has not read a marker yet keeps its key.
+    /// Removes the markers of deleted, purged and expired keys that are at least `older_than` old, with the history of these keys.
+    /// Returns their number. This also works in a full bucket. A watcher that has not read a marker yet misses the deletion.
     ///
     /// # Errors
     /// The error of a request. The markers before it are removed.

@@ -1,9 +1,10 @@
 //! Detects that a bucket was deleted, recreated or restored from a backup while a reader was using it.
 //!
-//! A revision alone cannot say that: a bucket that is restored from a backup has its old time of creation, and may give out revisions
-//! a second time. So the reader also keeps the time of the latest revision that it knows. The home names the places at which the
-//! bucket went on after a start or an import. If one of them is not behind that revision, but is younger, the revision was undone.
-//! A mirror keeps the times of its origin, so it counts how often it has begun again.
+//! A revision alone cannot say that: a bucket that is restored from a backup has its old time of creation, and may give out revisions a
+//! second time. So the reader also keeps the time of the latest revision that it knows. The home lists *resume points*: the revision and
+//! the time at which the bucket continued after a start or an import. If a resume point has the reader's revision or a lower one, but a
+//! later time, that revision was rolled back. A mirror keeps the times of its origin, so the reader compares how often it has
+//! emptied itself and begun again.
 
 use std::time::SystemTime;
 
@@ -26,7 +27,7 @@ pub(super) struct Life {
     /// Number of times that a mirror has emptied itself.
     restarts: u64,
     latest: Point,
-    /// Empty if the home has an older release.
+    /// Resume points. Empty for a mirror, or if the home has an older release.
     resumed: Vec<Point>,
 }
 
@@ -43,7 +44,7 @@ impl Life {
                 revision: info.revision,
                 time: time(answer.pointer("/state/last_ts")).unwrap_or(info.created),
             },
-            // The start of a mirror's store is younger than revisions that were on their way, and undoes none of them.
+            // A mirror's resume point can be later than revisions that were still being copied, although none was rolled back.
             resumed: resumed.filter(|_| info.origin.is_none()).into_iter().flatten().filter_map(point).collect(),
         }
     }
@@ -58,7 +59,7 @@ impl Life {
     /// Returns true if the bucket in the state `later` has kept all revisions up to the latest known one.
     pub(super) fn continues_in(&self, later: &Self) -> bool {
         let Point { revision, time } = self.latest;
-        // A known place can seem younger if the home's clock has jumped back.
+        // A resume point that the reader already knows can have a later time if the home's clock has jumped back.
         let undoes = |point: &Point| point.revision <= revision && point.time > time && !self.resumed.contains(point);
         let is_same = self.created == later.created && self.restarts == later.restarts;
         is_same && revision <= later.latest.revision && !later.resumed.iter().any(undoes)

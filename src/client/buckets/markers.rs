@@ -9,8 +9,8 @@ use super::{Bucket, BucketError};
 use crate::stored::StoredMessage;
 
 impl Bucket {
-    /// Removes the markers among a reader's messages that have an age, each with the earlier messages of its subject. Returns
-    /// their number.
+    /// Removes the markers among a reader's messages that are at least `older_than` old, each with the earlier messages of its subject.
+    /// Returns their number.
     pub(super) async fn remove_markers(
         &self,
         mut reader: Reader,

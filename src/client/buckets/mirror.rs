@@ -51,7 +51,7 @@ impl Streams {
         stream.name = original.stream;
         let settings = config.over(kind, kind.mirror_settings(name, &stream))?;
         let created = bucket.describe(&bucket.api("STREAM.CREATE", settings).await?)?;
-        // The mirror is made, so a failure of this look is none of the call.
+        // The mirror exists now, so the call succeeds even if this query fails.
         let info = bucket.info_after_catch_up().await.unwrap_or(created);
         Ok(BucketInfo { lacks_origin_settings, ..info })
     }
@@ -148,7 +148,7 @@ impl Bucket {
     /// Returns the settings of an origin, or `None` if it does not tell them.
     async fn settings_for_mirror(&self) -> Result<Option<BucketConfig>, BucketError> {
         let Ok(Ok(info)) = tokio::time::timeout(ORIGIN_WAIT, self.info()).await else {
-            // The cut is no error here, and must not explain a later one.
+            // An unreachable origin is no error here, and must not be reported as the cause of a later error.
             let _ = self.streams.client.take_cut_of_last_request();
             return Ok(None);
         };

@@ -253,7 +253,7 @@ impl ObjectStore {
         Ok(deleted)
     }
 
-    /// Removes the markers of deleted objects that have the age `older_than`. Returns their number.
+    /// Removes the markers of deleted objects that are at least `older_than` old. Returns their number.
     ///
     /// # Errors
     /// The error of a request. The markers before it are removed.
@@ -340,7 +340,8 @@ impl ObjectStore {
         Ok(count.and_then(Value::as_u64).unwrap_or(0))
     }
 
-    /// Returns the error for wrong chunks. They are no damage if another client has deleted them with their object.
+    /// Returns the error for chunks that do not match their description: `Changed` if another client has replaced or deleted the object,
+    /// otherwise `Damaged`.
     async fn explain(&self, info: &ObjectInfo, reason: String) -> BucketError {
         let name = info.meta.name.clone();
         match self.info(&name).await {

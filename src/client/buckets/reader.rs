@@ -78,7 +78,7 @@ enum Completeness {
     Settled,
     /// The reader fails before its first message.
     Required,
-    /// The reader has not caught up before the mirror has.
+    /// The reader reports `CaughtUp` only after the mirror is complete.
     Awaited,
 }
 
@@ -118,7 +118,7 @@ impl Reader {
         Ok(reader)
     }
 
-    /// Works as [`Self::new`] for a caller that takes the messages for all that the bucket has.
+    /// Works as [`Self::new`] for a caller that needs the complete contents. The reader fails if the bucket is an incomplete mirror.
     pub(super) fn of_list(bucket: &Bucket, selection: Selection) -> Self {
         Self { completeness: Completeness::Required, ..Self::new(bucket, selection) }
     }

@@ -22,7 +22,7 @@ impl RetryBudget {
         Self { client: streams.client.clone(), ends_at: None }
     }
 
-    /// Pauses if the error may pass and there is time left. Otherwise returns the error.
+    /// Pauses if the error may be transient and there is time left. Otherwise returns the error.
     pub(super) async fn outlast(&mut self, error: BucketError) -> Result<(), BucketError> {
         if !error.may_pass() || self.check().is_err() {
             return Err(error);

@@ -26,7 +26,8 @@ pub(super) struct Sender {
 
 /// The messages of the last minutes.
 pub(super) struct Replays {
-    /// Signed time, and a digest of sender and id. Without the sender, one recipient could use up the id at another.
+    /// Signed time, and a digest of sender and id. Without the sender in the digest, one recipient could send its own message with the
+    /// same id to another recipient, which would then refuse the original as a replay.
     seen: BTreeMap<(UnixTime, [u8; 16]), Arc<Sender>>,
     /// Numbers of ids in `seen`.
     by_sender: BTreeMap<Arc<Sender>, usize>,

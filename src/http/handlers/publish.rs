@@ -88,7 +88,7 @@ async fn publish_atomically(call: &Call, publishes: Vec<Publish>) -> Outcome {
     let confirmation = |before_last: u64| {
         let mut confirmed = last.clone();
         confirmed.seq = last.seq.saturating_sub(before_last);
-        // The home tells only the sum after the last message.
+        // The home reports the counter's value only for the last message.
         confirmed.total.take_if(|_| before_last > 0);
         Stored::from(confirmed)
     };
@@ -135,7 +135,8 @@ async fn send_all(call: &Call, publishes: Vec<Publish>) -> Vec<Result<Storing, S
     sent
 }
 
-/// Returns the failure of a publish. Without responders, the home tells a missing stream from its own absence.
+/// Returns the failure of a publish. After "no responders", it asks the store for the stream of the subject, to distinguish a missing
+/// stream from an unreachable store.
 async fn explain(call: &Call, error: StreamError) -> Failure {
     let StreamError::Request(RequestError::NoResponders(subject)) = &error else { return error.into() };
     let site = call.streams.site_name();

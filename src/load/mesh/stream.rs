@@ -15,7 +15,7 @@ use crate::head::{Flows, Head};
 use crate::latency::Latency;
 use crate::pace::{Clock, Schedule};
 
-/// Number of messages between two looks at the clock.
+/// Maximum number of messages that a subscriber takes before it updates its progress.
 const BURST: usize = 256;
 
 /// Messages to publish.

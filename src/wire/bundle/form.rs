@@ -227,7 +227,7 @@ fields! {
     TenantAnswer { version, digest, part }
 }
 
-/// A rule is read in its encoded form. Only its section knows if a mark in it has a meaning.
+/// A rule is read in its encoded form. Only its section knows whether a prefix of its filter marks a rule for a fleet.
 impl Form for AgentRule {
     fn write(&self, to: &mut impl Encoder) -> Result<(), EncodeError> {
         let rule = self.encoded().ok_or(EncodeError::Other("the filter of a rule is too long"))?;

@@ -105,7 +105,8 @@ pub struct Denied {
     pub retry_after_ms: Option<u32>,
 }
 
-/// Acknowledgement of a publish in a reliable class: every target has the message.
+/// Acknowledgement of a publish. In a reliable class, every target has the message. A client with `FEATURE_UNREACHED` also gets one in
+/// `live` and `tele`, if the publish has a sequence number and no reply subject.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Ack {
     /// Sequence number of the publish.

@@ -82,7 +82,7 @@ pub fn add(block: &mut Vec<u8>, name: &[u8], value: &[u8]) {
     }
 }
 
-/// Notes the quality of a message in its block. Its class tells it only while the message travels.
+/// Adds the QoS to a header block that has none. The message's class implies the QoS only in transit, not in storage.
 pub fn add_qos(block: &mut Vec<u8>, qos: Qos) {
     if Facts::read(block).qos.is_none() {
         add(block, QOS, &[b'0' + qos as u8]);
@@ -172,7 +172,7 @@ fn lines(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
 /// Returns true for the headers that ask a broker or a stream for something.
 fn is_reserved(name: &[u8]) -> bool {
     let starts_with = |prefix: &[u8]| name.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix));
-    // A device may repeat the properties of a request. Its broker then removes the sender, as for every client.
+    // A device may copy the properties of a request into its reply. Its broker then removes the sender's header, as for every client.
     let is_shown = name == b"Nats-Msg-Id" || name == SENDER_HEADER.as_bytes();
     (starts_with(b"Nats-") || starts_with(b"Glocal-")) && !is_shown
 }

@@ -75,7 +75,7 @@ pub fn topic_into(name: &[u8], topic: &mut Vec<u8>) -> bool {
     text.is_some_and(|topic| name_into(topic, &mut again).is_ok()) && again == name
 }
 
-/// Returns true if no subscription gets the messages of a name, not even through a wildcard.
+/// Returns true if no MQTT subscription gets the messages of a name, not even through a wildcard.
 #[inline]
 #[must_use]
 pub fn is_reserved(name: &[u8]) -> bool {

@@ -1,8 +1,8 @@
 //! Encodes the errors that NATS clients receive as `-ERR`.
 //!
-//! Clients react to the text. nats-py closes for good on any text without "permissions violation", except "stale
-//! connection", after which it reconnects. Every refusal of a single operation therefore begins with "Permissions
-//! Violation" and has its reason after a colon.
+//! Clients react to the text. nats-py closes for good on any text without "permissions violation", except "stale connection", after which
+//! it reconnects. The refusal of a single operation therefore begins with "Permissions Violation" and has its reason after a colon. The
+//! exceptions are "Invalid Subject" and "Invalid Publish Subject", for malformed subjects.
 
 use bytes::BytesMut;
 use glocal_core::limits::{QUALIFIED_BYTES_MAX, TEXT_BYTES_MAX};

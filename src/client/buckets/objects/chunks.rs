@@ -95,7 +95,7 @@ impl Chunks {
     /// Deletes the chunks.
     pub(super) async fn discard(&mut self) {
         self.needs_deletion = false;
-        // A request can overtake the chunks.
+        // The purge request could overtake chunks that are still in flight.
         self.await_answers().await;
         self.store.discard_chunks(&self.id).await;
     }

@@ -18,7 +18,7 @@ pub const PREFIX: &str = "store ";
 pub(super) enum Verb {
     /// Creates a stream with `count` more subjects. Kinds: log, work queue, interest, bucket, with small limits.
     Stream,
-    /// Creates a stream with `count` sources, or with kind 1 a mirror.
+    /// Creates a stream with one source and `count` more, or with kind 1 a mirror.
     Copy,
     /// Creates a stream that stores advisories.
     Archive,
