@@ -211,11 +211,15 @@ part_devices() {
 }
 
 part_sessions() {
-    local broker round way slow load=(messages --qos 1 --batch 10 --pairs 100 --persistent) brokers rate
+    local broker round way slow load=(messages --qos 1 --batch 10 --pairs 100 --persistent) brokers rate syncs=('' '10 ms more')
+    if [[ $(ldd "$MESH_BIN" 2>&1) != *libc.so* ]]; then
+        say 'Slow syncs are left out, because a static program loads no library.'
+        syncs=('')
+    fi
     cc -shared -fPIC -o "$MESH_DIR/slow-sync.so" "$HERE/slow-sync.c"
     printf '\n%-10s %-14s %-12s %12s\n' broker way syncs 'messages/s'
     for way in 'one broker' 'site to hub'; do
-        for slow in '' '10 ms more'; do
+        for slow in "${syncs[@]}"; do
             HAS_SITE=false PRELOAD=${slow:+$MESH_DIR/slow-sync.so} brokers=()
             [ "$way" = 'one broker' ] || HAS_SITE=true
             # Mosquitto does not sync for a message, and nats-server has no bridge for MQTT alone.

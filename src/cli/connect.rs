@@ -73,6 +73,7 @@ impl ConnectArgs {
         let given = [
             ("context", self.context.clone().map(OsString::from)),
             ("server", self.names_server().then(|| servers.join(",").into())),
+            ("node", self.node.clone().map(OsString::from)),
             ("root", path(&self.root)),
             ("cert", path(&self.cert)),
             ("key", path(&self.key)),

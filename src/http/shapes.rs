@@ -34,7 +34,7 @@ pub(crate) struct NewMessage {
     data: Option<String>,
     /// Payload as text.
     text: Option<String>,
-    /// Headers, such as `Nats-Msg-Id` or `Glocal-Acks`. Their case matters.
+    /// Headers, such as `Nats-Msg-Id` or `Glocal-Acks`. The case of a name matters, except in `Nats-*` and `Glocal-Acks`.
     #[serde(default)]
     headers: BTreeMap<String, String>,
 }

@@ -101,7 +101,11 @@ impl Screen {
 
     fn head(&self) -> Line<'static> {
         let tab = |list: List| {
-            let name = Span::from(format!(" {list:?} "));
+            let name = Span::from(match list {
+                List::Tenants => " Tenants ",
+                List::Agents => " Clients ",
+                List::Sessions => " Sessions ",
+            });
             if list == self.list { name.reversed() } else { name }
         };
         let summary = format!("  {}, by {}", view::summary(&self.survey), self.sort.as_str());
@@ -184,11 +188,16 @@ fn details(row: &Row, survey: &Survey, common: &Common) -> Vec<String> {
     texts
 }
 
-/// Escapes a text, and breaks it into a few lines. A command that was cut at the margin could name another session or client.
+/// Escapes a text, and breaks it into a few lines. A command that was cut could name another session or client, so an ellipsis
+/// marks a cut.
 fn wrapped(text: &str, width: u16) -> Vec<Line<'static>> {
-    let characters: Vec<char> = escape(text.as_bytes()).chars().collect();
-    let lines = characters.chunks(usize::from(width.max(1))).take(WRAPPED_LINES);
-    lines.map(|line| Line::from(String::from_iter(line))).collect()
+    let width = usize::from(width.max(1));
+    let mut characters: Vec<char> = escape(text.as_bytes()).chars().collect();
+    if characters.len() > width * WRAPPED_LINES {
+        characters.truncate(width * WRAPPED_LINES - 1);
+        characters.push('…');
+    }
+    characters.chunks(width).map(|line| Line::from(String::from_iter(line))).collect()
 }
 
 /// Returns the item after or before `item`, in a circle.
@@ -206,6 +215,12 @@ mod tests {
     use ratatui::backend::TestBackend;
 
     use super::*;
+
+    #[test]
+    fn a_text_that_is_cut_ends_with_an_ellipsis() {
+        let last_line = |length| wrapped(&"x".repeat(length), 2).last().unwrap().to_string();
+        assert_eq!([last_line(2 * WRAPPED_LINES), last_line(2 * WRAPPED_LINES + 1)], ["xx", "x…"]);
+    }
 
     fn survey(ids: [u64; 2]) -> Survey {
         let row = |id| Row {

@@ -70,7 +70,7 @@ impl Plan {
     /// renewal of the bundle, and sessions outlast the bundle by its grace.
     pub fn days_revoked(&self) -> u32 {
         let grace = u32::try_from(BUNDLE_GRACE_SECONDS / DAY_SECONDS).unwrap_or(1);
-        (self.bundle_days + grace).min(self.leaf_days)
+        (self.bundle_days + grace).min(self.leaf_days_max)
     }
 
     /// Returns the length of the longest cut and its price, in words.

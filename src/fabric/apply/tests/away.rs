@@ -20,6 +20,7 @@ fn lifetimes_follow_from_the_cut_and_shorter_ones_are_refused() {
         ("away_days = '8 weeks'", [56, 114, 190, 115]),
         ("away_days = 240", [240, 482, 804, 483]),
         ("bundle_days = 400", [26, 400, 90, 90]),
+        ("leaf_days = 10\nleaf_days_max = 365", [2, 30, 10, 31]),
     ] {
         let plan = with(keys).unwrap();
         assert_eq!([plan.days_away(), plan.bundle_days, plan.leaf_days, plan.days_revoked()], days, "{keys}");
