@@ -1,8 +1,8 @@
 //! Authorises every message that enters a stream or leaves the store, and charges it to the tenant's rate limits. The code calls this
-//! module *the gate*.
+//! module *the gate*. This file has the proofs and the checks that its submodules share, and each submodule has one kind of operation.
 //!
 //! A stream appends only an [`Admission`], and a stored message is read only as [`Locked`], without access to its payload. Only this
-//! module makes the one and opens the other. Each of its functions decides three things:
+//! module makes the one and opens the other. The table says whose rights count, which are checked, and when the rate is charged:
 //!
 //! | way | on behalf of | checks that this agent may | pays |
 //! | --- | --- | --- | --- |

@@ -1,5 +1,7 @@
-//! Announces the link state of this broker's own *edges*, its connections to neighbours. Both ends agree on an *epoch* (a number)
-//! for each new connection, and then announce its cost and its end.
+//! Runs the link-state protocol for this broker's own *edges*, its configured links to neighbours. A *bridge* is an edge's connection.
+//!
+//! For each new bridge, the two brokers agree on an *epoch*, a sequence number that orders the announcements about the edge. The first of
+//! them announces the edge's cost, and either announces its failure. Neighbours also compare digests of their link state periodically.
 
 use std::collections::BTreeSet;
 
@@ -103,7 +105,7 @@ impl Topology {
         }
     }
 
-    /// Sends neighbours the digest, and all home records again. A neighbour may have refused one while it had another bundle.
+    /// Sends idle neighbours the digest, and all home records again. One may have refused a record while it had another bundle.
     fn compare(&mut self, now: Time) {
         let digest = self.digest(false);
         for own in self.own_edges.values_mut().filter(|own| own.up) {

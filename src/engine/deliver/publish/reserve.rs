@@ -1,5 +1,5 @@
 //! Second step of a publish with acknowledged delivery: checks that every receiver's queue or send window has capacity before any receiver
-//! gets a copy.
+//! gets a copy. Observers and lossy subscribers do not count.
 //!
 //! The room is taken when the copies are queued. So a publish that fails here has nothing to give back.
 

@@ -1,8 +1,8 @@
-//! Enters the filters for which the store of MQTT sessions wants messages, its *interests*, into the routing table. This is a part of the
-//! *port*, the store's internal session.
+//! Subscribes the store of persistent MQTT sessions to the filters whose messages it must queue, its *interests*.
 //!
-//! The interest of persistent sessions is announced, so that other brokers send their messages also while the clients are away. That
-//! of other stores stays here: it concerns only the messages that enter at this broker.
+//! The filters of this store's own MQTT clients are announced to other brokers, so their messages arrive also while the clients are away.
+//! The store also queues messages for the tenant's stores at other brokers. Those filters are not announced, because they concern only
+//! the messages that are published at this broker.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::Port;
 use crate::driver::Command;
 use crate::shared::Shared;
 
-/// Subscriptions for one filter: the announced one and the other one, each with its interest and its number.
+/// The two subscriptions of each filter: the announced one and the local one, each with its interest and its number.
 pub(super) type Interests = BTreeMap<RawFilter, [(Interest, u32); 2]>;
 
 impl Port {

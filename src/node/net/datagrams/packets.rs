@@ -1,4 +1,6 @@
-//! Finds the ends of QUIC packets in a datagram (RFC 9000, sections 12.2 and 17).
+//! Splits a datagram that has several coalesced QUIC packets (RFC 9000, sections 12.2 and 17), and zeroes its trailing garbage.
+//!
+//! quinn then keeps each part in an allocation of its own, so a small packet that waits for earlier ones cannot pin a large datagram.
 
 const LONG_HEADER: u8 = 0x80;
 const TYPE_BITS: u8 = 0x30;
@@ -9,7 +11,7 @@ const ID_AT: usize = 5;
 
 /// Returns the length of the first part of a datagram. The rest is a datagram of its own.
 ///
-/// A part ends before a packet that only an existing connection can send. So the first datagram of a connection keeps its padding,
+/// A part ends before a Handshake packet or one with a short header. So the first datagram of a connection keeps its padding,
 /// without which it is refused. Bytes that are no packet of the same connection are such padding, and become zeros.
 pub(super) fn separate(datagram: &mut [u8]) -> usize {
     let mut end = 0;
