@@ -225,6 +225,24 @@ fn an_unacceptable_signing_key_is_refused_at_the_start() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_reload_names_a_signing_certificate_that_would_fail_the_next_start() {
+    let fabric = with_resigner();
+    let a = Local::start(&fabric, REGION_A).await;
+    let context = a.0.context();
+    let pem = fabric.node_dir(REGION_A).join("bundle-signing.pem");
+    let good = std::fs::read(&pem).unwrap();
+
+    std::fs::copy(fabric.node_dir(REGION_A).join("node.pem"), &pem).unwrap();
+    let report = context.reloader.reload(context).await;
+    let [refusal] = report.refused.as_slice() else { panic!("{report:?}") };
+    assert!(refusal.starts_with("bundle_signing_certificate: "), "{refusal}");
+    assert!(refusal.contains("not certified to sign bundles"), "{refusal}");
+
+    std::fs::write(&pem, good).unwrap();
+    assert!(context.reloader.reload(context).await.is_whole());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_broker_with_a_key_that_the_bundle_does_not_name_signs_nothing() {
     let fabric = with_resigner();
     fabric.sign_heads(|head| {

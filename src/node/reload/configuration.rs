@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::config::{self, Config, EdgeConfig};
 use crate::context::Context;
 use crate::reloader::{CONFIGURATION, RefusedBundle, Reloader};
-use crate::start;
+use crate::start::{self, StartError};
 use crate::trust::unix_now;
 
 /// Result of a reload.
@@ -29,7 +29,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Returns true if every update was applied.
+    /// Returns true if nothing was refused, and no key waits for a restart.
     pub fn is_whole(&self) -> bool {
         self.refused.is_empty() && self.restart.is_empty()
     }
@@ -53,12 +53,18 @@ impl Reloader {
         if self.reload_roots(context).await {
             report.changed.push("further roots".to_owned());
         }
-        self.reload_signer(context, &mut report);
+        let mut signer = self.reload_signer(context, &mut report);
         let mut identity = self.reload_identity(context).await;
         self.reload_bundle(context, &mut report).await;
+        // The newer bundle may admit either certificate.
+        if signer.is_err() {
+            signer = self.reload_signer(context, &mut report);
+        }
         if identity.is_err() {
-            // The newer bundle may admit the certificate.
             identity = self.reload_identity(context).await;
+        }
+        if let Err(error) = signer {
+            self.refuse(&mut report, "bundle key", error.in_full());
         }
         if let Err(error) = identity {
             self.refuse(&mut report, "certificate", error.in_full());
@@ -121,14 +127,14 @@ impl Reloader {
     }
 
     /// Takes a renewed certificate of the bundle key, or the key of a later epoch. The old one stays if the files cannot be used.
-    fn reload_signer(&self, context: &Context, report: &mut Report) {
-        let Some(resigner) = self.resigner() else { return };
+    fn reload_signer(&self, context: &Context, report: &mut Report) -> Result<(), StartError> {
+        let Some(resigner) = self.resigner() else { return Ok(()) };
         let trust = context.trust();
-        if let Ok(Some(signer)) = start::signer(&context.config(), trust.configured_roots(), trust.bundle().head())
-            && resigner.signer.follow(signer)
-        {
+        let signer = start::signer(&context.config(), trust.configured_roots(), trust.bundle().head())?;
+        if signer.is_some_and(|signer| resigner.signer.follow(signer)) {
             report.changed.push("bundle_signing_certificate renewed".to_owned());
         }
+        Ok(())
     }
 
     async fn reload_bundle(&self, context: &Context, report: &mut Report) {
