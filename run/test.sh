@@ -139,9 +139,10 @@ COMPUTING='package(glocal-core) | package(glocal-wire) | package(glocal-engine) 
 # These check nothing but a bound, so 'run/long.sh release' runs them.
 SKIPPED=(--skip _by_measurement)
 
-# They use the time in which the other tests and the scripts wait.
+# They use the time in which the other tests and the scripts wait. At a still lower priority, the longest ones get so little time on a
+# busy machine that nextest ends them as hung.
 computing_tests() {
-    renice -n 5 -p "$BASHPID" >/dev/null
+    renice -n 2 -p "$BASHPID" >/dev/null
     run_tests "$(nproc)" "$COMPUTING" "${SKIPPED[@]}"
 }
 
