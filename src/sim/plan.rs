@@ -15,8 +15,8 @@ use crate::random::Random;
 /// Set of tenants by number.
 pub(crate) type Tenants = BTreeSet<usize>;
 
-/// Maximum delay of an edge in one direction, in microseconds. A round trip through the whole mesh must take less than a second,
-/// because a first publish waits that long for the interest of other brokers.
+/// Maximum delay of an edge in one direction, in microseconds. It is small, because a first publish waits at most a second for the
+/// interest of other brokers, and that takes a round trip over several edges.
 const DELAY_MICROS: usize = 60_000;
 
 /// Edge between two brokers, with the tenants that each side and the bundle allow.

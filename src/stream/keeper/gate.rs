@@ -3,8 +3,10 @@
 //!
 //! A stream appends only an [`Admission`], and a stored message is read only as [`Locked`], without access to its payload. Only this
 //! module makes the one and opens the other. The table says whose rights count, which are checked, and when the rate is charged:
+//! *at its broker*, when the client has sent the message; *in turns*, before the work, which waits for the rate; or *afterwards*,
+//! with the named effect until the debt is paid.
 //!
-//! | way | on behalf of | checks that this agent may | pays |
+//! | operation | on behalf of | checks that this agent may | rate is charged |
 //! | --- | --- | --- | --- |
 //! | publish, batch, retained value | its sender | cause the effect of each header; write a subject that has waited | at its broker |
 //! | migration | the administrator | write the subject and a schedule's target | at its broker |

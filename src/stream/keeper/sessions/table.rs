@@ -1,5 +1,5 @@
-//! Keeps the table of retained MQTT messages in the stream [`RETAINED_STREAM`], and limits the share of it that each client (*agent*)
-//! may fill.
+//! Stores the retained MQTT message of each topic in the stream [`RETAINED_STREAM`] (*the table*), and limits the bytes that each
+//! client (*agent*) may have there.
 //!
 //! The header [`WRITER_HEADER`] of each message names its agent and its connection. The sizes of the agents are not stored. They
 //! grow with each write, and a count of the whole table corrects them when one is near its limit.
@@ -275,7 +275,8 @@ impl Table {
         }
     }
 
-    /// Begins a count after a start. Without it, each start would give every agent its whole part again.
+    /// Begins to count the bytes of each agent after a restart, which would otherwise give every agent its whole share again. A table
+    /// with at most an eighth of one share is not worth a count.
     pub(super) fn start(&mut self, keeper: &Keeper, terms: &MqttTerms) {
         let bytes = stream_of(keeper).and_then(|stream| keeper.state(stream).ok()).map_or(0, |state| state.bytes);
         if bytes > limits(keeper, terms).1 / 8 {
@@ -350,8 +351,8 @@ fn stored_form(keeper: &Keeper, Write { message, ns, agent }: Write<'_>) -> Resu
     if let Some(agent) = agent {
         let Writer { client, connection, age_ms } = message.writer.unwrap_or_default();
         let began_ms = (ns / 1_000_000).saturating_sub(age_ms);
-        // With a fixed width, the size of a value does not depend on its connection.
         let agent = fnv1a(agent.bytes());
+        // The hashes have a fixed width, so the stored size of a message does not depend on its connection.
         facts.push((WRITER_HEADER, format!("{agent:016x} {client:016x} {connection:016x} {began_ms:x}")));
     }
     let facts: Vec<_> = facts.iter().map(|(name, value)| (*name, value.as_str())).collect();
