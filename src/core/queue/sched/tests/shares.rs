@@ -1,7 +1,6 @@
 //! Tests of shares and of waiting times.
 
 use proptest::prelude::*;
-use proptest::test_runner::TestRunner;
 
 use super::*;
 use crate::limits::PACKET_BYTES_DEFAULT;
@@ -21,23 +20,15 @@ fn assert_shares(sent: &[u64], weights: &[u32]) {
     }
 }
 
-/// Tries five cases. Each takes up to a second, and `proptest!` would let `PROPTEST_CASES` raise their number.
-fn try_few<S: Strategy>(strategy: S, test: impl Fn(S::Value)) {
-    let mut runner = TestRunner::new(ProptestConfig::with_cases(5));
-    let result = runner.run(&strategy, |value| {
-        test(value);
-        Ok(())
-    });
-    result.unwrap();
-}
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 5, ..ProptestConfig::default() })]
 
-#[test]
-fn backlogged_tenants_share_by_weight() {
-    try_few((prop::collection::vec(1u32..=16, 2..=20), any::<u64>()), |(weights, seed)| {
+    #[test]
+    fn backlogged_tenants_share_by_weight(weights in prop::collection::vec(1u32..=16, 2..=20), seed: u64) {
         let mut random = Random(seed);
         let mut hdwrr = Hdwrr::default();
-        let mut out = Vec::new();
-        let mut drops = Drops::new();
+let mut out = Vec::new();
+let mut drops = Drops::new();
         let keys: Vec<_> = (0..).map(TenantKey).take(weights.len()).collect();
         for (key, weight) in keys.iter().zip(&weights) {
             hdwrr.set_weight(*key, *weight);
@@ -56,17 +47,15 @@ fn backlogged_tenants_share_by_weight() {
             }
         }
         assert_shares(&sent, &weights);
-    });
-}
+    }
 
-#[test]
-fn backlogged_classes_share_by_weight() {
-    try_few((prop::array::uniform4(1u32..=16), any::<bool>(), any::<u64>()), |(weights, split_frames, seed)| {
+    #[test]
+    fn backlogged_classes_share_by_weight(weights in prop::array::uniform4(1u32..=16), split_frames: bool, seed: u64) {
         let mut random = Random(seed);
         let config = ClassConfig { weights, split_frames, ..ClassConfig::new(1 << 20) };
         let mut lanes = ClassLanes::new(config);
-        let mut out = Vec::new();
-        let mut drops = Drops::new();
+let mut out = Vec::new();
+let mut drops = Drops::new();
         for class in Class::ALL {
             assert_eq!(lanes.push(class, frame(65_536), ZERO), Pushed::Queued);
         }
@@ -83,7 +72,7 @@ fn backlogged_classes_share_by_weight() {
             }
         }
         assert_shares(&sent, &weights);
-    });
+    }
 }
 
 proptest! {
