@@ -3,8 +3,10 @@
 //!
 //! A stream appends only an [`Admission`], and a stored message is read only as [`Locked`], without access to its payload. Only this
 //! module makes the one and opens the other. The table says whose rights count, which are checked, and when the rate is charged:
-//! *at its broker*, when the client has sent the message; *in turns*, before the work, which waits for the rate; or *afterwards*,
-//! with the named effect until the debt is paid.
+//!
+//! - *At its broker:* when the client sends the message.
+//! - *In turns:* before the work, which waits until the rate allows it.
+//! - *Afterwards:* the tenant goes into debt. The table says what stops until the debt is paid.
 //!
 //! | operation | on behalf of | checks that this agent may | rate is charged |
 //! | --- | --- | --- | --- |

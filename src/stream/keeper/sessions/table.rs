@@ -275,8 +275,8 @@ impl Table {
         }
     }
 
-    /// Begins to count the bytes of each agent after a restart, which would otherwise give every agent its whole share again. A table
-    /// with at most an eighth of one share is not worth a count.
+    /// Begins to count the bytes of each agent after a restart. Without the count, every agent would get its whole share again. It is
+    /// skipped if the table holds at most an eighth of one share.
     pub(super) fn start(&mut self, keeper: &Keeper, terms: &MqttTerms) {
         let bytes = stream_of(keeper).and_then(|stream| keeper.state(stream).ok()).map_or(0, |state| state.bytes);
         if bytes > limits(keeper, terms).1 / 8 {
