@@ -73,6 +73,7 @@ impl Keeper {
     /// Makes one step in the first batch of a copy.
     pub(super) fn store_next(&mut self, id: SourceId) -> Result<Progress<Option<Time>>, StepError> {
         let result = self.try_next(id);
+        self.sources.recount(id);
         if let Err(StepError::Refused(error)) = result {
             // A lost right, a damaged row, or a batch that no origin should send. Nothing is skipped, so the copy goes on after a repair.
             let state = if error.is(ErrorKind::NotPermitted) { CopyState::Refused } else { CopyState::Failed };
@@ -119,7 +120,7 @@ impl Keeper {
         if !batch.follows(source.row.position.as_ref()) {
             let run = source.run_mut().ok_or_else(ApiError::bad_request)?;
             run.has_hole = true;
-            run.batches.clear();
+            run.batch_bytes -= run.batches.drain(..).map(|batch| batch_bytes(&batch)).sum::<u64>();
             return Ok(false);
         }
         if self.recall_life(id)? {
@@ -307,7 +308,6 @@ impl Keeper {
         }
         source.lag = lag;
         self.save_lag(id);
-        self.sources.recount(id);
         Ok(Progress::Done(Some(self.now.plus_millis(COPY_ROOM_MS))))
     }
 

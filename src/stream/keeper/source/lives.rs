@@ -35,11 +35,10 @@ impl Keeper {
         let lives = Lives(earlier.iter().step_by(step).copied().collect());
 
         let row = &mut self.catalog.stream_mut(id.stream)?.row;
-        row.maybe_missed.retain(|number, _| copies.contains(number));
-        let remembered = &mut row.origin_lives;
-        remembered.retain(|number, _| copies.contains(number));
-        if remembered.get(&id.number) != Some(&lives) {
-            remembered.insert(id.number, lives);
+        if row.origin_lives.get(&id.number) != Some(&lives) {
+            row.maybe_missed.retain(|number, _| copies.contains(number));
+            row.origin_lives.retain(|number, _| copies.contains(number));
+            row.origin_lives.insert(id.number, lives);
             self.cache.touch(id.stream.key(Kind::Stream, 0, 0));
         }
         Ok(())
