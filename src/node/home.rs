@@ -31,6 +31,7 @@ use crate::context::Context;
 use crate::os::state::unix_ns;
 use crate::streams::{Figures, HomeRefusal, Request};
 
+mod audit;
 mod jobs;
 mod ledger;
 mod messages;

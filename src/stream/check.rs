@@ -11,6 +11,7 @@ use glocal_core::time::Time;
 use serde::Serialize;
 
 pub use self::outline::Outline;
+pub(crate) use self::outline::TENANT_KEY;
 pub use self::row_counter::{Discrepancy, Gap, RowCounter};
 pub use self::salvage::Salvage;
 use crate::clock::Clock;

@@ -35,6 +35,7 @@ use crate::Now;
 use crate::clock::earliest;
 use crate::keeper::{Address, Answer, Keeper, Operation, Quota, Rights, Sites, Step};
 pub use crate::keeper::{Lost, Totals};
+use crate::key::Key;
 use crate::store::{CommitError, KeyRange, OwnError, ReadError, Row, Rows, Term, report};
 
 mod cycle;
@@ -46,7 +47,7 @@ mod unsent;
 
 pub use cycle::Track;
 use cycle::{Cycle, Tracks, Unconfirmed};
-use member::{Access, Member};
+use member::{Access, Audited, Member};
 use pace::CommitPace;
 pub use survey::Survey;
 use throttle::Throttle;
@@ -332,6 +333,15 @@ impl Home {
                 }
                 self.refuse(tenant, report(&error), now);
             }
+        }
+    }
+
+    /// Audits a tenant's keeper with each commit of the term that begins, and panics if a count is wrong. This is for tests.
+    ///
+    /// The call precedes [`Self::owned`]. `rows` are all rows of the tenant, and the home keeps them in memory.
+    pub fn audit_from(&mut self, tenant: TenantKey, rows: BTreeMap<Key, Bytes>) {
+        if let Some(member) = self.member(tenant).filter(|member| member.access == Access::Asked) {
+            member.audited = Some(Box::new(Audited::new(rows)));
         }
     }
 
@@ -628,6 +638,9 @@ impl Home {
 
             let is_awaited = member.keeper.has_awaited_changes();
             let (deleted, written) = member.keeper.changes();
+            if let Some(audited) = &mut member.audited {
+                audited.check(&member.keeper, &deleted, &written);
+            }
             self.turns.charge(Usage { payer: Some(tenant), weight: member.weight, nanos: member.keeper.take_cost() });
             let answers = std::mem::take(&mut member.keeper.output.answers);
             let operations = std::mem::take(&mut member.decided);

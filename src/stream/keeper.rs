@@ -18,7 +18,7 @@
 //! | --- | --- |
 //! | input and output | `operation`, `api`, `answers`, `headers`, `directives`, `advisory`, `confirmation`, `keys`, `removal` |
 //! | work in steps | `progress`, `job`, `aside`, `agenda`, `owner` |
-//! | state and its rows | `catalog`, `consumer`, `persist`, `cache`, `ahead`, `damage`, `resumption` |
+//! | state and its rows | `catalog`, `consumer`, `persist`, `cache`, `ahead`, `damage`, `resumption`, `audit` |
 //! | requests about streams and consumers | `streams`, `consumers`, `patch`, `strict` |
 //! | storing a message | `publish`, `room`, `ids`, `duplicates`, `results`, `messages`, `subjects`, `counter`, `mapping`, `republish` |
 //! | storing several | `atomic`, `fast` |
@@ -57,6 +57,7 @@ mod answers;
 mod api;
 mod aside;
 mod atomic;
+mod audit;
 mod batch;
 mod budget;
 mod cache;
@@ -130,6 +131,7 @@ use advisory::Advisories;
 use agenda::Agenda;
 use aside::Aside;
 use atomic::AtomicBatches;
+pub(crate) use audit::{AuditPace, apply_changes};
 use budget::Budget;
 use cache::Cache;
 use catalog::Catalog;

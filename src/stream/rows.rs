@@ -1,7 +1,7 @@
 //! Encodes and decodes the values of *rows*, the key-value pairs in which streams, consumers and messages are stored. Every type has
 //! an encoding of its own, and a damaged value decodes to `None`.
 //!
-//! The rows of an import can contradict each other. So the keeper lowers stored counts with `saturating_sub`.
+//! The rows of an import can contradict each other. So the keeper lowers stored counts with `Cache::lowered`, which stops at 0.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -23,6 +23,7 @@ pub const OTHER_VARIABLES: &[(&str, &str)] = &[
     ("GLOCAL_ROOT", "root certificate file for client commands"),
     ("GLOCAL_SERVER", "broker address for client commands"),
     ("GLOCAL_SITE", "site for the commands `stream`, `kv` and `object`"),
+    ("GLOCAL_AUDIT", "debug builds only: `1` recounts the store with each commit, and panics at a wrong count"),
     ("GLOCAL_GUARDS_BUILD", "test builds only: compiles the switches for guards"),
     ("GLOCAL_GUARDS_OFF", "test builds only: guards to switch off"),
 ];

@@ -1,8 +1,10 @@
 //! Carries out the actions of the *home*, the state machine that serves streams. Work on the store and in the control task runs as
 //! asynchronous jobs, whose results go back to the home.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::STREAM_READ_BYTES;
 use glocal_core::mqtt::stored::{Attachment, Event};
@@ -12,9 +14,11 @@ use glocal_engine::driver::Command;
 use glocal_stream::Now;
 use glocal_stream::home::{Action, Changes, Track};
 use glocal_stream::keeper::Answer;
+use glocal_stream::key::Key;
 use glocal_stream::store::{CommitError, OwnError, ReadError, Rows, Store as _, TenantChanges, Term};
 
 use super::Task;
+use super::audit::rows_to_audit;
 use super::tenants::Subjects;
 
 /// Result of a job.
@@ -23,7 +27,8 @@ pub(super) enum Done {
     /// The tables of these tenants are marked as unopened.
     Marked(Vec<TenantKey>),
     Unmarked,
-    Owned(TenantKey, Result<Term, OwnError>),
+    /// A term has begun. All rows come with it if its commits are audited.
+    Owned(TenantKey, Result<Term, OwnError>, Option<BTreeMap<Key, Bytes>>),
     Read(TenantKey, Result<Rows, ReadError>),
     Stored(Track, Result<(), CommitError>),
     /// The store is not behind any more.
@@ -84,7 +89,11 @@ impl Task {
             Action::Own(tenant) => {
                 let Some(id) = self.id(tenant) else { return };
                 self.store_memory.get_or_insert_with(|| self.context.streams.set_aside(&self.context.shared));
-                self.jobs.spawn(async move { Done::Owned(tenant, store.own(&id).await) });
+                self.jobs.spawn(async move {
+                    let result = store.own(&id).await;
+                    let rows = if result.is_ok() { rows_to_audit(&*store, &id).await } else { None };
+                    Done::Owned(tenant, result, rows)
+                });
             }
             Action::Read(tenant, ranges) => {
                 let Some(id) = self.id(tenant) else { return };
@@ -122,9 +131,12 @@ impl Task {
             Done::Listed(listed) => self.on_listed(listed),
             Done::Marked(tenants) => self.on_marked(tenants),
             Done::Unmarked => self.unmarkings -= 1,
-            Done::Owned(tenant, result) => {
+            Done::Owned(tenant, result, rows) => {
                 if result.is_err() {
                     self.subscribe(tenant, Subjects::Unreadable);
+                }
+                if let Some(rows) = rows {
+                    self.home.audit_from(tenant, rows);
                 }
                 self.home.owned(tenant, result, self.now());
             }

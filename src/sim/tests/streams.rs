@@ -330,6 +330,8 @@ impl World {
             }
             Event::Own(tenant) => {
                 let term = self.terms.entry(tenant).and_modify(|term| *term += 1).or_default();
+                let rows = self.rows.range((tenant, KeyRange::ALL.start)..(tenant, KeyRange::ALL.end));
+                self.home.audit_from(tenant, rows.map(|((_, key), value)| (*key, value.clone())).collect());
                 self.home.owned(tenant, Ok(Term(*term)), now);
             }
             Event::Read(tenant, ranges) => {

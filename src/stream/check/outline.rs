@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use crate::key::{Key, Kind};
 use crate::store::{KeyRange, Row};
 
-pub(super) const TENANT_KEY: Key = Key::new(Kind::Tenant, 0, 0, 0);
+pub(crate) const TENANT_KEY: Key = Key::new(Kind::Tenant, 0, 0, 0);
 
 /// Keys of a tenant's catalog after a series of changes, such as those of an export.
 #[derive(Debug, Default)]

@@ -1,8 +1,9 @@
 //! Holds the state of one tenant at the broker that stores its streams: its state machine, and the queue of its operations from their
 //! arrival to their commit.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{
     COMMIT_DELAY_MS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_SLOW_MS, DAMAGED_ROWS_MAX, HOME_UNSENT_BYTES_MAX, LOST_LOG_MS,
@@ -13,9 +14,9 @@ use glocal_core::time::Time;
 
 use super::unsent::Unsent;
 use crate::Now;
-use crate::keeper::{Answer, Keeper, Operation, Step};
+use crate::keeper::{Answer, AuditPace, Keeper, Operation, Step, apply_changes};
 use crate::key::Key;
-use crate::store::{CommitError, KeyRange, Term};
+use crate::store::{CommitError, KeyRange, Row, Term};
 
 /// Access to the stored rows of a tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +66,29 @@ pub(super) struct Member {
     logs_lost_at: Time,
     /// Damaged rows that the log has reported.
     damaged: BTreeSet<Key>,
+    /// Copy of all rows of this term, if its commits are audited.
+    pub(super) audited: Option<Box<Audited>>,
+}
+
+/// See [`super::Home::audit_from`].
+#[derive(Debug)]
+pub(super) struct Audited {
+    rows: BTreeMap<Key, Bytes>,
+    pace: AuditPace,
+}
+
+impl Audited {
+    pub(super) fn new(rows: BTreeMap<Key, Bytes>) -> Self {
+        Self { rows, pace: AuditPace::default() }
+    }
+
+    /// Takes the changes that a keeper has just returned, and panics if they leave a wrong count.
+    pub(super) fn check(&mut self, keeper: &Keeper, deleted: &[KeyRange], written: &[Row]) {
+        apply_changes(&mut self.rows, deleted, written);
+        if self.pace.is_due(keeper, &self.rows) {
+            keeper.assert_sound(&self.rows);
+        }
+    }
 }
 
 impl Member {
@@ -87,6 +111,7 @@ impl Member {
             lost_logged: 0,
             logs_lost_at: Time::IMMEDIATELY,
             damaged: BTreeSet::new(),
+            audited: None,
         }
     }
 
@@ -298,6 +323,7 @@ impl Member {
         }
         self.access = Access::Wanted(from);
         self.unsent.forget();
+        self.audited = None;
         self.keeper.reset(lost)
     }
 }

@@ -12,6 +12,7 @@ use glocal_core::limits::{DEAD_LETTER_RESERVE_BYTES, DEAD_REASON_CHARS_MAX, WAIT
 use serde_json::{Value, json};
 
 use super::answers::merged;
+use super::audit::Findings;
 use super::gate::Admission;
 use super::room::Allowance;
 use super::{Answer, ConsumerId, Keeper, Progress, StepError, StreamId, Target};
@@ -54,6 +55,11 @@ impl Advisories {
     fn put_back(&mut self, advisory: Admission) {
         self.bytes += advisory.message().size();
         self.waiting.entry(advisory.stream()).or_default().push_front(advisory);
+    }
+
+    pub(super) fn audit(&self, findings: &mut Findings) {
+        let bytes = self.waiting.values().flatten().map(|advisory| advisory.message().size()).sum();
+        findings.compare("size of the waiting advisories", self.bytes, bytes);
     }
 }
 

@@ -16,6 +16,7 @@ use glocal_core::limits::{
 };
 use glocal_core::time::Time;
 
+use super::audit::Findings;
 use super::count::Count;
 use super::job::Job;
 use super::{Keeper, MissingRows, Operation, Owner, Progress, StepError, StreamId};
@@ -79,6 +80,16 @@ impl Aside {
 
     fn take_turn(&mut self, request: LongRequest, turn: usize) {
         self.requests.insert(turn.min(self.requests.len()), request);
+    }
+
+    pub(super) fn audit(&self, findings: &mut Findings) {
+        let bytes = self.held.values().flatten().map(Operation::bytes).sum();
+        findings.compare("size of the held publishes", self.held_bytes, bytes);
+        for stream in self.held.keys() {
+            let mut requests = self.requests.iter().chain(&self.paused);
+            let has_first = requests.any(|request| request.job.publishes_to == Some(*stream));
+            findings.require(format_args!("the held publishes of {stream:?} wait for one that runs"), has_first);
+        }
     }
 }
 

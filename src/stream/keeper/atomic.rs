@@ -20,6 +20,7 @@ use serde_json::json;
 
 use super::answers::rewrite;
 use super::api::check_api_level;
+use super::audit::Findings;
 use super::catalog::{Hash, matches};
 use super::counter::Counter;
 use super::directives::{Directives, Header};
@@ -104,6 +105,10 @@ impl AtomicBatches {
     fn put(&mut self, key: BatchKey, batch: Batch) {
         self.bytes += batch.bytes();
         self.open.insert(key, batch);
+    }
+
+    pub(super) fn audit(&self, findings: &mut Findings) {
+        findings.compare("size of the open batches", self.bytes, self.open.values().map(Batch::bytes).sum());
     }
 }
 

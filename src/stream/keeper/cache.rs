@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
+use std::panic::Location;
 
 use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
@@ -57,6 +58,8 @@ pub(super) struct Cache {
     pub(super) added_bytes: u64,
     /// Cost of the tenant's work, see [`super::Keeper::take_cost`].
     pub(super) cost: u64,
+    /// Place in the code at which [`Self::lowered`] has met a count that was too low. Only debug builds note it.
+    pub(super) underflow: Option<&'static Location<'static>>,
 }
 
 impl Cache {
@@ -200,6 +203,18 @@ impl Cache {
     /// Charges the work of looking at some things in memory.
     pub(super) const fn visit(&mut self, count: usize) {
         self.cost += 4 * count as u64;
+    }
+
+    /// Returns a count without a part of it, or 0 if the count is too low.
+    ///
+    /// That is a fault of the keeper, unless the rows contradict each other, as those of an import can. Only an audit knows that they
+    /// do not. So this is a debug assertion that fails in the next audit, see [`super::audit`].
+    #[cfg_attr(debug_assertions, track_caller)]
+    pub(super) const fn lowered(&mut self, count: u64, part: u64) -> u64 {
+        if cfg!(debug_assertions) && part > count {
+            self.underflow = Some(Location::caller());
+        }
+        count.saturating_sub(part)
     }
 
     /// Asks for further rows beside those that the step has missed.

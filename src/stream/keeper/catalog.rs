@@ -10,6 +10,7 @@ use serde::Serialize;
 use siphasher::sip128::SipHasher13;
 
 use super::aging::Aging;
+use super::audit::Findings;
 use super::consumer::{Consumer, Counted};
 use super::room::Shares;
 use super::routes::Routes;
@@ -370,14 +371,50 @@ impl Catalog {
     /// Updates the tenant's numbers of open messages and pulls after a consumer has changed.
     pub(super) fn recount(&mut self, id: ConsumerId) {
         let Some(consumer) = self.consumers.get_mut(&id) else { return };
-        let chosen = consumer.chosen.sequences.len();
-        let run_bytes = consumer.run.as_ref().map_or(0, |run| run.bytes());
-        let new = Counted { chosen, run_bytes, open: consumer.open().len(), pulls: consumer.pulls.queue.len() };
+        let new = consumer.count();
         let old = std::mem::replace(&mut consumer.counted, new);
         self.chosen = self.chosen + new.chosen - old.chosen;
         self.run_bytes = self.run_bytes + new.run_bytes - old.run_bytes;
         self.open = self.open + new.open - old.open;
         self.pulls = self.pulls + new.pulls - old.pulls;
+    }
+
+    /// Recounts the indexes and totals. With `is_at_rest`, the totals must have the latest changes of the consumers.
+    pub(super) fn audit(&self, is_at_rest: bool, findings: &mut Findings) {
+        let streams = || self.streams.iter().filter(|(_, stream)| !stream.row.is_deleted);
+        let (closed, open): (Vec<_>, Vec<_>) = streams().partition(|(_, stream)| stream.row.is_closed());
+        for (kept, streams) in [(&self.stream_names, &open), (&self.closed_names, &closed)] {
+            let names = streams.iter().map(|(id, stream)| (self.hash(&stream.row.config.name), **id));
+            findings.compare("names of streams", kept, &names.collect());
+        }
+        findings.compare("number of streams", self.stream_count(), streams().count());
+        let filters = open.iter().flat_map(|(id, stream)| stream.subjects().iter().map(|filter| (**id, filter)));
+        let mut filters: Vec<_> = filters.collect();
+        let mut kept: Vec<_> = self.filters.iter().map(|stored| (stored.stream, &stored.filter)).collect();
+        filters.sort();
+        kept.sort();
+        findings.compare("filters of streams", kept, filters);
+        findings.require("the filters of streams are sorted", self.filters.is_sorted_by_key(StreamFilter::prefix));
+
+        let consumers = || self.consumers.values().map(Box::as_ref);
+        let named = |consumer: &Consumer| (consumer.id.stream, self.hash(&consumer.row.config.name));
+        let names = consumers().map(|consumer| (named(consumer), consumer.id.number));
+        findings.compare("names of consumers", &self.consumer_names, &names.collect());
+        findings.compare("number of consumers", self.consumer_names.len(), self.consumers.len());
+        self.routes.audit(&self.consumers, self.hasher(), findings);
+        self.audit_shares(findings);
+
+        let of_streams = self.streams.values().map(|stream| config_bytes(&stream.row.config));
+        let of_consumers = consumers().map(|consumer| config_bytes(&consumer.row.config));
+        findings.compare("memory of configurations", self.config_bytes, of_streams.chain(of_consumers).sum());
+        let sum = |count: fn(Counted) -> usize| consumers().map(|consumer| count(consumer.counted)).sum();
+        findings.compare("open messages of the tenant", self.open, sum(|counted| counted.open));
+        findings.compare("pulls of the tenant", self.pulls, sum(|counted| counted.pulls));
+        findings.compare("chosen sequences of the tenant", self.chosen, sum(|counted| counted.chosen));
+        findings.compare("memory of the tenant's runs", self.run_bytes, sum(|counted| counted.run_bytes));
+        for consumer in consumers().filter(|_| is_at_rest) {
+            findings.compare(format_args!("counted memory of {:?}", consumer.id), consumer.counted, consumer.count());
+        }
     }
 }
 

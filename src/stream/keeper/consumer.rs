@@ -7,6 +7,7 @@ use glocal_core::limits::{DEAD_MESSAGES_MAX, LEASE_MS_MIN};
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
 
+use super::audit::Findings;
 use super::latest::Chosen;
 use super::origin::Run;
 use super::priority::Pin;
@@ -68,7 +69,7 @@ pub(super) struct Consumer {
 }
 
 /// Numbers of a consumer's open messages and pulls that are included in the tenant's totals.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Counted {
     pub(super) chosen: usize,
     pub(super) open: usize,
@@ -77,7 +78,7 @@ pub(super) struct Counted {
 }
 
 /// Sequences of the open messages by phase.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Phases {
     /// Leased and delayed messages, by the end of that phase.
     pub(super) waiting: BTreeSet<(Time, u64)>,
@@ -246,7 +247,7 @@ impl Consumer {
 
     /// Counts the deletion of a pending message.
     pub(super) fn remove_pending(&mut self, cache: &mut Cache) {
-        self.position.pending = self.position.pending.saturating_sub(1);
+        self.position.pending = cache.lowered(self.position.pending, 1);
         self.store_pending(cache);
     }
 
@@ -298,6 +299,23 @@ impl Consumer {
         }
         *self.position_mut(cache) = PositionRow { looked, delivered: looked, ..self.position };
         self.set_backlog(pending);
+    }
+
+    /// Returns the present numbers for the tenant's totals.
+    pub(super) fn count(&self) -> Counted {
+        let run_bytes = self.run.as_ref().map_or(0, |run| run.bytes());
+        Counted { chosen: self.chosen.sequences.len(), run_bytes, open: self.open.len(), pulls: self.pulls.queue.len() }
+    }
+
+    /// Recounts the phases from the open messages.
+    pub(super) fn audit(&self, findings: &mut Findings) {
+        let mut phases = Phases::default();
+        for (seq, open) in &self.open {
+            phases.add(*seq, open);
+        }
+        findings.compare(format_args!("phases of {:?}", self.id), &self.phases, &phases);
+        let can_go_on = phases.held.iter().all(|(lane, _)| phases.lanes.contains_key(lane));
+        findings.require(format_args!("each held message of {:?} waits for an active one", self.id), can_go_on);
     }
 }
 

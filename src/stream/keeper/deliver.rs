@@ -338,7 +338,7 @@ impl Keeper {
         if seq > consumer.position.looked {
             let position = consumer.position_mut(&mut self.cache);
             position.looked = seq;
-            position.pending = position.pending.saturating_sub(1);
+            position.pending = self.cache.lowered(position.pending, 1);
         }
         consumer.set(seq, open, &mut self.cache);
         self.agenda.wake(Owner::Consumer(id), self.now);

@@ -9,6 +9,7 @@ use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{HELD_GETS_BYTES_MAX, RELIABLE_WAIT_MS_MAX};
 use glocal_core::time::Time;
 
+use super::audit::Findings;
 use super::budget::{Amount, Work};
 use super::{Answer, Keeper, Operation};
 
@@ -39,6 +40,10 @@ impl HeldGets {
             self.bytes -= get.bytes;
             out.extend(get.answers);
         }
+    }
+
+    pub(super) fn audit(&self, findings: &mut Findings) {
+        findings.compare("size of the held gets", self.bytes, self.gets.iter().map(|get| get.bytes).sum());
     }
 }
 

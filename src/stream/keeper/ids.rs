@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::num::NonZero;
 
+use super::audit::Findings;
 use super::catalog::Hash;
 use super::{Cache, StreamId};
 use crate::codec::{Read, Write};
@@ -109,5 +110,14 @@ impl Ids {
             }
         }
         Some(())
+    }
+
+    /// Recounts the index and the number of ids from the blocks.
+    pub(super) fn audit(&self, findings: &mut Findings) {
+        let ids = || self.blocks.iter().flat_map(|((stream, _), ids)| ids.iter().map(|id| (*stream, id)));
+        findings.compare("number of message ids", self.count, ids().count());
+        let mut sequences = BTreeMap::new();
+        sequences.extend(ids().map(|(stream, id)| ((stream, id.hash), id.seq)));
+        findings.compare("sequences of message ids", &self.sequences, &sequences);
     }
 }

@@ -123,14 +123,14 @@ impl Keeper {
             state.first = next.map_or(state.last + 1, |next| next.seq);
             state.first_ns = next.map_or(0, |next| next.ns);
         }
-        state.messages = state.messages.saturating_sub(1);
-        state.bytes = state.bytes.saturating_sub(entry.bytes);
+        state.messages = self.cache.lowered(state.messages, 1);
+        state.bytes = self.cache.lowered(state.bytes, entry.bytes);
         self.catalog.resize(stream, state.bytes);
         *self.state_mut(stream)? = state;
 
         let tenant = &mut self.catalog.tenant;
-        tenant.messages = tenant.messages.saturating_sub(1);
-        tenant.bytes = tenant.bytes.saturating_sub(entry.bytes);
+        tenant.messages = self.cache.lowered(tenant.messages, 1);
+        tenant.bytes = self.cache.lowered(tenant.bytes, entry.bytes);
         let spared = &mut self.catalog.stream_mut(stream)?.spared;
         if seq < spared.end {
             spared.messages -= 1;
@@ -171,8 +171,8 @@ impl Keeper {
         lower(&mut state.unswept, old.first);
         self.catalog.stream_mut(stream)?.spared = Spared::default();
         let tenant = &mut self.catalog.tenant;
-        tenant.messages = tenant.messages.saturating_sub(old.messages);
-        tenant.bytes = tenant.bytes.saturating_sub(old.bytes);
+        tenant.messages = self.cache.lowered(tenant.messages, old.messages);
+        tenant.bytes = self.cache.lowered(tenant.bytes, old.bytes);
 
         for consumer in self.catalog.consumers_of_mut(stream) {
             consumer.note_cleared(old.first, old.last, &mut self.cache);

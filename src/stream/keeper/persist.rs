@@ -14,6 +14,7 @@ use super::resumption::Revisions;
 use super::source::Source;
 use super::{Answer, ConsumerId, Keeper, Owner, STEP_COST, SourceId, StreamId, Target};
 use crate::Now;
+use crate::check::TENANT_KEY;
 use crate::clock::Clock;
 use crate::key::{Key, Kind};
 use crate::rows::{
@@ -21,7 +22,6 @@ use crate::rows::{
 };
 use crate::store::{KeyRange, ReadError, Row, Rows};
 
-const TENANT_KEY: Key = Key::new(Kind::Tenant, 0, 0, 0);
 /// Rows of the catalog that do not lie beside its other rows.
 const PENDING_ROWS: KeyRange = KeyRange::new(Key::new(Kind::Pending, 0, 0, 0), Key::new(Kind::Summary, 0, 0, 0));
 

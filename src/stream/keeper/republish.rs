@@ -13,6 +13,7 @@ use glocal_core::limits::OUTBOX_BYTES_MAX;
 use glocal_core::time::Time;
 
 use super::answers::rewrite;
+use super::audit::Findings;
 use super::directives::{Directives, Header};
 use super::expiry::Ttl;
 use super::gate::{Locked, Stop};
@@ -57,6 +58,10 @@ impl Outbox {
 
     pub(super) fn messages(&self) -> u64 {
         self.waiting.len() as u64
+    }
+
+    pub(super) fn audit(&self, findings: &mut Findings) {
+        findings.compare("size of the outbox", self.bytes, self.waiting.iter().map(Republication::bytes).sum());
     }
 }
 

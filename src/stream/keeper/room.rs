@@ -6,6 +6,7 @@ use bytes::Bytes;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::name::RawName;
 
+use super::audit::Findings;
 use super::catalog::{Catalog, Stream};
 use super::gate::may_request;
 use super::path::without_stamps;
@@ -66,7 +67,7 @@ impl Shape {
 }
 
 /// Division of a site's quota between its mirrors and its own streams.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Shares {
     quota_bytes: u64,
     /// Room of the site's own streams.
@@ -101,6 +102,11 @@ impl Catalog {
         } else if stream.state.last_ns == 0 {
             self.shares = None;
         }
+    }
+
+    pub(super) fn audit_shares(&self, findings: &mut Findings) {
+        let recounted = self.shares.map(|shares| Shares::of(self, shares.quota_bytes));
+        findings.compare("division of the site's quota", self.shares, recounted);
     }
 }
 

@@ -15,6 +15,7 @@ use std::hash::Hasher as _;
 use glocal_core::limits::STREAM_FILTER_TOKENS_MAX;
 use siphasher::sip128::{Hasher128 as _, SipHasher13};
 
+use super::audit::Findings;
 use super::catalog::Hash;
 use super::consumer::Consumer;
 use super::{Cache, ConsumerId, StreamId};
@@ -126,6 +127,27 @@ impl Routes {
     pub(super) fn heirs(&self, stream: StreamId, seq: u64) -> impl Iterator<Item = ConsumerId> {
         let heirs = self.heirs.range((stream, seq, 0)..=(stream, u64::MAX, u32::MAX));
         heirs.map(move |&(_, _, number)| ConsumerId { stream, number })
+    }
+
+    /// Builds the index again from the consumers, and compares it.
+    pub(super) fn audit(
+        &self,
+        consumers: &BTreeMap<ConsumerId, Box<Consumer>>,
+        hasher: SipHasher13,
+        findings: &mut Findings,
+    ) {
+        let mut shapes = BTreeMap::<_, BTreeSet<_>>::new();
+        for (id, consumer) in consumers {
+            for (shape, hash) in hashes(consumer, hasher) {
+                shapes.entry((id.stream, shape)).or_default().insert((hash, id.number));
+            }
+        }
+        findings.compare("routes to consumers", &self.shapes, &shapes);
+        for &(stream, inherited, number) in &self.heirs {
+            let id = ConsumerId { stream, number };
+            let kept = consumers.get(&id).map(|consumer| consumer.inherited);
+            findings.compare(format_args!("last inherited message of {id:?}"), Some(inherited), kept);
+        }
     }
 }
 

@@ -34,6 +34,7 @@ use glocal_core::time::{Time, Timers};
 
 use super::{Keeper, MissingRows, Operation, Progress, StepError, done};
 
+mod audit;
 mod clients;
 mod deliver;
 mod entry;

@@ -22,6 +22,7 @@ use glocal_core::jetstream::ApiError;
 use glocal_core::site::ALL_SITES;
 use glocal_core::time::Time;
 
+use super::audit::Findings;
 use super::room::Shape;
 use super::{Keeper, Sites, SourceId, StreamId};
 use crate::config::{Origin, Transform};
@@ -198,6 +199,11 @@ impl Source {
     pub(super) fn held_bytes(&self) -> u64 {
         self.run().map_or(0, |run| run.batch_bytes + run.assembly.bytes() as u64)
     }
+
+    /// Returns true if the copy runs, and is behind.
+    fn is_busy(&self) -> bool {
+        self.lag > 0 && self.run().is_some()
+    }
 }
 
 /// Returns the estimated memory of a batch in bytes.
@@ -253,7 +259,7 @@ impl Sources {
         let Some(source) = self.all.get_mut(&id) else { return };
         let held_bytes = source.held_bytes();
         self.held_bytes = self.held_bytes + held_bytes - std::mem::replace(&mut source.counted_bytes, held_bytes);
-        if source.lag > 0 && source.run().is_some() {
+        if source.is_busy() {
             self.busy.insert(id);
         } else {
             self.busy.remove(&id);
@@ -264,6 +270,25 @@ impl Sources {
     pub(super) fn after_reset(self) -> Self {
         let Self { unreachable, metered, last_run, purges, .. } = self;
         Self { unreachable, metered, last_run, purges, ..Self::default() }
+    }
+
+    /// Recounts the memory of the answers. With `is_at_rest`, the tenant's figures must have the latest changes of the copies.
+    pub(super) fn audit(&self, is_at_rest: bool, findings: &mut Findings) {
+        let counted_bytes = self.all.values().map(|source| source.counted_bytes).sum();
+        findings.compare("memory of the answers to copies", self.held_bytes, counted_bytes);
+        findings.require("all busy copies exist", self.busy.iter().all(|id| self.all.contains_key(id)));
+        for (id, source) in &self.all {
+            if let Some(run) = source.run() {
+                let arrived_bytes: u64 = run.arrivals.iter().map(arrivals::Arrival::bytes).sum();
+                let bytes = arrived_bytes + run.batches.iter().map(batch_bytes).sum::<u64>();
+                findings.compare(format_args!("memory of the batches of {id:?}"), run.batch_bytes, bytes);
+            }
+            if is_at_rest {
+                let kept = (source.counted_bytes, self.busy.contains(id));
+                let recounted = (source.held_bytes(), source.is_busy());
+                findings.compare(format_args!("counted memory of {id:?}, and if it is busy"), kept, recounted);
+            }
+        }
     }
 }
 

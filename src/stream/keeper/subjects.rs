@@ -96,11 +96,9 @@ impl Keeper {
     /// Removes a deleted message from the row of its subject.
     pub(super) fn unrecord(&mut self, stream: StreamId, entry: &Entry) -> Result<(), StepError> {
         let mut row = self.subject(stream, &entry.subject)?;
-        let state = self.state_mut(stream)?;
-        if row.messages == 1 {
-            state.subjects = state.subjects.saturating_sub(1);
-        }
-        row.messages = row.messages.saturating_sub(1);
+        let subjects = self.state(stream)?.subjects;
+        self.state_mut(stream)?.subjects = self.cache.lowered(subjects, u64::from(row.messages == 1));
+        row.messages = self.cache.lowered(row.messages, 1);
         row.newest.retain(|seq| *seq != entry.seq);
         self.put_subject(stream, &entry.subject, &row);
         Ok(())

@@ -131,10 +131,13 @@ pub(super) struct Home {
     pub(super) good_commits: u32,
     /// Terms of stored MQTT sessions after a start.
     pub(super) mqtt: Option<MqttTerms>,
-    /// True if every step is followed by a commit and a check of the rows, and begins with an empty cache.
+    /// True if every step is followed by a commit and an audit, and begins with an empty cache.
     pub(super) is_cold: bool,
     /// Row that does not decrypt.
     pub(super) damaged: Option<Key>,
+    /// True if the test has made the rows contradict each other, so that commits are not audited.
+    pub(super) is_forged: bool,
+    pub(super) audit_pace: AuditPace,
     /// Keys of a damaged page, and those among them that were written or deleted since.
     pub(super) lost: Option<(KeyRange, Vec<KeyRange>)>,
     /// Highest cost of one step.
@@ -188,6 +191,8 @@ impl Home {
             mqtt: None,
             is_cold: false,
             damaged: None,
+            is_forged: false,
+            audit_pace: AuditPace::default(),
             lost: None,
             largest_step: 0,
             start_ns: START_NS,
@@ -256,6 +261,7 @@ impl Home {
         self.events.extend(answers.extract_if(.., |answer| is_event(answer)));
         answers.append(&mut self.keeper.output.heartbeats);
         if !self.keeper.has_changes() {
+            self.audit_if_due();
             return answers;
         }
         let (deleted, written) = self.keeper.changes();
@@ -266,14 +272,23 @@ impl Home {
         let fails = self.fails.take_if(|_| self.good_commits == 0);
         self.good_commits = self.good_commits.saturating_sub(1);
         if fails != Some(false) {
-            for range in deleted {
-                let keys: Vec<_> = self.rows.range(range.start..range.end).map(|(key, _)| *key).collect();
-                keys.iter().for_each(|key| _ = self.rows.remove(key));
-            }
-            self.rows.extend(written.into_iter().map(|row| (row.key, row.value)));
+            apply_changes(&mut self.rows, &deleted, &written);
+            self.audit_if_due();
         }
         self.keeper.committed();
         if fails.is_some() { self.keeper.reset(answers) } else { answers }
+    }
+
+    fn audit_if_due(&mut self) {
+        if !self.is_forged && (self.is_cold || self.audit_pace.is_due(&self.keeper, &self.rows)) {
+            self.audit();
+        }
+    }
+
+    /// Checks the rows against each other, and against the keeper's memory.
+    #[track_caller]
+    pub(super) fn audit(&self) {
+        self.keeper.assert_sound(&self.rows);
     }
 
     /// Carries out an operation with all its commits, and the work that follows.
@@ -297,9 +312,6 @@ impl Home {
             if step == Step::Idle || self.is_cold {
                 answers.extend(self.commit());
                 self.meter.cost += self.keeper.take_cost();
-            }
-            if self.is_cold {
-                model::check_rows(self);
             }
             operation = operation.filter(|_| !matches!(step, Step::Decided | Step::SetAside));
             match step {

@@ -54,13 +54,13 @@ impl Consumer {
         }
         if seq > self.position.looked {
             if is_schedule && self.is_of_source() {
-                self.forget_schedule(seq);
+                self.forget_schedule(seq, cache);
             } else {
                 self.position_mut(cache).delivery += 1;
             }
         }
         if let Some(cursor) = self.cursor_mut().filter(|cursor| seq > cursor.through) {
-            cursor.unsent = cursor.unsent.saturating_sub(1);
+            cursor.unsent = cache.lowered(cursor.unsent, 1);
         }
         self.note_deletion(seq..=seq, cache) && self.run.is_some()
     }
@@ -80,22 +80,27 @@ impl Consumer {
         }
     }
 
+    /// Returns the last sequence that the run of a copy has looked at, and its count of the matching messages after it.
+    pub(in crate::keeper) fn unsent(&self) -> Option<(u64, u64)> {
+        self.run.as_ref()?.cursor.map(|cursor| (cursor.through, cursor.unsent))
+    }
+
     pub(super) fn cursor_mut(&mut self) -> Option<&mut Cursor> {
         self.run.as_mut()?.cursor.as_mut()
     }
 
     /// Tells the run of a source that a schedule is no longer pending.
-    fn forget_schedule(&mut self, seq: u64) {
+    fn forget_schedule(&mut self, seq: u64, cache: &mut Cache) {
         if let Some(cursor) = self.cursor_mut().filter(|cursor| seq <= cursor.through) {
-            cursor.schedules = cursor.schedules.saturating_sub(1);
+            cursor.schedules = cache.lowered(cursor.schedules, 1);
         }
     }
 
     /// Moves the position of a source over the next pending message, which is a schedule.
     fn pass_schedule(&mut self, seq: u64, cache: &mut Cache) {
         self.pass(seq, 1, cache);
-        self.position.delivery = self.position.delivery.saturating_sub(1);
-        self.forget_schedule(seq);
+        self.position.delivery = cache.lowered(self.position.delivery, 1);
+        self.forget_schedule(seq, cache);
     }
 
     /// Moves the position to a later sequence, over `count` pending messages.
@@ -107,7 +112,7 @@ impl Consumer {
         let position = self.position_mut(cache);
         position.looked = seq;
         position.delivered = seq;
-        position.pending = position.pending.saturating_sub(count);
+        position.pending = cache.lowered(position.pending, count);
         position.delivery += count;
     }
 }

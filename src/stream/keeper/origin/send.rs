@@ -94,6 +94,14 @@ impl Keeper {
         self.catalog.consumer_mut(id)?.cursor_mut().ok_or_else(ApiError::consumer_not_found)
     }
 
+    /// Moves the cursor over the next matching message.
+    fn pass_unsent(&mut self, id: ConsumerId, seq: u64) -> Result<(), ApiError> {
+        let cursor = self.catalog.consumer_mut(id)?.cursor_mut().ok_or_else(ApiError::consumer_not_found)?;
+        cursor.through = seq;
+        cursor.unsent = self.cache.lowered(cursor.unsent, 1);
+        Ok(())
+    }
+
     /// Adds to the next batch until it is full, or nothing is left. Returns the next deadline, if any.
     fn fill(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
         let has_unsent = self.cursor_mut(id)?.unsent > 0;
@@ -122,9 +130,8 @@ impl Keeper {
         let Some(entry) = done!(self.next_unsent(id)?) else { return Err(ApiError::damaged().into()) };
         let seq = entry.seq;
         if self.catalog.consumer(id)?.is_of_source() && self.is_schedule(id.stream, &entry)? {
-            let cursor = self.cursor_mut(id)?;
-            cursor.pass(seq);
-            cursor.schedules += 1;
+            self.pass_unsent(id, seq)?;
+            self.cursor_mut(id)?.schedules += 1;
             return Ok(Progress::Done(()));
         }
         done!(self.expire_before_delivery(id.stream, seq)?);
@@ -152,7 +159,7 @@ impl Keeper {
         draft.bytes += message.bytes();
         draft.messages.push(message);
         draft.is_full = draft.bytes >= COPY_BATCH_BYTES || draft.messages.len() >= COPY_BATCH_ITEMS_MAX;
-        self.cursor_mut(id)?.pass(seq);
+        self.pass_unsent(id, seq)?;
         Ok(Progress::Done(()))
     }
 
@@ -172,7 +179,7 @@ impl Keeper {
     fn pass_damaged(&mut self, id: ConsumerId, seq: u64) -> Result<(), StepError> {
         let config = &self.catalog.stream(id.stream)?.row.config;
         if config.retention == Retention::Limits {
-            self.cursor_mut(id)?.pass(seq);
+            self.pass_unsent(id, seq)?;
             return Ok(());
         }
         let reason = format!("the message {seq} of the stream '{}' is damaged: delete it to go on", config.name);
@@ -317,12 +324,5 @@ impl Keeper {
         self.cache.cost += BATCH_COST;
         self.cache.visit(batch.outlook.as_ref().map_or(0, |outlook| outlook.lives.0.len()));
         self.output.answers.extend(answers(to, parts));
-    }
-}
-
-impl Cursor {
-    const fn pass(&mut self, seq: u64) {
-        self.through = seq;
-        self.unsent = self.unsent.saturating_sub(1);
     }
 }

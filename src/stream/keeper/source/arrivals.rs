@@ -15,7 +15,7 @@ pub(in crate::keeper) enum Arrival {
 
 impl Arrival {
     /// Returns its part of [`Run::batch_bytes`].
-    fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         match self {
             Self::Plain(batch) => batch_bytes(batch),
             Self::Packed(packed) => super::SOURCE_BYTES + packed.bytes(),

@@ -44,7 +44,7 @@ fn begin_with(home: &mut Home, subject: &str, headers: &'static str, payload: &s
 /// Completes all work, and returns the last answer.
 fn last_answer(home: &mut Home) -> Value {
     let answers = home.run(None);
-    model::check_rows(home);
+    home.audit();
     serde_json::from_slice(&answers.last().unwrap().payload).unwrap()
 }
 
@@ -124,7 +124,7 @@ fn the_count_of_a_new_consumer_is_exact_whatever_overtakes_it() {
         assert_eq!(begin(&mut home, subject, payload), Step::Decided);
         assert!(home.keeper.catalog.consumers.is_empty(), "the count was not overtaken");
         assert_eq!(answer_to(&home.run(None), CREATE)["num_pending"], pending, "{subject} {payload}");
-        model::check_rows(&home);
+        home.audit();
     }
 }
 
@@ -149,7 +149,7 @@ fn a_lower_limit_deletes_beside_other_operations_and_is_answered_at_the_end() {
     assert_eq!(begin(&mut home, "s.0", "later"), Step::Decided);
     assert!(home.keeper.state(StreamId(1)).unwrap().messages > 500, "the publish has waited for the deletions");
     assert_eq!(answer_to(&home.run(None), UPDATE)["state"]["messages"], 10);
-    model::check_rows(&home);
+    home.audit();
 }
 
 #[test]

@@ -178,7 +178,7 @@ fn put_all(home: &mut Home, keys: impl Iterator<Item = usize>) -> (usize, u64) {
     }
     let figures = (home.reads - reads_before, home.keeper.take_cost());
     home.run(None);
-    model::check_rows(home);
+    home.audit();
     figures
 }
 

@@ -193,7 +193,7 @@ fn a_publish_writes_one_row_for_64_matching_consumers() {
     }
     let (_, meter) = measure(&mut home, |home| home.publish("s.0", ""));
     assert_eq!((meter.rows_written.get(&Kind::Pending), meter.rows_written.get(&Kind::Position)), (Some(&2), None));
-    model::check_rows(&home);
+    home.audit();
 }
 
 #[test]

@@ -18,8 +18,8 @@ fn three_jobs() -> Home {
 /// Ways to damage a row: it does not decrypt, it comes from an export of a damaged store, or its key has changed.
 pub(super) const HARMS: [fn(&mut Home, Key); 3] = [
     |home, key| home.damaged = Some(key),
-    |home, key| drop(home.rows.insert(key, Bytes::from_static(UNREADABLE))),
-    |home, key| drop(home.rows.remove(&key)),
+    |home, key| home.is_forged = home.rows.insert(key, Bytes::from_static(UNREADABLE)).is_some(),
+    |home, key| home.is_forged = home.rows.remove(&key).is_some(),
 ];
 
 #[test]
@@ -50,7 +50,7 @@ fn a_damaged_index_is_rebuilt_with_its_schedules() {
         harm(&mut home, INDEX);
         assert_eq!(home.ask("STREAM.MSG.GET.S", &json!({ "seq": 1 }))["message"]["subject"], "s.plain");
         assert_eq!(home.keeper.output.damaged, [INDEX]);
-        model::check_rows(&home);
+        home.audit();
     }
 }
 
@@ -92,7 +92,7 @@ fn workers_pass_over_the_messages_of_a_damaged_page() {
     assert_eq!(payloads(&home.pull("Q", "w", 4)), ["one", "four"]);
     assert_eq!(info(&mut home)["num_dead"], 2);
     assert_eq!(home.ask("STREAM.PURGE.Q", &json!({}))["purged"], 4);
-    model::check_rows(&home);
+    home.audit();
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn lost_rows_of_the_index_and_of_subjects_are_rebuilt_as_they_were() {
             home.publish(subject, "new");
         }
         assert_eq!(home.count("S"), 8);
-        model::check_rows(&home);
+        home.audit();
         assert_eq!(home.ask("STREAM.DELETE.S", &json!({}))["success"], true);
         home.pass(3000);
         assert!(home.keeper.catalog.streams.is_empty(), "{kind:?}");

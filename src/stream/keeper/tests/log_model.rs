@@ -85,7 +85,7 @@ fn run(changes: Vec<Change>, is_cold: bool) {
             }
             Change::Restart => home.restart(),
         }
-        model::check_rows(&home);
+        home.audit();
         let stored: Vec<_> = home.rows.keys().filter(|key| key.kind == Kind::Message).map(|key| key.a).collect();
         assert_eq!(stored, list.iter().map(|(seq, _)| *seq).collect::<Vec<_>>());
     }

@@ -1,15 +1,10 @@
-//! Random operations, restarts and failed commits, compared with a plain model and with the stored rows.
+//! Random operations, restarts and failed commits, compared with a plain model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 
 use super::*;
-use crate::rows::{
-    ConsumerRow, Entry, PositionRow, StateRow, Stored, SubjectRow, TenantRow, decode_block, decode_open,
-};
-use crate::rows::{PENDING_BLOCK, Pending, StreamRow, decode_pending};
-use crate::summary::{SPAN, Summary};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -99,75 +94,6 @@ impl Model {
     }
 }
 
-/// Checks the stored rows against each other.
-pub(super) fn check_rows(home: &Home) {
-    let rows =
-        |kind, first, last| home.rows.range(Key::new(kind, first, 0, 0)..Key::new(kind, last, u64::MAX, u64::MAX));
-    let mut messages = 0;
-    let mut bytes = 0;
-    for (key, value) in rows(Kind::State, 0, u32::MAX) {
-        let state = StateRow::decode(value).unwrap();
-        let of = |kind| rows(kind, key.stream, key.stream);
-        let all: Vec<_> = of(Kind::Index).flat_map(|(_, value)| decode_block(value).unwrap()).collect();
-        let sizes = of(Kind::Message).map(|(key, value)| (key.a, Stored::decode(value).unwrap().size()));
-        assert!(sizes.eq(all.iter().map(|entry| (entry.seq, entry.bytes))), "index and messages differ");
-        let schedules: BTreeSet<_> =
-            all.iter().map(|entry| (entry.due_ns, entry.seq)).filter(|key| key.0 != 0).collect();
-        assert!(of(Kind::Schedule).map(|(key, _)| (key.a, key.b)).eq(schedules));
-        let (purged, live) = all.split_at(all.partition_point(|entry| entry.seq < state.first));
-        assert!(purged.iter().all(|entry| (1..=entry.seq).contains(&state.unswept)), "rows are left behind");
-        assert_eq!((state.messages, state.bytes), (live.len() as u64, live.iter().map(|entry| entry.bytes).sum()));
-        assert_eq!(state.first, live.first().map_or(state.last + 1, |entry| entry.seq));
-        if !live.is_empty() {
-            let recorded: u64 = of(Kind::Subject).map(|(_, value)| SubjectRow::decode(value).unwrap().messages).sum();
-            assert_eq!(recorded, live.iter().filter(|entry| entry.seq < state.unrecorded).count() as u64);
-            assert_eq!(state.subjects, of(Kind::Subject).count() as u64);
-        }
-        check_summaries(home, key.stream, &state, &all);
-        messages += state.messages;
-        bytes += state.bytes;
-        for ((key, position), (_, row)) in of(Kind::Position).zip(of(Kind::Consumer)) {
-            let position = PositionRow::decode(position).unwrap();
-            let filters = serde_json::from_slice::<ConsumerRow>(row).unwrap().config.filters().unwrap();
-            let is_pending = |entry: &&Entry| entry.seq > position.looked && catalog::matches(&filters, &entry.subject);
-            let stored = stored_pending(home, *key).unwrap_or(Pending { messages: position.pending, from: 0 });
-            assert_eq!(stored.messages, live.iter().filter(is_pending).count() as u64);
-            assert!(
-                live.iter().find(is_pending).is_none_or(|entry| entry.seq >= stored.from),
-                "a match is passed over"
-            );
-            for (_, value) in of(Kind::Open).filter(|(other, _)| other.a == key.a) {
-                for (seq, _) in decode_open(value, &Clock::default(), |_| Time::default()).unwrap() {
-                    assert!(seq <= position.looked && live.iter().any(|entry| entry.seq == seq), "{seq} is open");
-                }
-            }
-        }
-    }
-    let tenant =
-        rows(Kind::Tenant, 0, 0).next().map(|(_, value)| TenantRow::decode(value).unwrap()).unwrap_or_default();
-    assert_eq!((tenant.messages, tenant.bytes), (messages, bytes), "usage is exact");
-}
-
-/// Checks that no summary has outlived its span, and that those in use count the messages of theirs.
-fn check_summaries(home: &Home, stream: u32, state: &StateRow, entries: &[Entry]) {
-    let key = |span| Key::new(Kind::Summary, stream, span, 0);
-    for (key, value) in home.rows.range(key(0)..key(u64::MAX)) {
-        let row: StreamRow = serde_json::from_slice(&home.rows[&Key::new(Kind::Stream, stream, 0, 0)]).unwrap();
-        let messages = entries.iter().filter(|entry| entry.seq / SPAN == key.a).count() as u64;
-        assert!(messages > 0 && key.a < row.summarized.end, "{key} is left behind");
-        let is_counted = key.a > state.first / SPAN && key.a >= row.summarized.counted_from;
-        assert!(Summary::decode(value).is_none_or(|summary| !is_counted || summary.messages == messages), "{key}");
-    }
-}
-
-/// Returns the entry of a consumer in the row of its block, if there is such a row.
-fn stored_pending(home: &Home, position: Key) -> Option<Pending> {
-    let block = Key::new(Kind::Pending, position.stream, position.a / u64::from(PENDING_BLOCK), 0);
-    let consumers = decode_pending(home.rows.get(&block)?).unwrap();
-    let own = consumers.into_iter().find(|(number, _)| u64::from(*number) == position.a);
-    Some(own.unwrap_or_default().1)
-}
-
 fn run(steps: Vec<Step>, per_subject: bool, is_cold: bool) {
     let mut home = Home { is_cold, ..Home::new() };
     home.create("Q", json!({ "subjects": ["q.*"], "retention": "workqueue", "first_seq": 60 }));
@@ -246,7 +172,6 @@ fn run(steps: Vec<Step>, per_subject: bool, is_cold: bool) {
             Step::Restart => home.restart(),
             Step::Fail { is_stored } => home.fails = Some(is_stored),
         }
-        check_rows(&home);
     }
     home.fails = None;
     finish(&mut home, &mut model);
@@ -269,7 +194,7 @@ fn finish(home: &mut Home, model: &mut Model) {
     for seq in model.stored.keys().filter(|seq| !model.done.contains(seq) && !model.unknown.contains(seq)) {
         assert!(model.deliveries.iter().any(|(other, ..)| other == seq), "message {seq} is lost");
     }
-    check_rows(home);
+    home.audit();
 }
 
 proptest! {

@@ -166,7 +166,7 @@ fn compare(changes: &[Change], per_subject: bool) {
     }
     let [home, plain] = &mut homes;
     assert_eq!(summaries(plain), [0; 0]);
-    model::check_rows(home);
+    home.audit();
     home.ask("STREAM.DELETE.S", &json!({}));
     assert_eq!(home.rows.len(), 1, "only the row of the tenant stays");
 }
