@@ -85,6 +85,24 @@ impl Transform {
         literal(&new).is_some_and(may_be_stored).then_some(new)
     }
 
+    /// Returns a filter, without `>`, for all subjects that the rule turns into `renamed`. A hash cannot be reversed, so the filter can
+    /// match further ones.
+    pub(crate) fn origins(&self, renamed: &str) -> Option<RawFilter> {
+        literal(renamed).filter(|name| self.to.matches(*name))?;
+        if !self.renames() {
+            return RawFilter::parse(renamed.as_bytes()).ok();
+        }
+        let mut origins: Vec<_> = self.from.tokens().collect();
+        for (token, text) in self.tokens.iter().zip(renamed.splitn(self.tokens.len(), '.')) {
+            if let Token::At(index) | Token::From(index) = token {
+                *origins.get_mut(*index)? = text;
+            }
+        }
+        let origins = origins.join(".");
+        let is_possible = literal(&origins).is_none() || self.rename(&origins)? == renamed;
+        RawFilter::parse(origins.as_bytes()).ok().filter(|_| is_possible)
+    }
+
     fn rename(&self, subject: &str) -> Option<String> {
         let parts = self.tokens.iter().map(|token| match token {
             Token::Literal(text) => Some(Cow::from(&**text)),

@@ -15,7 +15,7 @@ use super::consumer::{Consumer, Counted};
 use super::room::Shares;
 use super::routes::Routes;
 use super::{ConsumerId, StreamId};
-use crate::config::{ConsumerConfig, Discard, Mappings, limit};
+use crate::config::{ConsumerConfig, Discard, Mappings, Transform, limit};
 use crate::rows::{StateRow, StreamRow, TenantRow};
 
 /// Numbers of consumers without rows. Stored streams and consumers have lower ones.
@@ -80,6 +80,11 @@ impl Stream {
     /// Returns the filters of the publishes that the stream stores.
     pub(super) fn subjects(&self) -> &[RawFilter] {
         self.row.config.subjects_in(&self.filters)
+    }
+
+    /// Returns the rule of `subject_transform`.
+    pub(super) fn renaming(&self) -> Option<&Transform> {
+        self.mappings.as_ref()?.input.as_ref()
     }
 
     /// Returns the maximum number of messages of one subject. No limit applies while a migration fills the stream.

@@ -9,6 +9,9 @@
 //! | agent that may write all subjects of the stream | all agents of the tenant |
 //! | other agent of the tenant | messages of the tenant with the same subject, and the agent's own messages |
 //! | agent of another tenant | agents of this other tenant |
+//!
+//! A transform can store several names under one subject. For an agent that may not write them all, "the same subject" then means
+//! the name that it has used.
 
 use std::num::NonZero;
 
@@ -24,11 +27,12 @@ use super::gate::Publish;
 use super::ids::Id;
 use super::{Author, Keeper, Rights, StepError, StreamId};
 
-/// Hashes of one sender's id. `all` is the hash in the scope of the whole tenant.
+/// Hashes of one sender's id. `all` is the hash in the scope of the whole tenant. `name` is that in the scope of the subject
+/// before a transform, if the stream has one. `claimed` is `subject` or `name`, whichever the sender may write.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Scoped {
-    Wide { all: Hash, subject: Hash },
-    Narrow { all: Hash, subject: Hash, agent: Hash },
+    Wide { all: Hash, subject: Hash, name: Option<Hash> },
+    Narrow { all: Hash, subject: Hash, name: Option<Hash>, claimed: Hash, agent: Hash },
     Guest { all: Hash, tenant: Hash },
 }
 
@@ -55,11 +59,13 @@ impl Keeper {
             Author::Agent(agent) => agent,
         };
         let subject = within("subject", publish.subject());
-        Ok(if self.catalog.stream(publish.stream())?.subjects().iter().all(|filter| rights.writes_all(filter)) {
-            Scoped::Wide { all, subject }
-        } else {
-            Scoped::Narrow { all, subject, agent: within("agent", agent) }
-        })
+        let stream = self.catalog.stream(publish.stream())?;
+        let name = stream.renaming().map(|_| within("name", publish.name()));
+        if stream.subjects().iter().all(|filter| rights.writes_all(filter)) {
+            return Ok(Scoped::Wide { all, subject, name });
+        }
+        let claimed = if self.joins_others(publish)? { name.unwrap_or(subject) } else { subject };
+        Ok(Scoped::Narrow { all, subject, name, claimed, agent: within("agent", agent) })
     }
 
     /// Returns the sequence of the message that a publish repeats.
@@ -73,9 +79,9 @@ impl Keeper {
     fn latest_use(&self, stream: StreamId, id: Scoped, rights: &dyn Rights) -> Result<Option<Id>, StepError> {
         let find = |hash| self.ids.find(stream, hash).copied();
         let uses = match id {
-            Scoped::Wide { all, subject } => [find(all), find(subject), None],
-            Scoped::Guest { all, tenant } => [find(all).filter(|used| used.is_shared), find(tenant), None],
-            Scoped::Narrow { all, subject, agent } => {
+            Scoped::Wide { all, subject, name } => [find(all), find(subject), name.and_then(find), None],
+            Scoped::Guest { all, tenant } => [find(all).filter(|used| used.is_shared), find(tenant), None, None],
+            Scoped::Narrow { all, subject, name, agent, .. } => {
                 let wide = match find(all) {
                     Some(used) if used.is_shared || used.subject_tag == Some(tag_of(subject)) => Some(used),
                     // Without a tag, the deleted message may have had this subject, and a finished job must not be stored again.
@@ -83,7 +89,7 @@ impl Keeper {
                     Some(used) if self.is_hidden(stream, used.seq, rights)? => None,
                     used => used,
                 };
-                [wide, find(subject), find(agent)]
+                [wide, find(subject), name.and_then(find), find(agent)]
             }
         };
         Ok(uses.into_iter().flatten().max_by_key(|used| used.seq))
@@ -107,19 +113,19 @@ impl Keeper {
         let id = directives.raw(Header::MessageId).filter(|_| self.clock.ns.saturating_sub(ns) < window_ns);
         let Some(all) = id.map(|id| self.catalog.hash(id)) else { return Ok(None) };
         self.check_memory(0)?;
-        Ok(Some(Scoped::Wide { all, subject: all }))
+        Ok(Some(Scoped::Wide { all, subject: all, name: None }))
     }
 
     /// Remembers the id of a stream's newest message, which has the time `ns`.
     pub(super) fn remember_id(&mut self, stream: StreamId, id: Scoped, seq: u64, ns: u64) {
         let hashes = match id {
             Scoped::Wide { all, .. } => [Some(all), None],
-            Scoped::Narrow { subject, agent, .. } => [Some(subject), Some(agent)],
+            Scoped::Narrow { claimed, agent, .. } => [Some(claimed), Some(agent)],
             Scoped::Guest { tenant, .. } => [Some(tenant), None],
         };
         // The id of a migrated message has no hash with its subject.
         let subject_tag = match id {
-            Scoped::Wide { all, subject } if subject != all => Some(tag_of(subject)),
+            Scoped::Wide { all, subject, .. } if subject != all => Some(tag_of(subject)),
             _ => None,
         };
         for hash in hashes.into_iter().flatten() {

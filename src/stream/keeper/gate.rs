@@ -25,10 +25,12 @@
 //! The rules in force count, not those of the time at which a setting was made. A message that moves loses the headers that
 //! would act in its new place. All work also counts for the tenant's turns, see [`Keeper::take_cost`].
 //!
-//! `claims` guards the other way to get at messages: it decides which subjects a stream may take.
+//! `claims` guards the other way to get at messages: it decides which subjects a stream may take. `joins` guards the subjects
+//! under which a transform stores the messages of several names.
 
 mod claims;
 mod headers;
+mod joins;
 mod moves;
 mod publishes;
 mod reads;

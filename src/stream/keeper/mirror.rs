@@ -29,10 +29,8 @@ impl Keeper {
     ) -> Result<Outcome, StepError> {
         let stream = id.stream;
         let config = &self.catalog.stream(stream)?.row.config;
-        let directives = Directives::parse(&message.headers);
-        let rollup = directives.text(Header::Rollup).filter(|_| config.allow_rollup_hdrs);
-        let (replaces_subject, replaces_all) = (rollup == Some("sub"), rollup == Some("all"));
-        let ttl = Ttl::of_copy(&directives, config);
+        let allows_rollups = config.allow_rollup_hdrs;
+        let ttl = Ttl::of_copy(&Directives::parse(&message.headers), config);
         // The time 0 stands for no message.
         let ns = message.ns.max(1);
         let stored = Stored { subject, ns, headers: message.headers.clone(), payload: message.payload.clone() };
@@ -40,6 +38,10 @@ impl Keeper {
             Ok(admission) => admission,
             Err(stop) => return stop.into_outcome(),
         };
+        // The gate removes a roll-up that would reach too far.
+        let rollup =
+            allows_rollups.then(|| Directives::parse(&admission.message().headers).text(Header::Rollup)).flatten();
+        let (replaces_subject, replaces_all) = (rollup == Some("sub"), rollup == Some("all"));
         let shape = Shape::of_copied(admission.message(), &message.headers);
         let allowance = Allowance { is_rollup: replaces_subject || replaces_all, ..Allowance::default() };
         if let Some(error) = self.lack_of_room(stream, &shape, allowance)? {

@@ -31,6 +31,7 @@ mod fast;
 mod flow;
 mod gate;
 mod hostile;
+mod joins;
 mod limits;
 mod log_model;
 mod mappings;

@@ -8,8 +8,9 @@ use glocal_core::home::may_be_stored;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::sender::{self, SENDER_HEADER};
 
+use super::joins::is_joined;
 use super::{Admission, Locked, Payment, Stop, check_move, check_write, headers, may_request, name_of, writes};
-use crate::config::literal;
+use crate::config::{Transform, literal};
 use crate::keeper::budget::Work;
 use crate::keeper::directives::{Directives, Header};
 use crate::keeper::headers::without_sender;
@@ -130,7 +131,7 @@ impl Keeper {
         let Ok(stream) = self.catalog.stream(id) else { return false };
         let config = &stream.row.config;
         let has_sources = config.is_copy() && config.mirror.is_none();
-        let renames = stream.mappings.as_ref().is_some_and(|mappings| mappings.input.is_some());
+        let renames = stream.renaming().is_some();
         let is_advisory = literal(subject).is_some_and(|name| !may_be_stored(name));
         if !(has_sources || renames || is_advisory) || !self.takes_any_payload(id) {
             return false;
@@ -181,9 +182,16 @@ impl Keeper {
             );
             return Err(ApiError::new(ErrorKind::NotPermitted, reason).into());
         }
-        let is_mirror = self.catalog.stream(id.stream)?.row.config.mirror.is_some();
-        let headers =
-            if is_mirror { headers::of_mirrored(&message.headers) } else { headers::of_sourced(&message.headers) };
+        let transforms = self.sources.source(id)?.plan.as_ref().map_or(&[][..], |plan| &plan.transforms);
+        let rolls_up = || Directives::parse(&message.headers).text(Header::Rollup) == Some("sub");
+        let headers = if self.catalog.stream(id.stream)?.row.config.mirror.is_none() {
+            headers::of_sourced(&message.headers)
+        } else if transforms.iter().any(Transform::renames) && rolls_up() && is_joined(transforms, &message.subject) {
+            // Without the header, a mirror of this mirror deletes nothing either.
+            headers::dropping(&headers::of_mirrored(&message.headers), &[Header::Rollup.name()])
+        } else {
+            headers::of_mirrored(&message.headers)
+        };
         let message = Stored { headers, ..message };
         let payment = self.await_turn(Work::Copy, Owner::Source(id), id.stream, message.size())?;
         Ok(Admission { stream: id.stream, message, payment })

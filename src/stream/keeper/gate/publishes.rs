@@ -36,6 +36,11 @@ impl<'o> Publish<'o> {
         self.stream
     }
 
+    /// Returns the subject that the sender has used.
+    pub(in crate::keeper) fn name(&self) -> &str {
+        &self.operation.subject
+    }
+
     /// Returns the subject under which the message is stored.
     pub(in crate::keeper) fn subject(&self) -> &Arc<str> {
         self.renamed.as_ref().unwrap_or(&self.operation.subject)
@@ -129,6 +134,16 @@ impl Keeper {
             Header::Rollup if value == Some("all") => {
                 check_own(rights)?;
                 check_write(rights, &format!("$JS.API.STREAM.PURGE.{}", self.catalog.stream(stream)?.row.config.name))
+            }
+            // The message's own subject can have the messages of other names, too.
+            Header::Rollup if value.is_some() && self.catalog.stream(stream)?.renaming().is_some() => {
+                let may_purge = may_request(rights, "PURGE", &self.catalog.stream(stream)?.row.config.name);
+                if may_purge { Ok(()) } else { self.check_joined(publish, header.name(), "purge the stream") }
+            }
+            Header::ExpectedSubjectSequence if value.is_some() && self.catalog.stream(stream)?.renaming().is_some() => {
+                let is_own = directives.text(Header::ExpectedSubject).is_none_or(|other| *other == **publish.subject());
+                let is_blind = is_own && !publish.is_of_reader();
+                if is_blind { self.check_joined(publish, header.name(), "read that subject") } else { Ok(()) }
             }
             // A schedule would outlive the grant of its sender. A value that is no subject is refused later, by name.
             Header::ScheduleTarget | Header::Scheduler => match value.filter(|subject| literal(subject).is_some()) {
@@ -252,8 +267,7 @@ impl Keeper {
     /// Returns the subject that `subject_transform` gives a message, or `None` if the subject stays.
     pub(super) fn rename(&mut self, stream: StreamId, subject: &Arc<str>) -> Result<Option<Arc<str>>, ApiError> {
         let stream = self.catalog.stream(stream)?;
-        let transform = stream.mappings.as_ref().and_then(|mappings| mappings.input.as_ref());
-        let Some(transform) = transform.filter(|transform| transform.matches(subject)) else { return Ok(None) };
+        let Some(transform) = stream.renaming().filter(|transform| transform.matches(subject)) else { return Ok(None) };
         let unusable =
             || ApiError::new(ErrorKind::BadRequest, "'subject_transform' gives no subject that can be stored");
         let renamed = transform.apply(subject).ok_or_else(unusable)?;

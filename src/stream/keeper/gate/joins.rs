@@ -1,0 +1,66 @@
+//! Authorises effects on a *joined* subject: one under which a transform stores the messages of several names.
+//!
+//! With the rule `in.*` to `joined`, a header that acts on "the message's own subject" reaches the messages of all writers of `in.*`.
+//! So it needs the right to write all these names.
+//!
+//! | effect on a joined subject | without that right |
+//! | --- | --- |
+//! | roll-up, which is also the purge of a key | refused, unless the sender may purge the stream |
+//! | expected sequence of the subject | refused, unless the sender may read the subject |
+//! | message id | counts only for the name that the sender has used, see [`crate::keeper::duplicates`] |
+//! | roll-up in a mirror, also that of a marker | removed: a mirror knows no sender |
+//!
+//! An increment, a time to live and a batch concern only their own messages. Limits per subject are the choice of the stream's
+//! owner. A stream with a transform has no schedules and no sources. Sourced and republished messages and dead letters lose their
+//! roll-ups, and their agents may write the new subjects, like any other publisher there.
+
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::name::RawFilter;
+
+use super::Publish;
+use crate::config::{Transform, literal};
+use crate::keeper::Keeper;
+
+impl Keeper {
+    /// Returns true if names that the sender of a publish may not write are stored under its subject, too.
+    pub(in crate::keeper) fn joins_others(&self, publish: &Publish<'_>) -> Result<bool, ApiError> {
+        let stream = self.catalog.stream(publish.stream())?;
+        let Some(transform) = stream.renaming() else { return Ok(false) };
+        let stored = publish.subject();
+        let direct = RawFilter::parse(stored.as_bytes()).ok().filter(|_| !transform.matches(stored));
+        let origins = transform.origins(stored).into_iter().chain(direct);
+        let mut names =
+            origins.flat_map(|names| stream.subjects().iter().filter_map(move |subject| common(&names, subject)));
+        Ok(names.any(|names| names.as_str() != publish.name() && !publish.rights().writes_all(&names)))
+    }
+
+    /// Checks that the sender of a publish may write all names that are stored under its subject. `other_right` is the alternative.
+    pub(super) fn check_joined(&self, publish: &Publish<'_>, header: &str, other_right: &str) -> Result<(), ApiError> {
+        if !self.joins_others(publish)? {
+            return Ok(());
+        }
+        // The names are a part of the stream's configuration, which the sender may not be allowed to see.
+        let reason = format!(
+            "permission denied: the stream stores several names under one subject, so '{header}' needs the right \
+             to write them all, or to {other_right}"
+        );
+        Err(ApiError::new(ErrorKind::NotPermitted, reason))
+    }
+}
+
+/// Returns true if the rules of a mirror can store the messages of several names under a subject.
+pub(super) fn is_joined(transforms: &[Transform], subject: &str) -> bool {
+    let mut origins = transforms.iter().filter_map(|transform| transform.origins(subject));
+    origins.next().is_some_and(|first| literal(first.as_str()).is_none() || origins.any(|other| other != first))
+}
+
+/// Returns the names that both filters match. `names` has no `>`.
+fn common(names: &RawFilter, subject: &RawFilter) -> Option<RawFilter> {
+    if !names.overlaps(subject) {
+        return None;
+    }
+    let limits = subject.tokens().map(|token| if token == ">" { "*" } else { token }).chain(std::iter::repeat("*"));
+    let tokens: Vec<_> = names.tokens().zip(limits).map(|(own, limit)| if own == "*" { limit } else { own }).collect();
+    // Names that are too long for a filter are too long for a publish.
+    RawFilter::parse(tokens.join(".").as_bytes()).ok()
+}
