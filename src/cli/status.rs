@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use glocal_core::count::Drop as DropReason;
+use glocal_core::count::{Drop as DropReason, Harm};
+use glocal_core::name::Class;
 use glocal_core::time::UnixTime;
 use glocal_node::ops::protocol::Request;
 use glocal_node::ops::protocol::status::{AwaitedSection, ClassCounts, EdgeSummary, Status, TenantStatus};
@@ -193,12 +194,24 @@ fn drop_rows(tenant: &TenantStatus) -> Vec<Vec<String>> {
     let mut rows = Vec::new();
     for class in &tenant.classes {
         for (reason, count) in &class.drops {
-            let is_harmless = DropReason::ALL.iter().any(|known| known.code() == reason && known.is_harmless());
-            let remark = if is_harmless { "nothing is lost" } else { "-" }.to_owned();
+            let remark = remark(&class.class, reason).to_owned();
             rows.push(vec![tenant.tenant.clone(), class.class.clone(), count.to_string(), reason.clone(), remark]);
         }
     }
     rows
+}
+
+/// Returns the meaning of a drop. A broker of a later release may have unknown reasons.
+fn remark(class: &str, reason: &str) -> &'static str {
+    let class = Class::ALL.into_iter().find(|known| known.as_str() == class);
+    let reason = DropReason::ALL.iter().find(|known| known.code() == reason);
+    match class.zip(reason).map(|(class, reason)| (reason.is_harmless(), reason.harm(class))) {
+        Some((true, _)) => "nothing is lost",
+        Some((_, Harm::Nothing)) => "not owed",
+        Some((_, Harm::Refusal)) => "no message is lost",
+        Some((_, Harm::Owed)) => "acknowledged, and lost",
+        Some((_, Harm::Unpromised)) | None => "-",
+    }
 }
 
 #[cfg(test)]
@@ -213,5 +226,6 @@ mod tests {
         assert_eq!(tenant_rows(&tenant)[0][7], "0");
         let expected = [["acme", "bulk", "2", "unsaid", "nothing is lost"], ["acme", "bulk", "1", "congested", "-"]];
         assert_eq!(drop_rows(&tenant), expected);
+        assert_eq!([remark("ctrl", "parked"), remark("ctrl", "parked-full")], ["not owed", "acknowledged, and lost"]);
     }
 }

@@ -69,7 +69,7 @@ drops! {
     Repeat = "repeat";
     /// A control message between brokers found a full lane or no route, or a copy of `ctrl` or `bulk` found no route. It is sent again.
     Unsaid = "unsaid";
-    /// An advisory, an observer's copy for another broker, or a message for or from a home found a full lane.
+    /// An advisory, a copy for an observer or for QoS 0, or a message for or from a home found a full lane.
     Congested = "congested";
     /// It is sealed with a key that this broker does not have, or this broker has no key to seal it.
     NoKey = "no-key";
@@ -93,12 +93,46 @@ drops! {
     ParkedFull = "parked-full";
     /// It has waited for an MQTT session, and its publisher has been revoked or has lost the right for it meanwhile.
     Revoked = "revoked";
+    /// It is for stored MQTT sessions, their store could not take it, and its publisher was not refused.
+    NotQueued = "not-queued";
+    /// It has waited for an MQTT session or another store, and cannot be read any more.
+    Damaged = "damaged";
+}
+
+/// Meaning of a drop for the operator. Alerts, the page and `glocal status` follow it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Harm {
+    /// Nobody misses a message: it comes again, its owner has given it up, or the protocol or a rule excludes it.
+    Nothing,
+    /// No message is lost, but a retained value or a subscription was refused.
+    Refusal,
+    /// An overload or a fault has cost a frame, or a message whose delivery was not promised.
+    Unpromised,
+    /// An acknowledged message has not reached a receiver that still wants it.
+    Owed,
 }
 
 impl Drop {
     /// Returns true if no message is lost with the copy: it arrived before, or will be sent again.
     pub const fn is_harmless(self) -> bool {
         matches!(self, Self::Early | Self::Repeat | Self::Unsaid)
+    }
+
+    /// Returns the meaning of a drop in a class.
+    pub const fn harm(self, class: Class) -> Harm {
+        match self {
+            Self::Early | Self::Repeat | Self::Unsaid | Self::Late => Harm::Nothing,
+            Self::Gone | Self::Parked | Self::Revoked | Self::NoTopic => Harm::Nothing,
+            // These classes wait without a limit, so only the publisher's own expiry ends a message.
+            Self::Aged if class.is_reliable() => Harm::Nothing,
+            Self::NotRetained | Self::Interest => Harm::Refusal,
+            // The publisher was refused, or nobody has waited for the copy.
+            Self::Rate | Self::TooLarge | Self::NoRoute | Self::Congested | Self::Unasked => Harm::Unpromised,
+            // These are faults of frames. The origin of an acknowledged message sends it again, or counts `TargetGone`.
+            Self::BadTarget | Self::Malformed | Self::Replayed => Harm::Unpromised,
+            _ if class.is_reliable() => Harm::Owed,
+            _ => Harm::Unpromised,
+        }
     }
 }
 
@@ -231,6 +265,25 @@ impl Counters {
 mod tests {
     use super::*;
     use crate::deny::Access;
+
+    /// Returns the lists of reasons that the rule of an alert excludes.
+    fn excluded_by(alert: &str) -> Vec<Vec<&'static str>> {
+        let (_, rest) = include_str!("../../run/package/monitoring/alerts.yml").split_once(alert).unwrap();
+        let (rule, _) = rest.split_once("labels:").unwrap();
+        let lists = rule.split("reason!~\"").skip(1).map(|rest| rest.split_once('"').unwrap().0);
+        lists.map(|list| list.split('|').collect()).collect()
+    }
+
+    #[test]
+    fn the_rules_of_alerts_follow_the_harm_of_each_reason() {
+        let reasons = |class, is_excluded: fn(Harm) -> bool| -> Vec<_> {
+            Drop::ALL.iter().filter(|reason| is_excluded(reason.harm(class))).map(|reason| reason.code()).collect()
+        };
+        let not_owed = reasons(Class::Ctrl, |harm| harm != Harm::Owed);
+        assert_eq!(excluded_by("GlocalAcknowledgedMessagesDropped"), [not_owed.clone(), not_owed]);
+        let no_loss = reasons(Class::Live, |harm| matches!(harm, Harm::Nothing | Harm::Refusal));
+        assert_eq!(excluded_by("GlocalMessagesDropped"), [no_loss]);
+    }
 
     #[test]
     fn reasons_are_counted_apart_and_take_no_memory_before() {

@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 use bytes::{Buf as _, BufMut as _};
 
 use crate::hash::fnv1a;
-use crate::name::{INBOX_TOKEN, Label, QueueGroup, RawFilter};
+use crate::name::{Class, INBOX_TOKEN, Label, QueueGroup, RawFilter};
 
 pub mod message;
 pub mod stored;
@@ -50,6 +50,12 @@ pub const ESCAPED_DOLLAR: &str = "%24";
 
 /// First token of all these names, and the token below an agent's inbox that has its sessions.
 const TOKEN: &str = "$MQTT";
+
+/// Returns the class in which a delivery with this QoS is counted.
+#[must_use]
+pub const fn class_of(qos: u8) -> Class {
+    if qos == 0 { Class::Live } else { Class::Ctrl }
+}
 
 /// Returns the name against which access rules are matched: without `RETAINED_PREFIX`.
 #[inline]

@@ -100,6 +100,7 @@ impl Faults {
     const fn add_lost(&mut self, lost: Lost) {
         self.lost.refused += lost.refused;
         self.lost.unavailable += lost.unavailable;
+        self.lost.not_owed += lost.not_owed;
     }
 }
 
@@ -427,7 +428,7 @@ impl Home {
     pub fn turn_away(&mut self, operation: &Operation) -> Option<Answer> {
         let refusal = operation.refusal(&ApiError::unavailable(), "");
         if refusal.is_none() && operation.is_counted_if_lost() {
-            self.faults.lost.unavailable += 1;
+            self.faults.lost.count_unavailable(operation);
         }
         refusal
     }

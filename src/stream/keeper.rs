@@ -458,7 +458,7 @@ impl Keeper {
         }
         // A publisher without a reply subject, or that of a retained will, never learns of the refusal. So log and metrics count it.
         if (operation.is_message() && operation.reply.is_none()) || *operation.subject == *RETAIN_REQUEST {
-            self.lost.refused += 1;
+            self.lost.count_refused(operation);
         }
         self.note_unqueued(operation);
         if let Some(refusal) = self.refusal(operation, error) {

@@ -34,6 +34,46 @@ tests:
               summary: young has dropped ctrl or bulk messages of acme (lane-full)
               description: Run 'glocal page', or 'glocal sessions --sort drops --tenant acme'.
       - { eval_time: 6m, alertname: GlocalAcknowledgedMessagesDropped, exp_alerts: *young }
+  # Drops for many reasons. Only the full queue of beta loses messages that were owed.
+  - interval: 1m
+    input_series:
+      - { series: 'glocal_sessions{instance="hq"}', values: "1x30" }
+      - { series: 'glocal_dropped_total{instance="hq", tenant="acme", class="live", reason="parked"}', values: "_x5 600+600x25" }
+      - { series: 'glocal_dropped_total{instance="hq", tenant="acme", class="ctrl", reason="parked"}', values: "_x5 600+600x25" }
+      - { series: 'glocal_dropped_total{instance="hq", tenant="acme", class="ctrl", reason="aged"}', values: "_x5 600+600x25" }
+      - { series: 'glocal_dropped_total{instance="hq", tenant="acme", class="ctrl", reason="late"}', values: "_x5 600+600x25" }
+      - { series: 'glocal_dropped_total{instance="hq", tenant="acme", class="ctrl", reason="gone"}', values: "_x5 600+600x25" }
+      - { series: 'glocal_dropped_total{instance="hq", tenant="acme", class="ctrl", reason="revoked"}', values: "_x5 600+600x25" }
+      - { series: 'glocal_dropped_total{instance="hq", tenant="acme", class="ctrl", reason="no-topic"}', values: "_x5 600+600x25" }
+      - { series: 'glocal_dropped_total{instance="hq", tenant="acme", class="ctrl", reason="not-retained"}', values: "_x5 600+600x25" }
+      - { series: 'glocal_stream_lost_total{instance="hq", reason="not-owed"}', values: "0+600x30" }
+      - { series: 'glocal_dropped_total{instance="hq", tenant="acme", class="ctrl", reason="congested"}', values: "_x5 1+1x25" }
+      - { series: 'glocal_dropped_total{instance="hq", tenant="acme", class="ctrl", reason="malformed"}', values: "_x5 1+1x25" }
+      - { series: 'glocal_dropped_total{instance="hq", tenant="acme", class="live", reason="parked-full"}', values: "_x5 1+1x25" }
+      - { series: 'glocal_dropped_total{instance="hq", tenant="beta", class="ctrl", reason="parked-full"}', values: "_x5 600+600x25" }
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: GlocalAcknowledgedMessagesDropped
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: hq, tenant: beta, reason: parked-full }
+            exp_annotations:
+              summary: hq has dropped ctrl or bulk messages of beta (parked-full)
+              description: Run 'glocal page', or 'glocal sessions --sort drops --tenant beta'.
+      - eval_time: 25m
+        alertname: GlocalMessagesDropped
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: hq, tenant: beta, reason: parked-full }
+            exp_annotations:
+              summary: hq drops 10 messages/s of beta (parked-full)
+              description: "'glocal page' says whether a subscriber or an edge is the cause."
+      - eval_time: 25m
+        alertname: GlocalValuesOrFiltersRefused
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: hq, tenant: acme, reason: not-retained }
+            exp_annotations:
+              summary: hq keeps refusing retained values or subscriptions of acme (not-retained)
+              description: "'glocal sessions --tenant acme' at the tenant's store names the clients that hold most."
+      - { eval_time: 25m, alertname: GlocalStoredMessagesLost, exp_alerts: [] }
   # One edge fails. The other one is that of a broker which has only got its token.
   - interval: 1m
     input_series:

@@ -131,9 +131,9 @@ groups:
       - alert: GlocalAcknowledgedMessagesDropped
         expr: >-
           sum by (instance, tenant, reason) (
-            increase(glocal_dropped_total{class=~"ctrl|bulk", reason!~"early|repeat|unsaid|gone|rate-limited|too-large|no-route|interest-full"}[15m]) > 0
+            increase(glocal_dropped_total{class=~"ctrl|bulk", reason!~"aged|late|no-route|bad-target|gone|too-large|rate-limited|interest-full|malformed|early|repeat|unsaid|congested|replayed|no-topic|not-retained|unasked|parked|revoked"}[15m]) > 0
             or max_over_time(((
-              glocal_dropped_total{class=~"ctrl|bulk", reason!~"early|repeat|unsaid|gone|rate-limited|too-large|no-route|interest-full"}
+              glocal_dropped_total{class=~"ctrl|bulk", reason!~"aged|late|no-route|bad-target|gone|too-large|rate-limited|interest-full|malformed|early|repeat|unsaid|congested|replayed|no-topic|not-retained|unasked|parked|revoked"}
               unless glocal_dropped_total offset 2m) and on (instance) glocal_sessions offset 2m)[13m:30s])
           )
         labels: { severity: critical }
@@ -141,12 +141,24 @@ groups:
           summary: "{{ $labels.instance }} has dropped ctrl or bulk messages of {{ $labels.tenant }} ({{ $labels.reason }})"
           description: "Run 'glocal page', or 'glocal sessions --sort drops --tenant {{ $labels.tenant }}'."
       - alert: GlocalMessagesDropped
-        expr: sum by (instance, tenant, reason) (rate(glocal_dropped_total{reason!~"early|repeat|unsaid|gone"}[5m])) > 1
+        # In ctrl and bulk, 'aged' is the expiry that the publisher has set.
+        expr: >-
+          sum by (instance, tenant, reason) (
+            rate(glocal_dropped_total{reason!~"late|gone|interest-full|early|repeat|unsaid|no-topic|not-retained|parked|revoked"}[5m])
+            unless glocal_dropped_total{class=~"ctrl|bulk", reason="aged"}
+          ) > 1
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} drops {{ $value | humanize }} messages/s of {{ $labels.tenant }} ({{ $labels.reason }})"
           description: "'glocal page' says whether a subscriber or an edge is the cause."
+      - alert: GlocalValuesOrFiltersRefused
+        expr: sum by (instance, tenant, reason) (rate(glocal_dropped_total{reason=~"not-retained|interest-full"}[5m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} keeps refusing retained values or subscriptions of {{ $labels.tenant }} ({{ $labels.reason }})"
+          description: "'glocal sessions --tenant {{ $labels.tenant }}' at the tenant's store names the clients that hold most."
       - alert: GlocalOperationsRefused
         expr: sum by (instance, tenant, reason) (rate(glocal_denied_total[5m])) > 1
         for: 10m
@@ -266,7 +278,7 @@ groups:
           summary: "{{ $labels.instance }} has met damaged rows"
           description: "Run 'glocal stream check'."
       - alert: GlocalStoredMessagesLost
-        expr: increase(glocal_stream_lost_total[15m]) > 0
+        expr: increase(glocal_stream_lost_total{reason!="not-owed"}[15m]) > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has dropped messages for streams whose publishers await no answer ({{ $labels.reason }})"

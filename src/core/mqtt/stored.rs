@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::message::Message;
 use crate::count::Drop as DropReason;
-use crate::name::RawFilter;
+use crate::name::{Class, RawFilter};
 use crate::time::Time;
 
 /// Subject of the requests whose refusal their sender can act on.
@@ -137,7 +138,7 @@ impl Subscription {
 /// Will of a persistent session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Will {
-    /// An encoded [`super::message::Message`].
+    /// An encoded [`Message`].
     pub message: Bytes,
     /// Will Delay Interval.
     pub delay_seconds: u32,
@@ -165,7 +166,7 @@ pub struct Open {
 /// Contents of [`Request::Publish`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Publish {
-    /// An encoded [`super::message::Message`].
+    /// An encoded [`Message`].
     pub message: Bytes,
     /// Receivers at this store.
     pub here: Takers,
@@ -184,6 +185,28 @@ pub struct Publish {
     pub follows_since: Option<Time>,
 }
 
+/// Contents of [`Request::End`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct End {
+    /// Number by which the broker finds the asker.
+    pub ticket: u64,
+    /// Client whose sessions end: the part of an [`Open::key`] before its first space.
+    pub owner: Box<str>,
+    /// Client id of the session; `None` for all.
+    pub client_id: Option<Box<str>>,
+    /// Name of the asker, for the log.
+    pub by: Box<str>,
+}
+
+/// Contents of [`Notice::Ended`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Ended {
+    /// Number of sessions.
+    pub sessions: u64,
+    /// Number of messages in their queues.
+    pub messages: u64,
+}
+
 /// Request to a session store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
@@ -199,6 +222,8 @@ pub enum Request {
     Close(Attachment, u32),
     /// Ends the session with this key, unless it has a connection.
     Discard(Arc<str>),
+    /// Ends persistent sessions for an operator or an administrator. The answer is [`Notice::Ended`].
+    End(Arc<End>),
     /// Deletes the will of a session and a connection.
     EndWill(Arc<str>, u32),
     /// Queues a message for its receivers, and retains it if it asks for that. The answer goes to the reply subject.
@@ -218,6 +243,11 @@ impl Request {
         matches!(self, Self::Publish(_) | Self::EndWill(..) | Self::Release(..))
     }
 
+    /// Returns true for a publish with QoS 0.
+    pub fn is_unpromised(&self) -> bool {
+        matches!(self, Self::Publish(publish) if Message::decode(&publish.message).is_some_and(|one| one.qos == 0))
+    }
+
     /// Returns the approximate size of the request in bytes.
     pub fn bytes(&self) -> usize {
         match self {
@@ -226,7 +256,7 @@ impl Request {
             Self::Unsubscribe(_, texts) => texts.iter().map(|text| text.len() + size_of_val(text)).sum(),
             Self::Acknowledge(_, list) => size_of_val(list.as_slice()),
             Self::Publish(publish) => publish.message.len(),
-            Self::Close(..) | Self::Discard(_) | Self::EndWill(..) | Self::Release(..) => 0,
+            Self::Close(..) | Self::Discard(_) | Self::End(_) | Self::EndWill(..) | Self::Release(..) => 0,
         }
     }
 }
@@ -259,7 +289,7 @@ pub struct Delivery {
     pub age_seconds: u32,
     /// Subscription identifiers, four bytes each.
     pub ids: Bytes,
-    /// An encoded [`super::message::Message`].
+    /// An encoded [`Message`].
     pub message: Bytes,
 }
 
@@ -306,6 +336,8 @@ pub enum Notice {
     Interest(RawFilter, Interest),
     /// The state has changed.
     State(StoreState),
-    /// A number of messages were dropped.
-    Dropped(DropReason, u64),
+    /// A number of messages were dropped. The class is `live` if nobody was promised them.
+    Dropped(Class, DropReason, u64),
+    /// A [`Request::End`] is committed.
+    Ended(Arc<End>, Ended),
 }

@@ -223,5 +223,5 @@ fn copy_of<'m>(message: &Message<'m>, author: &'m [u8]) -> message::Message<'m> 
 
 /// Counts a message that only its live copy can bring to a persistent session.
 fn count_unqueued(message: &Message<'_>, is_wanted: bool) {
-    message.counters().dropped(DropReason::Congested, is_wanted.into());
+    message.counters().dropped(DropReason::NotQueued, is_wanted.into());
 }

@@ -49,6 +49,19 @@ pub enum Arrival {
     Undelivered(Address, String),
 }
 
+impl Arrival {
+    /// Returns the reason under which it is counted if the home does not take it. Only the copy for stored sessions is acknowledged
+    /// without the home's answer.
+    fn reason_of_loss(&self) -> DropReason {
+        match self {
+            Self::Request(Request { mqtt: Some(copy), reply: None, .. }) if !copy.is_unpromised() => {
+                DropReason::NotQueued
+            }
+            _ => DropReason::Congested,
+        }
+    }
+}
+
 /// Message to store, request or acknowledgement.
 #[derive(Debug)]
 pub struct Request {
@@ -468,7 +481,7 @@ impl Queues {
                 return Err(Full);
             } else {
                 // A home that takes nothing must not stop the other subscribers.
-                tenant.counters().class(class).dropped(DropReason::Congested, 1);
+                tenant.counters().class(class).dropped(make().reason_of_loss(), 1);
             }
             Ok(())
         });

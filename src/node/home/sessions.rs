@@ -6,7 +6,6 @@ use std::sync::Arc;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::USAGE_ROWS_MAX;
 use glocal_core::mqtt::stored::{Attachment, Event, Notice, StoreState};
-use glocal_core::name::Class;
 use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
 use glocal_engine::inquiry::usage::{Query, Sort};
@@ -87,7 +86,8 @@ impl Task {
                 served.interests.answers.push((attachment, event));
             }
             (Notice::Event(attachment, event), _) => shared.tell_device(attachment, event),
-            (Notice::Dropped(reason, messages), _) => tenant.counters().class(Class::Ctrl).dropped(reason, messages),
+            (Notice::Dropped(class, reason, messages), _) => tenant.counters().class(class).dropped(reason, messages),
+            (Notice::Ended(..), _) => {}
             (Notice::Loaded(all), Some(served)) => {
                 served.port.set_interests(shared, all, &mut served.interests.commands);
             }

@@ -235,7 +235,11 @@ impl NodeCollector {
         counters(e, "stream_acknowledged", "Stored messages that were acknowledged", one(totals.acknowledged))?;
         counters(e, "stream_dead", "Stored messages that were given up", one(totals.dead))?;
         counters(e, "stream_stale_acknowledgements", "Invalid acknowledgements", one(totals.stale_acknowledgements))?;
-        let lost = [("refused", faults.lost.refused), ("unavailable", faults.lost.unavailable)];
+        let lost = [
+            ("refused", faults.lost.refused),
+            ("unavailable", faults.lost.unavailable),
+            ("not-owed", faults.lost.not_owed),
+        ];
         let lost = lost.map(|(reason, count)| (vec![("reason", reason.to_owned())], count)).to_vec();
         counters(e, "stream_lost", "Publishes and acknowledgements that were dropped without an answer", lost)?;
         counters(e, "stream_damaged", "Damaged rows that the home has met", one(faults.damaged))?;

@@ -1,4 +1,4 @@
-//! Detects which queues of MQTT messages for a tenant's stores at other brokers have dropped messages recently, for
+//! Detects which queues of MQTT messages for a tenant's stores at other brokers have dropped acknowledged ones recently, for
 //! `glocal status`. A store itself only keeps each queue's total of drops.
 
 use std::collections::BTreeMap;
@@ -30,12 +30,12 @@ impl Dropping {
             let Receiver::Store(site) = &queue.receiver else { continue };
             let key = (tenant, SiteName::store_name(site.as_ref()).to_owned());
             let grown = match before.get(&key) {
-                Some(seen) if queue.dropped <= seen.dropped => seen.grown,
+                Some(seen) if queue.lost <= seen.dropped => seen.grown,
                 Some(_) => Some(now),
-                // The count may be from before the broker's start. An empty queue has caught up since.
-                None => (queue.dropped > 0 && queue.backlog > 0).then_some(now),
+                // The count may be old. An empty queue has caught up since.
+                None => (queue.lost > 0 && queue.backlog > 0).then_some(now),
             };
-            all.insert(key, Seen { dropped: queue.dropped, grown });
+            all.insert(key, Seen { dropped: queue.lost, grown });
         }
         let is_recent = |seen: &Seen| seen.grown.is_some_and(|grown| now < grown.plus_millis(PAGE_HISTORY_MS));
         let recent = all.iter().filter(|(_, seen)| is_recent(seen));
@@ -60,7 +60,8 @@ mod tests {
                 absent_seconds: None,
                 backlog: 0,
                 backlog_bytes: 0,
-                dropped,
+                dropped: 9,
+                lost: dropped,
             };
             let survey = [(TenantKey(0), SessionsReport { peers: vec![queue], ..SessionsReport::default() })];
             !dropping.review(&survey, Time::from_millis(millis)).is_empty()

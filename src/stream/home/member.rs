@@ -246,7 +246,7 @@ impl Member {
         self.keeper.note_unqueued(operation);
         let refusal = self.keeper.refusal(operation, error);
         if refusal.is_none() && operation.is_counted_if_lost() {
-            self.keeper.lost.unavailable += 1;
+            self.keeper.lost.count_unavailable(operation);
         }
         refusal
     }

@@ -15,6 +15,7 @@ use super::migration::Unpacking;
 use super::overdue::Expiry;
 use super::retained::Collected;
 use super::search::{STEP_COMPARISONS, Search};
+use super::sessions::Ending;
 use super::{Cache, Keeper, Owner, Progress, StreamId};
 
 /// Progress of an operation that takes several steps.
@@ -50,6 +51,7 @@ pub(super) struct Job {
     pub(super) count: Option<Count>,
     pub(super) latest: Option<Latest>,
     pub(super) batch: Option<Batch>,
+    pub(super) ending: Ending,
     pub(super) retained: Option<Collected>,
     pub(super) unpacking: Option<Box<Unpacking>>,
     pub(super) commit: Option<Box<Commit>>,

@@ -21,6 +21,7 @@
 //! | `rows`, `entry` | stored forms |
 //! | `queues`, `filters`, `table` | the queues; the filters with their holders; the retained messages |
 //! | `clients`, `subscriptions`, `deliver` | sessions of clients |
+//! | `ending` | their end by an operator or an administrator |
 //! | `publish`, `fan_out`, `scan` | a new message; its way into the queues; retained messages for a new filter |
 //! | `peers` | sessions of other stores |
 //! | `maintenance` | work without a request |
@@ -37,6 +38,7 @@ use super::{Keeper, MissingRows, Operation, Progress, StepError, done};
 mod audit;
 mod clients;
 mod deliver;
+mod ending;
 mod entry;
 mod fan_out;
 mod filters;
@@ -52,6 +54,7 @@ mod subscriptions;
 mod table;
 
 use clients::Client;
+pub(super) use ending::Ending;
 use fan_out::FanOut;
 use filters::Filters;
 use maintenance::Maintenance;
@@ -134,6 +137,7 @@ impl Sessions {
             Request::Subscribe(attachment, added) => return Ok(self.subscribe(keeper, *attachment, added)),
             Request::Unsubscribe(attachment, texts) => return Ok(self.unsubscribe(keeper, *attachment, texts)),
             Request::Discard(key) => return Ok(self.discard(keeper, key)?),
+            Request::End(end) => return Ok(self.end_sessions(keeper, end)?),
             Request::Acknowledge(attachment, list) => self.acknowledge(keeper, *attachment, list),
             Request::Close(attachment, expiry_seconds) => self.close(keeper, *attachment, *expiry_seconds),
             Request::EndWill(key, connection) => self.end_will(keeper, key, *connection),

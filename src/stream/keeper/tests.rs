@@ -56,6 +56,7 @@ mod retained;
 mod schedules;
 mod search_model;
 mod senders;
+mod session_drops;
 mod session_model;
 mod sessions;
 mod settings;

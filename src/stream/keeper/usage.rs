@@ -1,13 +1,15 @@
 //! Enforces the memory limit of a tenant's streams, and reports their usage to the tenant and the operator.
 
 use glocal_core::jetstream::{API_LEVEL, ApiError};
+use glocal_core::mqtt::RETAIN_REQUEST;
+use glocal_core::mqtt::stored::Request;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::answers::{Page, merged};
 use super::catalog::{Stream, config_bytes};
 use super::source::SOURCE_BYTES;
-use super::{ConsumerId, Keeper, Owner, Progress, Quota, StepError, StreamId, done};
+use super::{ConsumerId, Keeper, Operation, Owner, Progress, Quota, StepError, StreamId, done};
 
 /// Estimated memory of one open message, in bytes.
 const OPEN_BYTES: u64 = 128;
@@ -57,12 +59,28 @@ pub struct Lost {
     pub refused: u64,
     /// Operations that met a store that was unusable or full.
     pub unavailable: u64,
+    /// Copies with QoS 0 for MQTT sessions, and requests to retain a message. The total leaves these out.
+    pub not_owed: u64,
 }
 
 impl Lost {
     pub(crate) const fn total(self) -> u64 {
         self.refused + self.unavailable
     }
+
+    pub(super) fn count_refused(&mut self, operation: &Operation) {
+        let count = if is_owed(operation) { &mut self.refused } else { &mut self.not_owed };
+        *count += 1;
+    }
+
+    pub(crate) fn count_unavailable(&mut self, operation: &Operation) {
+        let count = if is_owed(operation) { &mut self.unavailable } else { &mut self.not_owed };
+        *count += 1;
+    }
+}
+
+fn is_owed(operation: &Operation) -> bool {
+    *operation.subject != *RETAIN_REQUEST && !operation.mqtt.as_deref().is_some_and(Request::is_unpromised)
 }
 
 impl Keeper {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use glocal_core::count::Drop as DropReason;
+use glocal_core::count::Harm;
 use glocal_core::deny::Deny;
 use glocal_core::keys::TenantKey;
 use glocal_core::name::Class;
@@ -69,8 +69,7 @@ pub(super) fn sample(tenant: &Tenant, traffics: &mut Traffics, incidents: &mut I
         delivered += counters.written.value();
         for (reason, count) in counters.drops_by_reason().filter(|(reason, _)| !reason.is_harmless()) {
             dropped += count;
-            // Each subscriber that leaves a busy subject causes these.
-            if reason != DropReason::Gone {
+            if reason.harm(class) != Harm::Nothing {
                 incidents.note(IncidentKind::Dropped(class, reason), Some(key), count, now);
             }
         }

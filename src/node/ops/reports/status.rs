@@ -127,7 +127,7 @@ fn dropping_queues(context: &Context, survey: &Survey, only: Option<&TenantId>) 
     let line = |(key, store, dropped)| {
         let tenant = tenants.by_key(key).filter(|tenant| only.is_none_or(|only| only == tenant.id()))?.id();
         Some(format!(
-            "the queue of {tenant} for the store '{store}' drops MQTT messages, {dropped} so far; restore the link, or raise \
+            "the queue of {tenant} for the store '{store}' drops acknowledged MQTT messages, {dropped} so far; restore the link, or raise \
              queues_percent or the store's stream_bytes in the plan"
         ))
     };

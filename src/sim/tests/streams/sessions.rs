@@ -225,8 +225,8 @@ impl Trial {
                 for notice in std::mem::take(&mut self.stores.worlds[store].notices) {
                     match notice {
                         Notice::Event(attachment, event) => self.on_event(attachment, event),
-                        Notice::Dropped(reason, count) => panic!("{count} messages are dropped as {reason:?}"),
-                        Notice::Loaded(_) | Notice::Interest(..) | Notice::State(_) => {}
+                        Notice::Dropped(_, reason, count) => panic!("{count} messages are dropped as {reason:?}"),
+                        Notice::Loaded(_) | Notice::Interest(..) | Notice::State(_) | Notice::Ended(..) => {}
                     }
                 }
                 self.send_orders(3 * store);

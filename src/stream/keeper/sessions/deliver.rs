@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::{MQTT_STEP_ITEMS_MAX, MQTT_WINDOW_BYTES_MAX, MQTT_WINDOW_MESSAGES_MAX};
-use glocal_core::mqtt::RETAIN_HEADER;
 use glocal_core::mqtt::message::Message;
 use glocal_core::mqtt::stored::{Acknowledgement, Attachment, Delivery, Event, Notice, STORED_PACKET_IDS, packet_id};
+use glocal_core::mqtt::{RETAIN_HEADER, class_of};
 
 use super::clients::PacketId;
 use super::entry::{Audience, ForClient};
@@ -83,7 +83,7 @@ impl Sessions {
         }
         let qos = granted.min(message.qos);
         if qos == 0 && client.attachment.is_none() {
-            keeper.count_dropped(DropReason::Parked, 1);
+            keeper.count_dropped_in(class_of(qos), DropReason::Parked, 1);
             return None;
         }
         Some(ForClient { qos, ids: identifiers.into(), ..entry })
@@ -136,12 +136,12 @@ impl Sessions {
             let entry = ForClient::decode(&found.value);
             let was_sent = self.queues.get(number).is_some_and(|queue| found.seq < queue.sent);
             let reason = match entry.as_ref().and_then(|entry| Some((entry, Message::decode(&entry.message)?))) {
-                None => Some(DropReason::Malformed),
+                None => Some(DropReason::Damaged),
                 Some((entry, _)) if entry.qos == 0 && found.seq < attached_from => Some(DropReason::Parked),
                 Some((entry, message)) => (!keeper.may_pass_on(&message, entry.ns)).then_some(DropReason::Revoked),
             };
             if let Some(reason) = reason {
-                keeper.count_dropped(reason, 1);
+                keeper.count_dropped_in(class_of(entry.as_ref().map_or(1, |entry| entry.qos)), reason, 1);
                 self.queues.remove(&mut keeper.cache, number, found.seq, found.bytes());
                 // The client may hold the packet id, and would take a later message with it for a repeat.
                 if was_sent && entry.is_some_and(|entry| entry.qos == 2) {

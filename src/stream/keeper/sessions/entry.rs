@@ -3,8 +3,10 @@
 //! The rest of an entry for a peer travels unchanged, see [`super::peers`].
 
 use bytes::Bytes;
+use glocal_core::mqtt::class_of;
+use glocal_core::mqtt::message::Message;
 use glocal_core::mqtt::stored::Takers;
-use glocal_core::name::RawFilter;
+use glocal_core::name::{Class, RawFilter};
 
 use crate::codec::{Read, Write as _};
 
@@ -70,6 +72,11 @@ impl Want {
 
 impl Loss {
     const ALL: [Self; 3] = [Self::Never, Self::Plain, Self::Lossy];
+
+    /// Returns the class in which the loss of a message with this QoS is counted.
+    pub(super) const fn class(self, qos: u8) -> Class {
+        if matches!(self, Self::Never) { class_of(qos) } else { Class::Live }
+    }
 }
 
 /// Reads a variant by its position in a list.
@@ -129,6 +136,14 @@ pub(super) enum Item {
     ValuesEnd(RawFilter),
     /// The home's rows are from a backup, which lacks the entries of the last so many milliseconds.
     Restored(u64),
+}
+
+impl Item {
+    /// Returns the class in which the loss of the item is counted, or `None` if it is no message.
+    pub(super) fn class(&self) -> Option<Class> {
+        let Self::Message(_, loss, message) = self else { return None };
+        Some(loss.class(Message::decode(message).map_or(1, |message| message.qos)))
+    }
 }
 
 /// Entry for a peer, without its time.

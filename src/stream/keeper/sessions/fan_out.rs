@@ -6,11 +6,13 @@
 use bytes::Bytes;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::{MQTT_FAN_OUT_COST_MAX, MQTT_OVERLAP_MS, MQTT_STEP_ITEMS_MAX};
+use glocal_core::mqtt::class_of;
 use glocal_core::mqtt::message::Message;
+use glocal_core::name::Class;
 use glocal_core::time::Time;
 
 use super::deliver::Offer;
-use super::entry::{Audience, ForClient, ForPeer, Item, Want};
+use super::entry::{Audience, ForClient, ForPeer, Want};
 use super::{Number, Sessions, percent_of};
 use crate::keeper::{Keeper, MissingRows};
 
@@ -143,30 +145,31 @@ impl Sessions {
                 excess => excess?,
             };
             let Some((number, found)) = excess else { continue };
-            let is_message = match self.peers.get_mut(&number) {
-                None => ForClient::decode(&found.value).is_some(),
+            let class = match self.peers.get_mut(&number) {
+                None => ForClient::decode(&found.value).map(|entry| class_of(entry.qos)),
                 Some(peer) if peer.last_values.has(found.seq) => {
                     self.queues.spare(number, &found);
                     continue;
                 }
                 Some(peer) => {
                     let entry = ForPeer::split(&found.value).and_then(|(_, body)| ForPeer::decode(&body));
-                    let is_message = entry.is_some_and(|entry| matches!(entry.item, Item::Message(..)));
-                    peer.needs_check |= !is_message;
-                    is_message
+                    let class = entry.and_then(|entry| entry.item.class());
+                    peer.needs_check |= class.is_none();
+                    class
                 }
             };
             self.queues.remove(&mut keeper.cache, number, found.seq, found.bytes());
-            if is_message {
-                self.count_loss(keeper, number, DropReason::ParkedFull);
+            if let Some(class) = class {
+                self.count_loss(keeper, number, class, DropReason::ParkedFull);
             }
         }
         Ok(())
     }
 
     /// Counts a message that a limit has kept from a session.
-    pub(super) fn count_loss(&mut self, keeper: &mut Keeper, number: Number, reason: DropReason) {
+    pub(super) fn count_loss(&mut self, keeper: &mut Keeper, number: Number, class: Class, reason: DropReason) {
         self.queues.change(&mut keeper.cache, number).dropped += 1;
-        keeper.count_dropped(reason, 1);
+        self.peers.entry(number).and_modify(|peer| peer.lost += u64::from(class.is_reliable()));
+        keeper.count_dropped_in(class, reason, 1);
     }
 }

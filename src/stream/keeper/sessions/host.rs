@@ -2,12 +2,14 @@
 //!
 //! The store is taken out of the keeper while it works, so that it can use the keeper's rows and streams.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use glocal_core::access::bundle::MqttTerms;
 use glocal_core::count::Drop as DropReason;
-use glocal_core::mqtt::stored::{Event, Notice, Request, StoreState};
+use glocal_core::mqtt::stored::{Ended, Event, Notice, Request, StoreState};
 use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM, Retained};
-use glocal_core::name::SiteName;
+use glocal_core::name::{Class, SiteName};
 use glocal_core::time::Time;
 
 use super::Sessions;
@@ -120,6 +122,7 @@ impl Keeper {
         }
         match request {
             Request::Open(attachment, _) => self.notify_now(Notice::Event(*attachment, Event::Declined)),
+            Request::End(end) => self.notify(Notice::Ended(Arc::clone(end), Ended::default())),
             _ => self.answer(operation, Bytes::new()),
         }
         Ok(Progress::Done(()))
@@ -192,10 +195,17 @@ impl Keeper {
         self.output.heartbeats.push(Answer::notice(notice));
     }
 
+    /// Counts drops in `ctrl`. A message that may have QoS 0 needs [`Self::count_dropped_in`].
     pub(super) fn count_dropped(&mut self, reason: DropReason, messages: u64) {
+        self.count_dropped_in(Class::Ctrl, reason, messages);
+    }
+
+    pub(super) fn count_dropped_in(&mut self, class: Class, reason: DropReason, messages: u64) {
         match self.output.heartbeats.last_mut().map(|last| &mut last.target) {
-            Some(Target::Broker(Notice::Dropped(last, count))) if *last == reason => *count += messages,
-            _ if messages > 0 => self.notify_now(Notice::Dropped(reason, messages)),
+            Some(Target::Broker(Notice::Dropped(of, last, count))) if (*of, *last) == (class, reason) => {
+                *count += messages;
+            }
+            _ if messages > 0 => self.notify_now(Notice::Dropped(class, reason, messages)),
             _ => {}
         }
     }

@@ -59,6 +59,8 @@ pub(super) struct Peer {
     /// True if it has refused a request, as a home of an earlier release does.
     pub(super) has_refused: bool,
     pub(super) has_ended: bool,
+    /// Number of acknowledged messages that its queue has dropped since the start.
+    pub(super) lost: u64,
     is_unreachable: bool,
     /// State of the series of batches (the *run*) in which it reads this store's queue.
     sending: Option<Sending>,

@@ -7,7 +7,7 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::mqtt::message::{Mark, Message, Writer, marked};
 use glocal_core::mqtt::stored::{Publish, QUEUED, StoreState, Takers};
-use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM, Retained};
+use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM, Retained, class_of};
 use glocal_core::time::UnixTime;
 use serde_json::json;
 
@@ -99,13 +99,14 @@ impl Sessions {
 
     /// Begins the fan-out of a message, as far as the outcome of its retaining allows that.
     pub(super) fn pass_on(&mut self, keeper: &mut Keeper, mut fan_out: FanOut, outcome: &Outcome) {
+        let class = || class_of(Message::decode(&fan_out.message).map_or(1, |message| message.qos));
         match outcome {
             Outcome::Changed => {}
             Outcome::Same if !fan_out.here.is_value() => {}
             Outcome::Same => return,
-            Outcome::Stale => return keeper.count_dropped(DropReason::Late, 1),
+            Outcome::Stale => return keeper.count_dropped_in(class(), DropReason::Late, 1),
             Outcome::Refused(_) => {
-                keeper.count_dropped(DropReason::NotRetained, 1);
+                keeper.count_dropped_in(class(), DropReason::NotRetained, 1);
                 // The message still reaches its subscribers, but no other store must retain it.
                 if let Some(message) = Message::decode(&fan_out.message) {
                     fan_out.message = Message { writer: None, ..message }.encode().into();

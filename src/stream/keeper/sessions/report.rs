@@ -52,6 +52,8 @@ pub struct SessionReport {
     pub backlog_bytes: u64,
     /// Number of messages that a limit has ever kept from it.
     pub dropped: u64,
+    /// For another store, the number of those since the start that it was owed.
+    pub lost: u64,
 }
 
 impl Keeper {
@@ -100,6 +102,7 @@ impl Sessions {
     fn report(&self, number: Number, receiver: Receiver, is_connected: bool) -> SessionReport {
         let (size, dropped) = self.queues.get(number).map(|queue| (queue.size, queue.dropped)).unwrap_or_default();
         let (backlog, backlog_bytes) = (size.messages, size.bytes);
-        SessionReport { receiver, is_connected, absent_seconds: None, backlog, backlog_bytes, dropped }
+        let lost = self.peers.get(&number).map_or(0, |peer| peer.lost);
+        SessionReport { receiver, is_connected, absent_seconds: None, backlog, backlog_bytes, dropped, lost }
     }
 }

@@ -95,7 +95,7 @@ impl Keeper {
     }
 
     pub(super) fn store_last_value(&mut self, number: Number, seq: u64, value: Option<&LastValue>) {
-        let write = value.map(|LastValue { name, bytes, is_unwanted, needs_repeat }| {
+        let write = value.map(|LastValue { name, bytes, is_unwanted, needs_repeat, .. }| {
             |out: &mut Vec<u8>| {
                 out.bytes(name.as_bytes()).number(*bytes).number((*is_unwanted).into()).number((*needs_repeat).into());
             }
@@ -200,8 +200,13 @@ impl Sessions {
             LAST_VALUE_TABLE => {
                 let name = read.text()?.into();
                 let bytes = read.number()?;
-                let value =
-                    LastValue { name, bytes, is_unwanted: read.number()? != 0, needs_repeat: read.number()? != 0 };
+                let value = LastValue {
+                    name,
+                    bytes,
+                    is_unwanted: read.number()? != 0,
+                    needs_repeat: read.number()? != 0,
+                    class: None,
+                };
                 self.load_last_value(number, key.b, value);
             }
             _ => return None,

@@ -3,12 +3,14 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Mutex;
 
-use glocal_core::count::Drop as DropReason;
+use glocal_core::count::{Drop as DropReason, Harm};
 use glocal_core::mqtt::message::{Message, Writer};
 use glocal_core::mqtt::stored::{
-    Acknowledgement, Attachment, Delivery, Event, Notice, Open, Publish, Request, Subscription, Takers, Will, packet_id,
+    Acknowledgement, Attachment, Delivery, End, Ended, Event, Notice, Open, Publish, Request, Subscription, Takers,
+    Will, packet_id,
 };
 use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM};
+use glocal_core::name::Class;
 use glocal_core::time::UnixTime;
 
 use super::stores::Stores;
@@ -82,7 +84,8 @@ pub(super) struct Devices {
     pub(super) stores: Stores,
     pub(super) all: Vec<Device>,
     pub(super) checks: Arc<Checks>,
-    dropped: Vec<(DropReason, u64)>,
+    dropped: Vec<(Class, DropReason, u64)>,
+    ended: Option<Ended>,
     /// Answer to the last publish.
     answer: Option<Value>,
 }
@@ -154,7 +157,7 @@ impl Devices {
             home.keeper.set_rights(Arc::clone(&checks) as Arc<dyn Rights>);
             home.run(None);
         }
-        let mut devices = Self { stores, all: Vec::new(), checks, dropped: Vec::new(), answer: None };
+        let mut devices = Self { stores, all: Vec::new(), checks, dropped: Vec::new(), ended: None, answer: None };
         devices.pass(2000);
         devices
     }
@@ -279,7 +282,8 @@ impl Devices {
                     let device = self.all.iter_mut().find(|device| device.attachment == Some(attachment));
                     device.into_iter().for_each(|device| device.take(event.clone()));
                 }
-                Target::Broker(Notice::Dropped(reason, count)) => self.dropped.push((reason, count)),
+                Target::Broker(Notice::Dropped(class, reason, count)) => self.dropped.push((class, reason, count)),
+                Target::Broker(Notice::Ended(_, ended)) => self.ended = Some(ended),
                 Target::Requester { .. } => self.answer = serde_json::from_slice(&answer.payload).ok(),
                 _ => {}
             }
@@ -316,7 +320,25 @@ impl Devices {
     }
 
     pub(super) fn dropped(&self, reason: DropReason) -> u64 {
-        self.dropped.iter().filter(|(counted, _)| *counted == reason).map(|(_, count)| count).sum()
+        self.dropped.iter().filter(|(_, counted, _)| *counted == reason).map(|(.., count)| count).sum()
+    }
+
+    /// Returns the number of drops that raise the critical alert.
+    pub(super) fn lost(&self) -> u64 {
+        let owed = self.dropped.iter().filter(|(class, reason, _)| reason.harm(*class) == Harm::Owed);
+        owed.map(|(.., count)| count).sum()
+    }
+
+    /// Returns the number of drops in a class.
+    pub(super) fn dropped_in(&self, class: Class) -> u64 {
+        self.dropped.iter().filter(|(counted, ..)| *counted == class).map(|(.., count)| count).sum()
+    }
+
+    /// Ends sessions at the store of the first device. Returns their number, and that of their messages.
+    pub(super) fn end(&mut self, owner: &str, client_id: Option<&str>) -> (u64, u64) {
+        let end = End { ticket: 1, owner: owner.into(), client_id: client_id.map(Box::from), by: "test".into() };
+        self.request(0, Request::End(Arc::new(end)));
+        self.ended.take().map(|Ended { sessions, messages }| (sessions, messages)).unwrap()
     }
 
     /// Returns the payloads that a device has got, with spaces between them.

@@ -1,10 +1,9 @@
 //! Finds problems for the operators' web page: recent drops and refusals, and limits for memory and sessions that are nearly
 //! reached.
 
-use glocal_core::count::Drop as DropReason;
+use glocal_core::count::{Drop as DropReason, Harm};
 use glocal_core::deny::Deny;
 use glocal_core::keys::TenantKey;
-use glocal_core::name::Class;
 use glocal_core::tenant::Tenant;
 
 use super::storage::NEARLY_FULL;
@@ -31,15 +30,10 @@ pub(super) fn find(inputs: &Inputs<'_>, attention: &mut Attention) {
 
 fn level(source: IncidentKind) -> Level {
     match source {
-        // The publisher knows of these.
-        IncidentKind::Dropped(_, DropReason::Rate | DropReason::TooLarge) => Level::Warning,
-        // Each restart of a home causes `NoRoute`, and an outage is listed apart. `Interest` counts announcements, not messages.
-        IncidentKind::Dropped(_, DropReason::NoRoute | DropReason::Interest) | IncidentKind::LostPublishes => {
-            Level::Warning
-        }
-        IncidentKind::Dropped(Class::Ctrl | Class::Bulk, _) => Level::Critical,
+        IncidentKind::Dropped(class, reason) if reason.harm(class) == Harm::Owed => Level::Critical,
         IncidentKind::BridgeFaults | IncidentKind::FailedCommits | IncidentKind::DamagedRows => Level::Critical,
         IncidentKind::Dropped(..)
+        | IncidentKind::LostPublishes
         | IncidentKind::Denied(..)
         | IncidentKind::Certificate(_)
         | IncidentKind::Connections => Level::Warning,
@@ -54,6 +48,12 @@ fn describe(inputs: &Inputs<'_>, source: IncidentKind, summary: &Summary) -> Pro
         tenants => format!("{tenant} and {}", counted(tenants - 1, "other tenant")),
     };
     let (title, cause, command) = match source {
+        IncidentKind::Dropped(class, reason) if reason.harm(class) == Harm::Refusal => {
+            let things = count(if reason == DropReason::Interest { "subscription" } else { "retained value" });
+            let (cause, words) = explain_drop(reason);
+            let command = inputs.command(&format!("{words} --tenant {tenant}"));
+            (format!("{things} of {whose} refused ({})", reason.code()), cause, command)
+        }
         IncidentKind::Dropped(class, reason) => {
             let messages = count(&format!("{} message", class.as_str()));
             let is_queue_full = matches!(reason, DropReason::LaneFull | DropReason::Aged | DropReason::Congested);
@@ -141,19 +141,16 @@ const fn explain_drop(reason: DropReason) -> (&'static str, &'static str) {
              Or a push consumer has too many subscribers, and the further ones get nothing.",
             "sessions --sort memory",
         ),
-        R::NoTopic => ("An MQTT subscription matches a name that is no topic.", "sessions --sort drops"),
         R::NotRetained => {
             ("MQTT clients use retained messages, and the home is missing, out of reach or full.", "status")
         }
-        R::Parked | R::ParkedFull => (
-            "An MQTT client is away. Its session keeps only messages with QoS 1 and 2, and only as many as fit.",
-            "sessions --sort drops",
-        ),
-        R::Revoked => ("A queued MQTT message was dropped, because its publisher has lost the right to it.", "status"),
+        R::ParkedFull => ("An MQTT client or a store is away or slow, and its queue is full.", "sessions --sort drops"),
+        R::NotQueued => ("The store of MQTT sessions could not take messages for them. Is its disk full?", "status"),
+        R::Damaged => ("A message in the queue of an MQTT session could not be read.", "status"),
         R::Unasked => ("A request of another tenant was answered twice or too late, or has lost its grant.", "top"),
         R::BadTarget | R::Malformed => ("A neighbour has sent a wrong frame.", "edges"),
-        R::Late | R::Gone | R::Early | R::Repeat | R::Unsaid => {
-            ("Copies came late or twice, as after a change of the route.", "edges")
+        R::Late | R::Gone | R::Early | R::Repeat | R::Unsaid | R::Parked | R::Revoked | R::NoTopic => {
+            ("No receiver was owed these copies.", "status")
         }
     }
 }

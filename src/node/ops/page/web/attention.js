@@ -18,7 +18,7 @@ export function problemList({ problems, omitted }, uptime) {
     const isEarly = uptime < EARLY_S;
     const span = uptime < HISTORY_S ? `since the broker's start ${duration(uptime)} ago. Earlier events are only in its log` : "in the last 15 minutes";
     const state = isEarly ? "Stuck queues may not show yet." : "Edges, queues, copies, quotas and certificates are in order.";
-    const checked = `${state} Nothing was dropped or refused ${span}.`;
+    const checked = `${state} Nothing was lost or refused ${span}.`;
     const title = isEarly ? "Nothing needs attention so far, but the broker has just started" : "✓ Nothing needs attention";
     return html("section", { id: "attention", class: "card calm" }, html("h2", {}, title), html("p", {}, checked));
   }

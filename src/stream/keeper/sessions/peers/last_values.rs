@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
+use glocal_core::name::Class;
 
 use super::super::{Number, Sessions};
 use crate::keeper::Keeper;
@@ -21,6 +22,8 @@ pub(in crate::keeper::sessions) struct LastValue {
     pub(in crate::keeper::sessions) is_unwanted: bool,
     /// True if subscribers at this site have got an older value after it.
     pub(in crate::keeper::sessions) needs_repeat: bool,
+    /// Class in which its loss is counted. It is not stored, so after a start that of the topic's next value counts.
+    pub(in crate::keeper::sessions) class: Option<Class>,
 }
 
 #[derive(Debug, Default)]
@@ -70,7 +73,12 @@ impl Sessions {
                 self.queues.remove(&mut keeper.cache, number, old_seq, old.bytes);
             }
             if is_spared && !old.is_unwanted {
-                self.count_loss(keeper, number, DropReason::ParkedFull);
+                self.count_loss(
+                    keeper,
+                    number,
+                    old.class.or(value.class).unwrap_or(Class::Ctrl),
+                    DropReason::ParkedFull,
+                );
             }
         }
         // Without memory, the entry is like any other message.

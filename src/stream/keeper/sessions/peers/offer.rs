@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::MQTT_PEER_HOLD_MS_MAX;
 use glocal_core::mqtt::message::Message;
+use glocal_core::name::Class;
 use glocal_core::time::Time;
 
 use super::super::entry::{Audience, Item, Loss, Want};
@@ -69,7 +70,7 @@ impl Sessions {
         if self.is_long(keeper, number) {
             // In a cut, such messages would push the acknowledged ones out.
             if loss != Loss::Never && !is_retained {
-                return self.count_loss(keeper, number, DropReason::Congested);
+                return self.count_loss(keeper, number, Class::Live, DropReason::Congested);
             }
             if loss == Loss::Never && is_wanted {
                 self.maintenance.slowing_peer = Some(number);
@@ -77,7 +78,9 @@ impl Sessions {
         }
         let item = Item::Message(audience, loss, fan_out.message.clone());
         if let Some((seq, bytes)) = self.append_entry(keeper, number, item, fan_out.ns).filter(|_| is_retained) {
-            let value = LastValue { name: message.name.into(), bytes, is_unwanted: !is_wanted, needs_repeat: false };
+            let class = Some(loss.class(message.qos));
+            let value =
+                LastValue { name: message.name.into(), bytes, is_unwanted: !is_wanted, needs_repeat: false, class };
             self.note_last_value(keeper, number, seq, value);
         }
     }
@@ -87,7 +90,13 @@ impl Sessions {
         let item = Item::Message(Audience::Value, Loss::Never, value.message.clone());
         if let Some((seq, bytes)) = self.append_entry(keeper, number, item, value.ns) {
             // If it made way for a later value, the site would delete the topic in between.
-            let value = LastValue { name: value.name.clone(), bytes, is_unwanted: false, needs_repeat: false };
+            let value = LastValue {
+                name: value.name.clone(),
+                bytes,
+                is_unwanted: false,
+                needs_repeat: false,
+                class: Some(Class::Live),
+            };
             self.note_last_value(keeper, number, seq, value);
         }
     }

@@ -9,7 +9,7 @@ use glocal_core::limits::{
     COPY_BATCH_BYTES, COPY_BATCH_ITEMS_MAX, COPY_LINGER_MS, COPY_PART_BYTES, COPY_WINDOW_BYTES_MAX, METERED_LINGER_MS,
     MQTT_PEER_DELAY_MS_MAX, MQTT_PEER_LOSSY_MS_MAX, MQTT_PEER_PLAIN_MS_MAX, MQTT_PEER_WINDOW_BYTES_MIN,
 };
-use glocal_core::name::SiteName;
+use glocal_core::name::{Class, SiteName};
 use glocal_core::time::Time;
 
 use super::super::entry::{ForPeer, Item, Loss};
@@ -281,7 +281,7 @@ impl Sessions {
         }
 
         let read = ForPeer::split(value).and_then(|(ns, body)| Some((ns, ForPeer::decode(&body)?.item, body)));
-        let reason = match read {
+        let (class, reason) = match read {
             Some((ns, item, body)) => {
                 let age_ms = keeper.clock.ns.saturating_sub(keeper.clock.past(ns)) / 1_000_000;
                 let is_late = matches!(item, Item::Message(_, loss, _) if sending.drops(loss, age_ms, keeper.now));
@@ -290,12 +290,12 @@ impl Sessions {
                     Entry { seq: *seq, age_ms, body }.encode_into(out);
                     return Some(seq + 1);
                 }
-                DropReason::Congested
+                (Class::Live, DropReason::Congested)
             }
-            None => DropReason::Malformed,
+            None => (Class::Ctrl, DropReason::Damaged),
         };
         self.queues.remove(&mut keeper.cache, number, *seq, found.bytes());
-        self.count_loss(keeper, number, reason);
+        self.count_loss(keeper, number, class, reason);
         None
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::{HEADERS_BYTES_MAX, MQTT_PEER_LOSSY_MS_MAX, MQTT_STEP_ITEMS_MAX};
 use glocal_core::mqtt::message::Message;
-use glocal_core::mqtt::ruled_name;
+use glocal_core::mqtt::{class_of, ruled_name};
 use glocal_core::name::RawFilter;
 
 use super::super::entry::{Audience, ForPeer, Item, Want};
@@ -98,7 +98,7 @@ impl Sessions {
         let is_sound =
             |message: &Message<'_>| literal(message.name).is_some() && message.headers.len() <= HEADERS_BYTES_MAX;
         let Some(message) = Message::decode(&encoded).filter(is_sound) else {
-            keeper.count_dropped(DropReason::Malformed, 1);
+            keeper.count_dropped(DropReason::Damaged, 1);
             return Ok(Progress::Done(()));
         };
         let is_site = keeper.site().is_some();
@@ -151,7 +151,7 @@ impl Sessions {
         }
         match outcome {
             Some(outcome) => self.pass_on(keeper, fan_out, &outcome),
-            None => keeper.count_dropped(DropReason::Revoked, 1),
+            None => keeper.count_dropped_in(class_of(message.qos), DropReason::Revoked, 1),
         }
         Ok(Progress::Done(()))
     }

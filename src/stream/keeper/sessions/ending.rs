@@ -1,0 +1,42 @@
+//! Ends the persistent sessions of a client because an operator or an administrator asks for that.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use glocal_core::mqtt::stored::{End, Ended, Notice};
+
+use super::Sessions;
+use crate::keeper::{Keeper, MissingRows, Progress, done};
+
+/// Progress of an [`End`].
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct Ending {
+    /// Key of the last session that was visited.
+    passed: Option<Arc<str>>,
+    ended: Ended,
+}
+
+impl Sessions {
+    /// Visits the next session of the request. After the last one, it tells the broker, which waits for the commit.
+    pub(super) fn end_sessions(&mut self, keeper: &mut Keeper, end: &Arc<End>) -> Result<Progress, MissingRows> {
+        let first = format!("{} {}", end.owner, end.client_id.as_deref().unwrap_or_default());
+        let from = keeper.job().ending.passed.as_deref().map_or(Bound::Included(first.as_str()), Bound::Excluded);
+        let is_named = |key: &str| if end.client_id.is_some() { key == first } else { key.starts_with(&first) };
+        let next = self.by_key.range::<str, _>((from, Bound::Unbounded)).next().filter(|(key, _)| is_named(key));
+        let Some((key, number)) = next.map(|(key, number)| (Arc::clone(key), *number)) else {
+            let ended = keeper.job().ending.ended;
+            keeper.notify(Notice::Ended(Arc::clone(end), ended));
+            return Ok(Progress::Done(()));
+        };
+
+        if self.clients.get(&number).is_some_and(|client| client.is_persistent) {
+            let messages = self.queues.get(number).map_or(0, |queue| queue.size.messages);
+            done!(self.discard(keeper, &key)?);
+            let ended = &mut keeper.job().ending.ended;
+            ended.sessions += 1;
+            ended.messages += messages;
+        }
+        keeper.job().ending.passed = Some(key);
+        Ok(Progress::More)
+    }
+}
