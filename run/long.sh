@@ -50,6 +50,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              (run/tests/forward_test.sh). Its rate, delay and memory keep their bounds (run/bench/forward.sh; 15 min in all, needs root)
   mqtt       clients of MQTT work, and no acknowledged reading is lost in 20 cuts and kills (run/tests/mqtt_test.sh). Floods and attacks on
              stored sessions harm no other tenant. Processor time and memory keep their bounds (run/bench/mqtt.sh)
+  sessions   beside a greedy name, stored MQTT sessions lose nothing and are not refused, through cuts, kills and restores
+             (run/tests/mqtt_model_test.sh; as many seeds as fit 10 min). Its fixed cases pass, also with 10,000 sleeping devices (5 min)
   judge      devices get from a hub and a site what they get from two Mosquittos with a bridge, through slow links, cuts, restarts and
              kills; hosts of Sparkplug B know the state of 200 nodes (run/tests/mqtt_judge_test.sh; 15 min, needs a quiet machine)
   migrate    an account of nats-server moves under traffic and kills, with each kind of login, and a client works through 'glocal proxy'
@@ -94,8 +96,8 @@ Each run takes a new seed for its random cases, and prints it. TEST_SEED=N repea
 END
 }
 
-PARTS=(release clients upgrade failover links cuts join firewall recovery turns power flips cost kills cell sites forward mqtt judge migrate timing
-    modes tunnels matrix interference models http soak cellsoak differential fuzz package manual rustdoc deny workflow msrv)
+PARTS=(release clients upgrade failover links cuts join firewall recovery turns power flips cost kills cell sites forward mqtt sessions judge migrate
+    timing modes tunnels matrix interference models http soak cellsoak differential fuzz package manual rustdoc deny workflow msrv)
 
 # Targets of the release build for which no binary is named.
 UNBUILT=()
@@ -142,7 +144,7 @@ release_scripts() {
     for script in "$SOAK" "${BESIDE_SOAK[@]}"; do start_job "$script"; done
     JOBS_MAX=1
     for script in run/tests/*.sh; do
-        [[ $script == */nats_* || $script == */@(cell|firewall|mqtt_judge)_test.sh || " $SOAK ${BESIDE_SOAK[*]} " == *" $script "* ]] || start_job "$script"
+        [[ $script == */nats_* || $script == */@(cell|firewall|mqtt_judge|mqtt_model)_test.sh || " $SOAK ${BESIDE_SOAK[*]} " == *" $script "* ]] || start_job "$script"
     done
     start_job "$MESH_BIN" demo
     start_job run/bench/hop.sh
@@ -297,6 +299,16 @@ part_mqtt() {
     run/tests/memory_limit_test.sh --stored || failed=1
     run/tests/insider_test.sh --stored || failed=1
     run/bench/mqtt.sh || failed=1
+    return "$failed"
+}
+
+# shellcheck disable=SC2329
+part_sessions() {
+    local -x MESH_BIN=$MESH_BIN
+    local failed=0
+    prepare python openssl || return 1
+    run/tests/mqtt_model_test.sh --minutes 10 || failed=1
+    run/tests/mqtt_model_test.sh --cases || failed=1
     return "$failed"
 }
 

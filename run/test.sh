@@ -170,7 +170,7 @@ declare -A OPTIONS=(
     [enrolment_test]=--short [on_call_test]=--short
     [cell_test]=--short [http_test]=--short [firewall_test]=--short [sites_test]=--short [mqtt_test]=--short
     [migrate_test]=--short [interference_test]=--short [mqtt_judge_test]=--short [recovery_test]='--only hub' [forward_test]=--short
-    [tenant_namespacing_test]='--mode namespaced' [tenant_isolation_mesh_test]='--mode flat'
+    [mqtt_model_test]=--short [tenant_namespacing_test]='--mode namespaced' [tenant_isolation_mesh_test]='--mode flat'
 )
 declare -A NEEDS=(
     [cell_test]='python openssl postgres' [lone_cell_test]='openssl postgres'
@@ -187,7 +187,7 @@ declare -A NEEDS=(
     [http_test]='python curl jq' [released_names_test]='python openssl' [mqtt_test]='python node openssl mosquitto small_tls'
     [migrate_test]='python jq' [proxy_test]='python openssl jq' [atomic_test]=python [services_test]='python curl jq mosquitto'
     [interference_test]=python [mqtt_judge_test]='python node mosquitto' [recovery_test]='jq ip namespaces mosquitto'
-    [forward_test]='python jq mosquitto' [metered_test]=jq
+    [forward_test]='python jq mosquitto' [metered_test]=jq [mqtt_model_test]=python
 )
 
 # Scripts that take cases of other tests further. Only 'run/long.sh' runs them, in its parts 'release' and 'clients'.
@@ -208,7 +208,8 @@ SECOND_SUITES=(
     sealed_tenant_test                # beside the commands in SEALING.md, and the simulator
 )
 # The longest scripts start first, so that the run does not end with one of them alone.
-LONGEST=(enrolment_test http_test nats_streams_test page_test insider_test join_test nats_clients_test migrate_test cell_test sites_test)
+LONGEST=(enrolment_test http_test nats_streams_test page_test insider_test join_test nats_clients_test migrate_test cell_test sites_test
+    mqtt_model_test)
 
 # start_script NAME
 start_script() {

@@ -6,8 +6,6 @@ import logging
 import os
 import random
 import sys
-import time
-import traceback
 
 import differential
 import fleets
@@ -18,23 +16,10 @@ import programs
 import small_devices
 import stored
 from brokers import Fabric
-from mesh import PATIENCE_SECONDS
+from checks import check
 
 # These checks run at the same time. The others change the fabric, or need it for themselves.
 TOGETHER = [*programs.ALL, *neighbours.ALL, *guards.ALL, *small_devices.ALL]
-
-
-async def check(function, *arguments, seconds=3 * PATIENCE_SECONDS):
-    began = time.monotonic()
-    try:
-        async with asyncio.timeout(seconds):
-            note = await function(*arguments)
-    except Exception as error:  # noqa: BLE001 (the other checks go on)
-        detail = "".join(traceback.format_exception(error)).rstrip().replace("\n", "\n      ")
-        print(f"FAIL  {function.__name__}: {function.__doc__}\n      {detail}", flush=True)
-        return False
-    print(f"ok    {function.__doc__} ({f'{note}; ' if note else ''}{time.monotonic() - began:.1f} s)", flush=True)
-    return True
 
 
 async def main():

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import getpass
+import http.client
 import json
 import os
 import ssl
@@ -61,6 +62,16 @@ class Broker(Store):
         async with self.nats(agent) as connection:
             yield Api(connection, self.domain)
 
+    def call(self, method, path, body=None, agent="acme/app"):
+        """Makes a request of HTTP. It blocks, so it needs a thread."""
+        api = http.client.HTTPSConnection("localhost", self.config["http_port"], context=tls_of(agent))
+        with contextlib.closing(api):
+            api.request(method, f"/v1/{path}", body)
+            answer = api.getresponse()
+            text = answer.read()
+        require(answer.status < 300, f"{method} {path}: {text}")
+        return text and json.loads(text)
+
     async def as_agent(self, agent, *arguments):
         """Runs a command as a client of this broker."""
         root, certificate, key = files_of(agent)
@@ -97,8 +108,12 @@ class Fabric:
         self.plant = Broker("plant", "plant")
         self.brokers = [self.hub, self.plant]
 
+    def dial_through_links(self):
+        for broker in self.brokers[1:]:
+            broker.dial_through_link()
+
     async def start(self):
-        self.plant.dial_through_link()
+        self.dial_through_links()
         await asyncio.gather(*(broker.start() for broker in self.brokers))
         await self.settle()
 
@@ -117,7 +132,7 @@ class Fabric:
         plan = DIRECTORY / "fabric.toml"
         plan.write_text(plan.read_text() + text)
         await run(GLOCAL, "fabric", "apply", plan, "--out", DIRECTORY)
-        self.plant.dial_through_link()
+        self.dial_through_links()
         for broker in self.brokers:
             await broker.command("reload")
 

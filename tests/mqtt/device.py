@@ -24,6 +24,7 @@ class Device:
         self.connack = None
         self.disconnect = None
         self.is_closed = False
+        self.acknowledges = True
         self.changed = asyncio.Event()
         self.ids = itertools.cycle(range(1, 65536))
         self.task = asyncio.create_task(self.read(reader))
@@ -61,7 +62,7 @@ class Device:
     def on_packet(self, packet):
         if packet.kind == PUBLISH:
             self.messages.append(packet.message)
-            if packet.message.qos:
+            if packet.message.qos and self.acknowledges:
                 self.send(packets.answer(PUBACK if packet.message.qos == 1 else PUBREC, packet.id))
         elif packet.kind == PUBREL:
             self.send(packets.answer(PUBCOMP, packet.id))
@@ -110,6 +111,12 @@ class Device:
         self.send(packets.subscribe(self.level, topic_filter, options, packet_id, properties))
         return (await self.answer(SUBACK, packet_id)).codes[0]
 
+    async def subscribe_all(self, topic_filters, options=0):
+        """Subscribes with one packet, and returns the code of each filter."""
+        packet_id = next(self.ids)
+        self.send(packets.subscribe_all(self.level, topic_filters, options, packet_id))
+        return (await self.answer(SUBACK, packet_id)).codes
+
     async def unsubscribe(self, topic_filter):
         packet_id = next(self.ids)
         self.send(packets.unsubscribe(self.level, topic_filter, packet_id))
@@ -132,6 +139,10 @@ class Device:
     async def leave(self, code=0):
         self.send(packets.packet(DISCONNECT, bytes([code]) if code else b""))
         await self.closed()
+
+    def abort(self):
+        """Ends the connection at once. Packets in both directions may be lost."""
+        self.writer.transport.abort()
 
     async def vanish(self):
         """Ends the connection without a packet, and waits until the broker has noticed it."""

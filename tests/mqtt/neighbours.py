@@ -2,10 +2,8 @@
 
 import asyncio
 import base64
-import http.client
-import json
 
-from brokers import same, tls_of
+from brokers import same
 from device import Closed
 from mesh import PATIENCE_SECONDS, require, until
 from packets import Message
@@ -50,25 +48,16 @@ async def nats_clients(fabric):
         same((await answers.next_msg(PATIENCE_SECONDS)).data, b"40", "the answer")
 
 
-def call(broker, method, path, body=None):
-    api = http.client.HTTPSConnection("localhost", broker.config["http_port"], context=tls_of("acme/app"))
-    api.request(method, f"/v1/{path}", body)
-    answer = api.getresponse()
-    text = answer.read()
-    require(answer.status < 300, f"{method} {path}: {text}")
-    return text and json.loads(text)
-
-
 async def http_clients(fabric):
     """a reading is in its stream when it is acknowledged, HTTP reads it there, and HTTP reaches a device"""
-    await asyncio.to_thread(call, fabric.hub, "PUT", "streams/web")
+    await asyncio.to_thread(fabric.hub.call, "PUT", "streams/web")
     device = await fabric.plant.device(4)
     for number, qos in enumerate([1, 2, 1], 1):
         await device.publish(Message("web/press", b"%d" % number, qos))
-        stored = await asyncio.to_thread(call, fabric.hub, "GET", f"streams/web/messages/{number}")
+        stored = await asyncio.to_thread(fabric.hub.call, "GET", f"streams/web/messages/{number}")
         same((stored["subject"], base64.b64decode(stored["data"])), ("web.press", b"%d" % number), "the stored message")
     await device.subscribe("orders/+", 1)
-    await asyncio.to_thread(call, fabric.plant, "POST", "send/orders.press", b"stop")
+    await asyncio.to_thread(fabric.plant.call, "POST", "send/orders.press", b"stop")
     message = await device.next()
     same((message.topic, message.payload), ("orders/press", b"stop"), "the device gets")
 

@@ -57,6 +57,7 @@ class Packet:
     has_session: bool = False
     properties: dict = dataclasses.field(default_factory=dict)
     message: Message | None = None
+    is_repeat: bool = False
 
 
 def variable(number):
@@ -102,15 +103,19 @@ def connect(level, client_id, clean=True, keep_alive=0, will=None, properties=No
     return packet(CONNECT, head + encode_properties(level, properties) + payload)
 
 
-def publish(level, message, packet_id=1):
+def publish(level, message, packet_id=1, is_repeat=False):
     head = sized(message.topic) + (struct.pack(">H", packet_id) if message.qos else b"")
     body = head + encode_properties(level, message.properties) + message.payload
-    return packet(PUBLISH, body, message.qos << 1 | message.retain)
+    return packet(PUBLISH, body, is_repeat << 3 | message.qos << 1 | message.retain)
 
 
 def subscribe(level, topic_filter, options=0, packet_id=1, properties=None):
-    body = struct.pack(">H", packet_id) + encode_properties(level, properties) + sized(topic_filter) + bytes([options])
-    return packet(SUBSCRIBE, body, 2)
+    return subscribe_all(level, [topic_filter], options, packet_id, properties)
+
+
+def subscribe_all(level, topic_filters, options=0, packet_id=1, properties=None):
+    entries = b"".join(sized(topic_filter) + bytes([options]) for topic_filter in topic_filters)
+    return packet(SUBSCRIBE, struct.pack(">H", packet_id) + encode_properties(level, properties) + entries, 2)
 
 
 def unsubscribe(level, topic_filter, packet_id=1):
@@ -160,7 +165,8 @@ def decode(level, first, body):
         topic = reader.value("s")
         packet_id = reader.value("H") if qos else 0
         properties = reader.properties(level)
-        return Packet(kind, packet_id, message=Message(topic, reader.data, qos, bool(first & 1), properties))
+        message = Message(topic, reader.data, qos, bool(first & 1), properties)
+        return Packet(kind, packet_id, message=message, is_repeat=bool(first & 8))
     if kind == CONNACK:
         has_session, code = reader.take(2)
         return Packet(kind, codes=(code,), has_session=bool(has_session), properties=reader.properties(level))

@@ -22,6 +22,8 @@ class Way:
         self.wire = wire
         self.loop = asyncio.get_running_loop()
         self.free_at = 0.0
+        # True if only this direction drops its datagrams.
+        self.is_cut = False
         self.under_way: collections.deque[Callable[[], object]] = collections.deque()
 
     def backlog_seconds(self) -> float:
@@ -56,7 +58,7 @@ class Wire(Link):
         flows: dict[object, socket.socket] = {}
 
         def carry(way: Way, udp: socket.socket, data: bytes, target: tuple[str, int]) -> None:
-            if way.backlog_seconds() < QUEUE_SECONDS:
+            if not way.is_cut and way.backlog_seconds() < QUEUE_SECONDS:
                 way.send(len(data), lambda: udp.sendto(data, target))
 
         def forward(data: bytes, dialler: tuple[str, int]) -> None:
