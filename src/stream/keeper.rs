@@ -27,11 +27,11 @@
 //! | sources and mirrors | `source`, `mirror`, `path`, `aging` |
 //! | reading without a consumer | `get`, `batch`, `latest`, `held_gets` |
 //! | serving sources and mirrors; the name of a site | `origin`, `domain` |
-//! | retained messages and sessions of MQTT | `retained`, `sessions` |
+//! | retained messages and sessions of MQTT | `retained`, `writers`, `sessions` |
 //! | streams from another server | `migration` |
 //! | searches | `walk`, `search`, `count`, `spans` |
 //! | time | `expiry`, `overdue`, `schedule`, `schedule_list`, `jumps` |
-//! | rights, limits and figures | `gate`, `reach`, `budget`, `usage`, `survey` |
+//! | rights, limits and figures | `gate`, `reach`, `ledger`, `budget`, `usage`, `survey` |
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -85,6 +85,7 @@ mod job;
 mod jumps;
 mod keys;
 mod latest;
+mod ledger;
 mod listeners;
 mod mapping;
 mod messages;
@@ -126,6 +127,7 @@ mod survey;
 mod tests;
 mod usage;
 mod walk;
+mod writers;
 
 use advisory::Advisories;
 use agenda::Agenda;
@@ -146,6 +148,7 @@ use ids::Ids;
 use job::Job;
 use jumps::Rescheduling;
 use latest::Rescan;
+use ledger::Ledger;
 use listeners::Listeners;
 pub use operation::{Answer, Author, Operation, Rights, Target};
 use owner::{ConsumerId, Owner, SourceId, StreamId};
@@ -153,11 +156,12 @@ use progress::{MissingRows, Progress, StepError, done};
 pub use removal::{Removal, RemovalKind};
 use republish::Outbox;
 use sessions::Sessions;
-pub use sessions::{Receiver, SessionReport, SessionsReport};
+pub use sessions::{HolderReport, Receiver, SessionReport, SessionsReport};
 use source::Sources;
 pub use source::{CopyReport, CopyState, CopySums};
 pub use survey::{Backlog, Queue, QueueState, Storage, StreamReport};
 pub use usage::{Lost, Totals};
+use writers::Writers;
 
 /// Cost of one step, and of one changed row, see [`Keeper::take_cost`].
 const STEP_COST: u64 = 32;
@@ -248,6 +252,9 @@ pub(crate) struct Keeper {
     sources: Sources,
     /// Store of MQTT sessions. It is `None` if the tenant's sessions are not stored, and while it is taken out for a call.
     sessions: Option<Box<Sessions>>,
+    ledger: Ledger,
+    /// Accounting of retained messages. It is `None` unless a session store is open.
+    writers: Option<Writers>,
     cache: Cache,
     ids: Ids,
     agenda: Agenda,
@@ -296,6 +303,8 @@ impl Keeper {
             catalog: Catalog::new(secret),
             sources: Sources::default(),
             sessions: None,
+            ledger: Ledger::default(),
+            writers: None,
             cache: Cache::default(),
             ids: Ids::default(),
             agenda: Agenda::default(),

@@ -25,6 +25,7 @@ use super::catalog::{Hash, matches};
 use super::counter::Counter;
 use super::directives::{Directives, Header};
 use super::headers::raw_value;
+use super::ledger::{AccountId, Ledger, Resource};
 use super::publish::{BatchEnd, Prepared, Receipt, Rollup};
 use super::results::Results;
 use super::room::Ahead;
@@ -55,6 +56,7 @@ pub(super) struct AtomicBatches {
 #[derive(Debug)]
 struct Batch {
     id: String,
+    publisher: AccountId,
     messages: Vec<Operation>,
     /// Size of their subjects, headers and payloads.
     content_bytes: u64,
@@ -96,19 +98,26 @@ impl AtomicBatches {
         self.bytes
     }
 
-    fn take(&mut self, key: BatchKey) -> Option<Batch> {
+    fn take(&mut self, key: BatchKey, ledger: &mut Ledger) -> Option<Batch> {
         let batch = self.open.remove(&key)?;
         self.bytes -= batch.bytes();
+        ledger.credit(batch.publisher, Resource::Publishes, batch.bytes());
         Some(batch)
     }
 
-    fn put(&mut self, key: BatchKey, batch: Batch) {
+    fn put(&mut self, key: BatchKey, batch: Batch, ledger: &mut Ledger) {
         self.bytes += batch.bytes();
+        ledger.charge(batch.publisher, Resource::Publishes, batch.bytes());
         self.open.insert(key, batch);
     }
 
     pub(super) fn audit(&self, findings: &mut Findings) {
         findings.compare("size of the open batches", self.bytes, self.open.values().map(Batch::bytes).sum());
+    }
+
+    /// Charges all open batches to a ledger that has none of them.
+    pub(super) fn charge_all(&self, ledger: &mut Ledger) {
+        self.open.values().for_each(|batch| ledger.charge(batch.publisher, Resource::Publishes, batch.bytes()));
     }
 }
 
@@ -251,7 +260,7 @@ impl Keeper {
             seq.and_then(|text| str::from_utf8(text).ok()?.parse().ok()).ok_or(ErrorKind::BatchSequenceMissing)?;
         let key = self.batch_key(stream, id, operation)?;
 
-        let mut batch = self.resume_batch(key, id, seq)?;
+        let mut batch = self.resume_batch(key, id, seq, AccountId::of_sender(&*operation.rights))?;
         match self.extend_batch(&mut batch, seq, directives, operation) {
             Ok(Some(_)) => return Ok(Some(batch)),
             Ok(None) => {}
@@ -261,7 +270,7 @@ impl Keeper {
             }
         }
         self.agenda.wake(Owner::Tenant, batch.ends_at);
-        self.atomic_batches.put(key, batch);
+        self.atomic_batches.put(key, batch, &mut self.ledger);
         if is_answered {
             self.answer(operation, Bytes::new());
         }
@@ -269,9 +278,9 @@ impl Keeper {
     }
 
     /// Takes an open batch out of the table, or begins one.
-    fn resume_batch(&mut self, key: BatchKey, id: &str, seq: usize) -> Result<Batch, ApiError> {
+    fn resume_batch(&mut self, key: BatchKey, id: &str, seq: usize, publisher: AccountId) -> Result<Batch, ApiError> {
         let ends_at = self.now.plus_millis(BATCH_IDLE_MS_MAX);
-        match self.atomic_batches.take(key) {
+        match self.atomic_batches.take(key, &mut self.ledger) {
             Some(batch) if batch.ends_at > self.now => return Ok(Batch { ends_at, ..batch }),
             Some(batch) => self.abandon(key, &batch, Some("timeout")),
             None => {}
@@ -282,14 +291,25 @@ impl Keeper {
         if seq != 1 {
             return Err(ErrorKind::BatchIncomplete.into());
         }
-        if self.atomic_batches.open.range(BatchKey::all_of(key.0)).count() >= ATOMIC_BATCHES_MAX {
+        // One client must not lock the others out, so each may have one batch beyond the limit.
+        let mut open = self.atomic_batches.open.range(BatchKey::all_of(key.0));
+        let count = open.clone().count();
+        self.cache.visit(count);
+        if count >= ATOMIC_BATCHES_MAX && open.any(|(_, batch)| batch.publisher == publisher) {
             return Err(ErrorKind::TooManyAtomicBatches.into());
         }
-        Ok(Batch { id: id.to_owned(), messages: Vec::new(), content_bytes: 0, first_condition: None, ends_at })
+        Ok(Batch {
+            id: id.to_owned(),
+            publisher,
+            messages: Vec::new(),
+            content_bytes: 0,
+            first_condition: None,
+            ends_at,
+        })
     }
 
     fn extend_batch(
-        &self,
+        &mut self,
         batch: &mut Batch,
         seq: usize,
         directives: &Directives<'_>,
@@ -320,7 +340,7 @@ impl Keeper {
         if batch.content_bytes + message.bytes() > ATOMIC_BATCH_BYTES_MAX {
             return Err(ApiError::batch_too_large());
         }
-        self.check_memory(batch.bytes() + message.bytes() + MESSAGE_BYTES)?;
+        self.check_publisher_memory(batch.publisher, batch.bytes() + message.bytes() + MESSAGE_BYTES)?;
         batch.content_bytes += message.bytes();
         if directives.raw(Header::ExpectedSubjectSequence).is_some() {
             batch.first_condition.get_or_insert(batch.messages.len());
@@ -344,7 +364,7 @@ impl Keeper {
         self.cache.visit(open.len());
         let idle: Vec<_> = open.iter().filter(|(_, batch)| batch.ends_at <= self.now).map(|(key, _)| *key).collect();
         for key in idle {
-            if let Some(batch) = self.atomic_batches.take(key) {
+            if let Some(batch) = self.atomic_batches.take(key, &mut self.ledger) {
                 self.abandon(key, &batch, Some("timeout"));
             }
         }
@@ -424,7 +444,7 @@ impl Keeper {
             if commit.ids.contains(&hash) || self.repeated(stream, id, &*message.rights)?.is_some() {
                 return Err(ApiError::from(ErrorKind::DuplicateInBatch).into());
             }
-            self.check_memory(0)?;
+            self.check_publisher_memory(commit.batch.publisher, 0)?;
         }
         if commit.batch.first_condition.is_some() {
             self.cache.visit(commit.subjects.len());

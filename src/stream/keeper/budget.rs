@@ -16,6 +16,7 @@ use glocal_core::time::Time;
 
 use super::consumer::Consumer;
 use super::flow::Session;
+use super::ledger::{AccountId, Debts};
 use super::{Address, Keeper, Owner, StreamId};
 use crate::rows::Open;
 
@@ -85,6 +86,8 @@ pub(super) struct Budget {
     get_bytes_min: u64,
     buckets: BTreeMap<Meter, Bucket>,
     turns: BTreeMap<(Work, Owner), Turn>,
+    /// Retained messages that new subscriptions have got. They have the tenant's rates to themselves.
+    values: Debts,
 }
 
 impl Budget {
@@ -146,6 +149,21 @@ impl Budget {
             None => Amount::message(bytes),
         };
         self.charge(work, None, amount, now);
+    }
+
+    /// Charges a retained message of this size that a name gets for a subscription. In a tenant that limits only sessions, the rates
+    /// of one session apply.
+    pub(super) fn charge_value(&mut self, name: AccountId, bytes: u64, now: Time) {
+        let RateLimits { messages_per_s, bytes_per_s, session_messages_per_s, session_bytes_per_s, .. } = self.limits;
+        let micros = |amount: u64, rate: Option<u64>| rate.map_or(0, |rate| (amount * 1_000_000).div_ceil(rate.max(1)));
+        let for_message = micros(1, messages_per_s.or(session_messages_per_s));
+        let for_bytes = micros(bytes, bytes_per_s.or(session_bytes_per_s));
+        self.values.charge(name, for_message.max(for_bytes), now);
+    }
+
+    /// Returns the time before which a name gets no further retained message, if it is in debt.
+    pub(super) fn values_pause_until(&self, name: AccountId, now: Time) -> Option<Time> {
+        self.values.pauses_until(name, u64::from(self.limits.burst_ms) * 1000, now)
     }
 
     fn each_bucket(

@@ -24,7 +24,8 @@ use siphasher::sip128::SipHasher13;
 use super::catalog::Hash;
 use super::directives::{Directives, Header};
 use super::gate::Publish;
-use super::ids::Id;
+use super::ids::{ID_BYTES, Id};
+use super::ledger::{AccountId, Resource};
 use super::{Author, Keeper, Rights, StepError, StreamId};
 
 /// Hashes of one sender's id. `all` is the hash in the scope of the whole tenant. `name` is that in the scope of the subject
@@ -117,7 +118,7 @@ impl Keeper {
     }
 
     /// Remembers the id of a stream's newest message, which has the time `ns`.
-    pub(super) fn remember_id(&mut self, stream: StreamId, id: Scoped, seq: u64, ns: u64) {
+    pub(super) fn remember_id(&mut self, stream: StreamId, id: Scoped, seq: u64, ns: u64, payer: AccountId) {
         let hashes = match id {
             Scoped::Wide { all, .. } => [Some(all), None],
             Scoped::Narrow { claimed, agent, .. } => [Some(claimed), Some(agent)],
@@ -129,7 +130,8 @@ impl Keeper {
             _ => None,
         };
         for hash in hashes.into_iter().flatten() {
-            let row = self.ids.add(stream, Id { seq, ns, hash, is_shared: false, subject_tag });
+            let row = self.ids.add(stream, Id { seq, ns, hash, is_shared: false, subject_tag, payer });
+            self.ledger.charge(payer, Resource::Publishes, ID_BYTES);
             self.cache.touch(row);
         }
     }

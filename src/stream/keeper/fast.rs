@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::answers::error_json;
 use super::atomic::BatchKey;
 use super::directives::Directives;
+use super::ledger::AccountId;
 use super::publish::{BatchEnd, Receipt};
 use super::{Keeper, Operation, Owner, Progress, StepError, StreamId, done};
 
@@ -26,6 +27,7 @@ pub(super) struct FastBatches(BTreeMap<BatchKey, Batch>);
 
 #[derive(Clone, Debug)]
 struct Batch {
+    publisher: AccountId,
     /// Number of messages between two confirmations.
     flow: u64,
     allows_gaps: bool,
@@ -95,7 +97,7 @@ impl Keeper {
         let reply = self.read_reply(stream, operation)?;
         let key = self.batch_key(stream, reply.id, operation)?;
         // A step can be repeated, so this copy replaces the open batch only at the end.
-        let mut batch = self.fast_batch(stream, key, reply)?;
+        let mut batch = self.fast_batch(stream, key, reply, AccountId::of_sender(&*operation.rights))?;
         let message = operation.without_api_level().inspect_err(|_| _ = self.fast_batches.0.remove(&key))?;
         let directives = Directives::parse(&message.headers);
 
@@ -164,7 +166,13 @@ impl Keeper {
     }
 
     /// Returns the open batch of a message, or a new one.
-    fn fast_batch(&mut self, stream: StreamId, key: BatchKey, reply: Reply<'_>) -> Result<Batch, ApiError> {
+    fn fast_batch(
+        &mut self,
+        stream: StreamId,
+        key: BatchKey,
+        reply: Reply<'_>,
+        publisher: AccountId,
+    ) -> Result<Batch, ApiError> {
         let ends_at = self.now.plus_millis(BATCH_IDLE_MS_MAX);
         if let Some(batch) = self.fast_batches.0.get(&key) {
             return Ok(Batch { ends_at, ..batch.clone() });
@@ -172,14 +180,16 @@ impl Keeper {
         if reply.number != 1 {
             return Err(ErrorKind::UnknownFastBatch.into());
         }
-        let open = self.fast_batches.0.range(BatchKey::all_of(stream)).count();
-        self.cache.visit(open);
-        if open >= FAST_BATCHES_MAX {
+        // As with atomic batches, each client may have one beyond the limit.
+        let mut open = self.fast_batches.0.range(BatchKey::all_of(stream));
+        let count = open.clone().count();
+        self.cache.visit(count);
+        if count >= FAST_BATCHES_MAX && open.any(|(_, batch)| batch.publisher == publisher) {
             return Err(ErrorKind::TooManyFastBatches.into());
         }
-        self.check_memory(BATCH_BYTES)?;
+        self.check_publisher_memory(publisher, BATCH_BYTES)?;
         let Reply { flow, allows_gaps, .. } = reply;
-        Ok(Batch { flow, allows_gaps, last: 0, confirmed: 0, receipt: Receipt::default(), ends_at })
+        Ok(Batch { publisher, flow, allows_gaps, last: 0, confirmed: 0, receipt: Receipt::default(), ends_at })
     }
 
     fn report_progress(&mut self, operation: &Operation, batch: &Batch) {

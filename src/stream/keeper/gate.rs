@@ -19,6 +19,7 @@
 //! | republishing | the agent that has set it | read the message, and write the new subject | in turns, when it leaves |
 //! | delivery, get | the reader | read the message | as [`super::budget`] says |
 //! | queue of an MQTT session | its publisher, and its reader | still write the message, and read it | at its broker |
+//! | retained values for a subscription | its subscriber | read the message | afterwards; that client's scans pause |
 //! | marker | the store | | with the message that it replaces |
 //! | stored advisory | the store | | afterwards; the consumer pauses |
 //!
@@ -42,15 +43,18 @@ use std::sync::Arc;
 use glocal_core::access::bundle::Extent;
 use glocal_core::home::may_be_stored;
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::OUTBOX_ROOM_MS;
+use glocal_core::limits::{HEADERS_BYTES_MAX, OUTBOX_ROOM_MS};
 use glocal_core::mqtt::{RETAINED_PREFIX, ruled_name};
 use glocal_core::name::{RawFilter, RawName};
 use glocal_core::time::Time;
 
 pub(super) use self::claims::{Claim, check_direct_mirror};
 pub(super) use self::publishes::{Acknowledgements, Publish, check_retained_publish};
+use super::answers::rewrite;
 use super::budget::{Amount, Work};
 use super::directives::{Directives, Header};
+use super::ledger::AccountId;
+use super::writers::WRITER_HEADER;
 use super::{Author, ConsumerId, Keeper, Owner, Rights, StreamId};
 use crate::config::literal;
 use crate::rows::Stored;
@@ -144,6 +148,26 @@ impl Keeper {
     /// Gives the keeper the rights of its store, through which it finds those of the tenant's agents.
     pub(crate) fn set_rights(&mut self, store: Arc<dyn Rights>) {
         self.gate = Gate { store: Some(store), last_agent: None };
+    }
+
+    /// Returns the name of the tenant.
+    pub(super) fn tenant_name(&self) -> &str {
+        self.gate.store.as_ref().map_or("", |store| store.author().name())
+    }
+
+    /// Names the writer in a message that has not come by MQTT, if it is a retained one. The client's own claim is removed.
+    fn with_writer(&self, stream: StreamId, message: Stored, rights: &dyn Rights) -> Result<Stored, ApiError> {
+        /// Size of the first line of a header block, and of the line ends.
+        const FRAME_BYTES: usize = 16;
+        if !self.has_writers(stream, &message.subject) {
+            return Ok(message);
+        }
+        let AccountId(writer) = AccountId::of_sender(rights);
+        let value = format!("{writer:016x} 0 0 0");
+        if message.headers.len() + WRITER_HEADER.len() + value.len() + FRAME_BYTES > HEADERS_BYTES_MAX {
+            return Err(ApiError::message_too_large());
+        }
+        Ok(Stored { headers: rewrite(&message.headers, &[(WRITER_HEADER, &value)], &[]), ..message })
     }
 
     /// Charges a message that is being appended.

@@ -6,10 +6,14 @@ use std::num::NonZero;
 
 use super::audit::Findings;
 use super::catalog::Hash;
+use super::ledger::{AccountId, Ledger, Resource};
 use super::{Cache, StreamId};
 use crate::codec::{Read, Write};
 use crate::key::{Key, Kind};
 use crate::rows::INDEX_BLOCK;
+
+/// Estimated memory of one id, in bytes.
+pub(super) const ID_BYTES: u64 = 96;
 
 /// Hash of an entry that is no id. In a row, the ids before it are shared, and those after it are not.
 const SEPARATOR: Hash = Hash { high: 0, low: 0 };
@@ -32,6 +36,8 @@ pub(super) struct Id {
     pub(super) is_shared: bool,
     /// Short hash that recognises the subject of the message after its deletion. It is not stored.
     pub(super) subject_tag: Option<NonZero<u32>>,
+    /// Account of its publisher. It is not stored, so nobody pays for the ids from before a start.
+    pub(super) payer: AccountId,
 }
 
 /// Ids of one row. They leave the duplicate window together.
@@ -45,7 +51,12 @@ pub(super) struct Block {
 impl Ids {
     /// Returns the estimated memory in bytes.
     pub(super) fn bytes(&self) -> u64 {
-        (88 * self.count + 192 * self.blocks.len()) as u64
+        ID_BYTES * self.count as u64 + 192 * self.blocks.len() as u64
+    }
+
+    /// Charges all ids to a ledger that has none of them.
+    pub(super) fn charge_all(&self, ledger: &mut Ledger) {
+        self.blocks.values().flatten().for_each(|id| ledger.charge(id.payer, Resource::Publishes, ID_BYTES));
     }
 
     /// Returns the latest use of an id. It can be older than the duplicate window.
@@ -68,13 +79,14 @@ impl Ids {
         Some(Block { number: *number, newest_ns: ids.last()?.ns })
     }
 
-    pub(super) fn remove(&mut self, stream: StreamId, block: u64, cache: &mut Cache) {
+    pub(super) fn remove(&mut self, stream: StreamId, block: u64, cache: &mut Cache, ledger: &mut Ledger) {
         for id in self.blocks.remove(&(stream, block)).unwrap_or_default() {
             // A later message may have used the id again after the window.
             if self.sequences.get(&(stream, id.hash)) == Some(&id.seq) {
                 self.sequences.remove(&(stream, id.hash));
             }
             self.count -= 1;
+            ledger.credit(id.payer, Resource::Publishes, ID_BYTES);
             cache.visit(4);
         }
         cache.touch(stream.key(Kind::Ids, block, 0));
@@ -106,7 +118,10 @@ impl Ids {
             if hash == SEPARATOR {
                 is_shared = false;
             } else {
-                self.add(StreamId::of(key), Id { seq, ns, hash, is_shared, subject_tag: None });
+                self.add(
+                    StreamId::of(key),
+                    Id { seq, ns, hash, is_shared, subject_tag: None, payer: AccountId::NOBODY },
+                );
             }
         }
         Some(())

@@ -7,6 +7,7 @@ use glocal_core::jetstream::ApiError;
 use super::cache::READ_BYTES_PER_COST;
 use super::catalog::Spared;
 use super::gate::Admission;
+use super::ledger::Resource;
 use super::{Keeper, Owner, StepError, StreamId};
 use crate::config::Retention;
 use crate::key::Kind;
@@ -84,6 +85,7 @@ impl Keeper {
             self.check_from(stream, seq)?;
         }
         self.agenda.unsettle(stream, bytes / BYTES_PER_TRIM);
+        self.charge_writer(stream, message);
         self.note_appended(message);
         Ok(seq)
     }
@@ -110,6 +112,7 @@ impl Keeper {
         }
         self.prepare_uncount(stream, seq)?;
         self.is_schedule(stream, &entry)?;
+        self.payer_of(stream, &entry)?;
         Ok(Some(entry))
     }
 
@@ -118,6 +121,9 @@ impl Keeper {
         let mut state = self.state(stream)?;
         let Some(entry) = self.prepare_removal(stream, seq)? else { return Ok(false) };
         let is_schedule = self.is_schedule(stream, &entry)?;
+        if let Some(writer) = self.payer_of(stream, &entry)? {
+            self.ledger.credit_up_to(writer, Resource::Retained, entry.bytes);
+        }
         if seq == state.first {
             let next = self.entries(stream, seq + 1)?.first();
             state.first = next.map_or(state.last + 1, |next| next.seq);
@@ -165,6 +171,7 @@ impl Keeper {
     /// Deletes all messages at once. Later steps delete their rows. Rows of subjects do not change.
     pub(super) fn remove_all(&mut self, stream: StreamId) -> Result<(), ApiError> {
         self.catalog.resize(stream, 0);
+        self.credit_all_writers(stream);
         let state = self.state_mut(stream)?;
         let old = *state;
         *state = StateRow { first: old.last + 1, first_ns: 0, messages: 0, bytes: 0, ..old };

@@ -23,6 +23,14 @@ pub enum Author<'r> {
     Guest(&'r str),
 }
 
+impl<'r> Author<'r> {
+    /// Returns the name of the agent, or of the guest's tenant.
+    pub(super) const fn name(self) -> &'r str {
+        let (Self::Agent(name) | Self::Guest(name)) = self;
+        name
+    }
+}
+
 /// Rights of the agent that sent a message.
 ///
 /// If `is_own`, `is_store`, `is_administrator` or a method that begins with `may` returns false, that counts as a refusal, and is

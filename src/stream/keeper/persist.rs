@@ -207,6 +207,7 @@ impl Keeper {
     }
 
     fn open(&mut self) {
+        self.ids.charge_all(&mut self.ledger);
         // Delivery numbers never repeat, even if the rows come from a backup.
         self.catalog.tenant.delivery = self.catalog.tenant.delivery.max(self.clock.ns / 1000);
         for consumer in self.catalog.consumers.values_mut() {

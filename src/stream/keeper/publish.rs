@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use glocal_core::home::STREAMS_PREFIX;
 use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::mqtt::RETAINED_STREAM;
 use glocal_core::name::{RawFilter, RawName};
 
 use super::confirmation::Confirmation;
@@ -11,6 +12,7 @@ use super::directives::{Directives, Header};
 use super::duplicates::Scoped;
 use super::expiry::Ttl;
 use super::gate::{Admission, Publish, name_of};
+use super::ledger::AccountId;
 use super::path::check_expected_site;
 use super::results::Results;
 use super::room::{Ahead, Allowance, Shape};
@@ -132,7 +134,7 @@ impl Keeper {
                 self.finish_jobs(&results)?;
                 return Ok(Progress::Done(Receipt { seq, is_duplicate: true, total: None }));
             }
-            self.check_memory(0)?;
+            self.check_publisher_memory(AccountId::of_sender(&*operation.rights), 0)?;
         }
         self.check_results(&results)?;
         let prepared = done!(self.prepare(&publish, id, None)?);
@@ -157,10 +159,11 @@ impl Keeper {
         Ok(Progress::Done(receipt))
     }
 
-    /// Settles a stream with `discard: new` and a limit per subject, because the check for room needs the exact count of a subject.
+    /// Settles a stream whose check for room needs the exact row of a subject: one with `discard: new` and a limit per subject, or that
+    /// of the retained messages.
     pub(super) fn settle_for_room(&mut self, stream: StreamId) -> Result<Progress, StepError> {
         let config = &self.catalog.stream(stream)?.row.config;
-        if config.discard == Discard::New && config.max_msgs_per_subject > 0 {
+        if config.max_msgs_per_subject > 0 && (config.discard == Discard::New || config.name == RETAINED_STREAM) {
             return self.settle(stream);
         }
         Ok(Progress::Done(()))
@@ -204,6 +207,7 @@ impl Keeper {
     ) -> Result<(), StepError> {
         let stream = prepared.admission.stream();
         let message = prepared.admission.message();
+        self.check_writer(stream, message)?;
         let room = self.room_of_jobs(results, stream, message, ahead)?;
         let shape = prepared.blind_shape.clone().unwrap_or_else(|| Shape::of(message));
         match self.check_shape(stream, &shape, Allowance { is_rollup: prepared.rollup.is_some(), ..room }) {
@@ -236,7 +240,10 @@ impl Keeper {
             None => {}
         }
         if let Some(id) = prepared.id {
-            self.remember_id(stream, id, seq, admission.message().ns);
+            self.remember_id(stream, id, seq, admission.message().ns, AccountId::of_sender(rights));
+        }
+        if self.has_writers(stream, &admission.message().subject) {
+            self.ledger.introduce(rights.author().name());
         }
         self.catalog.tenant.published += 1;
         let total = prepared.counter.as_ref().filter(|_| prepared.blind_shape.is_none()).map(|counter| counter.total());

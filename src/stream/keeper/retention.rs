@@ -63,7 +63,7 @@ impl Keeper {
         } else if let Some(block) = oldest_ids
             && is_due(ids_ns)
         {
-            self.ids.remove(stream_id, block.number, &mut self.cache);
+            self.ids.remove(stream_id, block.number, &mut self.cache, &mut self.ledger);
         } else if state.unswept != 0 {
             // This comes before the schedules, because purged ones have rows until they are swept.
             self.sweep(stream_id)?;

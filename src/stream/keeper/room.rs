@@ -116,11 +116,17 @@ fn exceeds(value: u64, max: i64) -> bool {
 
 impl Keeper {
     /// Checks all limits that refuse a new message.
-    pub(super) fn check_room(&self, stream: StreamId, message: &Stored, allowance: Allowance) -> Result<(), StepError> {
+    pub(super) fn check_room(
+        &mut self,
+        stream: StreamId,
+        message: &Stored,
+        allowance: Allowance,
+    ) -> Result<(), StepError> {
+        self.check_writer(stream, message)?;
         self.check_shape(stream, &Shape::of(message), allowance)
     }
 
-    /// Same as [`Self::check_room`], without the message itself.
+    /// Checks the limits of the stream, of the tenant and of the disk.
     pub(super) fn check_shape(
         &self,
         stream_id: StreamId,

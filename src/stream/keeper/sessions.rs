@@ -19,7 +19,9 @@
 //! | --- | --- |
 //! | `host` | the calls of the keeper |
 //! | `rows`, `entry` | stored forms |
-//! | `queues`, `filters`, `table` | the queues; the filters with their holders; the retained messages |
+//! | `queues`, `trim`, `authors` | the queues, and their limits |
+//! | `filters`, `unused`, `table` | the filters with their holders; those without subscribers; the retained messages |
+//! | `accounts` | the memory that each name holds |
 //! | `clients`, `subscriptions`, `deliver` | sessions of clients |
 //! | `ending` | their end by an operator or an administrator |
 //! | `publish`, `fan_out`, `scan` | a new message; its way into the queues; retained messages for a new filter |
@@ -33,9 +35,12 @@ use glocal_core::access::bundle::MqttTerms;
 use glocal_core::mqtt::stored::{Attachment, Event, Notice, Request, StoreState};
 use glocal_core::time::{Time, Timers};
 
+use super::ledger::AccountId;
 use super::{Keeper, MissingRows, Operation, Progress, StepError, done};
 
+mod accounts;
 mod audit;
+mod authors;
 mod clients;
 mod deliver;
 mod ending;
@@ -52,6 +57,8 @@ mod rows;
 mod scan;
 mod subscriptions;
 mod table;
+mod trim;
+mod unused;
 
 use clients::Client;
 pub(super) use ending::Ending;
@@ -61,9 +68,9 @@ use maintenance::Maintenance;
 use peers::Peer;
 pub(super) use peers::is_peer_request;
 use queues::Queues;
-pub use report::{Receiver, SessionReport, SessionsReport};
-use scan::Scans;
-use table::Table;
+pub use report::{HolderReport, Receiver, SessionReport, SessionsReport};
+use scan::{OwedValues, Scans};
+use trim::Trimming;
 
 /// Number of a session, which is also that of its queue.
 type Number = u32;
@@ -85,19 +92,21 @@ pub(super) struct Sessions {
     peers: BTreeMap<Number, Box<Peer>>,
     last_number: Number,
     queues: Queues,
+    trimming: Trimming,
     filters: Filters,
-    table: Table,
     /// Messages that are not in all their queues yet. Every other change waits for them.
     fan_outs: VecDeque<FanOut>,
     scans: BTreeMap<Number, Scans>,
+    /// Scans that the rows name, until the start begins them again.
+    owed: Vec<(Number, OwedValues)>,
     /// Sessions that may be able to send.
     ready: BTreeSet<Number>,
+    /// Sessions that wait until their account has less in flight.
+    waiting: BTreeSet<(AccountId, Number)>,
     /// Peers with entries that this store has not taken yet.
     inbound: BTreeSet<Number>,
     timers: Timers<Number>,
     maintenance: Maintenance,
-    /// Estimated memory of sessions, filters and pending values, in bytes.
-    memory_bytes: u64,
 }
 
 impl Sessions {
@@ -113,15 +122,16 @@ impl Sessions {
             peers: BTreeMap::new(),
             last_number: 0,
             queues: Queues::default(),
+            trimming: Trimming::default(),
             filters: Filters::default(),
-            table: Table::default(),
             fan_outs: VecDeque::new(),
             scans: BTreeMap::new(),
+            owed: Vec::new(),
             ready: BTreeSet::new(),
+            waiting: BTreeSet::new(),
             inbound: BTreeSet::new(),
             timers: Timers::default(),
             maintenance: Maintenance::default(),
-            memory_bytes: 0,
         }
     }
 
@@ -148,17 +158,17 @@ impl Sessions {
 
     /// Makes one step towards the state in which all messages are in their queues, and all queues keep their limits.
     fn catch_up(&mut self, keeper: &mut Keeper) -> Result<Progress, MissingRows> {
-        if !self.queues.is_overfull() {
+        if !self.trimming.is_due() {
             self.fan_out(keeper);
         }
-        if self.queues.is_overfull() {
+        if self.trimming.is_due() {
             self.trim(keeper)?;
         }
         Ok(if self.is_behind() { Progress::More } else { Progress::Done(()) })
     }
 
     fn is_behind(&self) -> bool {
-        !self.fan_outs.is_empty() || self.queues.is_overfull()
+        !self.fan_outs.is_empty() || self.trimming.is_due()
     }
 
     /// Returns a number that no session and no queue has.
@@ -170,11 +180,6 @@ impl Sessions {
                 return number;
             }
         }
-    }
-
-    /// Returns true if the store may take this much more memory.
-    const fn has_memory(&self, keeper: &Keeper, bytes: u64) -> bool {
-        self.memory_bytes + bytes <= keeper.memory_bytes_max
     }
 
     /// Tells the broker of a new state.
@@ -205,9 +210,4 @@ fn tolerate<T>(result: Result<T, StepError>) -> Result<Option<T>, MissingRows> {
         Err(StepError::Refused(_)) => Ok(None),
         Err(StepError::Missing(range)) => Err(MissingRows(range)),
     }
-}
-
-/// Returns a part of a size.
-fn percent_of(bytes: u64, percent: u8) -> u64 {
-    bytes / 100 * u64::from(percent)
 }

@@ -60,6 +60,7 @@ mod session_drops;
 mod session_model;
 mod sessions;
 mod settings;
+mod shares;
 mod sources;
 mod stores;
 mod strict;
@@ -343,7 +344,8 @@ impl Home {
     /// Stops the home and starts it again with the stored rows.
     pub(super) fn restart(&mut self) {
         let gate = std::mem::take(&mut self.keeper.gate);
-        self.keeper = Keeper { gate, ..Keeper::new(self.keeper.quota, 8) };
+        let memory_bytes_max = self.keeper.memory_bytes_max;
+        self.keeper = Keeper { gate, memory_bytes_max, ..Keeper::new(self.keeper.quota, 8) };
         self.keeper.set_mqtt(self.mqtt);
     }
 

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::answers::{Page, merged};
 use super::catalog::{Stream, config_bytes};
+use super::ledger::{AccountId, Resource};
 use super::source::SOURCE_BYTES;
 use super::{ConsumerId, Keeper, Operation, Owner, Progress, Quota, StepError, StreamId, done};
 
@@ -143,6 +144,19 @@ impl Keeper {
     /// Checks that there is memory for a configuration or a message id. These leave a quarter to pulls and leases.
     pub(super) fn check_memory(&self, bytes: u64) -> Result<(), ApiError> {
         if self.memory_bytes() + bytes < self.memory_bytes_max / 4 * 3 { Ok(()) } else { Err(ApiError::no_memory()) }
+    }
+
+    /// Checks that there is memory for a publisher's message id or batch. Names that hold little of it have a further eighth of the
+    /// memory, so a flood of ids does not lock them out.
+    pub(super) fn check_publisher_memory(&mut self, publisher: AccountId, bytes: u64) -> Result<(), ApiError> {
+        let Err(error) = self.check_memory(bytes) else { return Ok(()) };
+        let eighth = self.memory_bytes_max / 8;
+        let free = (7 * eighth).checked_sub(self.memory_bytes() + bytes);
+        if free.is_some_and(|free| self.ledger.is_modest(publisher, Resource::Publishes, bytes, free, 2 * eighth)) {
+            return Ok(());
+        }
+        self.ledger.refuse(publisher);
+        Err(error)
     }
 
     /// Checks that there is memory to open this many messages at once.

@@ -74,7 +74,7 @@ impl Keeper {
         }
         let headers = if self.catalog.stream(stream)?.row.config.stores_sender() {
             // Readers of this stream trust that the named sender has written to the message's subject. The original publisher has not.
-            let mover = agent.and_then(|agent| agent.sender());
+            let mover = agent.as_ref().and_then(|agent| agent.sender());
             facts.extend(mover.as_deref().map(|mover| (SENDER_HEADER, mover)));
             facts.push((Header::DeadSender.name(), sender::read(&message.headers).unwrap_or_default()));
             headers::of_letter(&without_sender(message.headers.clone()), &facts)
@@ -82,6 +82,10 @@ impl Keeper {
             headers::of_letter(&message.headers, &facts)
         };
         let message = Stored { subject, ns: self.clock.ns, headers, payload: message.payload };
+        let message = match agent.or_else(|| self.gate.store.clone()) {
+            Some(writer) => self.with_writer(stream, message, &*writer)?,
+            None => message,
+        };
         Ok(Admission { stream, message, payment: Payment::Afterwards(Work::Failure, Some(id)) })
     }
 
@@ -122,6 +126,7 @@ impl Keeper {
             headers::of_letter(&letter.headers, &[])
         };
         let message = Stored { subject, ns: self.clock.ns, headers, payload: letter.payload.clone() };
+        let message = self.with_writer(stream, message, rights)?;
         let payment = self.await_turn(Work::Failure, Owner::LongRequests, stream, message.size())?;
         Ok(Some(Admission { stream, message, payment }))
     }

@@ -229,6 +229,7 @@ impl Keeper {
         if self.catalog.stream(stream)?.row.config.stores_sender() {
             message.headers = with_sender(&message.headers, rights)?;
         }
+        let message = self.with_writer(stream, message, rights)?;
         Ok(Admission { stream, message, payment: Payment::ByOperation })
     }
 
@@ -244,6 +245,7 @@ impl Keeper {
         }
         let subject = self.rename(stream, &message.subject)?.unwrap_or(message.subject);
         let message = Stored { subject, headers: headers::of_republished(&message.headers), ..message };
+        let message = self.with_writer(stream, message, sender)?;
         Ok(Admission { stream, message, payment: Payment::ByOperation })
     }
 

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use crate::keeper::directives::{Directives, Header};
 use crate::keeper::expiry::Ttl;
 use crate::keeper::gate::name_of;
+use crate::keeper::ledger::AccountId;
 use crate::keeper::{Keeper, Operation, Progress, Rights, StepError, StreamId, done};
 use crate::key::Kind;
 use crate::protocol::{Message, MigrationBatch};
@@ -118,7 +119,7 @@ impl Keeper {
             self.sign_schedule(stream.key(Kind::Schedule, due_ns, message.seq), name_of(rights));
         }
         if let Some(id) = id {
-            self.remember_id(stream, id, message.seq, ns);
+            self.remember_id(stream, id, message.seq, ns, AccountId::NOBODY);
         }
         Ok(())
     }

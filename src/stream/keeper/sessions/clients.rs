@@ -9,11 +9,19 @@ use glocal_core::limits::{MQTT_STEP_ITEMS_MAX, MQTT_STORED_SESSION_BYTES};
 use glocal_core::mqtt::stored::{Attachment, Event, Notice, Open, Opened, StoreState, Subscription, Will};
 use glocal_core::time::Time;
 
+use super::accounts::name_in_key;
 use super::{Number, Sessions};
+use crate::keeper::ledger::{AccountId, Resource};
 use crate::keeper::{Keeper, MissingRows, Progress, StepError, done};
 
 /// Estimated memory of one packet id in a set, in bytes.
 pub(super) const PACKET_ID_BYTES: u64 = 16;
+
+/// Number of open packet ids for which a session needs no room, so that QoS 2 works for a name at its limit.
+pub(super) const FREE_PACKET_IDS: usize = 8;
+
+/// Size up to which the will of a resumed session needs no room, in bytes. A name above its limit can still use what it has.
+const SMALL_WILL_BYTES: u64 = 512;
 
 /// Use of a packet id that a session has yet to complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,6 +47,8 @@ pub(super) struct StoredWill {
 #[derive(Debug, Default)]
 pub(super) struct Client {
     pub(super) key: Arc<str>,
+    /// Account of the name in its key.
+    pub(super) account: AccountId,
     /// Credential of its last connection.
     pub(super) credential: Bytes,
     /// True if the session has rows besides those of its queue.
@@ -57,15 +67,25 @@ pub(super) struct Client {
     pub(super) attached_from: u64,
     /// See [`Open::live_until`].
     pub(super) live_until: Time,
+    /// Latest time of a publish of this session that was refused for lack of memory.
+    pub(super) gap_at: Option<Time>,
     /// True if the session has ended, and only its rows are left.
     pub(super) has_ended: bool,
 }
 
 impl Client {
+    pub(super) fn new(key: Arc<str>, is_persistent: bool) -> Self {
+        let account = AccountId::of(name_in_key(&key));
+        Self { key, account, is_persistent, ..Self::default() }
+    }
+
     /// Returns the estimated memory without subscriptions and packet ids, in bytes.
     pub(super) fn bytes(&self) -> u64 {
-        let will_bytes = self.will.as_ref().map_or(0, |will| will.will.message.len());
-        MQTT_STORED_SESSION_BYTES + (self.key.len() + self.credential.len() + will_bytes) as u64
+        MQTT_STORED_SESSION_BYTES + (self.key.len() + self.credential.len()) as u64 + self.will_bytes()
+    }
+
+    fn will_bytes(&self) -> u64 {
+        self.will.as_ref().map_or(0, |will| will.will.message.len() as u64)
     }
 
     fn will_due(&self) -> Option<Time> {
@@ -84,6 +104,7 @@ impl Sessions {
             keeper.notify_now(Notice::Event(attachment, Event::Declined));
             return Ok(Progress::Done(()));
         }
+        self.admit_open(keeper, open)?;
         let resumed = done!(self.take_over(keeper, open)?);
         let number = match resumed {
             Some(number) => number,
@@ -120,6 +141,17 @@ impl Sessions {
         Ok(Progress::Done(()))
     }
 
+    /// Checks that a name has the memory for a new connection. A refusal leaves its earlier session as it is.
+    fn admit_open(&mut self, keeper: &mut Keeper, open: &Open) -> Result<(), ApiError> {
+        let will_bytes = open.will.as_ref().map_or(0, |will| will.message.len() as u64);
+        let bytes = match self.by_key.get(&open.key).and_then(|number| self.clients.get(number)) {
+            Some(known) if will_bytes <= known.will_bytes().max(SMALL_WILL_BYTES) => return Ok(()),
+            Some(known) => will_bytes - known.will_bytes(),
+            None => MQTT_STORED_SESSION_BYTES + (open.key.len() + open.credential.len()) as u64 + will_bytes,
+        };
+        if self.admit(keeper, AccountId::of(name_in_key(&open.key)), bytes) { Ok(()) } else { Err(no_memory()) }
+    }
+
     /// Takes a session from its earlier connection. Returns it if it goes on, and ends it otherwise.
     fn take_over(&mut self, keeper: &mut Keeper, open: &Open) -> Result<Progress<Option<Number>>, MissingRows> {
         let Some((&number, client)) = self.by_key.get(&open.key).and_then(|number| self.clients.get_key_value(number))
@@ -138,22 +170,19 @@ impl Sessions {
         Ok(Progress::Done(Some(number)))
     }
 
-    fn add_client(&mut self, keeper: &Keeper, open: &Open) -> Result<Number, ApiError> {
+    fn add_client(&mut self, keeper: &mut Keeper, open: &Open) -> Result<Number, ApiError> {
         let is_persistent = open.expiry_seconds > 0;
-        let client = Client { key: Arc::clone(&open.key), is_persistent, ..Client::default() };
+        let client = Client::new(Arc::clone(&open.key), is_persistent);
         if is_persistent && keeper.is_full {
             return Err(ApiError::no_storage());
         }
-        if !self.has_memory(keeper, client.bytes()) {
-            return Err(ApiError::no_memory());
-        }
+        keeper.ledger.charge(client.account, Resource::Memory, client.bytes());
         let number = self.next_number();
         self.insert_client(number, client);
         Ok(number)
     }
 
     pub(super) fn insert_client(&mut self, number: Number, client: Client) {
-        self.memory_bytes += client.bytes();
         self.by_key.insert(Arc::clone(&client.key), number);
         self.clients.insert(number, Box::new(client));
     }
@@ -161,9 +190,9 @@ impl Sessions {
     /// Changes the fields of a session that its row has.
     pub(super) fn change_client(&mut self, keeper: &mut Keeper, number: Number, change: impl FnOnce(&mut Client)) {
         let Some(client) = self.clients.get_mut(&number) else { return };
-        self.memory_bytes -= client.bytes();
+        let old_bytes = client.bytes();
         change(client);
-        self.memory_bytes += client.bytes();
+        keeper.ledger.transfer(Resource::Memory, (client.account, old_bytes), (client.account, client.bytes()));
         if client.is_persistent {
             client.store(keeper, number);
         }
@@ -200,7 +229,9 @@ impl Sessions {
             return;
         };
         self.attached.remove(&attachment);
-        self.queues.rewind(number);
+        self.queues.rewind(&mut keeper.ledger, number);
+        self.waiting.remove(&(self.account_of(number), number));
+        self.wake_waiting(number);
         if is_told {
             keeper.notify_now(Notice::Event(attachment, Event::Detached));
         }
@@ -277,7 +308,7 @@ impl Sessions {
             } else if let Some(&id) = client.packet_ids.first() {
                 self.set_packet_id(keeper, number, id, false);
             } else {
-                self.memory_bytes -= client.bytes();
+                keeper.ledger.credit(client.account, Resource::Memory, client.bytes());
                 self.clients.remove(&number);
             }
         }
@@ -288,8 +319,11 @@ impl Sessions {
         let Some(client) = self.clients.get_mut(&number) else { return false };
         let has_changed = if is_used { client.packet_ids.insert(id) } else { client.packet_ids.remove(&id) };
         if has_changed {
-            self.memory_bytes =
-                if is_used { self.memory_bytes + PACKET_ID_BYTES } else { self.memory_bytes - PACKET_ID_BYTES };
+            if is_used {
+                keeper.ledger.charge(client.account, Resource::Memory, PACKET_ID_BYTES);
+            } else {
+                keeper.ledger.credit(client.account, Resource::Memory, PACKET_ID_BYTES);
+            }
             if client.is_persistent {
                 id.store(keeper, number, is_used);
             }
@@ -306,4 +340,11 @@ impl Sessions {
             keeper.notify(Notice::Event(attachment, Event::Released(id)));
         }
     }
+}
+
+/// Returns the refusal of a name that holds too much memory.
+pub(super) fn no_memory() -> ApiError {
+    let description =
+        "this client's sessions hold their part of the tenant's memory: end some, or allow the tenant more";
+    ApiError { description: description.into(), ..ApiError::no_memory() }
 }

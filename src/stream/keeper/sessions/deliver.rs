@@ -2,16 +2,17 @@
 
 use bytes::Bytes;
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::{MQTT_STEP_ITEMS_MAX, MQTT_WINDOW_BYTES_MAX, MQTT_WINDOW_MESSAGES_MAX};
+use glocal_core::limits::{MQTT_STEP_ITEMS_MAX, MQTT_STORE_RETRY_MS, MQTT_WINDOW_BYTES_MAX, MQTT_WINDOW_MESSAGES_MAX};
 use glocal_core::mqtt::message::Message;
 use glocal_core::mqtt::stored::{Acknowledgement, Attachment, Delivery, Event, Notice, STORED_PACKET_IDS, packet_id};
 use glocal_core::mqtt::{RETAIN_HEADER, class_of};
 
-use super::clients::PacketId;
+use super::clients::{FREE_PACKET_IDS, PACKET_ID_BYTES, PacketId};
 use super::entry::{Audience, ForClient};
-use super::queues::Amount;
+use super::queues::Slot;
 use super::{Number, Sessions};
 use crate::keeper::headers::raw_value;
+use crate::keeper::ledger::{AccountId, Resource};
 use crate::keeper::{Keeper, MissingRows, Progress};
 
 /// Message for one client.
@@ -29,17 +30,20 @@ impl Sessions {
     /// Queues a message once for all of a client's matching subscriptions, which have these ids.
     pub(super) fn offer(&mut self, keeper: &mut Keeper, number: Number, ids: &[u64], offer: Offer<'_>) {
         let Some(entry) = self.entry_for(keeper, number, ids, offer) else { return };
-        let value = entry.encode();
-        let bytes = value.len() as u64;
-        let Some(attachment) = self.clients.get(&number).map(|client| client.attachment) else { return };
+        let Some((attachment, account)) = self.clients.get(&number).map(|client| (client.attachment, client.account))
+        else {
+            return;
+        };
         let next = self.queues.get(number).map_or(0, |queue| queue.next);
         let is_caught_up = self.queues.get(number).is_none_or(|queue| queue.cursor == next);
-        let attachment = attachment.filter(|_| is_caught_up && self.may_send(number, next));
+        let attachment = attachment.filter(|_| is_caught_up && self.may_send(keeper, number, next));
 
-        let limit = Amount { messages: self.terms.backlog_messages.into(), bytes: self.terms.backlog_bytes };
-        let seq = self.queues.append(&mut keeper.cache, number, value, limit);
-        if let Some(attachment) = attachment {
-            self.send(keeper, (number, attachment), (seq, bytes), entry);
+        let slot = self.queues.append(keeper, number, account, entry.encode());
+        match attachment {
+            Some(attachment) if self.admit_delivery(keeper, number, account) => {
+                self.send(keeper, (number, attachment), slot, entry)
+            }
+            _ => self.limit_backlog(number, slot.bytes),
         }
     }
 
@@ -90,9 +94,13 @@ impl Sessions {
     }
 
     /// Returns true if the window has room for an entry, and its packet id is free.
-    fn may_send(&self, number: Number, seq: u64) -> bool {
-        let is_releasing = |client: &super::Client| client.packet_ids.contains(&PacketId::Releasing(packet_id(seq)));
-        if self.clients.get(&number).is_none_or(|client| is_releasing(client)) {
+    fn may_send(&self, keeper: &Keeper, number: Number, seq: u64) -> bool {
+        let Some(client) = self.clients.get(&number) else { return false };
+        // A client that completes no delivery of QoS 2 would make the store hold ever more ids.
+        let lacks_memory = client.packet_ids.len() >= FREE_PACKET_IDS
+            && matches!(client.packet_ids.last(), Some(PacketId::Releasing(_)))
+            && !keeper.has_memory_for(client.account, PACKET_ID_BYTES);
+        if lacks_memory || client.packet_ids.contains(&PacketId::Releasing(packet_id(seq))) {
             return false;
         }
         self.queues.get(number).is_none_or(|queue| {
@@ -103,15 +111,39 @@ impl Sessions {
         })
     }
 
-    fn send(
-        &mut self,
-        keeper: &mut Keeper,
-        (number, attachment): (Number, Attachment),
-        (seq, bytes): (u64, u64),
-        entry: ForClient,
-    ) {
+    /// Returns true if an account may have one more entry in flight. Otherwise the session waits for its turn.
+    ///
+    /// No limit can drop these entries. So an account has no more of them than is left for the others, but always one.
+    fn admit_delivery(&mut self, keeper: &Keeper, number: Number, account: AccountId) -> bool {
+        let bytes_max = self.queues_bytes_max(keeper);
+        let is_admitted = keeper.ledger.admits(account, Resource::InFlight, 0, bytes_max)
+            || keeper.ledger.held(account, Resource::InFlight) == 0;
+        if !is_admitted {
+            self.waiting.insert((account, number));
+            // Room that other accounts give back wakes nobody.
+            self.timers.wake(number, keeper.now.plus_millis(MQTT_STORE_RETRY_MS));
+        }
+        is_admitted
+    }
+
+    /// Gives the turn to the next waiting session of the same account.
+    pub(super) fn wake_waiting(&mut self, number: Number) {
+        if self.waiting.is_empty() {
+            return;
+        }
+        let account = self.account_of(number);
+        let later = self.waiting.range((account, number)..=(account, Number::MAX));
+        let earlier = self.waiting.range((account, 0)..(account, number));
+        if let Some(&next) = later.chain(earlier).find(|(_, other)| *other != number) {
+            self.waiting.remove(&next);
+            self.ready.insert(next.1);
+        }
+    }
+
+    fn send(&mut self, keeper: &mut Keeper, (number, attachment): (Number, Attachment), slot: Slot, entry: ForClient) {
         let ForClient { ns, qos, is_retained, wants_sender, ids, message } = entry;
-        let is_repeat = self.queues.send(&mut keeper.cache, number, seq, bytes);
+        let seq = slot.seq;
+        let is_repeat = self.queues.send(keeper, number, slot);
         let age_ns = keeper.clock.ns.saturating_sub(keeper.clock.past(ns));
         let age_seconds = u32::try_from(age_ns / 1_000_000_000).unwrap_or(u32::MAX);
         let delivery = Delivery { seq, qos, is_retained, wants_sender, is_repeat, age_seconds, ids, message };
@@ -121,47 +153,65 @@ impl Sessions {
 
     /// Sends waiting entries of a client, as far as its window has room.
     pub(super) fn send_backlog(&mut self, keeper: &mut Keeper, number: Number) -> Result<Progress, MissingRows> {
-        let Some((attachment, attached_from)) =
-            self.clients.get(&number).and_then(|client| Some((client.attachment?, client.attached_from)))
+        let Some((attachment, attached_from, account)) = self
+            .clients
+            .get(&number)
+            .and_then(|client| Some((client.attachment?, client.attached_from, client.account)))
         else {
             return Ok(Progress::Done(()));
         };
         for _ in 0..MQTT_STEP_ITEMS_MAX {
             // A full window needs no read.
             let has_room = self.queues.get(number).is_some_and(|queue| queue.in_flight_bytes < MQTT_WINDOW_BYTES_MAX);
-            let found = if has_room { self.queues.peek(&mut keeper.cache, number)? } else { None };
-            let Some(found) = found.filter(|found| self.may_send(number, found.seq)) else {
+            let has_entries = self.queues.get(number).is_some_and(|queue| queue.cursor < queue.next);
+            if has_room && has_entries && !self.admit_delivery(keeper, number, account) {
+                return Ok(Progress::Done(()));
+            }
+            let found = if has_room { self.queues.peek(keeper, number)? } else { None };
+            let Some(found) = found.filter(|found| self.may_send(keeper, number, found.slot.seq)) else {
+                self.wake_waiting(number);
                 return Ok(Progress::Done(()));
             };
             let entry = ForClient::decode(&found.value);
-            let was_sent = self.queues.get(number).is_some_and(|queue| found.seq < queue.sent);
             let reason = match entry.as_ref().and_then(|entry| Some((entry, Message::decode(&entry.message)?))) {
                 None => Some(DropReason::Damaged),
-                Some((entry, _)) if entry.qos == 0 && found.seq < attached_from => Some(DropReason::Parked),
+                Some((entry, _)) if entry.qos == 0 && found.slot.seq < attached_from => Some(DropReason::Parked),
                 Some((entry, message)) => (!keeper.may_pass_on(&message, entry.ns)).then_some(DropReason::Revoked),
             };
             if let Some(reason) = reason {
                 keeper.count_dropped_in(class_of(entry.as_ref().map_or(1, |entry| entry.qos)), reason, 1);
-                self.queues.remove(&mut keeper.cache, number, found.seq, found.bytes());
-                // The client may hold the packet id, and would take a later message with it for a repeat.
-                if was_sent && entry.is_some_and(|entry| entry.qos == 2) {
-                    self.begin_release(keeper, (number, attachment), found.seq);
-                }
+                self.remove_undelivered(keeper, number, found.slot, entry.as_ref());
             } else if let Some(entry) = entry {
-                self.send(keeper, (number, attachment), (found.seq, found.bytes()), entry);
+                self.send(keeper, (number, attachment), found.slot, entry);
             }
         }
         Ok(Progress::More)
+    }
+
+    /// Deletes an entry that is not in flight, and that its client will not get.
+    pub(super) fn remove_undelivered(
+        &mut self,
+        keeper: &mut Keeper,
+        number: Number,
+        slot: Slot,
+        entry: Option<&ForClient>,
+    ) {
+        let was_sent = self.queues.get(number).is_some_and(|queue| slot.seq < queue.sent);
+        self.queues.remove(keeper, number, slot);
+        // The client may hold the packet id, and would take a later message with it for a repeat.
+        if was_sent && entry.is_some_and(|entry| entry.qos == 2) {
+            self.begin_release(keeper, number, slot.seq);
+        }
     }
 
     pub(super) fn acknowledge(&mut self, keeper: &mut Keeper, attachment: Attachment, list: &[Acknowledgement]) {
         let Some(&number) = self.attached.get(&attachment) else { return };
         for acknowledgement in list {
             match *acknowledgement {
-                Acknowledgement::Done(seq) => _ = self.queues.confirm(&mut keeper.cache, number, seq),
+                Acknowledgement::Done(seq) => _ = self.queues.confirm(keeper, number, seq),
                 Acknowledgement::Received(seq) => {
-                    if self.queues.confirm(&mut keeper.cache, number, seq).is_some() {
-                        self.begin_release(keeper, (number, attachment), seq);
+                    if self.queues.confirm(keeper, number, seq).is_some() {
+                        self.begin_release(keeper, number, seq);
                     }
                 }
                 Acknowledgement::Complete(id) => _ = self.set_packet_id(keeper, number, PacketId::Releasing(id), false),
@@ -170,11 +220,15 @@ impl Sessions {
         if self.scans.contains_key(&number) || self.queues.get(number).is_some_and(|queue| queue.cursor < queue.next) {
             self.ready.insert(number);
         }
+        self.wake_waiting(number);
     }
 
-    fn begin_release(&mut self, keeper: &mut Keeper, (number, attachment): (Number, Attachment), seq: u64) {
+    /// Notes that the delivery of an entry needs a `PUBREL`. An absent client gets it when it returns.
+    fn begin_release(&mut self, keeper: &mut Keeper, number: Number, seq: u64) {
         let id = packet_id(seq);
         self.set_packet_id(keeper, number, PacketId::Releasing(id), true);
-        keeper.notify(Notice::Event(attachment, Event::Received(id)));
+        if let Some(attachment) = self.clients.get(&number).and_then(|client| client.attachment) {
+            keeper.notify(Notice::Event(attachment, Event::Received(id)));
+        }
     }
 }

@@ -9,6 +9,7 @@ use glocal_core::mqtt::stored::Takers;
 use glocal_core::name::{Class, RawFilter};
 
 use crate::codec::{Read, Write as _};
+use crate::keeper::ledger::AccountId;
 
 /// Sessions that get a message, and the way in which they get it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,8 +124,7 @@ pub(super) enum Item {
     /// Only [`ForPeer::seen`] counts. An item of a later release reads as this one.
     Nothing,
     Message(Audience, Loss, Bytes),
-    /// The sender's new demand for a filter, with true if it needs the filter's retained messages.
-    Want(RawFilter, Want, bool),
+    Want(WantChange),
     /// Digest of all demands of the sender. A receiver that has other ones answers with [`Self::AskList`].
     Check(u64),
     AskList,
@@ -136,6 +136,20 @@ pub(super) enum Item {
     ValuesEnd(RawFilter),
     /// The home's rows are from a backup, which lacks the entries of the last so many milliseconds.
     Restored(u64),
+    /// The home has no room for a filter without subscribers, and sends its retained messages no longer.
+    Unfollowed(RawFilter),
+}
+
+/// New demand of a store for a filter.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct WantChange {
+    pub(super) filter: RawFilter,
+    pub(super) want: Want,
+    /// True if the store needs the filter's retained messages.
+    pub(super) needs_values: bool,
+    /// Name that pays for the filter. It is `None` if several names hold it, or if the store is of release 0.7.0. The store itself
+    /// then pays.
+    pub(super) payer: Option<AccountId>,
 }
 
 impl Item {
@@ -166,8 +180,9 @@ impl ForPeer {
                 out.number(1).number(*audience as u64).number(*loss as u64).extend_from_slice(message);
                 &mut out
             }
-            Item::Want(filter, want, needs_values) => {
-                out.number(2).bytes(filter.as_str().as_bytes()).number(*want as u64).number((*needs_values).into())
+            Item::Want(WantChange { filter, want, needs_values, payer }) => {
+                out.number(2).bytes(filter.as_str().as_bytes()).number(*want as u64).number((*needs_values).into());
+                if let Some(AccountId(payer)) = payer { out.number(*payer) } else { &mut out }
             }
             Item::Check(digest) => out.number(3).number(*digest),
             Item::AskList => out.number(4),
@@ -176,6 +191,7 @@ impl ForPeer {
             Item::ValuesBegin(filter) => out.number(7).bytes(filter.as_str().as_bytes()),
             Item::ValuesEnd(filter) => out.number(8).bytes(filter.as_str().as_bytes()),
             Item::Restored(lost_ms) => out.number(9).number(*lost_ms),
+            Item::Unfollowed(filter) => out.number(20).bytes(filter.as_str().as_bytes()),
         };
         out
     }
@@ -192,7 +208,12 @@ impl ForPeer {
         let seen = read.number()?;
         let item = match read.number()? {
             1 => Item::Message(variant(read, &Audience::ALL)?, variant(read, &Loss::ALL)?, body.slice_ref(read.0)),
-            2 => Item::Want(filter(read)?, variant(read, &Want::ALL)?, read.number()? != 0),
+            2 => Item::Want(WantChange {
+                filter: filter(read)?,
+                want: variant(read, &Want::ALL)?,
+                needs_values: read.number()? != 0,
+                payer: read.number().map(AccountId),
+            }),
             3 => Item::Check(read.number()?),
             4 => Item::AskList,
             5 => Item::ListBegin,
@@ -200,6 +221,7 @@ impl ForPeer {
             7 => Item::ValuesBegin(filter(read)?),
             8 => Item::ValuesEnd(filter(read)?),
             9 => Item::Restored(read.number()?),
+            20 => Item::Unfollowed(filter(read)?),
             _ => Item::Nothing,
         };
         Some(Self { seen, item })

@@ -4,17 +4,14 @@
 //! last receiver has it. So after a kill, every receiver still gets it once.
 
 use bytes::Bytes;
-use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::{MQTT_FAN_OUT_COST_MAX, MQTT_OVERLAP_MS, MQTT_STEP_ITEMS_MAX};
-use glocal_core::mqtt::class_of;
+use glocal_core::limits::{MQTT_FAN_OUT_COST_MAX, MQTT_OVERLAP_MS};
 use glocal_core::mqtt::message::Message;
-use glocal_core::name::Class;
 use glocal_core::time::Time;
 
 use super::deliver::Offer;
-use super::entry::{Audience, ForClient, ForPeer, Want};
-use super::{Number, Sessions, percent_of};
-use crate::keeper::{Keeper, MissingRows};
+use super::entry::{Audience, Want};
+use super::{Number, Sessions};
+use crate::keeper::Keeper;
 
 /// Time by which the age of a peer's entry may be too low, in milliseconds. It lacks the time on the link.
 const JITTER_MS: u64 = 500;
@@ -114,10 +111,10 @@ impl Sessions {
         let mut receivers = Vec::new();
         let lookups = self.filters.find(message.name, |holders| {
             if is_for_clients {
-                receivers.extend(&holders.subscriptions);
+                receivers.extend(holders.subscriptions());
             }
-            let peers = holders.peers.iter().filter(|(peer, _)| is_for_peers && *peer != fan_out.source);
-            receivers.extend(peers.map(|(peer, want)| (*peer, *want as u64)));
+            let peers = holders.peers.iter().filter(|demand| is_for_peers && demand.peer != fan_out.source);
+            receivers.extend(peers.map(|demand| (demand.peer, demand.want as u64)));
         });
         // The home has every retained message.
         if is_for_peers && message.writer.is_some() && keeper.site().is_some() {
@@ -129,47 +126,5 @@ impl Sessions {
         // Several filters of one subscription can match.
         receivers.dedup();
         receivers
-    }
-
-    /// Plans to trim the queues if they exceed their part of the quota.
-    pub(super) fn limit_queues(&mut self, keeper: &mut Keeper) {
-        self.queues.limit_all(&mut keeper.cache, percent_of(keeper.quota.bytes, self.terms.queues_percent));
-    }
-
-    /// Drops some of the oldest entries of the queues that are too long.
-    pub(super) fn trim(&mut self, keeper: &mut Keeper) -> Result<(), MissingRows> {
-        for step in 0..MQTT_STEP_ITEMS_MAX {
-            let excess = match self.queues.excess(&keeper.cache) {
-                // The cache is emptied only after a step that ends without missing rows.
-                Err(_) if step > 0 => return Ok(()),
-                excess => excess?,
-            };
-            let Some((number, found)) = excess else { continue };
-            let class = match self.peers.get_mut(&number) {
-                None => ForClient::decode(&found.value).map(|entry| class_of(entry.qos)),
-                Some(peer) if peer.last_values.has(found.seq) => {
-                    self.queues.spare(number, &found);
-                    continue;
-                }
-                Some(peer) => {
-                    let entry = ForPeer::split(&found.value).and_then(|(_, body)| ForPeer::decode(&body));
-                    let class = entry.and_then(|entry| entry.item.class());
-                    peer.needs_check |= class.is_none();
-                    class
-                }
-            };
-            self.queues.remove(&mut keeper.cache, number, found.seq, found.bytes());
-            if let Some(class) = class {
-                self.count_loss(keeper, number, class, DropReason::ParkedFull);
-            }
-        }
-        Ok(())
-    }
-
-    /// Counts a message that a limit has kept from a session.
-    pub(super) fn count_loss(&mut self, keeper: &mut Keeper, number: Number, class: Class, reason: DropReason) {
-        self.queues.change(&mut keeper.cache, number).dropped += 1;
-        self.peers.entry(number).and_modify(|peer| peer.lost += u64::from(class.is_reliable()));
-        keeper.count_dropped_in(class, reason, 1);
     }
 }

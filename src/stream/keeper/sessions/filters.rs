@@ -4,13 +4,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use glocal_core::limits::{MQTT_LINGER_SECONDS, MQTT_WILDCARD_LINGER_SECONDS};
+use glocal_core::limits::{MQTT_LINGER_SECONDS, MQTT_STORED_FILTER_BYTES, MQTT_WILDCARD_LINGER_SECONDS};
 use glocal_core::mqtt::stored::Interest;
 use glocal_core::name::RawFilter;
 use siphasher::sip::SipHasher13;
 
 use super::Number;
-use super::entry::Want;
+use super::entry::{Want, WantChange};
+use super::unused::{Unused, UnusedFilter};
+use crate::keeper::ledger::AccountId;
+
+/// Estimated memory of one demand of a peer without its filter, in bytes.
+pub(super) const WANT_BYTES: u64 = 64;
 
 /// Beginning of the names of topics that begin with `$`. A filter with a leading wildcard does not match them.
 const DOLLAR: &str = "%24";
@@ -23,16 +28,34 @@ pub(super) struct Own {
     pub(super) is_synced: bool,
     /// With [`Want::Values`]: time at which the last subscriber has left.
     pub(super) unused_ns: u64,
+    /// Account of one of the subscribers, or of the last one.
+    pub(super) payer: AccountId,
+}
+
+/// Demand of one peer for a filter.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Demand {
+    pub(super) peer: Number,
+    pub(super) want: Want,
+    pub(super) payer: AccountId,
+}
+
+/// Different accounts among the holders of a filter, as far as that tells whether one name holds it alone.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Names {
+    /// The first two, each with the peer through which alone it holds the filter, if there is one.
+    first: [Option<(AccountId, Option<Number>)>; 2],
+    has_more: bool,
 }
 
 /// Sessions that hold one filter.
 #[derive(Debug, Default)]
 pub(super) struct Holders {
-    /// Subscriptions of clients, each as its session and its id.
-    pub(super) subscriptions: BTreeSet<(Number, u64)>,
+    /// Subscriptions of clients, each as its account, its session and its id.
+    subscriptions: BTreeSet<(AccountId, Number, u64)>,
     /// Number of these subscriptions for each [`Want`].
     counts: [u32; Want::ALL.len()],
-    pub(super) peers: Vec<(Number, Want)>,
+    pub(super) peers: Vec<Demand>,
     pub(super) own: Own,
 }
 
@@ -44,48 +67,97 @@ pub(super) struct Summary {
     /// The peer with the highest demand for messages, and the next highest demand.
     highest: (Want, Number),
     second: Want,
+    names: Names,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Filters {
     pub(super) all: BTreeMap<RawFilter, Holders>,
-    /// Filters with [`Want::Values`], each after the time of its end.
-    pub(super) lingering: BTreeSet<(u64, RawFilter)>,
+    /// Filters with [`Want::Values`].
+    pub(super) unused: Unused,
 }
 
 impl Own {
-    /// Returns the time at which a filter without subscribers ends.
-    pub(super) fn ends_ns(self, filter: &RawFilter) -> Option<u64> {
+    /// Returns the entry in the index of unused filters, if the filter has no subscribers here.
+    pub(super) fn unused(self, filter: &RawFilter) -> Option<(AccountId, UnusedFilter)> {
         let seconds = if has_leading_wildcard(filter) { MQTT_WILDCARD_LINGER_SECONDS } else { MQTT_LINGER_SECONDS };
-        (self.want == Want::Values).then(|| self.unused_ns.saturating_add(seconds * 1_000_000_000))
+        let ends_ns = self.unused_ns.saturating_add(seconds * 1_000_000_000);
+        (self.want == Want::Values).then(|| (self.payer, UnusedFilter { peer: None, ends_ns, filter: filter.clone() }))
+    }
+}
+
+impl Demand {
+    /// Returns the entry in the index of unused filters, if the filter has no subscribers at the peer.
+    pub(super) fn unused(self, filter: &RawFilter) -> Option<(AccountId, UnusedFilter)> {
+        let unused = || UnusedFilter { peer: Some(self.peer), ends_ns: 0, filter: filter.clone() };
+        (self.want == Want::Values).then(|| (self.payer, unused()))
+    }
+
+    /// Returns its payer, and its memory in bytes.
+    pub(super) fn charge(self) -> (AccountId, u64) {
+        (self.payer, if self.want == Want::Nothing { 0 } else { WANT_BYTES })
+    }
+}
+
+impl Names {
+    fn add(&mut self, name: AccountId, through: Option<Number>) {
+        match self.first.iter_mut().find(|known| known.is_none_or(|(known, _)| known == name)) {
+            Some(Some((_, only_peer))) => *only_peer = None,
+            Some(free) => *free = Some((name, through)),
+            None => self.has_more = true,
+        }
+    }
+
+    /// Returns the name that holds the filter alone, if that of a peer does not count.
+    fn only_one_besides(&self, peer: Number) -> Option<AccountId> {
+        let mut others = self.first.iter().flatten().filter(|(_, through)| *through != Some(peer));
+        let (name, _) = others.next()?;
+        (others.next().is_none() && !self.has_more).then_some(*name)
     }
 }
 
 impl Holders {
-    pub(super) fn add(&mut self, number: Number, id: u64, want: Want) {
-        if self.subscriptions.insert((number, id))
+    pub(super) fn add(&mut self, subscription: (AccountId, Number, u64), want: Want) {
+        if self.subscriptions.insert(subscription)
             && let Some(count) = self.counts.get_mut(want as usize)
         {
             *count += 1;
         }
     }
 
-    pub(super) fn remove(&mut self, number: Number, id: u64, want: Want) {
-        if self.subscriptions.remove(&(number, id))
+    pub(super) fn remove(&mut self, subscription: (AccountId, Number, u64), want: Want) {
+        if self.subscriptions.remove(&subscription)
             && let Some(count) = self.counts.get_mut(want as usize)
         {
-            *count = count.saturating_sub(1);
+            *count -= 1;
         }
     }
 
-    pub(super) fn want_of(&self, peer: Number) -> Want {
-        self.peers.iter().find(|(number, _)| *number == peer).map_or(Want::Nothing, |(_, want)| *want)
+    /// Returns the subscriptions of clients, each as its session and its id.
+    pub(super) fn subscriptions(&self) -> impl ExactSizeIterator<Item = (Number, u64)> {
+        self.subscriptions.iter().map(|(_, number, id)| (*number, *id))
     }
 
-    pub(super) fn set_want_of(&mut self, peer: Number, want: Want) {
-        self.peers.retain(|(number, _)| *number != peer);
-        if want != Want::Nothing {
-            self.peers.push((peer, want));
+    /// Returns the account of one of the subscriptions.
+    pub(super) fn subscriber(&self) -> Option<AccountId> {
+        self.subscriptions.first().map(|(account, ..)| *account)
+    }
+
+    /// Returns the account that pays for the filter itself. It is one of its holders, who would pay as much alone.
+    pub(super) fn payer(&self) -> AccountId {
+        let unused = || (self.own.want != Want::Nothing).then_some(self.own.payer);
+        let of_peers = || self.peers.iter().map(|demand| demand.payer).min();
+        self.subscriber().or_else(unused).or_else(of_peers).unwrap_or(AccountId::NOBODY)
+    }
+
+    pub(super) fn demand_of(&self, peer: Number) -> Demand {
+        self.peers.iter().find(|demand| demand.peer == peer).copied().unwrap_or(Demand { peer, ..Demand::default() })
+    }
+
+    pub(super) fn set_demand(&mut self, new: Demand) {
+        self.peers.retain(|demand| demand.peer != new.peer);
+        if new.want != Want::Nothing {
+            self.peers.push(new);
         }
     }
 
@@ -101,8 +173,13 @@ impl Holders {
 
     pub(super) fn summary(&self) -> Summary {
         let mut summary = Summary { own: self.own, ..Summary::default() };
+        let first = (self.own.want != Want::Nothing).then_some(self.own.payer);
+        for name in first.into_iter().chain(self.subscriptions.last().map(|(account, ..)| *account)) {
+            summary.names.add(name, None);
+        }
         // Sites send all their retained messages, so a demand for values alone goes no further than the home.
-        for &(number, want) in self.peers.iter().filter(|(_, want)| *want > Want::Values) {
+        for &Demand { peer: number, want, payer } in self.peers.iter().filter(|demand| demand.want > Want::Values) {
+            summary.names.add(payer, Some(number));
             summary.second = summary.second.max(want.min(summary.highest.0));
             summary.highest = summary.highest.max((want, number));
         }
@@ -121,6 +198,16 @@ impl Summary {
     pub(super) fn toward(&self, peer: Number) -> Want {
         let (highest, holder) = self.highest;
         self.own.want.max(if holder == peer { self.second } else { highest })
+    }
+
+    /// Returns the name to which a peer must charge that demand, if one name has it alone.
+    pub(super) fn payer_toward(&self, peer: Number) -> Option<AccountId> {
+        self.names.only_one_besides(peer)
+    }
+
+    /// Returns that demand as an entry for the peer.
+    pub(super) fn change_for(&self, peer: Number, filter: &RawFilter, needs_values: bool) -> WantChange {
+        WantChange { filter: filter.clone(), want: self.toward(peer), needs_values, payer: self.payer_toward(peer) }
     }
 }
 
@@ -168,6 +255,11 @@ impl Filters {
     }
 }
 
+/// Returns the estimated memory of a filter without its holders, in bytes.
+pub(super) fn filter_bytes(filter: &RawFilter) -> u64 {
+    MQTT_STORED_FILTER_BYTES + 2 * filter.as_str().len() as u64
+}
+
 /// Returns the part of one demand in a digest. Both stores compute it, so it has no key.
 pub(super) fn digest_of(filter: &RawFilter, want: Want) -> u64 {
     if want == Want::Nothing { 0 } else { SipHasher13::new_with_keys(want as u64, 0).hash(filter.as_str().as_bytes()) }
@@ -202,10 +294,10 @@ mod tests {
                 if filter.matches(RawName::parse(name.as_bytes()).unwrap()) && !is_hidden(&filter, &name) {
                     expected.insert((1, id));
                 }
-                filters.all.entry(filter).or_default().add(1, id, Want::Lossy);
+                filters.all.entry(filter).or_default().add((AccountId::NOBODY, 1, id), Want::Lossy);
             }
             let mut found: Vec<(Number, u64)> = Vec::new();
-            filters.find(&name, |holders| found.extend(&holders.subscriptions));
+            filters.find(&name, |holders| found.extend(holders.subscriptions()));
             found.sort_unstable();
             prop_assert_eq!(found, Vec::<(Number, u64)>::from_iter(expected));
         }
@@ -213,8 +305,11 @@ mod tests {
 
     #[test]
     fn a_peer_is_never_told_its_own_demand() {
-        let holders =
-            Holders { peers: vec![(1, Want::Lossy), (2, Want::Persistent), (3, Want::Values)], ..Holders::default() };
+        let demands = [(1, Want::Lossy), (2, Want::Persistent), (3, Want::Values)];
+        let peers = demands.map(|(peer, want)| Demand { peer, want, payer: AccountId(peer.into()) }).into();
+        let holders = Holders { peers, ..Holders::default() };
+        let payers = [1, 2, 3].map(|peer| holders.summary().payer_toward(peer));
+        assert_eq!(payers, [Some(AccountId(2)), Some(AccountId(1)), None]);
         let toward = [1, 2, 3].map(|peer| holders.summary().toward(peer));
         assert_eq!(toward, [Want::Persistent, Want::Lossy, Want::Persistent]);
     }

@@ -14,6 +14,7 @@ use glocal_core::time::Time;
 
 use super::Sessions;
 use super::peers::PEER_KEY;
+use crate::keeper::ledger::Resource;
 use crate::keeper::{Answer, Keeper, Operation, Owner, Progress, StepError, Target};
 use crate::key::{Key, Kind};
 use crate::rows::Stored;
@@ -27,6 +28,9 @@ impl Keeper {
             sessions.is_switched_off = false;
             sessions.maintenance.review();
             self.agenda.wake(Owner::Sessions, self.now);
+            if self.writers.is_some() {
+                self.charge_writers(terms);
+            }
             return false;
         }
         let has_changed = self.sessions.is_some() != terms.is_some();
@@ -109,7 +113,7 @@ impl Keeper {
     /// Returns the value of a row that the session store encodes only for the commit.
     pub(in crate::keeper) fn session_row(&self, key: Key) -> Option<Bytes> {
         match &self.sessions {
-            Some(sessions) if Sessions::is_queue_row(key) => sessions.queues.encode(key),
+            Some(sessions) if Sessions::is_queue_row(key) => sessions.encode_queue(key),
             _ => self.cache.encoded(key),
         }
     }
@@ -175,14 +179,9 @@ impl Keeper {
         self.with_sessions(|sessions, keeper| sessions.set_reachable(keeper, site, is_reachable));
     }
 
-    /// Returns the size of all queues, which counts for the tenant's quota.
-    pub(in crate::keeper) fn queued_bytes(&self) -> u64 {
-        self.sessions.as_ref().map_or(0, |sessions| sessions.queues.bytes())
-    }
-
     /// Returns the estimated memory of the session store, in bytes.
     pub(in crate::keeper) fn session_bytes(&self) -> u64 {
-        self.sessions.as_ref().map_or(0, |sessions| sessions.memory_bytes + sessions.inbound_bytes())
+        self.ledger.total(Resource::Memory) + self.sessions.as_ref().map_or(0, |sessions| sessions.inbound_bytes())
     }
 
     /// Tells the broker something after the commit.

@@ -8,7 +8,7 @@ use glocal_core::mqtt::stored::StoreState;
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
 
-use super::filters::Own;
+use super::unused::UnusedFilter;
 use super::{Number, Sessions};
 use crate::clock::earliest;
 use crate::keeper::{Keeper, MissingRows, Progress};
@@ -66,7 +66,7 @@ impl Sessions {
         if self.is_behind() || !self.ready.is_empty() || can_receive || self.has_maintenance(keeper) {
             return Some(keeper.now);
         }
-        let linger_ends = self.filters.lingering.first().map(|(ns, _)| keeper.clock.time_at(*ns));
+        let linger_ends = self.filters.unused.next_end().map(|(ns, _)| keeper.clock.time_at(*ns));
         // The keeper learns of free space only in a step.
         let looks_at = (self.state == StoreState::Degraded).then(|| keeper.now.plus_millis(MQTT_STORE_RETRY_MS));
         earliest(self.timers.first(), earliest(linger_ends, looks_at))
@@ -99,8 +99,10 @@ impl Sessions {
         let Some(number) = following(&self.ready, self.maintenance.last_sender) else { return Ok(false) };
         // A batch waits for the entries that the store makes itself, so that it is not sent for each of them.
         let made = match self.scan(keeper, number)? {
-            Progress::Done(()) => self.list_filters(keeper, number),
-            Progress::More => Progress::More,
+            Progress::Done(()) if self.make_up_for_limits(keeper, number) == Progress::Done(()) => {
+                self.list_filters(keeper, number)
+            }
+            _ => Progress::More,
         };
         let cursor = |sessions: &Self| sessions.queues.get(number).map(|queue| queue.cursor);
         let before = cursor(self);
@@ -143,14 +145,18 @@ impl Sessions {
             || !unreviewed.is_empty()
             || review_from.is_some()
             || *is_stopped != keeper.is_full
-            || self.table.is_counting()
+            || !keeper.uncounted_retained().is_empty()
+            || !self.trimming.uncounted.is_empty()
             || self.stale_filter(keeper).is_some()
     }
 
     /// Returns a filter without subscribers that must end: its time is over, or it takes memory that sessions may need.
-    fn stale_filter(&self, keeper: &Keeper) -> Option<&RawFilter> {
-        let (ns, filter) = self.filters.lingering.first()?;
-        (*ns <= keeper.clock.ns || !self.has_memory(keeper, keeper.memory_bytes_max / 4)).then_some(filter)
+    fn stale_filter(&self, keeper: &Keeper) -> Option<UnusedFilter> {
+        let unused = &self.filters.unused;
+        if let Some((ends_ns, filter)) = unused.next_end().filter(|(ns, _)| *ns <= keeper.clock.ns) {
+            return Some(UnusedFilter { peer: None, ends_ns: *ends_ns, filter: filter.clone() });
+        }
+        unused.first_of_largest().filter(|_| keeper.is_short_of_memory()).cloned()
     }
 
     fn clean(&mut self, keeper: &mut Keeper) -> Result<bool, MissingRows> {
@@ -160,10 +166,12 @@ impl Sessions {
             self.change_filter(keeper, &filter, |_| {});
         } else if let Some(&number) = self.maintenance.ended.first() {
             self.dismantle(keeper, number)?;
-        } else if let Some(filter) = self.stale_filter(keeper).cloned() {
-            self.change_filter(keeper, &filter, |holders| holders.own = Own::default());
-        } else if self.table.is_counting() {
-            self.table.count(keeper)?;
+        } else if !keeper.uncounted_retained().is_empty() {
+            keeper.count_retained()?;
+        } else if let Some(unused) = self.stale_filter(keeper) {
+            self.end_unused(keeper, unused);
+        } else if !self.trimming.uncounted.is_empty() {
+            self.count_authors(keeper)?;
         } else {
             return Ok(false);
         }
@@ -198,17 +206,17 @@ impl Sessions {
             return Ok(());
         }
         for step in 0..MQTT_STEP_ITEMS_MAX {
-            let found = match self.queues.peek(&mut keeper.cache, number) {
+            let found = match self.queues.peek(keeper, number) {
                 // The cache is emptied only after a step that ends without missing rows.
                 Err(_) if step > 0 => return Ok(()),
                 found => found?,
             };
             let Some(found) = found else {
-                self.queues.forget(&mut keeper.cache, number);
+                self.queues.forget(keeper, number);
                 self.maintenance.ended.remove(&number);
                 return Ok(());
             };
-            self.queues.remove(&mut keeper.cache, number, found.seq, found.bytes());
+            self.queues.remove(keeper, number, found.slot);
             keeper.count_dropped(DropReason::Gone, 1);
         }
         Ok(())

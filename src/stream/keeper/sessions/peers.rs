@@ -17,17 +17,20 @@
 //! - If the home does not take a write, it sends its own value back.
 //! - For a new filter of a site, the home sends all its values. The site deletes the others.
 //! - After a [`restore`] of either end, their tables become equal again.
-//! - No limit drops the last retained message of a topic from a queue.
+//! - No limit drops a site's last write of a topic from its queue. The home drops a last value only if a queue has nothing else to
+//!   lose, and then sends the site all its values again.
 
 use std::collections::BTreeSet;
 
 use glocal_core::limits::{COPY_BATCH_BYTES, MQTT_STEP_ITEMS_MAX, MQTT_VALUES_WAIT_MS_MAX};
 use glocal_core::name::{RawFilter, SiteName};
 
-use super::entry::{ForPeer, Item, Want};
-use super::queues::Amount;
+use super::entry::{ForPeer, Item};
+use super::filters::Demand;
+use super::queues::Slot;
 use super::{Number, Sessions};
 use crate::keeper::Keeper;
+use crate::keeper::ledger::AccountId;
 
 mod last_values;
 mod offer;
@@ -39,7 +42,7 @@ mod wants;
 mod wire;
 
 pub(in crate::keeper::sessions) use last_values::LastValue;
-use last_values::LastValues;
+use last_values::{LastValues, ValuesAtSite};
 use offer::Held;
 use receive::Receiving;
 use send::Sending;
@@ -54,6 +57,8 @@ pub(super) const PEER_KEY: &str = "mqtt";
 pub(super) struct Peer {
     /// The other store; `None` for the home.
     pub(super) site: Option<SiteName>,
+    /// Account that pays for its queue.
+    pub(super) account: AccountId,
     /// True once it has shown that it has peer sessions.
     pub(super) has_answered: bool,
     /// True if it has refused a request, as a home of an earlier release does.
@@ -66,10 +71,12 @@ pub(super) struct Peer {
     sending: Option<Sending>,
     receiving: Receiving,
     /// Its filters, and their digest.
-    wanted: BTreeSet<RawFilter>,
-    digest: u64,
+    pub(super) wanted: BTreeSet<RawFilter>,
+    pub(super) digest: u64,
     /// While it sends the complete list of its filters: those in `wanted` that the list has not named yet.
     unlisted: BTreeSet<RawFilter>,
+    /// Last name for whose filter this store had no room. The peer is asked for its list when that name has room again.
+    refused_payer: Option<AccountId>,
     /// Progress of a list of this store's filters.
     listing: Option<Listing>,
     /// True if it must be sent a digest of this store's filters, to compare with those that it knows.
@@ -80,12 +87,19 @@ pub(super) struct Peer {
     /// Time of the oldest value that a site returns to a restored home.
     returns_since_ns: u64,
     pub(super) last_values: LastValues,
+    values: ValuesAtSite,
     held: Held,
 }
 
 impl Peer {
     pub(super) fn new(site: Option<SiteName>, has_answered: bool) -> Self {
-        Self { site, has_answered, ..Self::default() }
+        let account = AccountId::of(&Self::name_of(site.as_ref()));
+        Self { site, account, has_answered, ..Self::default() }
+    }
+
+    /// Returns the name of a store's account. No certificate has such a name.
+    pub(super) fn name_of(site: Option<&SiteName>) -> String {
+        format!("@{}", SiteName::store_name(site))
     }
 
     /// Returns true if both directions have a run.
@@ -164,7 +178,7 @@ impl Sessions {
         for _ in 0..MQTT_STEP_ITEMS_MAX {
             let Some(peer) = self.peers.get(&number) else { return };
             if let Some(filter) = peer.wanted.first().cloned() {
-                self.set_want(keeper, number, &filter, Want::Nothing);
+                self.set_want(keeper, &filter, Demand { peer: number, ..Demand::default() });
             } else if let Some((seq, _)) = peer.last_values.first() {
                 self.forget_last_value(keeper, number, seq);
             } else {
@@ -192,7 +206,7 @@ impl Sessions {
         peer.receiving.stop();
         peer.held.release_all(keeper);
         self.inbound.remove(&number);
-        self.queues.rewind(number);
+        self.queues.rewind(&mut keeper.ledger, number);
     }
 
     /// Does the timed work of a peer session, and sets its next time.
@@ -215,8 +229,8 @@ impl Sessions {
         self.limit_queues(keeper);
     }
 
-    /// Appends an entry with a time. Returns its sequence and its size.
-    fn append_entry(&mut self, keeper: &mut Keeper, number: Number, item: Item, ns: u64) -> Option<(u64, u64)> {
+    /// Appends an entry with a time.
+    fn append_entry(&mut self, keeper: &mut Keeper, number: Number, item: Item, ns: u64) -> Option<Slot> {
         let peer = self.peers.get_mut(&number).filter(|peer| !peer.has_ended)?;
         let seen = self.queues.get(number).map_or(0, |queue| queue.received);
         let is_message = matches!(item, Item::Message(..));
@@ -226,7 +240,7 @@ impl Sessions {
             sending.note_appended(bytes, is_message, keeper.now);
             self.ready.insert(number);
         }
-        Some((self.queues.append(&mut keeper.cache, number, value, Amount::UNLIMITED), bytes))
+        Some(self.queues.append(keeper, number, peer.account, value))
     }
 
     /// Returns true if a peer can answer a new entry soon.

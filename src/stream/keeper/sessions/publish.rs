@@ -2,22 +2,21 @@
 //! messages from other brokers or protocols.
 
 use bytes::Bytes;
-use glocal_core::access::identity::{Credential, LeafName};
 use glocal_core::count::Drop as DropReason;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::mqtt::message::{Mark, Message, Writer, marked};
 use glocal_core::mqtt::stored::{Publish, QUEUED, StoreState, Takers};
 use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM, Retained, class_of};
-use glocal_core::time::UnixTime;
 use serde_json::json;
 
-use super::clients::PacketId;
+use super::authors::name_in;
+use super::clients::{FREE_PACKET_IDS, PACKET_ID_BYTES, PacketId, no_memory};
 use super::entry::Audience;
 use super::fan_out::FanOut;
-use super::table::{Outcome, Value, Write};
+use super::table::{self, Outcome, Value, Write};
 use super::{Number, Sessions};
 use crate::keeper::answers::error_json;
-use crate::keeper::{Answer, Author, Keeper, MissingRows, Operation, Progress, StepError, Target, done};
+use crate::keeper::{Answer, Keeper, MissingRows, Operation, Progress, StepError, Target, done};
 use crate::rows::Stored;
 
 impl Sessions {
@@ -28,11 +27,17 @@ impl Sessions {
         publish: &Publish,
         operation: &Operation,
     ) -> Result<Progress, StepError> {
-        let mut unretained = None;
-        match keeper.job.as_deref().filter(|job| job.done > 0) {
-            Some(job) => unretained.clone_from(&job.refusal),
+        let unretained;
+        match keeper.job.as_deref().filter(|job| job.done > 0).map(|job| job.refusal.clone()) {
+            Some(refusal) => unretained = refusal,
             None if self.state == StoreState::Off => {
                 keeper.answer(operation, Bytes::new());
+                return Ok(Progress::Done(()));
+            }
+            None if !self.admit_packet_id(keeper, publish) => {
+                // This refusal concerns one client, so it must not count as a gap of the whole store.
+                let refusal = keeper.refusal(operation, &no_memory());
+                keeper.output.answers.extend(refusal);
                 return Ok(Progress::Done(()));
             }
             None => unretained = done!(self.accept(keeper, publish)?),
@@ -55,6 +60,24 @@ impl Sessions {
         Ok(Progress::Done(()))
     }
 
+    /// Returns false if a publish of QoS 2 finds no memory for its packet id, or would overtake the repeat of one that has found none.
+    fn admit_packet_id(&mut self, keeper: &mut Keeper, publish: &Publish) -> bool {
+        let Some((id, key)) = publish.packet_id.zip(publish.key.as_ref()) else { return true };
+        let Some((&number, client)) = self.by_key.get(key).and_then(|number| self.clients.get_key_value(number)) else {
+            return true;
+        };
+        if publish.follows_since.is_some() && publish.follows_since <= client.gap_at {
+            return false;
+        }
+        let needs_room =
+            client.packet_ids.len() >= FREE_PACKET_IDS && !client.packet_ids.contains(&PacketId::Unreleased(id));
+        if !needs_room || self.admit(keeper, client.account, PACKET_ID_BYTES) {
+            return true;
+        }
+        self.clients.entry(number).and_modify(|client| client.gap_at = Some(publish.sent_at));
+        false
+    }
+
     /// Begins the fan-out of a publish, unless it is a repeat. Returns the reason if it is not retained although it asks for that.
     fn accept(&mut self, keeper: &mut Keeper, publish: &Publish) -> Result<Progress<Option<ApiError>>, StepError> {
         done!(self.catch_up(keeper)?);
@@ -75,7 +98,7 @@ impl Sessions {
         let [here, elsewhere] = [publish.here, publish.elsewhere].map(Audience::of);
         let fan_out = FanOut::new(publish.message.clone(), keeper.clock.ns, here, elsewhere, source);
         let fan_out = FanOut { arrived_at: publish.is_arrival.then_some(publish.sent_at), ..fan_out };
-        let outcome = done!(self.retain(keeper, &fan_out)?);
+        let outcome = done!(Self::retain(keeper, &fan_out)?);
         if let Some(id) = id {
             self.set_packet_id(keeper, source, id, true);
         }
@@ -89,12 +112,12 @@ impl Sessions {
     }
 
     /// Writes a message to the table, if it is retained. [`Self::pass_on`] must follow in the same step.
-    pub(super) fn retain(&mut self, keeper: &mut Keeper, fan_out: &FanOut) -> Result<Progress<Outcome>, MissingRows> {
+    pub(super) fn retain(keeper: &mut Keeper, fan_out: &FanOut) -> Result<Progress<Outcome>, MissingRows> {
         let Some(message) = Message::decode(&fan_out.message).filter(|message| message.writer.is_some()) else {
             return Ok(Progress::Done(Outcome::Changed));
         };
-        let agent = (!fan_out.here.is_value()).then(|| agent_of(message.author));
-        self.table.write(keeper, &self.terms, Write { message: &message, ns: fan_out.ns, agent: agent.as_deref() })
+        let agent = (!fan_out.here.is_value()).then(|| name_in(message.author, keeper.tenant_name()));
+        table::write(keeper, Write { message: &message, ns: fan_out.ns, agent: agent.as_deref() })
     }
 
     /// Begins the fan-out of a message, as far as the outcome of its retaining allows that.
@@ -125,7 +148,7 @@ impl Sessions {
             let age_ms = ns.saturating_sub(stored.connected_ns) / 1_000_000;
             let message = Message { writer: will.writer.map(|writer| Writer { age_ms, ..writer }), ..will }.encode();
             let fan_out = FanOut::new(message.into(), ns, Audience::All, Audience::All, number);
-            let Progress::Done(outcome) = self.retain(keeper, &fan_out)? else { return Ok(()) };
+            let Progress::Done(outcome) = Self::retain(keeper, &fan_out)? else { return Ok(()) };
             self.pass_on(keeper, fan_out, &outcome);
 
             // Streams, other protocols and other brokers get a live copy.
@@ -154,12 +177,15 @@ impl Sessions {
         let ns = keeper.clock.ns;
         let value = Value::of(keeper, &Stored { subject, ns, headers, payload });
         let message = Message::decode(&value.message).ok_or_else(ApiError::bad_request)?;
-        let (Author::Agent(agent) | Author::Guest(agent)) = operation.rights.author();
+        let agent = operation.rights.author().name();
         let write = Write { message: &message, ns, agent: Some(agent) };
-        if let Outcome::Refused(error) = done!(self.table.write(keeper, &self.terms, write)?) {
+        if let Outcome::Refused(error) = done!(table::write(keeper, write)?) {
             return Err(error.into());
         }
-        self.begin_fan_out(keeper, FanOut::new(value.message, ns, Audience::Nobody, Audience::Silent, 0));
+        self.begin_fan_out(
+            keeper,
+            FanOut::new(table::signed(&message, agent), ns, Audience::Nobody, Audience::Silent, 0),
+        );
         keeper.answer(operation, json!({ "stream": RETAINED_STREAM, "seq": 0 }).to_string().into());
         Ok(Progress::Done(()))
     }
@@ -170,14 +196,5 @@ impl Sessions {
             let Value { message, ns, .. } = Value::of(keeper, stored);
             self.begin_fan_out(keeper, FanOut::new(message, ns, Audience::Nobody, Audience::Silent, 0));
         }
-    }
-}
-
-/// Returns the name of a message's author, in the form of [`Author`].
-fn agent_of(credential: &[u8]) -> String {
-    match Credential::decode(credential, UnixTime(0)).map(|credential| credential.leaf) {
-        Some(LeafName { region: Some(region), agent: Some(agent), .. }) => format!("{region}/{agent}"),
-        Some(leaf) => leaf.tenant.to_string(),
-        None => String::new(),
     }
 }

@@ -2,11 +2,15 @@
 //! rows.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use glocal_core::name::SiteName;
 
-use super::{Number, Sessions, percent_of};
+use super::accounts::name_in_key;
+use super::peers::Peer;
+use super::{Number, Sessions};
+use crate::keeper::ledger::{Account, AccountId, Resource};
 use crate::keeper::{Keeper, Now};
 
 /// Figures of all sessions of one tenant at a store.
@@ -26,6 +30,40 @@ pub struct SessionsReport {
     pub clients: Vec<SessionReport>,
     /// All sessions of other stores.
     pub peers: Vec<SessionReport>,
+    /// The names that hold the largest part of one of the store's limits, largest first.
+    pub holders: Vec<HolderReport>,
+    /// Estimated memory of sessions and filters, in bytes.
+    pub memory_bytes: u64,
+    /// Limit of that memory.
+    pub memory_bytes_max: u64,
+    /// Size of all retained messages in bytes.
+    pub retained_bytes: u64,
+    /// Limit of that size.
+    pub retained_bytes_max: u64,
+}
+
+/// Figures of one name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HolderReport {
+    /// `<region>/<agent>` for a client, and `@<store>` for another store. It is `#<hash>` for a client of which this store has seen
+    /// neither a session nor a write since its start.
+    pub name: Arc<str>,
+    /// Number of its sessions at this store.
+    pub sessions: u64,
+    /// Number of their subscriptions.
+    pub filters: u64,
+    /// Estimated memory of these, and of its filters at other stores, in bytes.
+    pub memory_bytes: u64,
+    /// Size of its queues in bytes.
+    pub queued_bytes: u64,
+    /// Size of its retained messages in bytes.
+    pub retained_bytes: u64,
+    /// Number of messages that limits have kept from its present sessions.
+    pub dropped: u64,
+    /// Number of its requests that were refused for lack of room, since it has held anything.
+    pub refused: u64,
+    /// Its largest part of one of the store's limits, in percent.
+    pub percent: u8,
 }
 
 /// Receiver of a queue.
@@ -61,9 +99,17 @@ impl Keeper {
     /// the most drops.
     pub(crate) fn survey_sessions(&self, limit: usize, is_by_drops: bool, now: Now) -> Option<SessionsReport> {
         let sessions = self.sessions.as_deref().filter(|_| self.is_open())?;
-        let Sessions { clients, peers, queues, terms, .. } = sessions;
-        let bytes_max = percent_of(self.quota.bytes, terms.queues_percent);
-        let mut report = SessionsReport { bytes: queues.bytes(), bytes_max, ..SessionsReport::default() };
+        let Sessions { clients, peers, queues, .. } = sessions;
+        let mut report = SessionsReport {
+            bytes: self.ledger.total(Resource::Queued),
+            bytes_max: sessions.queues_bytes_max(self),
+            holders: sessions.report_holders(self, limit),
+            memory_bytes: self.ledger.total(Resource::Memory),
+            memory_bytes_max: self.memory_bytes_max,
+            retained_bytes: self.ledger.total(Resource::Retained),
+            retained_bytes_max: self.retained_limits().all,
+            ..SessionsReport::default()
+        };
 
         let mut ranked = Vec::new();
         for (number, client) in clients.iter().filter(|(_, client)| client.is_persistent && !client.has_ended) {
@@ -91,6 +137,61 @@ impl Keeper {
 }
 
 impl Sessions {
+    /// Returns the figures of the `limit` largest accounts.
+    fn report_holders(&self, keeper: &Keeper, limit: usize) -> Vec<HolderReport> {
+        let limits = [
+            (Resource::Memory, keeper.memory_bytes_max),
+            (Resource::Queued, self.queues_bytes_max(keeper)),
+            (Resource::Retained, keeper.retained_limits().all),
+        ];
+        // In billionths, so that small holders keep their order.
+        let part_of = |account: &Account| {
+            let parts = limits
+                .map(|(resource, limit)| u128::from(account.held(resource)) * 1_000_000_000 / u128::from(limit.max(1)));
+            parts.into_iter().max().unwrap_or(0)
+        };
+        let named = keeper.ledger.accounts().filter(|(id, _)| *id != AccountId::NOBODY);
+        let mut ranked: Vec<_> = named.map(|(id, account)| ((Reverse(part_of(account)), id), account)).collect();
+        if ranked.len() > limit {
+            ranked.select_nth_unstable_by_key(limit, |(rank, _)| *rank);
+            ranked.truncate(limit);
+        }
+        ranked.sort_unstable_by_key(|(rank, _)| *rank);
+
+        let report = |id: AccountId, part: u128, account: &Account| HolderReport {
+            name: account.name.clone().unwrap_or_else(|| format!("#{:016x}", id.0).into()),
+            memory_bytes: account.held(Resource::Memory),
+            queued_bytes: account.held(Resource::Queued),
+            retained_bytes: account.held(Resource::Retained),
+            refused: account.refused,
+            percent: u8::try_from(part / 10_000_000).unwrap_or(u8::MAX),
+            ..HolderReport::default()
+        };
+        let mut holders: BTreeMap<_, _> =
+            ranked.iter().map(|&((Reverse(part), id), account)| (id, report(id, part, account))).collect();
+        self.add_sessions_to(&mut holders);
+        ranked.iter().filter_map(|((_, id), _)| holders.remove(id)).collect()
+    }
+
+    /// Adds the names and the figures that only the sessions know.
+    fn add_sessions_to(&self, holders: &mut BTreeMap<AccountId, HolderReport>) {
+        let dropped = |number: &Number| self.queues.get(*number).map_or(0, |queue| queue.dropped);
+        for (number, client) in self.clients.iter().filter(|(_, client)| !client.has_ended) {
+            let Some(holder) = holders.get_mut(&client.account) else { continue };
+            if holder.sessions == 0 {
+                holder.name = name_in_key(&client.key).into();
+            }
+            holder.sessions += 1;
+            holder.filters += client.subscriptions.len() as u64;
+            holder.dropped += dropped(number);
+        }
+        for (number, peer) in self.peers.iter().filter(|(_, peer)| !peer.has_ended) {
+            let Some(holder) = holders.get_mut(&peer.account) else { continue };
+            holder.name = Peer::name_of(peer.site.as_ref()).into();
+            holder.dropped += dropped(number);
+        }
+    }
+
     fn report_client(&self, number: Number, clock_ns: u64) -> Option<SessionReport> {
         let client = self.clients.get(&number)?;
         let is_connected = client.attachment.is_some();

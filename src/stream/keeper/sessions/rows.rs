@@ -3,7 +3,7 @@
 //!
 //! | table | `a` | `b` | contents |
 //! | --- | --- | --- | --- |
-//! | 0 | session | | the counts of its queue |
+//! | 0 | session | | the counts of its queue, and the retained messages that it is owed |
 //! | 1 | session | | a persistent session of a client, with its will |
 //! | 2 | session | hash of the text | a subscription |
 //! | 3 | session | use and packet id | a packet id of QoS 2 |
@@ -17,15 +17,17 @@ use bytes::Bytes;
 use glocal_core::mqtt::stored::{Notice, Subscription, Will};
 use glocal_core::name::{RawFilter, SiteName};
 
-use super::clients::{Client, PACKET_ID_BYTES, PacketId, StoredWill};
+use super::clients::{Client, PacketId, StoredWill};
 use super::entry::{Audience, Want, filter, variant};
 use super::fan_out::FanOut;
-use super::filters::Own;
+use super::filters::{Demand, Own};
 use super::peers::{LastValue, Peer};
 use super::queues::QUEUE_TABLE;
+use super::scan::OwedValues;
 use super::{Number, Sessions};
 use crate::codec::{Read, Write as _};
 use crate::keeper::Keeper;
+use crate::keeper::ledger::AccountId;
 use crate::key::{Key, Kind};
 use crate::store::Row;
 
@@ -73,7 +75,8 @@ impl Keeper {
             out.bytes(filter.as_str().as_bytes())
                 .number(own.want as u64)
                 .number(own.is_synced.into())
-                .number(own.unused_ns);
+                .number(own.unused_ns)
+                .number(own.payer.0);
         });
         self.put_session_row(OWN_TABLE, (hash.high, hash.low), write);
     }
@@ -87,17 +90,19 @@ impl Keeper {
         self.put_session_row(PEER_TABLE, (number.into(), 0), write);
     }
 
-    pub(super) fn store_want(&mut self, number: Number, filter: &RawFilter, want: Want) {
+    pub(super) fn store_want(&mut self, filter: &RawFilter, Demand { peer: number, want, payer }: Demand) {
         let id = self.catalog.hash(filter.as_str()).low;
-        let write = (want != Want::Nothing)
-            .then_some(|out: &mut Vec<u8>| _ = out.bytes(filter.as_str().as_bytes()).number(want as u64));
+        let write = (want != Want::Nothing).then_some(|out: &mut Vec<u8>| {
+            _ = out.bytes(filter.as_str().as_bytes()).number(want as u64).number(payer.0)
+        });
         self.put_session_row(WANT_TABLE, (number.into(), id), write);
     }
 
     pub(super) fn store_last_value(&mut self, number: Number, seq: u64, value: Option<&LastValue>) {
-        let write = value.map(|LastValue { name, bytes, is_unwanted, needs_repeat, .. }| {
+        let write = value.map(|LastValue { name, bytes, writer, is_unwanted, needs_repeat }| {
             |out: &mut Vec<u8>| {
                 out.bytes(name.as_bytes()).number(*bytes).number((*is_unwanted).into()).number((*needs_repeat).into());
+                writer.iter().for_each(|writer| _ = out.number(writer.0));
             }
         });
         self.put_session_row(LAST_VALUE_TABLE, (number.into(), seq), write);
@@ -123,7 +128,7 @@ impl Client {
         let credential = Bytes::copy_from_slice(read.bytes()?);
         let expiry_seconds = read.small()?;
         let absent_ns = read.number()?;
-        let mut client = Self { key, credential, is_persistent: true, expiry_seconds, absent_ns, ..Self::default() };
+        let mut client = Self { credential, expiry_seconds, absent_ns, ..Self::new(key, true) };
         if !read.is_over() {
             let will = Will { message: Bytes::copy_from_slice(read.bytes()?), delay_seconds: read.small()? };
             let connection = read.small()?;
@@ -171,6 +176,14 @@ impl Sessions {
         key.stream == QUEUE_TABLE
     }
 
+    /// Returns the value of a queue's row, or `None` if the queue has ended.
+    pub(super) fn encode_queue(&self, key: Key) -> Option<Bytes> {
+        let number = key.a.try_into().ok()?;
+        let mut out = self.queues.encode(number)?;
+        self.owed_values(number).encode_into(&mut out);
+        Some(out.into())
+    }
+
     /// Loads a row. They come in the order of their keys. Returns `None` if it is damaged.
     pub(super) fn load(&mut self, Row { key, value }: &Row) -> Option<()> {
         let read = &mut Read(value);
@@ -182,32 +195,35 @@ impl Sessions {
         let number = Number::try_from(key.a).ok()?;
         self.last_number = self.last_number.max(number);
         match key.stream {
-            QUEUE_TABLE => self.queues.load(number, read)?,
+            QUEUE_TABLE => {
+                self.queues.load(number, read)?;
+                self.owed.extend(OwedValues::decode(read).map(|owed| (number, owed)));
+            }
             CLIENT_TABLE => self.insert_client(number, Client::decode(read)?),
             SUBSCRIPTION_TABLE => self.load_subscription(number, key.b, decode_subscription(read)?),
             PACKET_ID_TABLE => {
                 let id = u16::try_from(key.b & !RELEASING).ok()?;
                 let id = if key.b & RELEASING == 0 { PacketId::Unreleased(id) } else { PacketId::Releasing(id) };
                 self.owner(number).packet_ids.insert(id);
-                self.memory_bytes += PACKET_ID_BYTES;
             }
             PEER_TABLE => {
                 let site = SiteName::parse_store(read.text()?).ok()?;
                 let has_answered = read.number()? != 0;
                 self.peers.insert(number, Box::new(Peer::new(site, has_answered)));
             }
-            WANT_TABLE => self.load_want(number, &filter(read)?, variant(read, &Want::ALL)?),
+            WANT_TABLE => {
+                let filter = filter(read)?;
+                let want = variant(read, &Want::ALL)?;
+                let payer = read.number().map_or(self.account_of(number), AccountId);
+                self.load_want(&filter, Demand { peer: number, want, payer });
+            }
             LAST_VALUE_TABLE => {
                 let name = read.text()?.into();
                 let bytes = read.number()?;
-                let value = LastValue {
-                    name,
-                    bytes,
-                    is_unwanted: read.number()? != 0,
-                    needs_repeat: read.number()? != 0,
-                    class: None,
-                };
-                self.load_last_value(number, key.b, value);
+                let is_unwanted = read.number()? != 0;
+                let needs_repeat = read.number()? != 0;
+                let writer = read.number().map(AccountId);
+                self.load_last_value(number, key.b, LastValue { name, bytes, writer, is_unwanted, needs_repeat });
             }
             _ => return None,
         }
@@ -218,7 +234,6 @@ impl Sessions {
     pub(super) fn owner(&mut self, number: Number) -> &mut Client {
         self.clients.entry(number).or_insert_with(|| {
             let ended = Client { is_persistent: true, has_ended: true, ..Client::default() };
-            self.memory_bytes += ended.bytes();
             self.maintenance.ended.insert(number);
             Box::new(ended)
         })
@@ -226,9 +241,14 @@ impl Sessions {
 
     fn load_own(&mut self, read: &mut Read<'_>) -> Option<()> {
         let filter = filter(read)?;
-        let own = Own { want: variant(read, &Want::ALL)?, is_synced: read.number()? != 0, unused_ns: read.number()? };
-        self.holders(&filter).own = own;
-        self.note_own(&filter, Own::default(), own);
+        let want = variant(read, &Want::ALL)?;
+        let is_synced = read.number()? != 0;
+        let unused_ns = read.number()?;
+        let last_payer = read.number().map_or(AccountId::NOBODY, AccountId);
+        let holders = self.holders(&filter);
+        let own = Own { want, is_synced, unused_ns, payer: holders.subscriber().unwrap_or(last_payer) };
+        holders.own = own;
+        self.filters.unused.replace(None, own.unused(&filter));
         Some(())
     }
 
@@ -250,13 +270,14 @@ impl Sessions {
     /// Begins the work of a store that has read all its rows. No session has a connection.
     pub(super) fn start(&mut self, keeper: &mut Keeper) {
         keeper.cache.visit(8 * (self.clients.len() + self.filters.all.len()));
+        self.open_accounts(keeper);
         for number in self.by_key.values().copied().collect::<Vec<_>>() {
             self.start_client(keeper, number);
         }
         let is_ownerless = |number: &Number| !self.clients.contains_key(number) && !self.peers.contains_key(number);
-        self.maintenance.ended.extend(self.queues.numbers().filter(is_ownerless));
+        self.maintenance.ended.extend(self.queues.all().map(|(number, _)| number).filter(is_ownerless));
         self.start_peers(keeper);
-        self.table.start(keeper, &self.terms);
+        self.resume_scans(keeper);
         self.maintenance.review();
 
         let mut interests = Vec::new();
@@ -265,6 +286,7 @@ impl Sessions {
             if keeper.sites.all.is_empty() && holders.own.want == Want::Nothing {
                 // Without sites, this demand has no row.
                 holders.own.want = local;
+                holders.own.payer = holders.subscriber().unwrap_or(AccountId::NOBODY);
             }
             // Clean sessions have ended with the broker.
             if holders.own.want != local && (holders.own.want, local) != (Want::Values, Want::Nothing) {

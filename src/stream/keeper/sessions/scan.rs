@@ -3,8 +3,12 @@
 //!
 //! A scan appends them to the session's queue a few at a time. It leaves out the values that have changed since it began, because
 //! the queue has those as news. So the last message of each topic is always the present one.
+//!
+//! The name for which a scan works pays for the values from the tenant's rate. Its scans pause while it is in debt. The row of a queue
+//! notes the unfinished scans, so that a start goes on with them.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use glocal_core::limits::{MQTT_PAGE_BYTES, MQTT_STEP_ITEMS_MAX, MQTT_VALUES_WAIT_MS_MAX};
 use glocal_core::mqtt::message::Message;
@@ -15,7 +19,15 @@ use super::deliver::Offer;
 use super::entry::{Audience, Item};
 use super::table::{Search, Value};
 use super::{Number, Sessions};
+use crate::codec::{Read, Write as _};
+use crate::keeper::ledger::AccountId;
 use crate::keeper::{Keeper, MissingRows, Progress, done};
+
+/// Number of scans whose positions the row of a queue has. Each commit of the queue writes them.
+const NOTED_SCANS_MAX: usize = 16;
+
+/// Payer of a scan, and its position among that payer's scans.
+type Place = (AccountId, u64);
 
 #[derive(Debug)]
 struct Scan {
@@ -28,13 +40,25 @@ struct Scan {
     waits_until: Time,
 }
 
-/// Scans of one session. They run one after the other.
+/// Scans of one session. They run one after the other, and their payers take turns.
 #[derive(Debug, Default)]
 pub(super) struct Scans {
-    in_order: BTreeMap<u64, Scan>,
-    /// Positions in `in_order` by id.
-    places: BTreeMap<u64, u64>,
+    in_order: BTreeMap<Place, Scan>,
+    /// Places by id.
+    places: BTreeMap<u64, Place>,
+    /// Place of the scan that runs, or that has run last.
+    current: Place,
+    last_position: u64,
     pace: Pace,
+}
+
+/// Retained messages that a session has yet to get.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct OwedValues {
+    /// The first scans, each as its id, its next sequence and its last one.
+    scans: Vec<[u64; 3]>,
+    /// True if any other filter of the session may lack values, too.
+    has_more: bool,
 }
 
 /// Pacing of the entries that the store makes itself. After a group of them, the next group waits until this one is sent, so they
@@ -45,6 +69,50 @@ pub(super) struct Pace {
     bytes: usize,
     /// Sequence that the queue's cursor must reach first.
     mark: u64,
+}
+
+impl OwedValues {
+    /// Appends nothing if nothing is owed.
+    pub(super) fn encode_into(&self, out: &mut Vec<u8>) {
+        if *self != Self::default() {
+            out.number(self.has_more.into());
+            self.scans.iter().flatten().for_each(|number| _ = out.number(*number));
+        }
+    }
+
+    pub(super) fn decode(read: &mut Read<'_>) -> Option<Self> {
+        let has_more = read.number()? != 0;
+        let scans = std::iter::from_fn(|| Some([read.number()?, read.number()?, read.number()?])).collect();
+        Some(Self { scans, has_more })
+    }
+}
+
+impl Scans {
+    /// Chooses the scan for the next step. If all payers are in debt, returns the time at which the first may go on.
+    ///
+    /// A site takes the values of one filter at a time, so the scan for it does not pause once it has begun.
+    fn choose(&mut self, keeper: &mut Keeper, is_of_peer: bool) -> Result<&mut Scan, Time> {
+        let pause = |payer| keeper.budget.values_pause_until(payer, keeper.now);
+        let (last_payer, _) = self.current;
+        if self.in_order.get(&self.current).is_some_and(|scan| scan.has_begun) {
+            pause(last_payer).filter(|_| !is_of_peer).map_or(Ok(()), Err)?;
+            return self.in_order.get_mut(&self.current).ok_or(keeper.now);
+        }
+        let first_after = |payer| {
+            let mut later = self.in_order.range((Bound::Excluded((payer, u64::MAX)), Bound::Unbounded));
+            later.next().or_else(|| self.in_order.first_key_value()).map(|(place, _)| *place)
+        };
+        let first = first_after(last_payer).ok_or(keeper.now)?;
+        let mut place = first;
+        let mut earliest = Time(u64::MAX);
+        while let Some(time) = pause(place.0) {
+            keeper.cache.visit(4);
+            earliest = earliest.min(time);
+            place = first_after(place.0).filter(|next| *next != first).ok_or(earliest)?;
+        }
+        self.current = place;
+        self.in_order.get_mut(&place).ok_or(keeper.now)
+    }
 }
 
 impl Pace {
@@ -63,26 +131,102 @@ impl Pace {
 }
 
 impl Sessions {
-    /// Adds a scan for a session. It replaces an earlier one with the same id.
-    pub(super) fn begin_scan(&mut self, keeper: &Keeper, number: Number, id: u64, filters: &[RawFilter]) {
-        self.end_scan(number, id);
+    /// Adds a scan that the store itself needs. It replaces an earlier one with the same id.
+    pub(super) fn begin_scan(&mut self, keeper: &mut Keeper, number: Number, id: u64, filters: &[RawFilter]) {
+        self.begin_paid_scan(keeper, (number, AccountId::NOBODY), id, filters);
+    }
+
+    /// Same as [`Self::begin_scan`], for a scan that a name has asked for.
+    pub(super) fn begin_paid_scan(
+        &mut self,
+        keeper: &mut Keeper,
+        (number, payer): (Number, AccountId),
+        id: u64,
+        filters: &[RawFilter],
+    ) {
+        let search = Search::new(keeper, filters);
+        self.add_scan(keeper, (number, payer), id, filters, search);
+    }
+
+    fn add_scan(
+        &mut self,
+        keeper: &mut Keeper,
+        (number, payer): (Number, AccountId),
+        id: u64,
+        filters: &[RawFilter],
+        search: Search,
+    ) {
+        self.end_scan(keeper, number, id);
+        if search.last > 0 && self.is_persistent(number) {
+            self.queues.change(&mut keeper.cache, number);
+        }
         let waits_until = keeper.now.plus_millis(MQTT_VALUES_WAIT_MS_MAX);
-        let scan =
-            Scan { id, filters: filters.into(), search: Search::new(keeper, filters), has_begun: false, waits_until };
+        let scan = Scan { id, filters: filters.into(), search, has_begun: false, waits_until };
         let scans = self.scans.entry(number).or_default();
-        let place = scans.in_order.last_key_value().map_or(0, |(last, _)| last + 1);
+        scans.last_position += 1;
+        let place = (payer, scans.last_position);
         scans.in_order.insert(place, scan);
         scans.places.insert(id, place);
         self.ready.insert(number);
     }
 
-    pub(super) fn end_scan(&mut self, number: Number, id: u64) {
+    pub(super) fn end_scan(&mut self, keeper: &mut Keeper, number: Number, id: u64) {
         let Some(scans) = self.scans.get_mut(&number) else { return };
-        if let Some(place) = scans.places.remove(&id) {
-            scans.in_order.remove(&place);
-        }
-        if scans.in_order.is_empty() {
+        let Some(place) = scans.places.remove(&id) else { return };
+        scans.in_order.remove(&place);
+        let is_last = scans.in_order.is_empty();
+        if is_last {
             self.scans.remove(&number);
+        }
+        if !self.is_persistent(number) || !self.queues.has(number) {
+            return;
+        }
+        // Most sessions never get an entry, and need no row for a queue.
+        let queue = self.queues.change(&mut keeper.cache, number);
+        if is_last && queue.size.messages == 0 && queue.sent == 0 && queue.dropped == 0 {
+            self.queues.forget(keeper, number);
+        }
+    }
+
+    fn is_persistent(&self, number: Number) -> bool {
+        self.clients.get(&number).is_some_and(|client| client.is_persistent)
+    }
+
+    /// Returns the note for the row of a queue. A site asks again itself for the values of a new filter.
+    pub(super) fn owed_values(&self, number: Number) -> OwedValues {
+        if let Some(peer) = self.peers.get(&number) {
+            return OwedValues { scans: Vec::new(), has_more: peer.is_owed_values() };
+        }
+        let Some(scans) = self.scans.get(&number).filter(|_| self.is_persistent(number)) else {
+            return OwedValues::default();
+        };
+        let first = scans.in_order.values().take(NOTED_SCANS_MAX);
+        let noted = first.map(|Scan { id, search, .. }| [*id, search.cursor, search.last]).collect();
+        OwedValues { scans: noted, has_more: scans.in_order.len() > NOTED_SCANS_MAX }
+    }
+
+    /// Begins the scans again that the rows name.
+    pub(super) fn resume_scans(&mut self, keeper: &mut Keeper) {
+        for (number, OwedValues { scans, has_more }) in std::mem::take(&mut self.owed) {
+            if let Some(peer) = self.peers.get_mut(&number) {
+                peer.note_lost_values();
+            }
+            let Some(client) = self.clients.get(&number).filter(|client| !client.has_ended) else { continue };
+            let session = (number, client.account);
+            let filters_of = |id: u64| Some((id, client.subscriptions.get(&id)?.filters.clone()));
+            let noted = scans.iter().filter_map(|&[id, cursor, last]| Some((filters_of(id)?, Some((cursor, last)))));
+            let others = client.subscriptions.iter().filter(|(id, subscription)| {
+                has_more && subscription.retain_handling() != 2 && scans.iter().all(|[noted, ..]| noted != *id)
+            });
+            let others = others.filter_map(|(id, _)| Some((filters_of(*id)?, None)));
+            for ((id, filters), range) in noted.chain(others).collect::<Vec<_>>() {
+                let mut search = Search::new(keeper, &filters);
+                if let Some((cursor, last)) = range {
+                    search.cursor = cursor;
+                    search.last = last;
+                }
+                self.add_scan(keeper, session, id, &filters, search);
+            }
         }
     }
 
@@ -93,17 +237,22 @@ impl Sessions {
     /// Returns true if a subscription has got no retained message from its scan yet.
     pub(super) fn awaits_scan(&self, number: Number, id: u64) -> bool {
         let scan = self.scans.get(&number).and_then(|scans| scans.in_order.get(scans.places.get(&id)?));
-        scan.is_some_and(|scan| !scan.has_begun)
+        scan.is_some_and(|scan| !scan.has_begun && scan.search.cursor <= 1)
     }
 
-    /// Makes one step of a session's first scan. It also returns `Done` if the scan must wait.
+    /// Makes one step of a session's scans. It also returns `Done` if the scan must wait.
     pub(super) fn scan(&mut self, keeper: &mut Keeper, number: Number) -> Result<Progress, MissingRows> {
         let cursor = self.queues.get(number).map_or(0, |queue| queue.cursor);
         let is_absent = self.clients.get(&number).is_some_and(|client| client.attachment.is_none());
         let scans =
             self.scans.get_mut(&number).filter(|scans| scans.pace.is_open(cursor) && !is_absent && !keeper.is_full);
-        let Some(scan) = scans.and_then(|scans| scans.in_order.values_mut().next()) else {
-            return Ok(Progress::Done(()));
+        let Some(scans) = scans else { return Ok(Progress::Done(())) };
+        let scan = match scans.choose(keeper, self.peers.contains_key(&number)) {
+            Ok(scan) => scan,
+            Err(time) => {
+                self.timers.wake(number, time);
+                return Ok(Progress::Done(()));
+            }
         };
         if !scan.has_begun {
             return Ok(self.start_scan(keeper, number));
@@ -112,7 +261,7 @@ impl Sessions {
         let id = scan.id;
         let filter = scan.filters.first().cloned();
         let Some(stored) = done!(scan.search.next(keeper)?) else {
-            self.end_scan(number, id);
+            self.end_scan(keeper, number, id);
             if let Some(filter) = filter.filter(|_| self.peers.contains_key(&number)) {
                 self.append_item(keeper, number, Item::ValuesEnd(filter));
                 self.ask_for_values(keeper, number);
@@ -139,6 +288,10 @@ impl Sessions {
         let next = self.queues.get(number).map_or(0, |queue| queue.next);
         if let Some(scans) = self.scans.get_mut(&number) {
             scans.pace.add(value.message.len(), next);
+            let (payer, _) = scans.current;
+            if payer != AccountId::NOBODY {
+                keeper.budget.charge_value(payer, value.message.len() as u64, keeper.now);
+            }
         }
         Ok(Progress::More)
     }
@@ -146,7 +299,7 @@ impl Sessions {
     fn start_scan(&mut self, keeper: &mut Keeper, number: Number) -> Progress {
         let is_of_peer = self.peers.contains_key(&number);
         let is_home_near = keeper.site().is_some() && self.peers.iter().any(|(home, _)| self.is_near(keeper, *home));
-        let Some(scan) = self.scans.get_mut(&number).and_then(|scans| scans.in_order.values_mut().next()) else {
+        let Some(scan) = self.scans.get_mut(&number).and_then(|scans| scans.in_order.get_mut(&scans.current)) else {
             return Progress::Done(());
         };
         let is_unsynced =

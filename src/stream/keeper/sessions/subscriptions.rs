@@ -5,9 +5,10 @@ use glocal_core::limits::{MQTT_STEP_ITEMS_MAX, MQTT_STORED_FILTER_BYTES};
 use glocal_core::mqtt::stored::{Attachment, Event, Notice, Subscription};
 use glocal_core::name::RawFilter;
 
-use super::entry::{Item, Want};
-use super::filters::{Holders, Own, Summary};
+use super::entry::{Item, Want, WantChange};
+use super::filters::{Holders, Own, Summary, filter_bytes};
 use super::{Number, Sessions};
+use crate::keeper::ledger::Resource;
 use crate::keeper::{Keeper, Progress};
 
 impl Sessions {
@@ -23,16 +24,18 @@ impl Sessions {
         for (subscription, needs_values) in part {
             let id = keeper.catalog.hash(&*subscription.text).low;
             let Some(client) = self.clients.get(&number) else { continue };
+            let account = client.account;
             let old = client.subscriptions.get(&id);
-            let has_room = self.has_memory(keeper, bytes_of(subscription)) && !(keeper.is_full && client.is_persistent);
-            if old.is_none() && !has_room {
+            let is_changed = old.is_none_or(|old| **old != *subscription);
+            let lacks_disk = keeper.is_full && client.is_persistent;
+            if old.is_none() && (lacks_disk || !self.admit(keeper, account, self.new_bytes(subscription))) {
                 continue;
             }
-            if old.is_none_or(|old| **old != *subscription) {
+            if is_changed {
                 self.replace_subscription(keeper, number, id, Some(subscription));
             }
             if *needs_values {
-                self.begin_scan(keeper, number, id, &subscription.filters);
+                self.begin_paid_scan(keeper, (number, account), id, &subscription.filters);
             }
         }
         if progress == Progress::Done(())
@@ -46,6 +49,12 @@ impl Sessions {
         progress
     }
 
+    /// Returns the memory of a subscription, and of those of its filters that nobody holds, in bytes.
+    fn new_bytes(&self, subscription: &Subscription) -> u64 {
+        let new_filters = subscription.filters.iter().filter(|filter| !self.filters.all.contains_key(*filter));
+        bytes_of(subscription) + new_filters.map(filter_bytes).sum::<u64>()
+    }
+
     /// Makes one step of an `UNSUBSCRIBE`.
     pub(super) fn unsubscribe(&mut self, keeper: &mut Keeper, attachment: Attachment, texts: &[Box<str>]) -> Progress {
         let Some(&number) = self.attached.get(&attachment) else { return Progress::Done(()) };
@@ -53,7 +62,7 @@ impl Sessions {
         for text in part {
             let id = keeper.catalog.hash(&**text).low;
             self.replace_subscription(keeper, number, id, None);
-            self.end_scan(number, id);
+            self.end_scan(keeper, number, id);
         }
         if progress == Progress::Done(()) {
             self.answer_client(keeper, number, Event::Subscribed(Vec::new()));
@@ -80,6 +89,7 @@ impl Sessions {
     ) {
         let Some(client) = self.clients.get_mut(&number) else { return };
         let is_persistent = client.is_persistent;
+        let account = client.account;
         let old = match new {
             Some(new) => client.subscriptions.insert(id, Box::new(new.clone())),
             None => client.subscriptions.remove(&id),
@@ -88,7 +98,11 @@ impl Sessions {
         if is_persistent && (old.is_some() || new.is_some()) {
             keeper.store_subscription(number, id, new);
         }
-        self.memory_bytes = self.memory_bytes + new.map_or(0, bytes_of) - old.map_or(0, bytes_of);
+        keeper.ledger.transfer(
+            Resource::Memory,
+            (account, old.map_or(0, bytes_of)),
+            (account, new.map_or(0, bytes_of)),
+        );
 
         // One change for each filter, so that peers never learn of a gap.
         let mut filters: Vec<_> = old.into_iter().chain(new).flat_map(|subscription| &subscription.filters).collect();
@@ -97,10 +111,10 @@ impl Sessions {
         for filter in filters {
             self.change_filter(keeper, filter, |holders| {
                 if let Some(old) = old {
-                    holders.remove(number, id, want_of(old, is_persistent));
+                    holders.remove((account, number, id), want_of(old, is_persistent));
                 }
                 if let Some(new) = new.filter(|new| new.filters.contains(filter)) {
-                    holders.add(number, id, want_of(new, is_persistent));
+                    holders.add((account, number, id), want_of(new, is_persistent));
                 }
             });
         }
@@ -108,9 +122,9 @@ impl Sessions {
 
     /// Adds a subscription that a row has. Nobody is told.
     pub(super) fn load_subscription(&mut self, number: Number, id: u64, subscription: Subscription) {
-        self.memory_bytes += bytes_of(&subscription);
+        let account = self.owner(number).account;
         for filter in &subscription.filters {
-            self.holders(filter).add(number, id, want_of(&subscription, true));
+            self.holders(filter).add((account, number, id), want_of(&subscription, true));
         }
         self.owner(number).subscriptions.insert(id, Box::new(subscription));
     }
@@ -120,16 +134,18 @@ impl Sessions {
         keeper.cache.visit(16 + self.peers.len());
         let holders = self.holders(filter);
         let before = holders.summary();
+        let charge = |holders: &Holders| (holders.payer(), if holders.is_empty() { 0 } else { filter_bytes(filter) });
+        let old_charge = charge(holders);
         change(holders);
         holders.own = next_own(keeper, holders);
         let after = holders.summary();
+        keeper.ledger.transfer(Resource::Memory, old_charge, charge(holders));
         if holders.is_empty() {
             self.filters.all.remove(filter);
-            self.memory_bytes -= filter_bytes(filter);
         }
 
         if before.own != after.own {
-            self.note_own(filter, before.own, after.own);
+            self.filters.unused.replace(before.own.unused(filter), after.own.unused(filter));
             // Without sites, no peer has been told anything that a start would have to take back.
             if !keeper.sites.all.is_empty() {
                 keeper.store_own(filter, after.own);
@@ -143,27 +159,18 @@ impl Sessions {
 
     /// Returns the holders of a filter, which may be new.
     pub(super) fn holders(&mut self, filter: &RawFilter) -> &mut Holders {
-        self.filters.all.entry(filter.clone()).or_insert_with(|| {
-            self.memory_bytes += filter_bytes(filter);
-            Holders::default()
-        })
-    }
-
-    /// Keeps the list of the filters without subscribers.
-    pub(super) fn note_own(&mut self, filter: &RawFilter, before: Own, after: Own) {
-        if let Some(ns) = before.ends_ns(filter) {
-            self.filters.lingering.remove(&(ns, filter.clone()));
-        }
-        if let Some(ns) = after.ends_ns(filter) {
-            self.filters.lingering.insert((ns, filter.clone()));
-        }
+        self.filters.all.entry(filter.clone()).or_default()
     }
 
     fn tell_peers(&mut self, keeper: &mut Keeper, filter: &RawFilter, before: Summary, after: Summary) {
-        let changed = self.peers.keys().copied().filter(|peer| before.toward(*peer) != after.toward(*peer));
+        let told = |summary: &Summary, peer| (summary.toward(peer), summary.payer_toward(peer));
+        let changed = self.peers.keys().copied().filter(|peer| told(&before, *peer) != told(&after, *peer));
         for peer in changed.collect::<Vec<_>>() {
             let needs_values = keeper.site().is_some() && before.own.want == Want::Nothing;
-            self.append_item(keeper, peer, Item::Want(filter.clone(), after.toward(peer), needs_values));
+            let change = after.change_for(peer, filter, needs_values);
+            // The end of a demand names its last payer, who is then its author in the queue.
+            let payer = if change.want == Want::Nothing { before.payer_toward(peer) } else { change.payer };
+            self.append_item(keeper, peer, Item::Want(WantChange { payer, ..change }));
         }
     }
 }
@@ -176,11 +183,11 @@ fn next_own(keeper: &Keeper, holders: &Holders) -> Own {
         Want::Nothing if own.want == Want::Values => own,
         // A sleeping device finds its values in a cut only if the site has gone on following them.
         Want::Nothing => Own { want: Want::Values, unused_ns: keeper.clock.ns, ..own },
-        want => Own { want, unused_ns: 0, ..own },
+        want => Own { want, unused_ns: 0, payer: holders.subscriber().unwrap_or(own.payer), ..own },
     }
 }
 
-const fn want_of(subscription: &Subscription, is_persistent: bool) -> Want {
+pub(super) const fn want_of(subscription: &Subscription, is_persistent: bool) -> Want {
     match (subscription.qos(), is_persistent) {
         (0, _) => Want::Lossy,
         (_, false) => Want::Reliable,
@@ -188,11 +195,8 @@ const fn want_of(subscription: &Subscription, is_persistent: bool) -> Want {
     }
 }
 
-/// Returns the estimated memory of a subscription without its filters, in bytes.
-fn bytes_of(subscription: &Subscription) -> u64 {
-    MQTT_STORED_FILTER_BYTES / 4 + 3 * subscription.text.len() as u64
-}
-
-fn filter_bytes(filter: &RawFilter) -> u64 {
-    MQTT_STORED_FILTER_BYTES + 2 * filter.as_str().len() as u64
+/// Returns the estimated memory of a subscription without the filters in the index, in bytes.
+pub(super) fn bytes_of(subscription: &Subscription) -> u64 {
+    let filter_bytes: usize = subscription.filters.iter().map(|filter| filter.as_str().len()).sum();
+    MQTT_STORED_FILTER_BYTES / 4 + (2 * subscription.text.len() + filter_bytes) as u64
 }

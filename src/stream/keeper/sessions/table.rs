@@ -1,37 +1,31 @@
-//! Stores the retained MQTT message of each topic in the stream [`RETAINED_STREAM`] (*the table*), and limits the bytes that each
-//! client (*agent*) may have there.
+//! Stores the retained MQTT message of each topic in the stream [`RETAINED_STREAM`] (*the table*), and searches it.
 //!
-//! The header [`WRITER_HEADER`] of each message names its agent and its connection. The sizes of the agents are not stored. They
-//! grow with each write, and a count of the whole table corrects them when one is near its limit.
+//! The header [`WRITER_HEADER`] of each message names its client (*agent*) and its connection. `writers` limits what each agent has.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::access::bundle::MqttTerms;
-use glocal_core::hash::fnv1a;
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{HEADERS_BYTES_MAX, MQTT_RECOUNT_PAUSE_MS};
+use glocal_core::limits::HEADERS_BYTES_MAX;
 use glocal_core::mqtt::message::{Message, Writer};
 use glocal_core::mqtt::{EXPIRY_HEADER, QOS_HEADER, RESPONSE_HEADER, RETAINED_PREFIX, RETAINED_STREAM, ruled_name};
 use glocal_core::name::RawFilter;
-use glocal_core::time::Time;
 
 use super::filters::is_hidden;
-use super::{percent_of, tolerate};
+use super::tolerate;
 use crate::config::literal;
 use crate::keeper::answers::rewrite;
 use crate::keeper::directives::Header;
 use crate::keeper::expiry::Ttl;
 use crate::keeper::headers::{raw_value, without};
+use crate::keeper::ledger::AccountId;
 use crate::keeper::messages::READ_AHEAD;
-use crate::keeper::room::Allowance;
+use crate::keeper::room::{Allowance, Shape};
 use crate::keeper::walk::Walk;
+use crate::keeper::writers::WRITER_HEADER;
 use crate::keeper::{Keeper, MissingRows, Progress, StepError, StreamId, done};
 use crate::rows::{Entry, Stored};
 
-/// Header with four hexadecimal numbers: hashes of the agent and of the client, the connection, and its beginning in milliseconds.
-const WRITER_HEADER: &str = "Glocal-Mqtt-Writer";
 /// Room for the headers that the table adds, without the response topic.
 const ADDED_HEADER_BYTES: usize = 256;
 
@@ -72,19 +66,9 @@ pub(super) struct Search {
     filters: Vec<RawFilter>,
     /// The last filter, without the prefix. If it begins with a wildcard, the search hides the topics that begin with `$`.
     shown: Option<RawFilter>,
-    cursor: u64,
+    pub(super) cursor: u64,
     /// Last sequence of the search. Later values reach the subscriber as news.
-    last: u64,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Table {
-    /// Estimated size of the messages of each agent, by the hash of its name.
-    agents: BTreeMap<u64, u64>,
-    /// Running count: its search, and the sizes so far.
-    recount: Option<(Search, BTreeMap<u64, u64>)>,
-    /// Earliest time for the next count.
-    counts_at: Time,
+    pub(super) last: u64,
 }
 
 impl Value {
@@ -177,147 +161,71 @@ impl Search {
     }
 }
 
-impl Table {
-    /// Stores a retained message, or deletes the value of its name. The table changes only in the step that returns the outcome.
-    pub(super) fn write(
-        &mut self,
-        keeper: &mut Keeper,
-        terms: &MqttTerms,
-        write: Write<'_>,
-    ) -> Result<Progress<Outcome>, MissingRows> {
-        match self.try_write(keeper, terms, write) {
-            Ok(progress) => Ok(progress),
-            Err(StepError::Refused(error)) => Ok(Progress::Done(Outcome::Refused(error))),
-            Err(StepError::Missing(range)) => Err(MissingRows(range)),
-        }
-    }
-
-    fn try_write(
-        &mut self,
-        keeper: &mut Keeper,
-        terms: &MqttTerms,
-        write: Write<'_>,
-    ) -> Result<Progress<Outcome>, StepError> {
-        let (new, ttl) = stored_form(keeper, write)?;
-        let is_deletion = new.payload.is_empty() || ttl == Some(Ttl::Seconds(0));
-        let stream = match stream_of(keeper) {
-            Some(stream) => stream,
-            None if is_deletion => return Ok(Progress::Done(Outcome::Same)),
-            None => keeper.create_retained_stream().inspect(|_| _ = keeper.follow_retained(true))?,
-        };
-        let old = done!(entry_of(keeper, stream, &new.subject)?);
-        let is_judged_will = write.message.is_will && keeper.site().is_none();
-        if let Some(old) = old.as_ref().filter(|_| is_judged_will || write.agent.is_none())
-            && let Some(old) = tolerate(keeper.read_for_sessions(stream, old.seq, 1))?
-        {
-            if is_judged_will && is_of_later_connection(&old, &new) {
-                return Ok(Progress::Done(Outcome::Stale));
-            }
-            if write.agent.is_none() && is_same(&old, &new) {
-                return Ok(Progress::Done(Outcome::Same));
-            }
-        }
-
-        let [agent, ..] = writer_of(&new).unwrap_or_default();
-        let old_bytes = old.as_ref().map_or(0, |old| old.bytes);
-        if is_deletion {
-            let Some(old) = old else { return Ok(Progress::Done(Outcome::Same)) };
-            keeper.remove(stream, old.seq)?;
-            self.charge(agent, old_bytes, 0);
-            return Ok(Progress::Done(Outcome::Changed));
-        }
-        let new_bytes = new.size();
-        if new_bytes > old_bytes {
-            self.check_limits(keeper, terms, keeper.state(stream)?.bytes, agent, new_bytes - old_bytes)?;
-        }
-        keeper.check_room(stream, &new, Allowance::default())?;
-        let admission = Keeper::admit_retained(stream, new)?;
-        keeper.append_expiring(&admission, Entry::default(), ttl)?;
-        self.charge(agent, old_bytes, new_bytes);
-        Ok(Progress::Done(Outcome::Changed))
-    }
-
-    /// Deletes a value that a search has found.
-    pub(super) fn remove(keeper: &mut Keeper, entry: &Entry) -> Result<(), MissingRows> {
-        let Some(stream) = stream_of(keeper) else { return Ok(()) };
-        tolerate(keeper.remove(stream, entry.seq)).map(drop)
-    }
-
-    fn check_limits(
-        &mut self,
-        keeper: &Keeper,
-        terms: &MqttTerms,
-        table_bytes: u64,
-        agent: u64,
-        more_bytes: u64,
-    ) -> Result<(), ApiError> {
-        let (table_bytes_max, agent_bytes_max) = limits(keeper, terms);
-        let agent_bytes = self.agents.get(&agent).copied().unwrap_or(0) + more_bytes;
-        if agent_bytes > agent_bytes_max / 4 * 3 {
-            self.begin_recount(keeper);
-        }
-        let reason = if agent_bytes > agent_bytes_max {
-            format!(
-                "this client's retained messages may have {agent_bytes_max} bytes: delete some, or raise retained_agent_percent"
-            )
-        } else if table_bytes + more_bytes > table_bytes_max {
-            format!("all retained messages may have {table_bytes_max} bytes: delete some, or raise retained_percent")
-        } else {
-            return Ok(());
-        };
-        Err(ApiError { description: reason, ..ApiError::resource_limits() })
-    }
-
-    fn charge(&mut self, agent: u64, old_bytes: u64, new_bytes: u64) {
-        for sizes in [Some(&mut self.agents), self.recount.as_mut().map(|(_, sizes)| sizes)].into_iter().flatten() {
-            let size = sizes.entry(agent).or_default();
-            *size = (*size + new_bytes).saturating_sub(old_bytes);
-        }
-    }
-
-    /// Begins to count the bytes of each agent after a restart. Without the count, every agent would get its whole share again. It is
-    /// skipped if the table holds at most an eighth of one share.
-    pub(super) fn start(&mut self, keeper: &Keeper, terms: &MqttTerms) {
-        let bytes = stream_of(keeper).and_then(|stream| keeper.state(stream).ok()).map_or(0, |state| state.bytes);
-        if bytes > limits(keeper, terms).1 / 8 {
-            self.begin_recount(keeper);
-        }
-    }
-
-    fn begin_recount(&mut self, keeper: &Keeper) {
-        if self.recount.is_none() && self.counts_at <= keeper.now {
-            let all = Vec::from_iter(RawFilter::parse(b">").ok());
-            self.recount = Some((Search { shown: None, ..Search::new(keeper, &all) }, BTreeMap::new()));
-        }
-    }
-
-    pub(super) const fn is_counting(&self) -> bool {
-        self.recount.is_some()
-    }
-
-    /// Counts one more message.
-    pub(super) fn count(&mut self, keeper: &mut Keeper) -> Result<(), MissingRows> {
-        let Some((search, sizes)) = &mut self.recount else { return Ok(()) };
-        match search.next(keeper)? {
-            Progress::More => {}
-            Progress::Done(Some(stored)) => {
-                let [agent, ..] = writer_of(&stored).unwrap_or_default();
-                *sizes.entry(agent).or_default() += stored.size();
-            }
-            Progress::Done(None) => {
-                self.agents = std::mem::take(sizes);
-                self.recount = None;
-                self.counts_at = keeper.now.plus_millis(MQTT_RECOUNT_PAUSE_MS);
-            }
-        }
-        Ok(())
+/// Stores a retained message, or deletes the value of its name. The table changes only in the step that returns the outcome.
+pub(super) fn write(keeper: &mut Keeper, write: Write<'_>) -> Result<Progress<Outcome>, MissingRows> {
+    match try_write(keeper, write) {
+        Ok(progress) => Ok(progress),
+        Err(StepError::Refused(error)) => Ok(Progress::Done(Outcome::Refused(error))),
+        Err(StepError::Missing(range)) => Err(MissingRows(range)),
     }
 }
 
-/// Returns the maximum sizes of the table, and of the messages of one agent.
-fn limits(keeper: &Keeper, terms: &MqttTerms) -> (u64, u64) {
-    let table_bytes = percent_of(keeper.quota.bytes, terms.retained_percent);
-    (table_bytes, percent_of(table_bytes, terms.retained_agent_percent))
+fn try_write(keeper: &mut Keeper, write: Write<'_>) -> Result<Progress<Outcome>, StepError> {
+    let (new, ttl) = stored_form(keeper, write)?;
+    let is_deletion = new.payload.is_empty() || ttl == Some(Ttl::Seconds(0));
+    if write.agent.is_some() {
+        keeper.check_pending(&new)?;
+    }
+    let stream = match stream_of(keeper) {
+        Some(stream) => stream,
+        None if is_deletion => return Ok(Progress::Done(Outcome::Same)),
+        None => keeper.create_retained_stream().inspect(|_| _ = keeper.follow_retained(true))?,
+    };
+    let old = done!(entry_of(keeper, stream, &new.subject)?);
+    let is_judged_will = write.message.is_will && keeper.site().is_none();
+    if let Some(old) = old.as_ref().filter(|_| is_judged_will || write.agent.is_none())
+        && let Some(old) = tolerate(keeper.read_for_sessions(stream, old.seq, 1))?
+    {
+        if is_judged_will && is_of_later_connection(&old, &new) {
+            return Ok(Progress::Done(Outcome::Stale));
+        }
+        if write.agent.is_none() && is_same(&old, &new) {
+            return Ok(Progress::Done(Outcome::Same));
+        }
+    }
+
+    if is_deletion {
+        let Some(old) = old else { return Ok(Progress::Done(Outcome::Same)) };
+        keeper.remove(stream, old.seq)?;
+        return Ok(Progress::Done(Outcome::Changed));
+    }
+    keeper.check_retained_bytes(stream, &new)?;
+    keeper.check_shape(stream, &Shape::of(&new), Allowance::default())?;
+    let admission = Keeper::admit_retained(stream, new)?;
+    keeper.append_expiring(&admission, Entry::default(), ttl)?;
+    write.agent.into_iter().for_each(|agent| keeper.ledger.introduce(agent));
+    Ok(Progress::Done(Outcome::Changed))
+}
+
+/// Deletes a value that a search has found.
+pub(super) fn remove(keeper: &mut Keeper, entry: &Entry) -> Result<(), MissingRows> {
+    let Some(stream) = stream_of(keeper) else { return Ok(()) };
+    tolerate(keeper.remove(stream, entry.seq)).map(drop)
+}
+
+/// Returns a value with its agent in the header, so that other stores charge the same account.
+pub(super) fn signed(value: &Message<'_>, agent: &str) -> Bytes {
+    let headers = rewrite(value.headers, &[(WRITER_HEADER, &writer_header(agent, value.writer, 0))], &[]);
+    Message { headers: &headers, ..*value }.encode().into()
+}
+
+/// Returns the value of [`WRITER_HEADER`] for a message that was published at the time `ns`.
+fn writer_header(agent: &str, writer: Option<Writer>, ns: u64) -> String {
+    let Writer { client, connection, age_ms } = writer.unwrap_or_default();
+    let began_ms = (ns / 1_000_000).saturating_sub(age_ms);
+    let AccountId(agent) = AccountId::of(agent);
+    // The hashes have a fixed width, so the stored size of a message does not depend on its connection.
+    format!("{agent:016x} {client:016x} {connection:016x} {began_ms:x}")
 }
 
 fn stream_of(keeper: &Keeper) -> Option<StreamId> {
@@ -349,11 +257,7 @@ fn stored_form(keeper: &Keeper, Write { message, ns, agent }: Write<'_>) -> Resu
         facts.extend([EXPIRY_HEADER, Header::Ttl.name()].map(|name| (name, left.to_string())));
     }
     if let Some(agent) = agent {
-        let Writer { client, connection, age_ms } = message.writer.unwrap_or_default();
-        let began_ms = (ns / 1_000_000).saturating_sub(age_ms);
-        let agent = fnv1a(agent.bytes());
-        // The hashes have a fixed width, so the stored size of a message does not depend on its connection.
-        facts.push((WRITER_HEADER, format!("{agent:016x} {client:016x} {connection:016x} {began_ms:x}")));
+        facts.push((WRITER_HEADER, writer_header(agent, message.writer, ns)));
     }
     let facts: Vec<_> = facts.iter().map(|(name, value)| (*name, value.as_str())).collect();
     let headers = rewrite(message.headers, &facts, &[]);

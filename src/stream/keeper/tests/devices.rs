@@ -51,6 +51,12 @@ impl Rights for Checks {
 #[derive(Debug, Default)]
 pub(super) struct Device {
     name: &'static str,
+    /// Number that tells the sessions of one name apart, or 0.
+    pub(super) client_id: u32,
+    /// True if the store has accepted the last connection.
+    pub(super) was_accepted: bool,
+    /// Number of its subscriptions that the store has refused.
+    pub(super) refused: usize,
     pub(super) store: usize,
     pub(super) expiry_seconds: u32,
     /// Name and payload of its retained will.
@@ -61,7 +67,7 @@ pub(super) struct Device {
     /// Names and payloads that the client has passed to its application.
     pub(super) received: Vec<(String, String)>,
     /// Packet ids of deliveries with QoS 2 that are not released.
-    held: BTreeSet<u16>,
+    pub(super) held: BTreeSet<u16>,
     /// Answers that the connection has not sent yet.
     unsent: Vec<Acknowledgement>,
     /// True if answers leave only with [`Devices::acknowledge`].
@@ -95,14 +101,19 @@ impl Device {
         self.attachment.is_some()
     }
 
+    fn key(&self) -> Arc<str> {
+        if self.client_id == 0 { self.name.into() } else { format!("{} {}", self.name, self.client_id).into() }
+    }
+
     fn take(&mut self, event: Event) {
         match event {
             Event::Opened(opened) => {
+                self.was_accepted = true;
                 self.was_present = opened.is_present;
                 opened.releasing.into_iter().for_each(|id| self.complete(id));
             }
             Event::Declined | Event::Detached => self.lose_connection(),
-            Event::Subscribed(refused) => assert!(refused.is_empty()),
+            Event::Subscribed(refused) => self.refused += refused.len(),
             Event::Delivery(delivery) => self.receive(&delivery),
             Event::Received(id) => self.complete(id),
             Event::Released(id) => _ = self.unreleased.take_if(|own| *own == id),
@@ -169,6 +180,14 @@ impl Devices {
         self.all.len() - 1
     }
 
+    /// Connects a further session of a name, and returns its number.
+    pub(super) fn add_session(&mut self, name: &'static str, store: usize) -> usize {
+        let client_id = u32::try_from(self.all.len() + 1).unwrap();
+        self.all.push(Device { name, client_id, store, expiry_seconds: 86_400, ..Device::default() });
+        self.connect(self.all.len() - 1);
+        self.all.len() - 1
+    }
+
     /// Same as [`Self::add`], with a subscription.
     pub(super) fn add_subscriber(&mut self, name: &'static str, store: usize, filter: &str, qos: u8) -> usize {
         let number = self.add(name, store);
@@ -181,11 +200,12 @@ impl Devices {
         let device = &mut self.all[number];
         device.lose_connection();
         device.attempts += 1;
+        device.was_accepted = false;
         let attachment = Attachment { session: number as u64, attempt: device.attempts };
         device.attachment = Some(attachment);
         let will = device.will.map(|(name, payload)| Message { is_will: true, ..device.message(name, payload, true) });
         let open = Open {
-            key: device.name.into(),
+            key: device.key(),
             credential: device.name.into(),
             connection: device.attempts,
             is_clean: device.expiry_seconds == 0,
@@ -209,6 +229,11 @@ impl Devices {
         self.request(number, Request::Subscribe(attachment, vec![(subscription, true)]));
     }
 
+    pub(super) fn unsubscribe(&mut self, number: usize, filter: &str) {
+        let Some(attachment) = self.all[number].attachment else { return };
+        self.request(number, Request::Unsubscribe(attachment, vec![filter.into()]));
+    }
+
     /// Returns the answer of the store, or null if there is none yet.
     pub(super) fn send(&mut self, number: usize, Packet { name, payload, qos, is_retained, id }: Packet<'_>) -> Value {
         let device = &self.all[number];
@@ -218,7 +243,7 @@ impl Devices {
             message,
             here: takers,
             elsewhere: takers,
-            key: Some(device.name.into()),
+            key: Some(device.key()),
             packet_id: id,
             is_arrival: false,
             sent_at: Time::default(),
@@ -245,9 +270,9 @@ impl Devices {
 
     /// Sends the `PUBREL` that a device owes.
     pub(super) fn release(&mut self, number: usize) {
-        let Device { name, attachment, unreleased, .. } = self.all[number];
+        let Device { attachment, unreleased, .. } = self.all[number];
         if let Some(id) = unreleased {
-            self.request(number, Request::Release(name.into(), id, attachment));
+            self.request(number, Request::Release(self.all[number].key(), id, attachment));
         }
     }
 

@@ -320,6 +320,7 @@ fn a_damaged_row_of_a_session_does_not_close_the_tenant() {
     devices.disconnect(reader);
     devices.publish(writer, "orders", "1");
     let rows = devices.stores.homes[HOME].rows.clone();
+    devices.stores.homes[HOME].is_forged = true;
     for key in rows.keys().filter(|key| key.kind == Kind::Session) {
         devices.stores.homes[HOME].damaged = Some(*key);
         devices.stores.restart(HOME, Some(&rows));

@@ -4,26 +4,26 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use glocal_core::count::Drop as DropReason;
-use glocal_core::name::Class;
+use glocal_core::mqtt::message::Message;
 
+use super::super::queues::Slot;
 use super::super::{Number, Sessions};
+use super::Peer;
 use crate::keeper::Keeper;
-
-/// Estimated memory of one value without its name, in bytes.
-const VALUE_BYTES: u64 = 160;
+use crate::keeper::ledger::{AccountId, Ledger, Resource};
+use crate::keeper::writers::pending_memory_bytes;
 
 #[derive(Clone, Debug)]
 pub(in crate::keeper::sessions) struct LastValue {
     pub(in crate::keeper::sessions) name: Arc<str>,
     /// Size of its entry.
     pub(in crate::keeper::sessions) bytes: u64,
+    /// Account that pays for it. A row of release 0.7.0 has none.
+    pub(in crate::keeper::sessions) writer: Option<AccountId>,
     /// True if no subscriber waits for it, so that the next value of its topic may replace it.
     pub(in crate::keeper::sessions) is_unwanted: bool,
     /// True if subscribers at this site have got an older value after it.
     pub(in crate::keeper::sessions) needs_repeat: bool,
-    /// Class in which its loss is counted. It is not stored, so after a start that of the topic's next value counts.
-    pub(in crate::keeper::sessions) class: Option<Class>,
 }
 
 #[derive(Debug, Default)]
@@ -32,15 +32,46 @@ pub(in crate::keeper::sessions) struct LastValues {
     by_name: BTreeMap<Arc<str>, u64>,
 }
 
+/// The home's knowledge of the retained messages at a site.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum ValuesAtSite {
+    /// Its queue has every change.
+    #[default]
+    Complete,
+    /// A change is missing, so the site must get all values of its filters again.
+    Lost,
+    /// The scans for that are running.
+    Resending,
+}
+
 impl LastValue {
-    fn memory_bytes(&self) -> u64 {
-        VALUE_BYTES + self.name.len() as u64
+    fn charges(&self) -> [(AccountId, Resource, u64); 2] {
+        let writer = self.writer.unwrap_or(AccountId::NOBODY);
+        [(writer, Resource::Memory, pending_memory_bytes(&self.name)), (writer, Resource::Pending, self.bytes)]
+    }
+
+    pub(in crate::keeper::sessions) fn charge(&self, ledger: &mut Ledger) {
+        self.charges().into_iter().for_each(|(writer, resource, bytes)| ledger.charge(writer, resource, bytes));
+    }
+}
+
+impl Peer {
+    pub(in crate::keeper::sessions) fn is_owed_values(&self) -> bool {
+        self.values != ValuesAtSite::Complete
+    }
+
+    pub(in crate::keeper::sessions) const fn note_lost_values(&mut self) {
+        self.values = ValuesAtSite::Lost;
     }
 }
 
 impl LastValues {
     pub(in crate::keeper::sessions) fn has(&self, seq: u64) -> bool {
         self.by_seq.contains_key(&seq)
+    }
+
+    pub(in crate::keeper::sessions) fn all(&self) -> impl Iterator<Item = (u64, &LastValue)> {
+        self.by_seq.iter().map(|(seq, value)| (*seq, value))
     }
 
     pub(super) fn seq_of(&self, name: &str) -> Option<u64> {
@@ -54,37 +85,44 @@ impl LastValues {
 
 impl Sessions {
     pub(in crate::keeper::sessions) fn load_last_value(&mut self, number: Number, seq: u64, value: LastValue) {
-        self.memory_bytes += value.memory_bytes();
         let values = &mut self.peer_of_row(number).last_values;
         values.by_name.insert(Arc::clone(&value.name), seq);
         values.by_seq.insert(seq, value);
     }
 
-    /// Notes a new entry as the last value of its topic. The previous one leaves the queue if it is unsent, and was kept only because
-    /// it was the last value.
+    /// Notes a new entry as the last value of its topic. The previous one leaves the queue if it is unsent, and no subscriber waits
+    /// for it.
     pub(super) fn note_last_value(&mut self, keeper: &mut Keeper, number: Number, seq: u64, value: LastValue) {
         let old_seq = self.peers.get(&number).and_then(|peer| peer.last_values.seq_of(&value.name));
         if let Some(old_seq) = old_seq
             && let Some(old) = self.forget_last_value(keeper, number, old_seq)
-            && let Some(queue) = self.queues.get(number).filter(|queue| old_seq >= queue.sent)
+            && let Some(author) = old.writer.filter(|_| old.is_unwanted)
+            && self.queues.get(number).is_some_and(|queue| old_seq >= queue.sent)
         {
-            let is_spared = queue.is_spared(old_seq);
-            if old.is_unwanted || is_spared {
-                self.queues.remove(&mut keeper.cache, number, old_seq, old.bytes);
-            }
-            if is_spared && !old.is_unwanted {
-                self.count_loss(
-                    keeper,
-                    number,
-                    old.class.or(value.class).unwrap_or(Class::Ctrl),
-                    DropReason::ParkedFull,
-                );
-            }
+            self.queues.remove(keeper, number, Slot { seq: old_seq, bytes: old.bytes, author });
         }
-        // Without memory, the entry is like any other message.
-        if self.has_memory(keeper, value.memory_bytes()) {
+        // A site has checked its room before the write. At the home, an entry without memory is like any other message.
+        let writer = value.writer.unwrap_or(AccountId::NOBODY);
+        if keeper.site().is_some() || keeper.has_spare_memory(writer, pending_memory_bytes(&value.name)) {
             keeper.store_last_value(number, seq, Some(&value));
+            value.charge(&mut keeper.ledger);
             self.load_last_value(number, seq, value);
+        }
+    }
+
+    /// Notes that a limit has dropped a message. If it was the last value of its topic, the site gets all its values again later.
+    pub(in crate::keeper::sessions) fn note_lost_value(
+        &mut self,
+        keeper: &mut Keeper,
+        number: Number,
+        seq: u64,
+        encoded: &[u8],
+    ) {
+        let Some(message) = Message::decode(encoded).filter(|message| message.writer.is_some()) else { return };
+        self.forget_last_value(keeper, number, seq);
+        let peer = self.peers.get_mut(&number).filter(|_| keeper.site().is_none());
+        if let Some(peer) = peer.filter(|peer| peer.last_values.seq_of(message.name).is_none()) {
+            peer.note_lost_values();
         }
     }
 
@@ -92,7 +130,7 @@ impl Sessions {
         let values = &mut self.peers.get_mut(&number)?.last_values;
         let value = values.by_seq.remove(&seq)?;
         values.by_name.remove(&value.name);
-        self.memory_bytes -= value.memory_bytes();
+        value.charges().into_iter().for_each(|(writer, resource, bytes)| keeper.ledger.credit(writer, resource, bytes));
         keeper.store_last_value(number, seq, None);
         Some(value)
     }

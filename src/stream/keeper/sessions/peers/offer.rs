@@ -8,10 +8,12 @@ use glocal_core::mqtt::message::Message;
 use glocal_core::name::Class;
 use glocal_core::time::Time;
 
+use super::super::authors::author_of;
 use super::super::entry::{Audience, Item, Loss, Want};
 use super::super::fan_out::FanOut;
+use super::super::queues::Amount;
 use super::super::table::Value;
-use super::super::{Number, Sessions, percent_of};
+use super::super::{Number, Sessions};
 use super::last_values::LastValue;
 use crate::keeper::{Answer, Keeper};
 
@@ -67,7 +69,7 @@ impl Sessions {
             0 => Loss::Plain,
             _ => Loss::Never,
         };
-        if self.is_long(keeper, number) {
+        if self.is_crowded_by(keeper, number, message) {
             // In a cut, such messages would push the acknowledged ones out.
             if loss != Loss::Never && !is_retained {
                 return self.count_loss(keeper, number, Class::Live, DropReason::Congested);
@@ -77,33 +79,38 @@ impl Sessions {
             }
         }
         let item = Item::Message(audience, loss, fan_out.message.clone());
-        if let Some((seq, bytes)) = self.append_entry(keeper, number, item, fan_out.ns).filter(|_| is_retained) {
-            let class = Some(loss.class(message.qos));
-            let value =
-                LastValue { name: message.name.into(), bytes, is_unwanted: !is_wanted, needs_repeat: false, class };
-            self.note_last_value(keeper, number, seq, value);
+        if let Some(slot) = self.append_entry(keeper, number, item, fan_out.ns).filter(|_| is_retained) {
+            let value = LastValue { is_unwanted: !is_wanted, ..last_value(keeper, message, slot.bytes) };
+            self.note_last_value(keeper, number, slot.seq, value);
         }
     }
 
     /// Queues a value of the home's table for a site.
     pub(in crate::keeper::sessions) fn append_value(&mut self, keeper: &mut Keeper, number: Number, value: &Value) {
         let item = Item::Message(Audience::Value, Loss::Never, value.message.clone());
-        if let Some((seq, bytes)) = self.append_entry(keeper, number, item, value.ns) {
+        if let Some((slot, message)) =
+            self.append_entry(keeper, number, item, value.ns).zip(Message::decode(&value.message))
+        {
             // If it made way for a later value, the site would delete the topic in between.
-            let value = LastValue {
-                name: value.name.clone(),
-                bytes,
-                is_unwanted: false,
-                needs_repeat: false,
-                class: Some(Class::Live),
-            };
-            self.note_last_value(keeper, number, seq, value);
+            let value = last_value(keeper, &message, slot.bytes);
+            self.note_last_value(keeper, number, slot.seq, value);
         }
     }
 
-    fn is_long(&self, keeper: &Keeper, number: Number) -> bool {
-        let bytes_max = percent_of(keeper.quota.bytes, self.terms.queues_percent).min(self.terms.backlog_bytes) / 2;
-        self.queues.get(number).is_some_and(|queue| queue.size.bytes > bytes_max)
+    /// Returns true if a peer's queue is long, and the author of a message has a large part of it. Until its authors are counted, that
+    /// holds for all of them.
+    fn is_crowded_by(&mut self, keeper: &Keeper, number: Number, message: &Message<'_>) -> bool {
+        let bytes_max = self.queues_bytes_max(keeper).min(self.terms.backlog_bytes) / 2;
+        let Some(queue) = self.queues.get(number).filter(|queue| queue.size.bytes > bytes_max / 2) else {
+            return false;
+        };
+        let is_long = queue.size.bytes > bytes_max;
+        let Some(authors) = queue.authors.as_ref().filter(|authors| authors.uncounted.is_empty()) else {
+            self.trimming.uncounted.insert(number);
+            return is_long;
+        };
+        let limit = Amount { bytes: bytes_max, ..Amount::UNLIMITED };
+        is_long && authors.is_large(author_of(message, keeper.tenant_name()), limit)
     }
 
     /// Sends the answer to a publish of this size, or holds it back while a connected peer is far behind.
@@ -118,4 +125,10 @@ impl Sessions {
         held.answers.push_back((due_bytes, due, answer));
         self.timers.wake(number, due);
     }
+}
+
+/// Returns the note about a retained message whose entry has this size.
+fn last_value(keeper: &Keeper, message: &Message<'_>, bytes: u64) -> LastValue {
+    let writer = Some(author_of(message, keeper.tenant_name()));
+    LastValue { name: message.name.into(), bytes, writer, is_unwanted: false, needs_repeat: false }
 }

@@ -183,7 +183,7 @@ impl Sessions {
         });
         peer.needs_check = true;
         let is_receiving = peer.receiving.asks_at.is_some();
-        self.queues.rewind(number);
+        self.queues.rewind(&mut keeper.ledger, number);
         if request.needs_request || !is_receiving {
             self.begin_run(keeper, number);
         }
@@ -197,7 +197,7 @@ impl Sessions {
         while let Some(&seq) = self.queues.get(number).and_then(|queue| queue.in_flight.keys().next())
             && seq < position
         {
-            bytes += self.queues.confirm(&mut keeper.cache, number, seq).unwrap_or(0);
+            bytes += self.queues.confirm(keeper, number, seq).unwrap_or(0);
             self.note_arrived(keeper, number, seq);
         }
         let Some(peer) = self.peers.get_mut(&number) else { return false };
@@ -242,7 +242,7 @@ impl Sessions {
             if entries.len() as u64 >= room_bytes {
                 break;
             }
-            match self.queues.peek(&mut keeper.cache, number) {
+            match self.queues.peek(keeper, number) {
                 Ok(Some(found)) => until = self.add_to_batch(keeper, number, &found, &mut entries).or(until),
                 Ok(None) => break,
                 Err(missing) if step == 0 => return Err(missing),
@@ -272,10 +272,11 @@ impl Sessions {
     fn add_to_batch(&mut self, keeper: &mut Keeper, number: Number, found: &Found, out: &mut Vec<u8>) -> Option<u64> {
         let peer = self.peers.get(&number)?;
         let sending = peer.sending.as_ref()?;
-        let Found { seq, value } = found;
+        let Found { slot, value } = found;
+        let seq = &slot.seq;
         keeper.cache.visit(4);
         if *seq < sending.confirmed {
-            self.queues.remove(&mut keeper.cache, number, *seq, found.bytes());
+            self.queues.remove(keeper, number, *slot);
             self.note_arrived(keeper, number, *seq);
             return None;
         }
@@ -286,15 +287,18 @@ impl Sessions {
                 let age_ms = keeper.clock.ns.saturating_sub(keeper.clock.past(ns)) / 1_000_000;
                 let is_late = matches!(item, Item::Message(_, loss, _) if sending.drops(loss, age_ms, keeper.now));
                 if !is_late || peer.last_values.has(*seq) {
-                    self.queues.send(&mut keeper.cache, number, *seq, found.bytes());
+                    self.queues.send(keeper, number, *slot);
                     Entry { seq: *seq, age_ms, body }.encode_into(out);
                     return Some(seq + 1);
+                }
+                if let Item::Message(.., message) = &item {
+                    self.note_lost_value(keeper, number, *seq, message);
                 }
                 (Class::Live, DropReason::Congested)
             }
             None => (Class::Ctrl, DropReason::Damaged),
         };
-        self.queues.remove(&mut keeper.cache, number, *seq, found.bytes());
+        self.queues.remove(keeper, number, *slot);
         self.count_loss(keeper, number, class, reason);
         None
     }

@@ -11,7 +11,8 @@ use glocal_core::name::RawFilter;
 
 use super::super::entry::{Audience, ForPeer, Item, Want};
 use super::super::fan_out::FanOut;
-use super::super::table::{Outcome, Search, Table, Value};
+use super::super::filters::Holders;
+use super::super::table::{self, Outcome, Search, Value};
 use super::super::{Number, Sessions, tolerate};
 use super::wire::Entry;
 use crate::config::literal;
@@ -43,7 +44,8 @@ impl Sessions {
         }
         match item {
             Item::Message(audience, _, message) => done!(self.take_message(keeper, number, entry, audience, message)?),
-            Item::Want(filter, want, needs_values) => self.take_want(keeper, number, &filter, want, needs_values),
+            Item::Want(change) => self.take_want(keeper, number, &change),
+            Item::Unfollowed(filter) => self.unfollow(keeper, &filter),
             Item::Check(digest) => self.check_wants(keeper, number, digest),
             Item::AskList => self.begin_list(keeper, number),
             Item::ListBegin => self.begin_their_list(keeper, number),
@@ -128,7 +130,7 @@ impl Sessions {
             self.peers.entry(number).and_modify(|peer| peer.receiving.owes_receipt = true);
             return Ok(Progress::Done(()));
         }
-        let outcome = if is_permitted { Some(done!(self.retain(keeper, &fan_out)?)) } else { None };
+        let outcome = if is_permitted { Some(done!(Self::retain(keeper, &fan_out)?)) } else { None };
 
         // A write that is not taken has changed nothing, so the step may still read.
         let mut correction = None;
@@ -184,8 +186,8 @@ impl Sessions {
         let Some(peer) = self.peers.get_mut(&number) else { return Ok(Progress::Done(())) };
         let Some(snapshot) = peer.snapshot.as_mut().filter(|snapshot| snapshot.filter == *filter) else {
             // A start has lost the beginning.
-            if let Some(own) = own {
-                self.append_item(keeper, number, Item::Want(filter.clone(), own.want, true));
+            if let Some(holders) = self.filters.all.get(filter).filter(|_| own.is_some()) {
+                self.append_item(keeper, number, Item::Want(holders.summary().change_for(number, filter, true)));
             }
             return Ok(Progress::Done(()));
         };
@@ -194,7 +196,7 @@ impl Sessions {
             let stays =
                 snapshot.confirmed.contains(&keeper.catalog.hash(name).low) || peer.last_values.seq_of(name).is_some();
             if !stays {
-                Table::remove(keeper, &old)?;
+                table::remove(keeper, &old)?;
             }
             snapshot.old.pass(&old);
             if !stays {
@@ -208,8 +210,8 @@ impl Sessions {
         if own.is_some() {
             self.change_filter(keeper, filter, |holders| holders.own.is_synced = true);
         }
-        let holders = self.filters.all.get(filter).into_iter().flat_map(|holders| &holders.subscriptions);
-        self.ready.extend(holders.map(|(client, _)| *client).filter(|client| self.scans.contains_key(client)));
+        let holders = self.filters.all.get(filter).into_iter().flat_map(Holders::subscriptions);
+        self.ready.extend(holders.map(|(client, _)| client).filter(|client| self.scans.contains_key(client)));
         Ok(Progress::Done(()))
     }
 }

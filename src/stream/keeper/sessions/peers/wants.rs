@@ -1,19 +1,21 @@
 //! Synchronises the MQTT subscription filters that two stores of a tenant hold for each other.
+//!
+//! A store charges a filter of its peer to the name that has subscribed there. So the filters of one device cannot keep those of its
+//! neighbours out of any store.
 
 use std::ops::Bound;
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::{MQTT_STEP_ITEMS_MAX, MQTT_STORED_FILTER_BYTES};
+use glocal_core::limits::{MQTT_PAGE_BYTES, MQTT_STEP_ITEMS_MAX};
 use glocal_core::name::RawFilter;
 
-use super::super::entry::{Item, Want};
-use super::super::filters::digest_of;
+use super::super::entry::{Item, Want, WantChange};
+use super::super::filters::{Demand, Own, WANT_BYTES, digest_of, filter_bytes};
 use super::super::scan::Pace;
 use super::super::{Number, Sessions};
+use super::last_values::ValuesAtSite;
+use crate::keeper::ledger::Resource;
 use crate::keeper::{Keeper, Progress};
-
-/// Estimated memory of one demand of a peer without its filter, in bytes.
-const WANT_BYTES: u64 = 64;
 
 /// List of this store's demands on its way into a queue.
 #[derive(Debug, Default)]
@@ -25,63 +27,79 @@ pub(super) struct Listing {
 }
 
 impl Sessions {
-    pub(in crate::keeper::sessions) fn load_want(&mut self, number: Number, filter: &RawFilter, want: Want) {
-        self.note_want(number, filter, Want::Nothing, want);
-        self.holders(filter).set_want_of(number, want);
+    pub(in crate::keeper::sessions) fn load_want(&mut self, filter: &RawFilter, demand: Demand) {
+        self.note_want(filter, self.demand_of(demand.peer, filter), demand);
+        self.holders(filter).set_demand(demand);
     }
 
-    pub(super) fn take_want(
-        &mut self,
-        keeper: &mut Keeper,
-        number: Number,
-        filter: &RawFilter,
-        want: Want,
-        needs_values: bool,
-    ) {
-        let is_new = self.want_of(number, filter) == Want::Nothing;
-        if is_new && want != Want::Nothing && !self.has_memory(keeper, MQTT_STORED_FILTER_BYTES) {
-            return keeper.count_dropped(DropReason::Interest, 1);
-        }
-        self.set_want(keeper, number, filter, want);
-        if want != Want::Nothing && (is_new || needs_values) {
-            self.send_values(keeper, number, filter);
-        }
-    }
-
-    /// Plans to send a site the home's values for a filter, unless that is planned or under way.
-    fn send_values(&mut self, keeper: &Keeper, number: Number, filter: &RawFilter) {
-        let id = keeper.catalog.hash(filter.as_str()).low;
-        if keeper.site().is_none() && !self.has_scan(number, id) {
-            self.begin_scan(keeper, number, id, std::slice::from_ref(filter));
-        }
-    }
-
-    fn want_of(&self, number: Number, filter: &RawFilter) -> Want {
-        self.filters.all.get(filter).map_or(Want::Nothing, |holders| holders.want_of(number))
-    }
-
-    pub(super) fn set_want(&mut self, keeper: &mut Keeper, number: Number, filter: &RawFilter, want: Want) {
-        let old = self.want_of(number, filter);
-        self.note_want(number, filter, old, want);
-        if old == want {
+    pub(super) fn take_want(&mut self, keeper: &mut Keeper, number: Number, change: &WantChange) {
+        let WantChange { ref filter, want, needs_values, payer } = *change;
+        let demand = Demand { peer: number, want, payer: payer.unwrap_or_else(|| self.account_of(number)) };
+        let is_new = self.demand_of(number, filter).want == Want::Nothing;
+        if is_new && want != Want::Nothing && !self.admit_want(keeper, filter, demand) {
             return;
         }
-        keeper.store_want(number, filter, want);
-        self.change_filter(keeper, filter, |holders| holders.set_want_of(number, want));
-        if want == Want::Nothing {
-            // If the site asks again, it needs all values from the beginning.
-            self.end_scan(number, keeper.catalog.hash(filter.as_str()).low);
+        self.set_want(keeper, filter, demand);
+        let id = keeper.catalog.hash(filter.as_str()).low;
+        if want != Want::Nothing && (is_new || needs_values) && keeper.site().is_none() && !self.has_scan(number, id) {
+            self.begin_paid_scan(keeper, (number, demand.payer), id, std::slice::from_ref(filter));
         }
     }
 
-    fn note_want(&mut self, number: Number, filter: &RawFilter, old: Want, new: Want) {
-        let peer = self.peer_of_row(number);
-        peer.digest ^= digest_of(filter, old) ^ digest_of(filter, new);
+    /// Returns true if there is memory for a new demand.
+    fn admit_want(&mut self, keeper: &mut Keeper, filter: &RawFilter, Demand { peer, want, payer }: Demand) -> bool {
+        let bytes = WANT_BYTES + if self.filters.all.contains_key(filter) { 0 } else { filter_bytes(filter) };
+        if want == Want::Values {
+            let is_admitted = keeper.has_spare_memory(payer, bytes);
+            if !is_admitted {
+                self.append_item(keeper, peer, Item::Unfollowed(filter.clone()));
+            }
+            return is_admitted;
+        }
+        let is_admitted = self.admit(keeper, payer, bytes);
+        if !is_admitted {
+            keeper.count_dropped(DropReason::Interest, 1);
+            self.peers.entry(peer).and_modify(|peer| peer.refused_payer = Some(payer));
+        }
+        is_admitted
+    }
+
+    /// At a site, ends a filter that the home follows no longer, unless it has got a subscriber again.
+    pub(super) fn unfollow(&mut self, keeper: &mut Keeper, filter: &RawFilter) {
+        if self.filters.all.get(filter).is_some_and(|holders| holders.own.want == Want::Values) {
+            self.change_filter(keeper, filter, |holders| holders.own = Own::default());
+        }
+    }
+
+    fn demand_of(&self, peer: Number, filter: &RawFilter) -> Demand {
+        self.filters.all.get(filter).map_or(Demand { peer, ..Demand::default() }, |holders| holders.demand_of(peer))
+    }
+
+    pub(in crate::keeper::sessions) fn set_want(&mut self, keeper: &mut Keeper, filter: &RawFilter, new: Demand) {
+        let old = self.demand_of(new.peer, filter);
+        self.note_want(filter, old, new);
+        if old == new || old.want.max(new.want) == Want::Nothing {
+            return;
+        }
+        keeper.ledger.transfer(Resource::Memory, old.charge(), new.charge());
+        keeper.store_want(filter, new);
+        self.change_filter(keeper, filter, |holders| holders.set_demand(new));
+        if new.want == Want::Nothing {
+            // If the site asks again, it needs all values from the beginning.
+            let id = keeper.catalog.hash(filter.as_str()).low;
+            self.end_scan(keeper, new.peer, id);
+        }
+    }
+
+    fn note_want(&mut self, filter: &RawFilter, old: Demand, new: Demand) {
+        self.filters.unused.replace(old.unused(filter), new.unused(filter));
+        let peer = self.peer_of_row(new.peer);
+        peer.digest ^= digest_of(filter, old.want) ^ digest_of(filter, new.want);
         peer.unlisted.remove(filter);
-        if new == Want::Nothing && peer.wanted.remove(filter) {
-            self.memory_bytes -= WANT_BYTES;
-        } else if new != Want::Nothing && peer.wanted.insert(filter.clone()) {
-            self.memory_bytes += WANT_BYTES;
+        if new.want == Want::Nothing {
+            peer.wanted.remove(filter);
+        } else {
+            peer.wanted.insert(filter.clone());
         }
     }
 
@@ -103,7 +121,7 @@ impl Sessions {
         let Some(filter) = self.peers.get(&number).and_then(|peer| peer.unlisted.first().cloned()) else {
             return Progress::Done(());
         };
-        self.set_want(keeper, number, &filter, Want::Nothing);
+        self.set_want(keeper, &filter, Demand { peer: number, ..Demand::default() });
         Progress::More
     }
 
@@ -125,22 +143,54 @@ impl Sessions {
 
     /// Makes the sites compare their values with those of the home, after a change that no queue has.
     pub(in crate::keeper::sessions) fn compare_values(&mut self, keeper: &mut Keeper) {
-        keeper.cache.visit(self.filters.all.len());
         for number in self.peers.keys().copied().collect::<Vec<_>>() {
-            let demands = self
-                .filters
-                .all
-                .iter()
-                .map(|(filter, holders)| (filter.clone(), holders.own.want, holders.want_of(number)));
-            for (filter, own, theirs) in demands.collect::<Vec<_>>() {
-                if keeper.site().is_some() && own != Want::Nothing {
-                    self.append_item(keeper, number, Item::Want(filter, own, true));
-                } else if keeper.site().is_none() && theirs != Want::Nothing {
-                    let id = keeper.catalog.hash(filter.as_str()).low;
-                    self.begin_scan(keeper, number, id, &[filter]);
-                }
+            if keeper.site().is_none() {
+                self.resend_values(keeper, number);
+                continue;
+            }
+            keeper.cache.visit(self.filters.all.len());
+            let own = self.filters.all.iter().filter(|(_, holders)| holders.own.want != Want::Nothing);
+            for change in
+                own.map(|(filter, holders)| holders.summary().change_for(number, filter, true)).collect::<Vec<_>>()
+            {
+                self.append_item(keeper, number, Item::Want(change));
             }
         }
+    }
+
+    /// At the home, plans to send a site the values of all its filters.
+    fn resend_values(&mut self, keeper: &mut Keeper, number: Number) {
+        let Some(peer) = self.peers.get_mut(&number).filter(|peer| !peer.has_ended) else { return };
+        peer.values = ValuesAtSite::Resending;
+        keeper.cache.visit(peer.wanted.len());
+        self.queues.change(&mut keeper.cache, number);
+        for filter in peer.wanted.clone() {
+            let id = keeper.catalog.hash(filter.as_str()).low;
+            self.begin_scan(keeper, number, id, &[filter]);
+        }
+    }
+
+    /// Repairs what the limits have cost a peer, once there is room: its retained messages, and its refused filters.
+    pub(in crate::keeper::sessions) fn make_up_for_limits(&mut self, keeper: &mut Keeper, number: Number) -> Progress {
+        let Some(peer) = self.peers.get_mut(&number).filter(|peer| peer.sending.is_some()) else {
+            return Progress::Done(());
+        };
+        let is_sent = self.queues.get(number).is_some_and(|queue| queue.cursor == queue.next);
+        // A name that can double its memory will not be refused again at once.
+        let has_room = |payer: &mut _| {
+            keeper.has_memory_for(*payer, keeper.ledger.held(*payer, Resource::Memory) + MQTT_PAGE_BYTES as u64)
+        };
+        if peer.refused_payer.take_if(has_room).is_some() {
+            self.append_item(keeper, number, Item::AskList);
+        } else if peer.values == ValuesAtSite::Lost && is_sent {
+            self.resend_values(keeper, number);
+        } else if peer.values == ValuesAtSite::Resending && !self.scans.contains_key(&number) {
+            peer.values = ValuesAtSite::Complete;
+            self.queues.change(&mut keeper.cache, number);
+        } else {
+            return Progress::Done(());
+        }
+        Progress::More
     }
 
     /// Appends the next entries of a peer's list, or a check that is due. It also returns `Done` if the list must wait.
@@ -173,7 +223,7 @@ impl Sessions {
             let want = summary.toward(number);
             let needs_values = is_site && !summary.own.is_synced;
             if want != Want::Nothing && (listing.is_complete || needs_values) {
-                self.append_item(keeper, number, Item::Want(filter.clone(), want, needs_values));
+                self.append_item(keeper, number, Item::Want(summary.change_for(number, &filter, needs_values)));
                 listing.pace.add(filter.as_str().len(), self.queues.get(number).map_or(0, |queue| queue.next));
             }
             listing.last = Some(filter);

@@ -1,0 +1,44 @@
+//! Divides a rate among the names that use it, so that the debt of one name does not stop another.
+//!
+//! Each name has a virtual clock. Work advances it by the time that the work takes at the whole rate, multiplied by the number of names
+//! with a debt. A name pauses while its clock is more than one burst ahead.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use glocal_core::time::Time;
+
+use super::AccountId;
+
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct Debts {
+    /// Time at which the debt of each name is paid.
+    paid_at: BTreeMap<AccountId, Time>,
+    in_order: BTreeSet<(Time, AccountId)>,
+}
+
+impl Debts {
+    /// Charges work that takes `micros` at the whole rate.
+    pub(in crate::keeper) fn charge(&mut self, id: AccountId, micros: u64, now: Time) {
+        while let Some(&(time, paid)) = self.in_order.first()
+            && time <= now
+        {
+            self.in_order.pop_first();
+            self.paid_at.remove(&paid);
+        }
+        if micros == 0 {
+            return;
+        }
+        let old = self.paid_at.remove(&id).unwrap_or(now);
+        self.in_order.remove(&(old, id));
+        let names = self.paid_at.len() as u64 + 1;
+        let new = old.plus_micros(micros.saturating_mul(names));
+        self.paid_at.insert(id, new);
+        self.in_order.insert((new, id));
+    }
+
+    /// Returns the time until which a name must pause, if it must.
+    pub(in crate::keeper) fn pauses_until(&self, id: AccountId, burst_micros: u64, now: Time) -> Option<Time> {
+        let excess_micros = self.paid_at.get(&id)?.micros_since(now).saturating_sub(burst_micros);
+        (excess_micros > 0).then(|| now.plus_micros(excess_micros))
+    }
+}

@@ -1,0 +1,108 @@
+//! Counts the entries of one queue by their *authors*, the names that have caused them. A full queue then drops those of its largest
+//! authors, see [`super::trim`].
+//!
+//! Only a queue that is long gets such a count, and no row has it. The entries that the queue already has are read in steps.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use glocal_core::access::identity::{Credential, LeafName};
+use glocal_core::mqtt::message::Message;
+use glocal_core::time::UnixTime;
+
+use super::entry::{ForClient, ForPeer, Item};
+use super::queues::{Amount, Slot};
+use crate::keeper::ledger::AccountId;
+use crate::keeper::writers::writer_in;
+
+/// Estimated memory of a count, and of each author in it, in bytes.
+const AUTHOR_BYTES: u64 = 64;
+
+#[derive(Debug)]
+pub(super) struct Authors {
+    pub(super) sizes: BTreeMap<AccountId, Amount>,
+    /// Sequences whose entries are not counted yet.
+    pub(super) uncounted: Range<u64>,
+    is_of_peer: bool,
+    /// Name of the store's tenant.
+    tenant: Box<str>,
+    /// Sequence at which the next search for an entry to drop begins. The entries before it were spared.
+    pub(super) spared_until: u64,
+    /// True if that search may drop the last retained message of a topic.
+    pub(super) drops_values: bool,
+}
+
+impl Authors {
+    pub(super) fn new(uncounted: Range<u64>, is_of_peer: bool, tenant: &str) -> Self {
+        let tenant = tenant.into();
+        Self { sizes: BTreeMap::new(), uncounted, is_of_peer, tenant, spared_until: 0, drops_values: false }
+    }
+
+    /// Returns the estimated memory in bytes.
+    pub(super) fn memory_bytes(&self) -> u64 {
+        (1 + self.sizes.len() as u64) * AUTHOR_BYTES
+    }
+
+    /// Returns the author of the entry with this value.
+    pub(super) fn of_entry(&self, value: &Bytes) -> AccountId {
+        let of_encoded = |encoded: &Bytes| Some(author_of(&Message::decode(encoded)?, &self.tenant));
+        let author = if self.is_of_peer {
+            match ForPeer::split(value).and_then(|(_, body)| ForPeer::decode(&body)).map(|entry| entry.item) {
+                Some(Item::Message(.., message)) => of_encoded(&message),
+                Some(Item::Want(change)) => change.payer,
+                _ => None,
+            }
+        } else {
+            ForClient::decode(value).and_then(|entry| of_encoded(&entry.message))
+        };
+        author.unwrap_or(AccountId::NOBODY)
+    }
+
+    pub(super) fn add(&mut self, slot: Slot) {
+        self.sizes.entry(slot.author).or_default().add(slot.bytes);
+    }
+
+    /// Forgets an entry. The author and the size of a damaged one may be wrong.
+    pub(super) fn remove(&mut self, slot: Slot) {
+        let Some(size) = self.sizes.get_mut(&slot.author).filter(|_| !self.uncounted.contains(&slot.seq)) else {
+            return;
+        };
+        size.messages -= 1;
+        size.bytes = size.bytes.saturating_sub(slot.bytes);
+        if size.messages == 0 {
+            self.sizes.remove(&slot.author);
+        }
+    }
+
+    /// Returns true if an author has more than three quarters of an equal part of a limit.
+    ///
+    /// A queue above the limit always has such an author. The entries of these authors are at least a quarter of it, so a search
+    /// finds one soon.
+    pub(super) fn is_large(&self, author: AccountId, limit: Amount) -> bool {
+        let count = self.sizes.len().max(1) as u64;
+        let part = |limit: u64| (limit - limit / 4) / count;
+        let share = Amount { messages: part(limit.messages), bytes: part(limit.bytes) };
+        self.sizes.get(&author).is_some_and(|size| size.exceeds(share))
+    }
+}
+
+/// Returns the account of a message's publisher. All clients of another tenant than `tenant` have one account.
+pub(super) fn author_of(message: &Message<'_>, tenant: &str) -> AccountId {
+    if message.author.is_empty() {
+        // A value of the table has no credential.
+        return if message.writer.is_some() { writer_in(message.headers) } else { AccountId::NOBODY };
+    }
+    AccountId::of(&name_in(message.author, tenant))
+}
+
+/// Returns the name in a credential, in the form of [`crate::keeper::Author`].
+pub(super) fn name_in(credential: &[u8], own_tenant: &str) -> String {
+    match Credential::decode(credential, UnixTime(0)).map(|credential| credential.leaf) {
+        Some(LeafName { tenant, region: Some(region), agent: Some(agent), .. }) if tenant.as_str() == own_tenant => {
+            format!("{region}/{agent}")
+        }
+        Some(leaf) => leaf.tenant.to_string(),
+        None => String::from_utf8_lossy(credential).into_owned(),
+    }
+}

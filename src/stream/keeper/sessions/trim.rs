@@ -1,0 +1,268 @@
+//! Keeps the queues of MQTT sessions within their limits, at the cost of those who use most.
+//!
+//! - **Between queues, the receiver pays.** If all queues together are too large, the largest accounts shrink to a common level. So do
+//!   the longest queues within each of these accounts.
+//! - **Within a queue, the largest authors lose** their oldest entries, see [`Authors::is_large`].
+//!
+//! Entries in flight stay. Those that an earlier connection has got count only for the limit of all queues.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use glocal_core::count::Drop as DropReason;
+use glocal_core::limits::MQTT_STEP_ITEMS_MAX;
+use glocal_core::mqtt::class_of;
+use glocal_core::name::Class;
+
+use super::authors::Authors;
+use super::entry::{ForClient, ForPeer, Item};
+use super::queues::{Amount, Found, Queue};
+use super::{Number, Sessions};
+use crate::keeper::ledger::{AccountId, Resource, fair_level};
+use crate::keeper::writers::percent_of;
+use crate::keeper::{Keeper, MissingRows};
+
+/// A queue keeps the count of its authors even without free memory, if its entries are so many times as large. Another count would
+/// cost more than the memory.
+const KEPT_COUNT_RATIO: u64 = 256;
+
+/// Size to which one queue must shrink.
+#[derive(Clone, Copy, Debug)]
+struct Plan {
+    /// Limit of its unsent entries.
+    backlog: Amount,
+    /// Limit of all its entries in bytes. It applies only while all queues are too large, and its account is above the level.
+    bytes: u64,
+    /// Number of times that the search has reached the end of the queue.
+    passes: u8,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Trimming {
+    plans: BTreeMap<Number, Plan>,
+    /// Size to which the largest accounts must shrink.
+    level_bytes: u64,
+    /// Size of all queues up to which no more trimming is tried, because entries that must stay have exceeded the limit.
+    tolerated_bytes: u64,
+    /// Queues whose authors are counted in the background.
+    pub(super) uncounted: BTreeSet<Number>,
+}
+
+impl Plan {
+    const NONE: Self = Self { backlog: Amount::UNLIMITED, bytes: u64::MAX, passes: 0 };
+}
+
+impl Trimming {
+    pub(super) fn is_due(&self) -> bool {
+        !self.plans.is_empty()
+    }
+}
+
+impl Sessions {
+    /// Returns the limit of all queues together, in bytes.
+    pub(super) fn queues_bytes_max(&self, keeper: &Keeper) -> u64 {
+        percent_of(keeper.quota.bytes, self.terms.queues_percent)
+    }
+
+    /// Returns the size to which all queues shrink. Its distance from the limit lets many messages pass before the next plan.
+    fn trimmed_bytes(&self, keeper: &Keeper) -> u64 {
+        let bytes_max = self.queues_bytes_max(keeper);
+        bytes_max - bytes_max / 32
+    }
+
+    /// Plans to trim a client's queue if its new entry, of this size, has made it too long.
+    pub(super) fn limit_backlog(&mut self, number: Number, new_bytes: u64) {
+        let limit = Amount { messages: self.terms.backlog_messages.into(), bytes: self.terms.backlog_bytes };
+        let unsent = self.queues.get(number).map(Queue::unsent).unwrap_or_default();
+        // A queue takes one message of any size.
+        if unsent.exceeds(limit) && unsent.messages > 1 {
+            // A long queue loses several entries at once, so that it needs no read for each new one.
+            let rest = |limit: u64| limit - limit / 256;
+            let backlog = Amount { messages: rest(limit.messages), bytes: rest(limit.bytes).max(new_bytes) };
+            self.trimming.plans.entry(number).or_insert(Plan::NONE).backlog = backlog;
+        }
+    }
+
+    /// Plans to trim the queues if together they exceed their part of the quota.
+    pub(super) fn limit_queues(&mut self, keeper: &mut Keeper) {
+        let total_bytes = keeper.ledger.total(Resource::Queued);
+        let bytes_max = self.queues_bytes_max(keeper);
+        let trimmed_bytes = self.trimmed_bytes(keeper);
+        let Trimming { plans, level_bytes, tolerated_bytes, .. } = &mut self.trimming;
+        if total_bytes <= bytes_max {
+            *tolerated_bytes = 0;
+            return;
+        }
+        *tolerated_bytes = (*tolerated_bytes).min(total_bytes + bytes_max - trimmed_bytes);
+        if total_bytes <= *tolerated_bytes || !plans.is_empty() {
+            return;
+        }
+        // Each later call lowers it to what the trimming has left.
+        *tolerated_bytes = total_bytes + bytes_max - trimmed_bytes;
+
+        keeper.cache.visit(keeper.ledger.accounts().len() + self.queues.all().len());
+        let sizes = keeper.ledger.accounts().map(|(_, account)| account.held(Resource::Queued));
+        *level_bytes = fair_level(sizes.collect(), trimmed_bytes);
+        let mut of_large: BTreeMap<AccountId, Vec<(Number, &Queue)>> = BTreeMap::new();
+        for (number, queue) in self.queues.all() {
+            if queue.size.bytes > 0 && keeper.ledger.held(queue.account, Resource::Queued) > *level_bytes {
+                of_large.entry(queue.account).or_default().push((number, queue));
+            }
+        }
+        for (account, queues) in of_large {
+            let droppable = |queue: &Queue| queue.size.bytes.saturating_sub(queue.in_flight_bytes);
+            let room_bytes = level_bytes.saturating_sub(keeper.ledger.held(account, Resource::InFlight));
+            let level = fair_level(queues.iter().map(|(_, queue)| droppable(queue)).collect(), room_bytes);
+            let long = queues.into_iter().filter(|(_, queue)| droppable(queue) > level);
+            plans.extend(
+                long.map(|(number, queue)| (number, Plan { bytes: queue.in_flight_bytes + level, ..Plan::NONE })),
+            );
+        }
+    }
+
+    /// Drops some entries of the queues that are too long.
+    pub(super) fn trim(&mut self, keeper: &mut Keeper) -> Result<(), MissingRows> {
+        for step in 0..MQTT_STEP_ITEMS_MAX {
+            let Some((&number, &plan)) = self.trimming.plans.first_key_value() else { break };
+            match self.trim_next(keeper, number, plan) {
+                // The cache is emptied only after a step that ends without missing rows.
+                Err(_) if step > 0 => break,
+                result => result?,
+            }
+        }
+        if !self.trimming.is_due() {
+            self.limit_queues(keeper);
+        }
+        Ok(())
+    }
+
+    /// Counts, spares or drops one entry of a queue, or ends its plan.
+    fn trim_next(&mut self, keeper: &mut Keeper, number: Number, plan: Plan) -> Result<(), MissingRows> {
+        let Some((from, limit)) = self.excess(keeper, number, plan) else {
+            self.end_plan(keeper, number);
+            return Ok(());
+        };
+        if self.count_next_author(keeper, number)? {
+            return Ok(());
+        }
+        let peer = self.peers.get(&number);
+        let Some(queue) = self.queues.get_mut(number) else { return Ok(()) };
+        let from = from.max(queue.authors.as_ref().map_or(0, |authors| authors.spared_until));
+        let found = queue.read(&keeper.cache, number, from)?;
+        keeper.cache.visit(8);
+        let Some(authors) = &mut queue.authors else { return Ok(()) };
+
+        let Some(found) = found else {
+            // An author that was spared may have grown since, so a second pass is complete. The home gives up last values only in a
+            // third one. A site never does, because the home would miss these writes.
+            let last_pass = if peer.is_some() && keeper.site().is_none() { 2 } else { 1 };
+            authors.spared_until = 0;
+            authors.drops_values = plan.passes == 1 && last_pass == 2;
+            if plan.passes == last_pass {
+                self.end_plan(keeper, number);
+            } else {
+                self.trimming.plans.insert(number, Plan { passes: plan.passes + 1, ..plan });
+            }
+            return Ok(());
+        };
+        authors.spared_until = found.slot.seq + 1;
+        let is_spared_value = !authors.drops_values && peer.is_some_and(|peer| peer.last_values.has(found.slot.seq));
+        if !is_spared_value && authors.is_large(found.slot.author, limit) {
+            self.drop_entry(keeper, number, &found);
+        }
+        Ok(())
+    }
+
+    /// Returns the first sequence that a queue may lose, and the limit that it exceeds. Returns `None` if it needs no more trimming.
+    fn excess(&self, keeper: &Keeper, number: Number, plan: Plan) -> Option<(u64, Amount)> {
+        let queue = self.queues.get(number)?;
+        let unsent = queue.unsent();
+        if unsent.messages > plan.backlog.messages {
+            return Some((queue.sent, Amount { bytes: u64::MAX, ..plan.backlog }));
+        }
+        if unsent.bytes > plan.backlog.bytes {
+            return Some((queue.sent, Amount { messages: u64::MAX, ..plan.backlog }));
+        }
+        let is_over = queue.size.bytes > plan.bytes
+            && keeper.ledger.held(queue.account, Resource::Queued) > self.trimming.level_bytes
+            && keeper.ledger.total(Resource::Queued) > self.trimmed_bytes(keeper);
+        is_over.then_some((queue.cursor, Amount { bytes: plan.bytes, ..Amount::UNLIMITED }))
+    }
+
+    fn end_plan(&mut self, keeper: &mut Keeper, number: Number) {
+        self.trimming.plans.remove(&number);
+        let Some(queue) = self.queues.get_mut(number) else { return };
+        let is_cheap_to_keep = queue.size.bytes >= KEPT_COUNT_RATIO * queue.memory_bytes();
+        if !is_cheap_to_keep && !keeper.has_spare_memory(queue.account, 0) {
+            queue.change_authors(&mut keeper.ledger, |authors| *authors = None);
+        }
+    }
+
+    /// Counts the author of one more entry of a queue. Returns false if all are counted.
+    fn count_next_author(&mut self, keeper: &mut Keeper, number: Number) -> Result<bool, MissingRows> {
+        let Some(queue) = self.queues.get_mut(number).filter(|queue| queue.size.messages > 0) else {
+            self.trimming.plans.remove(&number);
+            return Ok(false);
+        };
+        if queue.authors.is_none() {
+            let new = Authors::new(queue.first..queue.next, self.peers.contains_key(&number), keeper.tenant_name());
+            queue.change_authors(&mut keeper.ledger, |authors| *authors = Some(Box::new(new)));
+        }
+        let uncounted = queue.authors.as_ref().map_or(0..0, |authors| authors.uncounted.clone());
+        if uncounted.is_empty() {
+            return Ok(false);
+        }
+        let slot = queue.read(&keeper.cache, number, uncounted.start)?.map(|found| found.slot);
+        let slot = slot.filter(|slot| uncounted.contains(&slot.seq));
+        keeper.cache.visit(8);
+        if let Some(authors) = &mut queue.authors {
+            authors.uncounted.start = slot.map_or(uncounted.end, |slot| slot.seq + 1);
+        }
+        if let Some(slot) = slot {
+            queue.count_author(&mut keeper.ledger, slot);
+            queue.in_flight.entry(slot.seq).and_modify(|sent| sent.author = slot.author);
+        }
+        Ok(true)
+    }
+
+    /// Makes one step of the counts in the background.
+    pub(super) fn count_authors(&mut self, keeper: &mut Keeper) -> Result<(), MissingRows> {
+        for step in 0..MQTT_STEP_ITEMS_MAX {
+            let Some(&number) = self.trimming.uncounted.first() else { break };
+            match self.count_next_author(keeper, number) {
+                Ok(true) => {}
+                Ok(false) => _ = self.trimming.uncounted.remove(&number),
+                Err(_) if step > 0 => break,
+                Err(missing) => return Err(missing),
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes an entry because of a limit.
+    fn drop_entry(&mut self, keeper: &mut Keeper, number: Number, found: &Found) {
+        let Some(peer) = self.peers.get_mut(&number) else {
+            let entry = ForClient::decode(&found.value);
+            self.remove_undelivered(keeper, number, found.slot, entry.as_ref());
+            if let Some(entry) = entry {
+                self.count_loss(keeper, number, class_of(entry.qos), DropReason::ParkedFull);
+            }
+            return;
+        };
+        self.queues.remove(keeper, number, found.slot);
+        let item = ForPeer::split(&found.value).and_then(|(_, body)| ForPeer::decode(&body)).map(|entry| entry.item);
+        match item.as_ref().zip(item.as_ref().and_then(Item::class)) {
+            Some((Item::Message(.., message), class)) => {
+                self.note_lost_value(keeper, number, found.slot.seq, message);
+                self.count_loss(keeper, number, class, DropReason::ParkedFull);
+            }
+            _ => peer.needs_check = true,
+        }
+    }
+
+    /// Counts a message that a limit has kept from a session.
+    pub(super) fn count_loss(&mut self, keeper: &mut Keeper, number: Number, class: Class, reason: DropReason) {
+        self.queues.change(&mut keeper.cache, number).dropped += 1;
+        self.peers.entry(number).and_modify(|peer| peer.lost += u64::from(class.is_reliable()));
+        keeper.count_dropped_in(class, reason, 1);
+    }
+}

@@ -1,0 +1,76 @@
+//! Indexes the filters that a store follows only for their retained messages, because their last subscriber has left. They stay
+//! charged to that subscriber, and end first when memory is short.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use glocal_core::name::RawFilter;
+
+use super::Number;
+use crate::keeper::ledger::AccountId;
+
+/// Filter without subscribers.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct UnusedFilter {
+    /// The site that follows it; `None` for this store.
+    pub(super) peer: Option<Number>,
+    /// Time of its end. It is 0 for that of a site, which keeps the time itself.
+    pub(super) ends_ns: u64,
+    pub(super) filter: RawFilter,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Unused {
+    by_payer: BTreeMap<AccountId, BTreeSet<UnusedFilter>>,
+    /// Payers after the number of their filters.
+    ranking: BTreeSet<(usize, AccountId)>,
+    /// Those that this store follows itself, each after the time of its end.
+    by_end: BTreeSet<(u64, RawFilter)>,
+}
+
+impl Unused {
+    /// Replaces an entry. Each comes with its payer.
+    pub(super) fn replace(&mut self, old: Option<(AccountId, UnusedFilter)>, new: Option<(AccountId, UnusedFilter)>) {
+        if old == new {
+            return;
+        }
+        if let Some((payer, old)) = old {
+            self.change(payer, |filters| filters.remove(&old));
+            if old.peer.is_none() {
+                self.by_end.remove(&(old.ends_ns, old.filter));
+            }
+        }
+        if let Some((payer, new)) = new {
+            if new.peer.is_none() {
+                self.by_end.insert((new.ends_ns, new.filter.clone()));
+            }
+            self.change(payer, |filters| filters.insert(new));
+        }
+    }
+
+    fn change(&mut self, payer: AccountId, change: impl FnOnce(&mut BTreeSet<UnusedFilter>) -> bool) {
+        let filters = self.by_payer.entry(payer).or_default();
+        self.ranking.remove(&(filters.len(), payer));
+        let has_changed = change(filters);
+        debug_assert!(has_changed, "the index of unused filters is wrong for {payer:?}");
+        if filters.is_empty() {
+            self.by_payer.remove(&payer);
+        } else {
+            self.ranking.insert((filters.len(), payer));
+        }
+    }
+
+    /// Returns the filter of a payer that ends first.
+    pub(super) fn first_of(&self, payer: AccountId) -> Option<&UnusedFilter> {
+        self.by_payer.get(&payer)?.first()
+    }
+
+    /// Returns the first filter of the payer that has most.
+    pub(super) fn first_of_largest(&self) -> Option<&UnusedFilter> {
+        self.first_of(self.ranking.last()?.1)
+    }
+
+    /// Returns this store's own filter that ends first, after the time of its end.
+    pub(super) fn next_end(&self) -> Option<&(u64, RawFilter)> {
+        self.by_end.first()
+    }
+}

@@ -1,0 +1,231 @@
+//! Charges each retained MQTT message to its writer, whichever protocol has brought it. This applies while the tenant's MQTT sessions
+//! are stored.
+//!
+//! The gate names the writer in the header [`WRITER_HEADER`]. So the deletion of a message credits the one who has written it, also
+//! if another client replaces it. After a start, the messages are counted in the background.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use glocal_core::access::bundle::MqttTerms;
+use glocal_core::jetstream::ApiError;
+use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM};
+
+use super::audit::rows_of;
+use super::headers::raw_value;
+use super::ledger::{AccountId, Ledger, Resource};
+use super::messages::READ_AHEAD;
+use super::{Keeper, MissingRows, StepError, StreamId};
+use crate::key::{Key, Kind};
+use crate::rows::{Entry, Stored};
+
+/// Header with four hexadecimal numbers: the writer's account, a hash of its client id, its connection, and the beginning of that
+/// connection in milliseconds. Other protocols than MQTT leave the last three 0.
+pub(super) const WRITER_HEADER: &str = "Glocal-Mqtt-Writer";
+
+/// State of the accounting of retained messages.
+#[derive(Debug)]
+pub(super) struct Writers {
+    terms: MqttTerms,
+    /// Sequences whose messages are not charged yet.
+    uncounted: Range<u64>,
+}
+
+/// Limits of retained messages in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RetainedLimits {
+    pub(super) all: u64,
+    pub(super) one_writer: u64,
+}
+
+/// Returns the account in the [`WRITER_HEADER`] of a header block.
+pub(super) fn writer_in(headers: &[u8]) -> AccountId {
+    let first = raw_value(headers, WRITER_HEADER).and_then(|value| value.split(|byte| *byte == b' ').next());
+    let number = first.and_then(|first| u64::from_str_radix(std::str::from_utf8(first).ok()?, 16).ok());
+    number.map_or(AccountId::NOBODY, AccountId)
+}
+
+/// Returns a part of a size.
+pub(super) fn percent_of(bytes: u64, percent: u8) -> u64 {
+    bytes / 100 * u64::from(percent)
+}
+
+impl Keeper {
+    /// Begins the accounting, or gives it new terms.
+    pub(super) fn charge_writers(&mut self, terms: MqttTerms) {
+        let state = self.catalog.stream_id(RETAINED_STREAM).and_then(|stream| self.state(stream)).ok();
+        let uncounted = state.map_or(0..0, |state| state.first..state.last + 1);
+        self.writers.get_or_insert(Writers { terms, uncounted }).terms = terms;
+    }
+
+    /// Returns true if the messages of a subject in a stream are charged to their writers.
+    #[inline]
+    pub(super) fn has_writers(&self, stream: StreamId, subject: &str) -> bool {
+        self.writers.is_some() && subject.starts_with(RETAINED_PREFIX) && self.is_retained_stream(stream)
+    }
+
+    fn is_retained_stream(&self, stream: StreamId) -> bool {
+        self.catalog.stream(stream).is_ok_and(|stream| stream.row.config.name == RETAINED_STREAM)
+    }
+
+    /// Returns the size of the queues of MQTT sessions that counts for the tenant's quota. Entries in flight can exceed the queues'
+    /// limit for a while, but they take no room from streams.
+    #[inline]
+    pub(super) fn queued_bytes(&self) -> u64 {
+        let Some(writers) = &self.writers else { return 0 };
+        self.ledger.total(Resource::Queued).min(percent_of(self.quota.bytes, writers.terms.queues_percent))
+    }
+
+    pub(super) fn retained_limits(&self) -> RetainedLimits {
+        let terms = self.writers.as_ref().map_or_else(MqttTerms::default, |writers| writers.terms);
+        let all = percent_of(self.quota.bytes, terms.retained_percent);
+        RetainedLimits { all, one_writer: percent_of(all, terms.retained_agent_percent) }
+    }
+
+    /// Checks that the writer of a message of this store's clients has room for it, if it is a retained one.
+    #[inline]
+    pub(super) fn check_writer(&mut self, stream: StreamId, message: &Stored) -> Result<(), StepError> {
+        if !self.has_writers(stream, &message.subject) {
+            return Ok(());
+        }
+        self.check_pending(message)?;
+        self.check_retained_bytes(stream, message)
+    }
+
+    /// Checks the limits of retained messages for one that replaces the present value of its subject.
+    pub(super) fn check_retained_bytes(&mut self, stream: StreamId, message: &Stored) -> Result<(), StepError> {
+        let writer = writer_in(&message.headers);
+        let old_seq = self.subject(stream, &message.subject)?.newest.last().copied();
+        let old = old_seq.map(|seq| self.entry(stream, seq)).transpose()?.flatten().cloned();
+        let old_writer = old.as_ref().map(|old| self.writer_of(stream, old)).transpose()?;
+        let old_bytes = old.map_or(0, |old| old.bytes);
+        let more_in_all = message.size().saturating_sub(old_bytes);
+        let more = if old_writer == Some(writer) { more_in_all } else { message.size() };
+
+        let RetainedLimits { all, one_writer } = self.retained_limits();
+        // An operator who lets one writer have more than half wants no room to be kept for others.
+        let leaves_room = one_writer > all / 2 || self.ledger.admits(writer, Resource::Retained, more_in_all, all);
+        let reason = if more > 0 && self.ledger.held(writer, Resource::Retained) + more > one_writer {
+            format!(
+                "this client's retained messages may have {one_writer} bytes: delete some, or raise retained_agent_percent"
+            )
+        } else if more_in_all > 0 && (!leaves_room || self.state(stream)?.bytes + more_in_all > all) {
+            format!("all retained messages may have {all} bytes: delete some, or raise retained_percent")
+        } else {
+            return Ok(());
+        };
+        Err(self.refuse_writer(writer, reason).into())
+    }
+
+    /// At a site, checks that a retained message or a deletion has room to wait for the home. No limit may drop it later.
+    pub(super) fn check_pending(&mut self, message: &Stored) -> Result<(), ApiError> {
+        if self.site().is_none() {
+            return Ok(());
+        }
+        let writer = writer_in(&message.headers);
+        let bytes = message.size();
+        // With twice the limits, a writer at its limit can still change each of its values in a cut.
+        let RetainedLimits { all, one_writer } = self.retained_limits();
+        let has_room = self.ledger.held(writer, Resource::Pending) + bytes <= 2 * one_writer
+            && self.ledger.total(Resource::Pending) + bytes <= 2 * all;
+        let memory_bytes = pending_memory_bytes(&message.subject);
+        if has_room && self.ledger.admits(writer, Resource::Memory, memory_bytes, self.memory_bytes_max) {
+            return Ok(());
+        }
+        let reason = "too many retained messages of this client wait for the home: try again when the link is up";
+        Err(self.refuse_writer(writer, reason.to_owned()))
+    }
+
+    fn refuse_writer(&mut self, writer: AccountId, description: String) -> ApiError {
+        self.ledger.refuse(writer);
+        ApiError { description, ..ApiError::resource_limits() }
+    }
+
+    /// Charges a message that was appended, if it is a retained one.
+    #[inline]
+    pub(super) fn charge_writer(&mut self, stream: StreamId, message: &Stored) {
+        if self.has_writers(stream, &message.subject) {
+            self.ledger.charge(writer_in(&message.headers), Resource::Retained, message.size());
+        }
+    }
+
+    /// Returns the account that has paid for a stored message, if one has.
+    #[inline]
+    pub(super) fn payer_of(&mut self, stream: StreamId, entry: &Entry) -> Result<Option<AccountId>, StepError> {
+        let is_counted = self.writers.as_ref().is_some_and(|writers| !writers.uncounted.contains(&entry.seq));
+        if is_counted && self.has_writers(stream, &entry.subject) {
+            return self.writer_of(stream, entry).map(Some);
+        }
+        Ok(None)
+    }
+
+    /// Returns the writer of a retained message. That of a damaged one is nobody.
+    fn writer_of(&mut self, stream: StreamId, entry: &Entry) -> Result<AccountId, StepError> {
+        self.read_writer(stream, entry.seq, 1)
+    }
+
+    fn read_writer(&mut self, stream: StreamId, seq: u64, ahead: u64) -> Result<AccountId, StepError> {
+        match self.read_for_sessions(stream, seq, ahead) {
+            Ok(message) => Ok(writer_in(&message.headers)),
+            Err(StepError::Refused(_)) => Ok(AccountId::NOBODY),
+            Err(missing @ StepError::Missing(_)) => Err(missing),
+        }
+    }
+
+    /// Credits all writers, if a stream that has lost all its messages is that of the retained ones.
+    pub(super) fn credit_all_writers(&mut self, stream: StreamId) {
+        let is_retained = self.is_retained_stream(stream);
+        if let Some(writers) = self.writers.as_mut().filter(|_| is_retained) {
+            writers.uncounted = 0..0;
+            self.cache.visit(self.ledger.accounts().len());
+            self.ledger.clear(Resource::Retained);
+        }
+    }
+
+    /// Charges the retained messages in a tenant's rows to a ledger that has none of them, as far as the start has counted them.
+    pub(super) fn recount_writers(&self, rows: &BTreeMap<Key, Bytes>, ledger: &mut Ledger) {
+        let (Some(writers), Ok(stream)) = (&self.writers, self.catalog.stream_id(RETAINED_STREAM)) else { return };
+        // A purge leaves rows before the first sequence for later steps.
+        let first = self.state(stream).map_or(0, |state| state.first);
+        let counted = rows_of(rows, Kind::Message, stream.0)
+            .filter(|(key, _)| key.a >= first && !writers.uncounted.contains(&key.a));
+        for message in counted.filter_map(|(_, value)| Stored::decode(value)) {
+            ledger.charge(writer_in(&message.headers), Resource::Retained, message.size());
+        }
+    }
+
+    /// Returns the sequences of the retained messages that the start has not counted yet.
+    pub(super) fn uncounted_retained(&self) -> Range<u64> {
+        self.writers.as_ref().map_or(0..0, |writers| writers.uncounted.clone())
+    }
+
+    /// Charges one more of the messages that were there at the start. A damaged index ends the count.
+    pub(super) fn count_retained(&mut self) -> Result<(), MissingRows> {
+        let uncounted = self.uncounted_retained();
+        let next = match self.count_first(&uncounted) {
+            Ok(next) => next,
+            Err(StepError::Refused(_)) => uncounted.end,
+            Err(StepError::Missing(range)) => return Err(MissingRows(range)),
+        };
+        if let Some(writers) = &mut self.writers {
+            writers.uncounted.start = next;
+        }
+        Ok(())
+    }
+
+    /// Charges the first message in a range of sequences. Returns the sequence after it.
+    fn count_first(&mut self, range: &Range<u64>) -> Result<u64, StepError> {
+        let stream = self.catalog.stream_id(RETAINED_STREAM)?;
+        let first = self.entries(stream, range.start)?.first().filter(|entry| range.contains(&entry.seq));
+        let Some((seq, bytes)) = first.map(|entry| (entry.seq, entry.bytes)) else { return Ok(range.end) };
+        let writer = self.read_writer(stream, seq, READ_AHEAD.min(range.end - seq))?;
+        self.ledger.charge(writer, Resource::Retained, bytes);
+        Ok(seq + 1)
+    }
+}
+
+/// Returns the estimated memory of a retained message that waits for another store, in bytes.
+pub(super) const fn pending_memory_bytes(name: &str) -> u64 {
+    160 + name.len() as u64
+}
