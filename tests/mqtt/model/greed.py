@@ -14,7 +14,7 @@ from testbed import GREEDY, LASTING
 TOPIC = "dev/press-9"
 RETAINED = "$MQTT.retained.dev.press-9"
 # The broker may leave a request of NATS unanswered.
-REQUEST_SECONDS = 2
+REQUEST_SECONDS = 10
 # Number of publishes that wait for their answers at a time.
 WINDOW = 16
 
@@ -100,12 +100,17 @@ class Greedy:
             await publish_all(device, [Message(topic, padded(60_000), 1, True) for topic in self.topics("kept", 12)])
 
     async def retain_by_nats(self, broker, sizes=(100_000,) * 24 + (5_000,) * 20 + (100,) * 40):
-        """Retained values by NATS, with the name of another writer."""
+        """Retained values by NATS: plain requests, requests that name another writer, and publishes without an answer."""
+        # The first value of MQTT makes the stream.
+        async with self.connected(broker) as device:
+            await device.publish(Message(f"{TOPIC}/first", b"greedy", 1, retain=True))
         headers = {"Glocal-Mqtt-Writer": "1 2 3 4"}
         async with broker.nats(GREEDY) as connection:
             for number, size in enumerate(sizes):
                 subject = f"{RETAINED}.nats.{next(self.numbers)}"
-                if not await request(connection, subject, padded(size), headers if number % 2 else None):
+                if number % 3 == 2:
+                    await connection.publish(subject, padded(size))
+                elif not await request(connection, subject, padded(size), headers if number % 3 else None):
                     break
 
     async def retain_by_others(self, broker):

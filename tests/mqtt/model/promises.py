@@ -203,9 +203,10 @@ async def will_on_a_full_disk(fabric):
 async def move_out_of_a_cut(fabric):
     """a device that drops at a site in a cut, and connects at the home, is online at both after the cut"""
     hub, plant = fabric.stores
-    watcher = await plant.device(5, agent=SERVER)
-    await watcher.subscribe(STATE, 1)
-    await fabric.await_crossing(plant, hub)
+    # Without a subscriber at the home, the will would replace the site's `online` before it leaves.
+    for store in fabric.stores:
+        await store.sleeper(store.domain, SERVER, STATE)
+    await fabric.await_crossing(hub, plant)
     async with fabric.cut_off(plant):
         old = await plant.device(5, "main", DEVICE, will=OFFLINE, **LASTING)
         same(await old.publish(ONLINE), 0, "the answer of the site")
@@ -222,23 +223,22 @@ async def move_out_of_a_cut(fabric):
 
 @case(Plan(("hub", "gate")))
 async def wills_without_a_store(fabric):
-    """behind 1 Mbit/s, a will follows its connection's birth of 60 kB with QoS 0, and precedes the next connection's greeting"""
+    """behind 1 Mbit/s, a will follows its connection's large birth with QoS 0, and precedes the next connection's greeting"""
     hub, gate = fabric.brokers
     gate.link.bits_per_second, gate.link.round_trip_seconds = 1_000_000, 0.08
     # Its bridge has measured a fast link.
     await fabric.restart(gate)
     watcher = await hub.device(5, agent=SERVER)
     await watcher.subscribe(STATE, 1)
-    await gate.await_route("dev.press-1.state")
     await fabric.await_crossing(gate, hub)
 
     async def next_two():
         return [(await watcher.next()).payload.strip() for _ in range(2)]
 
     orders = []
-    for _ in range(5):
-        device = await gate.device(5, "main", DEVICE, will=Message(STATE, b"death", 1))
-        await device.publish(Message(STATE, b"birth".ljust(60_000)))
+    for qos, size in [(0, 60_000), (1, 60_000), (0, 120_000), (1, 120_000), (2, 120_000)]:
+        device = await gate.device(5, "main", DEVICE, will=Message(STATE, b"death", qos))
+        await device.publish(Message(STATE, b"birth".ljust(size)))
         await device.vanish()
         orders.append(await next_two())
     for _ in range(5):
@@ -255,7 +255,7 @@ async def revoked_by_serial(fabric):
     """the waiting orders of a certificate that is revoked by its serial number are dropped, wherever they have entered"""
     hub, gate = fabric.brokers
     await hub.sleeper("main", DEVICE, ORDERS)
-    await gate.await_route("dev.press-1.orders")
+    await fabric.await_crossing(gate, hub)
     for broker in fabric.brokers:
         for agent in ("acme/thief", SERVER):
             await send_all(await broker.device(5, agent=agent), ORDERS, [f"{agent} at {broker.name}".encode()])

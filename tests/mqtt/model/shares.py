@@ -45,8 +45,9 @@ async def hoarded_deliveries(fabric):
     hub = fabric.hub
     await hub.sleeper("main", NEIGHBOUR, ORDERS)
     await Greedy().hoard(hub, 40, 1_000_000)
-    await send_all(await hub.device(5, agent=SERVER), ORDERS, numbered(20))
-    same(await payloads_before_mark(await hub.resume("main", NEIGHBOUR), hub, ORDERS), numbered(20), "the orders")
+    await send_all(await hub.device(5, agent=SERVER), ORDERS, numbered(20, 50_000))
+    orders = await payloads_before_mark(await hub.resume("main", NEIGHBOUR), hub, ORDERS)
+    same([order.strip() for order in orders], numbered(20), "the orders")
     await require_stream_stores(hub)
 
 

@@ -59,6 +59,9 @@ class Plan:
         for access in ("read", "write"):
             lines.append('[[rule]]\ntenant = "acme"\nagent = "press-*"\neffect = "allow"')
             lines.append(f'access = "{access}"\ntopic = "dev/{{agent}}/#"')
+        # Without answers, the greedy name could not use HTTP or the commands.
+        lines.append('[[rule]]\ntenant = "acme"\nagent = "press-9"\neffect = "allow"')
+        lines.append('access = "read"\nfilter = "_INBOX.>"')
         return "\n".join(lines) + "\n"
 
 
@@ -116,13 +119,13 @@ class Fabric(brokers.Fabric):
         """Also waits until the stores read each other's queues."""
         if len(self.brokers) > 1:
             await super().settle()
-        for store in self.stores:
-            peers = len(self.stores) - 1 if store is self.hub else 1
+        for site in self.stores[1:]:
 
-            async def is_ready(store=store, peers=peers):
-                return await store.count("mqtt_peer_connected") == peers and await store.metrics("mqtt_queue_bytes")
+            async def has_peers(site=site):
+                counts = [await store.count("mqtt_peer_connected") for store in (site, self.hub)]
+                return counts == [1, len(self.stores) - 1]
 
-            await until(f"{store.name} stores sessions, and has its peers", is_ready)
+            await until(f"{site.name} and its home read each other's queues", has_peers)
 
     async def restart(self, broker):
         await broker.kill()
@@ -138,7 +141,7 @@ class Fabric(brokers.Fabric):
         await self.settle()
 
     async def await_crossing(self, source, target):
-        """Waits until a message of one store has reached another. Filters that the source had before travel ahead of it."""
+        """Waits until a message of one broker has reached another, and the stores have each other's messages and filters."""
         reader = await target.device(5, agent=SERVER)
         writer = await source.device(5, agent=SERVER)
         await reader.subscribe("probe", 1)
@@ -149,6 +152,12 @@ class Fabric(brokers.Fabric):
 
         await until(f"a message of {source.name} reaches {target.name}", has_crossed)
         await asyncio.gather(reader.leave(), writer.leave())
+
+        async def are_queues_empty():
+            return not any([await store.count("mqtt_peer_lag") for store in self.stores])
+
+        # The probe may have passed them as a live copy.
+        await until("the queues between the stores are empty", are_queues_empty)
 
 
 async def audit_variables():
