@@ -21,7 +21,7 @@ pub const RETAINED_STREAM: &str = "MQTT_retained";
 /// Beginning of the subjects in [`RETAINED_STREAM`].
 pub const RETAINED_PREFIX: &str = "$MQTT.retained.";
 
-/// Request that stores or deletes a retained message. Its payload is one [`Retained`].
+/// Request that stores or deletes a retained message. Its payload is one [`Retained`], and may end with a [`message::Provenance`].
 pub const RETAIN_REQUEST: &str = "$JS.API.GLOCAL.MQTT.RETAIN";
 
 /// Request for a [`Page`]. Its payload is a [`PageRequest`].

@@ -15,6 +15,7 @@ import outage
 import programs
 import small_devices
 import stored
+import wills
 from brokers import Fabric
 from checks import check
 
@@ -35,6 +36,7 @@ async def main():
         small_devices.small_libraries: [],
         **{function: [] for function in fleets.ALL},
         fleets.whole_fleet: [int(os.environ["DEVICES"])],
+        **{function: [] for function in wills.ALL},
         guards.revocation: [],
         **{function: [] for function in stored.ALL},
         outage.cut_and_kill: [random.Random(seed), arguments.rounds],

@@ -23,6 +23,8 @@ class Link:
 
     def __init__(self):
         self.is_cut = False
+        # Rate of each direction, or None for no limit.
+        self.bytes_per_second = None
 
     def relay_to(self, port):
         """Returns a port that leads to this one."""
@@ -43,14 +45,23 @@ class Link:
         udp.bind(("127.0.0.1", 0))
         udp.setblocking(False)
 
+        loop = asyncio.get_running_loop()
+        free_at = 0
+
         def read():
+            nonlocal free_at
             with contextlib.suppress(BlockingIOError, ConnectionError):
                 while True:
                     data, sender = udp.recvfrom(65536)
-                    if not self.is_cut:
+                    if self.is_cut:
+                        continue
+                    if self.bytes_per_second:
+                        free_at = max(free_at, loop.time()) + len(data) / self.bytes_per_second
+                        loop.call_at(free_at, on_datagram, data, sender)
+                    else:
                         on_datagram(data, sender)
 
-        asyncio.get_running_loop().add_reader(udp, read)
+        loop.add_reader(udp, read)
         return udp
 
 

@@ -57,6 +57,12 @@ pub const MQTT_LOSSY_LAG_MS_MAX: u64 = 2_000;
 pub const MQTT_LIVE_TOPICS_MAX: usize = 16_384;
 /// Longest wait of a new session for an older one at another broker, in milliseconds.
 pub const MQTT_TAKEOVER_MS_MAX: u64 = 1_000;
+/// Longest wait of a will until the edges have sent the earlier messages of its connection, in milliseconds: 250 kB at 1 Mbit/s.
+pub const MQTT_WILL_WAIT_MS_MAX: u64 = 2_000;
+/// Longest wait of a client's next connection until other brokers have its will, in milliseconds. A cut must not keep it out.
+pub const MQTT_WILL_CONFIRM_MS_MAX: u64 = 1_000;
+/// Interval at which a session looks at the edges during these waits, in milliseconds. Edges wake no session.
+pub const MQTT_WILL_LOOK_MS: u64 = 10;
 /// Interval at which a new connection looks whether the older one has given up its session, in milliseconds.
 pub const MQTT_TAKEOVER_LOOK_MS: u64 = 5;
 /// Maximum number of queued messages of a parked session, as in Mosquitto.

@@ -17,6 +17,19 @@ pub const MQTT_STORED_FILTER_BYTES: u64 = 1024;
 pub const MQTT_STORE_ANSWER_MS_MAX: u64 = 15_000;
 /// Pause before a connection without a stored session tries its session store again, in milliseconds.
 pub const MQTT_STORE_RETRY_MS: u64 = 2_000;
+/// Part of a tenant's memory at a store for wills that wait for room, as a divisor. The sessions need the rest.
+pub const MQTT_OWED_WILLS_DIVISOR: u64 = 4;
+/// Estimated memory of such a will without its message and its key, in bytes.
+pub const MQTT_OWED_WILL_BYTES: u64 = 320;
+/// Age up to which a retained message shows that its connection still lives, in milliseconds. An older one has waited in a cut.
+pub const MQTT_PROMPT_MS_MAX: u64 = 1_000;
+/// Time after which the home repeats a value that an outdated message could not replace, in milliseconds. The live copy of that
+/// message arrives meanwhile.
+pub const MQTT_STALE_REPEAT_MS: u64 = 1_000;
+/// Delay on a link up to which it counts as jitter or as drift of the clocks, in milliseconds.
+pub const MQTT_TRANSIT_JITTER_MS_MAX: u64 = 250;
+/// Time after which a longer delay that persists counts as the usual one, in milliseconds. The sender's clock may have paused.
+pub const MQTT_TRANSIT_LATE_MS_MAX: u64 = 10_000;
 /// Maximum number of entries of a queue that a connection holds in memory.
 pub const MQTT_WINDOW_MESSAGES_MAX: usize = 1024;
 /// Size of these entries from which it gets no further one, in bytes.

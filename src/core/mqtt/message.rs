@@ -26,6 +26,50 @@ pub struct Writer {
     pub age_ms: u64,
 }
 
+impl Writer {
+    fn encode_into(self, out: &mut Vec<u8>) {
+        out.put_u64(self.client);
+        out.put_u32(self.connection);
+        out.put_u64(self.age_ms);
+    }
+
+    fn take(rest: &mut &[u8]) -> Option<Self> {
+        let client = rest.try_get_u64().ok()?;
+        let connection = rest.try_get_u32().ok()?;
+        Some(Self { client, connection, age_ms: rest.try_get_u64().ok()? })
+    }
+}
+
+/// Facts that a broker appends to a [request to retain a message](super::RETAIN_REQUEST). Homes of 0.7.0 ignore them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Provenance {
+    /// Connection that has published the message.
+    pub writer: Writer,
+    /// Incarnation of its broker.
+    pub incarnation: u64,
+    /// Monotonic time of that broker, in milliseconds. The home compares it only with that of its other requests.
+    pub sent_ms: u64,
+}
+
+impl Provenance {
+    /// Size of the encoding.
+    pub const BYTES: usize = 36;
+
+    /// Appends the fields in their order.
+    pub fn encode_into(self, out: &mut Vec<u8>) {
+        self.writer.encode_into(out);
+        out.put_u64(self.incarnation);
+        out.put_u64(self.sent_ms);
+    }
+
+    /// Reverses [`Self::encode_into`]. Returns `None` for fewer bytes.
+    #[must_use]
+    pub fn decode(mut rest: &[u8]) -> Option<Self> {
+        let writer = Writer::take(&mut rest)?;
+        Some(Self { writer, incarnation: rest.try_get_u64().ok()?, sent_ms: rest.try_get_u64().ok()? })
+    }
+}
+
 /// Message for MQTT sessions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Message<'m> {
@@ -64,9 +108,7 @@ impl<'m> Message<'m> {
         let kind = flag(self.is_will, WILL) | flag(self.is_greeting, GREETING) | flag(self.id != 0, MARKED);
         out.put_u8(self.qos | kind | flag(self.writer.is_some(), RETAINED));
         if let Some(writer) = self.writer {
-            out.put_u64(writer.client);
-            out.put_u32(writer.connection);
-            out.put_u64(writer.age_ms);
+            writer.encode_into(&mut out);
         }
         if self.id != 0 {
             out.put_u64(self.id);
@@ -85,12 +127,7 @@ impl<'m> Message<'m> {
     pub fn decode(mut rest: &'m [u8]) -> Option<Self> {
         let flags = rest.try_get_u8().ok()?;
         let qos = Some(flags & 3).filter(|qos| *qos <= 2)?;
-        let mut writer = None;
-        if flags & RETAINED != 0 {
-            let client = rest.try_get_u64().ok()?;
-            let connection = rest.try_get_u32().ok()?;
-            writer = Some(Writer { client, connection, age_ms: rest.try_get_u64().ok()? });
-        }
+        let writer = if flags & RETAINED == 0 { None } else { Some(Writer::take(&mut rest)?) };
         let id = if flags & MARKED == 0 { 0 } else { rest.try_get_u64().ok()? };
         let mut part = || {
             let length = rest.try_get_u16().ok()?;

@@ -224,10 +224,14 @@ pub enum Request {
     Discard(Arc<str>),
     /// Ends persistent sessions for an operator or an administrator. The answer is [`Notice::Ended`].
     End(Arc<End>),
-    /// Deletes the will of a session and a connection.
+    /// Deletes the void or unwanted will of a session and a connection.
     EndWill(Arc<str>, u32),
     /// Queues a message for its receivers, and retains it if it asks for that. The answer goes to the reply subject.
     Publish(Publish),
+    /// The same for the will of the connection with this number, whose stored will ends in the same commit. The store never refuses
+    /// it: without room, it answers at once and queues the will later. A retained will without receivers here has reached all connected
+    /// subscribers as a live copy.
+    Will(Publish, u32),
     /// Frees the packet id of a publish of a session. The answer is [`Event::Released`], if there is an attachment for it.
     Release(Arc<str>, u16, Option<Attachment>),
 }
@@ -240,7 +244,7 @@ impl Request {
 
     /// Returns true if the request must stay behind earlier publishes of its session.
     pub const fn follows_publishes(&self) -> bool {
-        matches!(self, Self::Publish(_) | Self::EndWill(..) | Self::Release(..))
+        matches!(self, Self::Publish(_) | Self::Will(..) | Self::EndWill(..) | Self::Release(..))
     }
 
     /// Returns true for a publish with QoS 0.
@@ -255,7 +259,7 @@ impl Request {
             Self::Subscribe(_, added) => added.iter().map(|(sub, _)| 3 * sub.text.len() + size_of_val(sub)).sum(),
             Self::Unsubscribe(_, texts) => texts.iter().map(|text| text.len() + size_of_val(text)).sum(),
             Self::Acknowledge(_, list) => size_of_val(list.as_slice()),
-            Self::Publish(publish) => publish.message.len(),
+            Self::Publish(publish) | Self::Will(publish, _) => publish.message.len(),
             Self::Close(..) | Self::Discard(_) | Self::End(_) | Self::EndWill(..) | Self::Release(..) => 0,
         }
     }

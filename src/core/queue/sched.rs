@@ -65,6 +65,8 @@ pub struct QueuedFrame {
     pub tail: Option<Bytes>,
     /// Time at which it was queued. Set by the push.
     pub queued: Time,
+    /// Number of its push into the lanes of a session. It wraps around.
+    pub arrival: u32,
     /// Milliseconds after `queued` at which a `live` frame expires, if it has its own limit.
     pub ttl_ms: Option<u32>,
     /// True if later frames of the lane depend on it (an announcement of a handle). It never expires and is never
@@ -80,7 +82,7 @@ impl QueuedFrame {
     /// Returns a frame in one piece.
     #[must_use]
     pub const fn new(bytes: Bytes) -> Self {
-        Self { bytes, tail: None, queued: Time(0), ttl_ms: None, pinned: false, admitted: false, frames: 1 }
+        Self { bytes, tail: None, queued: Time(0), arrival: 0, ttl_ms: None, pinned: false, admitted: false, frames: 1 }
     }
 
     /// Returns the frame with its own copy of `bytes`, so that it does not keep a larger buffer in memory.

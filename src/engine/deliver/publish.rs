@@ -33,7 +33,7 @@ use crate::deliver::home::{HomeCopy, Taker, enqueue};
 use crate::deliver::local::Uncollected;
 use crate::deliver::queued::Entering;
 use crate::deliver::unreached::Missed;
-use crate::message::asked::Asked;
+use crate::message::asked::{Asked, WILL_NUMBER};
 use crate::message::queued::Queued;
 use crate::message::{Full, Message, encoder};
 use crate::shared::Shared;
@@ -395,7 +395,10 @@ fn publish_to_home(
 ) -> Result<(), Full> {
     // The response topic of an MQTT client is for subscribers. The store answers its machine, if that waits for the commit.
     let is_mqtt = publisher.session.dialect() == Dialect::Mqtt;
-    let commit = publisher.number.filter(|_| is_mqtt).map(|number| Asked::Commit(number).reply_subject());
+    let commit = publisher
+        .number
+        .filter(|number| is_mqtt && *number != WILL_NUMBER)
+        .map(|number| Asked::Commit(number).reply_subject());
     let reply = if is_mqtt { commit.as_deref().unwrap_or_default().as_bytes() } else { message.reply };
     if home.taker == Taker::Lost {
         // The sender of a request notices the loss itself, because no stream answers.

@@ -20,6 +20,7 @@ use crate::message::asked::Asked;
 use crate::message::queued::Queued;
 use crate::message::{Full, Message};
 use crate::shared::Shared;
+use crate::shared::caller::Caller;
 
 /// Room for the mark in a header block, in bytes.
 const MARK_BYTES: usize = 80;
@@ -30,6 +31,8 @@ pub(crate) struct MqttFacts<'m> {
     pub(crate) key: &'m Arc<str>,
     pub(crate) qos: Qos,
     pub(crate) is_will: bool,
+    /// Number that tells the connection from others of its client.
+    pub(crate) connection: u32,
     pub(crate) is_greeting: bool,
     /// Present if the session store must retain the message.
     pub(crate) writer: Option<Writer>,
@@ -90,6 +93,11 @@ impl Entering<'_> {
         match (state, self.mqtt) {
             // The store's own messages cannot wait for it.
             (StoreState::Opening, _) if self.principal.role() == Role::Internal => queued.here = Takers::Persistent,
+            // Neither can a will, which nobody would publish again.
+            (StoreState::Opening, Some(mqtt)) if mqtt.is_will => {
+                let is_for_tables = mqtt.writer.is_some() && !message.tenant.section().sites().is_empty();
+                queued = Queued { here: Takers::Persistent, elsewhere: takers(is_for_tables, Takers::All) };
+            }
             (StoreState::Opening, _) => return Plan::Undecided,
             (StoreState::Open, Some(mqtt)) => {
                 let is_for_tables = mqtt.writer.is_some() && !message.tenant.section().sites().is_empty();
@@ -98,7 +106,9 @@ impl Entering<'_> {
             (StoreState::Open, None) => {
                 queued.elsewhere = takers(interest.has(Interest::PERSISTENT_AT_PEER), Takers::Persistent);
             }
-            // The store refuses the message, and its publisher repeats it.
+            // Connected subscribers get a retained will now. The others get it as the topic's value when the store works again.
+            (_, Some(mqtt)) if mqtt.is_will && mqtt.writer.is_some() => return Plan::Queue(Queued::default()),
+            // The store refuses the message, and its publisher repeats it. It keeps a will.
             _ if is_awaited => queued.elsewhere = takers(interest.has(Interest::PERSISTENT_AT_PEER), Takers::All),
             _ => {
                 count_unqueued(message, interest.has(Interest::HERE.with(Interest::PERSISTENT_AT_PEER)));
@@ -140,7 +150,7 @@ impl Entering<'_> {
                 self.number.map(Asked::Queued)
             };
         }
-        let request = Request::Publish(Publish {
+        let publish = Publish {
             message: copy.encode().into(),
             here: queued.here,
             elsewhere: queued.elsewhere,
@@ -149,8 +159,14 @@ impl Entering<'_> {
             is_arrival: false,
             sent_at: now,
             follows_since: self.mqtt.and_then(|mqtt| mqtt.follows_since),
-        });
-        self.shared.reliable.home.push_for_sessions(message, request, asked, Some(self.session), now)
+        };
+        let home = &self.shared.reliable.home;
+        if let Some(will) = self.mqtt.filter(|mqtt| mqtt.is_will) {
+            let caller = Caller::new(Arc::clone(message.sender), Arc::clone(message.tenant));
+            home.tell_sessions(self.shared, &caller, Request::Will(publish, will.connection), asked, true, now);
+            return Ok(());
+        }
+        home.push_for_sessions(message, Request::Publish(publish), asked, Some(self.session), now)
     }
 }
 

@@ -18,7 +18,7 @@
 //! | `repeats`, `share` | publishes that a client sends again; shared subscriptions |
 //! | `output`, `outbox`, `reading` | deliveries, with retained messages |
 //! | `store`, `attachment`, `register`, `overlap` | the session at a broker with a session store |
-//! | `notes`, `away` | events from other tasks; the time without a connection |
+//! | `notes`, `away`, `will` | events from other tasks; the time without a connection; the will |
 
 use core::net::SocketAddr;
 use std::sync::Arc;
@@ -63,6 +63,7 @@ mod store;
 mod subscribe;
 mod takeover;
 mod verdict;
+mod will;
 
 pub use end::{DisconnectKind, MqttEnd, Refusal};
 pub use parked::ParkedSessions;

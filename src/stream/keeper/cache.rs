@@ -318,6 +318,15 @@ impl Cache {
         self.commits_stored = self.commits_begun;
     }
 
+    /// Returns the number of the commit that will have the present changes.
+    pub(super) const fn next_commit(&self) -> u64 {
+        self.commits_begun + 1
+    }
+
+    pub(super) const fn has_stored(&self, commit: u64) -> bool {
+        commit <= self.commits_stored
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.rows.is_empty() && self.known.is_empty() && self.lost.is_empty()
     }

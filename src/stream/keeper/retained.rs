@@ -7,6 +7,7 @@ use bytes::Bytes;
 use glocal_core::home::subjects_collide;
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{COMMIT_QUANTUM_BYTES, HEADERS_BYTES_MAX, MQTT_PAGE_BYTES};
+use glocal_core::mqtt::message::Provenance;
 use glocal_core::mqtt::{
     ANSWER_PREFIX, PAGE_FILTERS, Page, PageRequest, RETAINED_PREFIX, RETAINED_STREAM, Retained, Unread, ruled_name,
 };
@@ -47,7 +48,8 @@ pub(super) fn check_configurable(name: &str) -> Result<(), ApiError> {
 impl Keeper {
     /// Stores a retained message, or deletes it if the payload is empty.
     pub(super) fn retain(&mut self, request: &Operation) -> Result<Progress, StepError> {
-        let message = Retained::take(&mut &request.payload[..]).ok_or_else(ApiError::bad_request)?;
+        let mut rest = &request.payload[..];
+        let message = Retained::take(&mut rest).ok_or_else(ApiError::bad_request)?;
         let publish = Operation {
             subject: format!("{RETAINED_PREFIX}{}", message.name).into(),
             headers: request.payload.slice_ref(message.headers),
@@ -60,7 +62,7 @@ impl Keeper {
         if self.sessions.is_some() {
             check_retained_publish(&publish, &Directives::parse(&publish.headers))?;
         }
-        if let Some(result) = self.retain_for_broker(&message, request) {
+        if let Some(result) = self.retain_for_broker(&message, Provenance::decode(rest), request) {
             return result;
         }
         let stream = self.catalog.stream_id(RETAINED_STREAM).ok();

@@ -25,6 +25,8 @@
 //! | `clients`, `subscriptions`, `deliver` | sessions of clients |
 //! | `ending` | their end by an operator or an administrator |
 //! | `publish`, `fan_out`, `scan` | a new message; its way into the queues; retained messages for a new filter |
+//! | `wills`, `debts` | wills; those that wait for room |
+//! | `stale`, `transit` | retained messages that arrive after those of a later connection; their time on a link |
 //! | `peers` | sessions of other stores |
 //! | `maintenance` | work without a request |
 
@@ -42,6 +44,7 @@ mod accounts;
 mod audit;
 mod authors;
 mod clients;
+mod debts;
 mod deliver;
 mod ending;
 mod entry;
@@ -55,12 +58,16 @@ mod queues;
 mod report;
 mod rows;
 mod scan;
+mod stale;
 mod subscriptions;
 mod table;
+mod transit;
 mod trim;
 mod unused;
+mod wills;
 
 use clients::Client;
+use debts::Debts;
 pub(super) use ending::Ending;
 use fan_out::FanOut;
 use filters::Filters;
@@ -70,6 +77,7 @@ pub(super) use peers::is_peer_request;
 use queues::Queues;
 pub use report::{HolderReport, Receiver, SessionReport, SessionsReport};
 use scan::{OwedValues, Scans};
+use transit::Transits;
 use trim::Trimming;
 
 /// Number of a session, which is also that of its queue.
@@ -96,6 +104,8 @@ pub(super) struct Sessions {
     filters: Filters,
     /// Messages that are not in all their queues yet. Every other change waits for them.
     fan_outs: VecDeque<FanOut>,
+    debts: Debts,
+    transits: Transits,
     scans: BTreeMap<Number, Scans>,
     /// Scans that the rows name, until the start begins them again.
     owed: Vec<(Number, OwedValues)>,
@@ -125,6 +135,8 @@ impl Sessions {
             trimming: Trimming::default(),
             filters: Filters::default(),
             fan_outs: VecDeque::new(),
+            debts: Debts::default(),
+            transits: Transits::default(),
             scans: BTreeMap::new(),
             owed: Vec::new(),
             ready: BTreeSet::new(),
@@ -143,11 +155,12 @@ impl Sessions {
         }
         match request {
             Request::Publish(publish) => return self.publish(keeper, publish, operation),
+            Request::Will(will, connection) => return Ok(self.take_will(keeper, will, *connection, operation)),
             Request::Open(attachment, open) => return self.open(keeper, *attachment, open),
             Request::Subscribe(attachment, added) => return Ok(self.subscribe(keeper, *attachment, added)),
             Request::Unsubscribe(attachment, texts) => return Ok(self.unsubscribe(keeper, *attachment, texts)),
-            Request::Discard(key) => return Ok(self.discard(keeper, key)?),
-            Request::End(end) => return Ok(self.end_sessions(keeper, end)?),
+            Request::Discard(key) => return Ok(self.discard(keeper, key)),
+            Request::End(end) => return Ok(self.end_sessions(keeper, end)),
             Request::Acknowledge(attachment, list) => self.acknowledge(keeper, *attachment, list),
             Request::Close(attachment, expiry_seconds) => self.close(keeper, *attachment, *expiry_seconds),
             Request::EndWill(key, connection) => self.end_will(keeper, key, *connection),
@@ -158,6 +171,9 @@ impl Sessions {
 
     /// Makes one step towards the state in which all messages are in their queues, and all queues keep their limits.
     fn catch_up(&mut self, keeper: &mut Keeper) -> Result<Progress, MissingRows> {
+        if !self.is_behind() && self.pay_debt(keeper)? {
+            return Ok(Progress::More);
+        }
         if !self.trimming.is_due() {
             self.fan_out(keeper);
         }

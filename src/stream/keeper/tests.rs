@@ -66,6 +66,7 @@ mod stores;
 mod strict;
 mod survey;
 mod wildcards;
+mod wills;
 
 /// Rights of an agent that may do everything in its tenant.
 pub(super) struct All;
@@ -278,8 +279,11 @@ impl Home {
             apply_changes(&mut self.rows, &deleted, &written);
             self.audit_if_due();
         }
+        if fails.is_some() {
+            return self.keeper.reset(answers);
+        }
         self.keeper.committed();
-        if fails.is_some() { self.keeper.reset(answers) } else { answers }
+        answers
     }
 
     fn audit_if_due(&mut self) {

@@ -78,8 +78,11 @@ impl Lane {
 
     /// Returns the time at which the first frame was queued. It may be partly sent.
     pub(super) fn since(&self) -> Option<Time> {
-        let next = self.partial.as_ref().or_else(|| self.ahead.front()).or_else(|| self.frames.front());
-        next.map(|frame| frame.queued)
+        self.first().map(|frame| frame.queued)
+    }
+
+    pub(super) fn first(&self) -> Option<&QueuedFrame> {
+        self.partial.as_ref().or_else(|| self.ahead.front()).or_else(|| self.frames.front())
     }
 
     /// Returns the bytes that count against limits: those in the lane, with the bookkeeping of every frame.

@@ -57,6 +57,8 @@ pub struct SessionLanes {
     /// Messages that have left the lanes, and their bytes.
     sent_messages: u64,
     sent_bytes: u64,
+    /// [`QueuedFrame::arrival`] of the last frame.
+    last_arrival: u32,
 }
 
 impl Default for SessionLanes {
@@ -88,6 +90,7 @@ impl SessionLanes {
             displaced: Drops::new(),
             sent_messages: 0,
             sent_bytes: 0,
+            last_arrival: 0,
         }
     }
 
@@ -245,7 +248,9 @@ impl SessionLanes {
     /// A refused frame is dropped. Reliable messages must ask for room before, see [`Self::ask`]. Copies for observers need not.
     pub fn push(&mut self, class: Class, frame: QueuedFrame, now: Time) -> Pushed {
         // A stuck session is about to be closed, so it gets no room beyond its limits.
-        let frame = if frame.admitted && self.is_stuck(now) { frame.admitted(false) } else { frame };
+        let mut frame = if frame.admitted && self.is_stuck(now) { frame.admitted(false) } else { frame };
+        self.last_arrival = self.last_arrival.wrapping_add(1);
+        frame.arrival = self.last_arrival;
         if class == Class::Live {
             let max = self.live_max();
             self.backpressure.pushed(self.classes.lane(class).held(), frame.held(), max, now);
@@ -393,6 +398,13 @@ impl SessionLanes {
     /// Returns the time at which the first frame in a lane of the session's own tenant was queued, or `None` if the lane is empty.
     pub fn since(&self, class: Class) -> Option<Time> {
         self.classes.lane(class).since()
+    }
+
+    /// Returns the one of these lanes whose first frame has arrived first. Times cannot tell that: all frames of a batch have the same
+    /// one, and each task reads the clock before it takes the lock.
+    pub fn first_arrived(&self, classes: impl Iterator<Item = Class>) -> Option<Class> {
+        let later_pushes = |class| Some(self.last_arrival.wrapping_sub(self.classes.lane(class).first()?.arrival));
+        classes.filter_map(|class| Some((later_pushes(class)?, class))).max().map(|(_, class)| class)
     }
 
     /// Removes the first frame of such a lane, for a machine that translates frames and so chooses among the lanes itself. The

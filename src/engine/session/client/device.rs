@@ -36,6 +36,11 @@ impl Client {
         self.cache.interest_in(Class::Live, name) == Some(Interest::NONE)
     }
 
+    /// Returns true if the session has ever published in a class.
+    pub(crate) fn has_published(&self, class: Class) -> bool {
+        *class.of(&self.seqs) > 0
+    }
+
     /// Goes on with the session on a new connection of the same agent. `identity` gets the session's number.
     pub(crate) fn resume(&mut self, identity: &mut Identity) {
         let Identity { shared, principal, id, remote } = identity;

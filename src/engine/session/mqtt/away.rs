@@ -5,7 +5,7 @@
 //! into its queue, and counts all others as dropped.
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::{MQTT_PARKED_BYTES_MAX, MQTT_PARKED_MESSAGES_MAX, RELIABLE_TICK_MS, WORK_SESSION_COPY};
+use glocal_core::limits::{MQTT_PARKED_BYTES_MAX, MQTT_PARKED_MESSAGES_MAX, WORK_SESSION_COPY};
 use glocal_core::queue::sched::Drops;
 use glocal_core::time::Time;
 use glocal_wire::mqtt::Qos;
@@ -13,7 +13,6 @@ use glocal_wire::mqtt::Qos;
 use super::end::DisconnectKind;
 use super::outbox::Outbox;
 use super::output::{next_lane, records};
-use super::publish::Attempt;
 use super::state::{Phase, State};
 use crate::driver::Command;
 use crate::message::record::Record;
@@ -36,6 +35,7 @@ impl State {
         if disconnect_kind == DisconnectKind::Banned && self.will.take().is_some() {
             self.abandon_publish();
         }
+        self.farewell.is_hurried |= disconnect_kind == DisconnectKind::Shutdown;
         // A client that was never accepted would not know that its session is new.
         let is_unknown = matches!(&self.phase, Phase::Greeting(greeting) if !greeting.is_present);
         self.is_discarded |= disconnect_kind != DisconnectKind::Lost || is_unknown;
@@ -77,7 +77,8 @@ impl State {
         }
 
         let is_due = |state: &Self| state.is_discarded || now >= state.next_deadline(since);
-        let retries_at = if is_due(self) { self.publish_will(now, effects) } else { None };
+        let retries_at = if is_due(self) { self.publish_will(since, now, effects) } else { None };
+        let retries_at = retries_at.or_else(|| self.await_will(now, effects));
         let retries_at = if !has_handed_on || self.has_queued_shares() { Some(Time::IMMEDIATELY) } else { retries_at };
         self.end_stored_will(now);
         // The next connection of the client must not overtake a message that is on its way through the session store.
@@ -97,22 +98,6 @@ impl State {
         }
         self.charge_memory();
         has_ended
-    }
-
-    /// Publishes the will, with the rights and the rate of this moment. Returns the time of the next attempt if it must wait.
-    fn publish_will(&mut self, now: Time, effects: &mut Effects) -> Option<Time> {
-        let will = self.will.take()?;
-        effects.batch.work.begin();
-        let attempt = self.attempt(&will.message(), None, now, effects);
-        self.client.finish_input(effects);
-        effects.more = false;
-        let retries_at = match attempt {
-            Attempt::Published(_) | Attempt::Refused(_) => return None,
-            Attempt::Waits(until) => until.unwrap_or(now.plus_millis(RELIABLE_TICK_MS)),
-            Attempt::Later => Time::IMMEDIATELY,
-        };
-        self.will = Some(will);
-        Some(retries_at)
     }
 
     /// Moves the messages from the lanes to the queue.

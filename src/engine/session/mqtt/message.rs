@@ -7,6 +7,7 @@ use glocal_core::quota::memory::Reserved;
 use glocal_wire::mqtt::names::{TopicError, name_into};
 use glocal_wire::mqtt::{MqttError, Publish, Qos, headers, id};
 
+use crate::message::asked::WILL_NUMBER;
 use crate::session::client::Outgoing;
 
 /// Message that is ready to be published.
@@ -21,10 +22,11 @@ pub(super) struct Message<'m> {
 }
 
 impl<'m> Message<'m> {
-    /// Returns the message for the client core. With a `number`, its result is reported in notes.
+    /// Returns the message for the client core. With a `number`, its result is reported in notes, like that of a will.
     pub(super) fn outgoing(&self, number: Option<u64>) -> Outgoing<'m> {
         let Extras { reply, headers } = self.extras;
         let class = Some(if self.qos == Qos::Zero { Class::Live } else { Class::Ctrl });
+        let number = number.or((self.is_will && self.qos != Qos::Zero).then_some(WILL_NUMBER));
         Outgoing { name: self.name, reply, headers, payload: self.payload, class, number, ..Outgoing::default() }
     }
 }

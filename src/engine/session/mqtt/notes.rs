@@ -12,7 +12,7 @@ use glocal_wire::mqtt::{Code, Version};
 use super::end::{MqttEnd, Refusal};
 use super::state::{Phase, State};
 use super::verdict::Verdict;
-use crate::message::asked::Asked;
+use crate::message::asked::{Asked, WILL_NUMBER};
 use crate::session::client::Effects;
 use crate::shared::devices::Claim;
 
@@ -42,6 +42,8 @@ impl State {
         for note in self.handle().take_notes() {
             effects.batch.work.add(WORK_OPERATION);
             match note {
+                Note::Delivered(WILL_NUMBER) => self.farewell.confirm(),
+                Note::MissedStream(WILL_NUMBER) => {}
                 Note::Delivered(number) => self.answers.on_delivered(number),
                 Note::MissedStream(number) => {
                     self.client.tenant().counters().deny(Access::Write, Deny::Unreachable);

@@ -291,10 +291,9 @@ impl State {
     }
 }
 
-/// Returns the lane with the oldest frame.
+/// Returns the lane with the frame that has arrived first.
 pub(super) fn next_lane(lanes: &SessionLanes, takes_reliable: bool) -> Option<Class> {
-    let classes = Class::ALL.into_iter().filter(|class| takes_reliable || !class.is_reliable());
-    classes.filter_map(|class| Some((lanes.since(class)?, class))).min().map(|(_, class)| class)
+    lanes.first_arrived(Class::ALL.into_iter().filter(|class| takes_reliable || !class.is_reliable()))
 }
 
 pub(super) fn records(frame: &QueuedFrame) -> impl Iterator<Item = Record<'_>> {

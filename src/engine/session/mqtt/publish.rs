@@ -9,7 +9,7 @@ use glocal_core::limits::{
     HEADERS_BYTES_MAX, MQTT_GREETINGS_MAX, MQTT_RECEIVE_MAX, MQTT_TOPIC_ALIASES_MAX, RAW_BYTES_MAX, WORK_DECISION,
     WORK_KEPT,
 };
-use glocal_core::mqtt::message::{self as queued, Writer};
+use glocal_core::mqtt::message::{self as queued, Provenance, Writer};
 use glocal_core::mqtt::stored::{self, StoreState, Takers};
 use glocal_core::mqtt::{RESPONSE_HEADER, RETAIN_REQUEST, Retained};
 use glocal_core::sender;
@@ -220,13 +220,16 @@ impl State {
     ) -> MqttFacts<'k> {
         // While the store is opening, the publish waits.
         let is_working = state != StoreState::Degraded;
-        let writer = (message.retain && is_working && !is_reserved(message.name)).then(|| self.writer(now));
-        let is_for_all = writer.is_some() || (is_working && self.store.via_store.ends_at().is_some());
+        // The store keeps a will until it works again.
+        let is_taken = is_working || message.is_will;
+        let writer = (message.retain && is_taken && !is_reserved(message.name)).then(|| self.writer(now));
+        let is_for_all = is_working && (writer.is_some() || self.store.via_store.ends_at().is_some());
         let has_id = message.qos == Qos::Two && self.store.is_persistent;
         MqttFacts {
             key,
             qos: message.qos,
             is_will: message.is_will,
+            connection: self.store.connection,
             is_greeting: self.store.published < MQTT_GREETINGS_MAX,
             writer,
             is_ordered: self.store.is_ordered || is_for_all,
@@ -241,14 +244,14 @@ impl State {
         Writer { client: fnv1a(self.key.bytes()), connection: self.store.connection, age_ms }
     }
 
-    /// Returns a will in the form in which a session store publishes it after a kill.
-    pub(super) fn stored_will(&self, will: &Will) -> stored::Will {
+    /// Returns a will in the form in which a session store publishes it, with the age that its connection has at the time `at`.
+    pub(super) fn stored_will(&self, will: &Will, at: Time) -> stored::Will {
         let Message { name, extras, payload, qos, retain, .. } = will.message();
         let message = queued::Message {
             qos: qos as u8,
             is_will: true,
             is_greeting: false,
-            writer: retain.then(|| self.writer(self.store.connected_at)),
+            writer: retain.then(|| self.writer(at)),
             id: 0,
             author: &Credential::encode(&self.identity.principal),
             name: std::str::from_utf8(name).unwrap_or_default(),
@@ -260,7 +263,7 @@ impl State {
     }
 
     /// Asks the home to retain a message. Without a home in reach, that is only counted.
-    fn retain(
+    pub(super) fn retain(
         &mut self,
         message: &Message<'_>,
         number: Option<u64>,
@@ -285,8 +288,13 @@ impl State {
             return Ok(());
         }
 
-        let mut request = Vec::with_capacity(retained.page_bytes());
+        let mut request = Vec::with_capacity(retained.page_bytes() + Provenance::BYTES);
         retained.encode_into(&mut request);
+        let shared = &self.identity.shared;
+        if request.len() + Provenance::BYTES <= shared.max_payload_bytes as usize {
+            let incarnation = shared.incarnation();
+            Provenance { writer: self.writer(now), incarnation, sent_ms: now.as_millis() }.encode_into(&mut request);
+        }
         let reply = Asked::Retain(number.unwrap_or(0)).reply_subject();
         let device = self.client.device(&self.identity);
         if self.retains(now) && device.ask_home(RETAIN_REQUEST, &reply, &request, now, &mut effects.batch)? {

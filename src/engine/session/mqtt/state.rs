@@ -20,6 +20,7 @@ use super::outbox::Outbox;
 use super::overlap::Overlap;
 use super::peer::Peer;
 use super::reading::{Job, Reading};
+use super::will::Farewell;
 use crate::message::record::Tag;
 use crate::message::sender::Sender;
 use crate::session::client::{Client, Identity};
@@ -44,6 +45,7 @@ pub(super) struct State {
     /// Broker of the session that has taken this one over, and waits for its end.
     pub(super) successor: Option<BrokerIndex>,
     pub(super) will: Option<Box<Will>>,
+    pub(super) farewell: Farewell,
     pub(super) store: Stored,
     pub(super) overlap: Option<Box<Overlap>>,
 
@@ -190,6 +192,7 @@ impl State {
             is_discarded: false,
             successor: None,
             will: None,
+            farewell: Farewell::default(),
             store: Stored::default(),
             overlap: None,
             name: Vec::new(),

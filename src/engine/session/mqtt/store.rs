@@ -92,7 +92,10 @@ impl State {
         let attachment = Attachment { session: self.identity.id, attempt: self.store.attempt };
         let expiry_seconds = self.peer.expiry_seconds;
         let will = if let Phase::Greeting(greeting) = &self.phase { &greeting.will } else { &self.will };
-        let will = will.as_ref().filter(|_| self.peer.is_persistent()).map(|will| self.stored_will(will));
+        let will = will
+            .as_ref()
+            .filter(|_| self.peer.is_persistent())
+            .map(|will| self.stored_will(will, self.store.connected_at));
         self.store.has_will = will.is_some();
         let is_takeover = !self.store.is_persistent && self.deferred.is_none() && !self.subscriptions.is_empty();
         if is_takeover {
@@ -365,14 +368,14 @@ impl State {
         self.peer.expiry_seconds = self.peer.expiry_seconds.min(seconds);
     }
 
-    /// Deletes the store's copy of a will that is published or void.
+    /// Deletes the store's copy of a will that is void, or that no stored session wants.
     pub(super) fn end_stored_will(&mut self, now: Time) {
         if self.will.is_none() && std::mem::take(&mut self.store.has_will) {
             self.tell_store(Request::EndWill(self.key(), self.store.connection), now);
         }
     }
 
-    fn tell_store(&self, request: Request, now: Time) {
+    pub(super) fn tell_store(&self, request: Request, now: Time) {
         let shared = &self.identity.shared;
         shared.reliable.home.tell_sessions(shared, &self.client.caller(), request, None, false, now);
     }

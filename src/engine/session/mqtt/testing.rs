@@ -22,12 +22,22 @@ pub(crate) struct Hello<'h> {
     pub(crate) id: &'h str,
     pub(crate) is_clean: bool,
     pub(crate) properties: &'h [u8],
-    /// Topic and properties of a will with QoS 1 and the payload `gone`.
+    /// Topic and properties of a will with the payload `gone`.
     pub(crate) will: Option<(&'h str, &'h [u8])>,
+    /// QoS and retain flag of the will, as in `CONNECT`.
+    pub(crate) will_flags: u8,
 }
 
-pub(crate) const V3: Hello<'_> =
-    Hello { tenant: "tenantA", agent: "alice", level: 4, id: "v3", is_clean: true, properties: b"", will: None };
+pub(crate) const V3: Hello<'_> = Hello {
+    tenant: "tenantA",
+    agent: "alice",
+    level: 4,
+    id: "v3",
+    is_clean: true,
+    properties: b"",
+    will: None,
+    will_flags: 0x08,
+};
 pub(crate) const V5: Hello<'_> = Hello { level: 5, id: "v5", ..V3 };
 
 pub(crate) struct Device {
@@ -57,7 +67,7 @@ impl Device {
             input: BytesMut::new(),
             output: BytesMut::new(),
         };
-        let flags = u8::from(hello.is_clean) << 1 | if hello.will.is_some() { 0x0c } else { 0 };
+        let flags = u8::from(hello.is_clean) << 1 | if hello.will.is_some() { 0x04 | hello.will_flags } else { 0 };
         let mut body =
             [text("MQTT"), vec![hello.level, flags, 0, 60], device.properties(hello.properties), text(hello.id)]
                 .concat();

@@ -79,7 +79,7 @@ fn qos_2_is_published_once_and_overlapping_subscriptions_get_one_message() {
         [writer.publish(node, "a/x=2", 2, 9), writer.publish(node, "b=3", 1, 1)].concat(),
         ["PUBREC #9", "PUBACK #1"]
     );
-    assert_eq!(reader.read(node), ["b=3", r"a/x=2 q1 #2 [\x0b\x07]"], "QoS 0 has a lane of its own");
+    assert_eq!(reader.read(node), [r"a/x=2 q1 #2 [\x0b\x07]", "b=3"], "the lanes are merged by arrival");
 }
 
 #[test]

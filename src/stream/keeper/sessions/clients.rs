@@ -12,7 +12,7 @@ use glocal_core::time::Time;
 use super::accounts::name_in_key;
 use super::{Number, Sessions};
 use crate::keeper::ledger::{AccountId, Resource};
-use crate::keeper::{Keeper, MissingRows, Progress, StepError, done};
+use crate::keeper::{Keeper, Progress, StepError, done};
 
 /// Estimated memory of one packet id in a set, in bytes.
 pub(super) const PACKET_ID_BYTES: u64 = 16;
@@ -59,6 +59,8 @@ pub(super) struct Client {
     /// Time of its end, while it has no connection.
     pub(super) ends_at: Option<Time>,
     pub(super) will: Option<Box<StoredWill>>,
+    /// Number of the connection whose will the store has published in its place.
+    pub(super) published_will: Option<u32>,
     /// Subscriptions by the keyed hash of their text.
     pub(super) subscriptions: BTreeMap<u64, Box<Subscription>>,
     pub(super) packet_ids: BTreeSet<PacketId>,
@@ -105,7 +107,7 @@ impl Sessions {
             return Ok(Progress::Done(()));
         }
         self.admit_open(keeper, open)?;
-        let resumed = done!(self.take_over(keeper, open)?);
+        let resumed = done!(self.take_over(keeper, open));
         let number = match resumed {
             Some(number) => number,
             None => self.add_client(keeper, open)?,
@@ -153,21 +155,21 @@ impl Sessions {
     }
 
     /// Takes a session from its earlier connection. Returns it if it goes on, and ends it otherwise.
-    fn take_over(&mut self, keeper: &mut Keeper, open: &Open) -> Result<Progress<Option<Number>>, MissingRows> {
+    fn take_over(&mut self, keeper: &mut Keeper, open: &Open) -> Progress<Option<Number>> {
         let Some((&number, client)) = self.by_key.get(&open.key).and_then(|number| self.clients.get_key_value(number))
         else {
-            return Ok(Progress::Done(None));
+            return Progress::Done(None);
         };
         let has_expired = client.ends_at.is_some_and(|time| time <= keeper.now);
         if open.is_clean || !client.is_persistent || has_expired || keeper.is_revoked(&client.credential) {
-            return Ok(self.end_with_will(keeper, number)?.map(|()| None));
+            return self.end_with_will(keeper, number).map(|()| None);
         }
         if client.will_due().is_some_and(|time| time <= keeper.now) {
-            self.publish_will(keeper, number)?;
-            return Ok(Progress::More);
+            self.publish_will(keeper, number);
+            return Progress::More;
         }
         self.detach(keeper, number, true);
-        Ok(Progress::Done(Some(number)))
+        Progress::Done(Some(number))
     }
 
     fn add_client(&mut self, keeper: &mut Keeper, open: &Open) -> Result<Number, ApiError> {
@@ -247,24 +249,25 @@ impl Sessions {
     }
 
     /// Does the timed work of a client's session.
-    pub(super) fn tend_client(&mut self, keeper: &mut Keeper, number: Number) -> Result<(), MissingRows> {
-        let Some(client) = self.clients.get(&number) else { return Ok(()) };
+    pub(super) fn tend_client(&mut self, keeper: &mut Keeper, number: Number) {
+        let Some(client) = self.clients.get(&number) else { return };
         if client.ends_at.is_some_and(|time| time <= keeper.now) {
-            return self.end_with_will(keeper, number).map(drop);
+            // The timer stays due until the session has ended.
+            let _ = self.end_with_will(keeper, number);
+            return;
         }
         if client.will_due().is_some_and(|time| time <= keeper.now) {
             return self.publish_will(keeper, number);
         }
         self.timers.set(number, [client.ends_at, client.will_due()].into_iter().flatten().min());
         self.ready.insert(number);
-        Ok(())
     }
 
     /// Ends the session with a key, for a new connection that wants none.
-    pub(super) fn discard(&mut self, keeper: &mut Keeper, key: &str) -> Result<Progress, MissingRows> {
+    pub(super) fn discard(&mut self, keeper: &mut Keeper, key: &str) -> Progress {
         match self.by_key.get(key) {
             Some(&number) => self.end_with_will(keeper, number),
-            None => Ok(Progress::Done(())),
+            None => Progress::Done(()),
         }
     }
 
@@ -277,13 +280,13 @@ impl Sessions {
     }
 
     /// Ends a session. If its will is left to the store, it publishes the will first.
-    fn end_with_will(&mut self, keeper: &mut Keeper, number: Number) -> Result<Progress, MissingRows> {
+    fn end_with_will(&mut self, keeper: &mut Keeper, number: Number) -> Progress {
         if self.clients.get(&number).is_some_and(|client| client.will_due().is_some()) {
-            self.publish_will(keeper, number)?;
-            return Ok(Progress::More);
+            self.publish_will(keeper, number);
+            return Progress::More;
         }
         self.end_client(keeper, number);
-        Ok(Progress::Done(()))
+        Progress::Done(())
     }
 
     /// Ends a session at once. Later steps may have to delete its other rows.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use glocal_core::mqtt::stored::{End, Ended, Notice};
 
 use super::Sessions;
-use crate::keeper::{Keeper, MissingRows, Progress, done};
+use crate::keeper::{Keeper, Progress};
 
 /// Progress of an [`End`].
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub(in crate::keeper) struct Ending {
 
 impl Sessions {
     /// Visits the next session of the request. After the last one, it tells the broker, which waits for the commit.
-    pub(super) fn end_sessions(&mut self, keeper: &mut Keeper, end: &Arc<End>) -> Result<Progress, MissingRows> {
+    pub(super) fn end_sessions(&mut self, keeper: &mut Keeper, end: &Arc<End>) -> Progress {
         let first = format!("{} {}", end.owner, end.client_id.as_deref().unwrap_or_default());
         let from = keeper.job().ending.passed.as_deref().map_or(Bound::Included(first.as_str()), Bound::Excluded);
         let is_named = |key: &str| if end.client_id.is_some() { key == first } else { key.starts_with(&first) };
@@ -26,17 +26,19 @@ impl Sessions {
         let Some((key, number)) = next.map(|(key, number)| (Arc::clone(key), *number)) else {
             let ended = keeper.job().ending.ended;
             keeper.notify(Notice::Ended(Arc::clone(end), ended));
-            return Ok(Progress::Done(()));
+            return Progress::Done(());
         };
 
         if self.clients.get(&number).is_some_and(|client| client.is_persistent) {
             let messages = self.queues.get(number).map_or(0, |queue| queue.size.messages);
-            done!(self.discard(keeper, &key)?);
+            if self.discard(keeper, &key) == Progress::More {
+                return Progress::More;
+            }
             let ended = &mut keeper.job().ending.ended;
             ended.sessions += 1;
             ended.messages += messages;
         }
         keeper.job().ending.passed = Some(key);
-        Ok(Progress::More)
+        Progress::More
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use glocal_core::access::bundle::MqttTerms;
 use glocal_core::count::Drop as DropReason;
+use glocal_core::mqtt::message::Provenance;
 use glocal_core::mqtt::stored::{Ended, Event, Notice, Request, StoreState};
 use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM, Retained};
 use glocal_core::name::{Class, SiteName};
@@ -52,8 +53,9 @@ impl Keeper {
         let notices = state.into_iter().chain(old.closing_notices());
         // A store that has never opened has lost no commit.
         let gap_at = old.gap_at.max((old.state != StoreState::Opening).then_some(self.now));
+        let debts = old.debts.after_reset(self);
         (
-            is_on.then(|| Box::new(Sessions { gap_at, ..Sessions::new(old.terms) })),
+            is_on.then(|| Box::new(Sessions { gap_at, debts, ..Sessions::new(old.terms) })),
             notices.map(Answer::notice).collect(),
         )
     }
@@ -141,9 +143,10 @@ impl Keeper {
     pub(in crate::keeper) fn retain_for_broker(
         &mut self,
         message: &Retained<'_>,
+        provenance: Option<Provenance>,
         operation: &Operation,
     ) -> Option<Result<Progress, StepError>> {
-        self.with_sessions(|sessions, keeper| sessions.retain_for_broker(keeper, message, operation))
+        self.with_sessions(|sessions, keeper| sessions.retain_for_broker(keeper, message, provenance, operation))
     }
 
     /// Makes one step of timed work, and returns the time of the next one.
@@ -181,7 +184,9 @@ impl Keeper {
 
     /// Returns the estimated memory of the session store, in bytes.
     pub(in crate::keeper) fn session_bytes(&self) -> u64 {
-        self.ledger.total(Resource::Memory) + self.sessions.as_ref().map_or(0, |sessions| sessions.inbound_bytes())
+        let beside_bytes =
+            self.sessions.as_ref().map_or(0, |sessions| sessions.inbound_bytes() + sessions.debts.bytes());
+        self.ledger.total(Resource::Memory) + beside_bytes
     }
 
     /// Tells the broker something after the commit.

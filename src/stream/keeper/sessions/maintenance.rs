@@ -69,12 +69,12 @@ impl Sessions {
         let linger_ends = self.filters.unused.next_end().map(|(ns, _)| keeper.clock.time_at(*ns));
         // The keeper learns of free space only in a step.
         let looks_at = (self.state == StoreState::Degraded).then(|| keeper.now.plus_millis(MQTT_STORE_RETRY_MS));
-        earliest(self.timers.first(), earliest(linger_ends, looks_at))
+        earliest(earliest(self.timers.first(), self.debts.due_at(keeper)), earliest(linger_ends, looks_at))
     }
 
     /// Makes one step.
     pub(super) fn work(&mut self, keeper: &mut Keeper) -> Result<(), MissingRows> {
-        if self.is_behind() {
+        if self.is_behind() || self.debts.is_due(keeper) {
             return self.catch_up(keeper).map(drop);
         }
         if std::mem::replace(&mut self.maintenance.is_stopped, keeper.is_full) && !keeper.is_full {
@@ -84,7 +84,7 @@ impl Sessions {
             let has_worked = match self.maintenance.turn {
                 Turn::Send => self.send_next(keeper)?,
                 Turn::Receive => self.receive_next(keeper)?,
-                Turn::Timer => self.tend_next(keeper)?,
+                Turn::Timer => self.tend_next(keeper),
                 Turn::Clean => self.clean(keeper)?,
             };
             self.maintenance.turn = self.maintenance.turn.next();
@@ -128,15 +128,15 @@ impl Sessions {
         Ok(true)
     }
 
-    fn tend_next(&mut self, keeper: &mut Keeper) -> Result<bool, MissingRows> {
-        let Some(number) = self.timers.due(keeper.now).next() else { return Ok(false) };
+    fn tend_next(&mut self, keeper: &mut Keeper) -> bool {
+        let Some(number) = self.timers.due(keeper.now).next() else { return false };
         if self.clients.contains_key(&number) {
-            self.tend_client(keeper, number)?;
+            self.tend_client(keeper, number);
         } else {
             self.timers.set(number, None);
             self.tend_peer(keeper, number);
         }
-        Ok(true)
+        true
     }
 
     fn has_maintenance(&self, keeper: &Keeper) -> bool {

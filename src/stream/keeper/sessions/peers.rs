@@ -10,7 +10,7 @@
 //!
 //! # Retained messages
 //!
-//! The order of arrival at the home decides, so no clock is needed.
+//! The order of arrival at the home decides, so no clock is needed. The exception is in [`super::stale`].
 //!
 //! - A site's write is *pending* until an entry of the home shows that the home has taken it. Values before that entry are older.
 //!   Subscribers get them, but the table keeps its own value, and repeats it for them in the end.

@@ -1,22 +1,23 @@
-//! Takes new messages into the store of MQTT sessions: publishes at this broker, wills that a killed broker has left, and retained
-//! messages from other brokers or protocols.
+//! Takes new messages into the store of MQTT sessions: publishes at this broker, and retained messages from other brokers or
+//! protocols.
 
 use bytes::Bytes;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::mqtt::message::{Mark, Message, Writer, marked};
-use glocal_core::mqtt::stored::{Publish, QUEUED, StoreState, Takers};
+use glocal_core::mqtt::message::{Message, Provenance, Writer};
+use glocal_core::mqtt::stored::{Publish, QUEUED, StoreState};
 use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM, Retained, class_of};
 use serde_json::json;
 
+use super::Sessions;
 use super::authors::name_in;
 use super::clients::{FREE_PACKET_IDS, PACKET_ID_BYTES, PacketId, no_memory};
 use super::entry::Audience;
 use super::fan_out::FanOut;
+use super::stale::{Way, tagged};
 use super::table::{self, Outcome, Value, Write};
-use super::{Number, Sessions};
 use crate::keeper::answers::error_json;
-use crate::keeper::{Answer, Keeper, MissingRows, Operation, Progress, StepError, Target, done};
+use crate::keeper::{Answer, Keeper, MissingRows, Operation, Progress, StepError, done};
 use crate::rows::Stored;
 
 impl Sessions {
@@ -87,6 +88,12 @@ impl Sessions {
         if self.clients.get(&source).zip(id).is_some_and(|(client, id)| client.packet_ids.contains(&id)) {
             return Ok(Progress::Done(None));
         }
+        if !self.debts.is_empty()
+            && let Some(message) = Message::decode(&publish.message)
+        {
+            let agent = name_in(message.author, keeper.tenant_name());
+            self.supersede_will(keeper, &message, &agent, keeper.clock.ns);
+        }
         if keeper.is_full {
             return Err(ApiError::no_storage().into());
         }
@@ -98,7 +105,7 @@ impl Sessions {
         let [here, elsewhere] = [publish.here, publish.elsewhere].map(Audience::of);
         let fan_out = FanOut::new(publish.message.clone(), keeper.clock.ns, here, elsewhere, source);
         let fan_out = FanOut { arrived_at: publish.is_arrival.then_some(publish.sent_at), ..fan_out };
-        let outcome = done!(Self::retain(keeper, &fan_out)?);
+        let outcome = done!(self.retain(keeper, &fan_out)?);
         if let Some(id) = id {
             self.set_packet_id(keeper, source, id, true);
         }
@@ -112,11 +119,14 @@ impl Sessions {
     }
 
     /// Writes a message to the table, if it is retained. [`Self::pass_on`] must follow in the same step.
-    pub(super) fn retain(keeper: &mut Keeper, fan_out: &FanOut) -> Result<Progress<Outcome>, MissingRows> {
+    pub(super) fn retain(&self, keeper: &mut Keeper, fan_out: &FanOut) -> Result<Progress<Outcome>, MissingRows> {
         let Some(message) = Message::decode(&fan_out.message).filter(|message| message.writer.is_some()) else {
             return Ok(Progress::Done(Outcome::Changed));
         };
-        let agent = (!fan_out.here.is_value()).then(|| name_in(message.author, keeper.tenant_name()));
+        // The value of another table has no connection, and keeps its writer.
+        let agent = (message.writer != Some(Writer::default())).then(|| name_in(message.author, keeper.tenant_name()));
+        let way = if self.peers.contains_key(&fan_out.source) { Way::Peer(fan_out.source) } else { Way::Here };
+        let message = tagged(message, way);
         table::write(keeper, Write { message: &message, ns: fan_out.ns, agent: agent.as_deref() })
     }
 
@@ -127,6 +137,7 @@ impl Sessions {
             Outcome::Changed => {}
             Outcome::Same if !fan_out.here.is_value() => {}
             Outcome::Same => return,
+            Outcome::Stale if fan_out.here.is_value() => return,
             Outcome::Stale => return keeper.count_dropped_in(class(), DropReason::Late, 1),
             Outcome::Refused(_) => {
                 keeper.count_dropped_in(class(), DropReason::NotRetained, 1);
@@ -139,53 +150,35 @@ impl Sessions {
         self.begin_fan_out(keeper, fan_out);
     }
 
-    /// Makes one step towards publishing the will of a connection that was open when the broker stopped.
-    pub(super) fn publish_will(&mut self, keeper: &mut Keeper, number: Number) -> Result<(), MissingRows> {
-        let Some(stored) = self.clients.get(&number).and_then(|client| client.will.clone()) else { return Ok(()) };
-        let will = Message::decode(&stored.will.message).filter(|will| keeper.may_pass_on(will, stored.connected_ns));
-        if let Some(will) = will {
-            let ns = keeper.clock.ns;
-            let age_ms = ns.saturating_sub(stored.connected_ns) / 1_000_000;
-            let message = Message { writer: will.writer.map(|writer| Writer { age_ms, ..writer }), ..will }.encode();
-            let fan_out = FanOut::new(message.into(), ns, Audience::All, Audience::All, number);
-            let Progress::Done(outcome) = Self::retain(keeper, &fan_out)? else { return Ok(()) };
-            self.pass_on(keeper, fan_out, &outcome);
-
-            // Streams, other protocols and other brokers get a live copy.
-            let live = Answer::new(Target::Republished(will.name.into()), Bytes::copy_from_slice(will.payload));
-            keeper.output.answers.push(Answer {
-                headers: marked(will.headers, Mark { takers: Takers::All, session: 0, id: 0 }).into(),
-                ..live
-            });
-        } else {
-            keeper.count_dropped(DropReason::Revoked, 1);
-        }
-        self.change_client(keeper, number, |client| client.will = None);
-        Ok(())
-    }
-
     /// Retains a message of a client at a broker without a session store. Its live copy goes to the subscribers.
     pub(super) fn retain_for_broker(
         &mut self,
         keeper: &mut Keeper,
         retained: &Retained<'_>,
+        provenance: Option<Provenance>,
         operation: &Operation,
     ) -> Result<Progress, StepError> {
         done!(self.catch_up(keeper)?);
         let subject = format!("{RETAINED_PREFIX}{}", retained.name).into();
         let [headers, payload] = [retained.headers, retained.payload].map(|part| operation.payload.slice_ref(part));
-        let ns = keeper.clock.ns;
+        let origin = operation.reply.as_ref().map(|to| to.origin);
+        let delay_ms =
+            origin.zip(provenance).map_or(0, |(origin, from)| self.transits.delay_ms(origin, from, keeper.now));
+        let ns = keeper.clock.ns.saturating_sub(delay_ms.saturating_mul(1_000_000));
         let value = Value::of(keeper, &Stored { subject, ns, headers, payload });
         let message = Message::decode(&value.message).ok_or_else(ApiError::bad_request)?;
         let agent = operation.rights.author().name();
-        let write = Write { message: &message, ns, agent: Some(agent) };
-        if let Outcome::Refused(error) = done!(table::write(keeper, write)?) {
-            return Err(error.into());
+        let written = Message { writer: provenance.map(|from| from.writer).or(message.writer), ..message };
+        self.supersede_will(keeper, &written, agent, ns);
+        let written = tagged(written, origin.map_or(Way::Here, Way::Broker));
+        match done!(table::write(keeper, Write { message: &written, ns, agent: Some(agent) })?) {
+            Outcome::Refused(error) => return Err(error.into()),
+            Outcome::Stale => self.plan_correction(keeper, message.name, agent),
+            Outcome::Changed | Outcome::Same => {
+                let signed = table::signed(&message, agent);
+                self.begin_fan_out(keeper, FanOut::new(signed, ns, Audience::Nobody, Audience::Silent, 0));
+            }
         }
-        self.begin_fan_out(
-            keeper,
-            FanOut::new(table::signed(&message, agent), ns, Audience::Nobody, Audience::Silent, 0),
-        );
         keeper.answer(operation, json!({ "stream": RETAINED_STREAM, "seq": 0 }).to_string().into());
         Ok(Progress::Done(()))
     }

@@ -12,6 +12,7 @@ use glocal_core::mqtt::{EXPIRY_HEADER, QOS_HEADER, RESPONSE_HEADER, RETAINED_PRE
 use glocal_core::name::RawFilter;
 
 use super::filters::is_hidden;
+use super::stale::is_stale;
 use super::tolerate;
 use crate::config::literal;
 use crate::keeper::answers::rewrite;
@@ -45,7 +46,7 @@ pub(super) enum Outcome {
     Changed,
     /// Nothing has changed: the table already has this value from another store, or has no value to delete.
     Same,
-    /// The message is the will of a connection, and a later connection of its client has retained the present value.
+    /// A later connection of the message's client has retained the present value, see [`super::stale`].
     Stale,
     Refused(ApiError),
 }
@@ -182,11 +183,11 @@ fn try_write(keeper: &mut Keeper, write: Write<'_>) -> Result<Progress<Outcome>,
         None => keeper.create_retained_stream().inspect(|_| _ = keeper.follow_retained(true))?,
     };
     let old = done!(entry_of(keeper, stream, &new.subject)?);
-    let is_judged_will = write.message.is_will && keeper.site().is_none();
-    if let Some(old) = old.as_ref().filter(|_| is_judged_will || write.agent.is_none())
+    let is_judged = write.message.writer != Some(Writer::default()) && keeper.site().is_none();
+    if let Some(old) = old.as_ref().filter(|_| is_judged || write.agent.is_none())
         && let Some(old) = tolerate(keeper.read_for_sessions(stream, old.seq, 1))?
     {
-        if is_judged_will && is_of_later_connection(&old, &new) {
+        if is_judged && is_stale(keeper, write, &new, &old) {
             return Ok(Progress::Done(Outcome::Stale));
         }
         if write.agent.is_none() && is_same(&old, &new) {
@@ -270,19 +271,10 @@ fn number_in(block: &[u8], name: &str) -> Option<u64> {
 }
 
 /// Returns the numbers of [`WRITER_HEADER`].
-fn writer_of(message: &Stored) -> Option<[u64; 4]> {
+pub(super) fn writer_of(message: &Stored) -> Option<[u64; 4]> {
     let text = std::str::from_utf8(raw_value(&message.headers, WRITER_HEADER)?).ok()?;
     let mut numbers = text.split(' ').map(|number| u64::from_str_radix(number, 16).ok());
     Some([numbers.next()??, numbers.next()??, numbers.next()??, numbers.next()??])
-}
-
-fn is_of_later_connection(value: &Stored, will: &Stored) -> bool {
-    let Some(([_, client, connection, began_ms], [_, will_client, will_connection, will_began_ms])) =
-        writer_of(value).zip(writer_of(will))
-    else {
-        return false;
-    };
-    client == will_client && connection != will_connection && began_ms > will_began_ms
 }
 
 /// Returns true if two values are equal for subscribers. Each store dates the writer by its own clock.

@@ -50,7 +50,7 @@ impl Rights for Checks {
 
 #[derive(Debug, Default)]
 pub(super) struct Device {
-    name: &'static str,
+    pub(super) name: &'static str,
     /// Number that tells the sessions of one name apart, or 0.
     pub(super) client_id: u32,
     /// True if the store has accepted the last connection.
@@ -62,7 +62,7 @@ pub(super) struct Device {
     /// Name and payload of its retained will.
     pub(super) will: Option<(&'static str, &'static str)>,
     attachment: Option<Attachment>,
-    attempts: u32,
+    pub(super) attempts: u32,
     pub(super) was_present: bool,
     /// Names and payloads that the client has passed to its application.
     pub(super) received: Vec<(String, String)>,
@@ -283,7 +283,7 @@ impl Devices {
         }
     }
 
-    fn request(&mut self, number: usize, request: Request) {
+    pub(super) fn request(&mut self, number: usize, request: Request) {
         let store = self.all[number].store;
         let reply = Address { inbox: "_INBOX.device".into(), origin: BrokerIndex(1), token: 2 };
         let operation = Operation {

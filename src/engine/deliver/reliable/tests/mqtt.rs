@@ -1,7 +1,9 @@
 //! MQTT sessions with a home in region-b, with a site in region-a, and with the same client id at other brokers.
 
 use bytes::Bytes;
-use glocal_core::limits::{MISSED_MS_MAX, MQTT_COMMIT_MS_MAX, MQTT_RETAIN_MS_MAX, MQTT_TAKEOVER_MS_MAX};
+use glocal_core::limits::{
+    MISSED_MS_MAX, MQTT_COMMIT_MS_MAX, MQTT_RETAIN_MS_MAX, MQTT_TAKEOVER_MS_MAX, MQTT_WILL_LOOK_MS,
+};
 use glocal_core::mqtt::{PAGE_REQUEST, Page, PageRequest, RETAIN_REQUEST, Retained, Unread};
 
 use super::*;
@@ -12,6 +14,7 @@ use crate::shared::home_queues::Request;
 mod repeats;
 mod stored;
 mod subscribers;
+mod wills;
 
 const NONE: [&str; 0] = [];
 const STORED: &str = r#"{"stream":"S","seq":1}"#;
@@ -197,7 +200,11 @@ fn a_session_at_another_broker_ends_with_its_will_before_the_new_one_begins() {
     let mut new = Device::open(&mut line.nodes[A], hello);
     assert_eq!(line.got(&mut new), NONE);
     assert_eq!(old.read(&mut line.nodes[B]), ["DISCONNECT 8e"]);
-    assert_eq!([line.got(&mut watcher), line.got(&mut new)].concat(), ["will=gone", "CONNACK 00 00"]);
+    assert_eq!([line.got(&mut watcher), line.got(&mut new)].concat(), ["will=gone"]);
+    line.pass(MQTT_WILL_LOOK_MS);
+    line.nodes[B].now = line.now;
+    old.run(&mut line.nodes[B]);
+    assert_eq!(line.got(&mut new), ["CONNACK 00 00"]);
     assert_eq!((other.read(&mut line.nodes[B]), spy.read()), (vec![], vec![]));
 
     // Another agent cannot end the session, and an older session that does not answer delays the client only for a moment.

@@ -12,6 +12,7 @@ use glocal_core::name::SiteName;
 use glocal_core::time::Time;
 
 use super::super::entry::Item;
+use super::super::transit::Transit;
 use super::super::{Number, Sessions};
 use super::PEER_KEY;
 use super::wire::{Batch, Entry, Part, Request};
@@ -29,8 +30,10 @@ pub(super) struct Receiving {
     /// Parts of the next batch, and their number.
     joined: Vec<u8>,
     parts: u64,
-    /// Complete batches, each with its compressed entries until a step of its own unpacks them, in the tenant's turn.
-    batches: VecDeque<(Batch, Option<Packed>)>,
+    /// Complete batches, each with its compressed entries until a step of its own unpacks them, in the tenant's turn, and with the
+    /// time at which the peer has made it.
+    batches: VecDeque<(Batch, Option<Packed>, Time)>,
+    transit: Transit,
     /// Unpacked size of these batches, and size of the parts, in bytes.
     pub(super) bytes: u64,
     /// True if something was lost. The batches before it are still taken.
@@ -49,7 +52,7 @@ impl Receiving {
     }
 
     /// Adds a part. Returns `None` if one before it was lost, or if the peer has exceeded its window.
-    fn add(&mut self, part: &Part, bytes_max: u64) -> Option<()> {
+    fn add(&mut self, part: &Part, bytes_max: u64, now: Time) -> Option<()> {
         self.bytes += part.bytes.len() as u64;
         if part.index != self.parts || self.bytes > bytes_max {
             return None;
@@ -71,15 +74,16 @@ impl Receiving {
         }
         self.bytes = bytes;
         self.expected = batch.until;
+        let delay_ms = part.sent_ms.map_or(0, |sent_ms| self.transit.delay_ms(sent_ms, now));
         if !batch.entries.is_empty() {
-            self.batches.push_back((batch, packed));
+            self.batches.push_back((batch, packed, Time(now.0.saturating_sub(delay_ms.saturating_mul(1000)))));
         }
         Some(())
     }
 
     /// Unpacks the first batch, and returns the cost. Returns `None` if it is not packed.
     fn unpack_first(&mut self) -> Option<u64> {
-        let (batch, packed) = self.batches.front_mut()?;
+        let (batch, packed, _) = self.batches.front_mut()?;
         let packed = packed.take()?;
         if let Some(entries) = packed.unpack() {
             batch.entries = entries;
@@ -116,6 +120,7 @@ impl Sessions {
             position,
             needs_request: peer.sending.is_none(),
             takes_packed: receiving.takes_packed,
+            takes_stamps: true,
         };
         let target = Target::Store { site: peer.site.clone(), stream: RETAINED_STREAM.to_owned() };
         let answer = Answer { reply: PEER_KEY.to_owned(), ..Answer::new(target, request.encode()) };
@@ -147,7 +152,7 @@ impl Sessions {
         }
         keeper.cache.cost += payload.len() as u64 / 8;
         let bytes_max = 2 * (COPY_WINDOW_BYTES_MAX as u64 + u64::from(keeper.quota.payload_bytes));
-        receiving.has_gap = receiving.add(&part, bytes_max).is_none();
+        receiving.has_gap = receiving.add(&part, bytes_max, keeper.now).is_none();
         receiving.pause_ms = receiving.pause_ms.max(COPY_IDLE_MS);
         if receiving.has_gap || !receiving.batches.is_empty() {
             self.inbound.insert(number);
@@ -174,7 +179,7 @@ impl Sessions {
             keeper.cache.cost += cost;
             return Ok(());
         }
-        let Some((batch, _)) = receiving.batches.front() else {
+        let Some((batch, _, made_at)) = receiving.batches.front() else {
             self.inbound.remove(&number);
             if receiving.has_gap {
                 self.begin_run(keeper, number);
@@ -182,8 +187,10 @@ impl Sessions {
             return Ok(());
         };
         let until = batch.until;
+        let waited_ms = keeper.now.micros_since(*made_at) / 1000;
+        let aged = |entry: Entry| Entry { age_ms: entry.age_ms.saturating_add(waited_ms), ..entry };
         let rest = match Entry::first_of(&batch.entries) {
-            Some((entry, rest)) => match self.apply(keeper, number, &entry)? {
+            Some((entry, rest)) => match self.apply(keeper, number, &aged(entry))? {
                 Progress::Done(()) => rest,
                 Progress::More => return Ok(()),
             },
@@ -191,7 +198,7 @@ impl Sessions {
         };
 
         let Some(receiving) = self.peers.get_mut(&number).map(|peer| &mut peer.receiving) else { return Ok(()) };
-        let Some((batch, _)) = receiving.batches.front_mut() else { return Ok(()) };
+        let Some((batch, ..)) = receiving.batches.front_mut() else { return Ok(()) };
         receiving.bytes -= (batch.entries.len() - rest.len()) as u64;
         batch.entries = rest;
         if !batch.entries.is_empty() {

@@ -63,6 +63,7 @@ pub(super) struct Sending {
     trend: Trend,
     /// `None` unless the peer takes packed batches.
     packer: Option<Packer>,
+    takes_stamps: bool,
 }
 
 impl Trend {
@@ -115,7 +116,8 @@ impl Sending {
         }
         // The window is small on a thin link, where a large message must not travel in one piece.
         let part_bytes = usize::try_from(self.window / 2).unwrap_or(usize::MAX).max(COPY_PART_BYTES);
-        for part in batch.split(self.run, is_packed, part_bytes.min(keeper.quota.payload_bytes as usize)) {
+        let sent_ms = self.takes_stamps.then(|| keeper.now.as_millis());
+        for part in batch.split(self.run, is_packed, sent_ms, part_bytes.min(keeper.quota.payload_bytes as usize)) {
             keeper.output.answers.push(Answer { is_delivery: true, ..Answer::plain(self.to.clone(), part) });
         }
     }
@@ -180,6 +182,7 @@ impl Sessions {
             owes_batch: true,
             trend: Trend { since: now, ..Trend::default() },
             packer: request.takes_packed.then(Packer::default),
+            takes_stamps: request.takes_stamps,
         });
         peer.needs_check = true;
         let is_receiving = peer.receiving.asks_at.is_some();

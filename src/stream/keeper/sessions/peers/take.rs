@@ -130,7 +130,7 @@ impl Sessions {
             self.peers.entry(number).and_modify(|peer| peer.receiving.owes_receipt = true);
             return Ok(Progress::Done(()));
         }
-        let outcome = if is_permitted { Some(done!(Self::retain(keeper, &fan_out)?)) } else { None };
+        let outcome = if is_permitted { Some(done!(self.retain(keeper, &fan_out)?)) } else { None };
 
         // A write that is not taken has changed nothing, so the step may still read.
         let mut correction = None;
@@ -144,14 +144,18 @@ impl Sessions {
         }
         // The entries that this one causes must say that it was seen.
         self.pass_entry(keeper, number, entry);
-        if let Some(value) = correction {
-            self.append_value(keeper, number, &value);
+        if let Some(value) = &correction {
+            self.append_value(keeper, number, value);
         }
         if is_retained {
             self.confirm_name(keeper, number, message.name);
             self.peers.entry(number).and_modify(|peer| peer.receiving.owes_receipt = true);
         }
         match outcome {
+            // The site has acknowledged the message, so its subscribers must get it.
+            Some(Outcome::Stale) if !message.is_will && !here.is_value() => {
+                self.pass_stale_on(keeper, fan_out, correction)
+            }
             Some(outcome) => self.pass_on(keeper, fan_out, &outcome),
             None => keeper.count_dropped_in(class_of(message.qos), DropReason::Revoked, 1),
         }

@@ -10,6 +10,7 @@ const TAG: u8 = b'M';
 /// Flags of a part.
 const IS_LAST: u64 = 1;
 const IS_PACKED: u64 = 2;
+const IS_STAMPED: u64 = 4;
 /// Room for the head of a part, in bytes.
 const PART_HEAD_BYTES: usize = 32;
 
@@ -30,6 +31,8 @@ pub(super) struct Request<'r> {
     pub(super) needs_request: bool,
     /// True if the entries of a batch may be packed.
     pub(super) takes_packed: bool,
+    /// True if parts may have [`Part::sent_ms`].
+    pub(super) takes_stamps: bool,
 }
 
 /// Piece of a batch that fits into one message of the mesh.
@@ -40,6 +43,8 @@ pub(super) struct Part {
     pub(super) is_last: bool,
     /// True if the entries of its batch are packed.
     pub(super) is_packed: bool,
+    /// Monotonic time of the sender when it made the batch, see [`super::super::transit`].
+    pub(super) sent_ms: Option<u64>,
     pub(super) bytes: Bytes,
 }
 
@@ -66,7 +71,7 @@ impl<'r> Request<'r> {
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = vec![TAG];
         out.bytes(self.store.as_bytes()).number(self.run).number(self.position).number(self.needs_request.into());
-        out.number(self.takes_packed.into());
+        out.number(self.takes_packed.into()).number(self.takes_stamps.into());
         out
     }
 
@@ -78,6 +83,7 @@ impl<'r> Request<'r> {
             position: read.number()?,
             needs_request: read.number()? != 0,
             takes_packed: read.number() == Some(1),
+            takes_stamps: read.number() == Some(1),
         })
     }
 }
@@ -88,11 +94,13 @@ impl Part {
         let run = read.number()?;
         let index = read.number()?;
         let flags = read.number()?;
+        let sent_ms = if flags & IS_STAMPED == 0 { None } else { Some(read.number()?) };
         Some(Self {
             run,
             index,
             is_last: flags & IS_LAST != 0,
             is_packed: flags & IS_PACKED != 0,
+            sent_ms,
             bytes: payload.slice_ref(read.0),
         })
     }
@@ -100,17 +108,22 @@ impl Part {
 
 impl Batch {
     /// Returns the encoded parts, each of at most `payload_bytes`.
-    pub(super) fn split(&self, run: u64, is_packed: bool, payload_bytes: usize) -> Vec<Vec<u8>> {
+    pub(super) fn split(&self, run: u64, is_packed: bool, sent_ms: Option<u64>, payload_bytes: usize) -> Vec<Vec<u8>> {
         let mut whole = Vec::with_capacity(20 + self.entries.len());
         whole.number(self.after).number(self.until).extend_from_slice(&self.entries);
         let pieces = whole.chunks(payload_bytes.saturating_sub(PART_HEAD_BYTES).max(1));
         let count = pieces.len() as u64;
         let kind = if is_packed { IS_PACKED } else { 0 };
+        let kind = if sent_ms.is_some() { kind | IS_STAMPED } else { kind };
         let encode = |(index, piece): (u64, &[u8])| {
             let mut out = Vec::with_capacity(PART_HEAD_BYTES + piece.len());
             out.push(TAG);
             let flags = if index + 1 == count { kind | IS_LAST } else { kind };
-            out.number(run).number(index).number(flags).extend_from_slice(piece);
+            out.number(run).number(index).number(flags);
+            if let Some(sent_ms) = sent_ms {
+                out.number(sent_ms);
+            }
+            out.extend_from_slice(piece);
             out
         };
         (0..).zip(pieces).map(encode).collect()

@@ -7,7 +7,7 @@ use glocal_core::name::RawFilter;
 use super::*;
 
 /// Returns brokers whose site has stored sessions with this interest in `s.>`, and the ports of the home and the site.
-fn with_sessions(interest: Interest) -> (Line, Port, Port) {
+pub(super) fn with_sessions(interest: Interest) -> (Line, Port, Port) {
     let (mut line, home, mut site) = Line::with_site(Some("streamed"));
     let node = &mut line.nodes[A];
     let mut commands = Vec::new();

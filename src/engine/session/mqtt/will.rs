@@ -1,0 +1,163 @@
+//! Publishes the will of an MQTT connection, after the messages of that connection and before those of the client's next one.
+//!
+//! Messages with QoS 0 and those with QoS 1 and 2 wait in different lanes of an edge, so a small one can overtake a large one. Two waits
+//! keep a will in its place:
+//!
+//! 1. The will waits until the edges have sent what its connection has left in the other lane.
+//! 2. The session keeps its client id until the edges have sent the will, and the brokers that acknowledge it have done so.
+//!
+//! Both waits are short, because an edge may be cut. A relay has lanes of its own, and can still change the order.
+//!
+//! A session store never refuses a will, so the session ends without waiting for room on the disk.
+
+use glocal_core::limits::{
+    MQTT_TAKEOVER_MS_MAX, MQTT_WILL_CONFIRM_MS_MAX, MQTT_WILL_LOOK_MS, MQTT_WILL_WAIT_MS_MAX, RELIABLE_TICK_MS,
+    WORK_EDGE_COPY,
+};
+use glocal_core::mqtt::stored::{Publish, Request, StoreState, Takers};
+use glocal_core::name::Class;
+use glocal_core::time::Time;
+use glocal_wire::mqtt::names::is_reserved;
+use glocal_wire::mqtt::{Code, Qos};
+
+use super::message::Will;
+use super::publish::Attempt;
+use super::state::State;
+use crate::session::client::{Effects, Published};
+
+/// Progress of a session's will.
+#[derive(Debug, Default)]
+pub(super) struct Farewell {
+    /// True if the broker cannot keep the session, so that nothing waits for the edges.
+    pub(super) is_hurried: bool,
+    under_way: Option<UnderWay>,
+}
+
+/// Will that other brokers may still lack.
+#[derive(Clone, Copy, Debug)]
+struct UnderWay {
+    class: Class,
+    published_at: Time,
+    awaits_brokers: bool,
+}
+
+impl Farewell {
+    /// Records that all reachable brokers have acknowledged the will.
+    pub(super) const fn confirm(&mut self) {
+        if let Some(will) = &mut self.under_way {
+            will.awaits_brokers = false;
+        }
+    }
+}
+
+impl State {
+    /// Publishes the will of a connection that has ended at `since`, with the rights and the rate of this moment. Returns the time of
+    /// the next attempt if it must wait.
+    pub(super) fn publish_will(&mut self, since: Time, now: Time, effects: &mut Effects) -> Option<Time> {
+        let qos = self.will.as_ref()?.message().qos;
+        effects.batch.work.begin();
+        if self.would_overtake(qos, since, now, effects) {
+            return Some(now.plus_millis(MQTT_WILL_LOOK_MS));
+        }
+        let will = self.will.take()?;
+        let attempt = self.attempt(&will.message(), None, now, effects);
+        self.client.finish_input(effects);
+        effects.more = false;
+        let retries_at = match attempt {
+            Attempt::Published(published) => {
+                self.note_published(&will, &published, now, effects);
+                return None;
+            }
+            Attempt::Refused(refusal) => {
+                // This code stands for the reasons that pass: the rate, memory and congestion.
+                if refusal.code == Code::QuotaExceeded {
+                    self.leave_to_store(&will, now);
+                }
+                return None;
+            }
+            Attempt::Waits(until) => until.unwrap_or(now.plus_millis(RELIABLE_TICK_MS)),
+            Attempt::Later => Time::IMMEDIATELY,
+        };
+        self.will = Some(will);
+        Some(retries_at)
+    }
+
+    /// Returns the time of the next look, while the client's next connection must wait for the published will.
+    pub(super) fn await_will(&mut self, now: Time, effects: &mut Effects) -> Option<Time> {
+        let UnderWay { class, published_at, awaits_brokers } = self.farewell.under_way?;
+        let until = published_at.plus_millis(MQTT_WILL_CONFIRM_MS_MAX);
+        if now < until && !self.farewell.is_hurried {
+            // The confirmation wakes the session.
+            if awaits_brokers {
+                return Some(until);
+            }
+            if self.is_on_edges(class, published_at, effects) {
+                return Some(until.min(now.plus_millis(MQTT_WILL_LOOK_MS)));
+            }
+        }
+        self.farewell.under_way = None;
+        None
+    }
+
+    /// Returns true while a will with this QoS must wait for the messages of its connection.
+    fn would_overtake(&self, qos: Qos, since: Time, now: Time, effects: &mut Effects) -> bool {
+        // A connection at another broker begins without this session after a while, and the will must precede it.
+        let wait_ms = if self.successor.is_some() { MQTT_TAKEOVER_MS_MAX / 2 } else { MQTT_WILL_WAIT_MS_MAX };
+        let other = if qos == Qos::Zero { Class::Ctrl } else { Class::Live };
+        now < since.plus_millis(wait_ms)
+            && !self.farewell.is_hurried
+            && self.client.has_published(other)
+            && self.is_on_edges(other, since, effects)
+    }
+
+    /// Returns true if an edge that works has yet to send a frame that the tenant has queued in this class until the time `until`.
+    fn is_on_edges(&self, class: Class, until: Time, effects: &mut Effects) -> bool {
+        let tenant = self.client.tenant().key();
+        let links = self.identity.shared.links();
+        effects.batch.work.add_many(links.len(), WORK_EDGE_COPY);
+        let working = links.iter().filter(|link| !link.is_silent());
+        let mut oldest = working.filter_map(|link| link.inbox().with(|lanes| lanes.sched().lane_since(tenant, class)));
+        oldest.any(|queued| queued <= until)
+    }
+
+    fn note_published(&mut self, will: &Will, published: &Published, now: Time, effects: &mut Effects) {
+        // The store deletes its copy in the commit that queues the will.
+        self.store.has_will &= published.queued.is_none();
+        let message = will.message();
+        if message.retain && published.queued.is_some() && self.is_at_degraded_site() {
+            // The home need not wait until the site works again. Without room for this request, it does.
+            let _ = self.retain(&message, None, now, effects);
+        }
+        // The next look at the edges must find the will there.
+        effects.flush(&self.identity.shared, now);
+        let under_way = UnderWay { class: published.class, published_at: now, awaits_brokers: published.pending };
+        self.farewell.under_way = (published.targets > 0).then_some(under_way);
+    }
+
+    fn is_at_degraded_site(&self) -> bool {
+        let tenant = self.client.tenant();
+        tenant.session_store() == StoreState::Degraded
+            && tenant.section().store_at(&self.identity.shared.node).is_some_and(|store| store.site.is_some())
+    }
+
+    /// Gives a will without a live copy to the session store, which retains it and queues it for the sessions of all stores.
+    fn leave_to_store(&mut self, will: &Will, now: Time) {
+        let message = will.message();
+        let has_store = self.client.tenant().session_store() != StoreState::Off;
+        if !has_store || is_reserved(message.name) || self.identity.check_publish(&message.outgoing(None)).is_err() {
+            return;
+        }
+        let publish = Publish {
+            message: self.stored_will(will, now).message,
+            here: Takers::All,
+            elsewhere: Takers::All,
+            key: Some(self.key()),
+            packet_id: None,
+            is_arrival: false,
+            sent_at: now,
+            follows_since: None,
+        };
+        self.tell_store(Request::Will(publish, self.store.connection), now);
+        self.store.has_will = false;
+    }
+}

@@ -1,0 +1,193 @@
+//! Holds the work on wills that a store of MQTT sessions cannot do yet, its *debts*: in memory, and in the order of their times.
+//!
+//! A debt stays until the commit that has its effect is stored, so a failed commit loses none. Each has a [`Slot`], and a later debt replaces
+//! an earlier one there. So a device that comes and goes takes the room of one retained will.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use glocal_core::limits::{MQTT_OWED_WILL_BYTES, MQTT_OWED_WILLS_DIVISOR};
+use glocal_core::mqtt::message::Message;
+use glocal_core::time::Time;
+
+use super::Number;
+use super::entry::Audience;
+use super::fan_out::FanOut;
+use crate::keeper::Keeper;
+use crate::keeper::ledger::AccountId;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Duty {
+    /// Retain the message if it asks for that, and queue it.
+    Publish,
+    /// Retain a message that a limit has kept out of the table, unless the topic has got another value since.
+    Retain,
+    /// Repeat the topic's value after a stale message.
+    Correct,
+}
+
+/// Identity of a debt: the hashes of a client and of a topic, and the kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Slot(u64, u64, Kind);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    Value,
+    /// The will of the connection with this number, which is not retained.
+    Event(u32),
+    Correction,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Debt {
+    pub(super) duty: Duty,
+    pub(super) slot: Slot,
+    /// Agent that pays for its memory.
+    pub(super) agent: AccountId,
+    /// Key of the session and number of the connection whose stored will ends with the debt.
+    pub(super) will_of: Option<(Arc<str>, u32)>,
+    /// An encoded [`Message`].
+    pub(super) message: Bytes,
+    pub(super) ns: u64,
+    pub(super) here: Audience,
+    pub(super) elsewhere: Audience,
+}
+
+/// Time at which a debt is due, and its number.
+type Place = (Time, u64);
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Debts {
+    open: BTreeMap<Place, Debt>,
+    places: BTreeMap<Slot, Place>,
+    last_number: u64,
+    /// Paid debts, each with the number of its commit.
+    unconfirmed: VecDeque<(u64, Place, Debt)>,
+    /// Wills that have outlived a failed commit. The store decides the requests of that commit again.
+    inherited: BTreeSet<(Arc<str>, u32)>,
+    /// Estimated memory of the open debts, in all and by agent.
+    bytes: u64,
+    agents: BTreeMap<AccountId, u64>,
+}
+
+impl Slot {
+    /// Returns the slot of a will of the session with this key.
+    pub(super) fn of_will(keeper: &Keeper, will: &Message<'_>, key: &str, connection: u32) -> Self {
+        Self::of_value(keeper, will).unwrap_or_else(|| Self(keeper.catalog.hash(key).low, 0, Kind::Event(connection)))
+    }
+
+    /// Returns the slot of a message, if it is retained.
+    pub(super) fn of_value(keeper: &Keeper, message: &Message<'_>) -> Option<Self> {
+        Some(Self(message.writer?.client, keeper.catalog.hash(message.name).low, Kind::Value))
+    }
+
+    pub(super) fn of_correction(keeper: &Keeper, message: &Message<'_>) -> Self {
+        Self(0, keeper.catalog.hash(message.name).low, Kind::Correction)
+    }
+}
+
+impl Debt {
+    pub(super) fn new(duty: Duty, slot: Slot, agent: &str, fan_out: &FanOut) -> Self {
+        let FanOut { ns, here, elsewhere, .. } = *fan_out;
+        let message = fan_out.message.clone();
+        Self { duty, slot, agent: AccountId::of(agent), will_of: None, message, ns, here, elsewhere }
+    }
+
+    pub(super) fn fan_out(&self, source: Number) -> FanOut {
+        FanOut::new(self.message.clone(), self.ns, self.here, self.elsewhere, source)
+    }
+
+    fn bytes(&self) -> u64 {
+        MQTT_OWED_WILL_BYTES + (self.message.len() + self.will_of.as_ref().map_or(0, |(key, _)| key.len())) as u64
+    }
+}
+
+impl Debts {
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    pub(super) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(super) fn get(&self, slot: Slot) -> Option<&Debt> {
+        self.open.get(self.places.get(&slot)?)
+    }
+
+    /// Returns the time of the first debt. Nothing is due while the disk is full.
+    pub(super) fn due_at(&self, keeper: &Keeper) -> Option<Time> {
+        self.open.first_key_value().filter(|_| !keeper.is_full).map(|((time, _), _)| keeper.now.max(*time))
+    }
+
+    pub(super) fn is_due(&self, keeper: &Keeper) -> bool {
+        self.due_at(keeper) == Some(keeper.now)
+    }
+
+    /// Returns the first debt, if it is due.
+    pub(super) fn due(&self, keeper: &Keeper) -> Option<&Debt> {
+        self.open.values().next().filter(|_| self.is_due(keeper))
+    }
+
+    /// Adds a debt. Returns false if it must wait, and its agent would hold more than is still free. So no agent keeps the others out.
+    pub(super) fn add(&mut self, keeper: &Keeper, debt: Debt, due: Time) -> bool {
+        self.remove(debt.slot);
+        let free_bytes = (keeper.memory_bytes_max / MQTT_OWED_WILLS_DIVISOR).saturating_sub(self.bytes);
+        let held_bytes = self.agents.get(&debt.agent).copied().unwrap_or(0);
+        if (keeper.is_full || due > keeper.now) && held_bytes + debt.bytes() > free_bytes {
+            return false;
+        }
+        self.last_number += 1;
+        self.insert((due, self.last_number), debt);
+        true
+    }
+
+    /// Closes a debt whose effect is among the changes for the next commit.
+    pub(super) fn settle(&mut self, keeper: &Keeper, slot: Slot) {
+        if let Some((place, debt)) = self.remove(slot) {
+            self.unconfirmed.push_back((keeper.cache.next_commit(), place, debt));
+        }
+    }
+
+    /// Forgets the paid debts whose commits are stored.
+    pub(super) fn confirm(&mut self, keeper: &Keeper) {
+        while self.unconfirmed.pop_front_if(|(commit, ..)| keeper.cache.has_stored(*commit)).is_some() {}
+    }
+
+    /// Returns the debts of a store that begins again with its stored rows.
+    pub(super) fn after_reset(&self, keeper: &Keeper) -> Self {
+        let mut debts = self.clone();
+        debts.confirm(keeper);
+        while let Some((_, place, debt)) = debts.unconfirmed.pop_back() {
+            // A paid will goes before its own attempt to be retained.
+            if debts.get(debt.slot).is_none_or(|later| later.ns == debt.ns) {
+                debts.remove(debt.slot);
+                debts.insert(place, debt);
+            }
+        }
+        debts.inherited = debts.open.values().filter_map(|debt| debt.will_of.clone()).collect();
+        debts
+    }
+
+    /// Returns true if the store has taken this will before it began again.
+    pub(super) fn has_inherited(&self, will_of: &(Arc<str>, u32)) -> bool {
+        self.inherited.contains(will_of)
+    }
+
+    fn insert(&mut self, place: Place, debt: Debt) {
+        self.bytes += debt.bytes();
+        *self.agents.entry(debt.agent).or_default() += debt.bytes();
+        self.places.insert(debt.slot, place);
+        self.open.insert(place, debt);
+    }
+
+    pub(super) fn remove(&mut self, slot: Slot) -> Option<(Place, Debt)> {
+        let place = self.places.remove(&slot)?;
+        let debt = self.open.remove(&place)?;
+        self.bytes -= debt.bytes();
+        let held_bytes = self.agents.remove(&debt.agent)? - debt.bytes();
+        self.agents.extend((held_bytes > 0).then_some((debt.agent, held_bytes)));
+        Some((place, debt))
+    }
+}

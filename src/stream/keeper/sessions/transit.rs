@@ -1,0 +1,69 @@
+//! Estimates the time that a message of another broker has spent on its way.
+//!
+//! A message states its age when it leaves, but it can wait in a link for the whole of a short cut. So it also has the monotonic time of
+//! its sender. The difference from the time of its arrival means nothing by itself. But it is smallest for a message that has not waited,
+//! and each other message has waited for the excess. The usual latency of the link stays unknown.
+
+use std::collections::BTreeMap;
+
+use glocal_core::limits::{MQTT_TRANSIT_JITTER_MS_MAX, MQTT_TRANSIT_LATE_MS_MAX};
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::mqtt::message::Provenance;
+use glocal_core::time::Time;
+
+/// Estimate for one sender.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Transit {
+    /// Smallest recent difference between the two clocks, in milliseconds.
+    usual_ms: Option<i128>,
+    /// Time since which all messages are late.
+    late_since: Option<Time>,
+}
+
+/// Estimates for the brokers without a session store, each with its incarnation.
+#[derive(Debug, Default)]
+pub(super) struct Transits(BTreeMap<BrokerIndex, (u64, Transit)>);
+
+impl Transit {
+    /// Notes a message that arrives now. Returns the time by which it is late, in milliseconds.
+    pub(super) fn delay_ms(&mut self, sent_ms: u64, now: Time) -> u64 {
+        let difference_ms = i128::from(now.as_millis()) - i128::from(sent_ms);
+        let usual_ms = self.usual_ms.unwrap_or(difference_ms);
+        let delay_ms = u64::try_from(difference_ms - usual_ms).unwrap_or(0);
+        if delay_ms <= MQTT_TRANSIT_JITTER_MS_MAX {
+            // The estimate follows the drift of the clocks.
+            *self = Self { usual_ms: Some(difference_ms.min(usual_ms + 1)), late_since: None };
+        } else if now > self.late_since.get_or_insert(now).plus_millis(MQTT_TRANSIT_LATE_MS_MAX) {
+            *self = Self { usual_ms: Some(difference_ms), late_since: None };
+            return 0;
+        }
+        delay_ms
+    }
+}
+
+impl Transits {
+    /// See [`Transit::delay_ms`].
+    pub(super) fn delay_ms(&mut self, broker: BrokerIndex, from: Provenance, now: Time) -> u64 {
+        let (incarnation, transit) = self.0.entry(broker).or_default();
+        if std::mem::replace(incarnation, from.incarnation) != from.incarnation {
+            *transit = Transit::default();
+        }
+        transit.delay_ms(from.sent_ms, now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wait_is_measured_and_a_pause_of_the_senders_clock_is_forgotten() {
+        let mut transit = Transit::default();
+        let mut delay_ms = |sent_ms: u64, now_ms| transit.delay_ms(7_000_000 + sent_ms, Time::from_millis(now_ms));
+        assert_eq!(
+            [delay_ms(0, 50), delay_ms(100, 130), delay_ms(200, 20_230), delay_ms(20_300, 20_330)],
+            [0, 0, 20_000, 0]
+        );
+        assert_eq!([delay_ms(21_000, 26_030), delay_ms(32_000, 37_030), delay_ms(33_000, 38_030)], [5_000, 0, 0]);
+    }
+}

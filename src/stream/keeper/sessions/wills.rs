@@ -1,0 +1,168 @@
+//! Retains and queues the wills of MQTT connections, also those that a killed broker has left in the rows of its sessions.
+//!
+//! Nobody repeats a will, so the store refuses none. Each becomes a [`Debt`], which the store pays before any later message: at once, or
+//! when the disk has room again. The row of a session loses its will in the commit that queues it.
+//!
+//! Meanwhile the client may return, and retain another message for the topic. The full store refuses that message, and the device would
+//! count as gone while it is connected. So that message takes the place of the will.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use glocal_core::count::Drop as DropReason;
+use glocal_core::jetstream::ErrorKind;
+use glocal_core::limits::MQTT_STORE_RETRY_MS;
+use glocal_core::mqtt::class_of;
+use glocal_core::mqtt::message::{Mark, Message, Writer, marked};
+use glocal_core::mqtt::stored::{Publish, QUEUED, StoreState, Takers};
+use glocal_core::time::Time;
+
+use super::authors::name_in;
+use super::debts::{Debt, Duty, Slot};
+use super::entry::Audience;
+use super::fan_out::FanOut;
+use super::table::{Outcome, Value};
+use super::{Number, Sessions, tolerate};
+use crate::keeper::ledger::AccountId;
+use crate::keeper::{Answer, Keeper, MissingRows, Operation, Progress, Target, done};
+
+impl Sessions {
+    /// Makes one step of the will of a connection at this broker. The store has caught up before each step.
+    pub(super) fn take_will(
+        &mut self,
+        keeper: &mut Keeper,
+        publish: &Publish,
+        connection: u32,
+        operation: &Operation,
+    ) -> Progress {
+        let is_new = keeper.job.as_deref().is_none_or(|job| job.done == 0) && self.state != StoreState::Off;
+        let (true, Some(key), Some(will)) = (is_new, &publish.key, Message::decode(&publish.message)) else {
+            keeper.answer(operation, Bytes::from_static(QUEUED));
+            return Progress::Done(());
+        };
+        // A store that has begun again publishes the wills in its rows, because it takes their connections for dead.
+        let client = self.by_key.get(key).and_then(|number| self.clients.get(number));
+        let is_published = client.is_some_and(|client| client.published_will == Some(connection));
+        let will_of = (Arc::clone(key), connection);
+        if !is_published && !self.debts.has_inherited(&will_of) {
+            let [here, elsewhere] = match [publish.here, publish.elsewhere] {
+                [Takers::None, _] if will.writer.is_some() => [Audience::Value, Audience::Silent],
+                takers => takers.map(Audience::of),
+            };
+            let fan_out = FanOut::new(publish.message.clone(), keeper.clock.ns_at(publish.sent_at), here, elsewhere, 0);
+            self.owe_will(keeper, &will, will_of, &fan_out);
+        }
+        keeper.job().done = 1;
+        Progress::More
+    }
+
+    /// Publishes the will of a connection that was open when the store began again.
+    pub(super) fn publish_will(&mut self, keeper: &mut Keeper, number: Number) {
+        let Some(client) = self.clients.get_mut(&number) else { return };
+        let Some(stored) = client.will.as_mut() else { return };
+        stored.due = None;
+        let (key, stored) = (Arc::clone(&client.key), stored.clone());
+        let will = Message::decode(&stored.will.message).filter(|will| keeper.may_pass_on(will, stored.connected_ns));
+        let Some(will) = will else {
+            keeper.count_dropped(DropReason::Revoked, 1);
+            return self.end_will(keeper, &key, stored.connection);
+        };
+        client.published_will = Some(stored.connection);
+        let will_of = (key, stored.connection);
+        if self.debts.has_inherited(&will_of) {
+            return;
+        }
+        let ns = keeper.clock.ns;
+        let age_ms = ns.saturating_sub(stored.connected_ns) / 1_000_000;
+        let message = Message { writer: will.writer.map(|writer| Writer { age_ms, ..writer }), ..will }.encode();
+        let fan_out = FanOut::new(message.into(), ns, Audience::All, Audience::All, 0);
+        self.owe_will(keeper, &will, will_of, &fan_out);
+
+        // Streams, other protocols and other brokers get a live copy.
+        let live = Answer::new(Target::Republished(will.name.into()), Bytes::copy_from_slice(will.payload));
+        let headers = marked(will.headers, Mark { takers: Takers::All, session: 0, id: 0 }).into();
+        keeper.output.answers.push(Answer { headers, ..live });
+    }
+
+    fn owe_will(&mut self, keeper: &mut Keeper, will: &Message<'_>, will_of: (Arc<str>, u32), fan_out: &FanOut) {
+        let slot = Slot::of_will(keeper, will, &will_of.0, will_of.1);
+        let agent = name_in(will.author, keeper.tenant_name());
+        let debt = Debt { will_of: Some(will_of), ..Debt::new(Duty::Publish, slot, &agent, fan_out) };
+        self.owe(keeper, debt, Time::IMMEDIATELY);
+    }
+
+    /// Adds a debt. Counts a will that it replaces, or that finds no room.
+    pub(super) fn owe(&mut self, keeper: &mut Keeper, debt: Debt, due: Time) {
+        let replaces_will =
+            self.debts.get(debt.slot).is_some_and(|old| old.duty == Duty::Publish && !old.here.is_value());
+        keeper.count_dropped(DropReason::Late, replaces_will.into());
+        let is_uncounted = debt.duty == Duty::Publish;
+        let class = class_of(Message::decode(&debt.message).map_or(1, |message| message.qos));
+        if !self.debts.add(keeper, debt, due) && is_uncounted {
+            keeper.count_dropped_in(class, DropReason::Memory, 1);
+        }
+    }
+
+    /// Lets a retained message of an agent take the place of a will that its client is owed for the same topic. If the store takes the
+    /// message itself, the debt finds a value that is not older, and ends.
+    pub(super) fn supersede_will(&mut self, keeper: &mut Keeper, message: &Message<'_>, agent: &str, ns: u64) {
+        let owed = Slot::of_value(keeper, message).and_then(|slot| self.debts.get(slot));
+        let Some(owed) = owed.filter(|owed| owed.agent == AccountId::of(agent) && owed.ns <= ns).cloned() else {
+            return;
+        };
+        let Some(will) = Message::decode(&owed.message) else { return };
+        let message = Message { author: will.author, ..*message }.encode().into();
+        let debt = Debt { duty: Duty::Retain, message, ns, here: Audience::Value, elsewhere: Audience::Silent, ..owed };
+        self.owe(keeper, debt, keeper.now.plus_millis(MQTT_STORE_RETRY_MS));
+    }
+
+    /// Makes one step of the first debt. Returns false if none is due.
+    pub(super) fn pay_debt(&mut self, keeper: &mut Keeper) -> Result<bool, MissingRows> {
+        self.debts.confirm(keeper);
+        let Some(debt) = self.debts.due(keeper).cloned() else { return Ok(false) };
+        keeper.cache.visit(8);
+        let Progress::Done(is_refused) = self.pay(keeper, &debt)? else { return Ok(true) };
+        if let Some((key, connection)) = &debt.will_of {
+            self.end_will(keeper, key, *connection);
+        }
+        if is_refused && debt.duty == Duty::Retain {
+            self.debts.remove(debt.slot);
+        } else {
+            self.debts.settle(keeper, debt.slot);
+        }
+        if is_refused {
+            let debt = Debt { duty: Duty::Retain, here: Audience::Value, elsewhere: Audience::Silent, ..debt };
+            self.owe(keeper, debt, keeper.now.plus_millis(MQTT_STORE_RETRY_MS));
+        }
+        Ok(true)
+    }
+
+    /// Makes one step of a debt. Returns true if a limit has kept its message out of the table.
+    fn pay(&mut self, keeper: &mut Keeper, debt: &Debt) -> Result<Progress<bool>, MissingRows> {
+        let Some(message) = Message::decode(&debt.message) else { return Ok(Progress::Done(false)) };
+        let source = debt.will_of.as_ref().and_then(|(key, _)| self.by_key.get(key)).copied().unwrap_or(0);
+        let fan_out = debt.fan_out(source);
+        if debt.duty != Duty::Publish {
+            let Some(read) = tolerate(Value::read(keeper, message.name))? else { return Ok(Progress::Done(false)) };
+            let value = done!(read);
+            if debt.duty == Duty::Correct {
+                self.begin_fan_out(keeper, FanOut { message: value.message, ns: value.ns, ..fan_out });
+                return Ok(Progress::Done(false));
+            }
+            // A topic without a value has the present time.
+            if value.ns >= debt.ns {
+                return Ok(Progress::Done(false));
+            }
+        }
+        if !keeper.may_pass_on(&message, debt.ns) {
+            keeper.count_dropped(DropReason::Revoked, 1);
+            return Ok(Progress::Done(false));
+        }
+        let outcome = done!(self.retain(keeper, &fan_out)?);
+        let is_refused = matches!(&outcome, Outcome::Refused(error) if error.is(ErrorKind::ResourceLimits));
+        if !is_refused || debt.duty == Duty::Publish {
+            self.pass_on(keeper, fan_out, &outcome);
+        }
+        Ok(Progress::Done(is_refused))
+    }
+}
