@@ -83,12 +83,15 @@ async def siege_site(model):
 
 
 async def lapse(model):
-    """A device with a Receive Maximum of 1 answers only after its orders have expired, on the same connection or a new one."""
-    side = model.chance.randrange(2)
-    device = model.load.narrow[side]
-    device.slow_down()
-    async with model.expiring(model.load.servers[side], device, 1):
-        model.chance.choice([device.go, device.drop, device.come])()
+    """Devices with a Receive Maximum of 1 answer only after their orders have expired. One of them is away meanwhile."""
+    load = model.load
+    await load.flush(load.narrow)
+    for device in load.narrow:
+        device.slow_down()
+    async with model.expiring(load.servers[0], load.narrow[0], 1), model.expiring(load.servers[1], load.narrow[1], 1):
+        leaving, other = model.chance.sample(load.narrow, 2)
+        leaving.go()
+        model.chance.choice([other.drop, other.move, other.come])()
     await model.work()
 
 
