@@ -98,6 +98,8 @@ pub(super) struct Sessions {
     by_key: BTreeMap<Arc<str>, Number>,
     attached: BTreeMap<Attachment, Number>,
     peers: BTreeMap<Number, Box<Peer>>,
+    /// Sites whose filters a restored home may lack, see `peers::unchecked`.
+    unchecked: BTreeSet<Number>,
     last_number: Number,
     queues: Queues,
     trimming: Trimming,
@@ -130,6 +132,7 @@ impl Sessions {
             by_key: BTreeMap::new(),
             attached: BTreeMap::new(),
             peers: BTreeMap::new(),
+            unchecked: BTreeSet::new(),
             last_number: 0,
             queues: Queues::default(),
             trimming: Trimming::default(),

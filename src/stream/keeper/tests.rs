@@ -49,6 +49,7 @@ mod push;
 mod queues;
 mod rates;
 mod reach;
+mod recoveries;
 mod restores;
 mod results;
 mod resumption;

@@ -68,11 +68,14 @@ impl Sessions {
                     .iter()
                     .map(|filter| (filter, sessions.filters.all.get(filter).map(|holders| holders.demand_of(*number))));
                 let values = peer.last_values.all().map(|(seq, value)| (seq, &value.name, value.bytes, value.writer));
-                (number, peer.account, demands.collect::<Vec<_>>(), values.collect::<Vec<_>>())
+                let recovery = (peer.recovery.unchecked_ns, peer.recovery.owes_values);
+                (number, peer.account, recovery, demands.collect::<Vec<_>>(), values.collect::<Vec<_>>())
             });
             facts.collect::<Vec<_>>()
         });
         findings.compare("peer sessions", kept, stored);
+        let unchecked = self.peers.iter().filter(|(_, peer)| peer.recovery.unchecked_ns != 0);
+        findings.compare("unchecked sites", &self.unchecked, &unchecked.map(|(number, _)| *number).collect());
     }
 
     fn audit_queues(&self, rows: &BTreeMap<Key, Bytes>, findings: &mut Findings) {

@@ -196,6 +196,11 @@ impl ForPeer {
         out
     }
 
+    /// Returns the part that travels.
+    pub(super) fn body(&self) -> Bytes {
+        Self::split(&self.encode(0).into()).map(|(_, body)| body).unwrap_or_default()
+    }
+
     /// Splits the value of a row into its time and the part that travels.
     pub(super) fn split(value: &Bytes) -> Option<(u64, Bytes)> {
         let mut read = Read(value);

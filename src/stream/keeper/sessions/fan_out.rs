@@ -116,6 +116,9 @@ impl Sessions {
             let peers = holders.peers.iter().filter(|demand| is_for_peers && demand.peer != fan_out.source);
             receivers.extend(peers.map(|demand| (demand.peer, demand.want as u64)));
         });
+        if is_for_peers {
+            self.add_unchecked(keeper, fan_out, message, &mut receivers);
+        }
         // The home has every retained message.
         if is_for_peers && message.writer.is_some() && keeper.site().is_some() {
             receivers.extend(self.peers.keys().map(|home| (*home, Want::Values as u64)));

@@ -6,7 +6,7 @@
 //! causes. So an entry has its effect once and in order, even if messages are lost or retransmitted, or a broker is killed.
 //!
 //! The queue also carries the filters of its store, so a filter arrives before the later messages of its client. A digest at the
-//! beginning of each run of batches finds lists that differ, as after a restore.
+//! beginning of each run of batches finds lists that differ, as after a restore. See [`unchecked`] for the time until then.
 //!
 //! # Retained messages
 //!
@@ -38,6 +38,7 @@ mod receive;
 mod restore;
 mod send;
 mod take;
+mod unchecked;
 mod wants;
 mod wire;
 
@@ -45,6 +46,7 @@ pub(in crate::keeper::sessions) use last_values::LastValue;
 use last_values::{LastValues, ValuesAtSite};
 use offer::Held;
 use receive::Receiving;
+use restore::Recovery;
 use send::Sending;
 use take::Snapshot;
 use wants::Listing;
@@ -84,8 +86,7 @@ pub(super) struct Peer {
     /// Sequence after the last check in the queue.
     checked: u64,
     snapshot: Option<Snapshot>,
-    /// Time of the oldest value that a site returns to a restored home.
-    returns_since_ns: u64,
+    pub(super) recovery: Recovery,
     pub(super) last_values: LastValues,
     values: ValuesAtSite,
     held: Held,
@@ -123,6 +124,15 @@ impl Sessions {
         for number in self.peers.keys().copied().collect::<Vec<_>>() {
             self.skip_sequences(keeper, number);
             self.begin_run(keeper, number);
+            let Some(recovery) =
+                self.peers.get_mut(&number).filter(|peer| !peer.has_ended).map(|peer| &mut peer.recovery)
+            else {
+                continue;
+            };
+            recovery.received_at_start = self.queues.get(number).map_or(0, |queue| queue.received);
+            if recovery.unchecked_ns != 0 {
+                self.unchecked.insert(number);
+            }
         }
     }
 
@@ -147,7 +157,8 @@ impl Sessions {
         let micros = keeper.clock.ns / 1000;
         let queue = self.queues.change(&mut keeper.cache, number);
         if queue.next_at_start == 0 {
-            queue.next_at_start = queue.next;
+            // A peer that a new queue does not know can have a position, too.
+            queue.next_at_start = queue.next.max(1);
         }
         queue.next = queue.next.max(micros);
     }
@@ -158,6 +169,7 @@ impl Sessions {
         let left: Vec<_> = self.peers.iter().filter(|(_, peer)| has_left(peer)).map(|(number, _)| *number).collect();
         for number in left {
             self.stop_runs(keeper, number);
+            self.end_unchecked(keeper, number);
             self.peers.entry(number).and_modify(|peer| peer.has_ended = true);
             keeper.store_peer(number, None);
             self.scans.remove(&number);
@@ -220,6 +232,8 @@ impl Sessions {
         if peer.receiving.asks_at.is_some_and(|time| time <= keeper.now) {
             self.ask(keeper, number);
         }
+        self.ask_for_return(keeper, number);
+        self.expire_unchecked(keeper, number);
         self.ready.insert(number);
     }
 

@@ -65,6 +65,8 @@ pub(super) struct Queue {
     pub(super) heard_ns: u64,
     /// For a peer: `next` before a start has advanced it. Further starts keep it, and the peer's first request resets it to 0.
     pub(super) next_at_start: u64,
+    /// For a peer: highest position that it has confirmed.
+    pub(super) confirmed: u64,
 
     /// Account that pays for the entries. This field and the following ones are not stored.
     pub(super) account: AccountId,
@@ -275,12 +277,13 @@ impl Queues {
 
     /// Returns the beginning of a queue's row.
     pub(super) fn encode(&self, number: Number) -> Option<Vec<u8>> {
-        let Queue { first, sent, next, size, unanswered, dropped, received, heard_ns, next_at_start, .. } =
-            self.get(number)?;
+        let Queue {
+            first, sent, next, size, unanswered, dropped, received, heard_ns, next_at_start, confirmed, ..
+        } = self.get(number)?;
         let mut out = Vec::new();
         out.number(*first).number(*sent).number(*next).number(size.messages).number(size.bytes);
         out.number(*dropped).number(*received).number(unanswered.messages).number(unanswered.bytes);
-        out.number(*heard_ns).number(*next_at_start);
+        out.number(*heard_ns).number(*next_at_start).number(*confirmed);
         Some(out)
     }
 
@@ -295,7 +298,8 @@ impl Queues {
         let unanswered = Amount { messages: read.number().unwrap_or(0), bytes: read.number().unwrap_or(0) };
         let heard_ns = read.number().unwrap_or(0);
         let next_at_start = read.number().unwrap_or(0);
-        let of_peer = Queue { received, heard_ns, next_at_start, ..Queue::default() };
+        let confirmed = read.number().unwrap_or(0);
+        let of_peer = Queue { received, heard_ns, next_at_start, confirmed, ..Queue::default() };
         let queue = Queue { first, sent, next, size, unanswered, dropped, cursor: first, ..of_peer };
         self.all.insert(number, Box::new(queue));
         Some(())

@@ -7,7 +7,7 @@
 //! | 1 | session | | a persistent session of a client, with its will |
 //! | 2 | session | hash of the text | a subscription |
 //! | 3 | session | use and packet id | a packet id of QoS 2 |
-//! | 4 | session | | the store of a peer session |
+//! | 4 | session | | the store of a peer session, and its state after a restore |
 //! | 5 | session | hash of the filter | a demand of that peer |
 //! | 6 | session | sequence | the last retained message of a topic in the peer's queue |
 //! | 7 | hash of the filter | | the demand of this store's clients |
@@ -85,7 +85,10 @@ impl Keeper {
     pub(super) fn store_peer(&mut self, number: Number, peer: Option<&Peer>) {
         let write = peer.map(|peer| {
             let name = SiteName::store_name(peer.site.as_ref());
-            move |out: &mut Vec<u8>| _ = out.bytes(name.as_bytes()).number(peer.has_answered.into())
+            move |out: &mut Vec<u8>| {
+                out.bytes(name.as_bytes()).number(peer.has_answered.into());
+                out.number(peer.recovery.unchecked_ns).number(peer.recovery.owes_values.into());
+            }
         });
         self.put_session_row(PEER_TABLE, (number.into(), 0), write);
     }
@@ -209,7 +212,10 @@ impl Sessions {
             PEER_TABLE => {
                 let site = SiteName::parse_store(read.text()?).ok()?;
                 let has_answered = read.number()? != 0;
-                self.peers.insert(number, Box::new(Peer::new(site, has_answered)));
+                let mut peer = Peer::new(site, has_answered);
+                peer.recovery.unchecked_ns = read.number().unwrap_or(0);
+                peer.recovery.owes_values = read.number() == Some(1);
+                self.peers.insert(number, Box::new(peer));
             }
             WANT_TABLE => {
                 let filter = filter(read)?;

@@ -242,6 +242,9 @@ impl Sessions {
 
     /// Makes one step of a session's scans. It also returns `Done` if the scan must wait.
     pub(super) fn scan(&mut self, keeper: &mut Keeper, number: Number) -> Result<Progress, MissingRows> {
+        if self.may_owe_values(number) {
+            return Ok(Progress::Done(()));
+        }
         let cursor = self.queues.get(number).map_or(0, |queue| queue.cursor);
         let is_absent = self.clients.get(&number).is_some_and(|client| client.attachment.is_none());
         let scans =

@@ -240,7 +240,8 @@ fn entry_of(keeper: &mut Keeper, stream: StreamId, subject: &str) -> Result<Prog
     Ok(Progress::Done(keeper.entry(stream, seq)?.cloned()))
 }
 
-/// Returns a message as the table stores it, and the rest of its life.
+/// Returns a message as the table stores it, and its life, or 0 if that is over. It keeps the time of its publish, which decides
+/// between the values of two stores after a restore.
 fn stored_form(keeper: &Keeper, Write { message, ns, agent }: Write<'_>) -> Result<(Stored, Option<Ttl>), ApiError> {
     let subject = format!("{RETAINED_PREFIX}{}", message.name);
     let added_bytes = if agent.is_some() { message.reply.len() + ADDED_HEADER_BYTES } else { 0 };
@@ -253,9 +254,9 @@ fn stored_form(keeper: &Keeper, Write { message, ns, agent }: Write<'_>) -> Resu
     }
     let age_seconds = keeper.clock.ns.saturating_sub(ns) / 1_000_000_000;
     let life = number_in(message.headers, EXPIRY_HEADER).or_else(|| number_in(message.headers, Header::Ttl.name()));
-    let left = life.map(|seconds| seconds.max(1).saturating_sub(age_seconds));
-    if let Some(left) = left {
-        facts.extend([EXPIRY_HEADER, Header::Ttl.name()].map(|name| (name, left.to_string())));
+    let life = life.map(|seconds| if age_seconds < seconds.max(1) { seconds.max(1) } else { 0 });
+    if let Some(life) = life {
+        facts.extend([EXPIRY_HEADER, Header::Ttl.name()].map(|name| (name, life.to_string())));
     }
     if let Some(agent) = agent {
         facts.push((WRITER_HEADER, writer_header(agent, message.writer, ns)));
@@ -263,7 +264,7 @@ fn stored_form(keeper: &Keeper, Write { message, ns, agent }: Write<'_>) -> Resu
     let facts: Vec<_> = facts.iter().map(|(name, value)| (*name, value.as_str())).collect();
     let headers = rewrite(message.headers, &facts, &[]);
     let payload = Bytes::copy_from_slice(message.payload);
-    Ok((Stored { subject: subject.into(), ns: keeper.clock.ns, headers, payload }, left.map(Ttl::Seconds)))
+    Ok((Stored { subject: subject.into(), ns: ns.max(1), headers, payload }, life.map(Ttl::Seconds)))
 }
 
 fn number_in(block: &[u8], name: &str) -> Option<u64> {

@@ -334,6 +334,17 @@ impl Devices {
         self.listen();
     }
 
+    pub(super) fn backup(&self, store: usize) -> BTreeMap<Key, Bytes> {
+        self.stores.homes[store].rows.clone()
+    }
+
+    /// Kills a broker and starts it with the rows of a backup. Its devices stay away.
+    pub(super) fn restore(&mut self, store: usize, backup: &BTreeMap<Key, Bytes>) {
+        self.all.iter_mut().filter(|device| device.store == store).for_each(Device::lose_connection);
+        self.stores.restart(store, Some(backup));
+        self.listen();
+    }
+
     /// Cuts a store off, or with `None` repairs all links.
     pub(super) fn cut(&mut self, store: Option<usize>) {
         if let Some(was_cut) = std::mem::replace(&mut self.stores.cut, store) {

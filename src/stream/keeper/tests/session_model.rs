@@ -2,6 +2,9 @@
 //!
 //! Each acknowledged order reaches each persistent session in its publisher's order, and with QoS 2 once. In the end, each viewer
 //! and each store has the retained messages of the home.
+//!
+//! A restore may lose and repeat orders, so a second test has restores and no orders. There the value that was written last must also
+//! win, once all stores have had it, as long as its store or a site that can return it was not restored.
 
 use std::collections::BTreeSet;
 
@@ -38,6 +41,32 @@ enum Event {
     /// A later commit of a store fails, and is stored or not.
     Fail(usize, u32, bool),
     Pass(u64),
+}
+
+/// Event of the test with restores. Each store has two places for backups, and the second begins as an empty disk.
+#[derive(Clone, Copy, Debug)]
+enum Accident {
+    Other(Event),
+    Backup(usize, usize),
+    Restore(usize, usize),
+}
+
+/// Last write of a topic.
+#[derive(Debug)]
+struct Written {
+    payload: String,
+    store: usize,
+    /// Stores that have kept the value since all had it, or `None` before that.
+    holders: Option<BTreeSet<usize>>,
+}
+
+fn accident() -> impl Strategy<Value = Accident> {
+    let place = || (prop_oneof![Just(HOME), 0..STORES], prop::bool::weighted(0.3).prop_map(usize::from));
+    prop_oneof![
+        25 => event().prop_map(|event| Accident::Other(if let Event::Order(_) = event { Event::Pass(100) } else { event })),
+        2 => place().prop_map(|(store, place)| Accident::Backup(store, place)),
+        3 => place().prop_map(|(store, place)| Accident::Restore(store, place)),
+    ]
 }
 
 fn event() -> impl Strategy<Value = Event> {
@@ -174,7 +203,6 @@ impl Model {
     }
 
     fn check(&self) {
-        let table = self.devices.table(HOME);
         for store in 0..STORES {
             for from in 0..STORES {
                 let sent = Vec::from_iter(0..self.orders[from]);
@@ -184,6 +212,13 @@ impl Model {
                 firsts.retain(|order| seen.insert(*order));
                 assert_eq!(firsts, sent, "QoS 1 from {from} to {store}");
             }
+        }
+        self.check_values();
+    }
+
+    fn check_values(&self) {
+        let table = self.devices.table(HOME);
+        for store in 0..STORES {
             assert_eq!(self.devices.table(store), table, "table of {store}");
             assert_eq!(self.devices.all[device(store, VIEWER)].view(), table, "viewer at {store}");
             assert_eq!(self.devices.all[device(store, CLEAN_VIEWER)].view(), table, "clean viewer at {store}");
@@ -192,12 +227,128 @@ impl Model {
     }
 }
 
+/// Model with backups.
+struct Restores {
+    model: Model,
+    backups: [[BTreeMap<Key, Bytes>; 2]; STORES],
+    is_restored: [bool; STORES],
+    written: BTreeMap<String, Written>,
+}
+
+impl Restores {
+    fn new() -> Self {
+        let model = Model::new(false);
+        let backups = std::array::from_fn(|store| [model.devices.backup(store), BTreeMap::new()]);
+        Self { model, backups, is_restored: [false; STORES], written: BTreeMap::new() }
+    }
+
+    fn apply(&mut self, accident: Accident) {
+        match accident {
+            Accident::Backup(store, place) => self.backups[store][place] = self.model.devices.backup(store),
+            Accident::Restore(store, place) => self.restore(store, place),
+            Accident::Other(event) => self.model.apply(event),
+        }
+        if let Accident::Other(Event::Retain(store, topic, _)) = accident {
+            let payload = self.model.values.to_string();
+            self.written.insert(format!("state.{topic}"), Written { payload, store, holders: None });
+            // No two writes have the same time.
+            self.model.devices.stores.pass(10);
+        }
+        let devices = &self.model.devices;
+        if (0..STORES).all(|store| !has_peer_entries(&devices.stores.homes[store].rows) && self.is_open(store)) {
+            let tables: [_; STORES] = std::array::from_fn(|store| devices.table(store));
+            for (name, written) in &mut self.written {
+                if tables.iter().all(|table| table.get(name) == Some(&written.payload)) {
+                    written.holders.get_or_insert_with(|| (0..STORES).collect());
+                }
+            }
+        }
+    }
+
+    fn is_open(&self, store: usize) -> bool {
+        self.model.devices.stores.homes[store].keeper.is_open()
+    }
+
+    fn restore(&mut self, store: usize, place: usize) {
+        let backup = &self.backups[store][place];
+        self.model.devices.restore(store, backup);
+        self.is_restored[store] = true;
+        // The home may take the writes that wait in a site's backup for new ones, like those of a cut.
+        let repeats_writes = store != HOME && has_peer_entries(backup);
+        for written in self.written.values_mut() {
+            written.holders.get_or_insert_default().retain(|holder| *holder != store && !repeats_writes);
+        }
+    }
+
+    fn check(&mut self) {
+        self.model.heal();
+        // A restored store cannot know what its clients have got since the backup, or may have lost their sessions.
+        for store in (0..STORES).filter(|store| self.is_restored[*store]) {
+            let viewer = device(store, VIEWER);
+            self.model.devices.all[viewer].received.clear();
+            self.model.devices.subscribe(viewer, "state.>", 1);
+        }
+        self.model.devices.pass(5000);
+        self.model.check_values();
+
+        let table = self.model.devices.table(HOME);
+        for (name, Written { payload, store, holders }) in &self.written {
+            let holders = holders.clone().unwrap_or_default();
+            if holders.contains(store) || holders.contains(&HOME) || (*store == HOME && !holders.is_empty()) {
+                assert_eq!(table.get(name), Some(payload), "last value of {name}");
+            }
+        }
+    }
+}
+
+/// Returns true if some rows have an entry for another store. The sequences of such a queue begin at the time in microseconds.
+fn has_peer_entries(rows: &BTreeMap<Key, Bytes>) -> bool {
+    rows.keys().any(|key| key.kind == Kind::Queued && key.a >= START_NS / 1000)
+}
+
 proptest! {
+    #[test]
+    fn retained_values_agree_after_restores_of_any_store(accidents in prop::collection::vec(accident(), 1..80)) {
+        let mut restores = Restores::new();
+        accidents.into_iter().for_each(|accident| restores.apply(accident));
+        restores.check();
+    }
+
     #[test]
     fn orders_arrive_once_and_retained_values_agree(is_cold: bool, events in prop::collection::vec(event(), 1..120)) {
         let mut model = Model::new(is_cold);
         events.into_iter().for_each(|event| model.apply(event));
         model.heal();
         model.check();
+    }
+}
+
+#[test]
+fn histories_with_restores_that_have_gone_wrong() {
+    use Accident::{Other, Restore};
+    use Event::{Cut, Fail, Pass, Retain, Switch};
+
+    // A home without a table of values compares its values with those of the sites as soon as it starts.
+    let without_table = [Other(Retain(HOME, 0, false)), Restore(HOME, 0)];
+    // A site returns a pending write, after which its viewer has got a value of the home.
+    let pending = [
+        Other(Pass(400)),
+        Other(Retain(HOME, 0, false)),
+        Other(Pass(400)),
+        Other(Fail(HOME, 1, false)),
+        Other(Switch(HOME)),
+        Other(Fail(1, 3, false)),
+        Other(Retain(2, 0, false)),
+        Other(Fail(2, 0, false)),
+        Other(Retain(1, 1, false)),
+        Other(Cut(Some(2))),
+        Other(Retain(HOME, 1, false)),
+        Restore(HOME, 0),
+        Restore(HOME, 0),
+    ];
+    for accidents in [&without_table[..], &pending] {
+        let mut restores = Restores::new();
+        accidents.iter().for_each(|accident| restores.apply(*accident));
+        restores.check();
     }
 }

@@ -78,6 +78,10 @@ impl LastValues {
         self.by_name.get(name).copied()
     }
 
+    pub(super) fn needs_repeat(&self, name: &str) -> bool {
+        self.seq_of(name).and_then(|seq| self.by_seq.get(&seq)).is_some_and(|value| value.needs_repeat)
+    }
+
     pub(super) fn first(&self) -> Option<(u64, &LastValue)> {
         self.by_seq.first_key_value().map(|(seq, value)| (*seq, value))
     }

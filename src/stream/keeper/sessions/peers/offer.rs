@@ -63,6 +63,10 @@ impl Sessions {
         if !is_wanted && !is_retained {
             return;
         }
+        // The site may have a newer value, and asks for all values when it has returned its own.
+        if audience == Audience::Value && self.owes_values(number) {
+            return;
+        }
         let loss = match message.qos {
             _ if message.is_will || message.is_greeting => Loss::Never,
             _ if want <= Want::Lossy && message.qos > 0 => Loss::Lossy,
@@ -91,8 +95,10 @@ impl Sessions {
         if let Some((slot, message)) =
             self.append_entry(keeper, number, item, value.ns).zip(Message::decode(&value.message))
         {
+            // A site that returns a pending write must still repeat it for its subscribers.
+            let needs_repeat = self.peers.get(&number).is_some_and(|peer| peer.last_values.needs_repeat(&value.name));
             // If it made way for a later value, the site would delete the topic in between.
-            let value = last_value(keeper, &message, slot.bytes);
+            let value = LastValue { needs_repeat, ..last_value(keeper, &message, slot.bytes) };
             self.note_last_value(keeper, number, slot.seq, value);
         }
     }

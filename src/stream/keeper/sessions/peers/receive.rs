@@ -51,6 +51,11 @@ impl Receiving {
         *self = Self { run: self.run, ..Self::default() };
     }
 
+    /// Returns the time since the run has begun, in milliseconds.
+    pub(super) const fn age_ms(&self, keeper: &Keeper) -> u64 {
+        (keeper.clock.ns / 1000).saturating_sub(self.run) / 1000
+    }
+
     /// Adds a part. Returns `None` if one before it was lost, or if the peer has exceeded its window.
     fn add(&mut self, part: &Part, bytes_max: u64, now: Time) -> Option<()> {
         self.bytes += part.bytes.len() as u64;
@@ -121,6 +126,7 @@ impl Sessions {
             needs_request: peer.sending.is_none(),
             takes_packed: receiving.takes_packed,
             takes_stamps: true,
+            lost_until: peer.sending.as_ref().map_or(0, |sending| sending.lost_until),
         };
         let target = Target::Store { site: peer.site.clone(), stream: RETAINED_STREAM.to_owned() };
         let answer = Answer { reply: PEER_KEY.to_owned(), ..Answer::new(target, request.encode()) };
@@ -171,7 +177,9 @@ impl Sessions {
         keeper: &mut Keeper,
         number: Number,
     ) -> Result<(), MissingRows> {
-        let Some(receiving) = self.peers.get_mut(&number).map(|peer| &mut peer.receiving) else {
+        // Until the site's first request, a home cannot know if it lacks the filters for these entries.
+        let may_take = keeper.site().is_some() || !self.awaits_request(number);
+        let Some(receiving) = self.peers.get_mut(&number).filter(|_| may_take).map(|peer| &mut peer.receiving) else {
             self.inbound.remove(&number);
             return Ok(());
         };

@@ -1,50 +1,171 @@
-//! Reconciles retained MQTT messages between a tenant's main store (the *home*) and a further one (a *site*), after either was
-//! restored from a backup.
+//! Notices that a tenant's main store (the *home*) or a further one (a *site*) was restored from a backup, and reconciles their
+//! retained MQTT messages. [`super::unchecked`] looks after the filters that a home has lost.
 //!
-//! A store knows that it was restored when its peer confirms entries that it has no record of sending. A store that only receives
-//! values can know it, too, because it answers each batch that has one with an entry of its own.
+//! A store knows that it was restored when a peer confirms entries that it has no record of sending, or shows that it has confirmed
+//! entries that it has no record of taking. So a home takes no entry of a site before that site's first request.
 //!
-//! A site sends a restored home the values that it has lost. The home takes each unless it has a newer one. Whichever end was
-//! restored, the site then asks for all values of its filters.
+//! Each site then *owes* a restored home the values that it has got since the home last heard it. The home takes each unless it has
+//! one that was published later. Until the last one has come, the home sends that site no values of its table, which could replace
+//! newer ones. It repeats its request if the site starts again or falls silent. Whichever end was restored, the site then asks for all
+//! values of its filters.
 
+use glocal_core::limits::MQTT_PEER_IDLE_MS_MAX;
 use glocal_core::name::RawFilter;
+use glocal_core::time::Time;
 
 use super::super::entry::{Item, Want};
 use super::super::table::Value;
 use super::super::{Number, Sessions};
+use super::wire::Request;
 use crate::keeper::Keeper;
 
+/// Time by which a site goes further back than the home asks, in milliseconds. The ages of entries lack their time on the link.
+const RETURN_MARGIN_MS: u64 = 2_000;
+
+/// State of a peer session that concerns restores. Only the first two fields are stored.
+#[derive(Debug, Default)]
+pub(in crate::keeper::sessions) struct Recovery {
+    /// Time since which the site's filters are unchecked, or 0.
+    pub(in crate::keeper::sessions) unchecked_ns: u64,
+    /// True until the site has returned its values.
+    pub(in crate::keeper::sessions) owes_values: bool,
+    /// Position in the peer's queue when this store started.
+    pub(super) received_at_start: u64,
+    /// True once this store has noticed its restore, and has drawn the consequences for this peer.
+    is_noticed: bool,
+    /// True if the site's filters were found to be complete since the start.
+    pub(super) is_checked: bool,
+    /// Number of withdrawals of filters that the site was not told.
+    pub(super) withheld: u32,
+    /// Sequences after the first and the latest [`Item::Restored`] since the start.
+    asked: Option<(u64, u64)>,
+    /// Time at which that request is repeated.
+    pub(super) asks_at: Time,
+    /// At a site: time of the oldest value that it returns.
+    returns_since_ns: u64,
+}
+
 impl Sessions {
-    /// Compares the position of a peer's first request after a start with the rows.
-    pub(super) fn check_restored(&mut self, keeper: &mut Keeper, number: Number, position: u64) {
-        if self.queues.get(number).is_none_or(|queue| queue.next_at_start == 0) {
-            return;
+    /// Compares the request of a peer with the rows that this store has started with.
+    pub(super) fn check_restored(&mut self, keeper: &mut Keeper, number: Number, request: &Request<'_>) {
+        let mut has_sent_more = false;
+        if self.awaits_request(number) {
+            let queue = self.queues.change(&mut keeper.cache, number);
+            has_sent_more = request.position > std::mem::take(&mut queue.next_at_start);
+            // Batches may have overtaken the request.
+            self.inbound.insert(number);
         }
-        let queue = self.queues.change(&mut keeper.cache, number);
-        if position <= std::mem::take(&mut queue.next_at_start) {
+        let Some(recovery) = self.peers.get_mut(&number).map(|peer| &mut peer.recovery) else { return };
+        let has_taken_more = request.lost_until > recovery.received_at_start && !recovery.owes_values;
+        if recovery.is_noticed || !(has_sent_more || has_taken_more) {
             return;
         }
         if keeper.site().is_some() {
+            recovery.is_noticed = true;
             self.distrust_values(keeper);
             self.ask_for_values(keeper, number);
         } else {
+            self.recover_home(keeper);
+        }
+    }
+
+    /// Returns true if a peer has sent no request since this store started.
+    pub(super) fn awaits_request(&self, number: Number) -> bool {
+        self.queues.get(number).is_some_and(|queue| queue.next_at_start != 0)
+    }
+
+    /// Draws the consequences of a restore for all sites, also for those that are away or that the backup does not know.
+    fn recover_home(&mut self, keeper: &mut Keeper) {
+        for site in keeper.sites.all.clone() {
+            keeper.cache.visit(self.peers.len());
+            let number = self.peer_number(Some(&site)).unwrap_or_else(|| self.add_peer(keeper, Some(site)));
+            let Some(peer) = self.peers.get_mut(&number).filter(|peer| !peer.recovery.is_noticed) else { continue };
+            peer.recovery.is_noticed = true;
+            peer.recovery.owes_values = true;
+            peer.recovery.asked = None;
+            if !peer.recovery.is_checked {
+                peer.recovery.unchecked_ns = keeper.clock.ns;
+                self.unchecked.insert(number);
+            }
+            keeper.store_peer(number, Some(peer));
+            self.timers.wake(number, keeper.now);
+            if self.awaits_request(number) {
+                // After a further start, the site's first request must not show this restore again.
+                let queue = self.queues.change(&mut keeper.cache, number);
+                queue.next_at_start = queue.next;
+            }
+        }
+    }
+
+    /// Returns true if a site has yet to return its values to this home.
+    pub(super) fn owes_values(&self, number: Number) -> bool {
+        self.peers.get(&number).is_some_and(|peer| peer.recovery.owes_values)
+    }
+
+    /// Returns true if a peer may have newer values than this store, which a scan must not replace.
+    pub(in crate::keeper::sessions) fn may_owe_values(&self, number: Number) -> bool {
+        self.owes_values(number) || self.awaits_request(number)
+    }
+
+    /// Asks a connected site for the values that it owes, if that is due.
+    pub(super) fn ask_for_return(&mut self, keeper: &mut Keeper, number: Number) {
+        let peer = self.peers.get_mut(&number).filter(|peer| peer.recovery.owes_values);
+        let (Some(peer), Some(queue)) = (peer, self.queues.get(number)) else { return };
+        let Some(sending) = &peer.sending else { return };
+        let recovery = &mut peer.recovery;
+        let is_due = recovery.asks_at <= keeper.now;
+        if is_due {
+            recovery.asks_at = keeper.now.plus_millis(MQTT_PEER_IDLE_MS_MAX);
+        }
+        self.timers.wake(number, recovery.asks_at);
+        let is_queued = recovery.asked.is_some_and(|(_, end)| queue.first.max(sending.confirmed) < end);
+        if is_due && !is_queued {
+            let end = queue.next + 1;
+            recovery.asked = Some((recovery.asked.map_or(end, |(first, _)| first), end));
             let lost_ms = keeper.clock.ns.saturating_sub(queue.heard_ns) / 1_000_000;
             self.append_item(keeper, number, Item::Restored(lost_ms));
+        }
+    }
+
+    /// Notes that a site is returning its values, so that it is not asked to begin again.
+    pub(super) fn note_returned(&mut self, keeper: &Keeper, number: Number) {
+        if let Some(peer) = self.peers.get_mut(&number) {
+            peer.recovery.asks_at = keeper.now.plus_millis(MQTT_PEER_IDLE_MS_MAX);
+        }
+    }
+
+    /// Takes the end of a site's values. `seen` shows if they answer a request of this home, or an earlier one.
+    pub(super) fn end_return(&mut self, keeper: &mut Keeper, number: Number, seen: u64) {
+        let is_answer =
+            |recovery: &Recovery| recovery.owes_values && recovery.asked.is_some_and(|(end, _)| end <= seen);
+        let Some(peer) = self.peers.get_mut(&number).filter(|peer| is_answer(&peer.recovery)) else { return };
+        peer.recovery.owes_values = false;
+        keeper.store_peer(number, Some(peer));
+        // A scan that has begun would lack the values that were returned since.
+        keeper.cache.visit(4 * peer.wanted.len());
+        for filter in peer.wanted.clone() {
+            let id = keeper.catalog.hash(filter.as_str()).low;
+            if self.has_scan(number, id) {
+                self.begin_scan(keeper, number, id, &[filter]);
+            }
         }
     }
 
     /// At a site, begins to return the values of the last `lost_ms` to the home.
     pub(super) fn return_values(&mut self, keeper: &mut Keeper, number: Number, lost_ms: u64) {
         self.distrust_values(keeper);
-        let since_ns = keeper.clock.ns.saturating_sub(lost_ms.saturating_mul(1_000_000));
-        self.peers.entry(number).and_modify(|peer| peer.returns_since_ns = since_ns);
+        let since_ns =
+            keeper.clock.ns.saturating_sub(lost_ms.saturating_add(RETURN_MARGIN_MS).saturating_mul(1_000_000));
+        self.peers.entry(number).and_modify(|peer| peer.recovery.returns_since_ns = since_ns);
         self.begin_scan(keeper, number, 0, &Vec::from_iter(RawFilter::parse(b">").ok()));
     }
 
     /// Returns true if a scan sends a value of the table to a peer. A site leaves out those that the home has, or is about to get.
     pub(in crate::keeper::sessions) fn is_lacking_at(&self, keeper: &Keeper, number: Number, value: &Value) -> bool {
         let Some(peer) = self.peers.get(&number).filter(|_| keeper.site().is_some()) else { return true };
-        value.ns >= peer.returns_since_ns && peer.last_values.seq_of(&value.name).is_none()
+        let first = self.queues.get(number).map_or(0, |queue| queue.first);
+        // A pending write has left the queue if the home has confirmed it before the restore.
+        peer.last_values.seq_of(&value.name).map_or(value.ns >= peer.recovery.returns_since_ns, |seq| seq < first)
     }
 
     /// Notes that the site must get the values of all its filters again, also if it stops before it has asked.

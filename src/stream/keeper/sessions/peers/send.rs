@@ -43,7 +43,9 @@ pub(super) struct Sending {
     to: Address,
     began: Time,
     /// The peer has all entries before this sequence.
-    confirmed: u64,
+    pub(super) confirmed: u64,
+    /// See [`Request::lost_until`].
+    pub(super) lost_until: u64,
     /// Position of the peer after the last batch.
     position: u64,
     unconfirmed: VecDeque<Unconfirmed>,
@@ -148,11 +150,15 @@ impl Sessions {
         };
         let number = self.peer_number(site.as_ref()).unwrap_or_else(|| self.add_peer(keeper, site));
         self.note_answer(keeper, number);
-        self.check_restored(keeper, number, request.position);
+        self.check_restored(keeper, number, &request);
 
         // A position that this queue has never had is from an earlier life of this store.
         let is_known = self.queues.get(number).is_some_and(|queue| request.position <= queue.next);
         let confirmed = if is_known { request.position } else { 0 };
+        let confirmed_before = self.queues.get(number).map_or(0, |queue| queue.confirmed);
+        if confirmed > confirmed_before {
+            self.queues.change(&mut keeper.cache, number).confirmed = confirmed;
+        }
         let has_progress = self.confirm_entries(keeper, number, confirmed);
         let Some(peer) = self.peers.get_mut(&number) else { return Ok(Progress::Done(())) };
         peer.is_unreachable = false;
@@ -171,6 +177,7 @@ impl Sessions {
             to: to.clone(),
             began: now,
             confirmed,
+            lost_until: if request.position < confirmed_before { confirmed_before } else { 0 },
             position: request.position,
             unconfirmed: VecDeque::new(),
             window: 2 * MQTT_PEER_WINDOW_BYTES_MIN,
@@ -186,10 +193,15 @@ impl Sessions {
         });
         peer.needs_check = true;
         let is_receiving = peer.receiving.asks_at.is_some();
+        if request.needs_request {
+            // A site that has started again has forgotten to return its values.
+            peer.recovery.asks_at = now;
+        }
         self.queues.rewind(&mut keeper.ledger, number);
         if request.needs_request || !is_receiving {
             self.begin_run(keeper, number);
         }
+        self.ask_for_return(keeper, number);
         Ok(Progress::Done(()))
     }
 
@@ -284,13 +296,14 @@ impl Sessions {
             return None;
         }
 
-        let read = ForPeer::split(value).and_then(|(ns, body)| Some((ns, ForPeer::decode(&body)?.item, body)));
+        let read = ForPeer::split(value).and_then(|(ns, body)| Some((ns, ForPeer::decode(&body)?, body)));
         let (class, reason) = match read {
-            Some((ns, item, body)) => {
+            Some((ns, ForPeer { seen, item }, body)) => {
                 let age_ms = keeper.clock.ns.saturating_sub(keeper.clock.past(ns)) / 1_000_000;
                 let is_late = matches!(item, Item::Message(_, loss, _) if sending.drops(loss, age_ms, keeper.now));
                 if !is_late || peer.last_values.has(*seq) {
                     self.queues.send(keeper, number, *slot);
+                    let body = self.cautious_item(number, &item).map_or(body, |item| ForPeer { seen, item }.body());
                     Entry { seq: *seq, age_ms, body }.encode_into(out);
                     return Some(seq + 1);
                 }

@@ -44,27 +44,38 @@ impl Sessions {
         }
         match item {
             Item::Message(audience, _, message) => done!(self.take_message(keeper, number, entry, audience, message)?),
-            Item::Want(change) => self.take_want(keeper, number, &change),
+            Item::Want(change) => {
+                self.witness_want(keeper, number, &change.filter, change.want);
+                self.take_want(keeper, number, &change);
+            }
             Item::Unfollowed(filter) => self.unfollow(keeper, &filter),
-            Item::Check(digest) => self.check_wants(keeper, number, digest),
+            Item::Check(digest) => self.check_wants(keeper, number, digest, entry),
             Item::AskList => self.begin_list(keeper, number),
             Item::ListBegin => self.begin_their_list(keeper, number),
-            Item::ListEnd => done!(self.end_their_list(keeper, number)),
+            Item::ListEnd => {
+                done!(self.end_their_list(keeper, number));
+                self.note_checked(keeper, number, entry);
+            }
             Item::ValuesBegin(filter) if is_site => self.begin_snapshot(keeper, number, filter),
             Item::ValuesEnd(filter) if is_site => done!(self.end_snapshot(keeper, number, &filter)?),
+            Item::ValuesEnd(_) => self.end_return(keeper, number, seen),
             Item::Restored(lost_ms) if is_site => {
                 self.return_values(keeper, number, lost_ms.saturating_add(entry.age_ms));
             }
-            Item::Nothing | Item::ValuesBegin(_) | Item::ValuesEnd(_) | Item::Restored(_) => {}
+            Item::Nothing | Item::ValuesBegin(_) | Item::Restored(_) => {}
         }
         self.pass_entry(keeper, number, entry);
         Ok(Progress::Done(()))
     }
 
     fn pass_entry(&mut self, keeper: &mut Keeper, number: Number, entry: &Entry) {
+        let owes_values = self.owes_values(number);
         let queue = self.queues.change(&mut keeper.cache, number);
         queue.received = entry.seq.saturating_add(1);
-        queue.heard_ns = queue.heard_ns.max(keeper.clock.ns.saturating_sub(entry.age_ms.saturating_mul(1_000_000)));
+        // A repeated request for the values must name the same time, also after a further restore.
+        if !owes_values {
+            queue.heard_ns = queue.heard_ns.max(keeper.clock.ns.saturating_sub(entry.age_ms.saturating_mul(1_000_000)));
+        }
     }
 
     /// Ends the pending writes that the home has taken.
@@ -125,10 +136,14 @@ impl Sessions {
             return Ok(Progress::Done(()));
         }
         let is_returned = !is_site && audience == Audience::Value;
-        if is_returned && done!(has_newer_value(keeper, message.name, ns)?) {
-            // The site asks for the values of its filters after the last one that it returns.
-            self.peers.entry(number).and_modify(|peer| peer.receiving.owes_receipt = true);
-            return Ok(Progress::Done(()));
+        if is_returned {
+            self.note_returned(keeper, number);
+            if let Some(newer) = done!(newer_value(keeper, message.name, ns)?) {
+                // The site has ignored the home's values while its own was pending.
+                self.pass_entry(keeper, number, entry);
+                self.append_value(keeper, number, &newer);
+                return Ok(Progress::Done(()));
+            }
         }
         let outcome = if is_permitted { Some(done!(self.retain(keeper, &fan_out)?)) } else { None };
 
@@ -220,10 +235,10 @@ impl Sessions {
     }
 }
 
-/// Returns true if the table has got a value for this name after `ns`.
-fn has_newer_value(keeper: &mut Keeper, name: &str, ns: u64) -> Result<Progress<bool>, MissingRows> {
-    let Some(read) = tolerate(Value::read(keeper, name))? else { return Ok(Progress::Done(false)) };
+/// Returns the value of a name if it was published after `ns`.
+fn newer_value(keeper: &mut Keeper, name: &str, ns: u64) -> Result<Progress<Option<Value>>, MissingRows> {
+    let Some(read) = tolerate(Value::read(keeper, name))? else { return Ok(Progress::Done(None)) };
     let value = done!(read);
     let exists = Message::decode(&value.message).is_some_and(|message| !message.payload.is_empty());
-    Ok(Progress::Done(exists && value.ns > ns))
+    Ok(Progress::Done((exists && value.ns > ns).then_some(value)))
 }

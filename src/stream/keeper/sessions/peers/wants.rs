@@ -14,6 +14,7 @@ use super::super::filters::{Demand, Own, WANT_BYTES, digest_of, filter_bytes};
 use super::super::scan::Pace;
 use super::super::{Number, Sessions};
 use super::last_values::ValuesAtSite;
+use super::wire::Entry;
 use crate::keeper::ledger::Resource;
 use crate::keeper::{Keeper, Progress};
 
@@ -103,9 +104,11 @@ impl Sessions {
         }
     }
 
-    pub(super) fn check_wants(&mut self, keeper: &mut Keeper, number: Number, digest: u64) {
+    pub(super) fn check_wants(&mut self, keeper: &mut Keeper, number: Number, digest: u64, entry: &Entry) {
         if self.peers.get(&number).is_some_and(|peer| peer.digest != digest) {
             self.append_item(keeper, number, Item::AskList);
+        } else {
+            self.note_checked(keeper, number, entry);
         }
     }
 

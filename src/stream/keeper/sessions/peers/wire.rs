@@ -33,6 +33,9 @@ pub(super) struct Request<'r> {
     pub(super) takes_packed: bool,
     /// True if parts may have [`Part::sent_ms`].
     pub(super) takes_stamps: bool,
+    /// Position that the other store has once confirmed in the opposite queue, if it has gone back behind that. Otherwise 0, which is
+    /// not sent.
+    pub(super) lost_until: u64,
 }
 
 /// Piece of a batch that fits into one message of the mesh.
@@ -72,6 +75,9 @@ impl<'r> Request<'r> {
         let mut out = vec![TAG];
         out.bytes(self.store.as_bytes()).number(self.run).number(self.position).number(self.needs_request.into());
         out.number(self.takes_packed.into()).number(self.takes_stamps.into());
+        if self.lost_until > 0 {
+            out.number(self.lost_until);
+        }
         out
     }
 
@@ -84,6 +90,7 @@ impl<'r> Request<'r> {
             needs_request: read.number()? != 0,
             takes_packed: read.number() == Some(1),
             takes_stamps: read.number() == Some(1),
+            lost_until: read.number().unwrap_or(0),
         })
     }
 }
