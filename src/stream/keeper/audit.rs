@@ -29,6 +29,8 @@ use crate::store::{KeyRange, Row};
 const ALWAYS_AUDITED_ROWS: u64 = 128;
 /// Number of rows of a larger tenant that may be audited for each commit, on average.
 const AUDITED_ROWS_PER_COMMIT: u64 = 16;
+/// Work for the configuration of a stream or consumer, as a number of other rows.
+const CONFIG_ROWS: u64 = 16;
 /// Number of characters of a value that a mismatch shows.
 const SHOWN_CHARS_MAX: usize = 400;
 
@@ -88,7 +90,8 @@ impl AuditPace {
     pub(crate) fn is_due(&mut self, keeper: &Keeper, rows: &BTreeMap<Key, Bytes>) -> bool {
         // Each consumer looks at the messages of its stream, which is cheaper than decoding them.
         let looks = keeper.catalog.consumers.len() as u64 * keeper.catalog.tenant.messages;
-        let size = rows.len() as u64 + looks / 4;
+        let configs = (keeper.catalog.consumers.len() + keeper.catalog.streams.len()) as u64;
+        let size = rows.len() as u64 + looks / 4 + configs * CONFIG_ROWS;
         self.skipped += 1;
         let is_due = size <= ALWAYS_AUDITED_ROWS.max(self.skipped * AUDITED_ROWS_PER_COMMIT);
         if is_due {

@@ -266,7 +266,10 @@ impl Home {
         self.events.extend(answers.extract_if(.., |answer| is_event(answer)));
         answers.append(&mut self.keeper.output.heartbeats);
         if !self.keeper.has_changes() {
-            self.audit_if_due();
+            // Pulls and other work without rows change the counts in memory, but mere timers are too many.
+            if self.is_cold || answers.iter().any(|answer| answer.is_delivery) {
+                self.audit_if_due();
+            }
             return answers;
         }
         let (deleted, written) = self.keeper.changes();
