@@ -197,7 +197,7 @@ enum Command {
     Sessions(sessions::Args),
     /// Shows the busiest tenants, clients and sessions live.
     Top(top::Args),
-    /// Ends one session.
+    /// Ends one session, or the stored MQTT sessions of a client.
     Disconnect(disconnect::Args),
     /// Shows the way of a message without sending it, and where it stops.
     Trace(trace::Args),

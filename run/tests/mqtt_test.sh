@@ -51,7 +51,7 @@ temporary_mesh mqtt
 
 print_plan() {
     local ports='nats_port = 0\nnats_ws_port = 0\nhttp_port = 0\nmqtt_port = 0'
-    printf 'fabric = "devices"\noperator = "operator"\nmqtt = { stored = %s }\n[[region]]\nname = "site"\n' "$IS_STORED"
+    printf 'fabric = "devices"\noperator = "operator"\nresigner = "site/hub"\nmqtt = { stored = %s }\n[[region]]\nname = "site"\n' "$IS_STORED"
     printf '[[node]]\nname = "site/hub"\nrole = "region"\n%b\n' "$ports"
     printf '[[node]]\nname = "site/plant"\nrole = "agent"\n%b\nsingle_port = %d\n' "$ports" "$(free_ports 1)"
     printf '[[edge]]\nname = "plant-hub"\ndial = "site/plant"\naccept = "site/hub"\ntenants = ["*"]\n'
@@ -65,6 +65,9 @@ print_plan() {
     printf '[[agent]]\nname = "%s"\nregion = "site"\ntenant = "late"\n' app reader thief
     printf '[[tenant]]\nid = "busy"\nregions = ["site"]\nhome = "site/hub"\nmqtt = { stored = false, session_expiry = "2 days" }\n'
     printf '[[tenant.site]]\nname = "plant"\nbroker = "site/plant"\n'
+    printf '[[tenant]]\nid = "held"\nregions = ["site"]\nhome = "site/hub"\nstream_bytes = "1 MiB"\nmqtt = { stored = true }\n'
+    printf 'administrators = ["site/admin"]\n[[tenant.site]]\nname = "plant"\nbroker = "site/plant"\n'
+    printf '[[agent]]\nname = "%s"\nregion = "site"\ntenant = "held"\n' admin app press
     printf '[[agent]]\nname = "app"\nregion = "site"\ntenant = "%s"\n' beta small tight busy
     printf '[[rule]]\ntenant = "acme"\nagent = "guest"\neffect = "deny"\naccess = "%s"\nfilter = "rules.closed"\n' read write
     printf '[[tenant]]\nid = "%s"\nregions = ["site"]\nhome = "site/hub"\n[[tenant.site]]\nname = "plant"\nbroker = "site/plant"\n' fleet wide

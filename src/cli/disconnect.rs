@@ -1,4 +1,6 @@
-//! `glocal disconnect`: closes one client's connection to a broker.
+//! `glocal disconnect`: closes one client's connection to a broker, or ends its stored MQTT sessions.
+
+mod stored;
 
 use std::process::ExitCode;
 
@@ -19,7 +21,11 @@ Examples:
   glocal disconnect plant/b1:48392000017.3fa9c2                    a session that 'glocal sessions' has listed
   glocal disconnect plant/b1:48392000017.3fa9c2 --context admin    from anywhere, as an administrator of its tenant
   glocal disconnect plant/b1:48392000017.3fa9c2 --tenant acme --context root    as a superuser
+  glocal disconnect --stored acme/plant/press-7 --client-id line-2        a stored MQTT session, with its waiting messages
+  glocal disconnect --stored acme/plant/press-7 --all --context admin     all of this client, at each store of its tenant
 
+A stored session ends whether its client is connected or absent, and is gone from the disk when the command says so. Retained values stay.
+With --stored, the exit code is 1 if there was no such session, or if a store has not confirmed the end.
 The client may connect again. 'glocal revoke --agent' keeps it out.";
 
 /// Arguments of `glocal disconnect`.
@@ -28,8 +34,11 @@ The client may connect again. 'glocal revoke --agent' keeps it out.";
 pub(crate) struct Args {
     /// Session as 'glocal sessions' names it, REGION/BROKER:NUMBER.RUN. With RUN, the name is refused after a restart of the broker.
     /// A number alone is a session of this machine's broker.
-    #[arg(value_parser = session)]
-    session: Session,
+    #[arg(value_parser = session, required_unless_present = "stored")]
+    #[arg(conflicts_with_all = ["stored", "client_id", "all", "at"])]
+    session: Option<Session>,
+    #[command(flatten)]
+    flags: stored::Flags,
     #[command(flatten)]
     common: Common,
 }
@@ -54,7 +63,8 @@ fn session(text: &str) -> Result<Session, String> {
 
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let Args { session, common } = args;
+    let Args { session, flags, common } = args;
+    let Some(session) = session else { return stored::run(flags, &common) };
     let (row, own) = block_on(async {
         let way = common.open(Prefer::Socket, false).await?;
         let ended = end(&way, common.tenant.as_deref(), &session).await;

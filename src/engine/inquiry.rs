@@ -5,6 +5,7 @@
 //! Each broker decides for itself what the asker may see ([`Asker`]).
 
 pub mod reach;
+pub mod stored;
 pub mod trace;
 pub mod usage;
 
@@ -31,6 +32,8 @@ pub enum Question {
         /// The [`usage::Session::run`] that the asker has seen. The broker refuses another one than its own.
         run: Option<String>,
     },
+    /// Ends stored MQTT sessions. The answer is a [`stored::Ended`], and follows the commit.
+    EndStored(stored::Selection),
     /// The next step of a message. The answer is a [`trace::Step`].
     Trace(trace::Probe),
     /// The site that the broker is. The answer is an [`OwnSite`].

@@ -258,6 +258,7 @@ impl Task {
                 _ = done.send(Some(survey));
             }
             Request::Sessions(tenant, query, done) => _ = done.send(self.survey_sessions(tenant, query)),
+            Request::End(order) => order.give(&self.context.shared, self.context.clock.now()),
             Request::SiteBytes(done) => {
                 let sites = self.served.iter().filter(|(_, served)| served.site.is_some());
                 _ = done

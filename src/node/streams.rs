@@ -1,6 +1,7 @@
 //! Handle through which other tasks reach this broker's stream store, and the task that serves it.
 
 pub mod dropping;
+mod endings;
 pub(crate) mod growth;
 pub(crate) mod left_streams;
 pub mod missing_streams;
@@ -17,6 +18,7 @@ use glocal_core::keys::TenantKey;
 use glocal_core::limits::{ADMIN_REQUESTS_MAX, HOME_START_MS_MAX, STORE_CACHES};
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::quota::memory::Aside;
+use glocal_engine::inquiry::stored::Order;
 use glocal_engine::inquiry::usage::Query;
 use glocal_engine::shared::Shared;
 use glocal_store::{Database, Local};
@@ -26,6 +28,7 @@ use glocal_stream::store::report;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
+use self::endings::Endings;
 use self::growth::Growth;
 use self::left_streams::{LeftStreams, is_store_of};
 use self::missing_streams::MissingStreams;
@@ -41,6 +44,7 @@ pub struct Streams {
     pub(crate) missing: MissingStreams,
     pub(crate) left: LeftStreams,
     pub(crate) growth: Mutex<Growth>,
+    pub(crate) endings: Endings,
     store_bytes: usize,
     requests: mpsc::Sender<Request>,
     /// Commits that have succeeded.
@@ -91,6 +95,8 @@ pub(crate) enum Request {
     SiteBytes(oneshot::Sender<Option<SiteBytes>>),
     /// Asks for the first MQTT sessions of a tenant.
     Sessions(TenantKey, Query, oneshot::Sender<Option<SessionsReport>>),
+    /// Ends MQTT sessions. The answer goes to [`Streams::endings`].
+    End(Order),
     /// Answered after the next step of this survey.
     Survey(Survey, oneshot::Sender<Option<Survey>>),
 }
@@ -105,6 +111,7 @@ impl Streams {
             missing: MissingStreams::load(&config.state_dir),
             left: LeftStreams::default(),
             growth: Mutex::default(),
+            endings: Endings::default(),
             store_bytes: memory::store_bytes(config),
             requests,
             commits: Counter::default(),
@@ -177,6 +184,11 @@ impl Streams {
     /// Returns the figures of a tenant's MQTT sessions, or `None` if its store has not read them or does not answer in time.
     pub(crate) async fn sessions(&self, tenant: TenantKey, query: Query) -> Option<SessionsReport> {
         self.ask(|done| Request::Sessions(tenant, query, done)).await
+    }
+
+    /// Passes an order to the task. The order is dropped if the task has ended.
+    pub(crate) async fn end_sessions(&self, order: Order) {
+        _ = self.requests.send(Request::End(order)).await;
     }
 
     async fn ask<T: Default>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Request) -> T {

@@ -8,6 +8,7 @@ import random
 import sys
 
 import differential
+import ending
 import fleets
 import guards
 import neighbours
@@ -38,7 +39,7 @@ async def main():
         fleets.whole_fleet: [int(os.environ["DEVICES"])],
         **{function: [] for function in wills.ALL},
         guards.revocation: [],
-        **{function: [] for function in stored.ALL},
+        **{function: [] for function in [*stored.ALL, *ending.ALL]},
         outage.cut_and_kill: [random.Random(seed), arguments.rounds],
     }
     known = [function.__name__ for function in [*TOGETHER, *alone]]

@@ -199,6 +199,9 @@ enum Declined {
 
 fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, Refusal> {
     match serde_json::from_slice(payload) {
+        Ok(Declined::Refusal(refusal)) if refusal.code == Some(RefusalCode::UnknownRequest) => {
+            Err(Refusal { error: "it is of an older release, which does not know this request".to_owned(), ..refusal })
+        }
         Ok(Declined::Refusal(refusal)) => Err(refusal),
         Ok(Declined::OfStreams { .. }) => Err("it is of an older release".to_owned().into()),
         Err(_) => serde_json::from_slice(payload).map_err(|error| format!("its answer is malformed: {error}").into()),

@@ -28,6 +28,8 @@ pub struct Reach {
     pub more_tenants: usize,
     /// Types of the extensions of sections that this broker knows. Brokers up to 0.6.0 name none.
     pub extensions: Vec<u16>,
+    /// Brokers of each store that keeps the tenant's MQTT sessions, also those out of reach. `None` from brokers up to 0.7.0.
+    pub session_stores: Option<Vec<Vec<String>>>,
 }
 
 /// Edge from a reached broker to one that is not reached.
@@ -57,13 +59,17 @@ impl Reach {
     /// Returns the brokers of a tenant.
     #[must_use]
     pub fn of(shared: &Shared, tenant: &Tenant, edges: Edges<'_>) -> Self {
-        let sealing = tenant.section().sealing();
+        let section = tenant.section();
+        let stores = section.stores().filter(|_| section.mqtt().is_some());
+        let stores = stores.map(|store| store.terms.home.brokers().iter().map(ToString::to_string).collect());
+        let sealing = section.sealing();
         let reached = reached(shared, tenant);
         let members = reached.iter().filter(|node| sealing.as_ref().is_none_or(|keys| keys.member(node).is_some()));
         Self {
             brokers: members.map(ToString::to_string).collect(),
             cuts: cuts(shared, tenant, edges),
             extensions: KNOWN_EXTENSIONS.to_vec(),
+            session_stores: Some(stores.collect()),
             ..Self::default()
         }
     }

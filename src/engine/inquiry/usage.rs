@@ -200,6 +200,9 @@ pub struct Stored {
     pub node: String,
     /// `<region>/<agent>` of a client with a name.
     pub agent: Option<String>,
+    /// Beginning of the certificate's fingerprint, for a client without a name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub uid: Option<String>,
     /// Client id; `None` for another store.
     pub client_id: Option<String>,
     /// Name of the other store; `None` for a client.

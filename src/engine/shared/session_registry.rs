@@ -174,6 +174,16 @@ impl SessionRegistry {
             .is_some_and(|members| members.lock().open.values().any(|entry| is_wanted(entry.handle.principal())))
     }
 
+    /// Returns the wanted open sessions of a tenant.
+    pub(crate) fn handles(
+        &self,
+        tenant: TenantKey,
+        is_wanted: impl Fn(&SessionHandle) -> bool,
+    ) -> Vec<Arc<SessionHandle>> {
+        let Some(members) = self.members(tenant) else { return Vec::new() };
+        members.lock().open.values().map(|entry| &entry.handle).filter(|handle| is_wanted(handle)).cloned().collect()
+    }
+
     /// Returns the wanted principals of a tenant's connections, one for each. A parked session has no connection.
     #[must_use]
     pub fn connected(&self, tenant: TenantKey, is_wanted: impl Fn(&Principal) -> bool) -> Vec<Arc<Principal>> {

@@ -43,10 +43,13 @@ pub(crate) async fn answer_operator(
         (Question::Disconnect { session, run }, _) => {
             encode(&disconnect(context, tenant, session, run.as_deref(), "the operator")?)
         }
+        (Question::EndStored(selection), Some(tenant)) => {
+            encode(&Job::free(context).end_stored(tenant, selection, "the operator".to_owned()).await?)
+        }
         (Question::Trace(probe), Some(tenant)) => encode(&trace_as_operator(context, tenant, probe).await?),
         (Question::Brokers, Some(tenant)) => encode(&Job::free(context).brokers(tenant, false).await?),
         (Question::Site, Some(tenant)) => encode(&own_site(context, tenant)),
-        (Question::Trace(_) | Question::Brokers | Question::Site, None) => {
+        (Question::EndStored(_) | Question::Trace(_) | Question::Brokers | Question::Site, None) => {
             return Err("this question needs a tenant".to_owned());
         }
     })

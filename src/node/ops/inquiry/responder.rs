@@ -12,6 +12,7 @@ use glocal_core::deny::{Access, Deny};
 use glocal_core::inquiry::inquiry_name;
 use glocal_core::limits::{INQUIRY_PAUSE_MS, RELIABLE_TICK_MS};
 use glocal_core::policy::DenyLine;
+use glocal_core::sender;
 use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
 use glocal_engine::inquiry::usage::Report;
@@ -72,6 +73,9 @@ async fn answer(job: &Job<'_>, tenant: &Arc<Tenant>, inquiry: &Inquiry) -> Resul
         Question::Trace(probe) => encode(&job.trace(tenant, asker, probe).await?),
         Question::Disconnect { session, run } => {
             encode(&disconnect(context, Some(tenant), session, run.as_deref(), &inquiry.sender.to_string())?)
+        }
+        Question::EndStored(selection) => {
+            encode(&job.end_stored(tenant, selection, sender::value_of(&inquiry.sender)).await?)
         }
         Question::Site => encode(&own_site(context, tenant)),
         Question::Brokers => {

@@ -1,8 +1,13 @@
-//! Adds the persistent MQTT sessions that this broker stores to a report about sessions.
+//! Adds the persistent MQTT sessions that this broker stores to a report about sessions, and ends them on request.
+
+use std::sync::Arc;
+use std::time::Duration;
 
 use glocal_core::keys::TenantKey;
 use glocal_core::mqtt::stored::StoreState;
 use glocal_core::name::SiteName;
+use glocal_core::tenant::Tenant;
+use glocal_engine::inquiry::stored::{Ended, Selection};
 use glocal_engine::inquiry::usage::{Query, Report, Stored, split_session_key};
 use glocal_stream::keeper::{Receiver, SessionReport};
 
@@ -10,6 +15,9 @@ use super::Job;
 
 /// Estimated time in which the home ranks one session.
 const SESSION_NANOS: u64 = 200;
+
+/// Time for which the end of sessions waits for its commit. The refusal must arrive within the 5 s for which commands wait.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(4);
 
 impl Job<'_> {
     /// Adds the sessions of one tenant, or of all.
@@ -31,6 +39,36 @@ impl Job<'_> {
             report.cut_stored(query);
         }
     }
+
+    /// Ends stored sessions of a tenant, and waits for the commit. `by` names the asker in the record of changes.
+    pub(super) async fn end_stored(
+        &self,
+        tenant: &Arc<Tenant>,
+        selection: Selection,
+        by: String,
+    ) -> Result<Ended, String> {
+        selection.check()?;
+        let section = tenant.section();
+        if section.mqtt().is_none() || section.store_at(&self.context.shared.node).is_none() {
+            return Ok(Ended { sessions: 0, messages: 0 });
+        }
+        if tenant.session_store() == StoreState::Off {
+            return Err("it does not serve the stored sessions now, as when it stands by in a cell".to_owned());
+        }
+        let (ticket, answer) = self.context.streams.endings.begin();
+        let tenant = Arc::clone(tenant);
+        let order = self.run(move |context| selection.order(&context.shared, tenant, ticket, &by)).await?;
+        let answer = async {
+            self.context.streams.end_sessions(order).await;
+            answer.await
+        };
+        let Ok(Ok(ended)) = tokio::time::timeout(COMMIT_TIMEOUT, answer).await else {
+            return Err(
+                "its store has not confirmed the end in time, so the sessions may still end, or stay".to_owned()
+            );
+        };
+        Ok(Ended { sessions: ended.sessions, messages: ended.messages })
+    }
 }
 
 /// Returns the row of a session, without its broker.
@@ -42,7 +80,9 @@ pub(crate) fn row(tenant: &str, session: &SessionReport) -> Stored {
     match &session.receiver {
         Receiver::Client(key) => {
             let (agent, client_id) = split_session_key(key);
-            Stored { agent: agent.map(str::to_owned), client_id: Some(client_id.to_owned()), ..row }
+            let owner = key.split(' ').next().filter(|_| agent.is_none());
+            let uid = owner.and_then(|owner| owner.split_once('/')).map(|(_, uid)| uid.to_owned());
+            Stored { agent: agent.map(str::to_owned), uid, client_id: Some(client_id.to_owned()), ..row }
         }
         Receiver::Store(site) => Stored { peer: Some(SiteName::store_name(site.as_ref()).to_owned()), ..row },
     }

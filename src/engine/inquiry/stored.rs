@@ -1,0 +1,103 @@
+//! Ends stored MQTT sessions for an operator or an administrator.
+//!
+//! The store's own task queues the request, and then tells the connections of these sessions. So the store counts their queues
+//! before they close, and they learn the reason before the store lets them go.
+
+use std::sync::Arc;
+
+use glocal_core::mqtt::stored::{End, Request, Takers};
+use glocal_core::name::NodeId;
+use glocal_core::queue::session::SessionHandle;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+use serde::{Deserialize, Serialize};
+
+use super::agent_name;
+use crate::session::home_port::Port;
+use crate::shared::Shared;
+
+/// Stored sessions of one client. An unknown field is refused, because ignoring it could end more sessions than the asker means.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Selection {
+    /// `<region>/<agent>`, or the `uid` of a certificate without a name.
+    pub agent: String,
+    /// Client id; `None` for all.
+    pub client_id: Option<String>,
+}
+
+/// Answer to [`super::Question::EndStored`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ended {
+    /// Number of sessions that have ended.
+    pub sessions: u64,
+    /// Number of messages that had waited for them.
+    pub messages: u64,
+}
+
+/// Request for a store, with the sessions in memory that end with the stored ones.
+#[derive(Debug)]
+pub struct Order {
+    tenant: Arc<Tenant>,
+    end: End,
+    in_memory: Vec<Arc<SessionHandle>>,
+}
+
+impl Order {
+    /// Queues the request, and ends the connections. Only the task of the store may call this.
+    pub fn give(self, shared: &Shared, now: Time) {
+        let caller = Port::open(shared, self.tenant).caller();
+        shared.reliable.home.tell_sessions(shared, &caller, Request::End(Arc::new(self.end)), None, false, now);
+        for handle in self.in_memory {
+            handle.disconnect();
+        }
+    }
+}
+
+impl Selection {
+    /// Checks the name of the client.
+    ///
+    /// # Errors
+    /// A text for the asker.
+    pub fn check(&self) -> Result<(), String> {
+        let is_uid = !self.agent.is_empty() && self.agent.bytes().all(|byte| byte.is_ascii_hexdigit());
+        if is_uid || NodeId::parse(&self.agent).is_ok() {
+            return Ok(());
+        }
+        Err(format!("'{}' is neither <region>/<name> nor the uid of a certificate", self.agent.escape_debug()))
+    }
+
+    /// Returns the order for this broker's store, whose answer has the `ticket`. It visits all sessions of the tenant.
+    #[must_use]
+    pub fn order(&self, shared: &Shared, tenant: Arc<Tenant>, ticket: u64, by: &str) -> Order {
+        // A session without a connection can have a part in memory, too: its shared subscriptions, or its delayed will.
+        let in_memory = shared.session_registry.handles(tenant.key(), |handle| self.includes(handle));
+        let owner = format!("{}/{}", tenant.id(), self.agent).into();
+        let end = End { ticket, owner, client_id: self.client_id.as_deref().map(Box::from), by: by.into() };
+        Order { tenant, end, in_memory }
+    }
+
+    fn includes(&self, handle: &SessionHandle) -> bool {
+        let principal = handle.principal();
+        handle.is_among(Takers::Persistent)
+            && self.client_id.as_deref().is_none_or(|id| handle.client_id() == Some(id))
+            && agent_name(principal).unwrap_or_else(|| principal.uid()) == self.agent
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::inquiry::Question;
+
+    #[test]
+    fn a_selection_names_one_client_and_has_no_unknown_fields() {
+        let is_valid = |agent: &str| Selection { agent: agent.to_owned(), client_id: None }.check().is_ok();
+        assert!(["plant/press-7", "3fa9c2aa3fa9c2aa"].into_iter().all(is_valid));
+        assert!(!["", "plant", "plant/", "plant/*", "plant/press-7 a", "acme/plant/press-7"].into_iter().any(is_valid));
+        let parse =
+            |more: &str| serde_json::from_str::<Question>(&format!(r#"{{"ask":"end-stored","agent":"a/b"{more}}}"#));
+        assert!(parse("").is_ok() && parse(r#","client_id":"x""#).is_ok());
+        assert!(parse(r#","clientid":"x""#).is_err());
+    }
+}

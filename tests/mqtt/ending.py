@@ -1,0 +1,70 @@
+"""Checks of the commands that show and end stored sessions."""
+
+import json
+
+from brokers import same
+from mesh import Violation, require, until
+from packets import Message
+from stored import has_crossed, kill_and_start
+
+# Reason code of MQTT 5.
+ADMINISTRATIVE_ACTION = 0x98
+PRESS = ("disconnect", "--stored", "held/site/press")
+PERSISTENT = {"clean": False, "properties": {"session_expiry": 3600}}
+
+
+async def fails(text, command):
+    try:
+        printed = await command
+    except Violation as error:
+        require(text in str(error), f"'{text}' is not in: {error}")
+    else:
+        raise Violation(f"the command has worked: {printed}")
+
+
+async def ended(command):
+    answer = json.loads(await command)
+    return answer["sessions"], answer["messages"]
+
+
+async def is_present(broker, client_id, agent="held/press"):
+    return (await broker.device(5, client_id, agent, **PERSISTENT)).connack.has_session
+
+
+async def ending_sessions(fabric):
+    """the operator and an administrator end stored sessions for good, and other clients cannot"""
+    hub, plant = fabric.brokers
+    for broker, client_id, agent in [(hub, "-a b", "press"), (hub, "b", "press"), (hub, "b", "app"), (plant, "far", "press")]:
+        device = await broker.device(5, client_id, f"held/{agent}", **PERSISTENT)
+        await device.subscribe("orders", 1)
+        await device.leave()
+    connected = await hub.device(5, "here", "held/press", **PERSISTENT)
+    clean = await hub.device(5, "clean", "held/press")
+    await clean.subscribe("witness", 1)
+    far = await plant.device(5, agent="held/app")
+    await until("the hub knows the subscriptions of the site", lambda: has_crossed(far, clean, "witness"))
+    for number in range(3):
+        same(await clean.publish(Message("orders", b"%d" % number, 1)), 0, "the answer")
+
+    await fails("administrators and superusers", hub.as_agent("held/press", *PRESS, "--all"))
+    await fails("only superusers", hub.as_agent("acme/app", *PRESS, "--all"))
+    await fails("pass --client-id ID, or --all", hub.command(*PRESS))
+    await fails("has no stored session 'far' at site/hub", hub.command(*PRESS, "--client-id", "far"))
+    same(await ended(hub.command(*PRESS, "--client-id=-a b", "--json")), (1, 3), "the sessions and messages")
+    same(await ended(plant.as_agent("held/admin", *PRESS, "--all", "--at", hub.name, "--json")), (2, 3), "those at the hub")
+    same(await connected.closed(), ADMINISTRATIVE_ACTION, "the reason for the connected client")
+    await clean.ping()
+
+    await kill_and_start(fabric, hub)
+    present = [await is_present(hub, client_id) for client_id in ("-a b", "b", "here")] + [await is_present(hub, "b", "held/app")]
+    same(present, [False, False, False, True], "the sessions after a kill")
+    await plant.stop()
+    await fails("site/plant may still have such sessions", hub.as_agent("held/admin", *PRESS, "--client-id", "far"))
+    await plant.start()
+    await fabric.settle()
+    printed = await hub.as_agent("held/admin", *PRESS, "--client-id", "far")
+    require("ended 1 stored session of held/site/press at site/plant" in printed, printed)
+    require(not await is_present(plant, "far"), "the session at the site is still there")
+
+
+ALL = [ending_sessions]
