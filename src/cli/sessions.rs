@@ -1,5 +1,6 @@
 //! `glocal sessions`: lists the busiest tenants, clients and sessions.
 
+mod holders;
 pub(super) mod remedy;
 pub(super) mod survey;
 pub(super) mod view;
@@ -23,6 +24,7 @@ Examples:
   glocal sessions --context admin              all brokers of an administrator's tenant
   glocal sessions --sort backlog               the clients that do not read
   glocal sessions --json | jq '.agents[0] | {agent, per_s}'
+  glocal sessions --json | jq '.holders[0]'    the client that holds most in a store of MQTT sessions
 
 Rates are those of the last second, which the command waits for. Superusers can ask about every tenant.
 Brokers that do not answer are named on standard error, and under 'silent' in JSON.";
@@ -85,7 +87,7 @@ fn show(out: &mut Out, survey: &Survey, common: &Common) -> anyhow::Result<()> {
     let report = &survey.report;
     let lists = List::ALL.map(|list| (list.header(), list.rows(report).iter().map(|row| list.cells(row)).collect()));
     let stored = (view::STORED_HEADER.to_vec(), report.stored.iter().map(view::stored_cells).collect::<Vec<_>>());
-    for (mut header, mut rows) in lists.into_iter().chain([stored]) {
+    for (mut header, mut rows) in lists.into_iter().chain([stored]).chain(holders::tables(report)) {
         if let Some((width, _)) = terminal {
             hides_columns |= narrow(&mut header, &mut rows, survey.sort, width);
         }
@@ -99,6 +101,7 @@ fn show(out: &mut Out, survey: &Survey, common: &Common) -> anyhow::Result<()> {
     if hides_columns {
         out.line("the terminal is too narrow for all columns; --sort shows one, and --json all")?;
     }
+    out.lines(holders::advice(survey, common))?;
     out.lines(advice(survey, common))
 }
 

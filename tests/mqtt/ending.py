@@ -1,5 +1,6 @@
 """Checks of the commands that show and end stored sessions."""
 
+import asyncio
 import json
 
 from brokers import same
@@ -67,4 +68,48 @@ async def ending_sessions(fabric):
     require(not await is_present(plant, "far"), "the session at the site is still there")
 
 
-ALL = [ending_sessions]
+async def largest_holder(fabric):
+    """sessions, status and the page name the client that fills the queues, and its end frees them"""
+    hub = fabric.hub
+    greedy = await hub.device(5, "\x1b[2J<b>", "held/press", **PERSISTENT)
+    await greedy.subscribe("camera", 1)
+    await greedy.leave()
+    writer = await hub.device(5, agent="held/app")
+    for _ in range(60):
+        same(await writer.publish(Message("camera", bytes(5000), 1)), 0, "the answer")
+
+    holders = json.loads(await fabric.plant.as_agent("held/admin", "sessions", "--json"))["holders"]
+    same({holder["tenant"] for holder in holders}, {"held"}, "the tenants that an administrator sees")
+    first = holders[0]
+    require((first["name"], first["node"]) == ("site/press", hub.name) and first["percent"] >= 90 and first["dropped"] > 0, first)
+    await fails("administrators and superusers", hub.as_agent("held/press", "sessions"))
+    command = "glocal disconnect --stored held/site/press --all"
+    printed = await hub.command("sessions", "--tenant", "held", "--sort", "backlog")
+    require(command in printed and "\x1b" not in printed, printed)
+    require(command in await hub.command("status"), "the status has no next step")
+    require(command not in await hub.command("status", "--tenant", "acme"), "the status of another tenant names the client")
+
+    secret = (await ask_page(hub, "POST /page/secret", json.loads(await hub.command("page", "--json"))["url"].split("key=")[1]))["secret"]
+
+    async def page_names_it():
+        state = await ask_page(hub, "GET /page/state?table=devices&sort=backlog&rows=1&find=held", secret)
+        is_problem = any(command in problem["cause"] for problem in state["attention"]["problems"])
+        return is_problem and state["table"]["holders"]["rows"][0]["name"] == "site/press"
+
+    async def is_solved():
+        return command not in await hub.command("status")
+
+    await until("the page names the client", page_names_it)
+    await hub.command(*PRESS, "--all")
+    await until("the status has no problem", is_solved)
+
+
+async def ask_page(broker, request, secret):
+    reader, writer = await asyncio.open_connection(*broker.config["ops_listen"].split(":"))
+    writer.write(f"{request} HTTP/1.0\r\nHost: localhost\r\nAuthorization: Bearer {secret}\r\n\r\n".encode())
+    _, body = (await reader.read()).split(b"\r\n\r\n", 1)
+    writer.close()
+    return json.loads(body)
+
+
+ALL = [ending_sessions, largest_holder]

@@ -31,6 +31,11 @@ impl Own {
         row.tenant == self.tenant && row.agent == self.agent
     }
 
+    /// Returns true if the asker has this name.
+    pub(super) fn is_named(&self, tenant: &str, agent: &str) -> bool {
+        self.tenant == tenant && self.agent.as_deref() == Some(agent)
+    }
+
     fn is_session(&self, row: &Row) -> bool {
         row.nodes.contains(&self.node) && row.session.as_ref().is_some_and(|session| session.id == self.session)
     }
@@ -58,7 +63,7 @@ fn figure(row: &Row, sort: Sort) -> u64 {
 }
 
 /// Returns the smallest figure that can trouble others. `docs/ON-CALL.md` lists them.
-const fn notable(sort: Sort) -> u64 {
+pub(super) const fn notable(sort: Sort) -> u64 {
     match sort {
         Sort::Messages | Sort::Received => 20,
         Sort::Bytes | Sort::Backlog => 64 << 10,

@@ -2,6 +2,8 @@
 //!
 //! A broker sorts and cuts its lists before it makes any text, so a report costs little more than one pass over the samples.
 
+mod holders;
+
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -15,6 +17,7 @@ use glocal_core::queue::session::{SessionHandle, Subscription};
 use glocal_core::time::Time;
 use serde::{Deserialize, Serialize};
 
+pub use self::holders::{Holder, NOTABLE_PERCENT, StoreUsage, is_client};
 use super::agent_name;
 use crate::shared::Shared;
 pub use crate::shared::devices::split_session_key;
@@ -113,7 +116,7 @@ impl Default for Query {
     }
 }
 
-/// The first rows of four lists.
+/// The first rows of some lists.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {
@@ -128,6 +131,12 @@ pub struct Report {
     /// MQTT sessions in the stores.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub stored: Vec<Stored>,
+    /// Names that hold most in these stores.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub holders: Vec<Holder>,
+    /// The stores that are nearest to a limit.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stores: Vec<StoreUsage>,
 }
 
 /// Lengths of the lists before they were cut.
@@ -220,11 +229,17 @@ pub struct Stored {
 }
 
 impl Report {
-    /// Sorts the stored sessions by their drops or their backlogs, and cuts the list. Among equals, other stores come first.
+    /// Sorts and cuts the lists about stores. Sessions are sorted by their drops or their backlogs, and among equals other stores
+    /// come first.
     pub fn cut_stored(&mut self, query: Query) {
         let size = |row: &Stored| if query.sort == Sort::Drops { row.dropped } else { row.backlog_bytes };
         self.stored.sort_by_key(|row| (Reverse(size(row)), row.peer.is_none()));
-        self.stored.truncate(query.limit.min(USAGE_ROWS_MAX));
+        self.holders.sort_by_key(Holder::rank);
+        self.stores.sort_by_key(StoreUsage::rank);
+        let limit = query.limit.min(USAGE_ROWS_MAX);
+        self.stored.truncate(limit);
+        self.holders.truncate(limit);
+        self.stores.truncate(limit);
     }
 
     /// Returns the report of this broker, without the sessions' filters. Sessions that have ended since their sample are left out.
@@ -244,7 +259,7 @@ impl Report {
             tenants: tenants.into_iter().map(|line| Row { agent: None, ..sum(line) }).collect(),
             agents: agents.into_iter().map(sum).collect(),
             sessions: sessions.into_iter().filter_map(session).collect(),
-            stored: Vec::new(),
+            ..Self::default()
         }
     }
 
@@ -258,6 +273,8 @@ impl Report {
             all.counts.sessions = all.counts.sessions.saturating_add(report.counts.sessions);
             all.counts.stored = all.counts.stored.saturating_add(report.counts.stored);
             all.stored.extend(report.stored);
+            all.holders.extend(report.holders);
+            all.stores.extend(report.stores);
             all.tenants.extend(report.tenants);
             all.agents.extend(report.agents);
             all.sessions.extend(report.sessions);

@@ -39,6 +39,7 @@ pub fn lines(status: &Status) -> Vec<Problem> {
     let damage = "the store has met damaged rows since the broker's start; run 'glocal stream check'";
     found.alarm(Kind::Store, status.damaged_rows.map(|_| damage));
     found.alarm(Kind::Queue, status.dropping_queues.iter().take(LINES_SHOWN));
+    found.warn(Kind::Clients, status.session_shortages.iter().take(LINES_SHOWN));
     found.warn(Kind::Copy, stopped_copies(status.waiting_copies.as_deref().unwrap_or_default()));
     found.warn(Kind::System, &status.system_advice);
     found.warn(Kind::Clients, status.device_advice.iter().take(LINES_SHOWN));

@@ -1,50 +1,35 @@
 //! Detects which queues of MQTT messages for a tenant's stores at other brokers have dropped acknowledged ones recently, for
-//! `glocal status`. A store itself only keeps each queue's total of drops.
-
-use std::collections::BTreeMap;
+//! `glocal status`.
 
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::PAGE_HISTORY_MS;
 use glocal_core::name::SiteName;
 use glocal_core::time::Time;
 use glocal_stream::keeper::{Receiver, SessionsReport};
-use parking_lot::Mutex;
 
-/// The queues of the last survey, by tenant and by the name of the other store.
+use super::recent::{Count, Recent};
+
+/// The losses of each queue, by the name of the other store.
 #[derive(Debug, Default)]
-pub struct Dropping(Mutex<BTreeMap<(TenantKey, String), Seen>>);
-
-#[derive(Clone, Copy, Debug)]
-struct Seen {
-    dropped: u64,
-    /// Time at which this count was seen to grow.
-    grown: Option<Time>,
-}
+pub struct Dropping(Recent);
 
 impl Dropping {
     /// Takes a survey. Returns the tenant, the other store and the count of each queue that has lately dropped messages.
     pub(crate) fn review(&self, survey: &[(TenantKey, SessionsReport)], now: Time) -> Vec<(TenantKey, String, u64)> {
-        let mut all = self.0.lock();
-        let before = std::mem::take(&mut *all);
-        for (tenant, queue) in survey.iter().flat_map(|(tenant, of)| of.peers.iter().map(|queue| (*tenant, queue))) {
-            let Receiver::Store(site) = &queue.receiver else { continue };
-            let key = (tenant, SiteName::store_name(site.as_ref()).to_owned());
-            let grown = match before.get(&key) {
-                Some(seen) if queue.lost <= seen.dropped => seen.grown,
-                Some(_) => Some(now),
-                // The count may be old. An empty queue has caught up since.
-                None => (queue.lost > 0 && queue.backlog > 0).then_some(now),
-            };
-            all.insert(key, Seen { dropped: queue.lost, grown });
-        }
-        let is_recent = |seen: &Seen| seen.grown.is_some_and(|grown| now < grown.plus_millis(PAGE_HISTORY_MS));
-        let recent = all.iter().filter(|(_, seen)| is_recent(seen));
-        recent.map(|((tenant, store), seen)| (*tenant, store.clone(), seen.dropped)).collect()
+        let queues = survey.iter().flat_map(|(tenant, of)| of.peers.iter().map(|queue| (*tenant, queue)));
+        let counts = queues.filter_map(|(tenant, queue)| {
+            let Receiver::Store(site) = &queue.receiver else { return None };
+            // An empty queue has caught up since its losses.
+            let may_be_new = queue.backlog > 0;
+            Some(Count { tenant, name: SiteName::store_name(site.as_ref()), value: queue.lost, may_be_new })
+        });
+        let recent = self.0.review(counts, now);
+        recent.into_iter().map(|count| (count.tenant, count.name.to_owned(), count.value)).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use glocal_core::limits::PAGE_HISTORY_MS;
     use glocal_stream::keeper::SessionReport;
 
     use super::*;

@@ -104,13 +104,14 @@ fn refuse(context: &Context, tenant: &Tenant, inquiry: &Inquiry) -> Refusal {
 fn fitted(mut report: Report, bytes_max: usize) -> Bytes {
     loop {
         let payload = serde_json::to_vec(&report).unwrap_or_default();
-        let rows = report.sessions.len().max(report.agents.len()).max(report.stored.len());
+        let rows = report.sessions.len().max(report.agents.len()).max(report.stored.len()).max(report.holders.len());
         if payload.len() <= bytes_max || rows <= 1 {
             return payload.into();
         }
         report.sessions.truncate(rows / 2);
         report.agents.truncate(rows / 2);
         report.stored.truncate(rows / 2);
+        report.holders.truncate(rows / 2);
     }
 }
 
@@ -130,13 +131,14 @@ async fn send(context: &Context, tenant: &Tenant, port: &mut Port, answer: Respo
 
 #[cfg(test)]
 mod tests {
-    use glocal_engine::inquiry::usage::Stored;
+    use glocal_engine::inquiry::usage::{Holder, Stored};
 
     use super::*;
 
     #[test]
     fn a_long_list_of_stored_sessions_is_cut_to_the_size_of_a_message() {
-        let report = Report { stored: vec![Stored::default(); 100], ..Report::default() };
+        let report =
+            Report { stored: vec![Stored::default(); 100], holders: vec![Holder::default(); 200], ..Report::default() };
         let payload = fitted(report, 1024);
         let report: Report = serde_json::from_slice(&payload).unwrap();
         assert!(payload.len() <= 1024 && !report.stored.is_empty());

@@ -8,8 +8,8 @@ use glocal_core::mqtt::stored::StoreState;
 use glocal_core::name::SiteName;
 use glocal_core::tenant::Tenant;
 use glocal_engine::inquiry::stored::{Ended, Selection};
-use glocal_engine::inquiry::usage::{Query, Report, Stored, split_session_key};
-use glocal_stream::keeper::{Receiver, SessionReport};
+use glocal_engine::inquiry::usage::{Holder, Query, Report, StoreUsage, Stored, split_session_key};
+use glocal_stream::keeper::{HolderReport, Receiver, SessionReport, SessionsReport};
 
 use super::Job;
 
@@ -36,6 +36,9 @@ impl Job<'_> {
             report
                 .stored
                 .extend(sessions.map(|session| Stored { node: node.clone(), ..row(tenant.id().as_str(), session) }));
+            let holders = found.holders.iter().map(|one| holder(tenant.id().as_str(), one));
+            report.holders.extend(holders.map(|holder| Holder { node: node.clone(), ..holder }));
+            report.stores.push(store_usage(tenant.id().as_str(), &node, &found));
             report.cut_stored(query);
         }
     }
@@ -85,5 +88,35 @@ pub(crate) fn row(tenant: &str, session: &SessionReport) -> Stored {
             Stored { agent: agent.map(str::to_owned), uid, client_id: Some(client_id.to_owned()), ..row }
         }
         Receiver::Store(site) => Stored { peer: Some(SiteName::store_name(site.as_ref()).to_owned()), ..row },
+    }
+}
+
+/// Returns the row of a holder, without its broker.
+pub(crate) fn holder(tenant: &str, holder: &HolderReport) -> Holder {
+    Holder {
+        tenant: tenant.to_owned(),
+        node: String::new(),
+        name: holder.name.to_string(),
+        percent: holder.percent,
+        sessions: holder.sessions,
+        filters: holder.filters,
+        memory_bytes: holder.memory_bytes,
+        queued_bytes: holder.queued_bytes,
+        retained_bytes: holder.retained_bytes,
+        dropped: holder.dropped,
+        refused: holder.refused,
+    }
+}
+
+fn store_usage(tenant: &str, node: &str, store: &SessionsReport) -> StoreUsage {
+    StoreUsage {
+        tenant: tenant.to_owned(),
+        node: node.to_owned(),
+        memory_bytes: store.memory_bytes,
+        memory_bytes_max: store.memory_bytes_max,
+        queued_bytes: store.bytes,
+        queued_bytes_max: store.bytes_max,
+        retained_bytes: store.retained_bytes,
+        retained_bytes_max: store.retained_bytes_max,
     }
 }

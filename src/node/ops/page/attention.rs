@@ -4,6 +4,7 @@
 //! other cause.
 
 mod brokers;
+mod devices;
 mod fabric;
 mod sites;
 mod storage;
@@ -77,6 +78,7 @@ impl Attention {
         fabric::find(&inputs, reached, &mut attention);
         brokers::find(&inputs, &mut attention);
         storage::find(&inputs, &mut attention);
+        devices::find(&inputs, &mut attention);
         sites::find(&inputs, &mut attention);
         traffic::find(&inputs, &mut attention);
         attention.problems.sort_by_key(|problem| problem.level);

@@ -19,6 +19,7 @@ use crate::control_queue::KnownEdge;
 use crate::ops::outlook::outlook;
 use crate::ops::protocol::status::Outlook;
 use crate::streams::HomeRefusal;
+use crate::streams::shortages::Shortage;
 
 /// Holder of the samples. Its lock also lets only one answer be made at a time.
 #[derive(Debug, Default)]
@@ -37,6 +38,8 @@ pub(super) struct Samples {
     pub(super) own_edges: OwnEdges,
     pub(super) edges: Vec<KnownEdge>,
     pub(super) survey: Survey,
+    /// Problems of the stores of MQTT sessions in that survey.
+    pub(super) shortages: Vec<Shortage>,
     /// True if the home has not answered, so that the survey is an older one.
     pub(super) is_home_silent: bool,
     /// A line for each tenant whose streams are not available.
@@ -120,6 +123,7 @@ impl Samples {
         self.traffics.retain(|key, _| tenants.by_id(name(&tenants, *key)).is_some_and(|tenant| tenant.key() == *key));
         self.own_edges = edges::sample(context, &self.own_edges, &self.traffics, seconds);
         self.note_counters(context, now);
+        self.shortages = context.streams.shortages.review(&self.survey.mqtt, now);
         self.draw(&tenants, context.counters.sessions.value(), now);
 
         let consumers = self.survey.tenants.iter().map(|(_, storage)| storage.consumers).sum::<u64>();

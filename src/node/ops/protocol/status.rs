@@ -60,6 +60,9 @@ pub struct Status {
     /// A line for each queue of MQTT messages for another store that has lately dropped some.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dropping_queues: Vec<String>,
+    /// A line for each limit of stored MQTT sessions that is nearly used up, and for a client that was lately refused room.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub session_shortages: Vec<String>,
     /// The last backup. Absent in a report for one tenant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<LastBackup>,

@@ -24,6 +24,7 @@ use crate::ops::protocol::status::{
 };
 use crate::os::last_backup::LastBackup;
 use crate::reload::awaited;
+use crate::streams::shortages::Shortage;
 use crate::trust::unix_now;
 
 /// Time for which a report waits for the task of the home. It is well below the deadline of the request.
@@ -67,6 +68,7 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
         left_streams: context.streams.left.warnings(&trust, only),
         damaged_rows: survey.as_ref().map(|survey| survey.damaged).filter(|rows| *rows > 0 && one.is_none()),
         dropping_queues: survey.as_ref().map(|survey| dropping_queues(context, survey, only)).unwrap_or_default(),
+        session_shortages: survey.as_ref().map(|survey| session_shortages(context, survey, only)).unwrap_or_default(),
         waiting_copies: survey.map(|survey| waiting_copies(context, survey, only)),
         backup: one.is_none().then(|| LastBackup::read(&context.config().state_dir, unix_now())),
         brokers: if one.is_none() { context.controller.brokers.list(context.clock.now()) } else { Vec::new() },
@@ -132,6 +134,16 @@ fn dropping_queues(context: &Context, survey: &Survey, only: Option<&TenantId>) 
         ))
     };
     context.ops.dropping.review(&survey.mqtt, context.clock.now()).into_iter().filter_map(line).collect()
+}
+
+fn session_shortages(context: &Context, survey: &Survey, only: Option<&TenantId>) -> Vec<String> {
+    let tenants = context.shared.tenants();
+    let line = |shortage: Shortage| {
+        let tenant = tenants.by_key(shortage.tenant)?.id();
+        let is_shown = only.is_none_or(|only| only == tenant);
+        is_shown.then(|| format!("{}; {}", shortage.title(tenant.as_str()), shortage.remedy(tenant.as_str())))
+    };
+    context.streams.shortages.review(&survey.mqtt, context.clock.now()).into_iter().filter_map(line).collect()
 }
 
 fn waiting_copies(context: &Context, survey: Survey, only: Option<&TenantId>) -> Vec<WaitingCopy> {

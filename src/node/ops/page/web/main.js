@@ -6,9 +6,9 @@ import { chartCard } from "./chart.js";
 import { byId, html, show } from "./dom.js";
 import { clock, duration } from "./format.js";
 import { mapCard } from "./map.js";
-import { LENGTHS, tableOf } from "./table.js";
+import { LENGTHS, tableCard, tableOf } from "./table.js";
 import { way } from "./trace.js";
-import { CHART_TITLES, VIEWS } from "./views.js";
+import { CHART_TITLES, HOLDER_COLUMNS, VIEWS } from "./views.js";
 
 const RETRY_MS = 2000;
 /** Pause in typing after which the broker searches. */
@@ -104,6 +104,7 @@ function render() {
     view === VIEWS[0] && figures(state.broker),
     charts.length > 0 && html("div", { class: columns > 1 ? "charts across" : "charts" }, ...charts),
     state.map && mapCard(state.map, state.broker.node, choice.find, width - CARD_FRAME),
+    state.table?.holders ? tableCard("holders", "Clients that hold most", state.table.holders, HOLDER_COLUMNS) : null,
   );
 
   byId("trace").hidden = view.name !== "trace";

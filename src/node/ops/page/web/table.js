@@ -25,19 +25,37 @@ const SHORT_TEXT = 14;
  * @param {string} things
  */
 export function tableOf(table, columns, choice, things) {
-  const head = html("thead", {}, html("tr", {}, ...columns.map((column) => header(column, choice))));
-  const rows = table.rows.map((row) => html("tr", {}, ...columns.map((column) => cell(column, row[column.key]))));
-
   let summary = `${count(table.rows.length)} of ${count(table.found)} ${things}`;
   if (table.found === 0) summary = `No ${things}`;
   if (choice.find !== "") summary += ` that match, of ${count(table.total)} in all`;
   if (table.omitted > 0) summary += `. ${count(table.omitted)} ${things === "streams" ? "smaller" : "less urgent"} ones are not listed`;
   const longer = LENGTHS.find((length) => length > choice.rows);
   const more = table.found > table.rows.length && longer !== undefined && html("button", { type: "button", "data-rows": longer }, "Show more");
-  return [
-    html("div", { class: "scroll" }, html("table", {}, head, html("tbody", {}, ...rows))),
-    html("p", { class: "summary quiet" }, html("span", {}, summary), more),
-  ];
+  return [grid(table, columns, choice), html("p", { class: "summary quiet" }, html("span", {}, summary), more)];
+}
+
+/**
+ * Returns a card with a table whose order and length are fixed, unless it has no rows.
+ * @param {string} id
+ * @param {string} title
+ * @param {Table} table
+ * @param {Column[]} columns
+ */
+export function tableCard(id, title, table, columns) {
+  const heading = html("div", { class: "heading" }, html("h2", {}, title));
+  const choice = { find: "", sort: "", reverse: false, rows: 0 };
+  return table.rows.length > 0 && html("section", { id, class: "card" }, heading, grid(table, columns, choice));
+}
+
+/**
+ * @param {Table} table
+ * @param {Column[]} columns
+ * @param {Choice} choice
+ */
+function grid(table, columns, choice) {
+  const head = html("thead", {}, html("tr", {}, ...columns.map((column) => header(column, choice))));
+  const rows = table.rows.map((row) => html("tr", {}, ...columns.map((column) => cell(column, row[column.key]))));
+  return html("div", { class: "scroll" }, html("table", {}, head, html("tbody", {}, ...rows)));
 }
 
 /**

@@ -80,6 +80,8 @@ interface Table {
   found: number;
   omitted: number;
   rows: Row[];
+  /** Only the table of devices has these. */
+  holders?: Table;
 }
 
 /** Search, order and length of a table. */

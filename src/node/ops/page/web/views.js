@@ -47,6 +47,20 @@ const code = (text) => html("code", {}, text);
 /** @param {number} value */
 const isAny = (value) => value > 0;
 
+/** Columns of the clients that hold most in the stores of MQTT sessions. @type {import("./table.js").Column[]} */
+export const HOLDER_COLUMNS = [
+  { key: "tenant", title: "Tenant", text: sessionsOf },
+  { key: "name", title: "Client or @store" },
+  { key: "percent", title: "Of a limit", number: (/** @type {number} */ value) => percent(value / 100) },
+  { key: "sessions", title: "Sessions", number: count },
+  { key: "filters", title: "Subs", number: count },
+  { key: "memory", title: "Memory", number: bytes },
+  { key: "queued", title: "Queued", number: bytes },
+  { key: "retained", title: "Retained", number: bytes },
+  { key: "dropped", title: "Dropped", number: count, isBad: isAny },
+  { key: "refused", title: "Refused", number: count, isBad: isAny },
+].map((column) => ({ ...column, isFixed: true }));
+
 /** @type {View[]} */
 export const VIEWS = [
   { name: "overview", title: "Overview", charts: ["tenants", "sessions", "queues"], hasMap: true },
