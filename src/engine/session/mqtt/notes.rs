@@ -24,10 +24,15 @@ impl State {
         if self.answers.expire(now) {
             self.count_not_retained(1);
         }
+        self.follow_disconnect();
+        self.write_answers(effects)
+    }
+
+    /// Ends the session if an operator or an administrator has asked for that.
+    pub(super) fn follow_disconnect(&mut self) {
         if self.handle().is_disconnected() {
             self.discard(MqttEnd::refused(Code::AdministrativeAction, Deny::Disconnected.template()));
         }
-        self.write_answers(effects)
     }
 
     /// Appends the answers that are due. Returns the reason to end the connection, if there is one.

@@ -222,7 +222,11 @@ impl State {
                 self.store.is_persistent = false;
                 self.give_store_up(effects);
             }
-            Event::Detached => self.detach("the store of sessions has begun again: connect again", now, effects),
+            Event::Detached => {
+                // The client learns the first reason, and an operator may have ended the stored session.
+                self.follow_disconnect();
+                self.detach("the store of sessions has begun again: connect again", now, effects);
+            }
             Event::Subscribed(refused) => {
                 attached.changes = attached.changes.saturating_sub(1);
                 self.on_registered(&refused, effects);
