@@ -19,7 +19,7 @@ fn outage(
 ) -> (Devices, BTreeMap<Key, Bytes>, [usize; 2]) {
     let mut devices = devices();
     let backup = before(&mut devices);
-    devices.pass(2000);
+    devices.pass(10_000);
     let backup = backup.unwrap_or_else(|| devices.backup(HOME));
     let machine = devices.add_subscriber("machine", PLANT, "orders", 1);
     let office = devices.add("office", MILL);
@@ -34,7 +34,8 @@ const BACKUPS: [fn(&mut Devices) -> Option<BTreeMap<Key, Bytes>>; 4] = [
     |_| None,
     |_| Some(BTreeMap::new()),
     |devices| {
-        devices.add_subscriber("archive", HOME, "orders", 1);
+        // With the same name, not even the payer of the filter changes for the mill.
+        devices.add_subscriber("machine", HOME, "orders", 1);
         None
     },
     |devices| {
@@ -49,17 +50,15 @@ const BACKUPS: [fn(&mut Devices) -> Option<BTreeMap<Key, Bytes>>; 4] = [
 #[test]
 fn a_restored_home_passes_on_the_messages_for_filters_that_it_has_lost() {
     for (case, before) in BACKUPS.into_iter().enumerate() {
-        // Lost messages let a batch overtake the request that shows the restore.
-        for loses_every in [0, 3, 4, 5, 7] {
-            let (mut devices, backup, [machine, _]) = outage(before);
-            devices.stores.loses_every = loses_every;
-            devices.stores.cut = None;
-            devices.restore(HOME, &backup);
-            devices.pass(1000);
-            devices.stores.loses_every = 0;
-            devices.pass(MQTT_PEER_IDLE_MS_MAX);
-            assert_eq!(devices.words(machine), ORDERS, "backup {case}, one of {loses_every} lost");
-        }
+        let (mut devices, backup, [machine, _]) = outage(before);
+        // The batches overtake the requests that show the restore.
+        devices.stores.loses = |from, answer| from != HOME && matches!(answer.target, Target::Store { .. });
+        devices.stores.cut = None;
+        devices.restore(HOME, &backup);
+        devices.pass(1000);
+        devices.stores.loses = |_, _| false;
+        devices.pass(MQTT_PEER_IDLE_MS_MAX);
+        assert_eq!(devices.words(machine), ORDERS, "backup {case}");
     }
 }
 
@@ -193,11 +192,11 @@ fn the_later_value_wins_whichever_site_returns_first() {
 #[test]
 fn a_value_that_a_restored_home_has_confirmed_without_a_receipt_is_returned() {
     let (mut devices, viewers, writers, backups) = viewed();
-    // The third message is the receipt, after the batch and its confirmation.
-    devices.stores.loses_every = devices.stores.carried + 3;
+    // The home's requests confirm the write, but its batches with the receipt are lost.
+    devices.stores.loses = |from, answer| from == HOME && matches!(answer.target, Target::Requester { .. });
     devices.retain(writers[PLANT], "state", "new");
-    devices.stores.cut = Some(MILL);
+    devices.pass(100);
+    devices.stores.loses = |_, _| false;
     devices.restore(HOME, &backups[HOME]);
-    devices.stores.loses_every = 0;
     assert_agreed(&mut devices, viewers, "new");
 }

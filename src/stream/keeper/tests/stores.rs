@@ -104,6 +104,8 @@ pub(super) struct Stores {
     pub(super) cut: Option<usize>,
     /// Every so many messages between stores, one is lost. 0 loses none.
     pub(super) loses_every: u64,
+    /// Returns true for further messages that are lost, by their sender.
+    pub(super) loses: fn(usize, &Answer) -> bool,
     /// Number of messages between stores so far.
     pub(super) carried: u64,
     /// Size of their payloads in bytes.
@@ -137,6 +139,7 @@ impl Stores {
             sites: vec![],
             cut: None,
             loses_every: 0,
+            loses: |_, _| false,
             carried: 0,
             carried_bytes: 0,
             thin: None,
@@ -189,7 +192,7 @@ impl Stores {
                 continue;
             }
             let is_cut = from != to && self.cut.is_some_and(|cut| cut == from || cut == to);
-            if !is_cut && !self.carried.is_multiple_of(self.loses_every) {
+            if !is_cut && !(self.loses)(from, &answer) && !self.carried.is_multiple_of(self.loses_every) {
                 queue.extend(self.arrive(from, to, answer).into_iter().map(|answer| (to, answer)));
             }
         }
