@@ -95,6 +95,18 @@ async def many_filters(fabric):
         same((await (await hub.resume("id9", f"acme/{name}")).next()).payload, b"order", "the order")
 
 
+@case(Plan(tenant=f"memory_bytes = {8 * MIB}"))
+async def open_connections(fabric):
+    """one name with all the connections that it gets leaves room for those of others"""
+    greedy = Greedy()
+    for number in range(200):
+        async with greedy.connected(fabric.hub, f"idle{number}") as device:
+            greedy.lingering.append(device)
+    for number in range(1, 6):
+        device = await fabric.hub.device(5, "main", f"acme/press-{number}", **LASTING)
+        same(await device.subscribe(f"dev/press-{number}/orders", 1), 1, "the answer to a neighbour's filter")
+
+
 @case(Plan(tenant=f"bytes_per_s = {100 * KIB}"))
 async def subscribing_again(fabric):
     """a device that subscribes to its retained value of 500 kB again and again gets it at the tenant's rate"""
@@ -234,6 +246,7 @@ ALL = [
     deletions_in_a_cut,
     retained_by_other_protocols,
     many_filters,
+    open_connections,
     subscribing_again,
     past_filters,
     flood_of_a_server,

@@ -153,11 +153,16 @@ class Fabric(brokers.Fabric):
         await until(f"a message of {source.name} reaches {target.name}", has_crossed)
         await asyncio.gather(reader.leave(), writer.leave())
 
-        async def are_queues_empty():
-            return not any([await store.count("mqtt_peer_lag") for store in self.stores])
+        # The probe may have passed the queues as a live copy. Long ones take as long as they need, if they shrink.
+        while lag := await self.lag():
 
-        # The probe may have passed them as a live copy.
-        await until("the queues between the stores are empty", are_queues_empty)
+            async def has_shrunk(lag=lag):
+                return await self.lag() < lag
+
+            await until(f"the queues between the stores have less than {lag} entries", has_shrunk)
+
+    async def lag(self):
+        return sum([int(await store.count("mqtt_peer_lag")) for store in self.stores])
 
 
 async def audit_variables():
