@@ -90,7 +90,7 @@ pub const NODE_ID_BYTES_MAX: usize = 2 * LABEL_BYTES_MAX + 1;
 pub const HOST_BYTES_MAX: usize = 253;
 /// Longest role name in a welcome, in bytes.
 pub const ROLE_BYTES_MAX: usize = 16;
-/// Longest uid of a principal, in bytes: 16 hex digits today.
+/// Longest uid of a principal, in bytes: 16 hex digits, and between brokers also the facts that a revocation needs.
 pub const UID_BYTES_MAX: usize = 64;
 /// Longest prefix of reply subjects in a welcome, in bytes: `_INBOX.<region>.<agent>.` and a reserve.
 pub const INBOX_PREFIX_BYTES_MAX: usize = 256;

@@ -5,15 +5,18 @@
 //! any name that a client gives itself.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use crate::limits::ENDING_SECONDS_MAX;
 use crate::name::{Label, NodeId, TenantId};
 use crate::text::{Hex, hex};
 use crate::time::UnixTime;
 
+mod announced;
 mod credential;
 mod leaf;
 
+pub use announced::plain_uid;
 pub use credential::Credential;
 #[cfg(test)]
 pub(crate) use leaf::tests::some_certificate;
@@ -22,6 +25,19 @@ pub use leaf::{CertificateFacts, LeafName, certificate_facts, leaf_name, put_lea
 /// SHA-256 of a DER SubjectPublicKeyInfo. Bundles identify issuers and keys by it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyId(pub [u8; 32]);
+
+impl KeyId {
+    /// Returns the ids for which this one stands. One that ends in zeros is only the beginning of an id, as brokers announce it.
+    #[must_use]
+    pub(crate) fn candidates(self) -> RangeInclusive<Self> {
+        let mut last = self;
+        let (_, rest) = last.0.split_at_mut(announced::ISSUER_BYTES);
+        if rest.iter().all(|byte| *byte == 0) {
+            rest.fill(u8::MAX);
+        }
+        self..=last
+    }
+}
 
 /// SHA-256 of a whole DER certificate.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

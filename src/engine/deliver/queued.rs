@@ -186,9 +186,7 @@ pub(crate) fn queue_arrived(shared: &Shared, message: &Message<'_>, found: &Matc
         count_unqueued(message, true);
         return Ok(Takers::None);
     }
-    let sender = message.sender.principal().ok().filter(|_| !message.sender.is_nameless());
-    let author = sender.map(|sender| Credential::encode(sender)).unwrap_or_default();
-    let encoded = copy_of(message, &author).encode().into();
+    let encoded = copy_of(message, message.sender.credential()).encode().into();
     let publish = Publish {
         message: encoded,
         here: Takers::Persistent,

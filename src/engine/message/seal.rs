@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 use crate::message::Message;
 
 /// Encoded seal or associated data. Usual ones need no allocation.
-pub(crate) type Short = SmallVec<[u8; 256]>;
+pub(crate) type Short = SmallVec<[u8; 512]>;
 
 /// Encrypts `text`, which is a copy of the message's headers and payload, and returns the seal. Returns `None` if the
 /// cryptographic library fails.

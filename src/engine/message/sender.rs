@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-use glocal_core::access::identity::Principal;
+use glocal_core::access::identity::{Credential, Principal, plain_uid};
 use glocal_core::deny::Deny;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::DELIVERED_SENDERS_MAX;
@@ -91,6 +91,8 @@ pub(crate) struct Sender {
     is_local: bool,
     /// Parsed from `info` at the first use.
     principal: OnceLock<Option<Arc<Principal>>>,
+    /// Encoded from `info` at the first use.
+    credential: OnceLock<Box<[u8]>>,
 }
 
 impl Sender {
@@ -102,15 +104,19 @@ impl Sender {
             tenant: principal.tenant().to_string(),
             region: principal.region().map(ToString::to_string),
             agent: principal.agent().map(ToString::to_string),
-            uid: principal.uid(),
+            uid: principal.announced_uid(),
         };
-        Arc::new(Self { origin: own, text: text(&info), info, is_local: true, principal: OnceLock::new() })
+        Self::new(own, info, true)
     }
 
     /// Creates the sender of a remote session from its announcement, with a handle of this node.
     pub(crate) fn remote(handle: u32, origin: BrokerIndex, info: AnnounceSender) -> Arc<Self> {
-        let info = AnnounceSender { handle, ..info };
-        Arc::new(Self { origin, text: text(&info), info, is_local: false, principal: OnceLock::new() })
+        Self::new(origin, AnnounceSender { handle, ..info }, false)
+    }
+
+    fn new(origin: BrokerIndex, info: AnnounceSender, is_local: bool) -> Arc<Self> {
+        let text = text(&info);
+        Arc::new(Self { origin, text, info, is_local, principal: OnceLock::new(), credential: OnceLock::new() })
     }
 
     /// Returns the principal that the announced names describe.
@@ -123,6 +129,19 @@ impl Sender {
         let make =
             || Some(Arc::new(Principal::announced(TenantId::parse(tenant).ok()?, label(region)?, label(agent)?)));
         self.principal.get_or_init(make).as_ref().ok_or(Deny::Unidentified)
+    }
+
+    /// Returns the sender's encoded [`Credential`]. It is empty for a nameless sender, and for malformed names.
+    pub(crate) fn credential(&self) -> &[u8] {
+        self.credential.get_or_init(|| {
+            let names = self.principal().ok().filter(|_| !self.is_nameless());
+            names.map(|names| Credential::encode_announced(names, &self.info.uid).into()).unwrap_or_default()
+        })
+    }
+
+    /// Returns the `uid` of log lines.
+    pub(crate) fn uid(&self) -> &str {
+        plain_uid(&self.info.uid)
     }
 
     /// Returns true if the sender has neither a name nor a certificate, like the sessions of a broker itself.

@@ -176,6 +176,6 @@ impl Caller {
         let principal = self.sender.principal().ok()?;
         let line =
             DenyLine { access, destination: name.as_bytes(), principal, reason }.within_limit(&self.tenant, now)?;
-        Some(format!("{line} (streams of '{}', uid {})", self.tenant.id(), Escaped(self.sender.info.uid.as_bytes())))
+        Some(format!("{line} (streams of '{}', uid {})", self.tenant.id(), Escaped(self.sender.uid().as_bytes())))
     }
 }

@@ -285,7 +285,7 @@ pub struct AnnounceSender {
     pub region: Option<String>,
     /// Agent name of the sender.
     pub agent: Option<String>,
-    /// First digits of the certificate's fingerprint.
+    /// First digits of the certificate's fingerprint, and since 0.8.0 its issuer, start and serial number.
     pub uid: String,
 }
 

@@ -99,7 +99,7 @@ impl RevocationIndex {
 
     /// Returns true if the leaf is revoked. A leaf without a region counts as one of every region.
     pub(super) fn covers(&self, leaf: &LeafName, issuer: KeyId) -> bool {
-        if self.serials.get(&issuer).is_some_and(|serials| serials.contains(leaf.serial.as_slice())) {
+        if self.serials.range(issuer.candidates()).any(|(_, serials)| serials.contains(leaf.serial.as_slice())) {
             return true;
         }
         let issued_before = |agent: &Option<Label>| {

@@ -267,6 +267,25 @@ fn serials_are_revoked_per_issuer() {
 }
 
 #[test]
+fn a_sender_of_another_broker_is_revoked_like_a_client_of_this_one() {
+    use crate::access::identity::{Credential, Fingerprint, Principal};
+
+    let by_date =
+        Revocation::IssuedBefore { region: label("ra"), agent: Some(label("y")), before: UnixTime(1_400_001) };
+    let revocations = vec![Revocation::Serial { issuer: CA_A, serial: vec![0x42] }, by_date];
+    let bundle = bundle_of(head(), Section { revocations, ..acme() }).unwrap();
+    for (agent, serial, issuer, is_revoked) in
+        [("x", 0x42, CA_A, true), ("x", 0x42, CA_B, false), ("x", 0x43, CA_A, false), ("y", 0x43, CA_A, true)]
+    {
+        let leaf = LeafName { serial: vec![serial], ..leaf("acme", Some("ra"), Some(agent)) };
+        let names = Principal::announced(leaf.tenant.clone(), leaf.region.clone(), leaf.agent.clone());
+        let uid = Principal::from_leaf(leaf, Role::Tenant, issuer, Fingerprint([1; 32])).announced_uid();
+        let author = Credential::decode(&Credential::encode_announced(&names, &uid), NOW).unwrap();
+        assert_eq!(bundle.revokes(&author.leaf, author.issuer), is_revoked, "{agent} {serial} {issuer}");
+    }
+}
+
+#[test]
 fn a_renewed_stolen_certificate_is_revoked_by_date() {
     let before = |region: &str, agent: Option<&str>, at| Revocation::IssuedBefore {
         region: label(region),

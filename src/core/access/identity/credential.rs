@@ -12,7 +12,7 @@ use crate::time::UnixTime;
 pub struct Credential {
     /// The certificate. Its end is not recorded.
     pub leaf: LeafName,
-    /// Key that has issued it, or zeros if only the client's own broker knows that.
+    /// Key that has issued it. For a client of another broker, zeros replace the part that this broker has not announced.
     pub issuer: KeyId,
 }
 
@@ -34,6 +34,12 @@ impl Credential {
             out.put_i64(not_before.0);
         }
         out
+    }
+
+    /// Returns the encoded credential of a sender, from the names and the `uid` that its broker has announced.
+    #[must_use]
+    pub fn encode_announced(names: &Principal, uid: &str) -> Vec<u8> {
+        Self::encode(&names.clone().with_announced(uid))
     }
 
     /// Reverses [`Self::encode`]. A certificate whose start is not known was issued before `used`, the time of its use.

@@ -46,7 +46,7 @@ impl Client {
         let Identity { shared, principal, id, remote } = identity;
         *id = self.session.id();
         self.session.reconnect_from(*remote);
-        if self.sender.info.uid != principal.uid() {
+        if self.sender.uid() != principal.uid() {
             self.sender = Sender::local(shared.numbers.sender(), shared.own, *id, principal);
             // Prepared copies have the old sender.
             while self.cache.clear(&mut Default::default()) {}

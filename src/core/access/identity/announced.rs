@@ -1,0 +1,116 @@
+//! Packs the facts by which a certificate can be revoked into the `uid` with which a broker announces a sender to other brokers.
+//!
+//! ```text
+//!   <16 hex digits of the fingerprint>.<base64url of: issuer [8] · start [5] · serial number>
+//! ```
+//!
+//! The `uid` is the one field that relays of every release pass on unchanged, and that a seal covers. It travels once for each lane, not
+//! with each message. It has room only for the beginning of the issuer's key id.
+
+use super::{KeyId, Principal};
+use crate::limits::{SERIAL_BYTES_MAX, UID_BYTES_MAX};
+use crate::time::UnixTime;
+
+/// Number of the first bytes of the issuer's key id that are announced.
+pub(super) const ISSUER_BYTES: usize = 8;
+/// Size of the certificate's start, in seconds since 1970 and big-endian.
+const START_BYTES: usize = 5;
+const SEPARATOR: char = '.';
+const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+
+const _: () = assert!(16 + 1 + (4 * (ISSUER_BYTES + START_BYTES + SERIAL_BYTES_MAX)).div_ceil(3) <= UID_BYTES_MAX);
+
+impl Principal {
+    /// Returns [`Self::uid`] with the facts of the certificate, if there is one.
+    #[must_use]
+    pub fn announced_uid(&self) -> String {
+        let mut uid = self.uid();
+        if let (Some(issuer), Some(start), Some(serial)) = (self.issuer, self.not_before, &self.serial) {
+            let start = start.0.clamp(0, (1 << (8 * START_BYTES)) - 1).to_be_bytes();
+            let issuer = issuer.0.into_iter().take(ISSUER_BYTES);
+            let start = start.into_iter().skip(size_of::<i64>() - START_BYTES);
+            let bytes = issuer.chain(start).chain(serial.iter().copied().take(SERIAL_BYTES_MAX));
+            let values = regroup(bytes, 8, 6);
+            uid.push(SEPARATOR);
+            uid.extend(values.into_iter().filter_map(|value| DIGITS.get(usize::from(value)).copied().map(char::from)));
+        }
+        uid
+    }
+
+    /// Returns the principal with the facts in an announced `uid`. It stays as it is if there are none, as from a broker of 0.7.0.
+    pub(super) fn with_announced(self, uid: &str) -> Self {
+        let Some((issuer, start, serial)) = read(uid) else { return self };
+        Self { issuer: Some(issuer), not_before: Some(start), serial: Some(serial), ..self }
+    }
+}
+
+/// Returns the part of an announced `uid` that [`Principal::uid`] has.
+#[must_use]
+pub fn plain_uid(announced: &str) -> &str {
+    announced.split_once(SEPARATOR).map_or(announced, |(plain, _)| plain)
+}
+
+fn read(uid: &str) -> Option<(KeyId, UnixTime, Box<[u8]>)> {
+    let (_, digits) = uid.split_once(SEPARATOR)?;
+    let value = |digit| u8::try_from(DIGITS.iter().position(|known| *known == digit)?).ok();
+    let values: Vec<u8> = digits.bytes().map(value).collect::<Option<_>>()?;
+    let mut bytes = regroup(values.into_iter(), 6, 8);
+    bytes.truncate(digits.len() * 6 / 8);
+
+    let (known, rest) = bytes.split_first_chunk::<ISSUER_BYTES>()?;
+    let (start, serial) = rest.split_first_chunk::<START_BYTES>()?;
+    let mut issuer = KeyId([0; 32]);
+    *issuer.0.first_chunk_mut()? = *known;
+    let start = start.iter().fold(0, |seconds, byte| seconds << 8 | i64::from(*byte));
+    Some((issuer, UnixTime(start), serial.into()))
+}
+
+/// Joins groups of `from` bits, and cuts them into groups of `to` bits. Zeros fill the last one.
+fn regroup(groups: impl Iterator<Item = u8>, from: u8, to: usize) -> Vec<u8> {
+    let bits: Vec<u8> = groups.flat_map(|group| (0..from).rev().map(move |place| group >> place & 1)).collect();
+    bits.chunks(to).map(|bits| bits.iter().fold(0, |group, bit| group << 1 | bit) << (to - bits.len())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::super::{Credential, Fingerprint, LeafName, Role};
+    use super::*;
+    use crate::name::TenantId;
+
+    fn principal(serial: Vec<u8>, start: i64) -> Principal {
+        let tenant = TenantId::parse("acme").unwrap();
+        let (not_before, not_after) = (UnixTime(start), UnixTime(i64::MAX));
+        let leaf = LeafName { tenant, region: None, agent: None, node: None, serial, not_before, not_after };
+        Principal::from_leaf(leaf, Role::Tenant, KeyId([0xfb; 32]), Fingerprint([8; 32]))
+    }
+
+    fn arrived(uid: &str) -> Credential {
+        let names = Principal::anonymous(TenantId::parse("acme").unwrap());
+        Credential::decode(&Credential::encode_announced(&names, uid), UnixTime(9)).unwrap()
+    }
+
+    #[test]
+    fn the_form_is_fixed_and_a_uid_without_facts_gives_none() {
+        let uid = principal(vec![0x42], 1_700_000_000).announced_uid();
+        assert_eq!((uid.as_str(), plain_uid(&uid)), ("0808080808080808.-_v7-_v7-_sAZVPxAEI", "0808080808080808"));
+        for uid in ["-", "0808080808080808", "08.", "08.AAAA", "08.-_v7-_v7-_sAZVPxAE!"] {
+            let Credential { leaf, issuer } = arrived(uid);
+            assert_eq!((leaf.serial, leaf.not_before, issuer), (vec![], UnixTime(9), KeyId([0; 32])), "{uid}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn the_facts_of_every_certificate_arrive(
+            serial in prop::collection::vec(any::<u8>(), 0..=SERIAL_BYTES_MAX),
+            start in 0..253_402_300_800_i64,
+        ) {
+            let uid = principal(serial.clone(), start).announced_uid();
+            let Credential { leaf, issuer } = arrived(&uid);
+            prop_assert!(uid.len() <= UID_BYTES_MAX && issuer.candidates().contains(&KeyId([0xfb; 32])));
+            prop_assert_eq!((leaf.serial, leaf.not_before), (serial, UnixTime(start)));
+        }
+    }
+}
