@@ -12,6 +12,7 @@ use bytes::{Buf as _, BufMut as _};
 use crate::hash::fnv1a;
 use crate::name::{Class, INBOX_TOKEN, Label, QueueGroup, RawFilter};
 
+pub mod expiry;
 pub mod message;
 pub mod stored;
 

@@ -11,6 +11,7 @@ use glocal_core::limits::{HEADERS_BYTES_MAX, MQTT_CONTROL_BYTES_MAX, RAW_BYTES_M
 mod decode;
 pub mod encode;
 mod error;
+mod fingerprint;
 pub mod headers;
 pub mod names;
 mod packet;

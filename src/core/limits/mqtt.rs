@@ -46,6 +46,9 @@ pub const MQTT_PAGE_EXPECTED_BYTES_MIN: usize = 1024;
 pub const MQTT_REPEAT_MS_MAX: u64 = 600_000;
 /// Memory for these publishes of one tenant, in bytes. Beyond it, a repeat is published like a new message.
 pub const MQTT_REPEATS_BYTES_MAX: usize = 1024 * 1024;
+/// Part of a message's age that is ignored when the rest of its life is rounded down to seconds, in milliseconds. Otherwise each step
+/// from one member of a share to another would cost a whole second.
+pub const MQTT_EXPIRY_SLACK_MS: u64 = 100;
 /// Number of a tenant's latest topics for a stream of the home that a site remembers, for its warning.
 pub const MQTT_FAR_TOPICS_MAX: usize = 16;
 /// Number of sites that `glocal stream create` asks whether they serve MQTT, for its warning.

@@ -34,6 +34,9 @@ pub const MQTT_TRANSIT_LATE_MS_MAX: u64 = 10_000;
 pub const MQTT_WINDOW_MESSAGES_MAX: usize = 1024;
 /// Size of these entries from which it gets no further one, in bytes.
 pub const MQTT_WINDOW_BYTES_MAX: u64 = 256 * 1024;
+/// Least number of packet ids that a queue skips before its first new delivery of QoS 2 after a start. It skips less than twice as many,
+/// so half of all ids lie between the new ones and the ones that it has skipped.
+pub const MQTT_SKIPPED_IDS_MIN: u64 = 8192;
 /// Maximum number of entries or receivers that a session store handles in one step.
 pub const MQTT_STEP_ITEMS_MAX: usize = 64;
 /// Cost after which a step queues a message for no further receiver.

@@ -163,6 +163,17 @@ pub struct Open {
     pub live_until: Time,
 }
 
+/// Packet id of a publish with QoS 2, and the facts that tell its repeat from a new message with the same id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OpenId {
+    /// Packet id.
+    pub id: u16,
+    /// Hash of the message's contents. It is never 0.
+    pub fingerprint: u64,
+    /// True if the client may have sent the message before.
+    pub is_duplicate: bool,
+}
+
 /// Contents of [`Request::Publish`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Publish {
@@ -174,8 +185,8 @@ pub struct Publish {
     pub elsewhere: Takers,
     /// Key of the publisher's session, if it speaks MQTT.
     pub key: Option<Arc<str>>,
-    /// Packet id, if the message has QoS 2 and the session is persistent. A message with the same id is a repeat until its release.
-    pub packet_id: Option<u16>,
+    /// Present if the message has QoS 2 and the session is persistent. The store knows its repeat until the release of the id.
+    pub packet_id: Option<OpenId>,
     /// True if it is a live copy from another broker.
     pub is_arrival: bool,
     /// Time of the request.
@@ -289,8 +300,10 @@ pub struct Delivery {
     pub wants_sender: bool,
     /// True if an earlier connection may have got it.
     pub is_repeat: bool,
-    /// Time that the message has spent in queues.
-    pub age_seconds: u32,
+    /// Time at which the store has made the event, which then waits for a commit.
+    pub made_at: Time,
+    /// Time that the message had spent in queues by then.
+    pub age_ms: u64,
     /// Subscription identifiers, four bytes each.
     pub ids: Bytes,
     /// An encoded [`Message`].

@@ -38,6 +38,7 @@ use crate::message::queued::Queued;
 use crate::message::{Full, Message, encoder};
 use crate::shared::Shared;
 use crate::shared::flows::LocalDelivery;
+use crate::shared::repeats::Done;
 
 mod awaited;
 mod choose;
@@ -87,8 +88,8 @@ pub(crate) struct Progress {
     is_at_home: bool,
     /// True if the home is out of reach, and its copy is not counted as lost yet.
     has_missed_home: bool,
-    /// True if the subscribers have the message from an earlier publish.
-    skips_subscribers: bool,
+    /// Receivers that have the message from an earlier publish.
+    earlier: Done,
     /// Receivers of a copy that the session store must still get, if there is one.
     unqueued: Option<Queued>,
     /// Receivers of the copy that it has got.
@@ -116,7 +117,7 @@ impl Progress {
             turn,
             is_at_home: false,
             has_missed_home: false,
-            skips_subscribers: false,
+            earlier: Done::default(),
             unqueued: None,
             queued: None,
             part: 0,
@@ -130,17 +131,21 @@ impl Progress {
         }
     }
 
-    /// Sets whether only the store gets a copy.
-    pub(crate) const fn skipping_subscribers(mut self, skips: bool) -> Self {
-        self.skips_subscribers = skips;
-        self.reached.wanted = skips;
+    /// Sets the receivers of a copy for the session store, and those that have the message from an `earlier` publish.
+    pub(crate) const fn planning(mut self, queued: Option<Queued>, earlier: Done) -> Self {
+        self.earlier = earlier;
+        self.reached.wanted = earlier.subscribers;
+        if earlier.queues {
+            self.local.takers = earlier.takers.here;
+        } else {
+            self.unqueued = queued;
+        }
         self
     }
 
-    /// Sets the receivers of a copy for the session store.
-    pub(crate) const fn queuing(mut self, queued: Option<Queued>) -> Self {
-        self.unqueued = queued;
-        self
+    /// Returns the sessions that get the message from session stores, by this publish or an earlier one.
+    fn takers(&self) -> Option<Queued> {
+        if self.earlier.queues { Some(self.earlier.takers) } else { self.queued }
     }
 
     /// Returns the receivers of the copy that the session store was given.
@@ -153,9 +158,9 @@ impl Progress {
         self.is_at_home
     }
 
-    /// Returns true if a target was given the message.
+    /// Returns true if a target was given the message, by this publish or an earlier one.
     pub(crate) const fn is_under_way(&self) -> bool {
-        self.local.pieces > 0 || self.part > 0 || self.is_at_home || self.queued.is_some()
+        self.local.pieces > 0 || self.part > 0 || self.is_at_home || self.queued.is_some() || self.earlier.is_any()
     }
 
     const fn begin_next_part(&mut self) {
@@ -207,18 +212,18 @@ pub(crate) fn publish(
     if progress.unqueued.is_some() {
         publish_to_sessions(publisher, message, progress, now, batch)?;
     }
-    let mark = progress.queued.and_then(|queued| queued.mark(publisher.session, message));
+    let mark = progress.takers().and_then(|takers| takers.mark(publisher.session));
     let marked = mark.map(|mark| marked(message.headers, mark));
     let headers = marked.as_deref().unwrap_or(message.headers);
 
     loop {
         let further = progress.part as u64;
         let part = Message { seq: message.seq + further, groups_only: further > 0, headers, ..*message };
-        if !progress.skips_subscribers {
+        if !progress.earlier.subscribers {
             publish_part(publisher, found, &part, progress, now, batch)?;
         }
 
-        let is_last = progress.skips_subscribers || found.groups.len() <= (progress.part + 1) * TARGET_GROUPS_MAX;
+        let is_last = progress.earlier.subscribers || found.groups.len() <= (progress.part + 1) * TARGET_GROUPS_MAX;
         if is_last {
             if let Some(home) = home.filter(|_| progress.has_missed_home) {
                 message.tenant.counters().class(home.class).dropped(DropReason::NoRoute, 1);
@@ -361,6 +366,7 @@ fn publish_to_sessions(
     batch: &mut Batch,
 ) -> Result<(), Full> {
     let (Some(entering), Some(queued)) = (publisher.entering, progress.unqueued) else { return Ok(()) };
+    let queued = queued.with_id(publisher.session, message);
     batch.work.add(WORK_KEPT);
     batch.work.add_bytes(message.payload.len());
     if queued.here == Takers::All {
@@ -376,7 +382,8 @@ fn publish_to_sessions(
         .queue(message, queued, ticket, now)
         .inspect_err(|_| ticket.into_iter().for_each(|ticket| commits.withdraw(ticket)))?;
     progress.reached.pending |= ticket.is_some();
-    progress.queued = progress.unqueued.take();
+    progress.unqueued = None;
+    progress.queued = Some(queued);
     progress.local.takers = queued.here;
     progress.reached.wanted |= queued.is_wanted();
     Ok(())

@@ -9,7 +9,7 @@ use glocal_core::access::identity::{Credential, Principal, Role};
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::HEADERS_BYTES_MAX;
 use glocal_core::mqtt::message::{self, Mark, Writer, mark_of};
-use glocal_core::mqtt::stored::{Interest, Publish, Request, StoreState, Takers};
+use glocal_core::mqtt::stored::{Interest, OpenId, Publish, Request, StoreState, Takers};
 use glocal_core::queue::session::{SessionHandle, Subscription};
 use glocal_core::table::Match;
 use glocal_core::time::Time;
@@ -41,7 +41,9 @@ pub(crate) struct MqttFacts<'m> {
     /// True if clean sessions here get the message from the store, too.
     pub(crate) is_for_all: bool,
     /// Packet id by which the store knows a repeat.
-    pub(crate) packet_id: Option<u16>,
+    pub(crate) packet_id: Option<OpenId>,
+    /// Present if an earlier attempt has sent the live copy: the sessions that have ignored it.
+    pub(crate) earlier_takers: Option<Queued>,
     /// See [`Publish::follows_since`].
     pub(crate) follows_since: Option<Time>,
 }
@@ -87,8 +89,7 @@ impl Entering<'_> {
 
     fn plan_at_store(&self, state: StoreState, message: &Message<'_>, interest: Interest) -> Plan {
         let takers = |is_wanted: bool, takers| if is_wanted { takers } else { Takers::None };
-        let mut queued =
-            Queued { here: takers(interest.has(Interest::HERE), Takers::Persistent), elsewhere: Takers::None };
+        let mut queued = Queued { here: takers(interest.has(Interest::HERE), Takers::Persistent), ..Queued::NOBODY };
         let is_awaited = self.number.is_some() && self.mqtt.is_some();
         match (state, self.mqtt) {
             // The store's own messages cannot wait for it.
@@ -96,7 +97,7 @@ impl Entering<'_> {
             // Neither can a will, which nobody would publish again.
             (StoreState::Opening, Some(mqtt)) if mqtt.is_will => {
                 let is_for_tables = mqtt.writer.is_some() && !message.tenant.section().sites().is_empty();
-                queued = Queued { here: Takers::Persistent, elsewhere: takers(is_for_tables, Takers::All) };
+                queued = Queued { here: Takers::Persistent, elsewhere: takers(is_for_tables, Takers::All), id: 0 };
             }
             (StoreState::Opening, _) => return Plan::Undecided,
             (StoreState::Open, Some(mqtt)) => {
@@ -117,6 +118,9 @@ impl Entering<'_> {
         }
         if self.mqtt.is_some_and(|mqtt| mqtt.is_for_all) {
             queued.here = Takers::All;
+        }
+        if let Some(&MqttFacts { earlier_takers: Some(earlier), writer, .. }) = self.mqtt {
+            queued = for_repeat(queued, earlier, writer.is_some());
         }
         if message.headers.len() + MARK_BYTES > HEADERS_BYTES_MAX {
             count_unqueued(message, queued.elsewhere != Takers::None);
@@ -139,12 +143,11 @@ impl Entering<'_> {
     ) -> Result<(), Full> {
         let author =
             if self.principal.role() == Role::Internal { Vec::new() } else { Credential::encode(self.principal) };
-        let id = queued.mark(self.session, message).map_or(0, |mark| mark.id);
-        let mut copy = message::Message { id, ..copy_of(message, &author) };
+        let mut copy = message::Message { id: queued.id, ..copy_of(message, &author) };
         let mut asked = ticket.map(Asked::Ticket);
-        if let Some(&MqttFacts { qos, is_will, is_greeting, writer, is_for_all, .. }) = self.mqtt {
+        if let Some(&MqttFacts { qos, is_will, is_greeting, writer, .. }) = self.mqtt {
             copy = message::Message { qos: qos as u8, is_will, is_greeting, writer, ..copy };
-            asked = if is_for_all {
+            asked = if queued.here == Takers::All {
                 Some(Asked::Ordered(self.number.unwrap_or(0)))
             } else {
                 self.number.map(Asked::Queued)
@@ -222,6 +225,15 @@ pub(crate) fn takes_from_store(takers: Takers, session: &SessionHandle, subs: &[
     takers != Takers::None
         && session.is_among(takers)
         && (takers == Takers::All || subs.iter().any(|sub| !sub.is_lossy()))
+}
+
+/// Returns the receivers for a repeat whose live copy was sent before: the sessions that have ignored that copy.
+///
+/// A persistent session here that has subscribed since has had no copy. A retained message must reach the tables of the other stores.
+fn for_repeat(planned: Queued, earlier: Queued, is_retained: bool) -> Queued {
+    let here = earlier.here.max(planned.here.min(Takers::Persistent));
+    let elsewhere = if is_retained { earlier.elsewhere.max(planned.elsewhere) } else { earlier.elsewhere };
+    Queued { here, elsewhere, ..earlier }
 }
 
 /// Returns true if a message has a topic, and no session store has it already.

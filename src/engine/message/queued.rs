@@ -13,11 +13,26 @@ use super::Message;
 pub(crate) struct Queued {
     pub(crate) here: Takers,
     pub(crate) elsewhere: Takers,
+    /// [`Mark::id`], or 0 while the message has none.
+    pub(crate) id: u64,
+}
+
+/// Copies of a message that stores were given.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Copies {
+    /// True if the tenant's home or a site was given a copy.
+    pub(crate) is_at_home: bool,
+    /// True if the home has got that copy only because this broker's list of its filters is not in sync. No known stream has the name.
+    pub(crate) is_guess: bool,
+    /// Receivers of the copy that the session store was given.
+    pub(crate) queued: Option<Queued>,
 }
 
 impl Queued {
+    pub(crate) const NOBODY: Self = Self { here: Takers::None, elsewhere: Takers::None, id: 0 };
+
     pub(crate) fn is_wanted(self) -> bool {
-        self != Self::default()
+        self.here != Takers::None || self.is_far()
     }
 
     /// Returns true if the store keeps the message for the sessions of other stores.
@@ -25,11 +40,17 @@ impl Queued {
         self.elsewhere != Takers::None
     }
 
+    /// Adds the id, if the message needs a mark. A repeat keeps the id of its first attempt.
+    pub(crate) fn with_id(self, publisher: &SessionHandle, message: &Message<'_>) -> Self {
+        if self.id != 0 || !self.is_far() {
+            return self;
+        }
+        let numbers = [message.incarnation, publisher.id(), message.destination.class().index() as u64, message.seq];
+        Self { id: fnv1a(numbers.into_iter().flat_map(u64::to_le_bytes)), ..self }
+    }
+
     /// Returns the mark for the live copy of a session's message, if it needs one.
-    pub(crate) fn mark(self, publisher: &SessionHandle, message: &Message<'_>) -> Option<Mark> {
-        let session = publisher.id();
-        let numbers = [message.incarnation, session, message.destination.class().index() as u64, message.seq];
-        let id = || fnv1a(numbers.into_iter().flat_map(u64::to_le_bytes));
-        self.is_far().then(|| Mark { takers: self.elsewhere, session, id: id() })
+    pub(crate) fn mark(self, publisher: &SessionHandle) -> Option<Mark> {
+        self.is_far().then(|| Mark { takers: self.elsewhere, session: publisher.id(), id: self.id })
     }
 }

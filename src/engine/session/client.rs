@@ -35,7 +35,7 @@ use crate::deliver::queued::{Entering, MqttFacts, Plan};
 use crate::deliver::reliable;
 use crate::driver::Command;
 use crate::message::matches::{MatchCache, Pause};
-use crate::message::queued::Queued;
+use crate::message::queued::Copies;
 use crate::message::sender::Sender;
 use crate::message::{Body, Message, Plain};
 use crate::session::event::Event;
@@ -195,12 +195,7 @@ pub(crate) struct Published {
     pub(crate) no_responders: bool,
     /// True if the acknowledgement comes later.
     pub(crate) pending: bool,
-    /// True if the tenant's home or a site was given a copy.
-    pub(crate) is_at_home: bool,
-    /// True if the home has got that copy only because this broker's list of its filters is not in sync. No known stream has the name.
-    pub(crate) is_guess: bool,
-    /// Receivers of the copy that the session store was given.
-    pub(crate) queued: Option<Queued>,
+    pub(crate) copies: Copies,
 }
 
 /// Session that may subscribe and publish.
@@ -554,8 +549,7 @@ impl Client {
                 }
                 self.turn = self.turn.wrapping_add(1);
                 let seq = next_seq(&mut self.seqs, class);
-                let queued = plan.queued().filter(|_| !outgoing.done.queues);
-                Progress::new(seq, self.turn).skipping_subscribers(outgoing.done.subscribers).queuing(queued)
+                Progress::new(seq, self.turn).planning(plan.queued(), outgoing.done)
             }
         };
 
@@ -641,9 +635,7 @@ fn opening<'m>(waiting: &mut Option<Time>, name: &'m [u8], now: Time) -> Unpubli
 }
 
 fn published(outgoing: &Outgoing<'_>, resolution: &Resolution, reached: Reached, progress: &Progress) -> Published {
-    let is_at_home = progress.is_at_home();
-    let is_guess = resolution.home.is_some_and(|home| home.is_guess);
-    let queued = progress.queued();
+    let copies = copies(resolution, progress);
     if matches!(resolution.rule, Rule::Grant(_)) {
         // The sender must not learn how many subscribers another tenant has.
         return Published {
@@ -651,9 +643,7 @@ fn published(outgoing: &Outgoing<'_>, resolution: &Resolution, reached: Reached,
             targets: 1,
             no_responders: false,
             pending: reached.pending,
-            is_at_home,
-            is_guess,
-            queued,
+            copies,
         };
     }
     Published {
@@ -661,10 +651,13 @@ fn published(outgoing: &Outgoing<'_>, resolution: &Resolution, reached: Reached,
         targets: u32::try_from(reached.targets).unwrap_or(u32::MAX),
         no_responders: !outgoing.reply.is_empty() && !reached.responders && resolution.found.in_sync,
         pending: reached.pending,
-        is_at_home,
-        is_guess,
-        queued,
+        copies,
     }
+}
+
+fn copies(resolution: &Resolution, progress: &Progress) -> Copies {
+    let is_guess = resolution.home.is_some_and(|home| home.is_guess);
+    Copies { is_at_home: progress.is_at_home(), is_guess, queued: progress.queued() }
 }
 
 /// Checks the size of a message and its reply subject, which may be empty.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{MQTT_REPEAT_MS_MAX, MQTT_REPEATS_BYTES_MAX};
+use glocal_core::mqtt::stored::Takers;
 use glocal_core::quota::memory::Reserved;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
@@ -17,14 +18,15 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 
 use super::devices::SessionKey;
+use crate::message::queued::Queued;
 
 /// Memory of one client with its key, in bytes.
 const CLIENT_BYTES: usize = 768;
 /// Memory of one publish, in bytes.
-pub(crate) const PUBLISH_BYTES: usize = 48;
+pub(crate) const PUBLISH_BYTES: usize = 64;
 
 /// Receivers that already have the message of a publish. Its retransmission skips them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Done {
     /// True if the subscribers in reach have the message.
     pub(crate) subscribers: bool,
@@ -34,10 +36,27 @@ pub(crate) struct Done {
     pub(crate) retaining: bool,
     /// True if the session store has queued it.
     pub(crate) queues: bool,
+    /// Sessions that ignore the live copy, and get the message from a session store. The retransmission must draw the same line between
+    /// both ways. Otherwise a session gets the message on both, or on neither.
+    pub(crate) takers: Queued,
 }
 
 impl Done {
-    pub(crate) const ALL: Self = Self { subscribers: true, store: true, retaining: true, queues: true };
+    pub(crate) const ALL: Self =
+        Self { subscribers: true, store: true, retaining: true, queues: true, takers: Queued::NOBODY };
+
+    pub(crate) const fn is_all(self) -> bool {
+        self.subscribers && self.store && self.retaining && self.queues
+    }
+
+    /// Returns true if a message with the retain flag has reached the home, or a session store that retains it.
+    pub(crate) fn is_retained(self) -> bool {
+        self.retaining || (self.queues && self.takers.here == Takers::All)
+    }
+
+    pub(crate) const fn is_any(self) -> bool {
+        self.subscribers || self.store || self.retaining || self.queues
+    }
 }
 
 /// Packet id of a publish, and the fingerprint of its message.

@@ -9,7 +9,7 @@ use glocal_core::name::{Class, Destination, Filter};
 use glocal_core::policy::{Read, Write};
 use glocal_core::tenant::Tenant;
 
-use super::{Client, Effects, Identity, Outgoing};
+use super::{Client, Copies, Effects, Identity, Outgoing, copies};
 use crate::deliver::device::Device;
 use crate::driver::Command;
 use crate::message::sender::Sender;
@@ -39,6 +39,12 @@ impl Client {
     /// Returns true if the session has ever published in a class.
     pub(crate) fn has_published(&self, class: Class) -> bool {
         *class.of(&self.seqs) > 0
+    }
+
+    /// Returns the copies that stores have of a publish that waits.
+    pub(crate) fn begun_copies(&self) -> Copies {
+        let begun = self.cache.entries.last().zip(self.begun.as_ref());
+        begun.map(|(resolution, progress)| copies(resolution, progress)).unwrap_or_default()
     }
 
     /// Goes on with the session on a new connection of the same agent. `identity` gets the session's number.

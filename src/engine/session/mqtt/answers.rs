@@ -10,7 +10,7 @@
 //! | has missed a stream that may store it | never |
 //! | is in no stream | when all reachable brokers with subscribers have it |
 //!
-//! Two waits end after [`MQTT_PATIENCE_MS_MAX`], because a network partition would lead to an acknowledgement, too. One is the wait for the
+//! Two waits end after `MQTT_PATIENCE_MS_MAX`, because a network partition would lead to an acknowledgement, too. One is the wait for the
 //! *home*, the broker that stores the tenant's streams, if its known streams lack the topic. The other is the wait for other brokers, if
 //! this broker has a session store.
 //!
@@ -19,23 +19,25 @@
 //!
 //! A publish that is not acknowledged leaves a note of the steps that are done, so that its retransmission skips them. In MQTT 3.1.1, a
 //! refusal ends the connection only when the stores have responded to the later publishes, because a clean session would miss these
-//! responses.
+//! responses. For the same reason, a repeat waits until the stores have responded to its first attempt.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::BytesMut;
-use glocal_core::limits::{
-    MQTT_COMMIT_MS_MAX, MQTT_LOGGED_TOPIC_BYTES_MAX, MQTT_PATIENCE_MS_MAX, MQTT_RECEIVE_MAX, MQTT_RETAIN_MS_MAX,
-};
+use glocal_core::limits::{MQTT_COMMIT_MS_MAX, MQTT_RECEIVE_MAX, MQTT_RETAIN_MS_MAX};
+use glocal_core::mqtt::stored::OpenId;
 use glocal_core::time::Time;
-use glocal_wire::control::clip;
 use glocal_wire::mqtt::{Code, Qos, Step, Version, encode};
 
 use super::end::{Refusal, for_publish};
 use super::peer::Peer;
-use crate::message::queued::Queued;
+use crate::message::queued::Copies;
 use crate::session::client::Published;
 use crate::shared::repeats::{Done, PUBLISH_BYTES, PublishKey};
+
+mod pending;
+
+use pending::{Pending, Store};
 
 /// Number of entries for which an empty queue keeps memory.
 const KEEP_ENTRIES: usize = 8;
@@ -47,8 +49,10 @@ pub(super) struct Answers {
     answered: u64,
     /// Number of the last publish that a session store was given.
     last_queued: u64,
-    /// Packet ids of QoS 2 that were accepted and not released. A publish with such an id is a repeat.
-    unreleased: BTreeSet<u16>,
+    /// Copies that stores have of the current publish, while it waits.
+    open_copies: Copies,
+    /// Packet ids of QoS 2 that were accepted and not released, each with its fingerprint.
+    unreleased: BTreeMap<u16, u64>,
     /// Publishes that have left `pending` without an answer, by their packet ids, each with its fingerprint.
     unanswered: BTreeMap<u16, (u64, Done)>,
     /// True if a refusal ends the last connection, or has ended it.
@@ -69,71 +73,6 @@ pub(super) struct Sent {
     pub(super) done: Option<Done>,
 }
 
-#[derive(Debug)]
-struct Pending {
-    id: u16,
-    qos: Qos,
-    fingerprint: u64,
-    /// Receivers that have the message from this attempt or an earlier one. [`Self::result`] adds the stream.
-    done: Done,
-    /// Number of the repeat that has taken this publish over, or 0.
-    heir: u64,
-    /// True if it has waited too long.
-    is_overdue: bool,
-    /// Beginning of the topic, if only the log can tell a refusal.
-    topic: Box<str>,
-    since: Time,
-    /// True if its connection has ended. Only its repeat gets an answer.
-    is_orphan: bool,
-    /// True until the message is published or refused. Notes about it may come earlier.
-    is_open: bool,
-    awaits_brokers: bool,
-    /// True if the wait for other brokers ends after `MQTT_PATIENCE_MS_MAX`.
-    is_impatient: bool,
-    store: Store,
-    awaits_queues: bool,
-    awaits_retaining: bool,
-    refusal: Option<Box<Refusal>>,
-}
-
-/// State of a publish at the store of streams.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Store {
-    Awaited,
-    /// The home has a copy, although none of its known streams has the name.
-    Guessed,
-    Committed,
-    /// The home has not answered about a `Guessed` copy in time.
-    Unheard,
-    /// No stream has the name.
-    None,
-}
-
-impl Pending {
-    fn is_decided(&self) -> bool {
-        let is_safe = self.store == Store::Committed
-            || (matches!(self.store, Store::Unheard | Store::None) && !self.awaits_brokers);
-        !self.is_open && (self.refusal.is_some() || (is_safe && !self.awaits_retaining && !self.awaits_queues))
-    }
-
-    /// Returns the time at which its short waits end, if it has some.
-    fn patient_until(&self) -> Option<Time> {
-        let waits = self.store == Store::Guessed || (self.awaits_brokers && self.is_impatient);
-        waits.then(|| self.since.plus_millis(MQTT_PATIENCE_MS_MAX))
-    }
-
-    fn awaits_store(&self) -> bool {
-        (self.store == Store::Awaited || self.awaits_queues) && self.refusal.is_none()
-    }
-
-    fn result(&self) -> Done {
-        if self.refusal.is_none() && self.store != Store::Awaited && !self.awaits_queues {
-            return Done::ALL;
-        }
-        Done { store: self.done.store || self.store == Store::Committed, ..self.done }
-    }
-}
-
 impl Answers {
     /// Returns true if a new publish must wait for an answer.
     pub(super) fn is_full(&self) -> bool {
@@ -151,49 +90,40 @@ impl Answers {
 
     /// Returns true if a publish of QoS 2 would exceed the broker's Receive Maximum.
     pub(super) fn is_over_window(&self, id: u16) -> bool {
-        self.unreleased.len() >= usize::from(MQTT_RECEIVE_MAX) && !self.unreleased.contains(&id)
+        self.unreleased.len() >= usize::from(MQTT_RECEIVE_MAX) && !self.unreleased.contains_key(&id)
     }
 
-    /// Returns the number for a publish, the same one for each attempt. Returns `None` for a repeat that only gets its answer.
-    pub(super) fn begin(&mut self, sent: Sent, logged_topic: &str, now: Time) -> Option<u64> {
-        if !self.is_open() {
-            let done = self.earlier(sent)?;
-            let is_open = done != Done::ALL;
-            self.pending.push_back(Pending {
-                id: sent.id,
-                qos: sent.qos,
-                fingerprint: sent.fingerprint,
-                done,
-                heir: 0,
-                is_overdue: false,
-                topic: clip(logged_topic.as_bytes(), MQTT_LOGGED_TOPIC_BYTES_MAX).into(),
-                since: now,
-                is_orphan: false,
-                is_open,
-                awaits_brokers: is_open,
-                is_impatient: false,
-                store: if is_open { Store::Awaited } else { Store::None },
-                awaits_queues: is_open,
-                awaits_retaining: false,
-                refusal: None,
-            });
-        }
+    /// Returns true if a publish must wait, because a store may still take an earlier attempt with its packet id.
+    pub(super) fn awaits_earlier(&self, id: u16) -> bool {
+        let mut orphans = self.pending.iter().take_while(|pending| pending.is_orphan);
+        !self.is_open() && orphans.any(|first| first.id == id && first.is_in_doubt())
+    }
+
+    /// Returns the number of the current publish, if it has begun.
+    pub(super) fn open_number(&self) -> Option<u64> {
         self.is_open().then_some(self.answered + self.pending.len() as u64)
+    }
+
+    /// Begins a publish, and returns its number. Returns `None` for a repeat that only gets its answer.
+    pub(super) fn begin(&mut self, sent: Sent, logged_topic: &str, now: Time) -> Option<u64> {
+        let done = self.earlier(sent)?;
+        self.pending.push_back(Pending::new(sent, done, logged_topic, now));
+        self.open_copies = Copies::default();
+        self.open_number()
     }
 
     /// Returns the receivers that earlier attempts of a publish have reached, or will reach. Returns `None` if an attempt on this
     /// connection waits for its answer.
     fn earlier(&mut self, sent: Sent) -> Option<Done> {
         let Sent { id, qos, is_duplicate, fingerprint, done } = sent;
-        let is_unreleased = qos == Qos::Two && !self.unreleased.insert(id);
+        let is_unreleased = qos == Qos::Two && self.unreleased.insert(id, fingerprint) == Some(fingerprint);
         let noted = if self.unanswered.is_empty() { None } else { self.unanswered.remove(&id) };
         if !is_duplicate && qos != Qos::Two {
             return Some(Done::default());
         }
         let number = self.answered + self.pending.len() as u64 + 1;
         let is_same = |first: &&mut Pending| {
-            (first.id, first.qos) == (id, qos)
-                && (is_unreleased || (first.is_orphan && first.fingerprint == fingerprint))
+            (first.id, first.fingerprint) == (id, fingerprint) && (is_unreleased || first.is_orphan)
         };
         let may_be_pending = is_unreleased || is_duplicate;
         if let Some(first) = may_be_pending.then(|| self.pending.iter_mut().rfind(is_same)).flatten() {
@@ -201,7 +131,8 @@ impl Answers {
                 return None;
             }
             first.heir = number;
-            return Some(if first.refusal.is_some() { first.result() } else { Done::ALL });
+            first.leaves_result = first.refusal.is_none();
+            return Some(if first.leaves_result { Done::ALL } else { first.result() });
         }
         let noted = noted.filter(|(known, _)| *known == fingerprint).map(|(_, done)| done);
         Some(if is_unreleased { Done::ALL } else { noted.or(done).unwrap_or_default() })
@@ -212,9 +143,10 @@ impl Answers {
         number.and(self.pending.back()).map(|last| last.done).unwrap_or_default()
     }
 
-    /// Returns the packet id of the current publish.
-    pub(super) fn packet_id(&self, number: Option<u64>) -> Option<u16> {
-        number.and(self.pending.back()).map(|last| last.id)
+    /// Returns the packet id of the current publish, with the facts by which the session store knows a repeat.
+    pub(super) fn open_id(&self, number: Option<u64>) -> Option<OpenId> {
+        let Pending { id, fingerprint, is_duplicate, .. } = *number.and(self.pending.back())?;
+        Some(OpenId { id, fingerprint, is_duplicate })
     }
 
     /// Returns the time of the oldest publish before the current one that the session store has not confirmed.
@@ -224,7 +156,7 @@ impl Answers {
         }
         // The repeat of a refused orphan takes its place.
         let is_unqueued = |pending: &&Pending| {
-            pending.awaits_queues && !pending.is_open && !(pending.is_orphan && pending.refusal.is_some())
+            !pending.done.queues && !pending.is_open && !(pending.is_orphan && pending.refusal.is_some())
         };
         self.pending.iter().find(is_unqueued).map(|pending| pending.since)
     }
@@ -233,7 +165,8 @@ impl Answers {
     pub(super) fn lose_queues(&mut self, refusal: &Refusal) {
         self.orphan();
         for pending in self.pending.iter_mut().filter(|pending| pending.awaits_queues) {
-            pending.refusal.get_or_insert_with(|| Box::new(refusal.clone()));
+            pending.refuse(refusal.clone());
+            pending.awaits_queues = false;
         }
     }
 
@@ -241,23 +174,24 @@ impl Answers {
         self.pending.get_mut(usize::try_from(number.checked_sub(self.answered + 1)?).ok()?)
     }
 
+    /// Records that the current message waits, after stores have got these copies. Its connection may end meanwhile.
+    pub(super) const fn pause(&mut self, number: Option<u64>, copies: Copies) {
+        if number.is_some() {
+            self.open_copies = copies;
+        }
+    }
+
     /// Records that the current message is published, and for whom it waits.
     pub(super) fn accept(&mut self, number: Option<u64>, published: &Published, is_at_store: bool, now: Time) {
         let Some(pending) = number.and_then(|number| self.find(number)) else { return };
-        pending.is_open = false;
+        pending.close(published.copies);
         pending.since = now;
         pending.done.subscribers = true;
         // A link that has just failed must not stop a publisher whose message waits for it on disk.
-        let is_safe_in_a_cut = published.queued.is_some_and(Queued::is_far);
+        let is_safe_in_a_cut = pending.done.takers.is_far();
         pending.awaits_brokers &= published.pending && !is_safe_in_a_cut;
-        if !published.is_at_home {
-            pending.store = Store::None;
-        } else if published.is_guess && pending.store == Store::Awaited {
-            pending.store = Store::Guessed;
-        }
         pending.is_impatient = is_at_store;
-        if published.queued.is_none() {
-            pending.awaits_queues = false;
+        if published.copies.queued.is_none() {
             pending.done.queues = true;
         } else {
             self.last_queued = number.unwrap_or(0);
@@ -275,7 +209,8 @@ impl Answers {
     /// Records that no waiting publish may be acknowledged, and that its repeat must do everything again.
     pub(super) fn refuse_all(&mut self, refusal: &Refusal) {
         for pending in &mut self.pending {
-            pending.refusal.get_or_insert_with(|| Box::new(refusal.clone()));
+            pending.refuse(refusal.clone());
+            pending.is_overdue = true;
             pending.done = Done::default();
         }
     }
@@ -292,15 +227,31 @@ impl Answers {
     /// Records that the current message is not published.
     pub(super) fn reject(&mut self, number: Option<u64>, refusal: Refusal) {
         let Some(pending) = number.and_then(|number| self.find(number)) else { return };
-        pending.is_open = false;
+        pending.close(Copies::default());
         pending.refusal = Some(Box::new(refusal));
     }
 
     /// Records that a publish must not be acknowledged.
     pub(super) fn refuse(&mut self, number: u64, refusal: Refusal) {
         if let Some(pending) = self.find(number) {
-            pending.refusal.get_or_insert_with(|| Box::new(refusal));
+            pending.refuse(refusal);
         }
+    }
+
+    /// Records that a stream does not take a publish.
+    pub(super) fn refuse_storing(&mut self, number: u64, refusal: Refusal) {
+        let Some(pending) = self.find(number) else { return };
+        pending.refuse(refusal);
+        if pending.store == Store::Awaited {
+            pending.store = Store::Refused;
+        }
+    }
+
+    /// Records that the session store does not take a publish.
+    pub(super) fn refuse_queuing(&mut self, number: u64, refusal: Refusal) {
+        let Some(pending) = self.find(number) else { return };
+        pending.refuse(refusal);
+        pending.awaits_queues = false;
     }
 
     /// Records that the home will not get its copy of a publish.
@@ -308,7 +259,7 @@ impl Answers {
         if self.find(number).is_some_and(|pending| matches!(pending.store, Store::Guessed | Store::Unheard)) {
             return self.on_stored(number, false);
         }
-        self.refuse(number, refusal);
+        self.refuse_storing(number, refusal);
     }
 
     pub(super) fn await_retaining(&mut self, number: Option<u64>) {
@@ -346,7 +297,7 @@ impl Answers {
 
     /// Handles `PUBREL`. Returns false for an unknown id.
     pub(super) fn release(&mut self, id: u16) -> bool {
-        self.unreleased.remove(&id)
+        self.unreleased.remove(&id).is_some()
     }
 
     /// Returns the time at which the first publish has waited too long.
@@ -359,8 +310,7 @@ impl Answers {
         if first.awaits_retaining {
             return Some(first.since.plus_millis(MQTT_RETAIN_MS_MAX));
         }
-        (first.store == Store::Awaited || first.awaits_queues || self.is_ending())
-            .then(|| first.since.plus_millis(MQTT_COMMIT_MS_MAX))
+        (first.awaits_store() || self.is_ending()).then(|| first.since.plus_millis(MQTT_COMMIT_MS_MAX))
     }
 
     /// Ends a wait of the first publish that has lasted too long. Returns true if it was the one for its retaining.
@@ -376,7 +326,7 @@ impl Answers {
         }
         first.is_overdue = true;
         let text = "the stream has not answered in time, and may or may not have the message".to_owned();
-        first.refusal.get_or_insert_with(|| Box::new(Refusal { code: Code::Unspecified, text }));
+        first.refuse(Refusal { code: Code::Unspecified, text });
         false
     }
 
@@ -429,17 +379,17 @@ impl Answers {
         let mut first = self.pending.pop_front()?;
         self.answered += 1;
         if let Some(heir) = self.find(first.heir) {
-            // A repeat of a refused publish is an attempt of its own.
-            if heir.done == Done::ALL {
-                (heir.done, heir.store, heir.refusal) = (first.result(), first.store, first.refusal.take());
+            if first.leaves_result {
+                heir.inherit(&mut first);
             }
             return Some(first);
         }
-        if first.refusal.is_some() && first.qos == Qos::Two {
+        // Another message may have taken the packet id since.
+        if first.refusal.is_some() && self.unreleased.get(&first.id) == Some(&first.fingerprint) {
             self.unreleased.remove(&first.id);
             self.freed.extend(is_answered.then_some(first.id));
         }
-        if !is_answered && first.fingerprint != 0 && first.result() != Done::default() {
+        if !is_answered && first.fingerprint != 0 && first.result().is_any() {
             // A client that repeats its messages has no more than these.
             if self.unanswered.len() >= usize::from(MQTT_RECEIVE_MAX) {
                 self.unanswered.pop_first();
@@ -464,7 +414,8 @@ impl Answers {
     pub(super) fn orphan(&mut self) {
         for pending in &mut self.pending {
             pending.is_orphan = true;
-            if std::mem::take(&mut pending.is_open) {
+            if pending.is_open {
+                pending.close(self.open_copies);
                 let text = "the connection has ended in the middle of the publish".to_owned();
                 pending.refusal = Some(Box::new(Refusal { code: Code::Unspecified, text }));
             }
@@ -473,7 +424,7 @@ impl Answers {
 
     pub(super) fn held_bytes(&self) -> usize {
         self.pending.capacity() * size_of::<Pending>()
-            + self.unreleased.len() * size_of::<u64>()
+            + self.unreleased.len() * 2 * size_of::<u64>()
             + self.unanswered.len() * PUBLISH_BYTES
     }
 }

@@ -102,6 +102,11 @@ impl State {
 
     /// Moves the messages from the lanes to the queue.
     fn queue(&mut self, now: Time, effects: &mut Effects) {
+        // Expired messages must not take the room of new ones.
+        while let Some(held) = self.outbox.take_expired(now) {
+            effects.batch.work.add(WORK_SESSION_COPY);
+            self.count_lost(held.arrival.class, DropReason::Aged, 1);
+        }
         while !effects.batch.work.is_spent()
             && let Ok((frame, arrival)) = self.pop_frame(|lanes| next_lane(lanes, true), now)
         {

@@ -101,7 +101,7 @@ impl State {
         match Verdict::read(payload) {
             Verdict::Committed => self.answers.on_stored(number, true),
             Verdict::NoStream => self.answers.on_stored(number, false),
-            Verdict::Refused(_, refusal) => self.answers.refuse(number, refusal),
+            Verdict::Refused(_, refusal) => self.answers.refuse_storing(number, refusal),
         }
     }
 
@@ -114,7 +114,7 @@ impl State {
             }
             (Verdict::Refused(_, refusal), false) => {
                 self.count_not_retained(usize::from(number == 0));
-                self.answers.refuse(number, refusal);
+                self.answers.refuse_queuing(number, refusal);
             }
         }
     }

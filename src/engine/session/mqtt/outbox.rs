@@ -1,11 +1,15 @@
 //! Encodes the messages for an MQTT client as packets. It tracks the deliveries that the client has not acknowledged, and those that wait
 //! to be sent.
+//!
+//! No packet leaves after its message has expired, not even a repeat: nobody knows whether the earlier connection has written it. A
+//! repeat of QoS 2 that is given up becomes a `PUBREL`, because the client may hold its packet id.
 
 use std::collections::VecDeque;
 
 use bytes::BytesMut;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::{MEMBERS_PER_WORK, MQTT_UNANSWERED_BYTES_MAX, QUEUED_FRAME_OVERHEAD_BYTES};
+use glocal_core::mqtt::expiry::has_expired;
 use glocal_core::mqtt::stored::{Acknowledgement, STORED_PACKET_IDS, packet_id};
 use glocal_core::name::Class;
 use glocal_core::quota::work::Work;
@@ -26,10 +30,16 @@ pub(super) struct Arrival {
     pub(super) class: Class,
     /// Time at which it has reached the session.
     pub(super) at: Time,
-    /// Time that it has spent in a stream before.
-    pub(super) age_seconds: u32,
+    /// Time that it has waited elsewhere before.
+    pub(super) age_ms: u64,
     /// Present if it has come from the session store.
     pub(super) entry: Option<Entry>,
+}
+
+impl Arrival {
+    pub(super) const fn age_ms_at(&self, now: Time) -> u64 {
+        self.age_ms.saturating_add(now.micros_since(self.at) / 1000)
+    }
 }
 
 /// Entry of the session's queue in the session store.
@@ -81,6 +91,11 @@ impl Held {
 
     pub(super) fn record(&self) -> Option<Record<'_>> {
         Record::take(&mut &*self.bytes, &[])
+    }
+
+    fn has_expired(&self, now: Time) -> bool {
+        let seconds = self.record().and_then(|record| Facts::read(record.headers).expiry);
+        seconds.is_some_and(|seconds| has_expired(seconds.into(), self.arrival.age_ms_at(now)))
     }
 
     fn held_bytes(&self) -> usize {
@@ -229,7 +244,12 @@ impl Outbox {
         self.unsent += 1;
     }
 
-    pub(super) fn leave_ids_to_store(&mut self) {
+    /// Leaves the lower packet ids to the session store. The others begin at a `random` place: the session outlives this outbox, so the
+    /// client may still hold ids of an earlier one.
+    pub(super) fn leave_ids_to_store(&mut self, random: u32) {
+        if self.stored_ids == 0 && self.unanswered.is_empty() {
+            self.last_id = STORED_PACKET_IDS + packet_id(random.into()) - 1;
+        }
         self.is_draining |= self.stored_ids == 0 && !self.unanswered.is_empty();
         self.stored_ids = STORED_PACKET_IDS;
     }
@@ -316,9 +336,18 @@ impl Outbox {
         };
         match written {
             Ok(()) => self.unsent -= 1,
-            Err(_) => self.remove(position),
+            Err(_) => self.give_up_repeat(position),
         }
         written.err()?
+    }
+
+    /// Drops the message of a delivery. One of QoS 2 stays for its `PUBREL`.
+    fn give_up_repeat(&mut self, position: usize) {
+        let Some(delivery) = self.unanswered.get_mut(position).filter(|found| found.awaits == Step::Received) else {
+            return self.remove(position);
+        };
+        delivery.awaits = Step::Complete;
+        self.unanswered_bytes -= delivery.held.take().as_ref().map_or(0, Held::held_bytes);
     }
 
     /// Returns the number of waiting messages, and their size in bytes.
@@ -350,6 +379,12 @@ impl Outbox {
             self.backlog.shrink_to(KEEP_ENTRIES);
         }
         Some(held)
+    }
+
+    /// Removes the first waiting message, if it has expired and the session store does not keep it.
+    pub(super) fn take_expired(&mut self, now: Time) -> Option<Held> {
+        self.backlog.front().filter(|held| held.arrival.entry.is_none() && held.has_expired(now))?;
+        self.take_held()
     }
 
     /// Returns the number of unanswered deliveries and waiting messages. The next two functions count positions in this order.
@@ -411,12 +446,13 @@ impl Packet<'_> {
         Ok(())
     }
 
-    /// Returns the rest of a Message Expiry Interval. A delivery that has begun does not expire.
+    /// Returns the rest of a Message Expiry Interval.
     fn seconds_left(&self, seconds: u32, now: Time) -> Result<u32, DropReason> {
-        let here = u32::try_from(now.micros_since(self.arrival.at) / 1_000_000).unwrap_or(u32::MAX);
-        let waited = here.saturating_add(self.arrival.age_seconds);
-        let has_expired = waited >= seconds.max(1) && !self.is_duplicate;
-        if has_expired { Err(DropReason::Aged) } else { Ok(seconds.saturating_sub(waited)) }
+        let age_ms = self.arrival.age_ms_at(now);
+        if has_expired(seconds.into(), age_ms) {
+            return Err(DropReason::Aged);
+        }
+        Ok(seconds.saturating_sub(u32::try_from(age_ms / 1000).unwrap_or(u32::MAX)))
     }
 
     fn write_properties(&self, expiry: Option<u32>, topic: &mut Vec<u8>, properties: &mut PropertyWriter) {
@@ -433,5 +469,20 @@ impl Packet<'_> {
         if !headers.is_empty() {
             properties_into(headers, properties);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ids_beside_those_of_a_store_depend_on_the_connection() {
+        let first_id = |random| {
+            let mut outbox = Outbox::default();
+            outbox.leave_ids_to_store(random);
+            outbox.next_id()
+        };
+        assert_eq!([0, 5, 32_766, u32::MAX].map(first_id), [32_768, 32_773, 65_534, 32_771]);
     }
 }

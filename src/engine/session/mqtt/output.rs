@@ -190,7 +190,7 @@ impl State {
         });
         self.count_drops(&mut drops);
         let (class, frame) = popped?;
-        let arrival = Arrival { class, at: frame.queued, age_seconds: 0, entry: None };
+        let arrival = Arrival { class, at: frame.queued, age_ms: 0, entry: None };
         Ok((frame, arrival))
     }
 
@@ -215,7 +215,7 @@ impl State {
 
     /// Sends the retained messages of one page. Returns true if the next page may follow.
     fn send_page(&mut self, turn: &mut Turn<'_>) -> bool {
-        let Some((page, tag)) = self.reading.page(&self.subscriptions) else { return false };
+        let Some((page, tag, at)) = self.reading.page(&self.subscriptions) else { return false };
         let id = tag.id.to_be_bytes();
         let mut rest = &page[..];
         while !rest.is_empty() && turn.has_room() && self.outbox.is_open(&self.peer) && !self.outbox.has_backlog() {
@@ -240,7 +240,8 @@ impl State {
                 payload,
             };
             self.client.tenant().counters().class(Class::Bulk).delivered.add(1);
-            self.send(&record, Arrival { class: Class::Bulk, at: turn.now, age_seconds, entry: None }, turn);
+            let age_ms = u64::from(age_seconds) * 1000;
+            self.send(&record, Arrival { class: Class::Bulk, at, age_ms, entry: None }, turn);
         }
         self.reading.set_page(page.slice_ref(rest));
         rest.is_empty()

@@ -71,14 +71,15 @@ impl State {
         let publish = Publish { topic: aliased.as_deref().unwrap_or(publish.topic), ..publish };
         let mut number = None;
         if publish.qos != Qos::Zero {
-            if self.answers.is_full() {
-                // The answer that makes room wakes the session.
+            if self.answers.is_full() || self.answers.awaits_earlier(publish.id) {
+                // The answer that ends the wait wakes the session.
                 effects.wait(None);
                 return Ok(false);
             }
             self.check_window(&publish)?;
             let logged_topic = if self.peer.version == Version::V3 { publish.topic } else { "" };
-            number = self.answers.begin(self.sent(&publish, now), logged_topic, now);
+            number =
+                self.answers.open_number().or_else(|| self.answers.begin(self.sent(&publish, now), logged_topic, now));
             if number.is_none() {
                 return self.write_answers(effects).map(|()| true);
             }
@@ -90,10 +91,14 @@ impl State {
             }
             Attempt::Refused(refusal) => self.answers.reject(number, refusal),
             Attempt::Waits(until) => {
+                self.answers.pause(number, self.client.begun_copies());
                 effects.wait(until);
                 return Ok(false);
             }
-            Attempt::Later => return Ok(false),
+            Attempt::Later => {
+                self.answers.pause(number, self.client.begun_copies());
+                return Ok(false);
+            }
         }
         if number.is_some() {
             // A note that the message has missed its stream may be there already, and must precede the answer.
@@ -184,7 +189,7 @@ impl State {
         }
         let outgoing = Outgoing { done, mqtt: mqtt.as_ref(), ..message.outgoing(number) };
         // The home gets its copy first. So a subscription that misses the live message finds the retained one.
-        if message.retain && !is_stored_retained && !self.is_retained && !done.retaining {
+        if message.retain && !is_stored_retained && !self.is_retained && !done.is_retained() {
             if let Err(unpublished) = self.client.pay(&outgoing, now) {
                 return self.unpublished(unpublished, message.name, now, effects);
             }
@@ -202,7 +207,7 @@ impl State {
         if let Attempt::Published(published) = &attempt {
             self.store.published = self.store.published.saturating_add(1);
             self.store.is_ordered |= message.retain;
-            if published.queued.is_some_and(|queued| queued.here == Takers::All) {
+            if published.copies.queued.is_some_and(|queued| queued.here == Takers::All) {
                 self.store.via_store.add(is_stored_retained, now);
             }
         }
@@ -225,6 +230,7 @@ impl State {
         let writer = (message.retain && is_taken && !is_reserved(message.name)).then(|| self.writer(now));
         let is_for_all = is_working && (writer.is_some() || self.store.via_store.ends_at().is_some());
         let has_id = message.qos == Qos::Two && self.store.is_persistent;
+        let done = self.answers.done(number);
         MqttFacts {
             key,
             qos: message.qos,
@@ -234,7 +240,8 @@ impl State {
             writer,
             is_ordered: self.store.is_ordered || is_for_all,
             is_for_all,
-            packet_id: self.answers.packet_id(number).filter(|_| has_id),
+            packet_id: self.answers.open_id(number).filter(|_| has_id),
+            earlier_takers: done.subscribers.then_some(done.takers),
             follows_since: number.and_then(|_| self.answers.unqueued_since()),
         }
     }

@@ -70,6 +70,8 @@ struct Answered {
     messages: Bytes,
     /// Size of the whole answer, which `messages` keeps in memory.
     bytes: usize,
+    /// Time of its arrival.
+    at: Time,
 }
 
 /// Jobs of one session. Each is in one of three places.
@@ -194,7 +196,12 @@ impl Reading {
             self.go_on(job);
         } else {
             self.page_bytes += payload.len();
-            self.pages.push_back(Answered { job, messages: payload.slice_ref(page.messages), bytes: payload.len() });
+            self.pages.push_back(Answered {
+                job,
+                messages: payload.slice_ref(page.messages),
+                bytes: payload.len(),
+                at: now,
+            });
         }
         true
     }
@@ -226,10 +233,11 @@ impl Reading {
         !self.pages.is_empty()
     }
 
-    /// Returns the rest of the first page, and the tag of its subscription. The rest is empty if that has ended.
-    pub(super) fn page(&self, subscriptions: &BTreeMap<Box<str>, u32>) -> Option<(Bytes, Tag)> {
-        let Answered { job, messages, .. } = self.pages.front()?;
-        Some((if job.is_wanted(subscriptions) { messages.clone() } else { Bytes::new() }, job.tag))
+    /// Returns the rest of the first page, the tag of its subscription, and the time of its arrival. The rest is empty if the
+    /// subscription has ended.
+    pub(super) fn page(&self, subscriptions: &BTreeMap<Box<str>, u32>) -> Option<(Bytes, Tag, Time)> {
+        let Answered { job, messages, at, .. } = self.pages.front()?;
+        Some((if job.is_wanted(subscriptions) { messages.clone() } else { Bytes::new() }, job.tag, *at))
     }
 
     /// Sets the messages of the first page that the client has not got.

@@ -7,6 +7,7 @@ use glocal_core::access::identity::Principal;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::hash::fnv1a;
 use glocal_core::limits::{PUBLISHER_WAIT_MS_MAX, QUEUE_GROUP_BYTES_MAX, WORK_SESSION_COPY};
+use glocal_core::mqtt::expiry::renewed_seconds;
 use glocal_core::name::Class;
 use glocal_core::sender;
 use glocal_core::time::Time;
@@ -92,16 +93,16 @@ impl State {
         let (Some(share), Some(leaving)) = (record.share, &self.leaving) else { return false };
         let mut headers = if share.has_sender { None } else { sender::without(record.headers) };
         if let Some(seconds) = Facts::read(record.headers).expiry {
-            let waited = u32::try_from(now.micros_since(arrival.at) / 1_000_000).unwrap_or(u32::MAX);
-            if waited >= seconds.max(1) {
+            let left = u32::try_from(renewed_seconds(seconds.into(), arrival.age_ms_at(now))).unwrap_or(seconds);
+            if left == 0 {
                 // The client of a persistent session may have the message already, and answer it.
                 if is_last {
                     self.count_lost(arrival.class, DropReason::Aged, 1);
                 }
                 return is_last;
             }
-            if waited > 0 {
-                headers = Some(with_expiry(headers.as_deref().unwrap_or(record.headers), seconds - waited));
+            if left < seconds {
+                headers = Some(with_expiry(headers.as_deref().unwrap_or(record.headers), left));
             }
         }
         let record = Record { headers: headers.as_deref().unwrap_or(record.headers), ..*record };

@@ -120,7 +120,7 @@ impl State {
         attached.ask(Request::Open(attachment, open), now);
         self.store.attached = Some(Box::new(attached));
         if self.peer.is_persistent() {
-            self.outbox.leave_ids_to_store();
+            self.outbox.leave_ids_to_store(self.store.connection);
         }
         // A session that was stored so far counts as persistent until the store has answered.
         let is_persistent = self.peer.is_persistent() || self.store.is_persistent;
@@ -256,7 +256,7 @@ impl State {
         self.store.unrestored = subscriptions;
         if is_persistent {
             self.handle().set_taker(Takers::Persistent);
-            self.outbox.leave_ids_to_store();
+            self.outbox.leave_ids_to_store(self.store.connection);
         }
         for id in releasing {
             self.outbox.resume_release(id);
@@ -289,7 +289,7 @@ impl State {
     }
 
     fn on_delivery(&mut self, delivery: &Delivery, now: Time, effects: &mut Effects) {
-        let Delivery { seq, is_repeat, age_seconds, .. } = *delivery;
+        let Delivery { seq, is_repeat, made_at, age_ms, .. } = *delivery;
         let qos = Qos::from_bits(delivery.qos).unwrap_or(Qos::One);
         let message = Message::decode(&delivery.message);
         let id = message.map_or(0, |message| message.id);
@@ -312,7 +312,8 @@ impl State {
         };
         let class = if qos == Qos::Zero { Class::Live } else { Class::Ctrl };
         self.client.tenant().counters().class(class).delivered.add(1);
-        self.outbox.hold(&record, Arrival { class, at: now, age_seconds, entry: Some(entry) });
+        let age_ms = age_ms.saturating_add(now.micros_since(made_at) / 1000);
+        self.outbox.hold(&record, Arrival { class, at: now, age_ms, entry: Some(entry) });
     }
 
     /// Returns the headers of a message with its author. The agents of other tenants stay hidden.

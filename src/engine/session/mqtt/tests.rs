@@ -83,6 +83,18 @@ fn qos_2_is_published_once_and_overlapping_subscriptions_get_one_message() {
 }
 
 #[test]
+fn another_message_with_an_unreleased_id_is_new() {
+    let node = &mut node();
+    let mut reader = Device::with(node, KEPT, &[("a", 0)]);
+    let mut writer = Device::with(node, V5, &[]);
+    writer.publish(node, "a=1", 2, 9);
+    writer.repeat(node, "a=2", 2, 9);
+    writer.repeat(node, "a=2", 2, 9);
+    assert_eq!(writer.publish_with(node, "a=2", 2, 9, b"\x26\0\x01k\0\0"), ["PUBREC #9"]);
+    assert_eq!(reader.read(node), ["a=1", "a=2", "a=2"]);
+}
+
+#[test]
 fn properties_aliases_and_requests_pass_between_protocols() {
     let node = &mut node();
     let mut device = Device::with(node, V5, &[("a", 0), ("quiet", 4)]);

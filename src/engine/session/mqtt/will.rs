@@ -122,9 +122,9 @@ impl State {
 
     fn note_published(&mut self, will: &Will, published: &Published, now: Time, effects: &mut Effects) {
         // The store deletes its copy in the commit that queues the will.
-        self.store.has_will &= published.queued.is_none();
+        self.store.has_will &= published.copies.queued.is_none();
         let message = will.message();
-        if message.retain && published.queued.is_some() && self.is_at_degraded_site() {
+        if message.retain && published.copies.queued.is_some() && self.is_at_degraded_site() {
             // The home need not wait until the site works again. Without room for this request, it does.
             let _ = self.retain(&message, None, now, effects);
         }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use glocal_core::mqtt::stored::{
-    Acknowledgement, Attachment, Delivery, Event, Open, Publish, Request, Subscription, Takers, packet_id,
+    Acknowledgement, Attachment, Delivery, Event, Open, OpenId, Publish, Request, Subscription, Takers, packet_id,
 };
 
 use super::stores::{Stores, TENANT};
@@ -25,6 +25,8 @@ struct Order {
     /// Token and time of its request on this connection.
     sent: Option<(u64, Time)>,
     is_received: bool,
+    /// True once it was sent, so that its next packet has the DUP flag.
+    is_duplicate: bool,
 }
 
 /// A client together with its connection.
@@ -128,7 +130,12 @@ impl Trial {
         let device = &mut self.devices[3 * store];
         if device.orders.len() < WINDOW {
             device.published += 1;
-            device.orders.push_back(Order { number: device.published, sent: None, is_received: false });
+            device.orders.push_back(Order {
+                number: device.published,
+                sent: None,
+                is_received: false,
+                is_duplicate: false,
+            });
         }
     }
 
@@ -138,7 +145,8 @@ impl Trial {
         let now = self.stores.worlds[store].time;
         while let Some(position) = self.devices[number].orders.iter().position(|order| order.sent.is_none()) {
             let device = &mut self.devices[number];
-            let Order { number: id, is_received, .. } = device.orders[position];
+            let Order { number: id, is_received, is_duplicate, .. } = device.orders[position];
+            device.orders[position].is_duplicate = true;
             let unanswered = device.orders.iter().filter(|order| !order.is_received);
             let follows_since = unanswered.filter_map(|order| order.sent).map(|(_, time)| time).min();
             if device.orders.iter().all(|order| order.sent.is_none()) {
@@ -150,7 +158,7 @@ impl Trial {
                 here: Takers::Persistent,
                 elsewhere: Takers::All,
                 key: Some(Arc::clone(&device.key)),
-                packet_id: Some(id),
+                packet_id: Some(OpenId { id, fingerprint: id.into(), is_duplicate }),
                 is_arrival: false,
                 sent_at: now,
                 follows_since,

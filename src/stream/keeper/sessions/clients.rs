@@ -15,7 +15,7 @@ use crate::keeper::ledger::{AccountId, Resource};
 use crate::keeper::{Keeper, Progress, StepError, done};
 
 /// Estimated memory of one packet id in a set, in bytes.
-pub(super) const PACKET_ID_BYTES: u64 = 16;
+pub(super) const PACKET_ID_BYTES: u64 = 32;
 
 /// Number of open packet ids for which a session needs no room, so that QoS 2 works for a name at its limit.
 pub(super) const FREE_PACKET_IDS: usize = 8;
@@ -26,8 +26,8 @@ const SMALL_WILL_BYTES: u64 = 512;
 /// Use of a packet id that a session has yet to complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PacketId {
-    /// The client has published with this id, and has not released it.
-    Unreleased(u16),
+    /// The client has published with this id, and has not released it. The fingerprint of the message follows, or 0 in a row of 0.7.0.
+    Unreleased(u16, u64),
     /// The client has received a delivery with this id, and has not completed it.
     Releasing(u16),
 }
@@ -64,6 +64,8 @@ pub(super) struct Client {
     /// Subscriptions by the keyed hash of their text.
     pub(super) subscriptions: BTreeMap<u64, Box<Subscription>>,
     pub(super) packet_ids: BTreeSet<PacketId>,
+    /// True from a start until the first new delivery of QoS 2, see [`Sessions::skip_packet_ids`].
+    pub(super) is_loaded: bool,
     pub(super) attachment: Option<Attachment>,
     /// Sequence of the first entry for this attachment. Earlier ones with QoS 0 are dropped.
     pub(super) attached_from: u64,
@@ -88,6 +90,12 @@ impl Client {
 
     fn will_bytes(&self) -> u64 {
         self.will.as_ref().map_or(0, |will| will.will.message.len() as u64)
+    }
+
+    /// Returns the fingerprint of the message for which the client has not released a packet id.
+    pub(super) fn unreleased(&self, id: u16) -> Option<u64> {
+        let mut found = self.packet_ids.range(PacketId::Unreleased(id, 0)..=PacketId::Unreleased(id, u64::MAX));
+        if let PacketId::Unreleased(_, fingerprint) = found.next()? { Some(*fingerprint) } else { None }
     }
 
     fn will_due(&self) -> Option<Time> {
@@ -334,10 +342,20 @@ impl Sessions {
         has_changed
     }
 
+    /// Sets the fingerprint of the message that has a packet id, or with `None` frees the id.
+    pub(super) fn set_unreleased(&mut self, keeper: &mut Keeper, number: Number, id: u16, fingerprint: Option<u64>) {
+        if let Some(old) = self.clients.get(&number).and_then(|client| client.unreleased(id)) {
+            self.set_packet_id(keeper, number, PacketId::Unreleased(id, old), false);
+        }
+        if let Some(new) = fingerprint {
+            self.set_packet_id(keeper, number, PacketId::Unreleased(id, new), true);
+        }
+    }
+
     /// Frees the packet id of a publish.
     pub(super) fn release(&mut self, keeper: &mut Keeper, key: &str, id: u16, attachment: Option<Attachment>) {
         if let Some(&number) = self.by_key.get(key) {
-            self.set_packet_id(keeper, number, PacketId::Unreleased(id), false);
+            self.set_unreleased(keeper, number, id, None);
         }
         if let Some(attachment) = attachment {
             keeper.notify(Notice::Event(attachment, Event::Released(id)));

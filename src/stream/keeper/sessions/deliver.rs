@@ -2,10 +2,13 @@
 
 use bytes::Bytes;
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::{MQTT_STEP_ITEMS_MAX, MQTT_STORE_RETRY_MS, MQTT_WINDOW_BYTES_MAX, MQTT_WINDOW_MESSAGES_MAX};
+use glocal_core::hash::fnv1a;
+use glocal_core::limits::{
+    MQTT_SKIPPED_IDS_MIN, MQTT_STEP_ITEMS_MAX, MQTT_STORE_RETRY_MS, MQTT_WINDOW_BYTES_MAX, MQTT_WINDOW_MESSAGES_MAX,
+};
 use glocal_core::mqtt::message::Message;
 use glocal_core::mqtt::stored::{Acknowledgement, Attachment, Delivery, Event, Notice, STORED_PACKET_IDS, packet_id};
-use glocal_core::mqtt::{RETAIN_HEADER, class_of};
+use glocal_core::mqtt::{EXPIRY_HEADER, RETAIN_HEADER, class_of, expiry};
 
 use super::clients::{FREE_PACKET_IDS, PACKET_ID_BYTES, PacketId};
 use super::entry::{Audience, ForClient};
@@ -30,6 +33,9 @@ impl Sessions {
     /// Queues a message once for all of a client's matching subscriptions, which have these ids.
     pub(super) fn offer(&mut self, keeper: &mut Keeper, number: Number, ids: &[u64], offer: Offer<'_>) {
         let Some(entry) = self.entry_for(keeper, number, ids, offer) else { return };
+        if entry.qos == 2 {
+            self.skip_packet_ids(keeper, number);
+        }
         let Some((attachment, account)) = self.clients.get(&number).map(|client| (client.attachment, client.account))
         else {
             return;
@@ -44,6 +50,17 @@ impl Sessions {
                 self.send(keeper, (number, attachment), slot, entry)
             }
             _ => self.limit_backlog(number, slot.bytes),
+        }
+    }
+
+    /// Moves a queue to distant packet ids, once after each start.
+    ///
+    /// The rows may come from a backup. The client can then still hold the id of a later delivery of QoS 2, and would take a new message
+    /// with that id for a repeat. The distance varies, because one backup can be restored twice.
+    pub(super) fn skip_packet_ids(&mut self, keeper: &mut Keeper, number: Number) {
+        if self.clients.get_mut(&number).is_some_and(|client| std::mem::take(&mut client.is_loaded)) {
+            let count = MQTT_SKIPPED_IDS_MIN + fnv1a(keeper.clock.ns.to_le_bytes()) % MQTT_SKIPPED_IDS_MIN;
+            self.queues.skip(&mut keeper.cache, number, count);
         }
     }
 
@@ -88,6 +105,10 @@ impl Sessions {
         let qos = granted.min(message.qos);
         if qos == 0 && client.attachment.is_none() {
             keeper.count_dropped_in(class_of(qos), DropReason::Parked, 1);
+            return None;
+        }
+        if has_expired(keeper, message, ns) {
+            keeper.count_dropped_in(class_of(qos), DropReason::Aged, 1);
             return None;
         }
         Some(ForClient { qos, ids: identifiers.into(), ..entry })
@@ -144,9 +165,9 @@ impl Sessions {
         let ForClient { ns, qos, is_retained, wants_sender, ids, message } = entry;
         let seq = slot.seq;
         let is_repeat = self.queues.send(keeper, number, slot);
-        let age_ns = keeper.clock.ns.saturating_sub(keeper.clock.past(ns));
-        let age_seconds = u32::try_from(age_ns / 1_000_000_000).unwrap_or(u32::MAX);
-        let delivery = Delivery { seq, qos, is_retained, wants_sender, is_repeat, age_seconds, ids, message };
+        let age_ms = age_ms(keeper, ns);
+        let delivery =
+            Delivery { seq, qos, is_retained, wants_sender, is_repeat, made_at: keeper.now, age_ms, ids, message };
         keeper.cache.visit(8);
         keeper.notify(Notice::Event(attachment, Event::Delivery(Box::new(delivery))));
     }
@@ -176,6 +197,7 @@ impl Sessions {
             let reason = match entry.as_ref().and_then(|entry| Some((entry, Message::decode(&entry.message)?))) {
                 None => Some(DropReason::Damaged),
                 Some((entry, _)) if entry.qos == 0 && found.slot.seq < attached_from => Some(DropReason::Parked),
+                Some((entry, message)) if has_expired(keeper, &message, entry.ns) => Some(DropReason::Aged),
                 Some((entry, message)) => (!keeper.may_pass_on(&message, entry.ns)).then_some(DropReason::Revoked),
             };
             if let Some(reason) = reason {
@@ -231,4 +253,15 @@ impl Sessions {
             keeper.notify(Notice::Event(attachment, Event::Received(id)));
         }
     }
+}
+
+/// Returns true if the Message Expiry Interval of a message from the time `ns` is over.
+fn has_expired(keeper: &Keeper, message: &Message<'_>, ns: u64) -> bool {
+    let seconds =
+        raw_value(message.headers, EXPIRY_HEADER).and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
+    seconds.is_some_and(|seconds| expiry::has_expired(seconds, age_ms(keeper, ns)))
+}
+
+const fn age_ms(keeper: &Keeper, ns: u64) -> u64 {
+    keeper.clock.ns.saturating_sub(keeper.clock.past(ns)) / 1_000_000
 }

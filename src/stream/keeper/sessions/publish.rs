@@ -9,13 +9,13 @@ use glocal_core::mqtt::stored::{Publish, QUEUED, StoreState};
 use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM, Retained, class_of};
 use serde_json::json;
 
-use super::Sessions;
 use super::authors::name_in;
-use super::clients::{FREE_PACKET_IDS, PACKET_ID_BYTES, PacketId, no_memory};
+use super::clients::{FREE_PACKET_IDS, PACKET_ID_BYTES, no_memory};
 use super::entry::Audience;
 use super::fan_out::FanOut;
 use super::stale::{Way, tagged};
 use super::table::{self, Outcome, Value, Write};
+use super::{Number, Sessions};
 use crate::keeper::answers::error_json;
 use crate::keeper::{Answer, Keeper, MissingRows, Operation, Progress, StepError, done};
 use crate::rows::Stored;
@@ -63,15 +63,14 @@ impl Sessions {
 
     /// Returns false if a publish of QoS 2 finds no memory for its packet id, or would overtake the repeat of one that has found none.
     fn admit_packet_id(&mut self, keeper: &mut Keeper, publish: &Publish) -> bool {
-        let Some((id, key)) = publish.packet_id.zip(publish.key.as_ref()) else { return true };
+        let Some((open, key)) = publish.packet_id.zip(publish.key.as_ref()) else { return true };
         let Some((&number, client)) = self.by_key.get(key).and_then(|number| self.clients.get_key_value(number)) else {
             return true;
         };
         if publish.follows_since.is_some() && publish.follows_since <= client.gap_at {
             return false;
         }
-        let needs_room =
-            client.packet_ids.len() >= FREE_PACKET_IDS && !client.packet_ids.contains(&PacketId::Unreleased(id));
+        let needs_room = client.packet_ids.len() >= FREE_PACKET_IDS && client.unreleased(open.id).is_none();
         if !needs_room || self.admit(keeper, client.account, PACKET_ID_BYTES) {
             return true;
         }
@@ -84,8 +83,7 @@ impl Sessions {
         done!(self.catch_up(keeper)?);
         self.maintenance.slowing_peer = None;
         let source = publish.key.as_ref().and_then(|key| self.by_key.get(key)).copied().unwrap_or(0);
-        let id = publish.packet_id.map(PacketId::Unreleased);
-        if self.clients.get(&source).zip(id).is_some_and(|(client, id)| client.packet_ids.contains(&id)) {
+        if self.is_repeat(source, publish) {
             return Ok(Progress::Done(None));
         }
         if !self.debts.is_empty()
@@ -106,11 +104,19 @@ impl Sessions {
         let fan_out = FanOut::new(publish.message.clone(), keeper.clock.ns, here, elsewhere, source);
         let fan_out = FanOut { arrived_at: publish.is_arrival.then_some(publish.sent_at), ..fan_out };
         let outcome = done!(self.retain(keeper, &fan_out)?);
-        if let Some(id) = id {
-            self.set_packet_id(keeper, source, id, true);
+        if let Some(open) = publish.packet_id {
+            self.set_unreleased(keeper, source, open.id, Some(open.fingerprint));
         }
         self.pass_on(keeper, fan_out, &outcome);
         Ok(Progress::Done(if let Outcome::Refused(error) = outcome { Some(error) } else { None }))
+    }
+
+    /// Returns true if the store has a message already. Its packet id alone proves nothing, because rows from a backup lack the releases
+    /// since.
+    fn is_repeat(&self, source: Number, publish: &Publish) -> bool {
+        let Some((client, open)) = self.clients.get(&source).zip(publish.packet_id) else { return false };
+        let may_be_known = open.is_duplicate || Some(publish.sent_at) <= self.reset_at;
+        may_be_known && client.unreleased(open.id).is_some_and(|known| known == open.fingerprint || known == 0)
     }
 
     /// Returns true if a publish would overtake the repeat of an earlier one.

@@ -188,6 +188,16 @@ impl Queues {
         slot
     }
 
+    /// Leaves some sequences unused.
+    pub(super) fn skip(&mut self, cache: &mut Cache, number: Number, count: u64) {
+        let queue = self.change(cache, number);
+        if queue.cursor == queue.next {
+            queue.cursor += count;
+            queue.move_first();
+        }
+        queue.next += count;
+    }
+
     /// Returns the entry that the receiver gets next, and moves the cursor to it.
     pub(super) fn peek(&mut self, keeper: &mut Keeper, number: Number) -> Result<Option<Found>, MissingRows> {
         let Some(queue) = self.all.get_mut(&number) else { return Ok(None) };

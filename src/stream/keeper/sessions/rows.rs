@@ -6,7 +6,7 @@
 //! | 0 | session | | the counts of its queue, and the retained messages that it is owed |
 //! | 1 | session | | a persistent session of a client, with its will |
 //! | 2 | session | hash of the text | a subscription |
-//! | 3 | session | use and packet id | a packet id of QoS 2 |
+//! | 3 | session | use and packet id | a packet id of QoS 2: a zero, and for a publish its fingerprint |
 //! | 4 | session | | the store of a peer session, and its state after a restore |
 //! | 5 | session | hash of the filter | a demand of that peer |
 //! | 6 | session | sequence | the last retained message of a topic in the peer's queue |
@@ -131,7 +131,7 @@ impl Client {
         let credential = Bytes::copy_from_slice(read.bytes()?);
         let expiry_seconds = read.small()?;
         let absent_ns = read.number()?;
-        let mut client = Self { credential, expiry_seconds, absent_ns, ..Self::new(key, true) };
+        let mut client = Self { credential, expiry_seconds, absent_ns, is_loaded: true, ..Self::new(key, true) };
         if !read.is_over() {
             let will = Will { message: Bytes::copy_from_slice(read.bytes()?), delay_seconds: read.small()? };
             let connection = read.small()?;
@@ -143,11 +143,23 @@ impl Client {
 
 impl PacketId {
     pub(super) fn store(self, keeper: &mut Keeper, number: Number, is_used: bool) {
-        let b = match self {
-            Self::Unreleased(id) => u64::from(id),
-            Self::Releasing(id) => RELEASING | u64::from(id),
+        let (b, fingerprint) = match self {
+            Self::Unreleased(id, fingerprint) => (u64::from(id), fingerprint),
+            Self::Releasing(id) => (RELEASING | u64::from(id), 0),
         };
-        keeper.put_session_row(PACKET_ID_TABLE, (number.into(), b), is_used.then_some(|out: &mut Vec<u8>| out.push(0)));
+        let write = |out: &mut Vec<u8>| {
+            out.push(0);
+            if fingerprint != 0 {
+                out.number(fingerprint);
+            }
+        };
+        keeper.put_session_row(PACKET_ID_TABLE, (number.into(), b), is_used.then_some(write));
+    }
+
+    fn decode(key: Key, read: &mut Read<'_>) -> Option<Self> {
+        let id = u16::try_from(key.b & !RELEASING).ok()?;
+        let fingerprint = read.number().and_then(|_| read.number()).unwrap_or(0);
+        Some(if key.b & RELEASING == 0 { Self::Unreleased(id, fingerprint) } else { Self::Releasing(id) })
     }
 }
 
@@ -205,8 +217,7 @@ impl Sessions {
             CLIENT_TABLE => self.insert_client(number, Client::decode(read)?),
             SUBSCRIPTION_TABLE => self.load_subscription(number, key.b, decode_subscription(read)?),
             PACKET_ID_TABLE => {
-                let id = u16::try_from(key.b & !RELEASING).ok()?;
-                let id = if key.b & RELEASING == 0 { PacketId::Unreleased(id) } else { PacketId::Releasing(id) };
+                let id = PacketId::decode(*key, read)?;
                 self.owner(number).packet_ids.insert(id);
             }
             PEER_TABLE => {

@@ -4,10 +4,11 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Mutex;
 
 use glocal_core::count::{Drop as DropReason, Harm};
+use glocal_core::hash::fnv1a;
 use glocal_core::mqtt::message::{Message, Writer};
 use glocal_core::mqtt::stored::{
-    Acknowledgement, Attachment, Delivery, End, Ended, Event, Notice, Open, Publish, Request, Subscription, Takers,
-    Will, packet_id,
+    Acknowledgement, Attachment, Delivery, End, Ended, Event, Notice, Open, OpenId, Publish, Request, Subscription,
+    Takers, Will, packet_id,
 };
 use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM};
 use glocal_core::name::Class;
@@ -74,6 +75,10 @@ pub(super) struct Device {
     pub(super) is_slow: bool,
     /// Packet id of a publish whose release is not confirmed.
     pub(super) unreleased: Option<u16>,
+    /// True if its publishes have the DUP flag.
+    pub(super) is_repeating: bool,
+    /// Header block of its messages.
+    pub(super) headers: &'static str,
 }
 
 /// Publish of a device.
@@ -145,6 +150,7 @@ impl Device {
             writer,
             author: self.name.as_bytes(),
             name,
+            headers: self.headers.as_bytes(),
             payload: payload.as_bytes(),
             ..Message::default()
         }
@@ -244,7 +250,11 @@ impl Devices {
             here: takers,
             elsewhere: takers,
             key: Some(device.key()),
-            packet_id: id,
+            packet_id: id.map(|id| OpenId {
+                id,
+                fingerprint: fnv1a(payload.bytes()),
+                is_duplicate: device.is_repeating,
+            }),
             is_arrival: false,
             sent_at: Time::default(),
             follows_since: None,

@@ -143,6 +143,7 @@ impl Model {
         // Leading zeros make every third order large enough to be packed.
         let digits = if self.orders[store].is_multiple_of(3) { 400 } else { 1 };
         let payload = format!("{:0digits$}", self.orders[store]);
+        self.devices.all[number].is_repeating = self.is_unanswered[store];
         let answer = self
             .devices
             .send(number, Packet { name: &name, payload: &payload, qos: 2, is_retained: false, id: Some(id) });

@@ -153,9 +153,11 @@ fn a_message_for_many_sessions_reaches_each_once_after_a_failed_commit() {
         devices.kill(HOME);
         devices.stores.homes[HOME].fails = None;
         devices.connect(writer);
+        devices.all[writer].is_repeating = true;
         assert_eq!(devices.send(writer, packet)["seq"], 1);
         readers.iter().for_each(|reader| devices.connect(*reader));
-        assert!(readers.iter().all(|reader| devices.all[*reader].received.len() == 1), "{good_commits}");
+        let counts = Vec::from_iter(readers.iter().map(|reader| devices.all[*reader].received.len()));
+        assert_eq!(counts, [1; 40], "{good_commits}");
     }
 }
 

@@ -11,6 +11,8 @@ use crate::session::home_port::{Port, Response};
 use crate::session::mqtt::testing::{Device, Hello, V3, V5};
 use crate::shared::home_queues::Request;
 
+mod expiry;
+mod once;
 mod repeats;
 mod stored;
 mod subscribers;

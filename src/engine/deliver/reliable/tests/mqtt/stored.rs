@@ -1,8 +1,12 @@
 //! Publishers at a site with a session store.
 
+use glocal_core::access::identity::Credential;
 use glocal_core::limits::{INTEREST_RENEW_MS, INTEREST_RETRY_MS_MAX, MQTT_PATIENCE_MS_MAX, MQTT_QUEUED_ACK_MS_MAX};
-use glocal_core::mqtt::stored::{self, Interest, QUEUED, StoreState};
+use glocal_core::mqtt::message::Message;
+use glocal_core::mqtt::stored::{self, Event, Interest, Opened, QUEUED, StoreState};
 use glocal_core::name::RawFilter;
+use glocal_core::queue::notes::Note;
+use glocal_core::time::UnixTime;
 
 use super::*;
 
@@ -24,6 +28,53 @@ pub(super) fn with_sessions(interest: Interest) -> (Line, Port, Port) {
 fn queued(line: &Line) -> Vec<Request> {
     let is_publish = |request: &Request| matches!(request.mqtt.as_deref(), Some(stored::Request::Publish(_)));
     line.requests_at(A).into_iter().filter(is_publish).collect()
+}
+
+/// Passes an event of the session store to a device.
+pub(super) fn tell(device: &Device, attempt: u32, event: Event) {
+    device.session.handle().unwrap().note(Note::Store(attempt, event));
+}
+
+impl Line {
+    /// Connects a device at the site, and answers for its session store. Returns it with the number of its attachment.
+    pub(super) fn attached(&mut self, hello: Hello<'_>, filter: Option<&str>) -> (Device, u32) {
+        let mut device = Device::open(&mut self.nodes[A], hello);
+        if let Some(filter) = filter {
+            device.subscribe(&mut self.nodes[A], filter, 2, b"");
+        }
+        let mut attempt = 0;
+        for _ in 0..2 {
+            for request in self.requests_at(A) {
+                match request.mqtt.as_deref() {
+                    Some(stored::Request::Open(attachment, open)) => {
+                        attempt = attachment.attempt;
+                        let opened =
+                            Opened { is_present: true, is_persistent: open.expiry_seconds > 0, ..Opened::default() };
+                        tell(&device, attempt, Event::Opened(Box::new(opened)));
+                    }
+                    Some(stored::Request::Subscribe(..)) => tell(&device, attempt, Event::Subscribed(Vec::new())),
+                    _ => {}
+                }
+            }
+            device.read(&mut self.nodes[A]);
+        }
+        assert!(device.session.is_connected());
+        (device, attempt)
+    }
+}
+
+#[test]
+fn an_order_from_another_broker_is_queued_with_the_certificate_of_its_author() {
+    let (mut line, _home, _site) = with_sessions(Interest::HERE);
+    let mut far = line.client(B, "far");
+    far.send(&mut line.nodes[B], &publish(Some(Class::Live), None, "other", "", b"first"));
+    line.carry();
+    far.send(&mut line.nodes[B], &publish(Some(Class::Ctrl), None, "s.a", "", b"order"));
+    line.carry();
+    let [request] = queued(&line).try_into().unwrap();
+    let Some(stored::Request::Publish(publish)) = request.mqtt.as_deref() else { unreachable!() };
+    let author = Credential::decode(Message::decode(&publish.message).unwrap().author, UnixTime(99)).unwrap();
+    assert_eq!((author.leaf.serial, author.leaf.not_before), (vec![1], UnixTime(0)));
 }
 
 #[test]

@@ -18,7 +18,7 @@ fn payloads(packets: &[String]) -> Vec<&str> {
 }
 
 impl Line {
-    fn without_home() -> Self {
+    pub(super) fn without_home() -> Self {
         let mut line = Self::new();
         line.nodes.iter_mut().for_each(Node::end_startup);
         line
