@@ -10,21 +10,22 @@ from mesh import EAST, copies_of, wait_for
 SITE = "plant"
 # The schedules of this stream never rest, so its state is not recorded.
 RESTLESS = "ticks"
+# The default window can end before the time of the sample, which is that of its last part.
+LONG_WINDOW = {"duplicate_window": 86_400 * 10**9}
 
 # The creator and the configuration of each stream.
 STREAMS = [
     ("alice", {"name": "heard", "subjects": ["heard.>"]}),
-    ("nina", {"name": "news", "subjects": ["news.>"], "republish": {"src": "news.>", "dest": "heard.>"}}),
+    ("nina", {"name": "news", "subjects": ["news.>"], "republish": {"src": "news.>", "dest": "heard.>"}} | LONG_WINDOW),
     ("alice", {"name": "renamed", "subjects": ["raw.>"], "subject_transform": {"src": "raw.>", "dest": "cooked.>"}}),
     ("alice", {"name": "renamed-dead", "subjects": ["renamed-dead"]}),
     ("alice", {"name": "sums", "subjects": ["sums.>"], "allow_msg_counter": True}),
     ("alice", {"name": "signed", "subjects": ["signed.>"], "metadata": {"glocal.sender": "true"}}),
     ("alice", {"name": RESTLESS, "subjects": ["ticks.>"], "allow_msg_schedules": True, "max_msgs_per_subject": 1}),
-    # She may not read this subject.
-    ("nina", {"name": "mine", "subjects": ["unread.>"], "duplicate_window": 86_400 * 10**9}),
+    ("alice", {"name": "mine", "subjects": ["unread.>"]} | LONG_WINDOW),
 ]
-# She may not read this one either, nor change the home's stream that has it.
-NARROW_AT_SITE = {"name": "mine", "subjects": ["plans.secret"]}
+# A stream of the home has this subject, too.
+OVERLAPPING_AT_SITE = {"name": "mine", "subjects": ["plans.secret"]}
 
 
 def create(mesh, binary, agent, config, site="home"):
@@ -107,7 +108,7 @@ def fill_site(mesh, binary):
     stream(mesh, binary, "create", "plans", "--mirror", "plans@home", *at_site)
     for kind, bucket in [("kv", "config"), ("object", "files")]:
         mesh.run(binary, kind, "create", bucket, "--mirror", f"{bucket}@home", *at_site, "--context", "alice")
-    return [create(mesh, binary, "nina", NARROW_AT_SITE, SITE)]
+    return [create(mesh, binary, "alice", OVERLAPPING_AT_SITE, SITE)]
 
 
 def steady(answer):

@@ -85,12 +85,12 @@ class Joined(Mesh):
 class WithSampleKeys(Joined):
     """A `join` takes the key that an interrupted one has left. So each gets the key that follows from its path."""
 
-    def __init__(self, directory):
-        super().__init__(directory, SAMPLE_PORTS)
+    def __init__(self, directory, ports=SAMPLE_PORTS):
+        super().__init__(directory, ports)
         self.kinds = {}
 
     def before_join(self, token, key):
-        left = f"{B1}/joining-{token['id']}.key" if token["broker"] else f"contexts/keys/.{token['id']}/agent.key"
+        left = f"{Path(key).parent}/joining-{token['id']}.key" if token["broker"] else f"contexts/keys/.{token['id']}/agent.key"
         write_secret(self.directory / left, key_text(key, "p256"))
         self.kinds[key] = "p256"
 

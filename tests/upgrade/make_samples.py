@@ -2,8 +2,8 @@
 
 usage: make_samples.py COMMIT BINARY
 
-Write fabric.toml in its folders fabric, cell and sites first. The program needs `faketime`, `openssl`, `strace`,
-`mosquitto_pub`, PostgreSQL, and the ports from 31400 to 31510.
+Write fabric.toml in its folders fabric, cell, sites and devices first. The program needs `faketime`, `openssl`, `strace`,
+`mosquitto_pub`, PostgreSQL, and the ports from 31400 to 31630.
 """
 
 import gzip
@@ -28,11 +28,13 @@ from contents import (
 from features import SITE, fill_features, fill_site, record_features, steady
 from joined import make_joined_sample
 from mesh import BROKERS, EAST, HUB, REPOSITORY, SAMPLES, WEST, Mesh, shell, wait_for
+from rekeyed import make_rekey_sample
 from sample_keys import kinds_of_keys, save, write_keys
+from sessions import Sessions, publish_in_cut, subscribe_for_cut
 
 # Contexts contain absolute paths, so the directory has a plain name.
 DIRECTORY = Path("/tmp/glocal-sample")
-STORE = ["streams.redb", "streams.log", "streams.values"]
+STORE = ["streams.redb", "streams.log", "streams.values", "streams.copies"]
 EXPORT_KEY = ["--key-file", "export.key"]
 HUB_STATE = ["--state-dir", f"nodes/{HUB}/state"]
 DATABASE_PORT = 31456
@@ -154,9 +156,8 @@ def save_stores(mesh, binary, sample, readings):
 
 def save_envelope(mesh, binary, sample):
     recipients = ["--to", "agents/acme/anna@west.pem", "--to", "agents/beta/bob@east.pem"]
-    command = [binary, "seal", "reports.may", *recipients, "--context", "alice"]
-    with open(sample / "may.sealed", "wb") as file:
-        subprocess.run(command, cwd=DIRECTORY, env=mesh.environment, input=b"the figures of May", stdout=file, check=True)
+    arguments = ["seal", "reports.may", *recipients, "--context", "alice"]
+    mesh.save_output(binary, *arguments, file=sample / "may.sealed", stdin=b"the figures of May")
 
 
 def make_fabric_sample(binary, sample, readings):
@@ -187,6 +188,14 @@ def apply_after_removed_site(mesh, binary):
     mesh.apply(binary)
 
 
+def start_home_and_site(mesh, binary):
+    mesh.start(binary, HUB)
+    restart(mesh, binary, EAST)
+    # The keys are older than the stores, which looks like a loss.
+    for broker in [HUB, EAST]:
+        mesh.run(binary, "stream", "confirm", "--state-dir", mesh.state_dir(broker))
+
+
 def save_home_and_site(mesh, binary, sample):
     """Saves an export and the store of each. The home is killed, and the site is stopped."""
     for broker, name in [(HUB, "home"), (EAST, SITE)]:
@@ -202,6 +211,9 @@ def save_home_and_site(mesh, binary, sample):
 
 def lose_store(mesh, binary):
     """Starts the hub without its store, and confirms the loss only for `beta`."""
+    # Until its next start, the hub takes the earlier confirmation for that of any loss.
+    mesh.start(binary, HUB)
+    mesh.stop(HUB)
     delete_store(mesh, HUB)
     mesh.start(binary, HUB)
     mesh.run(binary, "stream", "confirm", "beta", *HUB_STATE)
@@ -216,17 +228,69 @@ def make_sites_sample(binary, sample):
         write_keys(DIRECTORY, kinds)
         apply_after_removed_site(mesh, binary)
         mesh.add_contexts(binary)
-        mesh.start(binary, HUB)
-        restart(mesh, binary, EAST)
+        start_home_and_site(mesh, binary)
         fill_buckets(mesh, binary)
         created = fill_features(mesh, binary) + fill_site(mesh, binary)
-        # The keys are older than the stores, which looks like a loss.
-        for broker in [HUB, EAST]:
-            mesh.run(binary, "stream", "confirm", "--state-dir", mesh.state_dir(broker))
         record_features(mesh, binary, created, ["home", SITE], sample / "sites-features.json")
         save_home_and_site(mesh, binary, sample)
         lose_store(mesh, binary)
         save(DIRECTORY, kinds, sample / "sites", sample / "sites-keys.txt", STORE)
+
+
+def apply_after_removed_tenant(mesh, binary):
+    """Makes `gamma`, the last table of the plan, the successor of a removed tenant."""
+    file = DIRECTORY / "fabric.toml"
+    plan = file.read_text()
+    for text in [plan, plan.rpartition("[[tenant]]")[0], plan]:
+        file.write_text(text)
+        mesh.apply(binary)
+
+
+def leave_forward(mesh, binary):
+    """Forwards two readings to `beta`, and stores a third one."""
+    mesh.run(binary, "stream", "create", "readings", "--duplicate-window", "1d", "--context", "bob")
+    mesh.run(binary, "stream", "create", "readings", "--context", "alice")
+    mesh.run(binary, "stream", "put", "readings.press", "--lines", "--context", "alice", stdin="71\n72\n")
+    mesh.run(binary, "forward", "--from", "alice", "--into", "beta", "--stream", "readings", "--until-empty")
+    mesh.run(binary, "stream", "put", "readings.press", "73", "--context", "alice")
+
+
+def save_devices(mesh, binary, sample):
+    """Saves the store, an export and a backup of a home and a site, which have each taken messages while the other was off."""
+    home, site = Sessions(mesh, HUB, "home"), Sessions(mesh, EAST, SITE)
+    subscribe_for_cut(home, site)
+    at_home, at_site = (["--state-dir", mesh.state_dir(broker)] for broker in [HUB, EAST])
+
+    mesh.stop(EAST)
+    publish_in_cut(home, site)
+    open_ids = {"home": home.fill()}
+    mesh.run(binary, "stream", "export", "acme", sample / "devices-home.streams", *EXPORT_KEY, *at_home)
+    mesh.run(binary, "backup", sample / "devices-home.backups", *EXPORT_KEY, *at_home)
+    mesh.kill(HUB)
+    pack_store(mesh, sample / "devices-home.tar.gz")
+
+    mesh.start(binary, EAST)
+    publish_in_cut(site, home)
+    open_ids[SITE] = site.fill()
+    mesh.run(binary, "stream", "export", "acme", sample / f"devices-{SITE}.streams", *EXPORT_KEY, *at_site)
+    mesh.save_output(binary, "backup", "-", *EXPORT_KEY, *at_site, file=sample / f"devices-{SITE}.backup")
+    mesh.stop(EAST)
+    pack_store(mesh, sample / f"devices-{SITE}.tar.gz", EAST)
+    (sample / "devices.json").write_text(json.dumps(open_ids, indent=1) + "\n")
+
+
+def make_devices_sample(binary, sample):
+    with empty_directory(), Mesh(DIRECTORY) as mesh:
+        shutil.copy(sample / "devices" / "fabric.toml", DIRECTORY)
+        stream_keys = [f"{mesh.state_dir(broker)}/stream-key" for broker in [HUB, EAST]]
+        kinds = keys_of_plan(mesh, binary) | dict.fromkeys([*stream_keys, "export.key"], "streams")
+        write_keys(DIRECTORY, kinds)
+        apply_after_removed_tenant(mesh, binary)
+        mesh.add_contexts(binary)
+        start_home_and_site(mesh, binary)
+        leave_forward(mesh, binary)
+        save_devices(mesh, binary, sample)
+        save(DIRECTORY, kinds, sample / "devices", sample / "devices-keys.txt", STORE)
 
 
 def make_own_ca(mesh):
@@ -249,7 +313,10 @@ def fill_cell(mesh, binary, sample, readings):
     mesh.run(binary, "stream", "import", "acme", readings, "--replace", *EXPORT_KEY, *state)
     fill_buckets(mesh, binary)
     lease = fill_streams(mesh, binary)
-    record_features(mesh, binary, fill_features(mesh, binary), ["home"], sample / "cell-features.json")
+    created = fill_features(mesh, binary)
+    sessions = Sessions(mesh, EAST, "home")
+    (sample / "cell-devices.json").write_text(json.dumps({"home": sessions.fill()}, indent=1) + "\n")
+    record_features(mesh, binary, created, ["home"], sample / "cell-features.json")
     record_answers(mesh, binary, lease, sample / "cell.json")
     mesh.run(binary, "stream", "put", "events.last", LARGE, "--context", "bob")
     mesh.kill(EAST)
@@ -288,8 +355,10 @@ def main(commit, binary):
         make_fabric_sample(binary, sample, readings)
         make_cell_sample(binary, sample, readings)
     make_sites_sample(binary, sample)
-    with empty_directory():
-        make_joined_sample(binary, DIRECTORY, sample)
+    make_devices_sample(binary, sample)
+    for make in [make_joined_sample, make_rekey_sample]:
+        with empty_directory():
+            make(binary, DIRECTORY, sample)
     save_frames(commit, sample)
     (sample / "clock.txt").write_text(f"{int(time.time()) + 1}\n")
 

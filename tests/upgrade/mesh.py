@@ -102,6 +102,12 @@ class Mesh:
             raise AssertionError(f"{done.args} ended with {done.returncode}:\n{done.stdout}{done.stderr}")
         return done
 
+    def save_output(self, binary, *arguments, file, stdin=b""):
+        """Runs a command whose output is not text, and writes that output to a file."""
+        with open(file, "wb") as output:
+            command = [binary, *map(str, arguments)]
+            subprocess.run(command, cwd=self.directory, env=self.environment, input=stdin, stdout=output, check=True)
+
     def spawn(self, binary, *arguments, log):
         """Starts a command. Its output is appended to the file `log`."""
         with open(self.directory / log, "a") as output:

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from documents import fields_of_output, metrics
 from mesh import EAST, HUB, REPOSITORY, SAMPLES, WEST, Mesh, plan_with_free_ports, releases, wait_for
+from mqtt_client import Device
 from routes import names_of_http, names_of_joined
 
 ALICE = "--context alice"
@@ -125,9 +126,20 @@ COMMANDS_SINCE_SITES = [
     f"status --state-dir nodes/{WEST}/state",
 ]
 
+COMMANDS_SINCE_BACKUPS = [
+    "forward --from alice --to anna --stream outgoing --prefix outgoing=incoming --until-empty",
+    f"sessions {HUB_STATE}",
+    f"backup backups --key-file backup.key {HUB_STATE}",
+    "restore backups --key-file backup.key --dry-run",
+    "restore backups --key-file backup.key --dir restored",
+    f"status {HUB_STATE}",
+]
+
 # Only some runs have these names: they need a drop, a cut, a warning, or time to measure a growth. So no list of a release has them.
 INCIDENTAL = re.compile(
-    r"json status .*(\.(drops|cut_off|duplicates|left_streams)\[\]|_lasts_s|growth_bytes_per_hour)"
+    r"json status .*(\.(drops|cut_off|duplicates|left_streams|problems)\[\]|_lasts_s|growth_bytes_per_hour)"
+    r"|json fabric rekey \$\.(absent|confirmed|pending|warnings)\[\]"
+    r"|label glocal_dropped_total "
     r"|\w+ glocal_site_(growth|\w+_lasts)_"
 )
 
@@ -211,6 +223,8 @@ def names_of_fabric(mesh, binary):
         yield from names_of_http(mesh)
     if mesh.has_sites(binary):
         yield from names_of_site(mesh, binary)
+    if mesh.has_command(binary, "backup"):
+        yield from names_since_backups(mesh, binary)
     for broker in [HUB, EAST]:
         yield from metrics(mesh.http_get(broker, "/metrics"))
     for route in ["/metrics", "/healthz", "/readyz"]:
@@ -227,6 +241,16 @@ def names_of_site(mesh, binary):
     for command in COMMANDS_SINCE_SITES:
         yield from fields_of_command(mesh, binary, command)
     yield from metrics(mesh.http_get(WEST, "/metrics"))
+
+
+def names_since_backups(mesh, binary):
+    """Yields the fields of a forward, of a stored session with a queue, and of backups."""
+    for command in ["stream create outgoing", "stream create incoming", "stream put outgoing.new one"]:
+        mesh.run(binary, *command.split(), "--context", "alice")
+    Device(mesh, HUB, "sleeper").subscribe("wake").leave()
+    Device(mesh, HUB).publish("wake", "up")
+    for command in COMMANDS_SINCE_BACKUPS:
+        yield from fields_of_command(mesh, binary, command)
 
 
 def re_signer_answers(mesh, binary):

@@ -108,6 +108,12 @@ def routes_of_controller(joined, binary):
     yield from names(f"GET {tokens}", boss, "GET", tokens)
     made = next(found for found in json.loads(ask(boss, "GET", tokens)[1]) if found["by"])
     yield from names(f"DELETE {tokens}/ID", boss, "DELETE", f"{tokens}/{made['id']}")
+    if joined.has_command(binary, "clients"):
+        for path, query in [("/glocal/v1/clients", ""), ("/glocal/v1/reach", "?version=1")]:
+            yield from names(f"GET {path}", boss, "GET", path + query)
+        # A refusal of the empty report shows that the route exists.
+        if ask(broker, "POST", "/glocal/v1/health", "{}")[0] not in (404, 405):
+            yield "route controller POST /glocal/v1/health"
     # Its body must be signed, so the refusal shows that the route exists.
     if ask(boss, "POST", "/glocal/v1/tenant", "unsigned")[0] not in (404, 405):
         yield "route controller POST /glocal/v1/tenant"
@@ -144,3 +150,9 @@ def names_of_joined(binary):
         for broker in [HQ, B1]:
             yield from fields(joined.status(binary, broker), "json status $")
         yield from (name for name in metrics(joined.http_get(HQ, "/metrics")) if "enrolment" in name)
+        if joined.has_command(binary, "enrol"):
+            (joined.directory / "meters.csv").write_text("meter-1\n")
+            yield from shown("enrol", "acme/plant", "meters.csv", "--out", "meters")
+            yield from shown("clients")
+            for step in [["--root"], ["--status"], ["--finish", "--force"]]:
+                yield from shown("fabric rekey", *step)

@@ -44,5 +44,8 @@ def kinds_of_keys(directory):
 
 def save(directory, kinds, target, list_of_keys, unsaved=()):
     """Copies a directory into a sample, with a list in place of its keys."""
+    for path, kind in kinds.items():
+        is_kept = kind == "streams" or (directory / path).read_text() == key_text(path, kind)
+        assert is_kept, f"the release has replaced {path}, so its certificate would not fit the sample's key"
     list_of_keys.write_text("".join(f"{kind} {path}\n" for path, kind in kinds.items()))
     shutil.copytree(directory, target, ignore=shutil.ignore_patterns(*UNSAVED, *unsaved), dirs_exist_ok=True)
