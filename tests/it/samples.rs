@@ -3,12 +3,16 @@
 mod applies;
 mod bundles;
 mod cell;
+mod device;
+mod devices;
 mod directories;
 mod features;
 mod frames;
 mod joined;
+mod rekey;
 mod running;
 mod sealed;
+mod sessions;
 mod sites;
 mod streams;
 
@@ -32,6 +36,8 @@ const SECOND: &str = "5abe148";
 const THIRD: &str = "b3699769";
 /// The first release with sites, grants for requests, MQTT and tunnels.
 const FOURTH: &str = "1dc15fc1";
+/// The first release with stored MQTT sessions, backups, rekeys and forwards.
+const FIFTH: &str = "c5ed14a7";
 
 /// Fields of answers that depend on the time of the question.
 const VOLATILE: [&str; 2] = ["ts", "pause_remaining"];
@@ -53,7 +59,7 @@ impl Sample {
         Self::copied(release, "fabric", "keys.txt")
     }
 
-    /// Returns the sample `cell`, `joined` or `sites`.
+    /// Returns the sample `cell`, `devices`, `joined`, `rekey` or `sites`.
     fn further(release: &str, name: &str) -> Self {
         Self::copied(release, name, &format!("{name}-keys.txt"))
     }

@@ -1,7 +1,8 @@
 //! Bundles of both layouts have the contents of their plans.
 
 use glocal_core::access::bundle::{
-    AgentRule, EdgeEntry, EdgeTerms, Grant, Holding, Home, IssuerEntry, Revocation, Section, Site, StreamTerms,
+    AgentRule, EdgeEntry, EdgeTerms, Grant, Holding, Home, IssuerEntry, MqttTerms, Revocation, Section, Site,
+    StreamTerms,
 };
 use glocal_core::access::identity::KeyId;
 use glocal_core::name::SiteName;
@@ -11,7 +12,7 @@ use glocal_fabric::pki;
 use glocal_node::trust::{BundleFile, load_roots, read_bundle_file};
 use glocal_wire::bundle::encode_head;
 
-use super::{FIRST, FOURTH, SECOND, Sample, THIRD};
+use super::{FIFTH, FIRST, FOURTH, SECOND, Sample, THIRD};
 use crate::fixtures::{filter, grant, label, node, tenant};
 
 const MIB: u64 = 1024 * 1024;
@@ -45,7 +46,11 @@ impl Sample {
 
     /// Returns a section of the main bundle, with zeros for its random nonce.
     fn section(&self, id: &str) -> Section {
-        Section { nonce: [0; 32], ..self.holding("bundle/bundle.glocal").bundle().section(id).unwrap().clone() }
+        Section { nonce: [0; 32], ..self.section_with_nonce(id) }
+    }
+
+    fn section_with_nonce(&self, id: &str) -> Section {
+        self.holding("bundle/bundle.glocal").bundle().section(id).unwrap().clone()
     }
 
     /// Returns the section of `acme` with the keys that all releases have.
@@ -133,7 +138,7 @@ fn sections_of_the_first_layout_have_the_contents_of_the_plan() {
 
 #[test]
 fn sections_of_the_second_layout_have_the_contents_of_the_plan() {
-    for release in [SECOND, THIRD, FOURTH] {
+    for release in [SECOND, THIRD, FOURTH, FIFTH] {
         has_the_sections_of_the_second_layout(&Sample::of(release));
     }
 }
@@ -164,12 +169,15 @@ fn has_the_sections_of_the_second_layout(sample: &Sample) {
         consumers_max: 50,
         ..StreamTerms::new(node("global/hub"))
     });
-    if sample.release == FOURTH {
+    if [FOURTH, FIFTH].contains(&sample.release.as_str()) {
         acme.grants.insert(1, grant("prices", "beta", "request", "prices.>"));
         let broker = StreamTerms::new(node("west/broker"));
         let terms = StreamTerms { stream_bytes: 32 * MIB, streams_max: 10, consumers_max: 30, ..broker };
         acme.set_sites(vec![Site { name: SiteName::parse("plant").unwrap(), terms }]);
         assert_eq!(sample.section("acme").critical_types(), [5]);
+    }
+    if sample.release == FIFTH {
+        acme.set_mqtt(Some(MqttTerms::default()));
     }
     assert_eq!(sample.section("acme"), acme);
     assert_eq!(sample.section("local").administrators.agents, [node("east/lena")]);
@@ -177,7 +185,7 @@ fn has_the_sections_of_the_second_layout(sample: &Sample) {
 
 #[test]
 fn a_stored_bundle_keeps_changes_of_administrators_and_awaited_sections() {
-    for release in [SECOND, THIRD, FOURTH] {
+    for release in [SECOND, THIRD, FOURTH, FIFTH] {
         has_the_change_of_lena(&Sample::of(release));
     }
 }
@@ -210,7 +218,7 @@ fn each_broker_has_its_sections_before_and_after_a_renewal() {
 
 #[test]
 fn sections_with_extensions_have_the_contents_of_the_plan() {
-    for release in [THIRD, FOURTH] {
+    for release in [THIRD, FOURTH, FIFTH] {
         has_own_cas_members_and_cells(release);
     }
     let gamma = Sample::further(FOURTH, "sites").section("gamma");
@@ -235,6 +243,31 @@ fn has_own_cas_members_and_cells(release: &str) {
     let is_member = |section: &Section, broker| !section.is_sealed_against(&node(broker));
     assert_eq!(["east/broker", "global/hub", "west/broker"].map(|name| is_member(&vault, name)), [true, false, true]);
     assert_eq!(["east/broker", "west/broker"].map(|name| is_member(&acme, name)), [true, false]);
+}
+
+#[test]
+fn the_extensions_6_to_11_have_the_contents_of_the_plan() {
+    let sample = Sample::further(FIFTH, "devices");
+    let removed = sample.section_with_nonce("gamma").predecessor_removed(&tenant("gamma")).unwrap();
+    assert!((0..3600).contains(&(sample.now.0 - removed.0)), "{removed:?}");
+
+    let acme = sample.section("acme");
+    assert_eq!(acme.extensions.iter().map(|extension| extension.kind).collect::<Vec<_>>(), [5, 7, 8, 9, 10, 11]);
+    assert_eq!(acme.critical_types(), [5, 8]);
+    let terms = acme.mqtt().unwrap();
+    assert_eq!((terms.session_seconds, terms.backlog_messages, terms.backlog_bytes), (7 * 86_400, 5000, 8 * MIB));
+    assert_eq!([terms.queues_percent, terms.retained_percent, terms.retained_agent_percent], [30, 20, 40]);
+    let [rule] = &acme.rules[..] else { panic!("{:?}", acme.rules) };
+    assert!(rule.is_for_fleet() && rule.selects(Some("east"), Some("press-9")), "{rule:?}");
+    assert_eq!(rule.filter.as_str(), "fleet.{agent}");
+    assert_eq!(acme.region_cas().count(), 2);
+    for (region, certificate) in acme.region_cas() {
+        let file = std::fs::read(sample.path(&format!("regions/{region}/ca.pem"))).unwrap();
+        assert_eq!(certificate, &pki::certificates(&file).unwrap()[0][..]);
+    }
+    assert_eq!(acme.metered_edges().collect::<Vec<_>>(), ["hub-east"]);
+    // Both differ from their defaults, because the tenant of the cell is sealed.
+    assert!(!acme.compresses() && Sample::further(FIFTH, "cell").section("acme").compresses());
 }
 
 /// A re-signer encodes the head that it has read, with new dates.

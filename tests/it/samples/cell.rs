@@ -5,11 +5,13 @@ use std::process::Command;
 
 use serde_json::Value;
 
+use super::device::Port;
 use super::running::Running;
-use super::{FOURTH, Sample, THIRD, assert_keeps, features, large_value, saved, saved_json};
+use super::{FIFTH, FOURTH, Sample, THIRD, assert_keeps, features, large_value, saved, saved_json, sessions};
 use crate::tidy::root;
 
 const TURN_PORT: u16 = 31459;
+const MQTT_PORT: u16 = 31457;
 const STATE: &str = "nodes/east-broker/state";
 
 /// The broker verifies the server's certificate at the sample's time, so `openssl` gets that clock, too.
@@ -58,7 +60,7 @@ fn request(cell: &Running, subject: &str, body: &str) -> String {
 
 #[test]
 fn on_postgres_a_dump_has_its_contents_and_continues_at_the_time_of_the_sample() {
-    for (release, schema) in [(THIRD, "1"), (FOURTH, "2")] {
+    for (release, schema) in [(THIRD, "1"), (FOURTH, "2"), (FIFTH, "3")] {
         let mut cell = Running::new(Sample::further(release, "cell"), TURN_PORT);
         let server = Server { dir: cell.sample.path("database"), offset_s: cell.offset_s };
         let store = format!("stream_store={}", server.restore(release));
@@ -66,12 +68,16 @@ fn on_postgres_a_dump_has_its_contents_and_continues_at_the_time_of_the_sample()
         cell.start(&["-c", "nodes/east-broker/node.toml", "-D", &store]);
         cell.await_success(&["stream", "list", "--context", "alice"]);
 
-        if release == FOURTH {
+        if release != THIRD {
             features::have_their_contents(&cell, &saved_json(release, "cell-features.json"));
         }
         has_its_contents_and_continues(&cell);
-        if release == FOURTH {
+        if release != THIRD {
             features::a_local_source_continues(&cell);
+        }
+        if release == FIFTH {
+            let port = Port { mesh: &cell, number: MQTT_PORT, agent: "alice" };
+            sessions::continue_at(port, "home", &saved_json(release, "cell-devices.json"));
         }
     }
 }

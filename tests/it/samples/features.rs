@@ -93,7 +93,7 @@ pub(super) fn await_last(mesh: &Running, stream: &str, site: &str, line: &str) {
     mesh.await_output(&get, |text| text.lines().last() == Some(line));
 }
 
-/// Programs create their streams at each start. `nina` may not read the subjects of `mine`.
+/// Programs create their streams at each start. In the sample of 0.6.0, the creator of `mine` may not read its subjects.
 fn creations_can_be_repeated(mesh: &Running, recorded: &Value) {
     for created in recorded["created"].as_array().unwrap() {
         let [agent, site, name] =

@@ -3,7 +3,7 @@
 use glocal_node::config::Config;
 
 use super::running::{Running, move_paths};
-use super::{FOURTH, Sample, THIRD, assert_keeps, saved_json};
+use super::{FIFTH, FOURTH, Sample, THIRD, assert_keeps, saved_json};
 
 const TURN_PORT: u16 = 31439;
 
@@ -34,7 +34,7 @@ fn tokens_keep_their_states(fabric: &Running) {
 
 #[test]
 fn a_joined_fabric_continues_at_the_time_of_the_sample() {
-    for release in [THIRD, FOURTH] {
+    for release in [THIRD, FOURTH, FIFTH] {
         continues(Running::new(Sample::further(release, "joined"), TURN_PORT));
     }
 }

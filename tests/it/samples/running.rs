@@ -49,6 +49,17 @@ impl Running {
         self.brokers.push(broker.unwrap());
     }
 
+    pub(super) fn kill_brokers(&mut self) {
+        for mut broker in self.brokers.drain(..) {
+            let _ = broker.kill();
+            let _ = broker.wait();
+            // libfaketime removes its files only at an orderly exit.
+            for file in ["faketime_shm", "sem.faketime_sem"] {
+                let _ = std::fs::remove_file(format!("/dev/shm/{file}_{}", broker.id()));
+            }
+        }
+    }
+
     fn output(&self, arguments: &[&str]) -> Output {
         self.command(arguments).output().unwrap()
     }
@@ -93,14 +104,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        for broker in &mut self.brokers {
-            let _ = broker.kill();
-            let _ = broker.wait();
-            // libfaketime removes its files only at an orderly exit.
-            for file in ["faketime_shm", "sem.faketime_sem"] {
-                let _ = std::fs::remove_file(format!("/dev/shm/{file}_{}", broker.id()));
-            }
-        }
+        self.kill_brokers();
         if std::thread::panicking() {
             eprintln!("{}", std::fs::read_to_string(self.sample.path("brokers.log")).unwrap_or_default());
         }

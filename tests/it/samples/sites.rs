@@ -2,7 +2,7 @@
 
 use super::features::{self, await_last, is_redriven, pull, put};
 use super::running::Running;
-use super::{FOURTH, Sample, large_value, saved, saved_json};
+use super::{FIFTH, FOURTH, Sample, large_value, saved, saved_json};
 
 const TURN_PORT: u16 = 31479;
 const MQTT_PORT: u16 = 31487;
@@ -10,18 +10,24 @@ const HOME_STATE: &str = "nodes/global-hub/state";
 const SITE_STATE: &str = "nodes/east-broker/state";
 const STORES: [(&str, &str); 2] = [("sites-home", HOME_STATE), ("sites-plant", SITE_STATE)];
 
-/// Both runs need the ports of the sample, so they are one test.
+/// All runs need the ports of the sample, so they are one test.
 #[test]
 fn a_home_and_a_site_continue_at_the_time_of_the_sample() {
-    let recorded = saved_json(FOURTH, "sites-features.json");
-    let stored = started_with_stores();
+    for release in [FOURTH, FIFTH] {
+        continue_with_stores_and_exports(release);
+    }
+}
+
+fn continue_with_stores_and_exports(release: &str) {
+    let recorded = saved_json(release, "sites-features.json");
+    let stored = started_with_stores(release);
     features::have_their_contents(&stored, &recorded);
     features::continue_to_work(&stored, &recorded, MQTT_PORT);
     copies_continue(&stored);
     has_sound_stores(&stored);
     drop(stored);
 
-    let imported = started_with_exports();
+    let imported = started_with_exports(release);
     features::have_their_contents(&imported, &recorded);
     copies_continue(&imported);
     has_sound_stores(&imported);
@@ -39,8 +45,8 @@ fn status(mesh: &Running, state_dir: &str) -> String {
 }
 
 /// The home was killed, and the site stopped. The site starts first, so only `stream-subjects` tells it the streams of the home.
-fn started_with_stores() -> Running {
-    let mut mesh = Running::new(Sample::further(FOURTH, "sites"), TURN_PORT);
+fn started_with_stores(release: &str) -> Running {
+    let mut mesh = Running::new(Sample::further(release, "sites"), TURN_PORT);
     for (archive, state_dir) in STORES {
         mesh.sample.unpack(archive, state_dir);
     }
@@ -54,15 +60,15 @@ fn started_with_stores() -> Running {
 }
 
 /// Only `missing-streams` tells the home that the operator has confirmed the loss for `beta`.
-fn started_with_exports() -> Running {
-    let mut mesh = Running::new(Sample::further(FOURTH, "sites"), TURN_PORT);
+fn started_with_exports(release: &str) -> Running {
+    let mut mesh = Running::new(Sample::further(release, "sites"), TURN_PORT);
     mesh.start(&["-c", "nodes/global-hub/node.toml"]);
     let warned = status(&mesh, HOME_STATE);
     assert!(warned.contains("earlier streams of acme are missing"), "{warned}");
     mesh.start(&["-c", "nodes/east-broker/node.toml"]);
     status(&mesh, SITE_STATE);
     for (name, state_dir) in STORES {
-        let export = saved(FOURTH, &format!("{name}.streams"));
+        let export = saved(release, &format!("{name}.streams"));
         assert!(std::fs::read(&export).unwrap().starts_with(b"glocal-streams-3"));
         let options = ["--replace", "--key-file", "export.key", "--state-dir", state_dir];
         mesh.text(&[&["stream", "import", "acme", export.to_str().unwrap()], &options[..]].concat());

@@ -20,7 +20,7 @@ use glocal_stream::key::Kind;
 use glocal_stream::store::{KeyRange, Store as _, TenantChanges};
 use serde_json::Value;
 
-use super::{FOURTH, SECOND, Sample, THIRD, assert_keeps, large_value, saved, saved_json};
+use super::{FIFTH, FOURTH, SECOND, Sample, THIRD, assert_keeps, large_value, saved, saved_json};
 use crate::fixtures::tenant;
 
 const TENANT: TenantKey = TenantKey(0);
@@ -42,6 +42,10 @@ impl Rights for Everything {
 
     fn may_write(&self, _: RawName<'_>) -> bool {
         true
+    }
+
+    fn of_agent(&self, _: &str) -> Option<Arc<dyn Rights>> {
+        Some(Arc::new(Self))
     }
 }
 
@@ -99,6 +103,10 @@ impl Site {
         };
         let mut home = Home::default();
         home.set(TENANT, quota, 1, &memory.open(TENANT), 1);
+        // Since 0.7.0, a schedule names its publisher. Earlier ones must run without any rights.
+        if sample.release == FIFTH {
+            home.set_rights(TENANT, Arc::new(Everything));
+        }
         Self { home, store, tenant: tenant(id), elapsed_ms: 0, sample }
     }
 
@@ -165,6 +173,12 @@ impl Site {
         payloads
     }
 
+    async fn kinds(&self) -> BTreeSet<Kind> {
+        self.store.own(&self.tenant).await.unwrap();
+        let read = self.store.read(&self.tenant, &[KeyRange::ALL], usize::MAX).await.unwrap();
+        read.rows.iter().map(|row| row.key.kind).collect()
+    }
+
     async fn wait_minutes(&mut self, minutes: u64) {
         self.elapsed_ms += minutes * MINUTE_MS;
         self.work().await;
@@ -215,7 +229,8 @@ async fn an_export_has_its_contents_and_continues() {
 
 #[tokio::test]
 async fn a_store_with_log_and_segments_continues_after_a_stop_and_after_a_kill() {
-    for (release, end) in [(THIRD, "stopped"), (THIRD, "killed"), (FOURTH, "stopped"), (FOURTH, "killed")] {
+    let ends = |release| [(release, "stopped"), (release, "killed")];
+    for (release, end) in [THIRD, FOURTH, FIFTH].into_iter().flat_map(ends) {
         has_the_recorded_contents_and_continues(Site::unpacked(release, end, "acme")).await;
         let last_answered = Site::unpacked(release, end, "beta").last_payload("events", "events.last").await;
         assert_eq!(last_answered.unwrap(), large_value().as_bytes(), "{release} {end}");
@@ -237,8 +252,14 @@ fn start_of_second_generation(log: &[u8]) -> usize {
 /// Each message is lost with its generation, so no checkpoint has stored it.
 #[tokio::test]
 async fn both_generations_of_a_log_are_replayed() {
+    for release in [FOURTH, FIFTH] {
+        replays_both_generations(release).await;
+    }
+}
+
+async fn replays_both_generations(release: &str) {
     for (generations, expected) in [(2, [true, true]), (1, [true, false]), (0, [false, false])] {
-        let sample = Sample::of(FOURTH);
+        let sample = Sample::of(release);
         sample.unpack("killed", HUB_STATE);
         let file = sample.path(HUB_STATE).join("streams.log");
         let mut log = std::fs::read(&file).unwrap();
@@ -249,14 +270,15 @@ async fn both_generations_of_a_log_are_replayed() {
         let mut site = Site::open(sample, HUB_STATE, "beta");
         let older = site.last_payload("events", "events.older").await;
         let last = site.last_payload("events", "events.last").await;
-        assert_eq!([older.is_some(), last.is_some()], expected, "{generations} generations");
+        assert_eq!([older.is_some(), last.is_some()], expected, "{release}: {generations} generations");
     }
 }
 
 #[tokio::test]
-async fn an_export_of_version_2_has_its_contents_and_continues() {
-    for release in [THIRD, FOURTH] {
-        assert!(std::fs::read(saved(release, "acme.streams")).unwrap().starts_with(b"glocal-streams-2"));
+async fn exports_of_the_versions_2_and_4_have_their_contents_and_continue() {
+    for (release, start) in [(THIRD, b"glocal-streams-2"), (FOURTH, b"glocal-streams-2"), (FIFTH, b"glocal-streams-4")]
+    {
+        assert!(std::fs::read(saved(release, "acme.streams")).unwrap().starts_with(start));
         has_the_recorded_contents_and_continues(Site::imported(release).await).await;
     }
 }
@@ -279,11 +301,16 @@ async fn the_samples_have_every_kind_of_row() {
         (Site::imported(FOURTH).await, Kind::Summary),
     ];
     for (site, last_kind) in sites {
-        site.store.own(&site.tenant).await.unwrap();
-        let read = site.store.read(&site.tenant, &[KeyRange::ALL], usize::MAX).await.unwrap();
-        let kinds: BTreeSet<_> = read.rows.iter().map(|row| row.key.kind).collect();
+        let kinds = site.kinds().await;
         // The embedded store keeps data keys in the tenant's head, not in a row.
         let of_its_release = Kind::ALL.into_iter().filter(|kind| *kind <= last_kind);
         assert_eq!(kinds, of_its_release.filter(|kind| *kind != Kind::Keys).collect());
+    }
+    for archive in ["devices-home", "devices-plant"] {
+        let sample = Sample::further(FIFTH, "devices");
+        let state_dir = if archive == "devices-home" { HUB_STATE } else { "nodes/east-broker/state" };
+        sample.unpack(archive, state_dir);
+        let kinds = Site::open(sample, state_dir, "acme").kinds().await;
+        assert!(kinds.is_superset(&[Kind::Session, Kind::Queued].into()), "{archive}: {kinds:?}");
     }
 }
