@@ -98,6 +98,8 @@ verify 'an upgraded fabric gets a site' env "MESH_BIN=$TODAY" tests/upgrade/site
 # The fourth is 0.6.0, the first one with MQTT.
 verify 'devices work while sessions become stored' env "MESH_BIN=$TODAY" tests/upgrade/devices.sh "$CACHE/glocal-${RELEASES[3]}"
 verify 'earlier brokers and clients work throughout a rekey' env "MESH_BIN=$TODAY" tests/upgrade/rekey.sh "$CACHE/glocal-${RELEASES[3]}"
+# The fifth is 0.7.0, the first one with stored sessions.
+verify 'a home and a site of two releases keep their sessions' python3 -u tests/upgrade/mixed_stores.py "$CACHE/glocal-${RELEASES[4]}" "$TODAY"
 verify 'no flag, key, field or metric is missing' python3 -u tests/upgrade/names.py check "$TODAY" --all
 
 describe_api today
