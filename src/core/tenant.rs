@@ -100,6 +100,7 @@ impl Tenant {
     pub fn new(key: TenantKey, section: Arc<Section>, pool: &Arc<Pool>, sweeps: &Arc<Sweeps>) -> Self {
         let memory = pool.open(key);
         memory.set_own(section.memory_bytes);
+        memory.set_limits_names(section.mqtt().is_some());
         let replies = ReplyRoutes::charged_to(Arc::clone(&memory));
         let state = TenantState {
             id: section.tenant.clone(),
@@ -384,6 +385,7 @@ impl Tenants {
                 tenant.returns.fetch_add(1, Ordering::Release);
             }
             tenant.memory.set_own(section.memory_bytes);
+            tenant.memory.set_limits_names(section.mqtt().is_some());
             tenant.seal.renew(&section);
             tenant.section.store(section);
         }

@@ -51,8 +51,6 @@ pub const MQTT_VALUES_WAIT_MS_MAX: u64 = 3_000;
 pub const MQTT_LINGER_SECONDS: u64 = 7 * 86_400;
 /// The same for a filter with a leading wildcard, which costs the link far more.
 pub const MQTT_WILDCARD_LINGER_SECONDS: u64 = 600;
-/// Least time between two counts of the retained messages of each agent, in milliseconds. A count reads them all.
-pub const MQTT_RECOUNT_PAUSE_MS: u64 = 60_000;
 /// Smallest window of a peer session, in bytes: half a second of a link with 256 kbit/s.
 pub const MQTT_PEER_WINDOW_BYTES_MIN: u64 = 16 * 1024;
 /// Growth of the round-trip time at which the window of a peer session shrinks, in milliseconds.

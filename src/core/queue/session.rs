@@ -16,7 +16,7 @@ use crate::queue::meter::Meter;
 use crate::queue::notes::{Note, Notes};
 use crate::queue::pulls::SessionPulls;
 use crate::queue::sched::SessionLanes;
-use crate::quota::memory::Account;
+use crate::quota::memory::{Account, NameClaim};
 use crate::time::Time;
 
 /// Format of the frames for a session.
@@ -319,8 +319,8 @@ pub struct Subscription {
     form: NameForm,
     observer: bool,
     wants_sender: bool,
-    /// True if its memory is reserved.
-    reserved: bool,
+    /// Present if its memory is reserved.
+    reserved: Option<NameClaim>,
     /// Tenants of the filter, unless it is the session's own tenant. This is rare, so they are allocated separately.
     tenants: Option<Box<TenantPattern>>,
     queue: Option<QueueGroup>,
@@ -348,7 +348,7 @@ impl Subscription {
             form: filter.form(),
             observer,
             wants_sender: filter.wants_sender(),
-            reserved: false,
+            reserved: None,
             tenants: (!is_own).then(|| Box::new(filter.tenant().clone())),
             queue: if observer { None } else { queue },
             max: AtomicU64::new(u64::MAX),
@@ -378,15 +378,16 @@ impl Subscription {
         self
     }
 
-    /// Reserves its memory in the tenant's account until it is dropped. Returns false if there is no room.
+    /// Reserves its memory in the tenant's account until it is dropped. Returns false if the tenant or its client has no room.
     #[must_use]
     pub(crate) fn reserve(&mut self) -> bool {
         let Some(account) = &self.session.account else { return true };
-        self.reserved = account.reserve(self.held_bytes());
-        if self.reserved {
+        let claim = account.claim(&self.session.principal, self.held_bytes());
+        self.reserved = claim.filter(|_| account.reserve(self.held_bytes()));
+        if self.reserved.is_some() {
             self.session.meter.reserve(self.held_bytes());
         }
-        self.reserved
+        self.reserved.is_some()
     }
 
     /// Returns its memory in all tables together, in bytes.
@@ -480,7 +481,7 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        if let Some(account) = self.session.account.as_ref().filter(|_| self.reserved) {
+        if let Some(account) = self.session.account.as_ref().filter(|_| self.reserved.is_some()) {
             account.release(self.held_bytes());
             self.session.meter.release(self.held_bytes());
         }

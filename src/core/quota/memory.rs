@@ -25,11 +25,11 @@
 //! A batch checks the remaining space once, and charges once for everything that it has queued. Once a second, the task
 //! of a blocked session drops the messages above the session's part.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use hashbrown::HashMap;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 
 use crate::keys::TenantKey;
 use crate::limits::{
@@ -37,11 +37,13 @@ use crate::limits::{
 };
 
 mod aside;
+mod names;
 mod reading;
 mod reserved;
 mod trim;
 
 pub use aside::Aside;
+pub use names::NameClaim;
 pub use reading::{Reading, Room};
 pub use reserved::Reserved;
 pub use trim::Trim;
@@ -174,13 +176,23 @@ pub struct Account {
     usage: Usage,
     /// Limit from the tenant's section. The node's limit for any tenant applies, too.
     own_max: AtomicUsize,
+    /// True if each of its clients may reserve only a part, see [`NameClaim`].
+    limits_names: AtomicBool,
+    /// Bytes that these clients have reserved, by the hashes of their names.
+    names: Mutex<HashMap<u64, usize>>,
 }
 
 impl Account {
     /// Returns an empty account that only the pool limits.
     #[must_use]
     pub fn new(pool: Arc<Pool>) -> Self {
-        Self { pool, usage: Usage::default(), own_max: AtomicUsize::new(usize::MAX) }
+        Self {
+            pool,
+            usage: Usage::default(),
+            own_max: AtomicUsize::new(usize::MAX),
+            limits_names: AtomicBool::new(false),
+            names: Mutex::default(),
+        }
     }
 
     /// Changes the limit from the tenant's section, in bytes; `None` for no such limit. Sessions apply it from their

@@ -7,7 +7,7 @@ use glocal_core::deny::{Access, Deny};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::SESSION_BUFFER_BYTES;
 use glocal_core::queue::session::SessionHandle;
-use glocal_core::quota::memory::{Aside, Reserved};
+use glocal_core::quota::memory::{Aside, NameClaim, Reserved};
 use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
 
@@ -20,12 +20,13 @@ pub(super) struct Presence {
     context: Context,
     pub(super) tenant: Arc<Tenant>,
     _memory: Reserved,
+    _claim: NameClaim,
     _buffers: Aside,
 }
 
 impl Presence {
     /// Registers a session that uses `bytes` of memory. Refuses it if the tenant is sealed elsewhere, has too many sessions
-    /// or too little memory, or if the last places of the node are reserved for other tenants.
+    /// or too little memory, if the client's name holds too much of it, or if the last places of the node are reserved for other tenants.
     pub(super) fn new(context: &Context, principal: &Principal, bytes: usize) -> Result<Self, Deny> {
         let tenant = context.shared.tenant(principal.tenant().as_str()).ok_or(Deny::UnknownTenant)?;
         let refused = |reason| {
@@ -33,6 +34,7 @@ impl Presence {
             reason
         };
         tenant.seal().check_read().map_err(refused)?;
+        let claim = tenant.memory().claim(principal, bytes).ok_or_else(|| refused(Deny::Memory))?;
         let mut memory = Reserved::new(Arc::clone(tenant.memory()));
         if !memory.resize(bytes) {
             return Err(refused(Deny::Memory));
@@ -42,7 +44,7 @@ impl Presence {
         }
         context.counters.sessions.add();
         let buffers = context.shared.tenants().memory().set_aside(SESSION_BUFFER_BYTES);
-        Ok(Self { context: context.clone(), tenant, _memory: memory, _buffers: buffers })
+        Ok(Self { context: context.clone(), tenant, _memory: memory, _claim: claim, _buffers: buffers })
     }
 
     /// Remembers and logs a client whose certificate ends soon.

@@ -50,7 +50,7 @@ impl Account {
     }
 
     /// Returns the largest total that the tenant may have after it reserves `bytes` more.
-    fn reservable(&self, bytes: usize) -> usize {
+    pub(super) fn reservable(&self, bytes: usize) -> usize {
         let free = (self.pool.bounds().node_bytes / 2).saturating_sub(self.pool.reserved());
         (self.max() / 2).min(free.saturating_sub(bytes))
     }
