@@ -22,7 +22,7 @@ Takes about 6 minutes. All clients speak MQTT 3.1.1 over mutual TLS, and each me
                     It runs at one broker and from a site to its hub, each also with syncs that take 10 ms longer
   --part absent     only with Glocal: the memory with a stored session of each absent device, and the time of a start with them
   --stored          Glocal stores its sessions. The last two parts need that, and run only if they are named
-  --broker NAME     only this one. 'earlier' is the Glocal in EARLIER_BIN, for the first two parts
+  --broker NAME     only this one. 'earlier' is the Glocal in EARLIER_BIN, for the first three parts
   --seconds N       length of each measurement; 4
   --rounds N        measurements of processor time, of which the median counts; 3
   --devices N       number of devices; 10000
@@ -224,7 +224,7 @@ part_sessions() {
             [ "$way" = 'one broker' ] || HAS_SITE=true
             # Mosquitto does not sync for a message, and nats-server has no bridge for MQTT alone.
             for broker in "${BROKERS[@]}"; do
-                case $broker:$slow:$HAS_SITE in glocal:* | mosquitto::* | nats::false) brokers+=("$broker") ;; esac
+                case $broker:$slow:$HAS_SITE in glocal:* | earlier:* | mosquitto::* | nats::false) brokers+=("$broker") ;; esac
             done
             rm -f "$MESH_DIR"/figures*--persistent
             for ((round = 0; round < ROUNDS; round++)); do
@@ -251,7 +251,7 @@ part_absent() {
     seconds=$((SECONDS - began))
     stop_broker
     say "$DEVICES absent sessions: $(figure 1 glocal absent --persistent) MiB, and $seconds s for a start"
-    GOALS+=("absent_mib $(figure 1 glocal absent --persistent) most 400" "absent_start_seconds $seconds most 10")
+    GOALS+=("absent_mib $(figure 1 glocal absent --persistent) most 250" "absent_start_seconds $seconds most 5")
 }
 
 GOALS=()
