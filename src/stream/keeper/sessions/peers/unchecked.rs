@@ -10,8 +10,9 @@
 //!
 //! After an ordinary start no site is unchecked, so nothing of this costs a link or a queue anything.
 
+use glocal_core::count::Drop as DropReason;
 use glocal_core::mqtt::message::Message;
-use glocal_core::name::RawFilter;
+use glocal_core::name::{Class, RawFilter};
 
 use super::super::entry::{Item, Want, WantChange};
 use super::super::fan_out::FanOut;
@@ -28,7 +29,7 @@ impl Sessions {
     /// Adds the unchecked sites to the receivers of a message from another site.
     pub(in crate::keeper::sessions) fn add_unchecked(
         &self,
-        keeper: &Keeper,
+        keeper: &mut Keeper,
         fan_out: &FanOut,
         message: &Message<'_>,
         receivers: &mut Vec<(Number, u64)>,
@@ -47,9 +48,10 @@ impl Sessions {
             let bytes = self.queues.get(number).map_or(0, |queue| queue.size.bytes);
             bytes < all_bytes_max.min(self.terms.backlog_bytes) / 4 && keeper.queued_bytes() < all_bytes_max / 2
         };
-        let sites =
-            self.unchecked.iter().filter(|number| **number != fan_out.source && (is_owed || has_room(**number)));
-        receivers.extend(sites.map(|number| (*number, Want::Persistent as u64)));
+        let sites = self.unchecked.iter().filter(|number| **number != fan_out.source);
+        let (served, full): (Vec<Number>, Vec<Number>) = sites.partition(|number| is_owed || has_room(**number));
+        receivers.extend(served.into_iter().map(|number| (number, Want::Persistent as u64)));
+        keeper.count_dropped_in(Class::Live, DropReason::Congested, full.len() as u64);
     }
 
     /// Returns the item that a site gets in place of one that could lower a demand of an unchecked site.
