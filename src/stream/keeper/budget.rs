@@ -16,7 +16,7 @@ use glocal_core::time::Time;
 
 use super::consumer::Consumer;
 use super::flow::Session;
-use super::ledger::{AccountId, Debts};
+use super::ledger::{AccountId, VirtualClocks};
 use super::{Address, Keeper, Owner, StreamId};
 use crate::rows::Open;
 
@@ -87,7 +87,7 @@ pub(super) struct Budget {
     buckets: BTreeMap<Meter, Bucket>,
     turns: BTreeMap<(Work, Owner), Turn>,
     /// Retained messages that new subscriptions have got. They have the tenant's rates to themselves.
-    values: Debts,
+    values: VirtualClocks,
 }
 
 impl Budget {

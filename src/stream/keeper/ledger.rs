@@ -9,6 +9,7 @@
 //! | [`Resource::Queued`] | the receiver | the largest accounts lose entries, see `sessions::trim` |
 //! | [`Resource::InFlight`] | the receiver | its deliveries wait |
 //! | [`Resource::Retained`], [`Resource::Pending`] | the writer | the message is not retained, see `writers` |
+//! | [`Resource::OwedWills`] | the will's client | the will is dropped, see `sessions::debts` |
 //! | [`Resource::Publishes`] | the publisher | only names that hold little go on, see `usage` |
 //!
 //! The ledger has no rows. A start derives it from those of sessions, queues and retained messages.
@@ -21,9 +22,9 @@ use glocal_core::hash::fnv1a;
 use super::Rights;
 use super::audit::Findings;
 
-mod debts;
+mod clocks;
 
-pub(super) use debts::Debts;
+pub(super) use clocks::VirtualClocks;
 
 /// Hash of an account's name. It has no key, because it is stored with retained messages, and travels between stores.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,6 +45,8 @@ pub(super) enum Resource {
     Pending,
     /// Estimated memory of the message ids and the open atomic batches of streams.
     Publishes,
+    /// Estimated memory of the wills that wait for room in the store.
+    OwedWills,
 }
 
 const RESOURCES: usize = Resource::ALL.len();
@@ -87,8 +90,8 @@ impl AccountId {
 }
 
 impl Resource {
-    pub(super) const ALL: [Self; 6] =
-        [Self::Memory, Self::Queued, Self::InFlight, Self::Retained, Self::Pending, Self::Publishes];
+    pub(super) const ALL: [Self; 7] =
+        [Self::Memory, Self::Queued, Self::InFlight, Self::Retained, Self::Pending, Self::Publishes, Self::OwedWills];
 }
 
 impl Account {

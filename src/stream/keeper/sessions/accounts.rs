@@ -87,6 +87,7 @@ impl Sessions {
             ledger.charge(holders.payer(), Resource::Memory, filter_bytes(filter));
             holders.peers.iter().for_each(|demand| ledger.charge(demand.payer, Resource::Memory, WANT_BYTES));
         }
+        self.debts.charge_all(ledger);
         for peer in self.peers.values() {
             peer.last_values.all().for_each(|(_, value)| value.charge(ledger));
         }

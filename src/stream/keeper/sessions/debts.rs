@@ -15,7 +15,7 @@ use super::Number;
 use super::entry::Audience;
 use super::fan_out::FanOut;
 use crate::keeper::Keeper;
-use crate::keeper::ledger::AccountId;
+use crate::keeper::ledger::{AccountId, Ledger, Resource};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Duty {
@@ -66,9 +66,6 @@ pub(super) struct Debts {
     unconfirmed: VecDeque<(u64, Place, Debt)>,
     /// Wills that have outlived a failed commit. The store decides the requests of that commit again.
     inherited: BTreeSet<(Arc<str>, u32)>,
-    /// Estimated memory of the open debts, in all and by agent.
-    bytes: u64,
-    agents: BTreeMap<AccountId, u64>,
 }
 
 impl Slot {
@@ -108,8 +105,9 @@ impl Debts {
         self.open.is_empty()
     }
 
-    pub(super) const fn bytes(&self) -> u64 {
-        self.bytes
+    /// Charges all open debts to a ledger that has none of them.
+    pub(super) fn charge_all(&self, ledger: &mut Ledger) {
+        self.open.values().for_each(|debt| ledger.charge(debt.agent, Resource::OwedWills, debt.bytes()));
     }
 
     pub(super) fn get(&self, slot: Slot) -> Option<&Debt> {
@@ -130,22 +128,23 @@ impl Debts {
         self.open.values().next().filter(|_| self.is_due(keeper))
     }
 
-    /// Adds a debt. Returns false if it must wait, and its agent would hold more than is still free. So no agent keeps the others out.
-    pub(super) fn add(&mut self, keeper: &Keeper, debt: Debt, due: Time) -> bool {
-        self.remove(debt.slot);
-        let free_bytes = (keeper.memory_bytes_max / MQTT_OWED_WILLS_DIVISOR).saturating_sub(self.bytes);
-        let held_bytes = self.agents.get(&debt.agent).copied().unwrap_or(0);
-        if (keeper.is_full || due > keeper.now) && held_bytes + debt.bytes() > free_bytes {
+    /// Adds a debt. Returns false if it must wait, and the ledger has no room for it.
+    pub(super) fn add(&mut self, keeper: &mut Keeper, debt: Debt, due: Time) -> bool {
+        self.cancel(keeper, debt.slot);
+        let bytes_max = keeper.memory_bytes_max / MQTT_OWED_WILLS_DIVISOR;
+        let must_wait = keeper.is_full || due > keeper.now;
+        if must_wait && !keeper.ledger.admits(debt.agent, Resource::OwedWills, debt.bytes(), bytes_max) {
             return false;
         }
+        keeper.ledger.charge(debt.agent, Resource::OwedWills, debt.bytes());
         self.last_number += 1;
         self.insert((due, self.last_number), debt);
         true
     }
 
     /// Closes a debt whose effect is among the changes for the next commit.
-    pub(super) fn settle(&mut self, keeper: &Keeper, slot: Slot) {
-        if let Some((place, debt)) = self.remove(slot) {
+    pub(super) fn settle(&mut self, keeper: &mut Keeper, slot: Slot) {
+        if let Some((place, debt)) = self.cancel(keeper, slot) {
             self.unconfirmed.push_back((keeper.cache.next_commit(), place, debt));
         }
     }
@@ -155,7 +154,7 @@ impl Debts {
         while self.unconfirmed.pop_front_if(|(commit, ..)| keeper.cache.has_stored(*commit)).is_some() {}
     }
 
-    /// Returns the debts of a store that begins again with its stored rows.
+    /// Returns the debts of a store that begins again with its stored rows. Its start charges them.
     pub(super) fn after_reset(&self, keeper: &Keeper) -> Self {
         let mut debts = self.clone();
         debts.confirm(keeper);
@@ -176,18 +175,19 @@ impl Debts {
     }
 
     fn insert(&mut self, place: Place, debt: Debt) {
-        self.bytes += debt.bytes();
-        *self.agents.entry(debt.agent).or_default() += debt.bytes();
         self.places.insert(debt.slot, place);
         self.open.insert(place, debt);
     }
 
-    pub(super) fn remove(&mut self, slot: Slot) -> Option<(Place, Debt)> {
+    fn remove(&mut self, slot: Slot) -> Option<(Place, Debt)> {
         let place = self.places.remove(&slot)?;
-        let debt = self.open.remove(&place)?;
-        self.bytes -= debt.bytes();
-        let held_bytes = self.agents.remove(&debt.agent)? - debt.bytes();
-        self.agents.extend((held_bytes > 0).then_some((debt.agent, held_bytes)));
+        Some((place, self.open.remove(&place)?))
+    }
+
+    /// Removes an open debt, and credits its agent.
+    pub(super) fn cancel(&mut self, keeper: &mut Keeper, slot: Slot) -> Option<(Place, Debt)> {
+        let (place, debt) = self.remove(slot)?;
+        keeper.ledger.credit(debt.agent, Resource::OwedWills, debt.bytes());
         Some((place, debt))
     }
 }

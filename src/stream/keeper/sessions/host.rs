@@ -185,8 +185,8 @@ impl Keeper {
 
     /// Returns the estimated memory of the session store, in bytes.
     pub(in crate::keeper) fn session_bytes(&self) -> u64 {
-        let beside_bytes =
-            self.sessions.as_ref().map_or(0, |sessions| sessions.inbound_bytes() + sessions.debts.bytes());
+        let beside_bytes = self.sessions.as_ref().map_or(0, |sessions| sessions.inbound_bytes())
+            + self.ledger.total(Resource::OwedWills);
         self.ledger.total(Resource::Memory) + beside_bytes
     }
 

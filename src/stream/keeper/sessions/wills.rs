@@ -126,7 +126,7 @@ impl Sessions {
             self.end_will(keeper, key, *connection);
         }
         if is_refused && debt.duty == Duty::Retain {
-            self.debts.remove(debt.slot);
+            self.debts.cancel(keeper, debt.slot);
         } else {
             self.debts.settle(keeper, debt.slot);
         }

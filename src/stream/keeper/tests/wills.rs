@@ -271,10 +271,10 @@ fn owed_wills_keep_their_limit_and_a_revoked_client_has_none() {
         let will = Message { is_will: true, name: "status.large", payload: &[b'x'; 10_000], ..Message::default() };
         devices.request(press.device, Request::Will(devices.packet(press, will, Takers::All), number));
     }
-    assert_eq!(devices.dropped(DropReason::Memory), 5, "one agent gets half of the room");
+    assert_eq!(devices.dropped(DropReason::Memory), 6, "one agent gets half of the room at most");
     devices.checks.revoked.lock().unwrap().insert("press");
     devices.make_room(HOME);
-    assert_eq!((devices.words(viewers[HOME]).as_str(), devices.dropped(DropReason::Revoked)), ("", 5));
+    assert_eq!((devices.words(viewers[HOME]).as_str(), devices.dropped(DropReason::Revoked)), ("", 4));
 }
 
 #[test]

@@ -10,13 +10,13 @@ use glocal_core::time::Time;
 use super::AccountId;
 
 #[derive(Debug, Default)]
-pub(in crate::keeper) struct Debts {
+pub(in crate::keeper) struct VirtualClocks {
     /// Time at which the debt of each name is paid.
     paid_at: BTreeMap<AccountId, Time>,
     in_order: BTreeSet<(Time, AccountId)>,
 }
 
-impl Debts {
+impl VirtualClocks {
     /// Charges work that takes `micros` at the whole rate.
     pub(in crate::keeper) fn charge(&mut self, id: AccountId, micros: u64, now: Time) {
         while let Some(&(time, paid)) = self.in_order.first()
