@@ -63,3 +63,8 @@ pub const MQTT_PEER_PLAIN_MS_MAX: u64 = 10_000;
 pub const MQTT_PEER_HOLD_MS_MAX: u64 = 20_000;
 /// Longest silence between the requests of a peer session, in milliseconds.
 pub const MQTT_PEER_IDLE_MS_MAX: u64 = 60_000;
+/// Number of scans for retained messages whose positions the row of a queue has. Each commit of the queue writes them.
+pub const MQTT_NOTED_SCANS_MAX: usize = 16;
+/// Maximum number of ended filters that a site keeps because of sites that a restored home has not heard, for each start of the home. Clients that make up
+/// a filter for each request would otherwise fill its memory.
+pub const MQTT_WITHHELD_FILTERS_MAX: u32 = 1024;

@@ -30,3 +30,5 @@ pub const BACKUP_DEPTH_MAX: usize = 12;
 pub const BACKUP_LIST_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Share of the store's disk, in percent, above which a backup there gives up. The home would soon refuse messages.
 pub const BACKUP_DISK_PERCENT_MAX: u64 = STORE_DISK_PERCENT_MAX - 1;
+/// Number of characters of a value that an audit of the keeper shows.
+pub const AUDIT_SHOWN_CHARS_MAX: usize = 400;

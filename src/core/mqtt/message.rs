@@ -5,8 +5,6 @@
 
 use bytes::{Buf as _, BufMut as _};
 
-use super::stored::Takers;
-
 /// Header of a live copy that some MQTT sessions must ignore, because they get the message from a session store.
 pub const QUEUED_HEADER: &str = "Glocal-Mqtt-Queued";
 
@@ -141,6 +139,18 @@ impl<'m> Message<'m> {
         let is_greeting = flags & GREETING != 0;
         Some(Self { qos, is_will, is_greeting, writer, id, author, name, reply, headers, payload: rest })
     }
+}
+
+/// MQTT sessions that get a message from the session store, and so ignore its live copy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Takers {
+    /// No session.
+    #[default]
+    None,
+    /// Persistent sessions with a subscription of QoS 1 or 2.
+    Persistent,
+    /// All sessions that the store knows.
+    All,
 }
 
 /// Mark on a live copy.

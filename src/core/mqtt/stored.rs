@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::message::Message;
+pub use super::message::Takers;
 use crate::count::Drop as DropReason;
 use crate::name::{Class, RawFilter};
 use crate::time::Time;
@@ -47,18 +48,6 @@ pub enum StoreState {
 impl StoreState {
     /// All states, in the order of their numbers.
     pub const ALL: [Self; 4] = [Self::Off, Self::Opening, Self::Open, Self::Degraded];
-}
-
-/// MQTT sessions that get a message from the session store, and so ignore its live copy.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Takers {
-    /// No session.
-    #[default]
-    None,
-    /// Persistent sessions with a subscription of QoS 1 or 2.
-    Persistent,
-    /// All sessions that the store knows.
-    All,
 }
 
 /// Interest of a session store in a name or filter, as a set.

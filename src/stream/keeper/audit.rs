@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Debug, Display};
 
 use bytes::Bytes;
+use glocal_core::limits::AUDIT_SHOWN_CHARS_MAX;
 
 use super::Keeper;
 use crate::key::{Key, Kind};
@@ -31,8 +32,6 @@ const ALWAYS_AUDITED_ROWS: u64 = 128;
 const AUDITED_ROWS_PER_COMMIT: u64 = 16;
 /// Work for the configuration of a stream or consumer, as a number of other rows.
 const CONFIG_ROWS: u64 = 16;
-/// Number of characters of a value that a mismatch shows.
-const SHOWN_CHARS_MAX: usize = 400;
 
 /// Difference that an audit has found.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +56,7 @@ impl Findings {
     /// Notes a mismatch if the value that the keeper has `kept` differs from the recounted one.
     pub(super) fn compare<T: PartialEq + Debug>(&mut self, what: impl Display, kept: T, recounted: T) {
         if kept != recounted {
-            let shown = |value: T| format!("{value:?}").chars().take(SHOWN_CHARS_MAX).collect();
+            let shown = |value: T| format!("{value:?}").chars().take(AUDIT_SHOWN_CHARS_MAX).collect();
             self.0.push(Mismatch { what: what.to_string(), values: Some((shown(kept), shown(recounted))) });
         }
     }

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use glocal_core::limits::{MQTT_PAGE_BYTES, MQTT_STEP_ITEMS_MAX, MQTT_VALUES_WAIT_MS_MAX};
+use glocal_core::limits::{MQTT_NOTED_SCANS_MAX, MQTT_PAGE_BYTES, MQTT_STEP_ITEMS_MAX, MQTT_VALUES_WAIT_MS_MAX};
 use glocal_core::mqtt::message::Message;
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
@@ -22,9 +22,6 @@ use super::{Number, Sessions};
 use crate::codec::{Read, Write as _};
 use crate::keeper::ledger::AccountId;
 use crate::keeper::{Keeper, MissingRows, Progress, done};
-
-/// Number of scans whose positions the row of a queue has. Each commit of the queue writes them.
-const NOTED_SCANS_MAX: usize = 16;
 
 /// Payer of a scan, and its position among that payer's scans.
 type Place = (AccountId, u64);
@@ -200,9 +197,9 @@ impl Sessions {
         let Some(scans) = self.scans.get(&number).filter(|_| self.is_persistent(number)) else {
             return OwedValues::default();
         };
-        let first = scans.in_order.values().take(NOTED_SCANS_MAX);
+        let first = scans.in_order.values().take(MQTT_NOTED_SCANS_MAX);
         let noted = first.map(|Scan { id, search, .. }| [*id, search.cursor, search.last]).collect();
-        OwedValues { scans: noted, has_more: scans.in_order.len() > NOTED_SCANS_MAX }
+        OwedValues { scans: noted, has_more: scans.in_order.len() > MQTT_NOTED_SCANS_MAX }
     }
 
     /// Begins the scans again that the rows name.

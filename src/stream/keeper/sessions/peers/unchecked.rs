@@ -11,6 +11,7 @@
 //! After an ordinary start no site is unchecked, so nothing of this costs a link or a queue anything.
 
 use glocal_core::count::Drop as DropReason;
+use glocal_core::limits::MQTT_WITHHELD_FILTERS_MAX;
 use glocal_core::mqtt::message::Message;
 use glocal_core::name::{Class, RawFilter};
 
@@ -20,10 +21,6 @@ use super::super::filters::Holders;
 use super::super::{Number, Sessions};
 use super::wire::Entry;
 use crate::keeper::Keeper;
-
-/// Maximum number of ended filters that a site keeps because of unchecked ones, for each start of the home. Clients that make up
-/// a filter for each request would otherwise fill its memory.
-const WITHHELD_FILTERS_MAX: u32 = 1024;
 
 impl Sessions {
     /// Adds the unchecked sites to the receivers of a message from another site.
@@ -60,7 +57,9 @@ impl Sessions {
         let recovery = &mut self.peers.get_mut(&number)?.recovery;
         match item {
             Item::ListEnd => Some(Item::Nothing),
-            Item::Want(WantChange { want: Want::Nothing, .. }) if recovery.withheld >= WITHHELD_FILTERS_MAX => None,
+            Item::Want(WantChange { want: Want::Nothing, .. }) if recovery.withheld >= MQTT_WITHHELD_FILTERS_MAX => {
+                None
+            }
             Item::Want(WantChange { want: Want::Nothing, .. }) => {
                 recovery.withheld += 1;
                 Some(Item::Nothing)
