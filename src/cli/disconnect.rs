@@ -57,7 +57,7 @@ fn session(text: &str) -> Result<Session, String> {
         Ok(number) if node.is_none_or(|node| NodeId::parse(node).is_ok()) => {
             Ok(Session { node: node.map(str::to_owned), number, run })
         }
-        _ => Err("a session such as plant/b1:48392000017 is needed; 'glocal sessions' lists them".to_owned()),
+        _ => Err("a session such as plant/b1:48392000017 is needed; 'glocal sessions' lists them. A client's stored MQTT sessions need --stored".to_owned()),
     }
 }
 

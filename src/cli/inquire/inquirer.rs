@@ -56,7 +56,7 @@ impl Inquirer {
             Err(SubscribeError::Denied(denied)) => {
                 let hint = match (prefix.is_empty(), session.role.as_str()) {
                     (true, _) => {
-                        "answers need a reply subject; an administrator can allow '_INBOX.>', or trace for you with --as"
+                        "this client may get no answers; use the context of an administrator, who can also trace for it with --as"
                     }
                     (false, _) if denied.code == Deny::SealedElsewhere.code() => {
                         "connect to one of its members, which the plan lists as its 'sealed_at'"

@@ -96,7 +96,9 @@ impl Shortage {
             Limit::Retained => "retained_percent in the plan",
         };
         match name {
-            Some(_) if limit == Limit::Retained => format!("delete some of its retained messages, or raise {key}"),
+            Some(_) if limit == Limit::Retained => format!(
+                "delete some with \"glocal stream purge MQTT_retained --subject '$MQTT.retained.NAME.>'\", or raise {key}"
+            ),
             Some(name) if is_client(name) => {
                 let client = shell_word(format!("{tenant}/{name}"));
                 format!("end its sessions with 'glocal disconnect --stored {client} --all', or raise {key}")
@@ -208,8 +210,8 @@ mod tests {
             lines(&shortages, store(vec![large, small]), millis)
         };
         assert!(lines(0, 0).is_empty());
-        let line = "acme/plant/large was refused more of the room for retained messages; delete some of its retained messages, or \
-                    raise retained_agent_percent in the plan";
+        let line = "acme/plant/large was refused more of the room for retained messages; delete some with \
+                    \"glocal stream purge MQTT_retained --subject '$MQTT.retained.NAME.>'\", or raise retained_agent_percent in the plan";
         assert_eq!(lines(1, 1), [line]);
         assert!(lines(1, PAGE_HISTORY_MS + 1).is_empty());
     }

@@ -31,6 +31,10 @@ impl State {
         let is_first = self.store.attached.is_none() && self.store.retries_at.is_none() && !self.peer.is_persistent();
         if has_store && is_first && !self.subscriptions.is_empty() {
             self.attach(true, now);
+        } else if is_first && self.store.state == StoreState::Degraded {
+            // The store retains the wills that it owes as soon as it works again, without a live copy. A session that attaches
+            // only then must get its retained messages again.
+            self.store.retries_at = Some(now);
         }
         let (Some(answer), Some(attached)) = (&self.deferred, &self.store.attached) else { return };
         let request = if answer.is_subscribe {

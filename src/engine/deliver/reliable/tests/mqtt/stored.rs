@@ -1,7 +1,9 @@
 //! Publishers at a site with a session store.
 
 use glocal_core::access::identity::Credential;
-use glocal_core::limits::{INTEREST_RENEW_MS, INTEREST_RETRY_MS_MAX, MQTT_PATIENCE_MS_MAX, MQTT_QUEUED_ACK_MS_MAX};
+use glocal_core::limits::{
+    INTEREST_RENEW_MS, INTEREST_RETRY_MS_MAX, MQTT_PATIENCE_MS_MAX, MQTT_QUEUED_ACK_MS_MAX, MQTT_STORE_RETRY_MS,
+};
 use glocal_core::mqtt::message::Message;
 use glocal_core::mqtt::stored::{self, Event, Interest, Opened, QUEUED, StoreState};
 use glocal_core::name::RawFilter;
@@ -155,4 +157,19 @@ fn a_publish_names_the_oldest_one_that_is_not_queued_yet() {
     assert_eq!(line.got(&mut device), ["PUBACK #1", "PUBACK #2"]);
     device.publish(&mut line.nodes[A], "s/a=3", 1, 3);
     assert_eq!(queued(&line).iter().map(follows_since).collect::<Vec<_>>(), [None]);
+}
+
+#[test]
+fn a_subscription_from_the_time_of_a_full_disk_gets_its_retained_messages_again() {
+    let (mut line, _home, _site) = with_sessions(Interest::NONE);
+    line.nodes[A].tenant("tenantA").set_session_store(StoreState::Degraded);
+    let mut viewer = line.device(A, V5, &[("s/a", 1)]);
+    line.nodes[A].tenant("tenantA").set_session_store(StoreState::Open);
+    line.nodes[A].now = line.nodes[A].now.plus_millis(MQTT_STORE_RETRY_MS);
+    viewer.run(&mut line.nodes[A]);
+    let needs_values = |request: &Request| match request.mqtt.as_deref() {
+        Some(stored::Request::Subscribe(_, added)) => added.first().map(|(_, needs_values)| *needs_values),
+        _ => None,
+    };
+    assert_eq!(line.requests_at(A).iter().filter_map(needs_values).collect::<Vec<_>>(), [true]);
 }
