@@ -7,6 +7,7 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
+use crate::hash::fnv1a;
 use crate::limits::ENDING_SECONDS_MAX;
 use crate::name::{Label, NodeId, TenantId};
 use crate::text::{Hex, hex};
@@ -207,6 +208,12 @@ impl Principal {
     /// Returns region and agent if both are known: only such a principal owns an inbox.
     pub fn named(&self) -> Option<(&Label, &Label)> {
         self.region.as_ref().zip(self.agent.as_ref())
+    }
+
+    /// Returns a hash of region and agent, if the client has both.
+    pub fn name_hash(&self) -> Option<u64> {
+        let (region, agent) = self.named()?;
+        Some(fnv1a(region.as_str().bytes().chain([b'/']).chain(agent.as_str().bytes())))
     }
 
     /// Returns the broker that the URI SAN of the leaf names.

@@ -16,7 +16,7 @@ use crate::queue::meter::Meter;
 use crate::queue::notes::{Note, Notes};
 use crate::queue::pulls::SessionPulls;
 use crate::queue::sched::SessionLanes;
-use crate::quota::memory::{Account, NameClaim};
+use crate::quota::memory::{Account, Claim};
 use crate::time::Time;
 
 /// Format of the frames for a session.
@@ -320,7 +320,7 @@ pub struct Subscription {
     observer: bool,
     wants_sender: bool,
     /// Present if its memory is reserved.
-    reserved: Option<NameClaim>,
+    reserved: Option<Claim>,
     /// Tenants of the filter, unless it is the session's own tenant. This is rare, so they are allocated separately.
     tenants: Option<Box<TenantPattern>>,
     queue: Option<QueueGroup>,
@@ -382,12 +382,16 @@ impl Subscription {
     #[must_use]
     pub(crate) fn reserve(&mut self) -> bool {
         let Some(account) = &self.session.account else { return true };
-        let claim = account.claim(&self.session.principal, self.held_bytes());
-        self.reserved = claim.filter(|_| account.reserve(self.held_bytes()));
-        if self.reserved.is_some() {
-            self.session.meter.reserve(self.held_bytes());
+        let name = self.session.principal.name_hash();
+        let bytes = self.held_bytes();
+        let Some(claim) = account.claim(name, bytes) else { return false };
+        if !account.reserve(bytes) {
+            account.unclaim(claim, name, bytes);
+            return false;
         }
-        self.reserved.is_some()
+        self.session.meter.reserve(bytes);
+        self.reserved = Some(claim);
+        true
     }
 
     /// Returns its memory in all tables together, in bytes.
@@ -481,7 +485,8 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        if let Some(account) = self.session.account.as_ref().filter(|_| self.reserved.is_some()) {
+        if let Some((account, claim)) = self.session.account.as_ref().zip(self.reserved) {
+            account.unclaim(claim, self.session.principal.name_hash(), self.held_bytes());
             account.release(self.held_bytes());
             self.session.meter.release(self.held_bytes());
         }

@@ -43,6 +43,7 @@ mod reserved;
 mod trim;
 
 pub use aside::Aside;
+pub(crate) use names::Claim;
 pub use names::NameClaim;
 pub use reading::{Reading, Room};
 pub use reserved::Reserved;

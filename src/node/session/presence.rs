@@ -34,7 +34,8 @@ impl Presence {
             reason
         };
         tenant.seal().check_read().map_err(refused)?;
-        let claim = tenant.memory().claim(principal, bytes).ok_or_else(|| refused(Deny::Memory))?;
+        let claim =
+            NameClaim::new(tenant.memory(), principal.name_hash(), bytes).ok_or_else(|| refused(Deny::Memory))?;
         let mut memory = Reserved::new(Arc::clone(tenant.memory()));
         if !memory.resize(bytes) {
             return Err(refused(Deny::Memory));

@@ -7,18 +7,23 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::Account;
-use crate::access::identity::Principal;
-use crate::hash::fnv1a;
 use crate::limits::{NAME_RESERVED_PER_FREE, TENANT_RESERVED_BYTES_MIN};
 
-/// Bytes that count for one name until it is dropped. It reserves nothing itself.
-#[derive(Debug, Default)]
-pub struct NameClaim(Option<Box<Claimed>>);
+/// Result of [`Account::claim`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Claim {
+    /// No limit for names applies.
+    Free,
+    /// The bytes count for the name until [`Account::unclaim`].
+    Counted,
+}
 
+/// Bytes that count for one name until it is dropped. It reserves nothing itself.
 #[derive(Debug)]
-struct Claimed {
+pub struct NameClaim {
     account: Arc<Account>,
-    name: u64,
+    name: Option<u64>,
+    claim: Claim,
     bytes: usize,
 }
 
@@ -28,13 +33,9 @@ impl Account {
         self.limits_names.store(limits_names, Ordering::Relaxed);
     }
 
-    /// Counts `bytes` that a client is about to reserve. Returns `None` if its name holds too much.
-    #[must_use]
-    pub fn claim(self: &Arc<Self>, client: &Principal, bytes: usize) -> Option<NameClaim> {
-        let Some((region, agent)) = client.named().filter(|_| self.limits_names.load(Ordering::Relaxed)) else {
-            return Some(NameClaim::default());
-        };
-        let name = fnv1a(region.as_str().bytes().chain([b'/']).chain(agent.as_str().bytes()));
+    /// Counts `bytes` that a client is about to reserve, by the hash of its name. Returns `None` if that name holds too much.
+    pub(crate) fn claim(&self, name: Option<u64>, bytes: usize) -> Option<Claim> {
+        let Some(name) = name.filter(|_| self.limits_names.load(Ordering::Relaxed)) else { return Some(Claim::Free) };
         let free_bytes = self.reservable(bytes).saturating_sub(self.reserved() + bytes);
         let mut names = self.names.lock();
         let held_bytes = names.get(&name).copied().unwrap_or(0) + bytes;
@@ -42,18 +43,32 @@ impl Account {
             return None;
         }
         names.insert(name, held_bytes);
-        Some(NameClaim(Some(Box::new(Claimed { account: Arc::clone(self), name, bytes }))))
+        Some(Claim::Counted)
+    }
+
+    /// Reverses [`Self::claim`].
+    pub(crate) fn unclaim(&self, claim: Claim, name: Option<u64>, bytes: usize) {
+        let (Claim::Counted, Some(name)) = (claim, name) else { return };
+        let mut names = self.names.lock();
+        let held_bytes = names.remove(&name).unwrap_or(0).saturating_sub(bytes);
+        if held_bytes > 0 {
+            names.insert(name, held_bytes);
+        }
+    }
+}
+
+impl NameClaim {
+    /// Counts `bytes` for the name with this hash. Returns `None` if it holds too much. A client without a name has no limit.
+    #[must_use]
+    pub fn new(account: &Arc<Account>, name: Option<u64>, bytes: usize) -> Option<Self> {
+        let claim = account.claim(name, bytes)?;
+        Some(Self { account: Arc::clone(account), name, claim, bytes })
     }
 }
 
 impl Drop for NameClaim {
     fn drop(&mut self) {
-        let Some(Claimed { account, name, bytes }) = self.0.as_deref() else { return };
-        let mut names = account.names.lock();
-        let held_bytes = names.remove(name).unwrap_or(0).saturating_sub(*bytes);
-        if held_bytes > 0 {
-            names.insert(*name, held_bytes);
-        }
+        self.account.unclaim(self.claim, self.name, self.bytes);
     }
 }
 
@@ -61,16 +76,13 @@ impl Drop for NameClaim {
 mod tests {
     use super::super::{MemoryBounds, Pool, Reserved};
     use super::*;
-    use crate::name::{Label, TenantId};
 
     const MIB: usize = 1 << 20;
 
     /// Reserves one MiB after the other for a client, as long as it gets one.
-    fn take_all(account: &Arc<Account>, agent: &str) -> Vec<(NameClaim, Reserved)> {
-        let [region, agent] = ["east", agent].map(|text| Label::parse(text).ok());
-        let client = Principal::announced(TenantId::parse("acme").unwrap(), region, agent);
+    fn take_all(account: &Arc<Account>, name: u64) -> Vec<(NameClaim, Reserved)> {
         let take = || {
-            let claim = account.claim(&client, MIB)?;
+            let claim = NameClaim::new(account, Some(name), MIB)?;
             let mut memory = Reserved::new(Arc::clone(account));
             memory.resize(MIB).then_some((claim, memory))
         };
@@ -81,10 +93,10 @@ mod tests {
     fn one_name_leaves_a_quarter_to_the_other_clients_of_a_fleet() {
         let pool = Arc::new(Pool::new(MemoryBounds { node_bytes: 1024 * MIB, tenant_bytes: 128 * MIB }));
         let account = Arc::new(Account::new(pool));
-        assert_eq!(take_all(&account, "alice").len(), 64);
+        assert_eq!(take_all(&account, 1).len(), 64);
         account.set_limits_names(true);
-        let gateway = take_all(&account, "alice");
-        assert_eq!((gateway.len(), take_all(&account, "bob").len()), (48, 12));
+        let gateway = take_all(&account, 1);
+        assert_eq!((gateway.len(), take_all(&account, 2).len()), (48, 12));
         drop(gateway);
         assert!(account.names.lock().is_empty());
     }
