@@ -156,7 +156,8 @@ impl Answers {
         }
         // The repeat of a refused orphan takes its place.
         let is_unqueued = |pending: &&Pending| {
-            !pending.done.queues && !pending.is_open && !(pending.is_orphan && pending.refusal.is_some())
+            let is_replaced = pending.is_orphan && pending.refusal.is_some();
+            !(pending.done.queues || pending.is_open || is_replaced)
         };
         self.pending.iter().find(is_unqueued).map(|pending| pending.since)
     }

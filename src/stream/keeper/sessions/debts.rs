@@ -151,7 +151,8 @@ impl Debts {
 
     /// Forgets the paid debts whose commits are stored.
     pub(super) fn confirm(&mut self, keeper: &Keeper) {
-        while self.unconfirmed.pop_front_if(|(commit, ..)| keeper.cache.has_stored(*commit)).is_some() {}
+        let stored = self.unconfirmed.iter().take_while(|(commit, ..)| keeper.cache.has_stored(*commit)).count();
+        self.unconfirmed.drain(..stored);
     }
 
     /// Returns the debts of a store that begins again with its stored rows. Its start charges them.

@@ -47,7 +47,7 @@ impl Sessions {
         let slot = self.queues.append(keeper, number, account, entry.encode());
         match attachment {
             Some(attachment) if self.admit_delivery(keeper, number, account) => {
-                self.send(keeper, (number, attachment), slot, entry)
+                self.send(keeper, (number, attachment), slot, entry);
             }
             _ => self.limit_backlog(number, slot.bytes),
         }

@@ -28,9 +28,8 @@ impl Sessions {
         publish: &Publish,
         operation: &Operation,
     ) -> Result<Progress, StepError> {
-        let unretained;
-        match keeper.job.as_deref().filter(|job| job.done > 0).map(|job| job.refusal.clone()) {
-            Some(refusal) => unretained = refusal,
+        let unretained = match keeper.job.as_deref().filter(|job| job.done > 0).map(|job| job.refusal.clone()) {
+            Some(refusal) => refusal,
             None if self.state == StoreState::Off => {
                 keeper.answer(operation, Bytes::new());
                 return Ok(Progress::Done(()));
@@ -41,8 +40,8 @@ impl Sessions {
                 keeper.output.answers.extend(refusal);
                 return Ok(Progress::Done(()));
             }
-            None => unretained = done!(self.accept(keeper, publish)?),
-        }
+            None => done!(self.accept(keeper, publish)?),
+        };
         if self.is_behind() {
             let job = keeper.job();
             job.done = 1;

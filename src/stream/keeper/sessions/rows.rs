@@ -96,7 +96,7 @@ impl Keeper {
     pub(super) fn store_want(&mut self, filter: &RawFilter, Demand { peer: number, want, payer }: Demand) {
         let id = self.catalog.hash(filter.as_str()).low;
         let write = (want != Want::Nothing).then_some(|out: &mut Vec<u8>| {
-            _ = out.bytes(filter.as_str().as_bytes()).number(want as u64).number(payer.0)
+            _ = out.bytes(filter.as_str().as_bytes()).number(want as u64).number(payer.0);
         });
         self.put_session_row(WANT_TABLE, (number.into(), id), write);
     }

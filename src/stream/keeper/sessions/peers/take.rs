@@ -169,7 +169,7 @@ impl Sessions {
         match outcome {
             // The site has acknowledged the message, so its subscribers must get it.
             Some(Outcome::Stale) if !message.is_will && !here.is_value() => {
-                self.pass_stale_on(keeper, fan_out, correction)
+                self.pass_stale_on(keeper, fan_out, correction);
             }
             Some(outcome) => self.pass_on(keeper, fan_out, &outcome),
             None => keeper.count_dropped_in(class_of(message.qos), DropReason::Revoked, 1),
