@@ -21,9 +21,9 @@ fn an_expired_entry_is_dropped_even_if_a_connection_has_had_it() {
         devices.all[writer].headers = TWO_SECONDS;
         send(&mut devices, "sent");
         if is_killed {
-            devices.kill(HOME)
+            devices.kill(HOME);
         } else {
-            devices.disconnect(reader)
+            devices.disconnect(reader);
         }
         send(&mut devices, "unsent");
         devices.pass(1000);

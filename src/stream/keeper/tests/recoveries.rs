@@ -6,6 +6,9 @@ use super::devices::Devices;
 use super::stores::{HOME, MILL, PLANT};
 use super::*;
 
+/// All rows of a store.
+type Backup = BTreeMap<Key, Bytes>;
+
 const ORDERS: &str = "1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20";
 
 fn devices() -> Devices {
@@ -14,9 +17,7 @@ fn devices() -> Devices {
 
 /// Returns stores whose home is down and has a backup, a session at the plant that has subscribed since, and a publisher at the mill.
 /// `before` prepares the backup, and may replace it.
-fn outage(
-    before: impl Fn(&mut Devices) -> Option<BTreeMap<Key, Bytes>>,
-) -> (Devices, BTreeMap<Key, Bytes>, [usize; 2]) {
+fn outage(before: impl Fn(&mut Devices) -> Option<Backup>) -> (Devices, Backup, [usize; 2]) {
     let mut devices = devices();
     let backup = before(&mut devices);
     devices.pass(10_000);
@@ -30,7 +31,7 @@ fn outage(
 }
 
 /// Ways to make the backup: a plain one, one without any site, and those with a demand for the same filter that stays or ends.
-const BACKUPS: [fn(&mut Devices) -> Option<BTreeMap<Key, Bytes>>; 4] = [
+const BACKUPS: [fn(&mut Devices) -> Option<Backup>; 4] = [
     |_| None,
     |_| Some(BTreeMap::new()),
     |devices| {
@@ -148,7 +149,7 @@ fn the_demands_that_have_ended_with_a_restore_end_at_the_sites_when_all_are_chec
 }
 
 /// Returns stores with a viewer at each one, a writer at each one, and the value "old" in a backup of each one.
-fn viewed() -> (Devices, [usize; 3], [usize; 3], [BTreeMap<Key, Bytes>; 3]) {
+fn viewed() -> (Devices, [usize; 3], [usize; 3], [Backup; 3]) {
     let mut devices = devices();
     let stores = [HOME, PLANT, MILL];
     let viewers = stores.map(|store| devices.add_subscriber("viewer", store, "state", 1));

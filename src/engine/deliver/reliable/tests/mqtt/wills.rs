@@ -166,7 +166,7 @@ fn a_store_gets_a_will_that_a_full_subscriber_has_kept_from_being_published() {
     let large = publish(Some(Class::Ctrl), None, "s.flood", "", &[0; 1000]);
     (0..RELIABLE_WINDOW_BYTES_FIRST / 500).for_each(|_| _ = flood.send(&mut line.nodes[A], &large));
     (0..100).for_each(|_| {
-        _ = line.client(A, "flood").send(&mut line.nodes[A], &publish(Some(Class::Ctrl), None, "s.flood", "", b""))
+        _ = line.client(A, "flood").send(&mut line.nodes[A], &publish(Some(Class::Ctrl), None, "s.flood", "", b""));
     });
     press.part(&mut line.nodes[A], DisconnectKind::Lost);
     assert_eq!(line.wills(), []);
