@@ -49,8 +49,8 @@ class Broker(Store):
         return device
 
     @contextlib.asynccontextmanager
-    async def nats(self, agent="acme/app"):
-        options = {"error_cb": ignore, "max_reconnect_attempts": -1, "reconnect_time_wait": 0.1}
+    async def nats(self, agent="acme/app", retries=-1):
+        options = {"error_cb": ignore, "max_reconnect_attempts": retries, "reconnect_time_wait": 0.1}
         connection = await nats.connect(self.url, tls=tls_of(agent), **options)
         try:
             yield connection

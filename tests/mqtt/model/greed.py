@@ -105,13 +105,14 @@ class Greedy:
         async with self.connected(broker) as device:
             await device.publish(Message(f"{TOPIC}/first", b"greedy", 1, retain=True))
         headers = {"Glocal-Mqtt-Writer": "1 2 3 4"}
-        async with broker.nats(GREEDY) as connection:
-            for number, size in enumerate(sizes):
-                subject = f"{RETAINED}.nats.{next(self.numbers)}"
-                if number % 3 == 2:
-                    await connection.publish(subject, padded(size))
-                elif not await request(connection, subject, padded(size), headers if number % 3 else None):
-                    break
+        with contextlib.suppress(nats.errors.Error):
+            async with broker.nats(GREEDY, retries=1) as connection:
+                for number, size in enumerate(sizes):
+                    subject = f"{RETAINED}.nats.{next(self.numbers)}"
+                    if number % 3 == 2:
+                        await connection.publish(subject, padded(size))
+                    elif not await request(connection, subject, padded(size), headers if number % 3 else None):
+                        break
 
     async def retain_by_others(self, broker):
         """Retained values by HTTP and by the native protocol."""
@@ -159,10 +160,11 @@ class Greedy:
     async def headers(self, broker):
         """Headers of streams that delete messages, on its log and on its retained values."""
         effects = [{"Nats-Rollup": "sub"}, {"Nats-Rollup": "all"}, {"Nats-TTL": "1s"}]
-        async with broker.nats(GREEDY) as connection:
-            for subject, headers in itertools.product(["dev.press-9.log", f"{RETAINED}.rolled"], effects):
-                if not await request(connection, subject, b"greedy", headers):
-                    break
+        with contextlib.suppress(nats.errors.Error):
+            async with broker.nats(GREEDY, retries=1) as connection:
+                for subject, headers in itertools.product(["dev.press-9.log", f"{RETAINED}.rolled"], effects):
+                    if not await request(connection, subject, b"greedy", headers):
+                        break
 
 
 async def request(connection, subject, payload, headers):

@@ -46,7 +46,8 @@ class Workload:
             name = f"press-{number}"
             return Session(store, f"acme/{name}", level, will_topic=f"dev/{name}/online", **properties)
 
-        self.servers = [Session(store, SERVER, 5, receive_maximum=20) for store in stores]
+        # With one client id, they would take each other's connection over.
+        self.servers = [Session(store, SERVER, 5, store.domain, receive_maximum=20) for store in stores]
         # Each of these takes one delivery at a time.
         self.narrow = [device(1 + number, store, 5, receive_maximum=1) for number, store in enumerate(stores)]
         self.devices = self.narrow + [device(3 + number, store, 4) for number, store in enumerate(stores)]
