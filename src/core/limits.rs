@@ -145,8 +145,6 @@ pub const MEMORY_BYTES_MAX: usize = 1 << 44;
 /// Memory that every tenant may always reserve for sessions, subscriptions and interest, in bytes: a few sessions. A broker may
 /// take this much for each tenant beside `memory_bytes`.
 pub const TENANT_RESERVED_BYTES_MIN: usize = 256 * 1024;
-/// Memory that one client of a fleet may reserve, as a multiple of what its tenant can still reserve. It gets three quarters at most.
-pub const NAME_RESERVED_PER_FREE: usize = 3;
 /// Memory reserved for one session, in bytes: its TLS state, its task, its routing cache and light traffic.
 pub const SESSION_RESERVED_BYTES: usize = 40 * 1024;
 /// Divisor of a tenant's reservable memory. Optional reservations, which only make sessions faster, are refused above that part.

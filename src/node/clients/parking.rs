@@ -7,10 +7,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use glocal_core::access::identity::Principal;
 use glocal_core::count::Counter;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::MQTT_PARKED_RESERVED_BYTES;
-use glocal_core::quota::memory::Reserved;
+use glocal_core::quota::memory::{NameClaim, Reserved};
 use glocal_core::tenant::Tenant;
 use glocal_engine::session::mqtt::ParkedSessions;
 use parking_lot::Mutex;
@@ -33,6 +34,7 @@ pub(crate) struct Ticket {
     counts: Counts,
     tenant: TenantKey,
     _memory: Reserved,
+    _claim: NameClaim,
 }
 
 impl Parking {
@@ -42,8 +44,9 @@ impl Parking {
         one.map_or_else(|| counts.values().sum(), |tenant| counts.get(&tenant).copied().unwrap_or(0))
     }
 
-    /// Takes a place. A tenant has at most `sessions_max` of them, within half of the memory that it may reserve. Counts a refusal.
-    pub(crate) fn enter(&self, tenant: &Tenant) -> Option<Ticket> {
+    /// Takes a place. A tenant has at most `sessions_max` of them, within half of the memory that it may reserve. They also count for
+    /// the name of their client. Counts a refusal.
+    pub(crate) fn enter(&self, tenant: &Tenant, client: &Principal) -> Option<Ticket> {
         let mut memory = Reserved::new(Arc::clone(tenant.memory()));
         let by_memory = memory.half_of_limit() / MQTT_PARKED_RESERVED_BYTES;
         let most = match tenant.section().sessions_max as usize {
@@ -52,14 +55,15 @@ impl Parking {
         };
         let mut counts = self.counts.lock();
         let count = counts.entry(tenant.key()).or_default();
-        if *count >= most {
+        let claim = NameClaim::new(tenant.memory(), client.name_hash(), MQTT_PARKED_RESERVED_BYTES);
+        let Some(claim) = claim.filter(|_| *count < most) else {
             self.refused.add(1);
             return None;
-        }
+        };
         *count += 1;
         // The session's connection has reserved more, and is about to return it.
         memory.force(MQTT_PARKED_RESERVED_BYTES);
-        Some(Ticket { counts: Arc::clone(&self.counts), tenant: tenant.key(), _memory: memory })
+        Some(Ticket { counts: Arc::clone(&self.counts), tenant: tenant.key(), _memory: memory, _claim: claim })
     }
 }
 

@@ -1,13 +1,14 @@
 //! Keeps one client from reserving all the memory of its tenant, which would lock the other clients out.
 //!
-//! This applies to tenants with stored MQTT sessions, which serve fleets of devices. The connections and subscriptions of one
-//! certificate name may hold three times as much as the tenant can still reserve. So a gateway gets three quarters.
+//! This applies to tenants with stored MQTT sessions, which serve fleets of devices. The connections, subscriptions, wills
+//! and parked sessions of one certificate name may hold as much as the tenant can still reserve. So a gateway gets half. The same name
+//! can take a further quarter in the tenant's store, so a larger part here would leave the others nothing.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::Account;
-use crate::limits::{NAME_RESERVED_PER_FREE, TENANT_RESERVED_BYTES_MIN};
+use crate::limits::TENANT_RESERVED_BYTES_MIN;
 
 /// Result of [`Account::claim`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +40,7 @@ impl Account {
         let free_bytes = self.reservable(bytes).saturating_sub(self.reserved() + bytes);
         let mut names = self.names.lock();
         let held_bytes = names.get(&name).copied().unwrap_or(0) + bytes;
-        if held_bytes > free_bytes.saturating_mul(NAME_RESERVED_PER_FREE).max(TENANT_RESERVED_BYTES_MIN) {
+        if held_bytes > free_bytes.max(TENANT_RESERVED_BYTES_MIN) {
             return None;
         }
         names.insert(name, held_bytes);
@@ -90,13 +91,13 @@ mod tests {
     }
 
     #[test]
-    fn one_name_leaves_a_quarter_to_the_other_clients_of_a_fleet() {
+    fn one_name_leaves_half_to_the_other_clients_of_a_fleet() {
         let pool = Arc::new(Pool::new(MemoryBounds { node_bytes: 1024 * MIB, tenant_bytes: 128 * MIB }));
         let account = Arc::new(Account::new(pool));
         assert_eq!(take_all(&account, 1).len(), 64);
         account.set_limits_names(true);
         let gateway = take_all(&account, 1);
-        assert_eq!((gateway.len(), take_all(&account, 2).len()), (48, 12));
+        assert_eq!((gateway.len(), take_all(&account, 2).len()), (32, 16));
         drop(gateway);
         assert!(account.names.lock().is_empty());
     }

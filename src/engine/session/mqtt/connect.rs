@@ -9,7 +9,6 @@ use glocal_core::limits::{
 use glocal_core::mqtt::stored::StoreState;
 use glocal_core::name::Class;
 use glocal_core::queue::session::Dialect;
-use glocal_core::quota::memory::Reserved;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use glocal_wire::mqtt::{Code, Connect, Limits, Next, Packet, PropertyWriter, Publish, Version, id, next_packet};
@@ -114,7 +113,7 @@ impl MqttSession {
         now: Time,
         effects: &mut Effects,
     ) -> Result<Box<Will>, MqttEnd> {
-        let reason = match Will::new(publish, Reserved::new(Arc::clone(tenant.memory()))) {
+        let reason = match Will::new(publish, tenant.memory(), &self.identity.principal) {
             Ok(will) => match self.identity.check_publish(&will.message().outgoing(None)) {
                 Ok(()) => return Ok(Box::new(will)),
                 Err(reason) => reason,

@@ -1,9 +1,12 @@
 //! Translates an MQTT `PUBLISH` or will into the broker's own form of a message: subject, reply subject and headers.
 
+use std::sync::Arc;
+
+use glocal_core::access::identity::Principal;
 use glocal_core::deny::Deny;
 use glocal_core::limits::HEADERS_BYTES_MAX;
 use glocal_core::name::Class;
-use glocal_core::quota::memory::Reserved;
+use glocal_core::quota::memory::{Account, NameClaim, Reserved};
 use glocal_wire::mqtt::names::{TopicError, name_into};
 use glocal_wire::mqtt::{MqttError, Publish, Qos, headers, id};
 
@@ -84,23 +87,24 @@ pub(super) struct Will {
     retain: bool,
     pub(super) delay_seconds: u32,
     _memory: Reserved,
+    _claim: NameClaim,
 }
 
 impl Will {
-    /// Copies a will, and reserves its size in `memory`.
+    /// Copies a will, and reserves its size for its client.
     ///
     /// # Errors
     /// [`Untranslated`].
-    pub(super) fn new(will: &Publish<'_>, mut memory: Reserved) -> Result<Self, Untranslated> {
+    pub(super) fn new(will: &Publish<'_>, account: &Arc<Account>, client: &Principal) -> Result<Self, Untranslated> {
         let mut name = Vec::new();
         let extras = translate(will, &mut name)?;
         let bytes = name.capacity() + extras.reply.capacity() + extras.headers.capacity() + will.payload.len();
-        if !memory.resize(bytes) {
-            return Err(Untranslated::Denied(Deny::Memory));
-        }
+        let mut memory = Reserved::new(Arc::clone(account));
+        let claim = NameClaim::new(account, client.name_hash(), bytes).filter(|_| memory.resize(bytes));
+        let claim = claim.ok_or(Untranslated::Denied(Deny::Memory))?;
         let Publish { qos, retain, payload, properties, .. } = *will;
         let delay_seconds = properties.number(id::WILL_DELAY).unwrap_or(0);
-        Ok(Self { name, extras, payload: payload.into(), qos, retain, delay_seconds, _memory: memory })
+        Ok(Self { name, extras, payload: payload.into(), qos, retain, delay_seconds, _memory: memory, _claim: claim })
     }
 
     pub(super) fn message(&self) -> Message<'_> {

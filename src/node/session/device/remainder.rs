@@ -132,7 +132,7 @@ impl Remainder {
     fn park(&mut self, now: Time) {
         let Reservation::Connection(presence) = &self.reservation else { return };
         let Some(handle) = self.machine.handle().filter(|_| self.machine.is_parked()) else { return };
-        let Some(ticket) = self.context.clients.parking.enter(&presence.tenant) else {
+        let Some(ticket) = self.context.clients.parking.enter(&presence.tenant, self.machine.principal()) else {
             if self.context.logs_connection(self.machine.principal()) {
                 tracing::warn!(session = self.machine.id(), remote = %self.remote, tenant = %presence.tenant.id(),
                     "session not parked: the tenant has too many parked sessions; raise its sessions_max or memory");
