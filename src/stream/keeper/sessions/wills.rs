@@ -122,10 +122,12 @@ impl Sessions {
         let Some(debt) = self.debts.due(keeper).cloned() else { return Ok(false) };
         keeper.cache.visit(8);
         let Progress::Done(is_refused) = self.pay(keeper, &debt)? else { return Ok(true) };
+        // The row loses such a will in this commit, so a store that begins again sees there whether it is still owed.
+        let is_from_row = debt.will_of.as_ref().is_some_and(|(key, connection)| self.has_left_will(key, *connection));
         if let Some((key, connection)) = &debt.will_of {
             self.end_will(keeper, key, *connection);
         }
-        if is_refused && debt.duty == Duty::Retain {
+        if is_from_row || (is_refused && debt.duty == Duty::Retain) {
             self.debts.cancel(keeper, debt.slot);
         } else {
             self.debts.settle(keeper, debt.slot);
@@ -135,6 +137,13 @@ impl Sessions {
             self.owe(keeper, debt, keeper.now.plus_millis(MQTT_STORE_RETRY_MS));
         }
         Ok(true)
+    }
+
+    /// Returns true if the row of a session has the will of this connection, and the store has taken that connection for dead.
+    fn has_left_will(&self, key: &str, connection: u32) -> bool {
+        let Some(client) = self.by_key.get(key).and_then(|number| self.clients.get(number)) else { return false };
+        client.published_will == Some(connection)
+            && client.will.as_ref().is_some_and(|will| will.connection == connection)
     }
 
     /// Makes one step of a debt. Returns true if a limit has kept its message out of the table.

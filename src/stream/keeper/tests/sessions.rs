@@ -181,6 +181,23 @@ fn a_killed_broker_publishes_the_wills_of_its_stored_sessions() {
 }
 
 #[test]
+fn the_will_in_a_row_is_published_once_whatever_becomes_of_its_commit() {
+    for is_stored in [false, true] {
+        let mut devices = Devices::new(false, MqttTerms::default());
+        let viewer = devices.add_subscriber("viewer", HOME, "status.>", 1);
+        let gone = devices.add("gone", HOME);
+        devices.all[gone].will = Some(("status.gone", "offline"));
+        devices.connect(gone);
+        devices.stores.homes[HOME].good_commits = 0;
+        devices.stores.homes[HOME].fails = Some(is_stored);
+        devices.kill(HOME);
+        devices.pass(1000);
+        devices.connect(viewer);
+        assert_eq!(devices.words(viewer), "offline", "{is_stored}");
+    }
+}
+
+#[test]
 fn a_site_serves_and_keeps_its_retained_values_in_a_cut() {
     let mut devices = devices();
     let [office, machine] = [("office", HOME), ("machine", PLANT)].map(|(name, store)| devices.add(name, store));
