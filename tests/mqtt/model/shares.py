@@ -199,7 +199,8 @@ async def forged_writer(fabric):
     same(len(await fill_retained(await hub.device(5, agent=NEIGHBOUR), "dev/press-1/v", 100_000)), 10, "its values")
 
 
-@case(Plan(more_agents=("gateway",), tenant=f"memory_bytes = {16 * MIB}", is_audited=False))
+# One name gets an eighth of this memory, and each of these sessions takes 2.4 kB.
+@case(Plan(more_agents=("gateway",), tenant=f"memory_bytes = {20 * MIB}", is_audited=False))
 async def gateway(fabric):
     """a gateway with one certificate has 1,000 sessions, and each gets its own order and a common one after a restart"""
     hub = fabric.hub
