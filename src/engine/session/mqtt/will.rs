@@ -20,35 +20,11 @@ use glocal_core::time::Time;
 use glocal_wire::mqtt::names::is_reserved;
 use glocal_wire::mqtt::{Code, Qos};
 
+use super::farewell::UnderWay;
 use super::message::Will;
 use super::publish::Attempt;
 use super::state::State;
 use crate::session::client::{Effects, Published};
-
-/// Progress of a session's will.
-#[derive(Debug, Default)]
-pub(super) struct Farewell {
-    /// True if the broker cannot keep the session, so that nothing waits for the edges.
-    pub(super) is_hurried: bool,
-    under_way: Option<UnderWay>,
-}
-
-/// Will that other brokers may still lack.
-#[derive(Clone, Copy, Debug)]
-struct UnderWay {
-    class: Class,
-    published_at: Time,
-    awaits_brokers: bool,
-}
-
-impl Farewell {
-    /// Records that all reachable brokers have acknowledged the will.
-    pub(super) const fn confirm(&mut self) {
-        if let Some(will) = &mut self.under_way {
-            will.awaits_brokers = false;
-        }
-    }
-}
 
 impl State {
     /// Publishes the will of a connection that has ended at `since`, with the rights and the rate of this moment. Returns the time of
