@@ -93,8 +93,6 @@ pub(super) struct Sessions {
     state: StoreState,
     /// Latest time of a publish that the store may have failed to queue.
     gap_at: Option<Time>,
-    /// Time at which the keeper has last begun again after its store was open. It may get the earlier requests a second time.
-    reset_at: Option<Time>,
     clients: BTreeMap<Number, Box<Client>>,
     /// Clients whose session has not ended, by agent and client id.
     by_key: BTreeMap<Arc<str>, Number>,
@@ -130,7 +128,6 @@ impl Sessions {
             is_switched_off: false,
             state: StoreState::Opening,
             gap_at: None,
-            reset_at: None,
             clients: BTreeMap::new(),
             by_key: BTreeMap::new(),
             attached: BTreeMap::new(),

@@ -15,7 +15,7 @@ use crate::keeper::ledger::{AccountId, Resource};
 use crate::keeper::{Keeper, Progress, StepError, done};
 
 /// Estimated memory of one packet id in a set, in bytes.
-pub(super) const PACKET_ID_BYTES: u64 = 32;
+pub(super) const PACKET_ID_BYTES: u64 = 40;
 
 /// Number of open packet ids for which a session needs no room, so that QoS 2 works for a name at its limit.
 pub(super) const FREE_PACKET_IDS: usize = 8;
@@ -26,10 +26,19 @@ const SMALL_WILL_BYTES: u64 = 512;
 /// Use of a packet id that a session has yet to complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PacketId {
-    /// The client has published with this id, and has not released it. The fingerprint of the message follows, or 0 in a row of 0.7.0.
-    Unreleased(u16, u64),
+    /// The client has published with this id, and has not released it.
+    Unreleased(u16, Taken),
     /// The client has received a delivery with this id, and has not completed it.
     Releasing(u16),
+}
+
+/// Facts of the publish that has taken a packet id. Both are 0 in a row of 0.7.0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Taken {
+    /// Hash of the message's contents.
+    pub(super) fingerprint: u64,
+    /// Time of the request. The keeper gets a request again after a failed commit, and knows it by this.
+    pub(super) sent_at: Time,
 }
 
 /// Will in the row of a session.
@@ -92,10 +101,12 @@ impl Client {
         self.will.as_ref().map_or(0, |will| will.will.message.len() as u64)
     }
 
-    /// Returns the fingerprint of the message for which the client has not released a packet id.
-    pub(super) fn unreleased(&self, id: u16) -> Option<u64> {
-        let mut found = self.packet_ids.range(PacketId::Unreleased(id, 0)..=PacketId::Unreleased(id, u64::MAX));
-        if let PacketId::Unreleased(_, fingerprint) = found.next()? { Some(*fingerprint) } else { None }
+    /// Returns the publish for which the client has not released a packet id.
+    pub(super) fn unreleased(&self, id: u16) -> Option<Taken> {
+        match self.packet_ids.range(PacketId::Unreleased(id, Taken::default())..).next()? {
+            PacketId::Unreleased(found, taken) if *found == id => Some(*taken),
+            _ => None,
+        }
     }
 
     fn will_due(&self) -> Option<Time> {
@@ -342,12 +353,12 @@ impl Sessions {
         has_changed
     }
 
-    /// Sets the fingerprint of the message that has a packet id, or with `None` frees the id.
-    pub(super) fn set_unreleased(&mut self, keeper: &mut Keeper, number: Number, id: u16, fingerprint: Option<u64>) {
+    /// Sets the publish that has a packet id, or with `None` frees the id.
+    pub(super) fn set_unreleased(&mut self, keeper: &mut Keeper, number: Number, id: u16, taken: Option<Taken>) {
         if let Some(old) = self.clients.get(&number).and_then(|client| client.unreleased(id)) {
             self.set_packet_id(keeper, number, PacketId::Unreleased(id, old), false);
         }
-        if let Some(new) = fingerprint {
+        if let Some(new) = taken {
             self.set_packet_id(keeper, number, PacketId::Unreleased(id, new), true);
         }
     }

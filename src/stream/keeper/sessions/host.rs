@@ -52,11 +52,10 @@ impl Keeper {
         let state = (!is_on || old.state != StoreState::Opening).then_some(Notice::State(state));
         let notices = state.into_iter().chain(old.closing_notices());
         // A store that has never opened has lost no commit.
-        let reset_at = old.reset_at.max((old.state != StoreState::Opening).then_some(self.now));
-        let gap_at = old.gap_at.max(reset_at);
+        let gap_at = old.gap_at.max((old.state != StoreState::Opening).then_some(self.now));
         let debts = old.debts.after_reset(self);
         (
-            is_on.then(|| Box::new(Sessions { gap_at, reset_at, debts, ..Sessions::new(old.terms) })),
+            is_on.then(|| Box::new(Sessions { gap_at, debts, ..Sessions::new(old.terms) })),
             notices.map(Answer::notice).collect(),
         )
     }

@@ -10,7 +10,7 @@ use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM, Retained, class_of};
 use serde_json::json;
 
 use super::authors::name_in;
-use super::clients::{FREE_PACKET_IDS, PACKET_ID_BYTES, no_memory};
+use super::clients::{FREE_PACKET_IDS, PACKET_ID_BYTES, Taken, no_memory};
 use super::entry::Audience;
 use super::fan_out::FanOut;
 use super::stale::{Way, tagged};
@@ -104,7 +104,8 @@ impl Sessions {
         let fan_out = FanOut { arrived_at: publish.is_arrival.then_some(publish.sent_at), ..fan_out };
         let outcome = done!(self.retain(keeper, &fan_out)?);
         if let Some(open) = publish.packet_id {
-            self.set_unreleased(keeper, source, open.id, Some(open.fingerprint));
+            let taken = Taken { fingerprint: open.fingerprint, sent_at: publish.sent_at };
+            self.set_unreleased(keeper, source, open.id, Some(taken));
         }
         self.pass_on(keeper, fan_out, &outcome);
         Ok(Progress::Done(if let Outcome::Refused(error) = outcome { Some(error) } else { None }))
@@ -114,8 +115,9 @@ impl Sessions {
     /// since.
     fn is_repeat(&self, source: Number, publish: &Publish) -> bool {
         let Some((client, open)) = self.clients.get(&source).zip(publish.packet_id) else { return false };
-        let may_be_known = open.is_duplicate || Some(publish.sent_at) <= self.reset_at;
-        may_be_known && client.unreleased(open.id).is_some_and(|known| known == open.fingerprint || known == 0)
+        let Some(known) = client.unreleased(open.id) else { return false };
+        let is_same_request = known == Taken { fingerprint: open.fingerprint, sent_at: publish.sent_at };
+        is_same_request || (open.is_duplicate && [0, open.fingerprint].contains(&known.fingerprint))
     }
 
     /// Returns true if a publish would overtake the repeat of an earlier one.

@@ -6,7 +6,7 @@
 //! | 0 | session | | the counts of its queue, and the retained messages that it is owed |
 //! | 1 | session | | a persistent session of a client, with its will |
 //! | 2 | session | hash of the text | a subscription |
-//! | 3 | session | use and packet id | a packet id of QoS 2: a zero, and for a publish its fingerprint |
+//! | 3 | session | use and packet id | a packet id of QoS 2: a zero, and for a publish its fingerprint and time |
 //! | 4 | session | | the store of a peer session, and its state after a restore |
 //! | 5 | session | hash of the filter | a demand of that peer |
 //! | 6 | session | sequence | the last retained message of a topic in the peer's queue |
@@ -16,8 +16,9 @@
 use bytes::Bytes;
 use glocal_core::mqtt::stored::{Notice, Subscription, Will};
 use glocal_core::name::{RawFilter, SiteName};
+use glocal_core::time::Time;
 
-use super::clients::{Client, PacketId, StoredWill};
+use super::clients::{Client, PacketId, StoredWill, Taken};
 use super::entry::{Audience, Want, filter, variant};
 use super::fan_out::FanOut;
 use super::filters::{Demand, Own};
@@ -143,14 +144,15 @@ impl Client {
 
 impl PacketId {
     pub(super) fn store(self, keeper: &mut Keeper, number: Number, is_used: bool) {
-        let (b, fingerprint) = match self {
-            Self::Unreleased(id, fingerprint) => (u64::from(id), fingerprint),
-            Self::Releasing(id) => (RELEASING | u64::from(id), 0),
+        let (b, taken) = match self {
+            Self::Unreleased(id, taken) => (u64::from(id), taken),
+            Self::Releasing(id) => (RELEASING | u64::from(id), Taken::default()),
         };
         let write = |out: &mut Vec<u8>| {
             out.push(0);
-            if fingerprint != 0 {
-                out.number(fingerprint);
+            if taken.fingerprint != 0 {
+                out.number(taken.fingerprint);
+                out.number(taken.sent_at.0);
             }
         };
         keeper.put_session_row(PACKET_ID_TABLE, (number.into(), b), is_used.then_some(write));
@@ -159,7 +161,8 @@ impl PacketId {
     fn decode(key: Key, read: &mut Read<'_>) -> Option<Self> {
         let id = u16::try_from(key.b & !RELEASING).ok()?;
         let fingerprint = read.number().and_then(|_| read.number()).unwrap_or(0);
-        Some(if key.b & RELEASING == 0 { Self::Unreleased(id, fingerprint) } else { Self::Releasing(id) })
+        let taken = Taken { fingerprint, sent_at: Time(read.number().unwrap_or(0)) };
+        Some(if key.b & RELEASING == 0 { Self::Unreleased(id, taken) } else { Self::Releasing(id) })
     }
 }
 

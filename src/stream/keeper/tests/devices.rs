@@ -77,6 +77,8 @@ pub(super) struct Device {
     pub(super) unreleased: Option<u16>,
     /// True if its publishes have the DUP flag.
     pub(super) is_repeating: bool,
+    /// Time of its next publishes, if these have waited in the broker.
+    pub(super) waits_since: Option<Time>,
     /// Header block of its messages.
     pub(super) headers: &'static str,
 }
@@ -256,7 +258,7 @@ impl Devices {
                 is_duplicate: device.is_repeating,
             }),
             is_arrival: false,
-            sent_at: Time::default(),
+            sent_at: device.waits_since.unwrap_or(self.stores.homes[device.store].now().time),
             follows_since: None,
         };
         self.answer = None;

@@ -60,6 +60,25 @@ fn after_a_restore_only_an_equal_message_with_dup_is_a_repeat() {
 }
 
 #[test]
+fn a_publish_that_waits_through_a_failed_commit_is_neither_swallowed_nor_doubled() {
+    let (mut devices, reader, writer) = with_open_id();
+    let backup = devices.stores.homes[HOME].rows.clone();
+    restore(&mut devices, &backup);
+    devices.pass(100);
+    devices.all[writer].waits_since = Some(devices.stores.homes[HOME].now().time);
+    for _ in 0..2 {
+        devices.stores.homes[HOME].fails = Some(false);
+        devices.send(writer, Packet { payload: "refused", id: None, ..OLD });
+        devices.pass(5000);
+        devices.connect(reader);
+        devices.connect(writer);
+        assert_eq!(devices.send(writer, OLD)["seq"], 1);
+        devices.pass(100);
+        assert_eq!(devices.words(reader), "old old");
+    }
+}
+
+#[test]
 fn a_delivery_after_a_restore_avoids_the_ids_that_its_client_still_holds() {
     let (mut devices, reader, writer) = with_open_id();
     let backup = devices.stores.homes[HOME].rows.clone();
