@@ -28,7 +28,7 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   firewall   sites join and work through tinyproxy, Squid and HAProxy, by satellite, and behind a firewall that drops UDP; errors name
              each obstacle (run/tests/firewall_test.sh in full; needs root)
   recovery   a hub, a site and a cell come back from their backups; no kill, damage or full disk spoils a backup or a restore.
-             A rekey locks a thief out, and nobody else
+             A rekey locks a thief out, and nobody else. A revocation always works, and lasts
              (run/tests/recovery_test.sh in full; needs root). A backup of 5 GiB keeps its bounds (run/bench/backup.sh; needs 11 GiB in TMPDIR)
   turns      a search for the input that makes one turn of a broker cost most finds none above 2 million instructions
              and none above 100 million at a home (run/bench/turns.sh; searches for 10 min)
@@ -79,9 +79,9 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              random sequences of stream operations show no undocumented difference from nats-server
              (run/tests/streams_differential_test.sh; as many seeds as fit 20 min, 10 min on a cell, and 10 min at a site)
   fuzz       libFuzzer finds no fault in ten minutes for each target of tests/fuzz (run/fuzz.sh; needs a C++ compiler)
-  package    builds the packages for amd64 and arm64, and tests them: the Debian package, the image with the commands of the Compose
-             file and of the Kubernetes manifest, and the demo under qemu (run/package.sh, tests/package/run.sh; two release builds,
-             needs root). PACKAGES_DIR names packages to test instead
+  package    builds the packages for amd64 and arm64, and tests them: the Debian package, also under systemd, the image with the
+             commands of the Compose file and of the Kubernetes manifest, and the demo under qemu (run/package.sh,
+             tests/package/run.sh; three release builds, needs root). PACKAGES_DIR names packages to test instead
   manual     the manual builds with mdBook (run/manual.sh)
   rustdoc    the documentation of all crates builds without a warning
   deny       the dependencies keep to the licences, bans and sources in .deny.toml, and have no advisory. Advisories are left out
@@ -224,7 +224,7 @@ part_firewall() { prepare ip namespaces openssl curl jq python faketime tinyprox
 part_recovery() {
     local -x MESH_BIN=$MESH_BIN
     local failed=0
-    prepare ip namespaces openssl curl jq python mosquitto postgres strace faketime || return 1
+    prepare ip namespaces openssl curl jq python node java small_tls mosquitto postgres strace faketime || return 1
     run/tests/recovery_test.sh || failed=1
     run/bench/backup.sh || failed=1
     return "$failed"

@@ -12,6 +12,7 @@ declare -A PACKAGES=(
     [tinyproxy]=tinyproxy-bin [squid]=squid [haproxy]=haproxy [mosquitto]='mosquitto mosquitto-clients'
     [small_tls]='gcc libc6-dev libbearssl-dev libmbedtls-dev libwolfssl-dev'
     [readelf]=binutils [dpkg-deb]=dpkg [podman]=podman [skopeo]=skopeo [dnsmasq]=dnsmasq-base [strace]=strace
+    [java]=default-jdk-headless [systemd-nspawn]=systemd-container
     [aarch64-linux-gnu-gcc]='gcc-aarch64-linux-gnu libc6-dev-arm64-cross' [qemu-aarch64]=qemu-user
     [x86_64-linux-gnu-gcc]='gcc-x86-64-linux-gnu libc6-dev-amd64-cross' [qemu-x86_64]=qemu-user
 )
@@ -54,6 +55,7 @@ has_node_20() { node_is_at_least 20.11; }
 # This unpacks Debian's package if the machine has no server. It needs no root.
 has_nats_server() { "$REPO/tests/clients/install.sh" nats-server; }
 has_promtool() { "$REPO/tests/clients/install.sh" promtool; }
+has_java() { type -P java && type -P javac; }
 has_postgres() { compgen -G '/usr/lib/postgresql/*/bin/initdb' || type -P initdb; }
 has_chromium() { type -P chromium || type -P chromium-browser || type -P google-chrome; }
 has_mosquitto() { type -P mosquitto && type -P mosquitto_pub; }

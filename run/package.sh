@@ -56,9 +56,9 @@ export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/n
 
 # Installs all tools before the first build, which takes long.
 set_up() {
-    local arch needs=(python readelf dpkg-deb)
+    local arch needs=(cargo python readelf dpkg-deb)
     for arch in "${!GIVEN[@]}"; do
-        [ -n "${GIVEN[$arch]}" ] || needs+=(cargo cc make "$(compiler_for "$arch")")
+        [ -n "${GIVEN[$arch]}" ] || needs+=(cc make "$(compiler_for "$arch")")
         [ "$arch" = "$NATIVE_ARCH" ] || needs+=("qemu-${MACHINES[$arch]}")
     done
     set_up_machine "${needs[@]}"
@@ -124,9 +124,11 @@ mkdir -p "$DIST"
 for arch in "${!GIVEN[@]}"; do
     stage=$WORK/stage-$arch
     cp "$stage/glocal" "$DIST/glocal-$VERSION-linux-${MACHINES[$arch]}"
+    run/package/notices.py "$(target_of "$arch")" >"$stage/THIRD-PARTY-NOTICES"
+    cp "$stage/THIRD-PARTY-NOTICES" "$DIST/glocal-$VERSION-linux-${MACHINES[$arch]}.notices.txt"
     pack_debian "$arch" "$stage"
     pack_wheel "$arch" "$stage"
-    run/package/image.py "$stage/glocal" "$arch" "$VERSION" "$DIST/glocal-$VERSION-image-$arch.tar"
+    run/package/image.py "$stage/glocal" "$stage/THIRD-PARTY-NOTICES" "$arch" "$VERSION" "$DIST/glocal-$VERSION-image-$arch.tar"
     check_packages "$arch" "$stage"
 done
 # For those who do not use the Debian package.

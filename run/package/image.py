@@ -46,11 +46,12 @@ def archive(entries: list[Entry]) -> bytes:
     return buffer.getvalue()
 
 
-def file_system(binary: bytes) -> bytes:
+def file_system(binary: bytes, notices: bytes) -> bytes:
     licence = (Path(__file__).resolve().parents[2] / "LICENSE").read_bytes()
     return archive(
         [
             Entry("LICENSE", licence),
+            Entry("THIRD-PARTY-NOTICES", notices),
             # A new volume inherits these rights. Group 0 may write, because platforms that choose the user give it this group.
             Entry("data", mode=0o770, owner=USER),
             Entry("etc", mode=0o755),
@@ -85,8 +86,8 @@ def configuration(arch: str, version: str, layer: bytes) -> bytes:
     return encode({"architecture": arch, "os": "linux", "config": settings, "rootfs": layers})
 
 
-def image(binary: bytes, arch: str, version: str) -> bytes:
-    files = file_system(binary)
+def image(binary: bytes, notices: bytes, arch: str, version: str) -> bytes:
+    files = file_system(binary, notices)
     layer = gzip.compress(files, compresslevel=6, mtime=0)
     config = configuration(arch, version, files)
     manifest = encode(
@@ -135,11 +136,13 @@ def encode(value: object) -> bytes:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=Path)
+    parser.add_argument("notices", type=Path)
     parser.add_argument("arch", choices=["amd64", "arm64"])
     parser.add_argument("version")
     parser.add_argument("output", type=Path)
     arguments = parser.parse_args()
-    arguments.output.write_bytes(image(arguments.binary.read_bytes(), arguments.arch, arguments.version))
+    binary, notices = arguments.binary.read_bytes(), arguments.notices.read_bytes()
+    arguments.output.write_bytes(image(binary, notices, arguments.arch, arguments.version))
 
 
 if __name__ == "__main__":

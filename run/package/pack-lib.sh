@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Makes the Debian package and the wheel. Sourced by run/package.sh, never run.
 #
-# Each function takes a processor, and a directory for its work that has the binary 'glocal'. It writes to DIST.
+# Each function takes a processor, and a directory for its work with the binary 'glocal' and THIRD-PARTY-NOTICES. It writes to DIST.
 
 # Prints the files of the manual, and the pages outside docs that it links to.
 manual_files() {
@@ -17,7 +17,7 @@ debian_files() {
     install -D -m 644 -t "$share/glocal/monitoring" run/package/monitoring/*
     install -D -m 644 -t "$share/glocal" run/package/{compose,kubernetes}.yaml
     manual_files | while read -r file; do install -D -m 644 "$file" "$share/doc/glocal/$file"; done
-    cat - LICENSE <<<$'Copyright: The Glocal maintainers\nLicense: Apache-2.0\n' >"$share/doc/glocal/copyright"
+    cat - LICENSE <<<$'Copyright: The Glocal maintainers\nLicense: Apache-2.0\nComment: THIRD-PARTY-NOTICES has the terms of the dependencies.\n' >"$share/doc/glocal/copyright"
 
     mkdir -p "$share"/{man,bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}
     run_for "$1" "$2" man "$share/man/man1" >/dev/null
@@ -30,6 +30,7 @@ debian_files() {
 pack_debian() {
     local tree=$2/deb kib
     debian_files "$1" "$2/glocal" "$tree"
+    install -m 644 -t "$tree/usr/share/doc/glocal" "$2/THIRD-PARTY-NOTICES"
     kib=$(du -sk --apparent-size "$tree" | cut -f 1)
     install -D -t "$tree/DEBIAN" run/package/{postinst,prerm,postrm}
     (cd "$tree" && find lib usr -type f -print0 | sort -z | xargs -0 md5sum) >"$tree/DEBIAN/md5sums"
@@ -54,7 +55,7 @@ END
 pack_wheel() {
     local base=$2/wheel/glocal-$VERSION
     install -D "$2/glocal" "$base.data/scripts/glocal"
-    install -D -m 644 LICENSE "$base.dist-info/LICENSE"
+    install -D -m 644 -t "$base.dist-info" LICENSE "$2/THIRD-PARTY-NOTICES"
     cat - README.md >"$base.dist-info/METADATA" <<END
 Metadata-Version: 2.1
 Name: glocal

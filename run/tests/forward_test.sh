@@ -16,7 +16,7 @@ usage: run/tests/forward_test.sh [--short | --only CASE[,CASE…]] [--rounds N]
 
 Without options, it runs all cases (about 6 min).
 
-  --short      the case 'faults', with one kill of the command
+  --short      the case 'faults', with one kill of the command, and 'losses'
   --rounds N   how often 'faults' repeats each of its faults; 1
 
 Cases:
@@ -24,6 +24,7 @@ Cases:
   twins      two copies, of which one is killed
   crossing   filters, prefixes, headers and schedules; nothing comes back; a consumer is not taken from another purpose
   refusals   missing streams, a full stream, a service in place of a stream, a revocation, and messages that are too large
+  losses     deleted messages are counted once, and fail --until-empty; expiry and time to live cross; a filter of MQTT
   lives      the source's stream is made again, and restored
   loops      both directions, and a ring of three
   grant      a request grant, its withdrawal, and a sealed receiver
@@ -38,12 +39,12 @@ FORWARD_BIN names another binary for the forwards than MESH_BIN. KEEP=1 keeps th
 END
 }
 
-CASES=(faults twins crossing refusals lives loops grant far cell consumers paced renewal rekey)
+CASES=(faults twins crossing refusals losses lives loops grant far cell consumers paced renewal rekey)
 FAULTS=(kill_forward cut_receiver cut_source drop_receiver drop_source kill_receiver kill_source stop_forward)
 ROUNDS=1
 while [ $# -gt 0 ]; do
     case $1 in
-        --short) CASES=(faults) FAULTS=(kill_forward) && export CHECK_BOUNDS=0 ;;
+        --short) CASES=(faults losses) FAULTS=(kill_forward) && export CHECK_BOUNDS=0 ;;
         --only) IFS=, read -ra CASES <<<"${2:?"$1 needs a value"}" && shift ;;
         --rounds) ROUNDS=${2:?"$1 needs a value"} && shift ;;
         -h | --help) usage && exit 0 ;;
@@ -312,6 +313,47 @@ case_refusals() {
 
 # Replaces the store of the fabric a by the directory.
 restore_store() { rm -rf "$(state_of a)"/streams* && cp -a "$1"/streams* "$(state_of a)"; }
+
+# ends_with 'CODE FORWARDED MISSED MAYBE_MISSED DEAD' STREAM [OPTION…]: the result of a forward of all messages from a to b.
+ends_with() {
+    local code=0
+    forward_all --from a --to b --json --stream "${@:2}" >"$RUN/events" || code=$?
+    same "$code $(tail -n 1 "$RUN/events" | jq -r '[.forwarded, .missed, .maybe_missed, .dead] | join(" ")')" "$1"
+}
+
+with_ttl() { on "$1" request "\$JS.API.STREAM.CREATE.$2" "{\"name\":\"$2\",\"subjects\":[\"$2.>\"],\"allow_msg_ttl\":true}"; }
+
+case_losses() {
+    must 'a short stream' on a stream create short --max-messages 10
+    must 'its receiver' on b stream create short
+    put a short.new 1 15
+    check 'a filter of MQTT is refused' grep "write --topic 'short/#'" <(forward_all --from a --to b --stream short --filter 'short/#' 2>&1)
+    check 'messages from before the first run are no loss' ends_with '0 10 0 0 0' short
+    check 'it warns of the size that cannot cross' grep max_payload "$RUN/events"
+    check 'the same with a topic' ends_with '0 10 0 0 0' short --topic 'short/new' --consumer some
+    put a short.new 16 115
+    check 'deleted messages are missed' ends_with '1 10 90 0 0' short
+    check 'with a filter, they may be' ends_with '1 0 0 90 0' short --topic 'short/new' --consumer some
+    put a short.new 116 118
+    must 'all are purged' on a stream purge short --yes
+    check 'so are the last ones' ends_with '1 0 3 0 0' short
+    check 'each counts once' ends_with '0 0 0 0 0' short
+
+    must 'a stream with a time to live' with_ttl a brief
+    must 'the same at the receiver' with_ttl b brief
+    must 'another one' with_ttl a lasting
+    must 'its receiver allows none' on b stream create lasting
+    for name in brief lasting; do must 'a message with limits' on a stream put "$name.a" x -H Nats-TTL=1h -H Glocal-Mqtt-Expiry=600; done
+    must 'one that expires' on a stream put brief.b x -H Glocal-Mqtt-Expiry=1
+    head -c "$(($(on b whoami --json | jq .max_payload) - 76))" /dev/zero >"$RUN/large"
+    must 'a large one' on a stream put brief.c --file "$RUN/large"
+    sleep 1
+    check 'the expired one stays, and the large one is a dead letter' ends_with '1 1 0 0 1' brief
+    check 'the dead letter names the limit' grep '"dead".*max_payload' "$RUN/events"
+    check 'both limits have crossed' grep -E 'Expiry":"5[0-9]{2}".*TTL":"35[0-9]{2}"' <(on b stream get brief --json | tr -d '[]')
+    check 'a receiver without a time to live gets the message' ends_with '0 1 0 0 0' lasting
+    check 'with a warning' grep 'allows no time to live' "$RUN/events"
+}
 
 case_lives() {
     must 'both have a stream' both lives

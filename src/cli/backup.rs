@@ -6,19 +6,26 @@
 //! | module | job |
 //! | --- | --- |
 //! | `key`, `list`, `contents`, `chunks` | the key, the list, the part with the files, and the framing in a stream |
-//! | `shelf` | the directory that holds several backups |
-//! | `gather`, `sink`, `save` | finding a broker's files, writing parts, and the command `backup` |
+//! | `shelf`, `disk` | the directory that holds several backups, and the check that its disk is mounted |
+//! | `marks`, `service` | the broker's record of its backups; the timer and the forwards of the Debian package |
+//! | `gather`, `root_key`, `sink`, `save` | finding a broker's files, writing parts, and the command `backup` |
 //! | `source`, `layout`, `target`, `report`, `restore` | reading parts, the new places of files, writing them, and the command `restore` |
+
+use std::path::{Component, Path};
 
 mod chunks;
 mod contents;
+mod disk;
 mod gather;
 mod key;
 mod layout;
 mod list;
+mod marks;
 mod report;
 pub(super) mod restore;
+mod root_key;
 pub(super) mod save;
+mod service;
 mod shelf;
 mod sink;
 mod source;
@@ -28,3 +35,8 @@ mod target;
 const PIPE: &str = "-";
 /// File in `state_dir` with the id of the backup from which it was restored.
 const RESTORED: &str = "restored";
+
+/// Returns true if a relative path cannot lead out of its directory.
+fn stays_below(path: &Path) -> bool {
+    path.components().all(|component| matches!(component, Component::Normal(_)))
+}

@@ -22,6 +22,7 @@ use super::sites;
 mod adopt;
 mod away;
 mod caution;
+mod recover;
 mod rekey;
 mod running;
 mod seal;
@@ -72,6 +73,8 @@ enum Command {
     RenewCa(running::Common),
     /// Replaces the region CAs and the bundle keys, and with --root the root, while the fabric runs.
     Rekey(rekey::Args),
+    /// After a restore, writes the changes since the backup into the plan. Other brokers have brought them.
+    Recover(recover::Args),
     /// Gives a fabric with copied files a controller, so that machines can join and renew.
     Adopt(adopt::Args),
     /// Shows a plan's brokers with their tenants, those whose loss splits a tenant, and the files that it would make; writes nothing.
@@ -239,6 +242,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Tenants(common) => running::tenants(&common),
         Command::RenewCa(common) => running::renew_authorities(&common),
         Command::Rekey(args) => rekey::run(&args),
+        Command::Recover(args) => recover::run(&args),
         Command::Adopt(args) => adopt::run(&args),
         Command::Sign { directory, days, above, json } => sign(&directory, days, above, json),
         Command::Diff { before, after, json } => diff(&before, &after, json),

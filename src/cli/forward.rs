@@ -21,11 +21,14 @@ use self::source::Source;
 use self::target::Target;
 use super::context_store::{self, Store};
 use super::runtime::interrupted;
+use super::topic::{self, Topics};
 use super::{stream, usage};
 
 mod consumer;
 mod end;
+mod life;
 mod log;
+mod losses;
 mod queue;
 mod refusal;
 mod repeats;
@@ -49,8 +52,8 @@ message that is too large for the receiver becomes a dead letter: see 'glocal st
 The command renews both certificates, and uses the proxy of each context. Two copies may run at
 once. The package has a service: systemctl enable --now glocal-forward@NAME
 
-Exit codes: 0 stopped or done, 1 the consumer or a context cannot be used, or --until-empty was
-interrupted, 2 wrong usage.";
+Exit codes: 0 stopped or done, 1 the consumer or a context cannot be used, 2 wrong usage. With
+--until-empty also 1 if it was interrupted, has made a dead letter, or may have missed a message.";
 
 /// Longest wait for open confirmations after a signal, and then for the broker to take the acknowledgements.
 const FAREWELL: Duration = Duration::from_secs(2);
@@ -75,6 +78,9 @@ pub(crate) struct Args {
     /// Subjects to forward; repeat for more. The default is all of the stream.
     #[arg(long, value_name = "FILTER", value_parser = route::filter)]
     filter: Vec<RawFilter>,
+    /// Works as --filter, in the form of MQTT, such as 'readings/north/#'.
+    #[arg(long, value_name = "TOPIC", value_parser = topic::filter)]
+    topic: Vec<Topics>,
     /// Replaces the first tokens of the names that begin with OLD. Either side may be empty.
     #[arg(long, value_name = "OLD=NEW", value_parser = Prefix::parse)]
     prefix: Option<Prefix>,
@@ -105,11 +111,12 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     result
 }
 
-async fn forward(args: Args) -> anyhow::Result<ExitCode> {
+async fn forward(mut args: Args) -> anyhow::Result<ExitCode> {
     let log = Log::new(args.json);
     let (from, to) = ends(&args, &log)?;
-    log.warn_of_topics(&args.filter);
-    let wanted = wanted(&args, &to);
+    let mistaken = log.warn_of_topics(&args.filter);
+    args.filter.extend(std::mem::take(&mut args.topic).into_iter().flat_map(|Topics(filters)| filters));
+    let wanted = Wanted { mistaken, ..wanted(&args, &to) };
     let route = Route { stream: args.stream, filters: args.filter, prefix: args.prefix };
     let queue = Queue::default();
     let mut source = Source::new(&from, &to, &route, wanted, &queue, &log);
@@ -118,14 +125,14 @@ async fn forward(args: Args) -> anyhow::Result<ExitCode> {
     let mut is_unfinished = false;
     let mut sending = pin!(target.run());
     let result = tokio::select! {
-            result = source.run(args.until_empty) => result,
-            () = interrupted() => {
-     is_unfinished = args.until_empty;
-     Ok(())
-    }
-            never = &mut sending => match never {},
-            never = log.show_progress() => match never {},
-        };
+        result = source.run(args.until_empty) => result,
+        () = interrupted() => {
+            is_unfinished = true;
+            Ok(())
+        }
+        never = &mut sending => match never {},
+        never = log.show_progress() => match never {},
+    };
     tokio::select! {
         _ = tokio::time::timeout(FAREWELL, queue.emptied()) => {}
         never = &mut sending => match never {},
@@ -133,7 +140,8 @@ async fn forward(args: Args) -> anyhow::Result<ExitCode> {
     tokio::join!(from.leave(FAREWELL), to.leave(FAREWELL));
     result?;
     log.stopped(queue.len());
-    Ok(if is_unfinished { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    let has_failed = args.until_empty && (is_unfinished || log.has_losses());
+    Ok(if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
 /// Returns both ends, and begins to renew their certificates.
@@ -177,6 +185,7 @@ fn wanted(args: &Args, to: &End<'_>) -> Wanted {
         is_named: args.consumer.is_some(),
         prefix: args.prefix.clone(),
         used_in: None,
+        mistaken: None,
         filters: args.filter.iter().map(|filter| filter.as_str().to_owned()).collect(),
         purpose: format!("forwards to tenant {}{renaming}", to.place().tenant),
         may_update: args.update,

@@ -101,6 +101,11 @@ impl Installation {
         Directory::new(self.dir.join(FABRIC), self.dir.clone())
     }
 
+    /// Returns true if the broker is the service of the Debian package, and this process may manage it.
+    pub(crate) const fn is_service(&self) -> bool {
+        self.is_service
+    }
+
     pub(crate) fn socket(&self) -> PathBuf {
         self.dir.join(SOCKET)
     }
@@ -282,7 +287,7 @@ pub(crate) fn quoted(path: &Path) -> String {
     if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
-fn succeed(command: &mut Command) -> anyhow::Result<()> {
+pub(crate) fn succeed(command: &mut Command) -> anyhow::Result<()> {
     let program = command.get_program().display().to_string();
     let status = command.status().with_context(|| format!("cannot run {program}"))?;
     anyhow::ensure!(status.success(), "{program} has failed ({status})");

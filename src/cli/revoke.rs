@@ -1,10 +1,11 @@
 //! `glocal revoke`: revokes all certificates of a client or a broker, or those in a tenant's CRL.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use glocal_controller::directory::{Change, reports, tokens};
+use glocal_controller::directory::{reports, tokens};
 use glocal_controller::names::Holder;
 use glocal_core::access::bundle::Revocation;
 use glocal_core::access::identity::LeafName;
@@ -95,6 +96,18 @@ fn all_of(place: &NodeId) -> Revocation {
     }
 }
 
+/// Works as [`all_of`], and also covers the known certificates that begin later than the clock shows.
+fn revocation_of(control: &Control, holder: &Holder) -> anyhow::Result<Revocation> {
+    let revocation = control.decide(|issuer| Ok(issuer.revocation_of(holder)))?;
+    if let Revocation::IssuedBefore { before, .. } = &revocation
+        && before.0 > now().0 + 1
+    {
+        let text = format!("a certificate of {holder} is newer than this clock, so the name is revoked until {before}");
+        complain("warning", &text);
+    }
+    Ok(revocation)
+}
+
 fn parse_agent(text: &str) -> anyhow::Result<(TenantId, NodeId)> {
     match Holder::agent(text) {
         Ok(Holder::Agent(tenant, place)) => Ok((tenant, place)),
@@ -108,9 +121,14 @@ fn parse_agent(text: &str) -> anyhow::Result<(TenantId, NodeId)> {
 fn of_agent(control: &Control, agent: &str, force: bool, json: bool) -> anyhow::Result<ExitCode> {
     let turn = control.turn()?;
     let plan = control.directory.applied()?;
-    let name = with_tenant_id(&plan, agent)?;
+    // After a restore, the rules in force can have tenants and regions that the plan lacks.
+    let bundle = control.directory.bundle()?;
+    let is_in_force = agent.split('/').next().is_some_and(|tenant| bundle.section(tenant).is_some());
+    let name = if is_in_force { agent.to_owned() } else { with_tenant_id(&plan, agent)? };
     let (tenant, place) = parse_agent(&name)?;
-    let regions = plan.tenant(tenant.as_str()).map_or(&[][..], |tenant| &tenant.regions);
+    let issuers = bundle.section(tenant.as_str()).into_iter().flat_map(|section| &section.issuers);
+    let mut regions: BTreeSet<_> = issuers.flat_map(|issuer| &issuer.regions).collect();
+    regions.extend(plan.tenant(tenant.as_str()).into_iter().flat_map(|tenant| &tenant.regions));
     anyhow::ensure!(
         regions.contains(place.region()),
         "'{tenant}' has no region '{}', only {}",
@@ -124,9 +142,9 @@ fn of_agent(control: &Control, agent: &str, force: bool, json: bool) -> anyhow::
         known.extend(plan.agents.iter().map(|one| format!("{}/{}/{}", one.tenant, one.region, one.name)));
         check_spelling(&name, &tokens, known)?;
     }
-    let revocations =
-        Revocations { of_agents: [(tenant.clone(), vec![all_of(&place)])].into(), ..Revocations::default() };
-    let changed = turn.apply(Change { revocations, ..control.change() }).map_err(advised)?;
+    let revocation = revocation_of(control, &Holder::Agent(tenant.clone(), place.clone()))?;
+    let revocations = Revocations { of_agents: [(tenant.clone(), vec![revocation])].into(), ..Revocations::default() };
+    let changed = turn.revoke(revocations, control.change()).map_err(advised)?;
     drop(turn);
     let enrolled = consequences(&tokens, &name, &place);
     let spread = control.spread(&changed)?.without_tokens_of(&tenant, &place);
@@ -269,7 +287,7 @@ fn consequences(tokens: &[TokenInfo], name: &str, place: &NodeId) -> Vec<String>
         );
     }
     let by_it = tokens.iter().filter(|token| token.by == Some(place.to_string()));
-    let names: std::collections::BTreeSet<_> = by_it.flat_map(|token| token.enrolled.clone()).collect();
+    let names: BTreeSet<_> = by_it.flat_map(|token| token.enrolled.clone()).collect();
     names.into_iter().collect()
 }
 
@@ -288,15 +306,21 @@ fn lines(name: &str, tenant: &TenantId, enrolled: &[String]) -> Vec<String> {
 fn of_broker(control: &Control, broker: &NodeId, json: bool) -> anyhow::Result<ExitCode> {
     let turn = control.turn()?;
     let plan = control.directory.applied()?;
-    let known = || some(plan.nodes.iter().map(|node| &node.id));
-    let node =
-        plan.node(broker).with_context(|| format!("there is no broker '{broker}'; the brokers are: {}", known()))?;
+    let bundle = control.directory.bundle()?;
     anyhow::ensure!(
-        !node.is_controller(),
+        plan.node(broker).is_some() || bundle.node(broker).is_some(),
+        "there is no broker '{broker}'; the brokers are: {}",
+        some(plan.nodes.iter().map(|node| &node.id))
+    );
+    anyhow::ensure!(
+        plan.controller().is_none_or(|controller| controller.id != *broker),
         "{broker} is the controller; if its keys are stolen, see 'glocal fabric rekey --help'"
     );
-    let revocations = Revocations { of_brokers: vec![all_of(broker)], ..Revocations::default() };
-    let changed = turn.apply(Change { revocations, ..control.change() }).map_err(advised)?;
+    let revocations = Revocations {
+        of_brokers: vec![revocation_of(control, &Holder::Broker(broker.clone()))?],
+        ..Revocations::default()
+    };
+    let changed = turn.revoke(revocations, control.change()).map_err(advised)?;
     drop(turn);
     reports::forget(&control.directory, broker);
     complain(
@@ -327,7 +351,7 @@ fn of_crl(control: &Control, tenant: &str, file: &Path, json: bool) -> anyhow::R
         let new = section.lacking(&listed).count();
         let count = listed.len();
         let revocations = Revocations { of_agents: [(tenant.clone(), listed)].into(), ..Revocations::default() };
-        let changed = turn.apply(Change { revocations, ..control.change() }).map_err(advised)?;
+        let changed = turn.revoke(revocations, control.change()).map_err(advised)?;
         drop(turn);
         let spread = control.spread(&changed)?;
         let open = spread.lacking(&changed.plan, Some(&tenant));

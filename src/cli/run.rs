@@ -174,7 +174,7 @@ async fn show_wait(
     let socket = WaitingSocket::open(&config.state_dir)?;
     let extend_start = async {
         let Some(manager) = manager else { return std::future::pending().await };
-        manager.waiting("the controller to renew this broker's files").await
+        manager.waiting("the controller to renew this broker's files", watchdog()).await
     };
     tokio::select! {
         never = socket.serve(|| wait.borrow().to_string()) => Ok(never),

@@ -357,6 +357,12 @@ impl Pulled {
         Some(Lease::parse(self.message.reply()?)?.stored_ns)
     }
 
+    /// Returns the number of this delivery among all of its consumer.
+    #[must_use]
+    pub fn delivery(&self) -> Option<u64> {
+        Some(Lease::parse(self.message.reply()?)?.delivery)
+    }
+
     /// Returns the number of messages that the consumer had yet to deliver after this one.
     #[must_use]
     pub fn pending(&self) -> Option<u64> {

@@ -13,13 +13,15 @@ mod record;
 pub(crate) mod rekey;
 pub mod reports;
 mod restored;
+mod revoke;
 pub mod tokens;
+mod unheard;
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use glocal_core::access::bundle::Bundle;
+use glocal_core::access::bundle::{Bundle, Head};
 use glocal_core::limits::PLAN_BYTES_MAX;
 use glocal_core::name::{HostPort, Label, NodeId, TenantId};
 use glocal_core::time::UnixTime;
@@ -35,13 +37,18 @@ use glocal_files::{SECRET, SECRET_DIRECTORY, make_directory};
 use glocal_node::config::{ADDRESSES, Config, ConfigErrors, TUNNELS};
 use rustls_pki_types::CertificateDer;
 
-pub use self::restored::Missed;
+pub use self::restored::{Missed, Recovery};
+pub(crate) use self::revoke::envelope_of;
 use crate::edit::{CaFile, Draft, EditError};
 
 /// Name of the controller's directory in its `state_dir`. It may be a link.
 pub const FABRIC: &str = "fabric";
 /// The plan that people edit.
 const PLAN: &str = "plan.toml";
+/// The bundle of the last apply.
+const BUNDLE: &str = "bundle/bundle.glocal";
+/// The last bundle since then that was signed without the plan, see `revoke`.
+const AMENDED: &str = "bundle/amended.glocal";
 /// Exists from the first write of a change until its last one.
 const UNFINISHED: &str = "unfinished";
 
@@ -71,7 +78,7 @@ pub enum ChangeError {
     Copied,
     /// The directory is older than the fabric.
     #[error(
-        "the fabric has changes that this directory lacks, as after a restore: {0}. Repeat them in plan.toml, and run 'glocal fabric apply'"
+        "the fabric has changes that this directory lacks, as after a restore: {0}. 'glocal fabric recover' writes them into plan.toml"
     )]
     Outdated(String),
     /// A broker would refuse a tenant's new section.
@@ -202,7 +209,7 @@ impl Directory {
     /// # Errors
     /// [`FileError`].
     pub fn bundle(&self) -> Result<Bundle, FileError> {
-        let signed = read_bundle(&self.path("bundle/bundle.glocal"))?;
+        let signed = read_bundle(&self.path(BUNDLE))?;
         let in_force = self.in_force().map(|path| read_bundle(&path)).transpose()?;
         Ok(in_force.filter(|in_force| in_force.head().version > signed.head().version).unwrap_or(signed))
     }
@@ -248,16 +255,26 @@ impl Directory {
         Removed::read(&self.fabric)
     }
 
-    /// Returns the file of the bundle in force, unless a rekey has retired its key.
+    /// Returns the file of the bundle in force, or of an amendment that the controller has yet to take.
     fn in_force(&self) -> Option<PathBuf> {
-        let path = Some(self.state.join("bundle.glocal")).filter(|path| path.exists())?;
-        if !matches!(self.rekey(), Ok(Some(_))) {
-            return Some(path);
+        let files = self.later_files();
+        if files.len() < 2 {
+            return files.into_iter().next();
         }
-        let epoch = |path: &Path| Some(glocal_wire::bundle::decode_head(&bundle::read(path).ok()?.head).ok()?.epoch);
-        let is_retired =
-            epoch(&path).is_some_and(|in_force| Some(in_force) < epoch(&self.path("bundle/bundle.glocal")));
-        (!is_retired).then_some(path)
+        // At the same version, the last file counts.
+        files.into_iter().max_by_key(|file| read_head(file).map(|head| head.version))
+    }
+
+    /// Returns the files of the last amendment and of the bundle in force, unless a rekey has retired their key.
+    fn later_files(&self) -> Vec<PathBuf> {
+        let mut files = vec![self.path(AMENDED), self.state.join("bundle.glocal")];
+        files.retain(|file| file.exists());
+        if matches!(self.rekey(), Ok(Some(_))) {
+            let epoch = |file: &Path| read_head(file).map(|head| head.epoch);
+            let present = epoch(&self.path(BUNDLE));
+            files.retain(|file| epoch(file).is_none_or(|epoch| Some(epoch) >= present));
+        }
+        files
     }
 
     fn text(&self, name: &str) -> Result<String, FileError> {
@@ -318,11 +335,13 @@ impl Turn<'_> {
         // A certificate of this second must be covered, too.
         removed.add(gone, UnixTime(now().0 + 1));
         revocations.add(&removed.revocations(&plan));
+        revocations.add(&directory.amended_revocations()?);
+        let is_in_doubt = is_repair || directory.is_in_doubt(&plan);
         let options = Options {
             above,
             renew: Renew::Planned,
             rotate,
-            running: Some(Running { in_force: directory.in_force(), revocations, root_key }),
+            running: Some(Running { in_force: directory.in_force(), revocations, root_key, is_in_doubt }),
         };
         glocal_fabric::preview(&plan, Some(&directory.fabric), options.clone())?;
 
@@ -335,6 +354,9 @@ impl Turn<'_> {
         if is_repair {
             // The plan may repeat brokers that were added, and have joined, after the backup.
             reports::mark_unknown(directory, &plan)?;
+            let is_repeated =
+                |node: &&NodePlan| node.join && old.as_ref().is_some_and(|old| old.node(&node.id).is_none());
+            plan.nodes.iter().filter(is_repeated).try_for_each(|node| directory.mark_unheard(&node.id))?;
         }
         if new_text.is_some() {
             directory.write(PLAN, &text)?;
@@ -350,7 +372,12 @@ impl Turn<'_> {
             let has_own_file = |node: &NodePlan| node.is_controller() || reports::may_have_joined(directory, node);
             applied.warnings.extend(configured::warnings(old, &plan, has_own_file));
         }
+        let amended = directory.path(AMENDED);
+        if amended.exists() {
+            glocal_files::remove(&amended).map_err(FileError::at(&amended))?;
+        }
         // A broker that this change adds cannot have joined yet.
+        directory.note_restore(old.as_ref().unwrap_or(&plan))?;
         directory.renew_stamp(old.as_ref().unwrap_or(&plan))?;
         self.write_own_addresses(&plan)?;
         for gone in old.iter().flat_map(|old| &old.nodes).filter(|node| plan.node(&node.id).is_none()) {
@@ -399,6 +426,10 @@ impl From<Missed> for ChangeError {
 
 fn read_bundle(path: &Path) -> Result<Bundle, FileError> {
     bundle::unverified(&bundle::read(path)?).map_err(FileError::at(path))
+}
+
+fn read_head(path: &Path) -> Option<Head> {
+    glocal_wire::bundle::decode_head(&bundle::read(path).ok()?.head).ok()
 }
 
 /// Returns the settings for a broker's first configuration.

@@ -14,12 +14,14 @@ use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Table, Val
 
 pub use self::config::controller_config;
 pub use self::own_cas::{CaFile, with_own_cas};
+pub use self::recover::Recovered;
 pub use self::removals::{dropped_cas, dropped_grants, removals};
 pub use self::stores::NewSite;
 use crate::names::edge_name;
 
 mod config;
 mod own_cas;
+mod recover;
 mod removals;
 mod served;
 mod stores;

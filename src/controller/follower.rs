@@ -6,10 +6,12 @@
 mod credentials;
 mod health;
 mod rest;
+mod returns;
 
 use std::cell::RefCell;
 use std::fmt;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -285,6 +287,7 @@ async fn keep_fetching(context: &Context) {
     loop {
         let mut changes = context.changes.subscribe();
         let mut failure = fetch(context, &mut fetched).await.err();
+        returns::keep_witness(context);
         if may_lack_rekey(context, failure.as_ref(), fetched.tag != followed) {
             // Neighbours get the time to take the bundle that admits the next certificate.
             tokio::time::sleep(LOOK).await;
@@ -317,10 +320,29 @@ async fn keep_fetching(context: &Context) {
             }
             continue;
         }
-        // A new head or a new certificate is a reason to try again sooner.
+        // A new head, a new certificate or a new way to the controller is a reason to try again sooner.
         tokio::time::sleep(LOOK).await;
-        let _ = tokio::time::timeout(pause - LOOK, changes.changed()).await;
+        tokio::select! {
+            _ = tokio::time::timeout(pause - LOOK, changes.changed()) => {}
+            () = controller_returns(context) => {}
+        }
         pause = rest::pause_max(context).min(pause * 2);
+    }
+}
+
+/// Waits until bridges begin to lead to another run of the controller than the one that has answered last.
+async fn controller_returns(context: &Context) {
+    let reached = async || {
+        let controller = context.trust().bundle().head().resigner.clone()?;
+        context.control.reached().await.get(&controller).copied()
+    };
+    let first = reached().await;
+    loop {
+        tokio::time::sleep(2 * LOOK).await;
+        let answered = context.controller.enrolment.health_to.load(Ordering::Relaxed);
+        if reached().await.is_some_and(|run| Some(run) != first && run != answered) {
+            return;
+        }
     }
 }
 
@@ -343,7 +365,7 @@ async fn fetch(context: &Context, fetched: &mut Fetched) -> Result<(), EnrollErr
     let rests = rest::is_possible(context, fetched).await;
     let Fetched { tag, version, .. } = &*fetched;
     let path = format!(
-        "{}?tag={tag}&version={version}&health=1{}&extensions={}&{}",
+        "{}?tag={tag}&version={version}&health=1&returns=1{}&extensions={}&{}",
         api::NODE,
         if rests { "&rests=1" } else { "" },
         join(KNOWN_EXTENSIONS.iter()).replace(' ', ""),
@@ -352,6 +374,11 @@ async fn fetch(context: &Context, fetched: &mut Fetched) -> Result<(), EnrollErr
     let answer = tokio::select! {
         answer = controller.poll::<NodeFiles>(&path) => answer,
         () = rest::until(context, fetched, true), if !rests => return Ok(()),
+        () = controller_returns(context), if !tag.is_empty() => {
+            // The open request may wait at the controller's old address.
+            fetched.tag.clear();
+            return Ok(());
+        }
     };
     health::note_answer(context, &answer);
     let Some(files) = answer? else {
@@ -364,6 +391,9 @@ async fn fetch(context: &Context, fetched: &mut Fetched) -> Result<(), EnrollErr
     let refused = |error: &dyn fmt::Display| EnrollError::BadAnswer(format!("its bundle is refused: {error}"));
     let file = read_bundle(&bytes, context.trust().configured_roots(), config.bundle_min_version, unix_now());
     let file = file.map_err(|error| refused(&error))?;
+    if returns::give_back(context, &controller, &bytes).await? {
+        return Ok(());
+    }
     let (epoch, version) = (file.signed.head.epoch, file.signed.head.version);
     let is_complete = file.node == Some(config.node.to_string());
     let offered = context.reloader.offer(context, file.signed, file.pieces, is_complete, "the controller").await;

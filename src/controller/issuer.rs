@@ -10,6 +10,7 @@ mod fleets;
 mod lookup;
 mod refusal;
 mod retired;
+mod revocations;
 mod stragglers;
 mod tokens;
 
@@ -21,7 +22,7 @@ use glocal_core::name::{HostPort, Label, NodeId};
 use glocal_core::time::UnixTime;
 use glocal_enroll::Chain;
 use glocal_fabric::issue::{read_certificates, read_roots, start_of_validity};
-use glocal_fabric::pki::{self, BACKDATE_SECONDS, Ca, LeafKind, LeafRequest, PublicKey};
+use glocal_fabric::pki::{self, Ca, LeafKind, LeafRequest, PublicKey};
 use glocal_fabric::{Plan, rekey};
 use glocal_pki::Usage;
 use rustls_pki_types::CertificateDer;
@@ -111,10 +112,9 @@ impl Issuer<'_> {
         let issued = if name.not_before > self.now { UnixTime(0) } else { name.not_before };
         // A renewal skips only the check of the old certificate's dates.
         self.admit(&LeafName { not_before: issued, not_after: self.now, ..name.clone() }, key_id(&ca)?)?;
+        self.check_key(&name, key.id())?;
 
-        // The start is dated back by up to five minutes, so a revocation that is still on its way to the controller covers the new
-        // certificate, too.
-        let start = issued.max(UnixTime(self.now.0 - BACKDATE_SECONDS));
+        let start = self.start_of_renewal(&holder, issued);
         let controller = self.plan.renewed_controller_address(glocal_pki::controller::of(old).as_ref());
         let request = self.request(&holder, crate::directory::tokens::days(self.directory, key.id())?)?;
         let chain = self.sign(&ca, &request, key, start, controller)?;

@@ -3,18 +3,20 @@
 //!
 //! It also makes keys for newly joined members of *sealed* tenants, whose payloads only those brokers may read.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use glocal_core::access::bundle::BundleState;
-use glocal_core::limits::{AUTHORITY_WARNING_SECONDS, CERTIFICATE_AHEAD_SECONDS_MAX};
+use glocal_core::limits::{AUTHORITY_WARNING_SECONDS, CERTIFICATE_AHEAD_SECONDS_MAX, UNHEARD_WARNING_SECONDS};
 use glocal_core::listener::Listener;
 use glocal_core::time::{Time, UnixTime};
 use glocal_enroll::Chain;
 use glocal_fabric::diff::some;
 use glocal_fabric::issue::read_certificates;
 use glocal_fabric::pki::DAY_SECONDS;
+use glocal_fabric::plan::NodePlan;
 use glocal_fabric::{Plan, authorities};
 use glocal_node::config::Config;
 use glocal_node::context::Context;
@@ -23,6 +25,7 @@ use glocal_node::reload::awaited;
 use glocal_node::trust::unix_now;
 
 use crate::directory::{Change, ChangeError, reports};
+use crate::issuer::Issuer;
 use crate::server::Controller;
 use crate::{Directory, StartError, keys};
 
@@ -75,6 +78,30 @@ fn lost_rules(context: &Context) -> Option<String> {
     })
 }
 
+/// Adds the revocations again that a newer bundle of another broker has ended, as it can after a restore.
+async fn keep_revocations(controller: &Arc<Controller>) {
+    let context = &controller.context;
+    let kept = controller.decide(|issuer| Ok(issuer.directory.turn()?.keep_revocations(None))).await;
+    if matches!(kept, Ok(Ok(true))) {
+        context.reloader.reload(context).await;
+    }
+    let failure = kept.ok().and_then(Result::err);
+    let warning = failure.map(|error| format!("the bundle in force may lack revocations; repeat them: {error}"));
+    context.controller.enrolment.set_warning("revocations", warning);
+}
+
+/// Returns a warning if brokers have stayed silent for long after a restore. Certificates then renew ever more often.
+fn unheard_warning(directory: &Directory, plan: &Plan, now: UnixTime) -> Option<String> {
+    let is_overdue = |node: &&NodePlan| {
+        let mark = directory.unheard_path(&node.id).metadata();
+        mark.is_ok_and(|mark| now.0.saturating_sub(mark.mtime()) > UNHEARD_WARNING_SECONDS)
+    };
+    let silent = some(plan.nodes.iter().filter(is_overdue).map(|node| &node.id));
+    (!silent.is_empty()).then(|| {
+        format!("no call of {silent} since the restore, so revocations may be missing; start, revoke or remove each")
+    })
+}
+
 /// Runs until the node ends.
 pub(crate) async fn run(controller: Arc<Controller>) {
     let context = &controller.context;
@@ -106,6 +133,7 @@ pub(crate) async fn run(controller: Arc<Controller>) {
         let in_force = Arc::downgrade(&context.reloader.holding());
         if !in_force.ptr_eq(&compared) {
             compared = in_force;
+            keep_revocations(&controller).await;
             let missed = controller.decide(|issuer| Ok(issuer.directory.missed(None)?)).await.unwrap_or_default();
             let warning = missed.map(|missed| ChangeError::from(missed).to_string()).or_else(|| lost_rules(context));
             context.controller.enrolment.set_warning("restore", warning);
@@ -116,9 +144,15 @@ pub(crate) async fn run(controller: Arc<Controller>) {
         if now >= next_warnings {
             next_warnings = now.plus_millis(WARNINGS_MS);
             let found = controller.decide(|issuer| {
-                Ok([plan_warning(issuer.directory), authority_warning(issuer.directory, issuer.plan, issuer.now)])
+                let Issuer { directory, plan, now, .. } = issuer;
+                Ok([
+                    plan_warning(directory),
+                    authority_warning(directory, plan, now),
+                    unheard_warning(directory, plan, now),
+                ])
             });
-            let [plan, authority] = found.await.unwrap_or_default();
+            let [plan, authority, unheard] = found.await.unwrap_or_default();
+            context.controller.enrolment.set_warning("unheard", unheard);
             context.controller.enrolment.set_warning("plan", plan);
             context
                 .controller

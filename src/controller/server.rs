@@ -13,6 +13,7 @@ mod est;
 mod fetches;
 mod health;
 mod queues;
+mod returns;
 
 use std::io;
 use std::net::SocketAddr;
@@ -265,6 +266,7 @@ async fn answer(controller: Arc<Controller>, peer: Arc<Peer>, request: Request<I
         (Method::GET, api::TOKEN, _) => est::purpose(call).await,
         (Method::GET, api::NODE, _) => brokers::node_files(call).await,
         (Method::POST, api::HEALTH, _) => health::take(call).await,
+        (Method::POST, api::RETURNS, _) => returns::take(call).await,
         (Method::GET, api::BROKERS, _) => brokers::addresses(&call),
         (Method::GET, api::TOKENS, _) => administrators::list_tokens(call).await,
         (Method::POST, api::TOKENS, _) => administrators::create_token(call).await,
@@ -280,7 +282,7 @@ async fn answer(controller: Arc<Controller>, peer: Arc<Peer>, request: Request<I
         if context.logs_unknown_peer() {
             let what = match path.as_str() {
                 api::NODE => "fetch",
-                api::HEALTH => "report",
+                api::HEALTH | api::RETURNS => "report",
                 _ if agent.is_some() => "lookup",
                 _ if path.ends_with(glocal_enroll::est::RENEW) => "renewal",
                 _ => "enrolment",

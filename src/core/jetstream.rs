@@ -2,9 +2,11 @@
 //!
 //! No other file has the number of an error, or compares the text of a status line (`tests/it/tidy/errors.rs`).
 
+mod duration;
 mod error;
 mod status;
 
+pub use duration::duration_ns;
 pub use error::{ApiError, ErrorKind};
 pub use status::StatusLine;
 

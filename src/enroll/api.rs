@@ -27,6 +27,8 @@ pub const CLIENTS: &str = "/glocal/v1/clients";
 pub const TENANT: &str = "/glocal/v1/tenant";
 /// Route of the regions and the outdated brokers of an administrator's tenant. Its query is `version=<version of the bundle>`.
 pub const REACH: &str = "/glocal/v1/reach";
+/// `POST` of a broker with a bundle file that has more than the controller's. The answer is true if it was news.
+pub const RETURNS: &str = "/glocal/v1/returns";
 
 /// Answer of [`REACH`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

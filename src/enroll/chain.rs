@@ -66,6 +66,12 @@ impl Chain {
         glocal_pki::key_of(self.authorities.first()?)
     }
 
+    /// Returns true if the chain has two certificates of one CA. Release 0.7.0 has given clients such chains, which Java refuses.
+    pub(crate) fn repeats_its_ca(&self) -> bool {
+        let second = self.authorities.get(1).and_then(glocal_pki::key_of);
+        self.name.node.is_none() && second.is_some() && second == self.issuer()
+    }
+
     /// Returns the controller that renews the leaf.
     pub fn controller(&self) -> Option<HostPort> {
         glocal_pki::controller::of(&self.leaf)

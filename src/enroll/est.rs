@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn a_request_gives_its_key_in_base64_and_in_pem() {
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let body = request(&key).unwrap();
         let pem = format!("-----BEGIN CERTIFICATE REQUEST-----\n{body}-----END CERTIFICATE REQUEST-----\n");
         for body in [body.clone(), body.replace('\n', ""), pem.replace('\n', "\r\n")] {
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn no_changed_request_gives_another_key() {
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let bytes = decode_base64(request(&key).unwrap().as_bytes()).unwrap();
         for bit in 0..bytes.len() * 8 {
             let mut changed = bytes.clone();
@@ -164,7 +164,7 @@ mod tests {
         #[test]
         fn damaged_bodies_cause_no_panic(at in 0..200usize, cut in 0..40usize, bytes in prop::collection::vec(any::<u8>(), 0..8)) {
             let certificates = encode_certificates(&[der(SEQUENCE, &[5; 200]).into()]);
-            for body in [request(&rcgen::KeyPair::generate().unwrap()).unwrap(), certificates] {
+            for body in [request(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()).unwrap(), certificates] {
                 let whole = decode_base64(body.as_bytes()).unwrap();
                 let changed = [&whole[..at.min(whole.len())], &bytes, whole.get(at + cut..).unwrap_or_default()].concat();
                 let _ = requested_key(encode_base64(&changed).as_bytes());

@@ -19,7 +19,9 @@ use crate::{Authorities, Chain, Controller, EnrollError, Token, est, roots_param
 /// # Errors
 /// [`EnrollError::Key`] if the system has no random bytes.
 pub fn new_key() -> Result<String, EnrollError> {
-    Ok(KeyPair::generate().map_err(|error| EnrollError::Key(error.to_string()))?.serialize_pem())
+    Ok(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+        .map_err(|error| EnrollError::Key(error.to_string()))?
+        .serialize_pem())
 }
 
 /// A machine with a token that the controller knows. The token is not used yet.

@@ -148,8 +148,9 @@ async fn follow_rekey(options: &ConnectOptions) -> Result<Option<Chain>, EnrollE
 async fn follow(options: &ConnectOptions, authorities: &Authorities) -> Result<Option<Chain>, EnrollError> {
     // Brokers still serve a client that has only the previous root, so its certificate is renewed anyway.
     let stored = authorities.store_roots(options);
+    let chain = Chain::of(options)?;
     // A renewal tells the controller that the new root has arrived.
-    let is_needed = matches!(stored, Ok(true)) || !authorities.has_issued(&Chain::of(options)?);
+    let is_needed = matches!(stored, Ok(true)) || !authorities.has_issued(&chain) || chain.repeats_its_ca();
     let renewed = if is_needed { Some(replace_certificate(options).await) } else { None };
     stored?;
     renewed.transpose()

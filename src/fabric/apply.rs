@@ -11,7 +11,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use glocal_core::access::bundle::Home;
+use glocal_core::access::bundle::{Head, Home};
 use glocal_core::limits::VALIDITY_DAYS_MAX;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
@@ -114,6 +114,8 @@ pub struct Running {
     pub revocations: Revocations,
     /// PEM text of the root's key, if it is not in the directory.
     pub root_key: Option<Vec<u8>>,
+    /// True if brokers may have revocations that the controller lacks. A renewal then keeps the start of validity, so they cover it.
+    pub is_in_doubt: bool,
 }
 
 impl fmt::Debug for Running {
@@ -184,6 +186,24 @@ pub struct Applied {
 }
 
 impl Applied {
+    /// Returns the result of a change that has only signed the bundle with this head.
+    #[must_use]
+    pub fn of(head: &Head) -> Self {
+        Self {
+            made: 0,
+            kept: 0,
+            updated: 1,
+            bundle_epoch: head.epoch,
+            bundle_version: head.version,
+            bundle_expires: head.expires,
+            notes: Vec::new(),
+            warnings: Vec::new(),
+            revocations: Vec::new(),
+            resigner: head.resigner.clone(),
+            homes: BTreeMap::new(),
+        }
+    }
+
     /// Returns true if all files were kept.
     pub const fn is_unchanged(&self) -> bool {
         self.made == 0 && self.updated == 0

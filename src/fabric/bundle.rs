@@ -262,7 +262,7 @@ pub struct Revocations {
 
 impl Revocations {
     /// Adds all revocations of a bundle.
-    pub(crate) fn add_bundle(&mut self, bundle: &Bundle) {
+    pub fn add_bundle(&mut self, bundle: &Bundle) {
         self.of_brokers.extend_from_slice(&bundle.head().revocations);
         for section in bundle.sections() {
             self.of_agents.entry(section.tenant.clone()).or_default().extend_from_slice(&section.revocations);
@@ -279,7 +279,10 @@ impl Revocations {
 }
 
 /// Appends the revocations that a list lacks.
-fn merge(list: &mut Vec<Revocation>, added: &[Revocation]) {
+pub(crate) fn merge(list: &mut Vec<Revocation>, added: &[Revocation]) {
+    if added.is_empty() {
+        return;
+    }
     // A list from a CRL can have thousands of entries.
     let mut known: HashSet<Revocation> = list.iter().cloned().collect();
     for revocation in added {

@@ -42,8 +42,8 @@ pub fn diff_of_plans(before: &Bundle, after: &Bundle, is_removed: impl Fn(&Secti
 /// Returns `old` with the revocations of `new`, and with its rules if an administrator has changed them since.
 #[must_use]
 pub fn with_kept(old: &Section, new: &Section) -> Section {
-    let revision = new.administrators.revision;
-    let kept = if revision > old.administrators.revision { old.with_part(new.part(), revision) } else { old.clone() };
+    let is_changed = new.administrators.revision > old.administrators.revision;
+    let kept = if is_changed { old.with_changes_of(new) } else { old.clone() };
     Section { revocations: new.revocations.clone(), ..kept }
 }
 

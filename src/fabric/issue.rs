@@ -23,6 +23,9 @@ use crate::files::{self, FileError};
 use crate::inspect::date;
 use crate::pki::{self, BACKDATE_SECONDS, Ca, LeafKind, LeafRequest, PkiError};
 
+/// File in a fabric's directory with the certificate of each root's key by its predecessor, oldest first.
+pub(crate) const LINKS: &str = "root/links.pem";
+
 /// An issued leaf and its files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Issued {
@@ -123,7 +126,11 @@ pub fn open_ca(certificate: &Path, key: &Path) -> Result<(Ca, Option<Label>), Fi
     let key_pair = pki::key_from_pem(&text).map_err(FileError::at(key))?;
     check_private(key)?;
     let region = pki::common_name(&der).and_then(|name| Label::parse(name.strip_suffix(" CA")?).ok());
-    Ok((Ca::new(der, key_pair).map_err(FileError::at(certificate))?.with_file(certificates), region))
+    let ca = Ca::new(der, key_pair).map_err(FileError::at(certificate))?;
+    // A region's CA lies two folders below the fabric's directory.
+    let links = certificate.with_file_name("..").join("..").join(LINKS);
+    let links = if links.exists() { read_certificates(&links)? } else { Vec::new() };
+    Ok((ca.with_file(certificates, &links), region))
 }
 
 /// Issues a leaf with the CA of its region and writes it to `<out>/<agent>@<region>.pem` and `.key`.

@@ -5,6 +5,7 @@
 //! changes nothing. An apply overwrites only bundles, its state files, unedited configurations and the certificates that it renews. Private
 //! keys are readable only by their owner from the start. This crate uses no network, and its messages contain no secrets.
 
+pub mod amend;
 pub mod apply;
 pub mod authorities;
 pub mod bundle;

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use glocal_core::access::identity::{KeyId, put_leaf_first};
+use glocal_core::access::identity::{KeyId, leaf_name, put_leaf_first};
 use glocal_core::access::pem::{self, PemError};
 use glocal_core::name::{HostPort, Label, NodeId, TenantId};
 use glocal_core::time::UnixTime;
@@ -16,8 +16,8 @@ use rcgen::{
     BasicConstraints, CertificateParams, CustomExtension, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ED25519, PublicKeyData, SanType, SerialNumber, SubjectPublicKeyInfo,
 };
-use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use time::OffsetDateTime;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
@@ -149,7 +149,8 @@ pub fn key_from_pem(bytes: &(impl AsRef<[u8]> + ?Sized)) -> Result<KeyPair, PkiE
 /// # Errors
 /// [`PkiError::Certificate`].
 pub fn new_key() -> Result<KeyPair, PkiError> {
-    Ok(KeyPair::generate()?)
+    // The default of rcgen differs between its releases.
+    Ok(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)
 }
 
 /// Makes an Ed25519 key.
@@ -170,6 +171,12 @@ pub fn is_p256(key: &KeyPair) -> bool {
 #[must_use]
 pub fn key_fits(key: &KeyPair, certificate: &[u8]) -> bool {
     key_id(certificate).is_ok_and(|id| id == glocal_pki::key_id(&key.subject_public_key_info()))
+}
+
+/// Works as [`key_fits`] for a key in DER.
+#[must_use]
+pub fn der_fits(key: &PrivateKeyDer<'_>, certificate: &[u8]) -> bool {
+    KeyPair::try_from(key).is_ok_and(|key| key_fits(&key, certificate))
 }
 
 /// The public key of a certificate request.
@@ -215,6 +222,8 @@ pub struct Ca {
     der: CertificateDer<'static>,
     /// Certificate of the same key by another root, during and after a change of the root.
     cross_signed: Option<CertificateDer<'static>>,
+    /// Then also the certificate by the new root, and that root's key as the old root has signed it.
+    linked: Option<[CertificateDer<'static>; 2]>,
     issuer: Issuer<'static, KeyPair>,
 }
 
@@ -231,18 +240,36 @@ impl Ca {
             return Err(PkiError::NotCa);
         }
         let issuer = Issuer::from_ca_cert_der(&der, key)?;
-        Ok(Self { der, cross_signed: None, issuer })
+        Ok(Self { der, cross_signed: None, linked: None, issuer })
     }
 
-    /// Takes a further certificate of the CA's key from the contents of its file, if there is one.
-    pub(crate) fn with_file(self, certificates: Vec<CertificateDer<'static>>) -> Self {
+    /// Takes a further certificate of the CA's key from the contents of its file, if there is one. `links` lead from each root of the
+    /// fabric to the next.
+    pub(crate) fn with_file(
+        self,
+        certificates: Vec<CertificateDer<'static>>,
+        links: &[CertificateDer<'static>],
+    ) -> Self {
         let is_further = |other: &CertificateDer<'_>| *other != self.der && key_fits(self.issuer.key(), other);
-        Self { cross_signed: certificates.into_iter().find(is_further), ..self }
+        let cross_signed = certificates.into_iter().find(is_further);
+        let linked = cross_signed.as_ref().zip(links.last()).and_then(|(other, link)| {
+            let by_new_root = [&self.der, other].into_iter().find(|der| is_signed_by(der, link))?;
+            Some([by_new_root.clone(), link.clone()])
+        });
+        Self { cross_signed, linked, ..self }
     }
 
     /// Returns a leaf of this CA with the certificates that follow it in a handshake.
+    ///
+    /// Around a change of the root, the chain must lead to either root. A broker's has both certificates of the CA. In a client's, each
+    /// certificate is issued by the next one, because Java's key store takes no other. Only brokers can verify that one by the old root:
+    /// OpenSSL finds it too long for that root's path length.
     pub fn chain_of(&self, leaf: CertificateDer<'static>) -> Vec<CertificateDer<'static>> {
-        [leaf, self.der.clone()].into_iter().chain(self.cross_signed.clone()).collect()
+        let is_of_client = leaf_name(&leaf).is_ok_and(|name| name.node.is_none());
+        match self.linked.clone().filter(|_| is_of_client) {
+            Some([ca, link]) => vec![leaf, ca, link],
+            None => [leaf, self.der.clone()].into_iter().chain(self.cross_signed.clone()).collect(),
+        }
     }
 
     /// Makes a CA with a new key: a root, or the CA of a region below `root`.

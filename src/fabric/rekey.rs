@@ -7,6 +7,7 @@
 //! While the root is replaced, each new key has two certificates in one file: by the old root, and by the new one. The first one counts.
 //! In the overlap that is the old root's, so brokers and clients that know only the old root notice nothing. [`finish`] reverses the order.
 //! OpenSSL looks only at the first certificate of a CA in a chain, and so cannot be served with one order throughout.
+//! A client's chain has another form, see [`Ca::chain_of`].
 
 mod document;
 mod history;
@@ -22,13 +23,13 @@ use rcgen::KeyPair;
 use rustls_pki_types::CertificateDer;
 
 pub(crate) use self::history::History;
-use self::history::{LINKS, RETIRED_ROOTS, ROOTS, STATE, retired_cas_file};
 pub use self::history::{Phase, Rekey, links, retired_cas, retired_roots};
+use self::history::{RETIRED_ROOTS, ROOTS, STATE, retired_cas_file};
 use self::journal::Journal;
 pub use self::journal::{complete, is_interrupted};
 use crate::apply::ApplyError;
 use crate::files::FileError;
-use crate::issue::read_certificates;
+use crate::issue::{LINKS, read_certificates};
 use crate::node_config::{SIGNING_CERTIFICATE, SIGNING_KEY};
 use crate::pki::{self, Ca, PkiError};
 use crate::plan::Plan;
@@ -59,7 +60,7 @@ pub fn begin(
     let mut journal = Journal::default();
     let next = new_root.map(|new| add_root(plan, directory, root, new, (epoch, now), &mut journal)).transpose()?;
     let signers: Vec<&Ca> = std::iter::once(root).chain(&next).collect();
-    delete_unused_keys(plan, directory, &mut journal);
+    delete_unused_keys(plan, directory, &mut journal)?;
 
     for region in &plan.regions {
         let file = ca_file(region);
@@ -185,19 +186,20 @@ fn list_roots(directory: &Path, retired: &[CertificateDer<'_>], current: &[Certi
 }
 
 /// Deletes the keys of regions and re-signers that have left the plan. An apply would use them again if these came back.
-fn delete_unused_keys(plan: &Plan, directory: &Path, journal: &mut Journal) {
-    let folders = |parent: &'static str| {
-        let entries = std::fs::read_dir(directory.join(parent)).into_iter().flatten().flatten();
-        entries.map(move |entry| Path::new(parent).join(entry.file_name()))
-    };
+fn delete_unused_keys(plan: &Plan, directory: &Path, journal: &mut Journal) -> Result<(), FileError> {
     let mut used: Vec<_> = plan.regions.iter().map(ca_file).collect();
     used.extend(bundle_key_files(plan).into_iter().map(|[certificate, _]| certificate));
-    let cas = folders("regions").map(|folder| folder.join("ca.pem"));
-    let signers = folders("nodes").map(|folder| folder.join(SIGNING_CERTIFICATE));
-    for file in cas.chain(signers).filter(|file| !used.contains(file)) {
-        journal.delete(file.with_extension("key"));
-        journal.delete(file);
+    for (parent, name) in [("regions", "ca.pem"), ("nodes", SIGNING_CERTIFICATE)] {
+        let folder = directory.join(parent);
+        for entry in std::fs::read_dir(&folder).map_err(FileError::at(&folder))? {
+            let file = Path::new(parent).join(entry.map_err(FileError::at(&folder))?.file_name()).join(name);
+            if !used.contains(&file) {
+                journal.delete(file.with_extension("key"));
+                journal.delete(file);
+            }
+        }
     }
+    Ok(())
 }
 
 fn ca_file(region: &Label) -> PathBuf {

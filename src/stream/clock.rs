@@ -95,22 +95,6 @@ pub(crate) fn parse(text: &str) -> Option<u64> {
     Some(u64::try_from(time.unix_timestamp_nanos().max(0)).unwrap_or(u64::MAX))
 }
 
-/// Parses a duration as Go writes it, such as `1h30m` or `1.5s`.
-pub(crate) fn duration_ns(text: &str) -> Option<u64> {
-    const UNITS: [(&str, f64); 7] =
-        [("ns", 1e-9), ("us", 1e-6), ("µs", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
-    let mut text = text.strip_prefix('+').unwrap_or(text);
-    let mut seconds = 0.0;
-    while !text.is_empty() {
-        let (number, rest) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
-        // The first match counts, so "ms" stands before "m".
-        let (rest, unit) = UNITS.iter().find_map(|(name, unit)| Some((rest.strip_prefix(name)?, unit)))?;
-        seconds += number.parse::<f64>().ok()? * unit;
-        text = rest;
-    }
-    std::time::Duration::try_from_secs_f64(seconds).ok()?.as_nanos().try_into().ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -227,7 +227,9 @@ fn a_broker_that_waits_for_its_controller_extends_the_start() {
     let _broker = site.spawn(&machine::SITE_PORTS, &[("NOTIFY_SOCKET", &site.path("notify"))]);
     let first = next();
     assert!(first.starts_with("EXTEND_TIMEOUT_USEC=60000000\nSTATUS=Waiting for the controller"), "{first}");
+    // Neither the boot nor an upgrade waits for the controller.
+    assert_eq!(next(), "READY=1");
     // Its clock was wrong, so it needs no controller after all.
     site.set_day(0);
-    while next() != "READY=1" {}
+    while next() != "STATUS=" {}
 }

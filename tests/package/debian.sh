@@ -36,6 +36,7 @@ is_intact() { ! there dpkg --verify glocal | grep .; }
 check 'the package installs, and starts the service' asks start --install /glocal.deb
 check 'its files have their checksums' is_intact
 check 'it has every page of the manual' has_every_page
+check 'it has the licences of its dependencies' grep -q '^rustls ' "$ROOT/usr/share/doc/glocal/THIRD-PARTY-NOTICES"
 check 'it has manual pages' test -s "$ROOT/usr/share/man/man1/glocal-init.1.gz"
 check 'it has the timer of backups' test -s "$ROOT/lib/systemd/system/glocal-backup.timer"
 check 'the service is enabled' test -L "$ENABLED"

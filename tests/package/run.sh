@@ -16,6 +16,8 @@ usage: tests/package/run.sh DIRECTORY [PART…]
 Tests the packages for both processors in this directory, such as target/dist. Needs root on Debian. Without names, it runs all parts:
 
   debian       the Debian package installs, upgrades and purges, and has every page of the manual
+  systemd      under a real systemd: an upgrade from the last release, the backup's timer, a forward, a removal with a new installation,
+               and a restore on an empty machine. It builds that release, unless EARLIER_PACKAGE names its Debian package
   containers   podman and skopeo read the images. The commands of the Compose file and of the Kubernetes manifest run without root on
                a read-only file system, stop on SIGTERM, and keep their data over a restart
   arm64        the binary for arm64 suits kernels with pages of 64 KiB, and passes the demo. On amd64 it runs under qemu, which needs
@@ -30,9 +32,10 @@ case ${1:-} in
 esac
 PACKAGES_DIR=$(realpath "$1")
 shift
-[ $# -gt 0 ] || set -- debian containers arm64 documents
+[ $# -gt 0 ] || set -- debian systemd containers arm64 documents
 VENV=$TOOLS_DIR/package-tests
 HERE=$REPO/tests/package
+EARLIER_COMMIT=c5ed14a7
 cd "$REPO"
 
 needs() { set_up_machine "$@" && require "$@"; }
@@ -46,6 +49,25 @@ part_debian() {
     package=$(packaged "glocal_*_$NATIVE_ARCH.deb") || return 1
     directory=$(mktemp -d)
     unshare --mount "$HERE/debian.sh" "$package" "$directory" || status=1
+    rmdir "$directory"
+    return "$status"
+}
+
+# Prints the path of the last release's Debian package.
+earlier_package() {
+    local tree=$TARGET_DIR/package/earlier
+    [ -z "${EARLIER_PACKAGE:-}" ] || { realpath "$EARLIER_PACKAGE" && return; }
+    mkdir -p "$tree"
+    git archive "$EARLIER_COMMIT" | tar -x -C "$tree" && (unset CARGO_TARGET_DIR && "$tree/run/package.sh") >&2 &&
+        compgen -G "$tree/target/dist/glocal_*_$NATIVE_ARCH.deb"
+}
+
+part_systemd() {
+    local package earlier directory status=0
+    needs dpkg-deb jq git systemd-nspawn
+    package=$(packaged "glocal_*_$NATIVE_ARCH.deb") && earlier=$(earlier_package) || return 1
+    directory=$(mktemp -d)
+    unshare --mount "$HERE/systemd.sh" "$package" "$earlier" "$directory" || status=1
     rmdir "$directory"
     return "$status"
 }

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# nats-py, nats.go, curl and mosquitto_pub work in each phase of 'rekey --root', and so does a fabric whose root has expired.
+# Clients with OpenSSL, Go, Node, Java, mbedTLS and wolfSSL work in each phase of 'rekey --root'. So does a fabric whose root has expired.
 set -euo pipefail
 # shellcheck source=run/recovery-lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../../recovery-lib.sh"
@@ -10,9 +10,13 @@ need_tool mosquitto_pub
 need_tool faketime
 CLIENTS=$REPO/tests/clients
 must 'the libraries are installed' "$CLIENTS/install.sh" python go
+must "Java's client compiles" javac -d "$MESH_DIR/java" "$CLIENTS/chains/Connect.java"
+must 'the small clients compile' cc -o "$MESH_DIR/small" "$CLIENTS/chains/small.c" -lmbedtls -lmbedx509 -lmbedcrypto -lwolfssl
+HOST_VARIABLES=(GLOCAL_MQTT_TLS12=true)
 PORT=$(free_broker_port)
-must 'hq starts' start_broker hq init --host 127.0.0.1 --tenant acme --port "$PORT" --nats-port $((PORT + 2)) --enroll-port $((PORT + 3)) \
-    --http-port $((PORT + 4)) --mqtt-port $((PORT + 5))
+# mbedTLS 2 compares only host names, and no addresses.
+must 'hq starts' start_broker hq init --host 127.0.0.1 --host localhost --tenant acme --port "$PORT" --nats-port $((PORT + 2)) \
+    --enroll-port $((PORT + 3)) --http-port $((PORT + 4)) --mqtt-port $((PORT + 5))
 must 'a client joins' join_agent acme/hq/press press
 must 'a broker joins' join_broker plant/b1 acme
 take_root_key_away
@@ -34,11 +38,20 @@ END
 with_go() { "$CLIENTS/go/.build/streams" --url "tls://127.0.0.1:$((PORT + 2))" --ca "$1/root.pem" --cert "$1/agent.pem" --key "$1/agent.key"; }
 with_curl() { curl -fsS --noproxy '*' --cacert "$1/root.pem" --cert "$1/agent.pem" --key "$1/agent.key" "https://127.0.0.1:$((PORT + 4))/v1/streams"; }
 with_mosquitto() { mosquitto_pub -h 127.0.0.1 -p $((PORT + 5)) --cafile "$1/root.pem" --cert "$1/agent.pem" --key "$1/agent.key" -t a -m b -q 1; }
+with_java() { java -cp "$MESH_DIR/java" Connect "$1" "https://127.0.0.1:$((PORT + 4))/v1/streams"; }
+with_mbedtls() { (cd "$1" && "$MESH_DIR/small" mbedtls $((PORT + 5))); }
+with_wolfssl() { (cd "$1" && "$MESH_DIR/small" wolfssl $((PORT + 5))); }
+with_node() {
+    node - "$1" "https://127.0.0.1:$((PORT + 4))/v1/streams" <<'END'
+const [ca, cert, key] = ["root.pem", "agent.pem", "agent.key"].map((name) => require("fs").readFileSync(`${process.argv[2]}/${name}`));
+require("https").get(process.argv[3], { ca, cert, key }, (answer) => process.exit(answer.statusCode === 200 ? 0 : 1));
+END
+}
 
 # all_work PHASE FOLDER
 all_work() {
     local client
-    for client in python go curl mosquitto; do check "$1: $client" "with_$client" "$2"; done
+    for client in python go curl mosquitto node java mbedtls wolfssl; do check "$1: $client" "with_$client" "$2"; done
 }
 
 # leaf_works FOLDER: a small device sends its certificate without the CA.
@@ -65,6 +78,12 @@ check 'renew follows the rekey' renewal_is press renewed
 check 'once' renewal_is press 'not due'
 all_work 'overlap, renewed files' "$KEYS"
 check 'overlap: a renewed leaf without its CA' leaf_works "$KEYS"
+# Release 0.7.0 has given clients both certificates of their CA.
+openssl x509 -in "$KEYS/agent.pem" | cat - "$(state_of hq)/fabric/regions/hq/ca.pem" >"$RUN/earlier.pem"
+cp "$RUN/earlier.pem" "$KEYS/agent.pem"
+check 'a chain of 0.7.0 works where it did' with_curl "$KEYS"
+check 'renew repairs it' renewal_is press renewed
+check 'for Java' with_java "$KEYS"
 check 'the device follows with curl' by_the_manual 'After a rekey'
 check 'nobody is behind' eventually 30 behind_are
 must 'the overlap ends without force' on hq fabric rekey --finish
@@ -73,6 +92,8 @@ check 'finished: the device' with_curl "$MESH_DIR/device"
 check 'renew drops the old root' on press renew
 check 'it has one' has_roots press 1
 all_work 'finished, only the new root' "$KEYS"
+check 'a device joins after the end' join_agent acme/hq/late late
+all_work 'finished, a new device' "$(keys_of late)"
 check 'finished: a leaf without its CA' leaf_works "$KEYS"
 is_refused() { ! "$@"; }
 cp "$KEYS/root.pem" "$MESH_DIR/first"

@@ -7,7 +7,7 @@
 //! ```
 
 use std::io::{Read, Write};
-use std::path::{Component, Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context as _, anyhow, ensure};
 use bytes::{Buf as _, Bytes};
@@ -18,6 +18,8 @@ use glocal_node::ops::protocol::streams::Keys;
 use serde::{Deserialize, Serialize};
 
 use super::list::START_BYTES;
+use super::service::Service;
+use super::stays_below;
 
 /// Name of the part.
 pub(super) const FILES: &str = "broker.files";
@@ -68,6 +70,9 @@ pub(super) struct Contents {
     pub(super) database: Option<String>,
     pub(super) tenants: Vec<StoredTenant>,
     pub(super) files: Vec<SavedFile>,
+    /// Units beside the broker. It is missing without the Debian package, and in backups of 0.7.0.
+    #[serde(default)]
+    pub(super) service: Option<Service>,
 }
 
 impl Contents {
@@ -124,10 +129,6 @@ impl Contents {
     }
 }
 
-fn stays_below(path: &Path) -> bool {
-    path.components().all(|component| matches!(component, Component::Normal(_)))
-}
-
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
@@ -148,6 +149,7 @@ pub(super) mod tests {
             database: None,
             tenants: Vec::new(),
             files: places.iter().map(file).collect(),
+            service: None,
         }
     }
 

@@ -12,12 +12,15 @@ use glocal_controller::Directory;
 use glocal_controller::directory::FABRIC;
 use glocal_core::limits::{BACKUP_DEPTH_MAX, BACKUP_FILES_BYTES_MAX, BACKUP_FOUND_BYTES_MAX};
 use glocal_core::text::{decode, parse_hex};
+use glocal_fabric::issue::read_certificates;
+use glocal_fabric::rekey::ROOT_KEY;
 use glocal_node::ops::protocol::backup::Inventory;
 use glocal_node::os::last_backup::LAST_BACKUP_FILE;
+use rustls_pki_types::CertificateDer;
 
-use super::RESTORED;
 use super::contents::{Contents, Location, SavedFile};
 use super::list::LIST;
+use super::{RESTORED, root_key};
 use crate::cli::output::complain;
 
 /// Configuration key that names the file with the store's master key.
@@ -32,6 +35,11 @@ pub(super) fn gather(inventory: &Inventory, created: i64, backup_key: Option<&Pa
     // The controller's directory is locked, because a change of the fabric writes several files.
     let directory = found.fabric.clone().map(|fabric| Directory::new(fabric, found.state.clone()));
     let _turn = directory.as_ref().map(Directory::turn).transpose()?;
+    found.roots = match (&directory, path_of(inventory, "fabric_root")) {
+        (Some(directory), _) => directory.all_roots()?,
+        (None, Some(file)) => read_certificates(file)?,
+        (None, None) => Vec::new(),
+    };
 
     let mut paths = Vec::new();
     for (key, path) in &inventory.paths {
@@ -69,6 +77,7 @@ pub(super) fn gather(inventory: &Inventory, created: i64, backup_key: Option<&Pa
         database: inventory.database.clone(),
         tenants: inventory.tenants.clone(),
         files: found.files.into_values().collect(),
+        service: None,
     })
 }
 
@@ -90,6 +99,8 @@ struct Found {
     fabric: Option<PathBuf>,
     config_directory: PathBuf,
     left_out: Vec<PathBuf>,
+    /// Roots of the fabric, whose keys are left out.
+    roots: Vec<CertificateDer<'static>>,
     files: BTreeMap<Location, SavedFile>,
     bytes: u64,
 }
@@ -106,6 +117,7 @@ impl Found {
             fabric: path_of(inventory, "fabric_dir").map(real).transpose()?,
             config_directory: config.parent().unwrap_or(&config).to_owned(),
             left_out,
+            roots: Vec::new(),
             files: BTreeMap::new(),
             bytes: 0,
         })
@@ -171,7 +183,15 @@ impl Found {
         }
         let Some((public, bytes)) = unless_gone(read(path), path)? else { return Ok(()) };
         let place = self.place(path);
-        if !is_root_key(&place, &bytes) {
+        let is_beside_root =
+            matches!(&place, Location::State(path) if path.starts_with(Path::new(FABRIC).join("root")));
+        // A key there may be that of a root to come.
+        let is_key = || String::from_utf8_lossy(&bytes).contains("PRIVATE KEY");
+        if root_key::is_in(path, &bytes, &self.roots) || (is_beside_root && is_key()) {
+            if !path.ends_with(ROOT_KEY) {
+                complain("note", &format!("{} is left out: a root's key belongs offline", path.display()));
+            }
+        } else {
             self.insert(place, public, bytes);
         }
         ensure!(self.bytes < BACKUP_FILES_BYTES_MAX, "the broker's files are too large for a backup");
@@ -183,16 +203,9 @@ impl Found {
 fn is_transient(path: &Path, is_in_state: bool) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let is_of_store = STORE_FILES.contains(&name.strip_suffix(".draft").unwrap_or(&name));
-    let is_local = name.ends_with(".log") || [LAST_BACKUP_FILE, RESTORED, "no-store"].contains(&&*name);
+    let is_local =
+        name.ends_with(".log") || name.starts_with(LAST_BACKUP_FILE) || [RESTORED, "no-store"].contains(&&*name);
     is_of_store || name.starts_with('.') || name.starts_with("broker.log") || (is_in_state && is_local)
-}
-
-/// Returns true for the root's key, and for a copy or a successor of it. No rekey can repair its theft.
-fn is_root_key(place: &Location, bytes: &[u8]) -> bool {
-    let Location::State(path) = place else { return false };
-    let is_named_so = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("root.key"));
-    is_named_so
-        || (path.starts_with(Path::new(FABRIC).join("root")) && String::from_utf8_lossy(bytes).contains("PRIVATE KEY"))
 }
 
 /// Returns true if a file is world-readable, and its bytes.

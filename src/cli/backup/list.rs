@@ -4,7 +4,9 @@
 //! A part begins with its version and a random id, and these authenticate all its further bytes. So the list needs no hash of a part:
 //! its first bytes and its size tell it from the part of any other backup.
 
-use std::io::{self, Read, Write};
+use std::fs::File;
+use std::io::{self, ErrorKind, Read, Write};
+use std::path::Path;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use glocal_core::format::{self, UPGRADE_HINT};
@@ -30,6 +32,10 @@ pub(super) struct List {
     pub(super) fabric: String,
     /// Begin of the backup, in seconds since 1970.
     pub(super) created: i64,
+    /// Place among the broker's backups, which no wrong clock changes: its time, or one more than the order of its predecessor if that
+    /// is higher. Backups of 0.7.0 have none.
+    #[serde(default)]
+    pub(super) order: Option<i64>,
     pub(super) parts: Vec<Part>,
     /// Tenants whose export has failed.
     pub(super) lacking: Vec<String>,
@@ -50,6 +56,25 @@ impl List {
     /// Returns true if the backup has every message that the broker should have had.
     pub(super) const fn is_whole(&self) -> bool {
         self.lacking.is_empty() && self.flaws.is_empty()
+    }
+
+    /// Returns a text that no other backup has.
+    pub(super) fn id(&self) -> &str {
+        self.parts.first().map_or("", |part| &part.start)
+    }
+
+    /// Reads the list of a directory, and finds missing and cut files before any long work.
+    pub(super) fn of_directory(path: &Path, key: &Keys) -> anyhow::Result<Self> {
+        let unreadable = |name: &str, error: io::Error| match error.kind() {
+            ErrorKind::NotFound => anyhow!("it is incomplete, and lacks {name}"),
+            _ => anyhow!("{name} cannot be read: {error}"),
+        };
+        let list = Self::read(File::open(path.join(LIST)).map_err(|error| unreadable(LIST, error))?, key)?;
+        for Part { name, bytes, .. } in &list.parts {
+            let found = path.join(name).metadata().map_err(|error| unreadable(name, error))?.len();
+            ensure!(found == *bytes, "{name} is incomplete or from another backup: it has {found} bytes, not {bytes}");
+        }
+        Ok(list)
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -147,7 +172,7 @@ mod tests {
         let key = Keys::random().unwrap();
         let parts = vec![Part { name: "acme.streams".to_owned(), bytes: 7, start: "00".to_owned() }];
         let (broker, fabric) = ("hq/broker".to_owned(), "glocal".to_owned());
-        let list = List { broker, fabric, created: 1, parts, lacking: Vec::new(), flaws: Vec::new() };
+        let list = List { broker, fabric, created: 1, order: None, parts, lacking: Vec::new(), flaws: Vec::new() };
         let bytes = list.encode(&key).unwrap().into_bytes();
         assert_eq!(List::read(bytes.as_slice(), &key).unwrap().parts, list.parts);
         for at in 0..bytes.len() {

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, anyhow};
 use glocal_controller::Directory;
 use glocal_controller::directory::reports;
+use glocal_core::limits::BACKUP_AHEAD_SECONDS_MAX;
 use glocal_core::time::UnixTime;
 use glocal_fabric::apply::now;
 use glocal_fabric::bundle::tenants_of;
@@ -22,9 +23,10 @@ use super::contents::Contents;
 use super::key::KeyArgs;
 use super::layout::Layout;
 use super::list::List;
+use super::service::Service;
 use super::source::{Source, choose};
 use super::target::{Target, examine};
-use super::{PIPE, report};
+use super::{PIPE, marks, report, root_key};
 use crate::cli::failure::{new_path, with_hint};
 use crate::cli::installation::{DirArgs, Installation, quoted};
 use crate::cli::output::{self, complain, counted};
@@ -32,7 +34,7 @@ use crate::cli::{WithHint as _, usage};
 
 const EXAMPLES: &str = "\
 Examples:
-  glocal restore /mnt/backups --key-file backup.key              the newest backup there
+  glocal restore /mnt/backups --key-file backup.key              the last backup there
   glocal restore /mnt/backups --key-file backup.key --dry-run    only verifies it
   glocal restore /mnt/backups/hq-broker-20260301T020000Z --key-file backup.key
   ssh vault cat hub.backup | glocal restore - --key-file backup.key
@@ -49,7 +51,7 @@ pub(crate) struct Args {
     from: PathBuf,
     #[command(flatten)]
     key: KeyArgs,
-    /// Reads and verifies the whole backup, and writes nothing.
+    /// Reads and verifies the whole backup, and restores nothing.
     #[arg(long)]
     dry_run: bool,
     /// Takes a backup that lacks the streams of some tenants, because their export has failed.
@@ -75,12 +77,15 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         ));
     }
     let key = args.key.read()?;
-    let backup = Backup { path: choose(&args.from)?, key: &key, takes_partial: args.partial };
+    let backup = Backup { path: choose(&args.from, &key)?, key: &key, takes_partial: args.partial };
     if args.dry_run {
         let mut source = backup.open("verifying")?;
         let list = backup.verify(&mut source)?;
         let document = report::document(&backup.path, &list, source.contents.database.as_deref());
         warn_of_flaws(&list);
+        if let Ok(installation) = args.installation.installation_to_restore() {
+            marks::confirm(&installation.dir, &list);
+        }
         let line = format!("verified {}: {}", report::title(&list), report::summary(&list));
         return output::print(args.json, &document.into(), |out| out.line(&line));
     }
@@ -101,8 +106,41 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         // The command before was interrupted after its last write.
         None => (backup.verify(&mut source)?, 0),
     };
-    Outcome { installation: &installation, contents: &contents, layout: &layout, list: &list, ended_tokens }
-        .print(&backup.path, args.json)
+    let units = Units::restore(&installation, &contents, &key);
+    Outcome {
+        installation: &installation,
+        contents: &contents,
+        layout: &layout,
+        list: &list,
+        ended_tokens,
+        units: &units,
+    }
+    .print(&backup.path, args.json)
+}
+
+/// Result for the timer and the forwards of the Debian package. The broker can start without them.
+#[derive(Default)]
+struct Units {
+    lines: Vec<String>,
+    warnings: Vec<String>,
+}
+
+impl Units {
+    fn restore(installation: &Installation, contents: &Contents, key: &Keys) -> Self {
+        let service = contents.service.clone().unwrap_or_else(Service::unknown);
+        if !installation.is_service() {
+            return Self { lines: Vec::new(), warnings: Vec::from_iter(service.left_out()) };
+        }
+        let mut units = Self::default();
+        for (what, result) in [("nightly backup", service.restore_timer(key)), ("forwards", service.restore_forwards())]
+        {
+            match result {
+                Ok(line) => units.lines.extend(line),
+                Err(error) => units.warnings.push(format!("the {what} may not run: {error:#}; repeat this restore")),
+            }
+        }
+        units
+    }
 }
 
 fn config_file(args: &Args, installation: &Installation, contents: &Contents) -> anyhow::Result<PathBuf> {
@@ -221,18 +259,26 @@ struct Outcome<'a> {
     layout: &'a Layout<'a>,
     list: &'a List,
     ended_tokens: usize,
+    units: &'a Units,
 }
 
 impl Outcome<'_> {
     fn print(&self, path: &Path, is_json: bool) -> anyhow::Result<ExitCode> {
-        let Self { installation, contents, layout, list, ended_tokens } = *self;
+        let Self { installation, contents, layout, list, ended_tokens, units } = *self;
         let (unshared, problems) =
             installation.as_owner(|| Ok((unshared_tenants(&installation.directory()), self.problems())))?;
-        let mut warnings = problems;
+        let mut warnings = [problems, units.warnings.clone()].concat();
+        if list.created > now().0.saturating_add(BACKUP_AHEAD_SECONDS_MAX) {
+            warnings.push("the backup's date is in the future; check this machine's clock".to_owned());
+        }
+        let roots = installation.as_owner(|| Ok(installation.directory().all_roots().unwrap_or_default()))?;
+        for (path, _) in layout.files.iter().filter(|(path, file)| root_key::is_in(path, &file.bytes, &roots)) {
+            warnings.push(format!("this backup has a root's key, now in {}; take both offline", quoted(path)));
+        }
         if !unshared.is_empty() {
             warnings.push(format!(
                 "no other broker serves {}, so revocations and changes of rules after {} are lost there; if there were \
-                 any, run 'glocal fabric apply' after the start, and repeat them",
+                 any, repeat them after the start",
                 some(unshared.iter()),
                 UnixTime(list.created)
             ));
@@ -285,7 +331,7 @@ impl Outcome<'_> {
     }
 
     fn lines(&self) -> Vec<String> {
-        let Self { installation, contents, layout, list, ended_tokens } = *self;
+        let Self { installation, contents, layout, list, ended_tokens, units } = *self;
         let mut lines = vec![format!(
             "restored {} to {}: {}",
             report::title(list),
@@ -296,6 +342,7 @@ impl Outcome<'_> {
         if ended_tokens > 0 {
             lines.push(format!("ended {}; make new ones where they are needed", counted(ended_tokens, "open token")));
         }
+        lines.extend_from_slice(&units.lines);
         lines.push(String::new());
         if let Some(url) = &contents.database {
             lines.push(format!(
@@ -312,7 +359,8 @@ impl Outcome<'_> {
         ));
         if installation.directory().exists() {
             lines.push(format!(
-                "No backup has the root's key or your contexts. After the start, 'glocal init{}' makes the administrator's again.",
+                "After the start, 'glocal fabric recover{0}' brings the plan up to date, and 'glocal init{0}' makes the \
+                 administrator's context again.",
                 installation.flag()
             ));
         }

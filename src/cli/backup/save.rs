@@ -9,23 +9,25 @@ use anyhow::{Context as _, anyhow};
 use glocal_core::name::TenantId;
 use glocal_core::time::UnixTime;
 use glocal_fabric::apply::now;
-use glocal_files::SECRET;
+use glocal_fabric::diff::some;
+use glocal_fabric::issue::read_certificates;
 use glocal_node::ops::protocol::RefusalCode;
 use glocal_node::ops::protocol::backup::Inventory;
 use glocal_node::ops::protocol::streams::{Action, Exported, Keys};
-use glocal_node::os::last_backup::LAST_BACKUP_FILE;
 use indicatif::ProgressBar;
 
 use super::contents::FILES;
 use super::gather::{gather, path_of, resolved};
 use super::key::KeyArgs;
 use super::list::{EXPORT_SUFFIX, LIST, List, Part};
+use super::service::{CONTEXTS, Service};
 use super::shelf::Shelf;
 use super::sink::Sink;
 use super::source::Source;
-use super::{PIPE, report};
+use super::{PIPE, disk, marks, report};
+use crate::cli::context_store::Store;
 use crate::cli::failure::{new_path, with_hint};
-use crate::cli::installation::quoted;
+use crate::cli::installation::{DirArgs, quoted};
 use crate::cli::object::progress;
 use crate::cli::output::{self, complain, counted, note};
 use crate::cli::owner::as_owner;
@@ -74,17 +76,21 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let key = args.key.find()?;
     let inventory = inventory(&args.broker)?;
     let state = path_of(&inventory, "state_dir").context("the broker names no state_dir")?;
+    if !is_piped {
+        disk::check(&args.to, state)?;
+    }
     let shelf = (!is_piped).then(|| Shelf::open(&args.to, &inventory.node)).transpose()?;
     let key = key.map_or_else(|| create_key(args, shelf.as_ref()), Ok)?;
-    let job = Job { args, inventory: &inventory, state, key: &key };
+    let on_shelf = shelf.as_ref().map(|shelf| shelf.last_order(&key)).transpose()?.flatten();
+    let last_order = on_shelf.max(marks::last_order(state));
+    let job = Job { args, inventory: &inventory, state, key: &key, last_order };
 
     let (list, path) = match &shelf {
         Some(shelf) => job.add_to(shelf)?,
-        None => (job.write(Sink::stdout()?, now())?, args.to.clone()),
+        None => (job.write_to_stdout()?, args.to.clone()),
     };
-    if list.is_whole() {
-        note_time(state, &list);
-    }
+    marks::note_order(state, &list);
+    name_foreign_contexts(&inventory);
     let deleted = match shelf.zip(args.keep) {
         Some((shelf, keep)) => shelf.prune(&path, &list, &key, keep.into())?,
         None => Vec::new(),
@@ -145,13 +151,19 @@ fn create_key(args: &Args, shelf: Option<&Shelf>) -> anyhow::Result<Keys> {
     Ok(key)
 }
 
-/// Tells the broker the time of its last whole backup. A failure does not spoil the backup.
-fn note_time(state: &Path, list: &List) {
-    let text = format!("{}\n", list.created);
-    if let Err(error) =
-        as_owner(state, || Ok(glocal_files::replace(&state.join(LAST_BACKUP_FILE), text.as_bytes(), SECRET)?))
-    {
-        complain("warning", &format!("'glocal status' will not know of this backup: {}: {error}", state.display()));
+/// Names this user's contexts of other fabrics, as for a forward. Only their operators could replace them.
+fn name_foreign_contexts(inventory: &Inventory) {
+    let roots = |file: &Path| read_certificates(file).unwrap_or_default();
+    let own = path_of(inventory, "fabric_root").map(roots).unwrap_or_default();
+    let Some(store) = Store::open().ok().filter(|store| store.dir != Path::new(CONTEXTS)) else { return };
+    let is_foreign = |name: &String| {
+        let of_context = store.load(name).map(|saved| roots(&saved.root)).unwrap_or_default();
+        !of_context.is_empty() && !of_context.iter().any(|root| own.contains(root))
+    };
+    let names = some(store.names().unwrap_or_default().into_iter().filter(is_foreign));
+    if !names.is_empty() {
+        let folder = quoted(&store.dir);
+        complain("warning", &format!("the backup lacks your contexts of other fabrics: {names}; copy {folder}, too"));
     }
 }
 
@@ -161,6 +173,8 @@ struct Job<'a> {
     inventory: &'a Inventory,
     state: &'a Path,
     key: &'a Keys,
+    /// Highest [`List::order`] of the broker's earlier backups.
+    last_order: Option<i64>,
 }
 
 impl Job<'_> {
@@ -187,22 +201,47 @@ impl Job<'_> {
             // The next backup deletes what stays.
             let _ = shelf.discard_draft();
         }
-        written
+        let (list, path) = written?;
+        if list.is_whole() {
+            marks::note_whole(self.state, &list);
+        }
+        if let Err(error) = disk::remember(&self.args.to, self.state) {
+            complain("warning", &format!("the next backup cannot check that its disk is mounted: {error}"));
+        }
+        Ok((list, path))
+    }
+
+    fn write_to_stdout(&self) -> anyhow::Result<List> {
+        let sink = Sink::stdout()?;
+        let is_durable = sink.is_durable();
+        let list = self.write(sink, now())?;
+        if list.is_whole() && is_durable {
+            marks::note_whole(self.state, &list);
+        } else if list.is_whole() {
+            marks::note_unconfirmed(self.state, &list);
+            note(
+                "'glocal status' counts this backup once 'glocal restore - --dry-run' has read its copy on this machine",
+            );
+        }
+        Ok(list)
     }
 
     fn write(&self, mut sink: Sink, created: UnixTime) -> anyhow::Result<List> {
-        let Self { args, inventory, state, key } = *self;
+        let Self { args, inventory, state, key, last_order } = *self;
         let progress = progress(None);
         progress.set_message(format!("saving {FILES}"));
         // The files are read as the broker's user, because root would follow that user's symbolic links to any file.
         let key_file = args.key.key_file.as_deref().map(resolved);
-        let contents = as_owner(state, || gather(inventory, created.0, key_file.as_deref()))?;
+        let mut contents = as_owner(state, || gather(inventory, created.0, key_file.as_deref()))?;
+        let installation = DirArgs { dir: Some(state.to_owned()) }.installation()?;
+        contents.service = installation.is_service().then(Service::gather).transpose()?;
         let (files, ()) = sink.write(FILES, &progress, |out| contents.write(out, key))?;
         drop(contents);
         let mut list = List {
             broker: inventory.node.clone(),
             fabric: inventory.fabric.clone(),
             created: created.0,
+            order: Some(last_order.map_or(created.0, |last| created.0.max(last.saturating_add(1)))),
             parts: vec![files],
             lacking: Vec::new(),
             flaws: inventory.warnings.clone(),

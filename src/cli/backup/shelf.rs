@@ -7,9 +7,12 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
+use glocal_core::limits::BACKUP_AHEAD_SECONDS_MAX;
 use glocal_core::time::UnixTime;
+use glocal_fabric::apply::now;
 use glocal_files::{SECRET, SECRET_DIRECTORY, make_directory};
 use glocal_node::ops::protocol::streams::Keys;
+use time::format_description::well_known::Rfc3339;
 
 use super::list::{LIST, List};
 use crate::cli::output::complain;
@@ -62,29 +65,37 @@ impl Shelf {
 
     /// Returns the directory of a finished backup that has begun at this time.
     pub(super) fn path_at(&self, created: UnixTime) -> PathBuf {
-        self.path.join(format!("{}-{}", self.prefix, created.to_string().replace(['-', ':'], "")))
+        self.path.join(format!("{}-{}", self.prefix, time_in_name(created)))
     }
 
-    /// Returns the broker's backups, the newest first.
+    /// Returns the broker's backups.
     pub(super) fn backups(&self) -> anyhow::Result<Vec<PathBuf>> {
         let all = backups_in(&self.path)?.into_iter();
         Ok(all.filter(|(prefix, _)| *prefix == self.prefix).map(|(_, path)| path).collect())
     }
 
-    /// Deletes the backups for which there are `keep` newer ones, and returns them. `newest` always stays, even if the clock was set back.
+    /// Returns the highest order among the broker's backups.
+    pub(super) fn last_order(&self, key: &Keys) -> anyhow::Result<Option<i64>> {
+        let ranked = last_made_first(self.backups()?, key).into_iter().filter(|backup| backup.list.is_ok());
+        Ok(ranked.map(|backup| backup.order).max())
+    }
+
+    /// Deletes the backups for which there are `keep` later ones, and returns them. `newest` always stays.
     pub(super) fn prune(&self, newest: &Path, list: &List, key: &Keys, keep: usize) -> anyhow::Result<Vec<PathBuf>> {
         let mut kept = Kept::default();
         kept.admits(list.is_whole(), keep);
         let mut deleted = Vec::new();
-        for path in self.backups()?.into_iter().filter(|path| path != newest) {
-            let older = match File::open(path.join(LIST)).context(LIST).and_then(|file| List::read(file, key)) {
+        let others = self.backups()?.into_iter().filter(|path| path != newest).collect();
+        for Ranked { path, list: older, .. } in last_made_first(others, key) {
+            let older = match older {
                 Ok(older) => older,
                 Err(error) => {
                     complain("warning", &format!("'{}' is neither counted nor deleted: {error:#}", path.display()));
                     continue;
                 }
             };
-            if (&older.broker, &older.fabric) != (&list.broker, &list.fabric) || kept.admits(older.is_whole(), keep) {
+            let is_whole = older.is_whole() && List::of_directory(&path, key).is_ok();
+            if (&older.broker, &older.fabric) != (&list.broker, &list.fabric) || kept.admits(is_whole, keep) {
                 continue;
             }
             // The backup is renamed first, so that an interrupted deletion leaves no partial backup under a valid name.
@@ -94,6 +105,41 @@ impl Shelf {
         }
         Ok(deleted)
     }
+}
+
+/// A backup with its place among those of its broker.
+pub(super) struct Ranked {
+    pub(super) path: PathBuf,
+    pub(super) list: anyhow::Result<List>,
+    order: i64,
+}
+
+/// Sorts backups by their [`List::order`]. Without one, the date counts, unless it is in the future.
+pub(super) fn last_made_first(paths: Vec<PathBuf>, key: &Keys) -> Vec<Ranked> {
+    let latest = now().0.saturating_add(BACKUP_AHEAD_SECONDS_MAX);
+    let rank = |path: PathBuf| {
+        let list = File::open(path.join(LIST)).context(LIST).and_then(|file| List::read(file, key));
+        let (order, date) =
+            list.as_ref().map_or_else(|_| (None, date_of(&path)), |list| (list.order, Some(list.created)));
+        Ranked { order: order.or(date.filter(|date| *date <= latest)).unwrap_or(i64::MIN), path, list }
+    };
+    let mut ranked: Vec<_> = paths.into_iter().map(rank).collect();
+    ranked.sort_by(|a, b| (b.order, &b.path).cmp(&(a.order, &a.path)));
+    ranked
+}
+
+fn time_in_name(time: UnixTime) -> String {
+    time.to_string().replace(['-', ':'], "")
+}
+
+/// Returns the time in the name of a backup.
+fn date_of(path: &Path) -> Option<i64> {
+    let (_, time) = path.file_name()?.to_str()?.rsplit_once('-')?;
+    let part = |from: usize, length: usize| time.get(from..from + length);
+    let [year, month, day] = [part(0, 4)?, part(4, 2)?, part(6, 2)?];
+    let [hour, minute, second] = [part(9, 2)?, part(11, 2)?, part(13, 2)?];
+    let text = format!("{year}-{month}-{day}T{hour}:{minute}:{second}Z");
+    Some(time::OffsetDateTime::parse(&text, &Rfc3339).ok()?.unix_timestamp())
 }
 
 /// Numbers of the backups that stay, counted from the newest one.

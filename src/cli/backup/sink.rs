@@ -70,6 +70,12 @@ impl Sink {
         }
     }
 
+    /// Returns true if [`Self::finish`] proves that the parts are stored.
+    pub(super) fn is_durable(&self) -> bool {
+        let Self::Stream(out) = self else { return true };
+        out.get_ref().metadata().is_ok_and(|metadata| metadata.is_file())
+    }
+
     /// Returns when all parts are on stable storage, or in the pipe.
     pub(super) fn finish(self) -> anyhow::Result<()> {
         let Self::Stream(mut out) = self else { return Ok(()) };

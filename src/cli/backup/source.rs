@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, BufReader, ErrorKind, Read};
+use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use glocal_core::name::TenantId;
 use glocal_node::ops::backup::verify_export;
 use glocal_node::ops::protocol::backup::StoredTenant;
@@ -16,8 +16,9 @@ use super::PIPE;
 use super::chunks::{ChunkReader, cut_off};
 use super::contents::{Contents, FILES};
 use super::list::{EXPORT_SUFFIX, LIST, List, MAGIC, Meter, Part, check_version};
-use super::shelf::backups_in;
+use super::shelf::{backups_in, last_made_first};
 use crate::cli::object::progress;
+use crate::cli::output::complain;
 use crate::cli::usage;
 
 /// Bytes of one part.
@@ -51,20 +52,27 @@ enum Step<T> {
     List(List),
 }
 
-/// Returns the backup that a user means: of a directory with several ones, the newest.
-pub(super) fn choose(path: &Path) -> anyhow::Result<PathBuf> {
+/// Returns the backup that a user means: of a directory with several ones, the last one that was made.
+pub(super) fn choose(path: &Path, key: &Keys) -> anyhow::Result<PathBuf> {
     if path == Path::new(PIPE) || !path.is_dir() || path.join(LIST).exists() || path.join(FILES).exists() {
         return Ok(path.to_owned());
     }
     let backups = backups_in(path)?;
     let brokers: Vec<_> =
         backups.iter().map(|(broker, _)| broker.as_str()).collect::<BTreeSet<_>>().into_iter().collect();
-    let Some((_, newest)) = backups.first() else { bail!("'{}' has no finished backup", path.display()) };
-    if brokers.len() > 1 {
+    if let [_, _, ..] = brokers.as_slice()
+        && let Some((_, one)) = backups.first()
+    {
         let text = format!("'{}' has backups of several brokers: {}", path.display(), brokers.join(", "));
-        return Err(usage(text, format!("name one backup, such as {}", newest.display())));
+        return Err(usage(text, format!("name one backup, such as {}", one.display())));
     }
-    Ok(newest.clone())
+    let mut ranked = last_made_first(backups.into_iter().map(|(_, path)| path).collect(), key).into_iter();
+    let Some(last) = ranked.next() else { bail!("'{}' has no finished backup", path.display()) };
+    for other in ranked.filter(|other| other.path > last.path) {
+        let doubt = if other.list.is_ok() { "was made earlier, with a wrong clock" } else { "cannot be read" };
+        complain("warning", &format!("'{}' has a later date, but {doubt}", other.path.display()));
+    }
+    Ok(last.path)
 }
 
 impl<'k> Source<'k> {
@@ -73,7 +81,7 @@ impl<'k> Source<'k> {
         let (medium, total_bytes) = if path == Path::new(PIPE) {
             (open_stream(Box::new(io::stdin()))?, None)
         } else if path.is_dir() {
-            let list = read_list(path, key)?;
+            let list = List::of_directory(path, key)?;
             let bytes = list.bytes();
             (Medium::Directory(path.to_owned(), list), Some(bytes))
         } else {
@@ -157,20 +165,6 @@ fn open_stream(input: Box<dyn Read + Send>) -> anyhow::Result<Medium> {
     ensure!(!start.is_empty(), "it is empty");
     ensure!(start == MAGIC.as_bytes(), "'glocal backup' has not written it");
     Ok(Medium::Stream(input))
-}
-
-/// Reads the list of a directory, and finds missing and cut files before any long work.
-fn read_list(path: &Path, key: &Keys) -> anyhow::Result<List> {
-    let unreadable = |name: &str, error: io::Error| match error.kind() {
-        ErrorKind::NotFound => anyhow!("it is incomplete, and lacks {name}"),
-        _ => anyhow!("{name} cannot be read: {error}"),
-    };
-    let list = List::read(File::open(path.join(LIST)).map_err(|error| unreadable(LIST, error))?, key)?;
-    for Part { name, bytes, .. } in &list.parts {
-        let found = path.join(name).metadata().map_err(|error| unreadable(name, error))?.len();
-        ensure!(found == *bytes, "{name} is incomplete or from another backup: it has {found} bytes, not {bytes}");
-    }
-    Ok(list)
 }
 
 fn compare(read: &[Part], list: &List) -> anyhow::Result<()> {

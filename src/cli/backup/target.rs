@@ -25,6 +25,7 @@ use super::RESTORED;
 use super::contents::{Contents, Location};
 use super::layout::{Layout, has_bytes};
 use super::list::List;
+use super::marks::LAST_ORDER;
 use crate::cli::failure::with_hint;
 use crate::cli::installation::{Installation, RESTORING, quoted};
 use crate::cli::owner::{as_owner, other_owner};
@@ -185,6 +186,8 @@ impl<'a> Target<'a> {
             if list.is_whole() {
                 glocal_files::replace(&dir.join(LAST_BACKUP_FILE), format!("{}\n", list.created).as_bytes(), SECRET)?;
             }
+            let order = list.order.unwrap_or(now().0.min(list.created));
+            glocal_files::replace(&dir.join(LAST_ORDER), format!("{order}\n").as_bytes(), SECRET)?;
             // Open tokens end at the earlier of now and the backup's time, so they have ended even if either clock is wrong.
             let end = now().min(UnixTime(contents.created));
             let directory = installation.directory();

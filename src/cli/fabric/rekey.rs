@@ -18,6 +18,7 @@ use self::report::Report;
 use super::running::{Common, open_root};
 use crate::cli::control::{Control, advised};
 use crate::cli::failure::with_hint;
+use crate::cli::input::{agrees, is_interactive};
 use crate::cli::output::{self, complain};
 use crate::cli::{WithHint as _, usage};
 
@@ -30,6 +31,7 @@ Examples:
   glocal fabric rekey --root --root-key /media/safe/root.key --new-root-key /media/safe/root-2.key
   glocal fabric rekey --status                                 who still has an old certificate
   glocal fabric rekey --finish                                 ends the old CAs
+  glocal fabric rekey --finish --force --stolen                after a break-in
 
 Until --finish, old and new certificates work. Brokers follow within seconds, and clients with 'glocal renew' or within an hour.
 Only --root makes clients distrust a stolen CA. An interrupted command continues when you repeat it.
@@ -55,6 +57,12 @@ pub(super) struct Args {
     /// Finishes anyway. Machines that joined with a token catch up when they next reach the controller.
     #[arg(long, requires = "finish")]
     force: bool,
+    /// A thief may have had the old CAs: also ends their stored MQTT sessions, and drops their waiting messages and wills.
+    #[arg(long, requires = "finish")]
+    stolen: bool,
+    /// Does not ask on a terminal.
+    #[arg(short, long)]
+    yes: bool,
     #[command(flatten)]
     common: Common,
 }
@@ -92,6 +100,7 @@ fn begin(control: &Control, args: &Args) -> anyhow::Result<ExitCode> {
     if has_expired && !args.root {
         return Err(usage("the root has expired", "add --root"));
     }
+    confirm(args)?;
     let new_root = args.root.then(|| new_root(control, &root, args.new_root_key.as_deref())).transpose()?;
     control.installation.as_owner(|| {
         let turn = control.turn()?;
@@ -107,6 +116,18 @@ fn begin(control: &Control, args: &Args) -> anyhow::Result<ExitCode> {
         Ok(())
     })?;
     overlap(control, args.common.json)
+}
+
+/// Says what cannot be undone, and asks on a terminal.
+fn confirm(args: &Args) -> anyhow::Result<()> {
+    let devices = if args.root { " Each client also needs the new root.pem." } else { "" };
+    let text = format!(
+        "a rekey cannot be undone. It deletes the old keys of the CAs, ends all open tokens, and makes earlier backups useless. \
+         Clients keep working until --finish, and need a renewal before that.{devices}"
+    );
+    complain("note", &text);
+    anyhow::ensure!(args.yes || !is_interactive() || agrees("Begin the rekey?")?, "nothing was changed");
+    Ok(())
 }
 
 /// Begins the *overlap*, in which old and new certificates work: signs a bundle that lists both the old and the new CAs, and then replaces
@@ -146,7 +167,7 @@ fn finish(control: &Control, last: &Rekey, args: &Args) -> anyhow::Result<ExitCo
     let changed = control.installation.as_owner(|| {
         let turn = control.turn()?;
         turn.finish_rekey().map_err(advised)?;
-        turn.sign_rekey().map_err(advised)
+        if args.stolen { turn.sign_after_theft() } else { turn.sign_rekey() }.map_err(advised)
     })?;
     conclude(control, &changed, args.common.json)
 }

@@ -351,7 +351,7 @@ pub(super) fn apply(file: Option<&Path>, options: Options, yes: bool, common: &C
         let asks_about_port = warn_of_single_port(&control, &old, &new) && is_interactive();
         if (!lost.is_empty() || missed.is_some() || asks_about_port) && !yes {
             if missed.is_some() {
-                note("the plan must repeat these changes; the apply undoes each one that it lacks");
+                note("the apply undoes each of these changes that the plan lacks; 'glocal fabric recover' adds them");
             }
             let undone = missed.as_ref().map(|missed| missed.undone_by(&new)).unwrap_or_default();
             confirm(&[lost.clone(), undone].concat())?;

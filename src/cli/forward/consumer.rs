@@ -8,16 +8,20 @@ use glocal_client::{AckPolicy, ConsumerConfig, ConsumerInfo, ErrorKind, Retentio
 use glocal_core::jetstream::SYNC_KEY;
 use glocal_core::limits::ACK_PENDING_MAX;
 use glocal_core::name::is_special;
-use glocal_core::text::hex;
+use glocal_core::text::{hex, shell_word};
 use serde_json::Value;
 
+use super::losses::Survey;
 use super::queue::LEASE;
 use super::route::{FabricTenant, Prefix};
 use crate::cli::failure::with_hint;
 use crate::cli::stream::schedules_of;
+use crate::cli::usage;
 
 /// Key in the metadata of a consumer for a root of the receiver. Two fabrics may have tenants of the same name.
 const ROOT_KEY: &str = "forward_root";
+/// Key in the metadata of a consumer for the sequence up to which a forward has counted the deleted messages.
+const COUNTED_KEY: &str = "forward_counted";
 
 /// The consumer that the user has asked for.
 pub(super) struct Wanted {
@@ -34,13 +38,60 @@ pub(super) struct Wanted {
     pub(super) may_update: bool,
     /// Creation time of the stream in which the command has last used the consumer.
     pub(super) used_in: Option<SystemTime>,
+    /// A filter that has the form of MQTT.
+    pub(super) mistaken: Option<String>,
 }
 
 /// A consumer that is ready for use.
 pub(super) struct Consumer {
     pub(super) info: ConsumerInfo,
-    /// True if an acknowledgement deletes the message.
-    pub(super) is_of_queue: bool,
+    /// Its stream, a moment earlier.
+    pub(super) stream: StreamInfo,
+}
+
+impl Consumer {
+    /// Returns true if an acknowledgement deletes the message.
+    pub(super) fn is_of_queue(&self) -> bool {
+        self.stream.config.retention == Retention::WorkQueue
+    }
+
+    pub(super) fn is_filtered(&self) -> bool {
+        self.info.config.filters().next().is_some()
+    }
+
+    /// Returns a limit of the stream, if it has one.
+    pub(super) fn limit(&self, key: &str) -> Option<u64> {
+        self.stream.json().get("config")?.get(key)?.as_u64().filter(|limit| *limit > 0)
+    }
+
+    /// Returns false if gaps show nothing: other consumers make them, by finishing jobs that no limit could delete.
+    pub(super) fn shows_losses(&self) -> bool {
+        let has_limits = ["max_age", "max_msgs", "max_bytes"].iter().any(|key| self.limit(key).is_some());
+        !self.is_filtered() || self.stream.config.retention == Retention::Limits || has_limits
+    }
+
+    pub(super) fn survey(&self) -> Survey {
+        let Self { info, stream } = self;
+        let counted = info.config.metadata.get(COUNTED_KEY).and_then(|text| text.parse().ok());
+        // A forward of 0.7.0 has not noted where its consumer began. After a restore, the note can be ahead of the stream.
+        let unnoted = if info.delivered.consumer_seq == 0 { stream.state.first_seq.saturating_sub(1) } else { 0 };
+        let counted = counted.filter(|seq| *seq <= stream.state.last_seq).unwrap_or(unnoted);
+        Survey {
+            first_seq: stream.state.first_seq,
+            last_seq: stream.state.last_seq,
+            position: info.delivered.stream_seq.max(counted),
+            delivery: info.delivered.consumer_seq,
+            has_pending: info.num_pending > 0,
+        }
+    }
+
+    /// Notes how far the losses are counted, so that the next run does not count them again. It does so after a failure.
+    pub(super) async fn note_counted(&self, streams: &Streams, seq: u64) {
+        if seq > self.survey().position {
+            let config = self.info.config.clone().metadata(COUNTED_KEY, seq.to_string());
+            let _ = streams.update_consumer(&self.info.stream_name, &config).await;
+        }
+    }
 }
 
 /// Reason why the source delivers nothing.
@@ -74,6 +125,7 @@ impl Wanted {
             Ok(old) => match self.difference(&old.config, &stream, to) {
                 None => Ok(old),
                 Some(_) if self.may_update => {
+                    self.check_filters(&stream)?;
                     streams.update_consumer(&self.stream, &self.config(old.config, &stream, to)).await
                 }
                 Some(difference) => {
@@ -83,8 +135,10 @@ impl Wanted {
                 }
             },
             Err(error) if error.kind() == Some(ErrorKind::ConsumerNotFound) => {
+                self.check_filters(&stream)?;
                 self.check_new(streams, &stream, to).await?;
                 let config = self.config(ConsumerConfig::durable(&self.name), &stream, to);
+                let config = config.metadata(COUNTED_KEY, stream.state.first_seq.saturating_sub(1).to_string());
                 streams.create_consumer(&self.stream, &config).await
             }
             Err(error) => Err(error),
@@ -98,7 +152,7 @@ impl Wanted {
         // ever.
         self.may_update = false;
         self.used_in = Some(stream.created);
-        Ok(Consumer { info, is_of_queue: stream.config.retention == Retention::WorkQueue })
+        Ok(Consumer { info, stream })
     }
 
     /// Refuses a stream from which nothing could cross as the user expects.
@@ -122,6 +176,14 @@ impl Wanted {
             )),
             None => Ok(()),
         }
+    }
+
+    /// Refuses to give a consumer a filter in the form of MQTT, unless the stream's own subjects have slashes.
+    fn check_filters(&self, stream: &StreamInfo) -> Result<(), Trouble> {
+        let has_slashes = stream.config.subjects.iter().any(|subject| subject.contains('/'));
+        let Some(filter) = self.mistaken.as_ref().filter(|_| !has_slashes) else { return Ok(()) };
+        let hint = format!("nothing was changed; write --topic {}", shell_word(filter));
+        Err(Trouble::Lasting(usage(format!("--filter '{filter}' has the form of MQTT"), hint)))
     }
 
     /// Refuses a new consumer that would send the receiver all messages once more.

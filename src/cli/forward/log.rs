@@ -7,9 +7,11 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use glocal_core::name::RawFilter;
+use glocal_wire::mqtt::names::topic_warning;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use super::losses::Lost;
 use crate::cli::failure::hint_of;
 use crate::cli::output::{Out, complain, counted};
 
@@ -18,6 +20,8 @@ const PROGRESS: Duration = Duration::from_secs(10);
 /// Rate limit for the causes that one notice prints: the average interval, and below it the burst, as a time.
 const CAUSE_INTERVAL: Duration = Duration::from_secs(10);
 const CAUSE_BURST: Duration = Duration::from_secs(100);
+/// Upper bound of the headers that the first forward adds to a message, and of those of the receiver's broker, in bytes.
+const ADDED_BYTES: u64 = 256;
 /// Length at which a cause is cut, in characters.
 const CAUSE_CHARS: usize = 500;
 
@@ -36,6 +40,14 @@ pub(super) struct Log {
     duplicates: Cell<u64>,
     skipped: Cell<u64>,
     dead: Cell<u64>,
+    missed: Cell<u64>,
+    maybe_missed: Cell<u64>,
+    /// Time from which a further loss gets a line of its own.
+    tells_loss_at: Cell<Option<Instant>>,
+    /// Size of the largest message that the stream can have, in bytes, until the user is warned of it or need not be.
+    largest_bytes: Cell<Option<u64>>,
+    /// `max_payload` of the receiver.
+    receiver_bytes: Cell<Option<u64>>,
     /// Number of messages that the consumer had yet to deliver at its last delivery.
     backlog: Cell<u64>,
     /// Reasons for skips that the user was told.
@@ -63,14 +75,58 @@ impl Log {
         Notice { log: self, side, relief, told: RefCell::new(None), paid_at: Cell::new(Instant::now()) }
     }
 
-    /// Warns of filters that look like topics of MQTT. They are valid, but would match nothing that a device has published.
-    pub(super) fn warn_of_topics(&self, filters: &[RawFilter]) {
-        for filter in filters.iter().map(RawFilter::as_str).filter(|text| text.contains('/') && !text.contains('.')) {
-            let line = format!(
-                "--filter takes names with dots, so '{filter}' matches no topic of MQTT: write 'a/+/#' as 'a.*.>'"
-            );
+    /// Warns of filters that look like those of MQTT. They are valid, but match nothing that a device has published. Returns the first.
+    pub(super) fn warn_of_topics(&self, filters: &[RawFilter]) -> Option<String> {
+        let is_topic = |text: &&str| (text.contains('/') && !text.contains('.')) || topic_warning(text).is_some();
+        let topics: Vec<_> = filters.iter().map(RawFilter::as_str).filter(is_topic).collect();
+        for filter in &topics {
+            let line = format!("--filter takes names with dots, so '{filter}' matches no topic of MQTT; use --topic");
             self.emit("warning", &line, json!({ "event": "warning", "filter": filter, "cause": line }));
         }
+        topics.first().map(|filter| (*filter).to_owned())
+    }
+
+    /// Notes the size of the largest message of the source, or that which the receiver takes. Warns if the first would not cross.
+    pub(super) fn note_size_limit(&self, side: Side, bytes: u64) {
+        if side == Side::Source { &self.largest_bytes } else { &self.receiver_bytes }.set(Some(bytes));
+        let (Some(largest), Some(max_payload)) = (self.largest_bytes.get(), self.receiver_bytes.get()) else { return };
+        self.largest_bytes.take();
+        let safe = max_payload.saturating_sub(ADDED_BYTES);
+        if largest > safe {
+            let line = format!(
+                "messages above {safe} bytes may become dead letters: with the forward's headers, they exceed the receiver's \
+                 max_payload of {max_payload}"
+            );
+            self.emit("warning", &line, json!({ "event": "warning", "size": safe, "cause": line }));
+        }
+    }
+
+    pub(super) fn warn_of_lost_ttl(&self) {
+        let line = "the receiver's stream allows no time to live, so it keeps such messages as long as all others";
+        self.emit("warning", line, json!({ "event": "warning", "cause": line }));
+    }
+
+    /// Counts messages that the stream has deleted before they crossed.
+    pub(super) fn lost(&self, lost: Lost) {
+        self.missed.set(self.missed.get() + lost.missed);
+        self.maybe_missed.set(self.maybe_missed.get() + lost.maybe_missed);
+        let now = Instant::now();
+        if lost == Lost::default() || self.tells_loss_at.get().is_some_and(|time| now < time) {
+            return;
+        }
+        self.tells_loss_at.set(Some(now + PROGRESS));
+        let line = format!("the stream has deleted messages before they crossed: {}", self.losses().join(", "));
+        self.emit("warning", &line, self.counters("missed"));
+    }
+
+    /// Returns true if a message has not reached the receiver, or may not have.
+    pub(super) fn has_losses(&self) -> bool {
+        self.dead.get() + self.missed.get() + self.maybe_missed.get() > 0
+    }
+
+    fn losses(&self) -> Vec<String> {
+        let counts = [(self.missed.get(), "missed"), (self.maybe_missed.get(), "maybe missed")];
+        counts.into_iter().filter(|(count, _)| *count > 0).map(|(count, kind)| format!("{count} {kind}")).collect()
     }
 
     /// Tells that the consumer is ready. `stream` and `receiver` are in words for the user.
@@ -132,7 +188,7 @@ impl Log {
                 line = format!("{line}, {}", counted(counter.get(), noun));
             }
         }
-        line
+        [vec![line], self.losses()].concat().join(", ")
     }
 
     fn counters(&self, event: &str) -> Value {
@@ -142,6 +198,8 @@ impl Log {
             "duplicates": self.duplicates.get(),
             "skipped": self.skipped.get(),
             "dead": self.dead.get(),
+            "missed": self.missed.get(),
+            "maybe_missed": self.maybe_missed.get(),
             "backlog": self.backlog.get(),
         })
     }

@@ -13,6 +13,7 @@ use glocal_core::limits::{CLIENT_IN_FLIGHT_DEFAULT, COPY_WINDOW_BYTES_MAX};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::life::Life;
 use super::log::Log;
 
 /// Length of a lease. If the command is killed, its next run waits this long.
@@ -31,6 +32,9 @@ pub(super) struct Lease {
     pub(super) pulled: Pulled,
     pub(super) stored_ns: u64,
     pub(super) client: Client,
+    pub(super) life: Life,
+    /// Age of the message at its delivery, by the clock of its store.
+    pub(super) age_ms: u64,
 }
 
 /// A leased message that the receiver has not confirmed.
@@ -52,6 +56,8 @@ pub(super) struct Queue {
     has_gap: Cell<bool>,
     /// Times and sequences of the last confirmed messages. If the source has lost their acknowledgements, they need not cross again.
     confirmed: RefCell<BTreeSet<(u64, u64)>>,
+    /// Sequences of the messages that were dropped unsent, until the source takes them.
+    abandoned: RefCell<Vec<u64>>,
     added: Notify,
     freed: Notify,
 }
@@ -82,8 +88,18 @@ impl Lease {
     }
 }
 
+impl Entry {
+    fn age_ms(&self) -> u64 {
+        self.lease.age_ms.saturating_add(u64::try_from(self.pulled_at.elapsed().as_millis()).unwrap_or(u64::MAX))
+    }
+}
+
 /// The side of the source.
 impl Queue {
+    pub(super) fn take_abandoned(&self) -> Vec<u64> {
+        self.abandoned.take()
+    }
+
     /// Waits for room, and returns the number of messages to pull. Returns `None` once after a gap.
     pub(super) async fn room(&self) -> Option<usize> {
         loop {
@@ -103,7 +119,7 @@ impl Queue {
 
     pub(super) fn push(&self, lease: Lease, publish: Publish) {
         if self.has_gap.get() {
-            return;
+            return self.abandoned.borrow_mut().push(lease.pulled.seq);
         }
         let headers: usize = publish.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
         let bytes = publish.subject.len() + headers + publish.payload.len();
@@ -141,9 +157,13 @@ impl Queue {
         self.added.notified().await;
     }
 
-    /// Returns the message at a position, with its size.
-    pub(super) fn publish_at(&self, index: usize) -> Option<(Publish, usize)> {
-        self.entries.borrow().get(index).map(|entry| (entry.publish.clone(), entry.bytes))
+    /// Returns the message at a position with the rest of its life, its size, and true if that has a time to live.
+    pub(super) fn publish_at(&self, index: usize, with_ttl: bool) -> Option<(Publish, usize, bool)> {
+        let entries = self.entries.borrow();
+        let entry = entries.get(index)?;
+        let mut publish = entry.publish.clone();
+        entry.lease.life.add_rest(&mut publish.headers, entry.age_ms(), with_ttl);
+        Some((publish, entry.bytes, with_ttl && entry.lease.life.has_ttl()))
     }
 
     /// Returns the subject of the first message.
@@ -175,11 +195,12 @@ impl Queue {
         self.freed.notify_one();
     }
 
-    /// Drops all queued messages if the first one has waited longer than `patience`. Their stream delivers them again. None may be in
-    /// flight.
+    /// Drops all queued messages if the first one has waited longer than `patience`, or if one has expired. Their stream delivers
+    /// them again. None may be in flight.
     pub(super) fn abandon_after(&self, patience: Duration) {
-        if self.age().is_some_and(|age| age > patience) {
-            self.entries.take();
+        let has_expired = self.entries.borrow().iter().any(|entry| entry.lease.life.is_over(entry.age_ms()));
+        if has_expired || self.age().is_some_and(|age| age > patience) {
+            self.abandoned.borrow_mut().extend(self.entries.take().into_iter().map(|entry| entry.lease.pulled.seq));
             self.bytes.set(0);
             self.has_gap.set(true);
             self.freed.notify_one();

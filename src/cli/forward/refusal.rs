@@ -23,7 +23,13 @@ pub(super) fn fault(error: &StreamError) -> Option<String> {
         StreamError::Request(RequestError::Denied(denied)) => FAULTS.iter().any(|fault| fault.code() == denied.code),
         _ => error.kind() == Some(ErrorKind::MessageTooLarge),
     };
-    is_fault.then(|| shortened(&format!("the receiver cannot take it: {error}")))
+    let is_too_large = match error {
+        StreamError::Request(RequestError::Publish(PublishError::TooLarge { .. })) => true,
+        StreamError::Request(RequestError::Denied(denied)) => denied.code == Deny::PayloadTooLarge.code(),
+        _ => false,
+    };
+    let limit = if is_too_large { ", because with the forward's headers it exceeds its max_payload" } else { "" };
+    is_fault.then(|| shortened(&format!("the receiver cannot take it{limit}: {error}")))
 }
 
 /// Returns the cause of a wait, with the next step.

@@ -9,7 +9,9 @@ use tokio::time::{Instant, sleep};
 
 use super::consumer::{Consumer, Trouble, Wanted};
 use super::end::{Backoff, End};
+use super::life::Life;
 use super::log::{Log, Notice, Side};
+use super::losses::Losses;
 use super::queue::{ANSWER_WAIT, Lease, PULL_WAIT, Queue};
 use super::repeats::{Repeats, Step};
 use super::route::{Original, Route, Stays};
@@ -26,6 +28,10 @@ const PULL_PATIENCE: Duration = Duration::from_secs(120);
 const SLOW_PULL: Duration = Duration::from_secs(1);
 /// Size of the smallest pull. The broker would repeat a pull of one message in silence, and so hide a lost delivery.
 const SMALL_PULL: usize = 2;
+/// Interval at which a forward looks for deleted messages, and reads the clock of the store.
+const SURVEY: Duration = Duration::from_secs(10);
+
+const EXPIRED: &str = "its expiry or its time to live is over";
 
 /// The side of a forward that reads.
 pub(super) struct Source<'f> {
@@ -42,6 +48,7 @@ pub(super) struct Source<'f> {
     /// True if the last run has waited for repeats in vain. The next run then does not wait for them: two forwards on one consumer could
     /// otherwise wait for each other's repeats without end.
     skips_repeats: bool,
+    losses: Losses,
 }
 
 /// Use of the consumer between two breaks.
@@ -53,6 +60,9 @@ struct Run {
     /// Largest number of messages in the next pull.
     batch: usize,
     repeats: Repeats,
+    shows_losses: bool,
+    /// Time of the last survey, and that of the store's clock then.
+    surveyed: (Instant, SystemTime),
 }
 
 /// Reason why a run has ended without an error.
@@ -83,6 +93,7 @@ impl<'f> Source<'f> {
             backoff: Backoff::default(),
             announced: None,
             skips_repeats: false,
+            losses: Losses::default(),
         }
     }
 
@@ -114,19 +125,59 @@ impl<'f> Source<'f> {
         let streams = self.wanted.site.as_ref().map(|site| streams.at_site(site)).transpose()?.unwrap_or(streams);
         self.queue.emptied().await;
         let to = self.to.place().clone();
-        let Consumer { info, is_of_queue } = self.wanted.ensure(&streams, &to).await?;
+        let consumer = self.wanted.ensure(&streams, &to).await?;
+        let info = &consumer.info;
         if self.announced.replace(info.created) != Some(info.created) {
             self.notice.ends();
             let backlog = info.num_pending + info.num_ack_pending;
             self.log.started(&self.wanted.title(), &info.name, &self.to.title(), backlog);
+            let max_payload = u64::from(client.whoami().max_payload);
+            self.log.note_size_limit(Side::Source, consumer.limit("max_msg_size").unwrap_or(u64::MAX).min(max_payload));
+            self.losses = Losses::new(consumer.is_filtered());
         }
+        self.losses.resume(&consumer.survey());
+        let surveyed = self.count_losses(&consumer);
+        consumer.note_counted(&streams, self.losses.position()).await;
         if info.pause_remaining.is_some() {
             let error = anyhow!("its consumer {} is paused", info.name);
             return Err(Trouble::Held(with_hint(error, "'glocal stream pause --resume' ends the pause")));
         }
-        let repeats = Repeats::await_leases(&streams, &info).await?;
+        let repeats = Repeats::await_leases(&streams, info).await?;
         let repeats = if std::mem::take(&mut self.skips_repeats) { Repeats::default() } else { repeats };
-        Ok(Run { client: client.clone(), streams, events: client.events(), is_of_queue, batch: SMALL_PULL, repeats })
+        Ok(Run {
+            client: client.clone(),
+            streams,
+            events: client.events(),
+            is_of_queue: consumer.is_of_queue(),
+            batch: SMALL_PULL,
+            repeats,
+            shows_losses: consumer.shows_losses(),
+            surveyed,
+        })
+    }
+
+    /// Reads the state of the stream and the consumer, and counts what the stream has deleted.
+    async fn survey(&mut self, run: &mut Run) -> Result<Consumer, StreamError> {
+        let stream = run.streams.stream_info(&self.wanted.stream).await?;
+        let info = run.streams.consumer_info(&self.wanted.stream, &self.wanted.name).await?;
+        let consumer = Consumer { info, stream };
+        run.surveyed = self.count_losses(&consumer);
+        Ok(consumer)
+    }
+
+    /// Returns the present time by both clocks.
+    fn count_losses(&mut self, consumer: &Consumer) -> (Instant, SystemTime) {
+        self.losses.note_abandoned(self.queue.take_abandoned());
+        self.losses.note_survey(&consumer.survey());
+        self.tell_losses(consumer.shows_losses());
+        (Instant::now(), consumer.info.ts.unwrap_or_else(SystemTime::now))
+    }
+
+    fn tell_losses(&mut self, are_real: bool) {
+        let lost = self.losses.take();
+        if are_real {
+            self.log.lost(lost);
+        }
     }
 
     async fn attempt(&mut self, client: &Client, until_empty: bool) -> Result<Ending, Trouble> {
@@ -140,6 +191,10 @@ impl<'f> Source<'f> {
             let wait = if until_empty { LAST_WAIT } else { PULL_WAIT };
             let Some(count) = self.pull(&mut run, room, wait).await? else { return Ok(Ending::Gap) };
             run.check_acknowledgements()?;
+            if self.losses.has_passed_some() && run.shows_losses {
+                self.losses.note_first_seq(run.streams.stream_info(&self.wanted.stream).await?.state.first_seq);
+            }
+            self.tell_losses(run.shows_losses);
             self.notice.ends();
             self.backoff.reset();
             match run.repeats.after_pull() {
@@ -150,14 +205,17 @@ impl<'f> Source<'f> {
                     return Ok(Ending::Gap);
                 }
             }
-            if until_empty && count == 0 && self.is_done(&run.streams).await? {
+            if until_empty && count == 0 && self.is_done(&mut run).await? {
                 return Ok(Ending::Empty);
+            }
+            if run.surveyed.0.elapsed() > SURVEY {
+                self.survey(&mut run).await?;
             }
         }
     }
 
     /// Makes one pull, and returns the number of its messages. Returns `None` if the consumer has changed.
-    async fn pull(&self, run: &mut Run, room: usize, wait: Duration) -> Result<Option<usize>, StreamError> {
+    async fn pull(&mut self, run: &mut Run, room: usize, wait: Duration) -> Result<Option<usize>, StreamError> {
         let batch = room.min(run.batch).max(SMALL_PULL);
         let batch = run.repeats.batch().map_or(batch, |owed| owed.min(batch));
         let streams = run.streams.with_timeout(PULL_PATIENCE);
@@ -167,6 +225,7 @@ impl<'f> Source<'f> {
         while let Some(pulled) = pull.next().await? {
             first_at.get_or_insert_with(Instant::now);
             count += 1;
+            self.losses.note_delivery(pulled.seq, pulled.delivery().unwrap_or(0));
             if run.repeats.admits(pulled.seq) && !self.take(run, pulled).await? {
                 return Ok(None);
             }
@@ -186,16 +245,19 @@ impl<'f> Source<'f> {
     async fn take(&self, run: &Run, pulled: Pulled) -> Result<bool, StreamError> {
         let stored_ns = pulled.stored_ns().ok_or(StreamError::Malformed)?;
         self.log.set_backlog(pulled.pending().unwrap_or(0));
-        let lease = Lease { pulled, stored_ns, client: run.client.clone() };
+        let headers = pulled.message.headers();
+        let life = Life::of(&headers);
+        let lease = Lease { pulled, stored_ns, client: run.client.clone(), life, age_ms: run.age_ms(stored_ns) };
         if self.queue.is_confirmed(&lease) {
             lease.finish().await;
             return Ok(true);
         }
         let Pulled { message, seq, .. } = &lease.pulled;
-        let (subject, headers, payload) = (message.subject(), message.headers(), message.payload_shared());
+        let (subject, payload) = (message.subject(), message.payload_shared());
         let original = Original { seq: *seq, stored_ns, subject, headers, payload };
         let crossing = self.route.cross(original, &self.from.place(), &self.to.place());
         match crossing {
+            Ok(_) if life.is_over(lease.age_ms) => self.skip(run, &lease, EXPIRED).await,
             Ok(publish) => self.queue.push(lease, publish),
             Err(Stays::Unwanted) => return Ok(self.pass_unwanted(run, &lease).await),
             Err(Stays::Skipped(reason)) => self.skip(run, &lease, reason).await,
@@ -224,16 +286,25 @@ impl<'f> Source<'f> {
     }
 
     /// Returns true if the consumer has finished all its messages.
-    async fn is_done(&self, streams: &Streams) -> Result<bool, StreamError> {
+    async fn is_done(&mut self, run: &mut Run) -> Result<bool, StreamError> {
         if !self.queue.is_empty() {
             return Ok(false);
         }
-        let info = streams.consumer_info(&self.wanted.stream, &self.wanted.name).await?;
-        Ok(info.num_pending == 0 && info.num_ack_pending == 0)
+        let consumer = self.survey(run).await?;
+        consumer.note_counted(&run.streams, self.losses.position()).await;
+        Ok(consumer.info.num_pending == 0 && consumer.info.num_ack_pending == 0)
     }
 }
 
 impl Run {
+    /// Returns the age of a message by the clock of its store. This machine's may be wrong.
+    fn age_ms(&self, stored_ns: u64) -> u64 {
+        let (surveyed_at, at_store) = self.surveyed;
+        let stored = SystemTime::UNIX_EPOCH + Duration::from_nanos(stored_ns);
+        let age = (at_store + surveyed_at.elapsed()).duration_since(stored).unwrap_or_default();
+        u64::try_from(age.as_millis()).unwrap_or(u64::MAX)
+    }
+
     /// Returns the broker's refusal of an acknowledgement. Nothing waits for their answers.
     fn check_acknowledgements(&mut self) -> Result<(), StreamError> {
         loop {

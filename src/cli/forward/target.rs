@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use glocal_client::{Client, RequestError, Stored, Storing, StreamError, Streams};
+use glocal_client::{Client, ErrorKind, RequestError, Stored, Storing, StreamError, Streams};
 use glocal_core::limits::{CLIENT_IN_FLIGHT_DEFAULT, COPY_WINDOW_BYTES_MAX};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
@@ -35,6 +35,8 @@ pub(super) struct Target<'f> {
     log: &'f Log,
     notice: Notice<'f>,
     backoff: Backoff,
+    /// True if the receiver's stream takes a time to live; `None` until it has answered such a message.
+    takes_ttl: Option<bool>,
 }
 
 /// Publishes of the first messages of the queue, in their order.
@@ -52,24 +54,30 @@ struct Sent {
     storing: Result<Storing, StreamError>,
     bytes: usize,
     at: Instant,
+    /// True for the first message with a time to live. Nothing follows it before its answer, so a refusal changes no order.
+    is_probe: bool,
 }
 
 impl<'f> Target<'f> {
     pub(super) fn new(end: &'f End<'f>, queue: &'f Queue, log: &'f Log) -> Self {
         let notice = log.notice(Side::Receiver, format!("{} stores messages again", end.title()));
-        Self { end, queue, log, notice, backoff: Backoff::default() }
+        Self { end, queue, log, notice, backoff: Backoff::default(), takes_ttl: None }
     }
 
     pub(super) async fn run(&mut self) -> Infallible {
         loop {
             let client = self.connect().await;
+            self.log.note_size_limit(Side::Receiver, client.whoami().max_payload.into());
             let mut flight = Flight::new(&client);
             self.queue.set_window(1);
             let error = self.send_all(&client, &mut flight).await;
             self.queue.set_window(0);
 
-            // The next attempt to connect tells why a connection has ended.
-            if client.is_connected() {
+            if error.kind() == Some(ErrorKind::NoTtl) {
+                self.takes_ttl = Some(false);
+                self.log.warn_of_lost_ttl();
+            } else if client.is_connected() {
+                // The next attempt to connect tells why a connection has ended.
                 let subject = self.queue.first_subject();
                 let about = format!("{} does not store '{subject}'", self.end.title());
                 self.notice.waits(&about, &refusal::cause(&client, &subject, &error));
@@ -100,7 +108,7 @@ impl<'f> Target<'f> {
     /// Sends messages until one fails, or the connection ends. The failed message is the first of the queue, and not in flight.
     async fn send_all(&mut self, client: &Client, flight: &mut Flight) -> StreamError {
         loop {
-            flight.fill(self.queue).await;
+            flight.fill(self.queue, self.takes_ttl).await;
             let deadline = flight.deadline();
             let overdue = async {
                 match deadline {
@@ -115,6 +123,9 @@ impl<'f> Target<'f> {
                 () = client.closed() => Err(RequestError::Disconnected.into()),
                 () = overdue => Err(RequestError::Timeout.into()),
             };
+            if answer.is_ok() && flight.sent.front().is_some_and(|first| first.is_probe) {
+                self.takes_ttl = Some(true);
+            }
             flight.pop();
             if let Err(error) = self.settle(0, answer).await {
                 return error;
@@ -165,22 +176,22 @@ impl Flight {
     }
 
     /// Sends the next messages of the queue, as far as the window allows.
-    async fn fill(&mut self, queue: &Queue) {
+    async fn fill(&mut self, queue: &Queue, takes_ttl: Option<bool>) {
         while self.has_room(queue.window())
-            && let Some((publish, bytes)) = queue.publish_at(self.sent.len())
+            && let Some((publish, bytes, has_ttl)) = queue.publish_at(self.sent.len(), takes_ttl != Some(false))
         {
             let at = Instant::now();
             self.bytes += bytes;
             let storing = timeout(time_for(self.bytes), self.streams.send(publish)).await;
             let storing = storing.unwrap_or(Err(RequestError::Timeout.into()));
-            self.sent.push_back(Sent { storing, bytes, at });
+            self.sent.push_back(Sent { storing, bytes, at, is_probe: has_ttl && takes_ttl.is_none() });
         }
     }
 
     fn has_room(&self, window: usize) -> bool {
         let (Some(first), Some(last)) = (self.sent.front(), self.sent.back()) else { return true };
         let is_full = self.sent.len() >= window || self.bytes >= COPY_WINDOW_BYTES_MAX;
-        !is_full && last.storing.is_ok() && first.at.elapsed() < self.patience()
+        !is_full && !last.is_probe && last.storing.is_ok() && first.at.elapsed() < self.patience()
     }
 
     /// Returns the time after which a confirmation is late.

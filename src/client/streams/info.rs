@@ -87,6 +87,9 @@ pub struct ConsumerInfo {
     pub pause_remaining: Option<Duration>,
     /// Sequence at which the consumer continues; only from [`crate::Streams::seek_consumer`].
     pub reset_seq: Option<u64>,
+    /// Time of this answer by the clock of the store.
+    #[serde(default, with = "timestamp")]
+    pub ts: Option<SystemTime>,
     #[serde(skip)]
     json: Value,
 }

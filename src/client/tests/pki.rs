@@ -57,12 +57,12 @@ fn authority(name: &str) -> CertificateParams {
 
 impl Pki {
     pub(crate) fn new() -> Self {
-        let root_key = KeyPair::generate().unwrap();
+        let root_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let root = authority("test root").self_signed(&root_key).unwrap();
         let root_pem = root.pem();
         let root_der = root.der().clone();
         let issuer = Issuer::new(authority("test root"), root_key);
-        let region_key = KeyPair::generate().unwrap();
+        let region_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let region = authority("region-a CA").signed_by(&region_key, &issuer).unwrap();
         Self {
             root_pem,
@@ -98,7 +98,7 @@ impl Pki {
     }
 
     pub(crate) fn leaf(&self, params: &CertificateParams) -> Leaf {
-        self.leaf_for(params, KeyPair::generate().unwrap())
+        self.leaf_for(params, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
     }
 
     pub(crate) fn leaf_for(&self, params: &CertificateParams, key: KeyPair) -> Leaf {

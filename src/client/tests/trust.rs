@@ -198,7 +198,7 @@ async fn a_session_passes_a_proxy_that_alone_can_resolve_the_broker() {
 async fn the_issuer_of_an_inspecting_device_is_named_and_that_of_another_fabric_is_not() {
     let pki = Pki::new();
     let device = |is_ca| {
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
         params.distinguished_name.push(rcgen::DnType::CommonName, "Inspector\u{1b}");
         params.is_ca = is_ca;

@@ -23,7 +23,7 @@ use super::{Directory, lock, tokens, write};
 const RECIPIENTS: &str = "recipients";
 /// Time by which a new leaf must outlast the stored one to replace it, in seconds. An agent that renews in a loop must not keep the disk
 /// busy.
-const GAIN_SECONDS: i64 = 60;
+pub(crate) const GAIN_SECONDS: i64 = 60;
 /// Room for the first line of a file, in bytes.
 const FIRST_LINE_BYTES: usize = 256;
 const JOINED: &str = "joined";
@@ -108,7 +108,8 @@ pub(crate) fn note(
     if !is_news && leaves.iter().any(|old| old.key() == new.key() && is_as_good(old)) {
         return Ok(());
     }
-    leaves.retain(|old| old.key() != new.key());
+    // A revocation must cover the leaf from a clock that was ahead, so that one stays known.
+    leaves.retain(|old| old.key() != new.key() || old.name().not_before > now);
     leaves.sort_by_key(|old| std::cmp::Reverse(old.name().not_after));
     leaves.truncate(AGENT_KEYS_MAX - 1);
     let mut text = Latest::of(new.name(), is_renewal, now).line();

@@ -18,7 +18,15 @@ impl Directory {
     /// Returns an item for each effect of a change. It must be called before the change.
     pub(super) fn describe(&self, plan: &str, revocations: &Revocations, rotate: &[TenantId]) -> Vec<String> {
         let mut items = of_plans(&self.text(APPLIED_PLAN).unwrap_or_default(), plan);
-        items.extend(revocations.of_brokers.iter().map(|one| format!("revoked among brokers: {one}")));
+        items.extend(self.describe_revocations(revocations));
+        items.extend(rotate.iter().map(|tenant| format!("gave the sealed tenant {tenant} a new key")));
+        items
+    }
+
+    /// Returns an item for each new revocation.
+    pub(super) fn describe_revocations(&self, revocations: &Revocations) -> Vec<String> {
+        let mut items: Vec<_> =
+            revocations.of_brokers.iter().map(|one| format!("revoked among brokers: {one}")).collect();
         let bundle = if revocations.of_agents.is_empty() { None } else { self.bundle().ok() };
         for (tenant, listed) in &revocations.of_agents {
             // Each CRL repeats the earlier ones.
@@ -27,7 +35,6 @@ impl Directory {
                 section.map_or_else(|| listed.iter().collect(), |section| section.lacking(listed).collect());
             items.extend(new.into_iter().map(|one| format!("revoked in {tenant}: {one}")));
         }
-        items.extend(rotate.iter().map(|tenant| format!("gave the sealed tenant {tenant} a new key")));
         items
     }
 }

@@ -5,11 +5,12 @@
 
 use std::path::PathBuf;
 
-use glocal_core::access::bundle::Head;
+use glocal_core::access::bundle::{Head, Revocation};
 use glocal_core::access::identity::KeyId;
 use glocal_core::name::Label;
 use glocal_core::text::hex;
 use glocal_fabric::apply::{now, shown_certificate};
+use glocal_fabric::bundle::Revocations;
 use glocal_fabric::issue::read_certificates;
 use glocal_fabric::pki::Ca;
 use glocal_fabric::rekey::{self, NewRoot, Phase, Rekey};
@@ -126,6 +127,22 @@ impl Turn<'_> {
     /// [`ChangeError`].
     pub fn sign_rekey(&self) -> Result<Changed, ChangeError> {
         self.apply(Change { is_rekey: true, ..Change::default() })
+    }
+
+    /// Works as [`Self::sign_rekey`], and tells the brokers that a thief may have had the retired CAs.
+    ///
+    /// # Errors
+    /// [`ChangeError`].
+    pub fn sign_after_theft(&self) -> Result<Changed, ChangeError> {
+        let mut revocations = Revocations::default();
+        for tenant in self.directory.applied()?.tenants.iter().filter(|tenant| tenant.has_region_cas()) {
+            for region in &tenant.regions {
+                let retired = rekey::retired_cas(&self.directory.fabric, region)?;
+                let stolen = retired.iter().filter_map(glocal_pki::key_of).map(Revocation::of_stolen_ca);
+                revocations.of_agents.entry(tenant.id.clone()).or_default().extend(stolen);
+            }
+        }
+        self.apply(Change { revocations, is_rekey: true, ..Change::default() })
     }
 
     /// Deletes the certificates that brokers have shown without a record of their keys. The thief of an old CA may have made them, and

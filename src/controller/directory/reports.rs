@@ -107,7 +107,7 @@ pub(crate) fn has_revoked_certificate(directory: &Directory, bundle: &Bundle, no
 }
 
 /// Returns the start of validity of the last certificate with which a broker has called.
-fn shown_start(directory: &Directory, node: &NodeId) -> Option<UnixTime> {
+pub(crate) fn shown_start(directory: &Directory, node: &NodeId) -> Option<UnixTime> {
     let chain = read_certificates(&directory.path(shown_certificate(node))).ok()?;
     Some(certificate_facts(chain.first()?).ok()?.not_before)
 }
@@ -230,4 +230,5 @@ pub fn forget(directory: &Directory, node: &NodeId) {
     // A report that stays only makes commands wait.
     let _ = std::fs::remove_file(path(directory, node));
     let _ = std::fs::remove_file(unknown_path(directory, node));
+    directory.note_heard(node);
 }

@@ -12,7 +12,8 @@ use glocal_core::access::bundle::{Bundle, Head, Section};
 use glocal_core::name::Label;
 use glocal_fabric::{FileError, Plan, diff};
 
-use super::{Directory, read_bundle, reports};
+use super::{BUNDLE, ChangeError, Directory, PLAN, Turn, read_bundle, reports};
+use crate::edit::Draft;
 
 const STAMP: &str = "stamp";
 
@@ -28,7 +29,64 @@ pub struct Missed {
     newest: Bundle,
 }
 
+/// Result of [`Turn::recover`], in words.
+#[derive(Debug, Default)]
+pub struct Recovery {
+    /// Changes that the directory has missed. Empty if the plan stays as it is.
+    pub changes: Vec<String>,
+    /// Guesses and gaps in the new plan.
+    pub to_check: Vec<String>,
+    /// Brokers that may know further changes.
+    pub unheard: Vec<String>,
+}
+
+impl Turn<'_> {
+    /// Writes the [missed](Directory::missed) changes into `plan.toml`, and applies nothing.
+    ///
+    /// # Errors
+    /// [`ChangeError`].
+    pub fn recover(&self, further: Option<&Path>) -> Result<Recovery, ChangeError> {
+        let directory = self.directory;
+        let applied = directory.applied()?;
+        if further.is_none() && directory.is_copy(&applied) {
+            return Err(ChangeError::Copied);
+        }
+        let unheard = directory.unheard(&applied).map(|node| node.id.to_string()).collect();
+        let Some(missed) = directory.missed(further)? else { return Ok(Recovery { unheard, ..Recovery::default() }) };
+
+        let text = directory.edited_text()?;
+        let mut draft = Draft::new(&text, directory.parse(&text)?)?;
+        let signed = read_bundle(&directory.path(BUNDLE))?;
+        let recovered = draft.recover(&signed, &missed.newest, &missed.removed);
+        directory.add_own_cas(&recovered.own_cas)?;
+        directory.write(PLAN, &draft.text())?;
+
+        let mut to_check = recovered.to_check;
+        let lacking = missed.newest.head().sections.len() - missed.newest.sections().len();
+        if lacking > 0 {
+            to_check.push(format!(
+                "tenants whose newest rules have not arrived ({lacking} in all): run this command again when their brokers are back"
+            ));
+        }
+        to_check.extend(
+            directory
+                .parse(&draft.text())
+                .err()
+                .iter()
+                .flat_map(|error| error.to_string().lines().map(str::to_owned).collect::<Vec<_>>()),
+        );
+        let changes = Some(missed.differences).filter(|all| !all.is_empty());
+        let changes = changes.unwrap_or_else(|| vec!["changes of tenants whose rules have not arrived".to_owned()]);
+        Ok(Recovery { changes, to_check, unheard })
+    }
+}
+
 impl Directory {
+    /// Returns true if the directory has a stamp of another place.
+    pub(super) fn is_restored(&self) -> bool {
+        self.path(STAMP).exists() && !self.is_stamped()
+    }
+
     /// Returns true if the directory was copied since the controller last knew that it is up to date, and other brokers may know more.
     pub(super) fn is_copy(&self, plan: &Plan) -> bool {
         let has_others = plan.nodes.iter().any(|node| node.join || reports::read(self, &node.id).is_some());
@@ -59,7 +117,7 @@ impl Directory {
     /// # Errors
     /// [`FileError`].
     pub fn missed(&self, further: Option<&Path>) -> Result<Option<Missed>, FileError> {
-        let file = self.path("bundle/bundle.glocal");
+        let file = self.path(BUNDLE);
         if !file.exists() {
             return Ok(None);
         }

@@ -32,9 +32,13 @@ impl CaFile {
                 "has a certificate that is not a CA's; give the CA that issues the clients",
             ));
         }
-        let pem: String = certificates.iter().map(|der| to_pem(der)).collect();
+        Ok(Self::of(&certificates))
+    }
+
+    pub(super) fn of(certificates: &[impl AsRef<[u8]>]) -> Self {
+        let pem: String = certificates.iter().map(|der| to_pem(der.as_ref())).collect();
         let digest = glocal_pki::sha256(pem.as_bytes());
-        Ok(Self { path: format!("ca/{}.pem", hex(digest.get(..8).unwrap_or_default())), pem })
+        Self { path: format!("ca/{}.pem", hex(digest.get(..8).unwrap_or_default())), pem }
     }
 }
 

@@ -21,14 +21,13 @@ use glocal_fabric::Plan;
 use glocal_fabric::bundle::tenants_of;
 use glocal_fabric::plan::{Away, NodePlan};
 use glocal_node::trust::unix_now;
-use glocal_wire::bundle::Envelope;
 use hyper::StatusCode;
 
 use super::call::{Call, Response, json, respond};
 use super::fetches::Open;
 use super::queues::Queue;
 use crate::directory::reports::{self, Report};
-use crate::directory::{addresses_of, settings_of, tunnels_of};
+use crate::directory::{addresses_of, envelope_of, settings_of, tunnels_of};
 use crate::issuer::Refusal;
 
 /// Pause before each answer. A newer request of the same broker ends an older one meanwhile, so one broker can cause at most
@@ -98,6 +97,7 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<Option<NodeFiles>, 
             if call.parameter("tag") != Some(&files.tag) {
                 return Ok(Some(files));
             }
+            note_heard(call, node).await;
             if call.parameter("rests").is_some() {
                 return Ok(None);
             }
@@ -137,6 +137,18 @@ async fn note(call: &Call, node: NodeId) -> Result<(), Refusal> {
     stored.await
 }
 
+/// Notes that a broker has no revocation that a restored controller lacks. It has seen the controller's present bundle, and has given
+/// back what it had beyond it. One of 0.7.0 does that only over a bridge.
+async fn note_heard(call: &Call, node: &NodeId) {
+    let controller = &call.controller;
+    if !controller.directory.unheard_path(node).exists() {
+        return;
+    }
+    if call.parameter("returns").is_some() || controller.context.control.reached().await.contains_key(node) {
+        controller.directory.note_heard(node);
+    }
+}
+
 /// The plan is ahead of the bundle during a change, and behind it after a restore. A broker must not lose addresses then.
 fn has_same_edges(plan: &Plan, holding: &Holding, node: &NodeId) -> bool {
     let planned: BTreeSet<_> = plan.edges_of(node).map(|edge| &edge.name).collect();
@@ -158,13 +170,9 @@ fn files_of(
 ) -> Result<NodeFiles, Refusal> {
     let node = plan.node(id).ok_or_else(|| Refusal::Forbidden(format!("the fabric has no broker {id}")))?;
     let tenants: BTreeSet<_> = tenants_of(plan, id).into_iter().collect();
-    let pieces = holding.pieces().filter(|piece| tenants.contains(&piece.section.tenant));
-    let signed = holding.signed();
-    let sections = pieces.map(|piece| piece.bytes.to_vec()).collect();
-    let mut envelope =
-        Envelope::new(signed.certificate.to_vec(), signed.bytes.to_vec(), signed.signature.to_vec(), sections);
+    let mut envelope = envelope_of(holding, |piece| tenants.contains(&piece.section.tenant));
     // A file with a broker's name says that the broker needs no other section. A controller from a backup cannot say that.
-    if holding.pieces().count() == signed.head.sections.len() {
+    if holding.pieces().count() == holding.signed().head.sections.len() {
         envelope.node = Some(id.to_string());
     }
     let bundle = envelope.encode().map_err(|error| Refusal::NotReady(error.to_string()))?;

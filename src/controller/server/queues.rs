@@ -29,6 +29,8 @@ pub(super) enum Queue {
     Broker(NodeId),
     /// Reports of a broker about its problems.
     Health(NodeId),
+    /// Bundles that a broker gives back.
+    Returns(NodeId),
     /// Open requests of one administrator, each until its answer is read.
     Administrator(TenantId, NodeId),
     /// The pauses that limit the rate of a tenant's administrators.

@@ -62,3 +62,9 @@ pub const ENDING_REMEMBERED_MAX: usize = 1_024;
 pub const ENDING_NAMES_MAX: usize = 20;
 /// Largest file with the names of devices, in bytes: 100,000 rows of a spreadsheet.
 pub const NAME_LIST_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Largest bundle that a broker gives back to a restored controller, in bytes. The controller holds one of each broker in memory.
+pub const RETURNED_BUNDLE_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Pause before the controller reads such a bundle, in milliseconds. Each makes it read its own, so a broker must not send many.
+pub const RETURNED_BUNDLE_PAUSE_MS: u64 = 500;
+/// Time after a restore from which the controller warns of the brokers that it has not heard, in seconds. Most return within minutes.
+pub const UNHEARD_WARNING_SECONDS: i64 = 86_400;

@@ -276,7 +276,8 @@ impl Work<'_> {
         self.warn_of_age(Path::new(&format!("{stem}.pem")), &der, remedy)?;
         let file = self.read(Path::new(&format!("{stem}.pem")), PEM_BYTES_MAX)?;
         let in_file = file.map(|pem| pki::certificates(&pem)).transpose()?.unwrap_or_default();
-        let ca = key.map(|key| Ca::new(der.clone(), key)).transpose()?.map(|ca| ca.with_file(in_file));
+        let ca = key.map(|key| Ca::new(der.clone(), key)).transpose()?;
+        let ca = ca.map(|ca| ca.with_file(in_file, &self.history.links));
         Ok(Some(Authority { der, ca, name, key_path: self.out.join(key_path), is_root: root.is_none() }))
     }
 

@@ -82,6 +82,9 @@ pub fn render_part(answer: &TenantAnswer) -> String {
     for revocation in answer.revocations() {
         match revocation {
             // Writing to a string never fails.
+            Revocation::Serial { .. } if revocation.stolen_ca().is_some() => {
+                let _ = writeln!(text, "\n# The operator has revoked {revocation}.");
+            }
             Revocation::Serial { serial, .. } => {
                 let _ = writeln!(text, "\n# The certificate {} is revoked.", hex(serial));
             }

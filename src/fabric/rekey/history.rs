@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::document;
 use crate::bundle::EPOCH;
 use crate::files::FileError;
-use crate::issue::read_certificates;
+use crate::issue::{LINKS, read_certificates};
 use crate::pki;
 
 pub(super) const STATE: &str = "rekey.toml";
@@ -19,8 +19,6 @@ pub(super) const STATE: &str = "rekey.toml";
 pub(super) const ROOTS: &str = "root/root.pem";
 /// The roots that are no longer in use, oldest first.
 pub(super) const RETIRED_ROOTS: &str = "root/retired.pem";
-/// The certificate of each root's key by its predecessor, oldest first.
-pub(super) const LINKS: &str = "root/links.pem";
 
 /// Progress of a rekey.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,6 +103,7 @@ pub(crate) struct History {
     last: Option<Rekey>,
     /// The root that replaces the first one of `root/root.pem` at the end of the overlap.
     pub(crate) next_root: Option<CertificateDer<'static>>,
+    pub(crate) links: Vec<CertificateDer<'static>>,
     retired_roots: Vec<CertificateDer<'static>>,
     retired_cas: BTreeMap<Label, Vec<CertificateDer<'static>>>,
 }
@@ -116,7 +115,13 @@ impl History {
         let next_root = if has_two_roots { read_certificates(&directory.join(ROOTS))?.pop() } else { None };
         let of_region = |region: &Label| Ok((region.clone(), retired_cas(directory, region)?));
         let retired_cas = regions.iter().map(of_region).collect::<Result<_, FileError>>()?;
-        Ok(Self { last: Some(last), next_root, retired_roots: retired_roots(directory)?, retired_cas })
+        Ok(Self {
+            last: Some(last),
+            next_root,
+            links: links(directory)?,
+            retired_roots: retired_roots(directory)?,
+            retired_cas,
+        })
     }
 
     pub(crate) fn epoch(&self) -> u64 {

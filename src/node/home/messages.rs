@@ -253,7 +253,9 @@ impl Checks {
     }
 
     fn revokes(&self, credential: &Credential) -> bool {
-        self.context.trust().bundle().revokes(&credential.leaf, credential.issuer)
+        let Credential { leaf, issuer } = credential;
+        let trust = self.context.trust();
+        trust.bundle().revokes(leaf, *issuer) || trust.bundle().is_stolen(&leaf.tenant, *issuer)
     }
 
     fn principal(&self, credential: &Credential) -> Principal {

@@ -23,6 +23,7 @@ use glocal_engine::session::mqtt::{DisconnectKind, MqttEnd, MqttSession};
 use self::remainder::{Listed, Remainder, Reservation};
 use super::presence::Presence;
 use super::pump::{Activity, Event};
+use super::standing;
 use super::{End, Session, next_change};
 use crate::context::Context;
 use crate::net::handshakes::HandshakeSlot;
@@ -254,10 +255,12 @@ impl<S: Transport> Device<S> {
             let event = Advisory::Disconnect { reason: end.to_string() };
             context.advisor.report(machine.principal(), machine.id(), &event, clock.now());
         }
+        let kind =
+            disconnect_kind(end).unwrap_or_else(|| standing::end_of_device(&context, &chain, machine.principal()));
         let presence = Arc::new(presence);
         let reservation = Reservation::Connection(Arc::clone(&presence));
         let mut remainder = Box::new(Remainder { machine, effects, chain, remote, reservation, listed, context });
-        remainder.begin(disconnect_kind(end));
+        remainder.begin(kind);
         let close = Box::pin(async move {
             pump.finish(None, last, clock).await;
             drop((pump, presence));
@@ -266,14 +269,14 @@ impl<S: Transport> Device<S> {
     }
 }
 
-const fn disconnect_kind(end: &End<MqttEnd>) -> DisconnectKind {
+/// Returns `None` if the bundle no longer admits the client.
+const fn disconnect_kind(end: &End<MqttEnd>) -> Option<DisconnectKind> {
     match end {
-        End::Ours(Deny::ShuttingDown) => DisconnectKind::Shutdown,
-        End::Ours(Deny::Memory | Deny::Disconnected) => DisconnectKind::Lost,
-        // The bundle no longer admits the client.
-        End::Ours(_) => DisconnectKind::Banned,
+        End::Ours(Deny::ShuttingDown) => Some(DisconnectKind::Shutdown),
+        End::Ours(Deny::Memory | Deny::Disconnected) => Some(DisconnectKind::Lost),
+        End::Ours(_) => None,
         End::Closed | End::Io(_) | End::Protocol(_) | End::NoHello(_) | End::Silent | End::NotReading => {
-            DisconnectKind::Lost
+            Some(DisconnectKind::Lost)
         }
     }
 }

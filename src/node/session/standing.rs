@@ -1,9 +1,10 @@
 //! Checks that a connected client is still admitted, after a change of the signed rules (*bundle*) or the expiry of a certificate.
 
-use glocal_core::access::identity::Principal;
+use glocal_core::access::identity::{Principal, leaf_name};
 use glocal_core::deny::Deny;
 use glocal_core::limits::BUNDLE_GRACE_SECONDS;
 use glocal_core::time::Time;
+use glocal_engine::session::mqtt::DisconnectKind;
 
 use crate::context::Context;
 use crate::trust::{PeerChain, unix_now};
@@ -15,6 +16,16 @@ pub(super) fn check(context: &Context, chain: &PeerChain, admitted: &Principal) 
         return Err(Deny::CertRevoked);
     }
     context.shared.tenant(principal.tenant().as_str()).map_or(Ok(()), |tenant| tenant.seal().check_read())
+}
+
+/// Returns the kind of end for a device that [`check`] refuses. One that has only missed a routine rekey keeps its will, so that others
+/// learn that it is away.
+pub(super) fn end_of_device(context: &Context, chain: &PeerChain, admitted: &Principal) -> DisconnectKind {
+    // Only the fabric's own CAs name the controller.
+    let of_fabric = chain.certificates().first().filter(|leaf| glocal_pki::controller::of(leaf).is_some());
+    let leaf = of_fabric.and_then(|leaf| leaf_name(leaf).ok()).zip(admitted.issuer());
+    let is_retired = leaf.is_some_and(|(leaf, issuer)| context.trust().bundle().has_only_retired(&leaf, issuer));
+    if is_retired { DisconnectKind::Shutdown } else { DisconnectKind::Banned }
 }
 
 /// Returns the time from which [`check`] fails without any change, because the certificate or the bundle has expired.

@@ -97,7 +97,7 @@ pub(crate) fn authority_params(name: &str) -> CertificateParams {
 }
 
 pub(crate) fn issue(params: &CertificateParams, by: &Authority) -> Leaf {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let certificate = params.signed_by(&key, by).unwrap();
     Leaf {
         chain: vec![certificate.der().clone(), by.der().clone()],
@@ -141,7 +141,7 @@ impl Fabric {
     }
 
     pub(crate) fn with_root(root: &CertificateParams) -> Self {
-        let key = || KeyPair::generate().unwrap();
+        let key = || KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let root = CertifiedIssuer::self_signed(root.clone(), key()).unwrap();
         let region =
             |name: &str| CertifiedIssuer::signed_by(authority_params(&format!("{name} CA")), key(), &root).unwrap();

@@ -104,7 +104,7 @@ fn a_decoy_in_the_chain_is_not_the_issuer() {
 #[test]
 fn a_leaf_cannot_issue() {
     let fabric = Fabric::new();
-    let key = || KeyPair::generate().unwrap();
+    let key = || KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = agent("acme", "region-a", "x");
     let middle = CertifiedIssuer::signed_by(params.clone(), key(), &fabric.region_a).unwrap();
     params.distinguished_name.push(DnType::OrganizationName, "beta");
@@ -124,8 +124,11 @@ fn dates_and_usages_are_checked() {
     assert_eq!(with(server_only), Deny::CertUsage);
     assert_eq!(refused(client(&fabric, &[fabric.region_a.der().clone()])), Deny::CertUsage, "a CA as a leaf");
     assert_eq!(refused(client(&fabric, &[CertificateDer::from(vec![1, 2, 3])])), Deny::CertMalformed);
-    let foreign_root =
-        CertifiedIssuer::self_signed(authority_params("demo root"), KeyPair::generate().unwrap()).unwrap();
+    let foreign_root = CertifiedIssuer::self_signed(
+        authority_params("demo root"),
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+    )
+    .unwrap();
     let forged = issue(&agent("acme", "region-a", "x"), &foreign_root);
     assert_eq!(refused(client(&fabric, &forged.chain)), Deny::CertUntrusted);
 }
@@ -133,7 +136,7 @@ fn dates_and_usages_are_checked() {
 #[test]
 fn an_authority_that_expires_first_ends_its_leaves() {
     let fabric = Fabric::new();
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let params = valid(authority_params("region-a CA"), -3_600, 600);
     let short = CertifiedIssuer::signed_by(params, key, &fabric.root).unwrap();
     let bundle = fabric.bundle(|_, sections| sections[0].issuers[0].key = authority_key(&short));

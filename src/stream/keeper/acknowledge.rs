@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use glocal_core::jetstream::StatusLine;
+use glocal_core::jetstream::duration_ns;
 use glocal_core::limits::{FINISHED_DELIVERIES_MAX, ROW_CACHE_MS};
 use glocal_core::name::Tokens;
 use glocal_core::site::{Addressed, home_form};
@@ -15,7 +16,6 @@ use serde::Deserialize;
 use super::advisory::Event;
 use super::headers::raw_value;
 use super::{Address, Answer, ConsumerId, Finished, Keeper, Operation, Owner, Progress, StepError, done};
-use crate::clock::duration_ns;
 use crate::config::{AckPolicy, Synced, read_json};
 use crate::rows::{Open, Phase};
 

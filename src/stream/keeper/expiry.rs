@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
+use glocal_core::jetstream::duration_ns;
 use glocal_core::limits::{DEAD_LETTER_RESERVE_BYTES, HEADERS_BYTES_MAX, TTL_NS_MIN};
 
 use super::answers::rewrite;
@@ -14,7 +15,6 @@ use super::headers::raw_value;
 use super::messages::READ_AHEAD;
 use super::room::Allowance;
 use super::{Keeper, StepError, StreamId};
-use crate::clock::duration_ns;
 use crate::config::StreamConfig;
 use crate::key::{Key, Kind};
 use crate::rows::Entry;

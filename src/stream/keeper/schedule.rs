@@ -5,6 +5,7 @@
 //! The row of a schedule has the name of its publisher, on whose behalf the copies are stored.
 
 use bytes::Bytes;
+use glocal_core::jetstream::duration_ns;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::{SCHEDULE_PERIOD_NS_MIN, STREAM_RETRY_MS};
 use glocal_core::name::RawName;
@@ -17,7 +18,7 @@ use super::expiry::Ttl;
 use super::gate::{Admission, Locked, Publish};
 use super::room::Allowance;
 use super::{Keeper, Progress, StepError, StreamId, done};
-use crate::clock::{self, duration_ns};
+use crate::clock;
 use crate::config::literal;
 use crate::cron::{Cron, zone_named};
 use crate::key::{Key, Kind};

@@ -276,7 +276,7 @@ impl Fabric {
         params.not_before = rcgen::date_time_ymd(2020, 1, 1);
         params.not_after = rcgen::date_time_ymd(2099, 1, 1);
         change(&mut params);
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let leaf = params.signed_by(&key, &issuer).unwrap();
         Credential {
             pem: leaf.pem() + &ca_pem,

@@ -101,6 +101,9 @@ impl Report {
                 join(ended.iter())
             ));
         }
+        if self.rekey.replaces_root {
+            lines.push(self.single_root().to_owned());
+        }
         if self.rekey.replaces_root && self.has_root_key {
             lines
                 .push(format!("move the new root's key, {}, to a safe place", self.directory.join(ROOT_KEY).display()));
@@ -132,6 +135,14 @@ impl Report {
             "replaced_contexts": self.contexts.replaced,
             "ended_contexts": self.contexts.ended,
         })
+    }
+
+    fn single_root(&self) -> &'static str {
+        if self.rekey.is_open() {
+            "a device with room for only one root keeps the old one until --finish, and needs the new one right after it"
+        } else {
+            "a device with room for only one root needs the new one now"
+        }
     }
 
     fn unlisted(&self) -> Option<String> {

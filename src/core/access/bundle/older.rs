@@ -47,11 +47,18 @@ fn is_renewal(newer: &Head, older: &Head) -> bool {
 
 /// Returns true if two sections differ only by later changes of the tenant's administrators.
 fn is_tenants_change(newer: &Section, older: &Section) -> bool {
-    let revision = newer.administrators.revision;
-    let mut changed = older.with_part(newer.part(), revision);
-    // The extension outlasts the rules that have needed it.
-    if newer.has_fleets() {
-        changed.add_fleets();
+    older.administrators.revision < newer.administrators.revision && older.with_changes_of(newer) == *newer
+}
+
+impl Section {
+    /// Returns the section that administrators have made of this one, if they have made `newer`.
+    #[must_use]
+    pub fn with_changes_of(&self, newer: &Self) -> Self {
+        let mut changed = self.with_part(newer.part(), newer.administrators.revision);
+        // The extension outlasts the rules that have needed it.
+        if newer.has_fleets() {
+            changed.add_fleets();
+        }
+        changed
     }
-    older.administrators.revision < revision && changed == *newer
 }

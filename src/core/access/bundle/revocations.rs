@@ -3,14 +3,32 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use super::{Bundle, BundleError, Revocation};
+use super::{Bundle, BundleError, Revocation, Section};
 use crate::access::identity::{KeyId, LeafName};
 use crate::limits::SERIAL_BYTES_MAX;
 use crate::name::{Label, TenantId};
 use crate::text::hex;
 use crate::time::UnixTime;
 
+/// Serial number in the revocation of a whole CA. No certificate of the fabric has it, so brokers of 0.7.0 keep the entry and ignore it.
+const WHOLE_CA: &[u8] = b"stolen";
+
 impl Revocation {
+    /// Returns the entry that says that a retired CA was stolen, see [`Bundle::is_stolen`].
+    #[must_use]
+    pub fn of_stolen_ca(issuer: KeyId) -> Self {
+        Self::Serial { issuer, serial: WHOLE_CA.to_vec() }
+    }
+
+    /// Returns the key in an entry of [`Self::of_stolen_ca`].
+    #[must_use]
+    pub fn stolen_ca(&self) -> Option<KeyId> {
+        match self {
+            Self::Serial { issuer, serial } if serial == WHOLE_CA => Some(*issuer),
+            _ => None,
+        }
+    }
+
     /// Returns true if this revocation covers the leaf. The caller compares the tenant.
     #[must_use]
     pub fn covers(&self, leaf: &LeafName, issuer: KeyId) -> bool {
@@ -22,6 +40,7 @@ impl fmt::Display for Revocation {
     /// Writes the certificates that it covers.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Serial { issuer, .. } if self.stolen_ca().is_some() => write!(f, "the stolen CA {issuer}"),
             Self::Serial { serial, .. } => write!(f, "serial {}", hex(serial)),
             Self::IssuedBefore { region, agent, before } => {
                 write!(f, "{region}/{} issued before {before}", agent.as_ref().map_or("*", |agent| agent.as_str()))
@@ -41,6 +60,47 @@ impl Bundle {
     #[must_use]
     pub fn revoked_before(&self, tenant: &TenantId, region: &Label, agent: &Label, is_node: bool) -> Option<UnixTime> {
         self.revocations_of(tenant, is_node).filter_map(|index| index.date(region, Some(agent))).max()
+    }
+
+    /// Works as [`Self::revoked_before`], without the revocations of whole regions.
+    #[must_use]
+    pub fn revoked_by_name_before(&self, leaf: &LeafName) -> Option<UnixTime> {
+        let (region, _) = leaf.region.as_ref().zip(leaf.agent.as_ref())?;
+        let date = |index: &RevocationIndex| index.before.get(&leaf.agent)?.get(region).copied();
+        self.revocations_of(&leaf.tenant, leaf.node.is_some()).filter_map(date).max()
+    }
+
+    /// Returns true if a thief may have had this CA of a tenant. Nothing that its certificates have left behind may take effect. Their
+    /// holders are not revoked: they can still get a certificate of the new CA.
+    #[must_use]
+    pub fn is_stolen(&self, tenant: &TenantId, issuer: KeyId) -> bool {
+        self.tenant(tenant).is_some_and(|entry| entry.revocations.has_serial(issuer, WHOLE_CA))
+    }
+
+    /// Returns true if a client has lost its admission only because a rekey has replaced the CA of its region.
+    #[must_use]
+    pub fn has_only_retired(&self, leaf: &LeafName, issuer: KeyId) -> bool {
+        let (Some(section), Some(region)) = (self.section(leaf.tenant.as_str()), &leaf.region) else { return false };
+        let is_replaced = section.issuers.iter().all(|ca| ca.key != issuer)
+            && section.issuers.iter().any(|ca| ca.regions.contains(region));
+        self.head().epoch > 1 && is_replaced && !self.revokes(leaf, issuer) && !self.is_stolen(&leaf.tenant, issuer)
+    }
+
+    /// Returns true if the bundle revokes anything.
+    #[must_use]
+    pub fn has_revocations(&self) -> bool {
+        !self.head().revocations.is_empty() || self.sections().any(|section| !section.revocations.is_empty())
+    }
+
+    /// Returns true if the bundle revokes a broker, or a client of a tenant of both, that the `other` one does not.
+    #[must_use]
+    pub fn revokes_more_than(&self, other: &Self) -> bool {
+        let has_more = |own: &[Revocation], index: &RevocationIndex| own.iter().any(|one| !index.includes(one));
+        let in_section = |own: &Section| {
+            let same = other.tenant(&own.tenant).filter(|entry| !entry.section.has_replaced(&own.tenant, own));
+            same.is_some_and(|entry| has_more(&own.revocations, &entry.revocations))
+        };
+        has_more(&self.head().revocations, &other.node_revocations) || self.sections().any(|own| in_section(own))
     }
 
     fn revocations_of(&self, tenant: &TenantId, is_node: bool) -> impl Iterator<Item = &RevocationIndex> {
@@ -97,9 +157,13 @@ impl RevocationIndex {
         date(None).max(date(agent))
     }
 
+    fn has_serial(&self, issuer: KeyId, serial: &[u8]) -> bool {
+        self.serials.range(issuer.candidates()).any(|(_, serials)| serials.contains(serial))
+    }
+
     /// Returns true if the leaf is revoked. A leaf without a region counts as one of every region.
     pub(super) fn covers(&self, leaf: &LeafName, issuer: KeyId) -> bool {
-        if self.serials.range(issuer.candidates()).any(|(_, serials)| serials.contains(leaf.serial.as_slice())) {
+        if self.has_serial(issuer, &leaf.serial) {
             return true;
         }
         let issued_before = |agent: &Option<Label>| {

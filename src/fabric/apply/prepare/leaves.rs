@@ -229,9 +229,11 @@ impl Work<'_> {
             }
             return Ok(None);
         };
-        // Administrators may have revoked the certificate without the directory knowing. With the same start of validity, their
-        // revocation covers the renewal, too.
-        let start = if has_administrators(name, bundle) && name.not_before <= self.now {
+        // The certificate may be revoked without the directory knowing: by administrators, or after a backup. With the same start of
+        // validity, that revocation covers the renewal, too.
+        let is_own = name.node.is_some() && name.node == self.plan.resigner;
+        let is_in_doubt = !is_own && self.options.running.as_ref().is_some_and(|running| running.is_in_doubt);
+        let start = if (is_in_doubt || has_administrators(name, bundle)) && name.not_before <= self.now {
             name.not_before
         } else {
             start_of_validity(Some(bundle), request, self.now)

@@ -119,7 +119,7 @@ impl Remainder {
     fn look(&mut self, now: Time) -> Time {
         let latest = now.plus_millis(u64::from(MQTT_PARKED_SECONDS_MAX) * 1_000);
         if standing::check(&self.context, &self.chain, self.machine.principal()).is_err() {
-            self.machine.part(DisconnectKind::Banned, now);
+            self.machine.part(standing::end_of_device(&self.context, &self.chain, self.machine.principal()), now);
             return latest;
         }
         if self.context.lame_duck.is_cancelled() {

@@ -52,7 +52,10 @@ fn roots_are_authorities_in_force() {
     assert_eq!(loaded.keys().next(), Some(authority_key(&fabric.root)));
     let leaf = roots(&fabric.broker("region-a/a1").chain_pem).unwrap_err();
     assert_eq!(leaf.to_string(), "root.pem: not a certificate authority");
-    let old = CertifiedIssuer::self_signed(valid(authority_params("r"), -9, -1), KeyPair::generate().unwrap());
+    let old = CertifiedIssuer::self_signed(
+        valid(authority_params("r"), -9, -1),
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+    );
     let old = old.unwrap().pem();
     assert!(roots(&old).unwrap_err().to_string().starts_with("root.pem: certificate expired"));
     assert!(roots(&(old + &fabric.root.pem())).is_ok(), "after a succession");
@@ -75,7 +78,9 @@ fn the_first_certificate_of_the_chain_to_expire_counts() {
     assert_eq!(trust.identity_ends(), trust.identity().not_after());
     assert_eq!(trust.identity_remark(unix_now()), None);
     let short = valid(authority_params("region-a CA"), -3_600, 3_600);
-    fabric.region_a = CertifiedIssuer::signed_by(short, KeyPair::generate().unwrap(), &fabric.root).unwrap();
+    fabric.region_a =
+        CertifiedIssuer::signed_by(short, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(), &fabric.root)
+            .unwrap();
     let trust = fabric.trust("region-a/a1", plain());
     assert!(trust.identity_ends().0 <= unix_now().0 + 3_600 && trust.identity().not_after() > trust.identity_ends());
     assert!(trust.identity_remark(unix_now()).unwrap().starts_with("a CA above this broker's certificate"));

@@ -6,7 +6,8 @@ use super::agreement::Judges;
 use super::*;
 
 pub(super) fn new_ca(name: &str) -> Authority {
-    CertifiedIssuer::self_signed(authority_params(name), KeyPair::generate().unwrap()).unwrap()
+    CertifiedIssuer::self_signed(authority_params(name), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+        .unwrap()
 }
 
 fn issuer(ca: &Authority) -> IssuerEntry {
@@ -65,7 +66,12 @@ fn an_own_ca_issues_no_other_client() {
         }
     });
     let honest = agent("acme", "region-a", "x");
-    let below = CertifiedIssuer::signed_by(authority_params("below"), KeyPair::generate().unwrap(), &ca).unwrap();
+    let below = CertifiedIssuer::signed_by(
+        authority_params("below"),
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        &ca,
+    )
+    .unwrap();
     let mut server = honest.clone();
     server.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
     let mut unnumbered = honest.clone();
@@ -136,7 +142,7 @@ fn the_cache_notices_a_removed_ca() {
 #[test]
 fn agents_end_with_their_ca_unless_it_is_renewed() {
     let fabric = Fabric::new();
-    let key = KeyPair::generate().unwrap().serialize_pem();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem();
     let [short, long] = [1_000, 50_000].map(|seconds| {
         let params = valid(authority_params("acme CA"), -60, seconds);
         CertifiedIssuer::self_signed(params, KeyPair::from_pem(&key).unwrap()).unwrap()

@@ -68,7 +68,12 @@ impl Tenants {
         let certificate = CertificateDer::from_pem_file(self.region.join("ca.pem")).context("--region: ca.pem")?;
         let key = KeyPair::from_pem(&std::fs::read_to_string(self.region.join("ca.key")).context("--region: ca.key")?)?;
         let issuer = Issuer::from_ca_cert_der(&certificate, key)?;
-        Ok(Authority { options: self, issuer, certificate, agent_key: KeyPair::generate()? })
+        Ok(Authority {
+            options: self,
+            issuer,
+            certificate,
+            agent_key: KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+        })
     }
 }
 

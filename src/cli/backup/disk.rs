@@ -1,0 +1,64 @@
+//! Refuses a backup whose disk is not mounted. It would go to the disk below the mount point, which is usually the broker's own.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::anyhow;
+use glocal_files::SECRET;
+
+use crate::cli::failure::with_hint;
+use crate::cli::installation::quoted;
+use crate::cli::owner::as_owner;
+
+/// File in `state_dir` with the mount point that the last backup went to.
+pub(super) const LAST_DISK: &str = "last-backup-disk";
+
+/// Fails if `directory` is below a mount point without its disk. Such a point is known from `/etc/fstab`, or from the last backup.
+pub(super) fn check(directory: &Path, state: &Path) -> anyhow::Result<()> {
+    let directory = real(directory);
+    let remembered = as_owner(state, || Ok(std::fs::read_to_string(state.join(LAST_DISK)).ok()))?;
+    let remembered = remembered.map(|text| PathBuf::from(text.trim_end_matches('\n')));
+    let mounted = mount_points("/proc/self/mounts");
+    let is_missing = |point: &&PathBuf| {
+        directory.starts_with(point) && !mounted.contains(point) && device_root(point).as_ref() != Some(point)
+    };
+    // Without the list of mounts, a bind mount would look missing.
+    let listed = if mounted.is_empty() { Vec::new() } else { mount_points("/etc/fstab") };
+    let (point, other_way) = match (listed.iter().find(is_missing), remembered.iter().find(is_missing)) {
+        (Some(point), _) => (point, "take it out of /etc/fstab".to_owned()),
+        (None, Some(point)) => (point, format!("delete {}", quoted(&state.join(LAST_DISK)))),
+        (None, None) => return Ok(()),
+    };
+    let error = anyhow!("the disk of {} is not mounted; no backup was made", quoted(point));
+    Err(with_hint(error, format!("mount it; if it is gone for good, {other_way}")))
+}
+
+/// Notes the disk of a finished backup.
+pub(super) fn remember(directory: &Path, state: &Path) -> anyhow::Result<()> {
+    let Some(point) = device_root(&real(directory)).filter(|point| point.parent().is_some()) else { return Ok(()) };
+    let text = format!("{}\n", point.display());
+    as_owner(state, || Ok(glocal_files::replace(&state.join(LAST_DISK), text.as_bytes(), SECRET)?))
+}
+
+/// Returns the highest directory on the same device as `path`.
+fn device_root(path: &Path) -> Option<PathBuf> {
+    let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+    let own = device(path)?;
+    path.ancestors().take_while(|above| device(above) == Some(own)).last().map(Path::to_owned)
+}
+
+/// Returns a path without links, as far as it exists.
+fn real(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let resolve = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
+    path.ancestors().find_map(resolve).unwrap_or_else(|| path.clone())
+}
+
+/// Returns the second column of a table in the form of fstab(5), without the root.
+fn mount_points(table: &str) -> Vec<PathBuf> {
+    let text = std::fs::read_to_string(table).unwrap_or_default();
+    let rows = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let points = rows.filter_map(|line| line.split_whitespace().nth(1)).filter(|point| point.starts_with('/'));
+    let points = points.map(|point| PathBuf::from(point.replace("\\040", " ")));
+    points.filter(|point| point.parent().is_some()).collect()
+}

@@ -1,0 +1,55 @@
+//! Carries the limits of a message's life to the receiver of `glocal forward`: MQTT's expiry, and the time to live in a stream. It does no
+//! I/O.
+
+use glocal_client::Headers;
+use glocal_core::jetstream::duration_ns;
+use glocal_core::mqtt::{EXPIRY_HEADER, expiry};
+
+const TTL_HEADER: &str = "Nats-TTL";
+
+/// Limits of one message, in seconds from its storing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Life {
+    expiry: Option<u64>,
+    ttl: Option<u64>,
+}
+
+impl Life {
+    pub(super) fn of(headers: &Headers) -> Self {
+        let seconds = |text: &str| text.parse().ok().or_else(|| Some(duration_ns(text)? / 1_000_000_000));
+        let [expiry, ttl] = [EXPIRY_HEADER, TTL_HEADER].map(|name| headers.value(name).and_then(seconds));
+        Self { expiry, ttl: ttl.filter(|seconds| *seconds > 0) }
+    }
+
+    pub(super) const fn has_ttl(self) -> bool {
+        self.ttl.is_some()
+    }
+
+    pub(super) fn is_over(self, age_ms: u64) -> bool {
+        [self.expiry, self.ttl].into_iter().flatten().any(|seconds| expiry::has_expired(seconds, age_ms))
+    }
+
+    /// Adds what is left of each limit at this age.
+    pub(super) fn add_rest(self, headers: &mut Headers, age_ms: u64, with_ttl: bool) {
+        for (name, seconds) in [(EXPIRY_HEADER, self.expiry), (TTL_HEADER, self.ttl.filter(|_| with_ttl))] {
+            let Some(seconds) = seconds else { continue };
+            // A number is a valid value.
+            let _ = headers.add(name, &expiry::renewed_seconds(seconds, age_ms).max(1).to_string());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_crosses_with_the_rest_of_its_life() {
+        let life = Life::of(&Headers::decode(b"NATS/1.0\r\nGlocal-Mqtt-Expiry: 60\r\nNats-TTL: 2m\r\n\r\n"));
+        let mut headers = Headers::new();
+        life.add_rest(&mut headers, 20_000, true);
+        assert_eq!(headers.iter().collect::<Vec<_>>(), [(EXPIRY_HEADER, "40"), (TTL_HEADER, "100")]);
+        assert_eq!([59_999, 60_000].map(|age_ms| life.is_over(age_ms)), [false, true]);
+        assert_eq!(Life::of(&Headers::decode(b"NATS/1.0\r\nNats-TTL: never\r\n\r\n")), Life::default());
+    }
+}

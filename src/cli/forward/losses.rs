@@ -1,0 +1,156 @@
+//! Counts the messages that their stream has deleted before `glocal forward` could send them. It does no I/O.
+//!
+//! Without filters, each sequence that the consumer passes over was a message for the receiver: it is *missed*. With filters, nobody can
+//! tell whether a deleted message has matched. Such sequences before the stream's first one are *maybe missed*.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+/// Numbers of sequences whose messages have not crossed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Lost {
+    pub(super) missed: u64,
+    pub(super) maybe_missed: u64,
+}
+
+/// State of a stream, and after it that of the forward's consumer.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Survey {
+    pub(super) first_seq: u64,
+    pub(super) last_seq: u64,
+    /// Sequence up to which the consumer has delivered, or a forward has counted the losses.
+    pub(super) position: u64,
+    /// Number of the consumer's last delivery.
+    pub(super) delivery: u64,
+    pub(super) has_pending: bool,
+}
+
+/// Progress of one consumer through the sequences of its stream.
+#[derive(Debug, Default)]
+pub(super) struct Losses {
+    is_filtered: bool,
+    /// Highest sequence that is delivered or counted.
+    position: u64,
+    delivery: u64,
+    /// With filters: sequences that deliveries have passed over, until the stream's first sequence is known.
+    passed: Vec<Range<u64>>,
+    /// Sequences that this process has got and given up. The stream delivers them again, if it still has them.
+    abandoned: BTreeSet<u64>,
+    lost: Lost,
+}
+
+impl Losses {
+    pub(super) fn new(is_filtered: bool) -> Self {
+        Self { is_filtered, ..Self::default() }
+    }
+
+    pub(super) const fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// Follows a consumer that was moved, as by a seek or a restore.
+    pub(super) fn resume(&mut self, survey: &Survey) {
+        if survey.delivery < self.delivery || survey.last_seq < self.position {
+            *self = Self { lost: self.lost, ..Self::new(self.is_filtered) };
+        }
+    }
+
+    pub(super) fn note_delivery(&mut self, seq: u64, delivery: u64) {
+        self.abandoned.remove(&seq);
+        // Otherwise a second forward has got the messages in between.
+        let is_next = delivery == self.delivery + 1;
+        self.delivery = delivery;
+        let gap = self.position + 1..seq;
+        self.position = self.position.max(seq);
+        if !is_next || gap.is_empty() {
+            return;
+        }
+        if self.is_filtered { self.passed.push(gap) } else { self.lost.missed += gap.end - gap.start }
+    }
+
+    pub(super) fn note_abandoned(&mut self, seqs: Vec<u64>) {
+        self.abandoned.extend(seqs);
+    }
+
+    /// Returns true if [`Self::note_first_seq`] must follow the last deliveries.
+    pub(super) const fn has_passed_some(&self) -> bool {
+        !self.passed.is_empty()
+    }
+
+    pub(super) fn note_first_seq(&mut self, first_seq: u64) {
+        let deleted = self.passed.drain(..).map(|gap| gap.end.min(first_seq).saturating_sub(gap.start));
+        self.lost.maybe_missed += deleted.sum::<u64>();
+    }
+
+    /// Counts what no further delivery can bring.
+    pub(super) fn note_survey(&mut self, survey: &Survey) {
+        self.note_first_seq(survey.first_seq);
+        let kept = self.abandoned.split_off(&survey.first_seq);
+        let deleted = std::mem::replace(&mut self.abandoned, kept).len() as u64;
+        // A second forward may have sent these.
+        *if survey.delivery == self.delivery { &mut self.lost.missed } else { &mut self.lost.maybe_missed } += deleted;
+        self.delivery = survey.delivery;
+
+        let position = self.position.max(survey.position);
+        let before_first = survey.first_seq.saturating_sub(1).max(position);
+        self.position = if survey.has_pending { before_first } else { before_first.max(survey.last_seq) };
+        if self.is_filtered {
+            self.lost.maybe_missed += before_first - position;
+        } else {
+            self.lost.missed += self.position - position;
+        }
+    }
+
+    /// Returns the losses since the last call.
+    pub(super) fn take(&mut self) -> Lost {
+        std::mem::take(&mut self.lost)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ROLLED: Survey = Survey { first_seq: 96, last_seq: 105, position: 5, delivery: 5, has_pending: true };
+
+    #[test]
+    fn deleted_messages_count_once() {
+        for (is_filtered, missed, maybe_missed) in [(false, 90, 0), (true, 0, 90)] {
+            let mut losses = Losses::new(is_filtered);
+            losses.note_survey(&ROLLED);
+            losses.note_survey(&ROLLED);
+            losses.note_delivery(96, 6);
+            losses.note_first_seq(96);
+            assert_eq!(losses.take(), Lost { missed, maybe_missed });
+        }
+    }
+
+    #[test]
+    fn a_gap_counts_unless_another_forward_or_the_filters_explain_it() {
+        for (is_filtered, delivery, lost) in [(false, 7, (3, 0)), (false, 10, (0, 0)), (true, 7, (0, 1))] {
+            let mut losses = Losses::new(is_filtered);
+            losses.note_survey(&Survey { position: 95, ..ROLLED });
+            losses.note_delivery(96, 6);
+            losses.note_delivery(100, delivery);
+            losses.note_first_seq(98);
+            assert_eq!(losses.take(), Lost { missed: lost.0, maybe_missed: lost.1 });
+        }
+    }
+
+    #[test]
+    fn messages_of_others_that_an_idle_forward_has_seen_are_no_loss() {
+        let mut losses = Losses::new(true);
+        losses.note_survey(&Survey { first_seq: 1, has_pending: false, ..ROLLED });
+        losses.note_survey(&ROLLED);
+        assert_eq!((losses.take(), losses.position()), (Lost::default(), 105));
+    }
+
+    #[test]
+    fn an_abandoned_message_is_missed_if_the_stream_deletes_it() {
+        let mut losses = Losses::new(false);
+        (1..=5).for_each(|seq| losses.note_delivery(seq, seq));
+        losses.note_abandoned(vec![4, 5]);
+        losses.note_survey(&Survey { first_seq: 5, ..ROLLED });
+        assert_eq!(losses.take(), Lost { missed: 1, maybe_missed: 0 });
+    }
+}

@@ -1,0 +1,134 @@
+//! Puts revocations into force in every state of the controller's directory, and keeps them there.
+//!
+//! The usual way is an apply of the plan. If that fails, or could undo changes that only other brokers know, the newest *bundle* (the
+//! signed rules) is [amended](glocal_fabric::amend) instead. `bundle/amended.glocal` keeps the result until the next apply.
+
+use glocal_core::access::bundle::{Bundle, Holding, Piece};
+use glocal_fabric::amend::Amendment;
+use glocal_fabric::apply::now;
+use glocal_fabric::bundle::{self, BundleFileError, Revocations};
+use glocal_fabric::diff::some;
+use glocal_fabric::pki::PkiError;
+use glocal_fabric::{Applied, ApplyError, FileError, Plan};
+use glocal_files::PUBLIC;
+use glocal_node::trust::head_signed_under;
+use glocal_pki::Roots;
+use glocal_wire::bundle::Envelope;
+
+use super::{AMENDED, BUNDLE, Change, ChangeError, Changed, Directory, Turn, read_bundle, write};
+
+impl Turn<'_> {
+    /// Signs a bundle with these revocations, whatever the plan lacks. `change` has the operator's other options.
+    ///
+    /// # Errors
+    /// [`ChangeError`] only if the directory cannot sign at all.
+    pub fn revoke(&self, revocations: Revocations, change: Change) -> Result<Changed, ChangeError> {
+        let directory = self.directory;
+        let plan = directory.applied()?;
+        // Only an apply gives sealed tenants a key that a revoked broker lacks.
+        let needs_new_keys = !revocations.of_brokers.is_empty() && plan.tenants.iter().any(|one| one.is_sealed());
+        let mut warnings = Vec::new();
+        if needs_new_keys || !directory.is_in_doubt(&plan) {
+            match self.apply(Change { revocations: revocations.clone(), ..change }) {
+                Ok(changed) => return Ok(changed),
+                Err(cause) => warnings.push(format!("the revocation holds, but other changes will fail: {cause}")),
+            }
+            warnings.extend(needs_new_keys.then(|| "sealed tenants keep their keys until the next apply".to_owned()));
+        }
+
+        let record = directory.begin_record(directory.describe_revocations(&revocations))?;
+        let amendment = directory.amendment(None, &revocations)?;
+        if !amendment.set_back.is_empty() {
+            warnings.push(format!(
+                "no broker has brought the newest rules of {}, so older ones are in force again; check them",
+                some(amendment.set_back.iter())
+            ));
+        }
+        if amendment.is_changed() {
+            self.store(amendment, &plan)?;
+        }
+        record.finish()?;
+        let applied = Applied { warnings, ..Applied::of(directory.bundle()?.head()) };
+        Ok(Changed { plan, applied, events: Vec::new(), revokes: true })
+    }
+
+    /// Adds the revocations that the bundle in force has lost: those of this directory, and those in the bundle file that a broker has
+    /// `returned`. Returns true if it has signed a bundle.
+    ///
+    /// # Errors
+    /// [`ChangeError`].
+    pub(crate) fn keep_revocations(&self, returned: Option<&[u8]>) -> Result<bool, ChangeError> {
+        let directory = self.directory;
+        let returned = returned.map(|file| directory.verify_returned(file)).transpose()?.flatten();
+        let in_force = directory.in_force().map(|file| read_bundle(&file)).transpose()?;
+        let signed = read_bundle(&directory.path(BUNDLE))?;
+        // The controller is about to take the last apply, and adds the changes of administrators by itself.
+        if returned.is_none() && in_force.is_none_or(|in_force| in_force.head().version < signed.head().version) {
+            return Ok(false);
+        }
+        let amendment = directory.amendment(returned, &Revocations::default())?;
+        if !amendment.is_changed() {
+            return Ok(false);
+        }
+        self.store(amendment, &directory.applied()?)?;
+        directory.record("added revocations or rules again that the bundle in force had lost")?;
+        Ok(true)
+    }
+
+    fn store(&self, amendment: Amendment, plan: &Plan) -> Result<(), ChangeError> {
+        let directory = self.directory;
+        let envelope = amendment.sign(&directory.fabric, &directory.roots()?, now())?;
+        let bytes = envelope.encode().map_err(|error| ApplyError::from(BundleFileError::from(error)))?;
+        write(&directory.path(AMENDED), &bytes)?;
+        let Some(controller) = plan.controller() else { return Ok(()) };
+        let configured = directory.path(format!("nodes/{}/bundle.glocal", controller.directory()));
+        Ok(glocal_files::replace(&configured, &bytes, PUBLIC).map_err(FileError::at(&configured))?)
+    }
+}
+
+impl Directory {
+    /// Returns the revocations of the last amendment.
+    pub(super) fn amended_revocations(&self) -> Result<Revocations, FileError> {
+        let mut revocations = Revocations::default();
+        if self.path(AMENDED).exists() {
+            revocations.add_bundle(&read_bundle(&self.path(AMENDED))?);
+        }
+        Ok(revocations)
+    }
+
+    /// Returns the newest of the directory's bundles with all that the others add.
+    fn amendment(&self, returned: Option<Bundle>, added: &Revocations) -> Result<Amendment, ChangeError> {
+        let signed = read_bundle(&self.path(BUNDLE))?;
+        let trusted_from = signed.head().version;
+        let mut others = vec![signed];
+        for file in self.later_files() {
+            others.push(read_bundle(&file)?);
+        }
+        others.extend(returned);
+        let base = self.bundle()?;
+        Ok(Amendment::new(&base, &others, trusted_from, added).map_err(ApplyError::from)?)
+    }
+
+    /// Decodes a bundle file, unless a key that the fabric does not trust has signed it. A thief may have had an earlier one.
+    fn verify_returned(&self, file: &[u8]) -> Result<Option<Bundle>, ChangeError> {
+        let own = read_bundle(&self.path(BUNDLE))?;
+        let overlap = u64::from(self.rekey()?.is_some_and(|last| last.is_open()));
+        let epochs = own.head().epoch.saturating_sub(overlap)..=own.head().epoch;
+        let head = head_signed_under(&self.roots()?, file, now());
+        if !head.is_some_and(|head| head.fabric == own.head().fabric && epochs.contains(&head.epoch)) {
+            return Ok(None);
+        }
+        Ok(Envelope::decode(file).ok().and_then(|envelope| bundle::unverified(&envelope).ok()))
+    }
+
+    fn roots(&self) -> Result<Roots, ChangeError> {
+        Ok(Roots::new(&self.all_roots()?).map_err(|_| ApplyError::from(PkiError::NotCa))?)
+    }
+}
+
+/// Returns a broker's bundle in force as a file, with the chosen sections.
+pub(crate) fn envelope_of(holding: &Holding, is_chosen: impl Fn(&Piece) -> bool) -> Envelope {
+    let signed = holding.signed();
+    let sections = holding.pieces().filter(|piece| is_chosen(piece)).map(|piece| piece.bytes.to_vec()).collect();
+    Envelope::new(signed.certificate.to_vec(), signed.bytes.to_vec(), signed.signature.to_vec(), sections)
+}

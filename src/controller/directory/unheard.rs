@@ -1,0 +1,47 @@
+//! Remembers which brokers the controller has not heard since it was restored. Each of them may hold revocations that the backup lacks.
+//!
+//! The empty file `brokers/<region>/<name>.unheard` marks such a broker. No clock ends a mark: only the broker's call, its revocation or
+//! its removal does.
+
+use std::path::PathBuf;
+
+use glocal_core::name::NodeId;
+use glocal_fabric::plan::NodePlan;
+use glocal_fabric::{FileError, Plan};
+
+use super::{Directory, reports, write};
+
+impl Directory {
+    /// Marks all brokers that can call, if the directory was restored and has not been checked since.
+    pub(crate) fn note_restore(&self, plan: &Plan) -> Result<(), FileError> {
+        if !self.is_restored() {
+            return Ok(());
+        }
+        let may_call = |node: &&NodePlan| node.join || reports::read(self, &node.id).is_some();
+        plan.nodes.iter().filter(may_call).try_for_each(|node| self.mark_unheard(&node.id))
+    }
+
+    /// Returns the marked brokers.
+    pub(crate) fn unheard<'p>(&self, plan: &'p Plan) -> impl Iterator<Item = &'p NodePlan> {
+        plan.nodes.iter().filter(|node| self.unheard_path(&node.id).exists())
+    }
+
+    /// Returns true if other brokers may know changes that the directory lacks.
+    pub(super) fn is_in_doubt(&self, plan: &Plan) -> bool {
+        self.is_copy(plan) || self.unheard(plan).next().is_some()
+    }
+
+    pub(super) fn mark_unheard(&self, node: &NodeId) -> Result<(), FileError> {
+        write(&self.unheard_path(node), &[])
+    }
+
+    /// Ends the mark of a broker.
+    pub(crate) fn note_heard(&self, node: &NodeId) {
+        // A mark that stays only keeps renewals careful.
+        let _ = std::fs::remove_file(self.unheard_path(node));
+    }
+
+    pub(crate) fn unheard_path(&self, node: &NodeId) -> PathBuf {
+        self.path(format!("brokers/{node}.unheard"))
+    }
+}

@@ -1,0 +1,130 @@
+//! Turns a tenant's *section* of the signed rules back into the keys of a plan.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use glocal_core::access::bundle::{EdgeTerms, MqttTerms, Section, Site, StreamTerms};
+use glocal_core::name::{Class, Label};
+use glocal_core::quota::rate::RateLimits;
+use toml_edit::{InlineTable, Table, Value, value};
+
+use super::texts;
+use crate::edit::{CaFile, home_value};
+
+/// Values by their keys in a table of the plan.
+type Settings = BTreeMap<&'static str, Value>;
+
+/// Returns the keys of a tenant's own table, except those with their default. With `inherits_limits`, the plan has limits of MQTT for
+/// all tenants.
+pub(super) fn tenant_settings(section: &Section, inherits_limits: bool) -> Settings {
+    let mut settings = Settings::new();
+    if !section.tenant.is_shared() {
+        settings.insert("regions", texts(regions_of(section)).into());
+    }
+    if let Some(file) = own_ca_file(section) {
+        let has_region_cas = section.issuers.len() > own_keys(section);
+        settings.insert("ca", texts(has_region_cas.then_some("regions").into_iter().chain([&*file.path])).into());
+    }
+    if !section.administrators.agents.is_empty() {
+        settings.insert("administrators", texts(&section.administrators.agents).into());
+    }
+    if section.owner_only_replies && section.administrators.revision == 0 {
+        settings.insert("owner_only_replies", true.into());
+    }
+    if let Some(sealing) = section.sealing() {
+        settings.insert("sealed_at", texts(sealing.members.iter().map(|member| &member.node)).into());
+    }
+    add_number(&mut settings, "weight", section.weight, 1);
+    add_number(&mut settings, "sessions_max", section.sessions_max, 0);
+    add_number(&mut settings, "memory_bytes", section.memory_bytes.unwrap_or(0), 0);
+    add_limits(&mut settings, &section.limits);
+    add_terms(&mut settings, &section.terms);
+
+    let home = section.streams.as_ref().and_then(|terms| home_value(&terms.home).into_value().ok());
+    settings.insert("home", home.unwrap_or_else(|| "off".into()));
+    if let Some(terms) = &section.streams {
+        add_quotas(&mut settings, terms);
+        settings.insert("mqtt", mqtt_table(section.mqtt(), inherits_limits).into());
+        if section.compresses() == section.is_sealed() {
+            settings.insert("compress", section.compresses().into());
+        }
+    }
+    settings
+}
+
+pub(super) fn site_table(site: &Site) -> Table {
+    let mut settings = Settings::new();
+    add_quotas(&mut settings, &site.terms);
+    let mut table = Table::from_iter([("name", value(site.name.as_str())), ("broker", home_value(&site.terms.home))]);
+    table.extend(settings);
+    table
+}
+
+pub(super) fn regions_of(section: &Section) -> BTreeSet<&Label> {
+    section.issuers.iter().flat_map(|issuer| &issuer.regions).collect()
+}
+
+pub(super) fn own_ca_file(section: &Section) -> Option<CaFile> {
+    let certificates = section.own_cas();
+    (!certificates.is_empty()).then(|| CaFile::of(&certificates))
+}
+
+fn own_keys(section: &Section) -> usize {
+    glocal_fabric::own_ca::certificates(section).iter().map(|ca| ca.key_id).collect::<BTreeSet<_>>().len()
+}
+
+fn add_limits(settings: &mut Settings, limits: &RateLimits) {
+    let none = RateLimits::NONE;
+    add_number(settings, "messages_per_s", limits.messages_per_s.unwrap_or(0), 0);
+    add_number(settings, "bytes_per_s", limits.bytes_per_s.unwrap_or(0), 0);
+    add_number(settings, "burst_ms", limits.burst_ms, none.burst_ms);
+    add_number(settings, "live_percent", limits.live_percent, none.live_percent);
+    add_number(settings, "ctrl_percent", limits.ctrl_percent, none.ctrl_percent);
+    add_number(settings, "session_messages_per_s", limits.session_messages_per_s.unwrap_or(0), 0);
+    add_number(settings, "session_bytes_per_s", limits.session_bytes_per_s.unwrap_or(0), 0);
+}
+
+fn add_terms(settings: &mut Settings, terms: &EdgeTerms) {
+    let classes = Class::ALL.map(Class::as_str);
+    add_number(settings, "edge_bytes_per_s", terms.bytes_per_s.unwrap_or(0), 0);
+    if terms.class_weights != EdgeTerms::DEFAULT.class_weights {
+        let weights = classes.into_iter().zip(terms.class_weights.map(number));
+        settings.insert("class_weights", weights.collect::<InlineTable>().into());
+    }
+    let caps = classes.into_iter().zip(terms.class_bytes_per_s).filter_map(|(class, cap)| Some((class, number(cap?))));
+    let caps: InlineTable = caps.collect();
+    if !caps.is_empty() {
+        settings.insert("edge_class_bytes_per_s", caps.into());
+    }
+}
+
+fn add_quotas(settings: &mut Settings, terms: &StreamTerms) {
+    let default = StreamTerms::new(terms.home.clone());
+    add_number(settings, "stream_bytes", terms.stream_bytes, default.stream_bytes);
+    add_number(settings, "streams_max", terms.streams_max, default.streams_max);
+    add_number(settings, "consumers_max", terms.consumers_max, default.consumers_max);
+}
+
+fn mqtt_table(terms: Option<MqttTerms>, inherits_limits: bool) -> InlineTable {
+    let mut table = InlineTable::from_iter([("stored", terms.is_some())]);
+    if let Some(terms) = terms.filter(|terms| inherits_limits || *terms != MqttTerms::default()) {
+        table.extend([
+            ("session_expiry", number(terms.session_seconds)),
+            ("backlog_messages", number(terms.backlog_messages)),
+            ("backlog_bytes", number(terms.backlog_bytes)),
+            ("queues_percent", number(terms.queues_percent)),
+            ("retained_percent", number(terms.retained_percent)),
+            ("retained_agent_percent", number(terms.retained_agent_percent)),
+        ]);
+    }
+    table
+}
+
+fn add_number<N: Into<u64> + PartialEq>(settings: &mut Settings, key: &'static str, found: N, default: N) {
+    if found != default {
+        settings.insert(key, number(found));
+    }
+}
+
+fn number(found: impl Into<u64>) -> Value {
+    i64::try_from(found.into()).unwrap_or(i64::MAX).into()
+}
