@@ -296,17 +296,17 @@ case_refusals() {
     noise 2000 | on a stream put files.medium >/dev/null
     noise $((1024 * 1024)) | on a stream put files.large >/dev/null
     on a stream put files.small 4 >/dev/null
-    check 'large messages stop no other' forward_all --from a --to b --stream files
+    check 'large messages stop no other' ends_with '1 2 0 0 2' files
     check 'the small ones have arrived' shows $'1 files.small 1\n2 files.small 4' on b stream get files
     check 'the large ones are dead letters' shows '2 3' dead_sequences files
     must 'the receiver takes more' api b STREAM.UPDATE.files '{"name": "files", "subjects": ["files.>"], "max_msg_size": 5000}'
     must 'the source tries again' on a stream redrive files
-    check 'the redrive is forwarded' forward_all --from a --to b --stream files
+    check 'the redrive is forwarded' ends_with '1 1 0 0 1' files
     check 'one more has arrived' has_stored 3 b files
     check 'and one is still dead' shows 3 dead_sequences files
     must 'the receiver takes any size' api b STREAM.UPDATE.files '{"name": "files", "subjects": ["files.>"]}'
     must 'the source tries once more' on a stream redrive files
-    check 'the largest payload of the fabric does not make it wait' forward_all --from a --to b --stream files
+    check 'the largest payload of the fabric does not make it wait' ends_with '1 0 0 0 1' files
 }
 
 # ── Lives of a stream ─────────────────────────────────────────────────────────
@@ -330,7 +330,8 @@ case_losses() {
     check 'a filter of MQTT is refused' grep "write --topic 'short/#'" <(forward_all --from a --to b --stream short --filter 'short/#' 2>&1)
     check 'messages from before the first run are no loss' ends_with '0 10 0 0 0' short
     check 'it warns of the size that cannot cross' grep max_payload "$RUN/events"
-    check 'the same with a topic' ends_with '0 10 0 0 0' short --topic 'short/new' --consumer some
+    check 'the same with a topic' ends_with '0 0 0 0 0' short --topic 'short/new' --consumer some
+    check 'the receiver has them already' grep '"duplicates":10' "$RUN/events"
     put a short.new 16 115
     check 'deleted messages are missed' ends_with '1 10 90 0 0' short
     check 'with a filter, they may be' ends_with '1 0 0 90 0' short --topic 'short/new' --consumer some
@@ -350,7 +351,7 @@ case_losses() {
     sleep 1
     check 'the expired one stays, and the large one is a dead letter' ends_with '1 1 0 0 1' brief
     check 'the dead letter names the limit' grep '"dead".*max_payload' "$RUN/events"
-    check 'both limits have crossed' grep -E 'Expiry":"5[0-9]{2}".*TTL":"35[0-9]{2}"' <(on b stream get brief --json | tr -d '[]')
+    check 'both limits have crossed' same "$(on b stream get brief --json | grep -oE '"(5[0-9]{2}|35[0-9]{2})"' | wc -l)" 2
     check 'a receiver without a time to live gets the message' ends_with '0 1 0 0 0' lasting
     check 'with a warning' grep 'allows no time to live' "$RUN/events"
 }

@@ -29,7 +29,7 @@ must 'the backup is restored' restore hq
 must 'the hub starts' start_broker hq
 must 'the controller settles' eventually 90 is_settled
 check 'the old certificate is refused' eventually 20 is_refused
-check 'other changes name the next step' fails_with 'the end of the rekey' on hq revoke --agent acme/hq/nobody
+check 'other changes name the next step' fails_with 'the end of the rekey' on hq fabric add tenant late
 check 'an apply repairs the directory' on hq fabric apply --yes --wait
 check 'the rekey has finished' same "$(on hq fabric rekey --status --json | jq -r .state)" finished
 check 'the old certificate is still refused' is_refused

@@ -20,7 +20,8 @@ use crate::cli::usage;
 
 /// Key in the metadata of a consumer for a root of the receiver. Two fabrics may have tenants of the same name.
 const ROOT_KEY: &str = "forward_root";
-/// Key in the metadata of a consumer for the sequence up to which a forward has counted the deleted messages.
+/// Key in the metadata of a consumer for the sequence up to which a forward has counted the deleted messages. The number of the last
+/// delivery at that time follows it.
 const COUNTED_KEY: &str = "forward_counted";
 
 /// The consumer that the user has asked for.
@@ -72,23 +73,43 @@ impl Consumer {
 
     pub(super) fn survey(&self) -> Survey {
         let Self { info, stream } = self;
-        let counted = info.config.metadata.get(COUNTED_KEY).and_then(|text| text.parse().ok());
-        // A forward of 0.7.0 has not noted where its consumer began. After a restore, the note can be ahead of the stream.
-        let unnoted = if info.delivered.consumer_seq == 0 { stream.state.first_seq.saturating_sub(1) } else { 0 };
-        let counted = counted.filter(|seq| *seq <= stream.state.last_seq).unwrap_or(unnoted);
         Survey {
             first_seq: stream.state.first_seq,
             last_seq: stream.state.last_seq,
-            position: info.delivered.stream_seq.max(counted),
+            position: self.position(),
             delivery: info.delivered.consumer_seq,
             has_pending: info.num_pending > 0,
         }
     }
 
-    /// Notes how far the losses are counted, so that the next run does not count them again. It does so after a failure.
+    /// Returns the sequence up to which all messages are delivered or counted.
+    fn position(&self) -> u64 {
+        let (state, delivered) = (&self.stream.state, self.info.delivered);
+        // After a restore, the note can be ahead of the stream.
+        let Some((counted, delivery)) = self.noted().filter(|(seq, _)| *seq <= state.last_seq) else {
+            // A forward of 0.7.0 has not noted where its consumer began.
+            let before_first = if delivered.consumer_seq == 0 { state.first_seq.saturating_sub(1) } else { 0 };
+            return delivered.stream_seq.max(before_first);
+        };
+        let position = delivered.stream_seq.max(counted);
+        // A purge moves the consumer over the messages that it deletes. Only the number of deliveries shows that.
+        let may_be_purged = delivered.stream_seq < state.first_seq;
+        match delivered.consumer_seq.checked_sub(delivery) {
+            Some(later) if may_be_purged && (later == 0 || !self.is_filtered()) => position.min(counted.saturating_add(later)),
+            _ => position,
+        }
+    }
+
+    fn noted(&self) -> Option<(u64, u64)> {
+        let (seq, delivery) = self.info.config.metadata.get(COUNTED_KEY)?.split_once(' ')?;
+        seq.parse().ok().zip(delivery.parse().ok())
+    }
+
+    /// Notes how far the losses are counted, so that the next run does not count them again. It does so if the note fails.
     pub(super) async fn note_counted(&self, streams: &Streams, seq: u64) {
-        if seq > self.survey().position {
-            let config = self.info.config.clone().metadata(COUNTED_KEY, seq.to_string());
+        let note = (seq, self.info.delivered.consumer_seq);
+        if self.noted() != Some(note) {
+            let config = self.info.config.clone().metadata(COUNTED_KEY, format!("{} {}", note.0, note.1));
             let _ = streams.update_consumer(&self.info.stream_name, &config).await;
         }
     }
@@ -138,7 +159,7 @@ impl Wanted {
                 self.check_filters(&stream)?;
                 self.check_new(streams, &stream, to).await?;
                 let config = self.config(ConsumerConfig::durable(&self.name), &stream, to);
-                let config = config.metadata(COUNTED_KEY, stream.state.first_seq.saturating_sub(1).to_string());
+                let config = config.metadata(COUNTED_KEY, format!("{} 0", stream.state.first_seq.saturating_sub(1)));
                 streams.create_consumer(&self.stream, &config).await
             }
             Err(error) => Err(error),

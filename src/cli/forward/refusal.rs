@@ -23,12 +23,15 @@ pub(super) fn fault(error: &StreamError) -> Option<String> {
         StreamError::Request(RequestError::Denied(denied)) => FAULTS.iter().any(|fault| fault.code() == denied.code),
         _ => error.kind() == Some(ErrorKind::MessageTooLarge),
     };
-    let is_too_large = match error {
-        StreamError::Request(RequestError::Publish(PublishError::TooLarge { .. })) => true,
-        StreamError::Request(RequestError::Denied(denied)) => denied.code == Deny::PayloadTooLarge.code(),
-        _ => false,
+    let limit = match error {
+        StreamError::Request(RequestError::Publish(PublishError::TooLarge { .. })) => Some("max_payload"),
+        StreamError::Request(RequestError::Denied(denied)) if denied.code == Deny::PayloadTooLarge.code() => {
+            Some("max_payload")
+        }
+        _ if error.kind() == Some(ErrorKind::MessageTooLarge) => Some("max_payload, or its stream's max_msg_size"),
+        _ => None,
     };
-    let limit = if is_too_large { ", because with the forward's headers it exceeds its max_payload" } else { "" };
+    let limit = limit.map(|key| format!(", because with the forward's headers it exceeds its {key}")).unwrap_or_default();
     is_fault.then(|| shortened(&format!("the receiver cannot take it{limit}: {error}")))
 }
 

@@ -11,7 +11,7 @@ use super::consumer::{Consumer, Trouble, Wanted};
 use super::end::{Backoff, End};
 use super::life::Life;
 use super::log::{Log, Notice, Side};
-use super::losses::Losses;
+use super::losses::{Losses, Lost};
 use super::queue::{ANSWER_WAIT, Lease, PULL_WAIT, Queue};
 use super::repeats::{Repeats, Step};
 use super::route::{Original, Route, Stays};
@@ -49,6 +49,8 @@ pub(super) struct Source<'f> {
     /// otherwise wait for each other's repeats without end.
     skips_repeats: bool,
     losses: Losses,
+    /// True if losses were counted since the consumer's last note.
+    has_unnoted: bool,
 }
 
 /// Use of the consumer between two breaks.
@@ -94,6 +96,7 @@ impl<'f> Source<'f> {
             announced: None,
             skips_repeats: false,
             losses: Losses::default(),
+            has_unnoted: false,
         }
     }
 
@@ -176,6 +179,7 @@ impl<'f> Source<'f> {
     fn tell_losses(&mut self, are_real: bool) {
         let lost = self.losses.take();
         if are_real {
+            self.has_unnoted |= lost != Lost::default();
             self.log.lost(lost);
         }
     }
@@ -209,7 +213,10 @@ impl<'f> Source<'f> {
                 return Ok(Ending::Empty);
             }
             if run.surveyed.0.elapsed() > SURVEY {
-                self.survey(&mut run).await?;
+                let consumer = self.survey(&mut run).await?;
+                if std::mem::take(&mut self.has_unnoted) {
+                    consumer.note_counted(&run.streams, self.losses.position()).await;
+                }
             }
         }
     }
